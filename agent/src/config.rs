@@ -1,28 +1,13 @@
 //! The configuration of an agent.
 
-use std::{
-    collections::BTreeMap,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
-    path::PathBuf,
-};
+use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
+use agent_images::{GcPolicy, registry};
+use agent_member::settings::Http;
 use estimate::Settings;
-use placement::resources::Resources;
+use model::resources::Resources;
 
-pub use crate::audit::AuditSink;
-use crate::images::{GcPolicy, registry};
-
-/// The default path of the local socket.
-pub const SOCKET: &str = "/run/covey/agent.sock";
-
-/// The default UDP port of nodes.
-pub const PORT: u16 = 7411;
-
-/// Host ports that a node allocates to tasks.
-pub(crate) const TASK_PORTS: std::ops::RangeInclusive<u16> = 20_000..=31_999;
-
-/// The default listen address: all addresses of the machine.
-pub const LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), PORT);
+pub use agent_member::audit::AuditSink;
 
 /// The settings that an agent starts with.
 #[derive(Debug, Clone)]
@@ -52,13 +37,13 @@ pub struct Config {
     /// The declared devices, as pairs of resource name and path.
     pub devices: Vec<(String, String)>,
     /// The address range of private networks. Defaults to an unused part of 10.128.0.0/9.
-    pub subnet: Option<oci::network::Subnet>,
+    pub subnet: Option<oci_network::Subnet>,
     /// What tasks in private networks may access on this node.
     pub private_network: PrivateNetwork,
     /// The networks outside the cell to which all ports of this node's tasks are open.
-    pub trusted: Vec<oci::network::TrustedNetwork>,
+    pub trusted: Vec<oci_network::TrustedNetwork>,
     /// The address range of services. Defaults to 240.x.0.0/16, where x is derived from the cell's ID.
-    pub service_range: Option<oci::network::Subnet>,
+    pub service_range: Option<oci_network::Subnet>,
     /// The parent cgroup of all containers, relative to the root of each hierarchy. Defaults to the agent's
     /// own cgroup.
     pub cgroup: Option<PathBuf>,
@@ -90,23 +75,9 @@ pub struct PrivateNetwork {
     pub allow_metadata: bool,
 }
 
-/// The `http` table of the configuration file.
-#[derive(Debug, Clone, Default, serde::Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Http {
-    /// The TCP address to listen on. If it is `None`, no port is opened.
-    pub listen: Option<SocketAddr>,
-    /// The certificate chain in PEM format. Defaults to a self-signed certificate in the data directory.
-    pub certificate: Option<PathBuf>,
-    /// The certificate's private key in PEM format.
-    pub key: Option<PathBuf>,
-    /// The host name to use in links. Defaults to the node's IP address.
-    pub name: Option<String>,
-}
-
 impl Config {
     /// Whether the data directory already holds a node of a cell.
     pub fn has_cell(&self) -> bool {
-        self.data.join(crate::dir::IDENTITY).exists()
+        self.data.join(agent_member::dir::IDENTITY).exists()
     }
 }

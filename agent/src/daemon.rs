@@ -3,42 +3,35 @@
 
 mod assemble;
 mod duplicate_node;
-mod early_election;
 mod end;
 mod error;
-mod late_commands;
-pub mod ledger_copy;
-mod member_events;
-pub mod node;
+pub mod membership;
 pub mod offline;
 mod open;
 mod own_address;
 mod own_ports;
 pub mod placer;
-pub mod raft_transport;
-mod role;
-mod session_stream;
 mod start;
 mod streams;
-mod voters;
 pub mod wait;
 
 use std::{env, fs, path::PathBuf, pin::Pin, sync::atomic::Ordering};
 
 use host::supervision::Supervisor;
+use model::node::NodeInfo;
 use nix::sys::stat::{Mode, umask};
-use placement::node::NodeInfo;
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::mpsc::unbounded_channel,
 };
 
 use self::{assemble::assemble, end::End, open::open};
+use crate::{config::Config, memory};
+
 pub use self::{
     error::{AgentError, Lasting},
     wait::{should_wait, wait},
 };
-use crate::{config::Config, memory};
 
 /// Lets upgrade tests override the ledger level in the agent's build stamp.
 const TEST_LEVEL: &str = "COVEY_TEST_LEDGER_LEVEL";
@@ -82,9 +75,9 @@ async fn run_until_end(config: Config, ready: Box<dyn FnOnce(Ready) + '_>) -> Re
     umask(Mode::S_IWGRP | Mode::S_IWOTH);
     memory::prepare();
     let test_level = env::var(TEST_LEVEL).ok().and_then(|level| level.parse().ok());
-    ledger::assume_level(test_level.unwrap_or_else(crate::upgrade::stamped_level));
+    raft::assume_level(test_level.unwrap_or_else(agent_control::upgrades::stamped_level));
     if let Some(members) = env::var(TEST_LARGE_CELL).ok().and_then(|members| members.parse().ok()) {
-        crate::standby::assume_large_from(members);
+        agent_member::standby::assume_large_from(members);
     }
 
     let mut opened = open(&config).await?;

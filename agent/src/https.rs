@@ -9,15 +9,14 @@ use std::{
     sync::Arc,
 };
 
+use agent_member::{
+    dir::{self, DataDir},
+    settings::Http,
+};
 use host::private_files;
-use placement::{error::ErrorCode, ledger::Refusal};
+use model::error::{ErrorCode, Refusal};
 use tokio::net::TcpListener;
 use web::{Keys, Tls};
-
-use crate::{
-    config::Http,
-    dir::{self, DataDir},
-};
 
 type Cause = Box<dyn Error + Send + Sync>;
 

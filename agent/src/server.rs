@@ -67,15 +67,21 @@ use std::{
 };
 
 use agent_core::services::LocalServices;
+use agent_member::{
+    audit::Audit, cell::Cell, identity::IdentityHandle, journal::Journal, node_handle::NodeHandle,
+    placer_handle::PlacerHandle, removed,
+};
+use agent_node::runner::{Containers, Storage};
+use api::{Call, Reply, Request, calls::route::Kind};
 use gossip::{
     frame::{self, FrameError},
     parts::{self, Part},
     transport::Stream,
 };
-use placement::{
-    error::ErrorCode,
+use ledger::{ROOT, RequestStamp};
+use model::{
+    error::{ErrorCode, Refusal},
     ids::{NodeId, Principal},
-    ledger::{ROOT, Refusal, RequestStamp},
 };
 use serde::{Serialize, de::IgnoredAny};
 use serde_json::json;
@@ -87,19 +93,8 @@ use tokio::{
 };
 use tracing::{Instrument, info_span};
 use web::Caller;
-use wire::{Call, Reply, Request, calls::route::Kind};
 
 use self::{context::Context, forward::ForwardError, request_limits::admit, route::Dispatch};
-use crate::{
-    audit::Audit,
-    cell::Cell,
-    identity::IdentityHandle,
-    journal::Journal,
-    node_handle::NodeHandle,
-    placer_handle::PlacerHandle,
-    removed,
-    runner::{Containers, Storage},
-};
 
 pub(crate) use self::{
     audit::record_join,
@@ -130,10 +125,10 @@ pub(crate) struct Services {
     pub(crate) statements: sql::Turns,
     pub(crate) computations: compute::Turns,
     pub(crate) survey: survey::LastSurvey,
-    pub(crate) scraper: Arc<crate::task_metrics::Scraper>,
+    pub(crate) scraper: Arc<agent_node::metrics::task_metrics::Scraper>,
     pub(crate) hand_over: alerts::HandOver,
     pub(crate) recovery: recover::State,
-    pub(crate) upgrades: Arc<crate::upgrade::Upgrades>,
+    pub(crate) upgrades: Arc<agent_control::upgrades::Upgrades>,
     pub(crate) backups: backups::State,
     pub(crate) worker_events: worker::QuietUntil,
     /// This node's last diagnosis for `covey doctor`. Sending `None` triggers an immediate self-check.
@@ -421,14 +416,14 @@ fn no_quorum(why: String) -> Refusal {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> Result<T, Refusal> {
-    crate::own_thread::in_own_thread(work).await.flatten().map_err(failed)
+    host::own_thread::in_own_thread(work).await.flatten().map_err(failed)
 }
 
 fn invalid(why: impl Display) -> Refusal {
     Refusal { code: ErrorCode::Invalid, message: why.to_string(), hint: None }
 }
 
-pub(crate) fn failed(why: impl Display) -> Refusal {
+pub fn failed(why: impl Display) -> Refusal {
     Refusal::new(ErrorCode::Failed, why, None)
 }
 

@@ -4,50 +4,47 @@
 //! the summary of its verb.
 
 pub(crate) mod access;
-mod agent;
-pub(crate) mod alert;
-pub(crate) mod attach;
+pub(crate) mod backups;
 pub(crate) mod cell;
-pub(crate) mod freeze;
 pub(crate) mod help;
-mod image;
-pub(crate) mod install;
-pub(crate) mod node_values;
-pub(crate) mod recover;
-mod render;
-mod run;
-pub(crate) mod secret;
-pub(crate) mod select;
+mod images;
+pub(crate) mod jobs;
+pub(crate) mod nodes;
+pub(crate) mod observe;
 pub(crate) mod simulate;
-pub(crate) mod snapshot;
-pub(crate) mod sql;
-pub(crate) mod stack;
-mod ui;
-pub(crate) mod update;
-mod upgrade;
-pub(crate) mod usage;
-pub(crate) mod volume;
-pub(crate) mod whatif;
+pub(crate) mod tasks;
+pub(crate) mod volumes;
 
 use std::{path::PathBuf, str::FromStr};
 
+use api::{JobName, jobs::selector::Selector};
 use clap::{Arg, ArgAction, Args, Parser, Subcommand};
-use wire::{JobName, selector::Selector};
 
-pub(crate) use self::{
-    agent::Agent,
-    image::Image,
-    render::Render,
-    run::Run,
-    select::{Rm, Targets},
-    ui::Ui,
-    upgrade::Upgrade,
-    volume::Volume,
+use self::{
+    access::secrets,
+    cell::{freeze, recovery},
+    jobs::{select, stack, update},
+    nodes::install,
+    observe::{alerts, sql, usage, whatif},
+    tasks::attach,
 };
-use crate::{
+use crate::values::{
     address::HostPort,
     names::{Target, TaskName},
     times::TimeArg,
+};
+
+pub(crate) use self::{
+    cell::upgrades::Upgrade,
+    images::Image,
+    jobs::{
+        render::Render,
+        run::Run,
+        select::{Rm, Targets},
+    },
+    nodes::agent::Agent,
+    observe::ui::Ui,
+    volumes::Volume,
 };
 
 /// The text of `covey --help`, which must list each [`Verb`]. It fits a terminal of 80 columns and 40 lines.
@@ -188,7 +185,7 @@ pub(crate) enum Verb {
     #[command(after_help = "Examples:\n  covey job web\n  covey job web --show-env")]
     Job {
         /// NAME or OWNER/NAME
-        #[arg(value_name = "JOB", value_parser = crate::names::parse_job)]
+        #[arg(value_name = "JOB", value_parser = crate::values::names::parse_job)]
         job: JobName,
         /// Show the environment variables with their values
         #[arg(long)]
@@ -248,14 +245,14 @@ pub(crate) enum Verb {
     #[command(after_help = "Example: covey scale web 5")]
     Scale {
         /// NAME or OWNER/NAME
-        #[arg(value_name = "JOB", value_parser = crate::names::parse_job)]
+        #[arg(value_name = "JOB", value_parser = crate::values::names::parse_job)]
         job: JobName,
         /// Number of tasks
         #[arg(value_name = "N", value_parser = number::<u32>, allow_negative_numbers = true)]
         count: u32,
     },
     Logs(Logs),
-    Metrics(alert::Metrics),
+    Metrics(alerts::Metrics),
     Exec(attach::Exec),
     Cp(attach::Cp),
     PortForward(attach::PortForward),
@@ -294,7 +291,7 @@ pub(crate) enum Verb {
     },
     /// Save and restore the jobs and settings of the cell
     #[command(subcommand, after_help = "Example: covey snapshot save cell.json")]
-    Snapshot(snapshot::Snapshot),
+    Snapshot(backups::Snapshot),
     Events(Events),
     Sql(sql::Sql),
     Export(sql::Export),
@@ -316,7 +313,7 @@ pub(crate) enum Verb {
     Doctor,
     /// Set, list and delete alert rules and receivers
     #[command(subcommand, after_help = "Examples:\n  covey alert set alerts.toml\n  covey alert ls")]
-    Alert(alert::Alert),
+    Alert(alerts::Alert),
     Ui(Ui),
     Usage(usage::Usage),
     Top(usage::Top),
@@ -331,7 +328,7 @@ pub(crate) enum Verb {
         name: String,
     },
     Leave(cell::Leave),
-    Recover(recover::Recover),
+    Recover(recovery::Recover),
     Upgrade(Upgrade),
     /// Promote, demote or remove nodes; stop orphaned containers
     #[command(subcommand, after_help = "Examples:\n  covey node rm n3\n  covey node promote w1")]
@@ -373,7 +370,7 @@ pub(crate) enum Verb {
     Volume(Volume),
     /// Set, list and delete the secrets that jobs use
     #[command(subcommand, after_help = "Example: covey secret set db-password < password.txt")]
-    Secret(secret::Secret),
+    Secret(secrets::Secret),
     /// Run simulations offline, without an agent
     #[command(subcommand, after_help = "Example: covey simulate overcommit --trace week.csv")]
     Simulate(simulate::Simulate),
@@ -387,7 +384,7 @@ pub(crate) enum Verb {
 #[command(after_help = "Examples:\n  covey tasks\n  covey tasks web -o wide")]
 pub(crate) struct Tasks {
     /// NAME or OWNER/NAME [default: all jobs]
-    #[arg(value_name = "JOB", value_parser = crate::names::parse_job)]
+    #[arg(value_name = "JOB", value_parser = crate::values::names::parse_job)]
     pub(crate) job: Option<JobName>,
     /// Only the tasks of jobs with these labels: team=shop,tier!=db
     #[arg(short = 'l', long, value_name = "SELECTOR", conflicts_with = "job")]
@@ -458,7 +455,7 @@ pub(crate) struct Logs {
 #[command(after_help = "Examples:\n  covey endpoints web\n  covey endpoints -f --json web")]
 pub(crate) struct Endpoints {
     /// NAME or OWNER/NAME [default: all jobs]
-    #[arg(value_name = "JOB", value_parser = crate::names::parse_job)]
+    #[arg(value_name = "JOB", value_parser = crate::values::names::parse_job)]
     pub(crate) job: Option<JobName>,
     /// Print changes as they happen
     #[arg(short, long)]
@@ -478,7 +475,7 @@ pub(crate) struct Events {
     #[arg(value_name = "JOB[/INDEX]", conflicts_with = "job")]
     pub(crate) of: Option<Target>,
     /// Only events of this job: NAME or OWNER/NAME
-    #[arg(long, value_name = "JOB", value_parser = crate::names::parse_job)]
+    #[arg(long, value_name = "JOB", value_parser = crate::values::names::parse_job)]
     pub(crate) job: Option<JobName>,
     #[arg(from_global)]
     pub(crate) node: Vec<String>,

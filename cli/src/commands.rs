@@ -1,51 +1,31 @@
 //! The verbs of the command line. Each has a file, or shares one with similar verbs.
 
 mod access;
-mod advise;
-pub(crate) mod agent;
-mod alert;
-mod attach;
+mod backups;
 mod cell;
-mod change;
-mod context;
-mod dev;
-mod drain;
-mod events;
-mod export;
-mod freeze;
-mod image;
-pub(crate) mod install;
-mod logs;
-mod node;
-mod once;
-mod recover;
-mod render;
-pub(crate) mod run;
-mod schema;
-pub(crate) mod secret;
-mod set;
-mod show;
+mod images;
+pub(crate) mod jobs;
+pub(crate) mod nodes;
+pub(crate) mod observe;
 pub(crate) mod simulate;
-mod snapshot;
-mod stack;
-mod token;
-mod top;
-mod trigger;
-mod ui;
-mod update;
-mod upgrade;
-mod volume;
-mod volume_removal;
-mod wait;
-mod whatif;
+pub(crate) mod tasks;
+mod volumes;
 
 use std::{env, path::PathBuf};
 
-use ::agent::config::SOCKET;
-use placement::ledger::UpdateVerb;
+use agent_member::settings::SOCKET;
+use api::calls;
+use ledger::UpdateVerb;
 use tokio::task::yield_now;
-use wire::calls;
 
+use self::{
+    access::{context, secrets, token},
+    cell::{freeze, recovery, upgrades},
+    jobs::{change, render, run, schema, set, stack, trigger, update},
+    nodes::{agent, dev, drain, install, node},
+    observe::{advise, alerts, events, export, show, top, ui, whatif},
+    tasks::{attach, logs},
+};
 use crate::{
     args::{self, Cli, Global, Verb},
     endpoint::Endpoint,
@@ -140,8 +120,8 @@ async fn request(verb: Verb, session: &Session) -> Result<(), Failure> {
         Verb::Compose(args) => stack::convert(args, session).await,
         Verb::Stack(args) => stack::stack(args, session).await,
         Verb::Logs(args) => logs::logs(args, session).await,
-        Verb::Metrics(args) => alert::metrics(args, session).await,
-        Verb::Alert(args) => alert::alert(args, session).await,
+        Verb::Metrics(args) => alerts::metrics(args, session).await,
+        Verb::Alert(args) => alerts::alert(args, session).await,
         Verb::Exec(args) => attach::exec(args, session).await,
         Verb::Cp(args) => attach::cp(args, session).await,
         Verb::PortForward(args) => attach::port_forward(args, session).await,
@@ -149,9 +129,9 @@ async fn request(verb: Verb, session: &Session) -> Result<(), Failure> {
         Verb::Sql(args) => show::sql(args, session).await,
         Verb::Export(args) => export::export(args, session).await,
         Verb::Endpoints(args) => events::endpoints(args, session).await,
-        Verb::Image(args) => image::image(args, session).await,
-        Verb::Volume(args) => volume::volume(args, session).await,
-        Verb::Secret(args) => secret::secret(args, session).await,
+        Verb::Image(args) => images::image(args, session).await,
+        Verb::Volume(args) => volumes::volume(args, session).await,
+        Verb::Secret(args) => secrets::secret(args, session).await,
         Verb::Jobs { all, selector } => show::jobs(all, selector, session).await,
         Verb::Job { job, show_env } => show::job(job, show_env, session).await,
         Verb::Tasks(args) => show::tasks(args, session).await,
@@ -161,7 +141,7 @@ async fn request(verb: Verb, session: &Session) -> Result<(), Failure> {
         Verb::Why { target: None, fit: false } => show::problems(session).await,
         Verb::Why { target: None, fit: true } => session.show(calls::ListFits {}, output::fit).await,
         Verb::Whatif { snapshot, change } => whatif::whatif(change, snapshot, session).await,
-        Verb::Snapshot(args) => snapshot::snapshot(args, session).await,
+        Verb::Snapshot(args) => backups::snapshot(args, session).await,
         Verb::Set(args) => set::set(args, session).await,
         Verb::Diff(args) => update::diff(args, session).await,
         Verb::Trigger(args) => trigger::trigger(args, session).await,
@@ -179,8 +159,8 @@ async fn request(verb: Verb, session: &Session) -> Result<(), Failure> {
         Verb::Label(args) => node::label(args, session).await,
         Verb::Drain(args) => drain::drain(args, session).await,
         Verb::Undrain { name } => drain::undrain(name, session).await,
-        Verb::Recover(args) => recover::recover(args, session).await,
-        Verb::Upgrade(args) => upgrade::upgrade(args, session).await,
+        Verb::Recover(args) => recovery::recover(args, session).await,
+        Verb::Upgrade(args) => upgrades::upgrade(args, session).await,
         Verb::Leave(args) => node::leave(args, session).await,
         Verb::Node(verb) => node::node(verb, session).await,
         Verb::Ui(args) => ui::ui(args, session).await,
@@ -198,7 +178,7 @@ async fn request(verb: Verb, session: &Session) -> Result<(), Failure> {
         Verb::Audit(args) => events::audit(args, session).await,
         Verb::User(verb) => access::user(verb, session).await,
         Verb::Quota(verb) => access::quota(verb, session).await,
-        Verb::Token(args::cell::Token { verb: Some(verb), .. }) => access::token(verb, session).await,
+        Verb::Token(args::cell::Token { verb: Some(verb), .. }) => token(verb, session).await,
         Verb::Token(args) => token::token(args, session).await,
         Verb::Scale { job, count } => change::scale(job, count, session).await,
     }
@@ -214,7 +194,9 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Run(args) if args.sources == ["-"] => "run the job on standard input".into(),
         Verb::Run(args) => format!("run {}", args.sources.join(", ")),
         Verb::Render(args) => format!("render {}", args.file),
-        Verb::Compose(args::stack::Compose::Convert { files, .. }) => format!("convert {}", files.join(", ")),
+        Verb::Compose(args::jobs::stack::Compose::Convert { files, .. }) => {
+            format!("convert {}", files.join(", "))
+        }
         Verb::Stack(args) => stack::describe(args),
         Verb::Schema { .. } => "print the schema of job files".into(),
         Verb::Jobs { .. } => "list jobs".into(),
@@ -236,12 +218,12 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Scale { job, .. } => format!("scale {job}"),
         Verb::Logs(args) => format!("show the logs of {}", args.target),
         Verb::Metrics(args) => format!("show the metrics of {}", args.task),
-        Verb::Alert(args) => alert::describe(args),
+        Verb::Alert(args) => alerts::describe(args),
         Verb::Exec(args) => format!("run a command in {}", args.target),
         Verb::Cp(_) => "copy files".into(),
         Verb::PortForward(args) => format!("forward ports to {}", args.target),
         Verb::Set(args) => format!("change {}", args.job),
-        Verb::Snapshot(args) => snapshot::describe(args).into(),
+        Verb::Snapshot(args) => backups::describe(args).into(),
         Verb::Whatif { .. } => "show what would happen".into(),
         Verb::Why { target, fit } => show::describe_why(target.as_ref(), *fit),
         Verb::Events(_) => "list events".into(),
@@ -275,8 +257,8 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Context(verb) => context::describe(verb),
         Verb::Simulate(args::simulate::Simulate::Overcommit(_)) => "simulate overcommit".into(),
         Verb::Simulate(args::simulate::Simulate::Placement(_)) => "simulate placement".into(),
-        Verb::Image(args) => image::describe(args),
-        Verb::Secret(args) => secret::describe(args),
-        Verb::Volume(args) => volume::describe(args),
+        Verb::Image(args) => images::describe(args),
+        Verb::Secret(args) => secrets::describe(args),
+        Verb::Volume(args) => volumes::describe(args),
     }
 }

@@ -10,17 +10,7 @@ use std::{
     path::{self, Path, PathBuf},
 };
 
-use compose::{Facts, HeldVolume, ImageFacts, Input, Message, OtherJob, Place, Predecessor, Stack};
-use futures_util::{StreamExt as _, stream};
-use placement::{
-    job::{
-        Job, PathSegment,
-        stack::{Published, STACK_LABEL},
-    },
-    ledger::Origin,
-};
-use serde_json::Value;
-use wire::{
+use api::{
     JobName, calls,
     documents::{
         List,
@@ -29,10 +19,18 @@ use wire::{
         volume::Volumes,
     },
 };
+use compose::{Facts, HeldVolume, ImageFacts, Input, Message, OtherJob, Place, Predecessor, Stack};
+use futures_util::{StreamExt as _, stream};
+use ledger::Origin;
+use model::job::{
+    Job, PathSegment,
+    stack::{Published, STACK_LABEL},
+};
+use serde_json::Value;
 
 use self::disk::RealDisk;
 use crate::{
-    args::stack::ComposeOptions,
+    args::jobs::stack::ComposeOptions,
     document,
     failure::Failure,
     jobfile::{self, DocumentOverride, Excerpt, JobFile, JobFileError},
@@ -169,7 +167,7 @@ pub(crate) async fn read(
     let documents: Vec<Value> = stack.jobs.iter().map(|job| job.document.clone()).collect();
     let origin = Origin {
         file: first.display().to_string(),
-        digest: oci::digest::Digest::of(Value::from(documents.clone()).to_string().as_bytes()).hex(),
+        digest: oci_image::digest::Digest::of(Value::from(documents.clone()).to_string().as_bytes()).hex(),
         arguments: [(STACK_LABEL.to_owned(), stack.name)].into(),
         selectors: vec![STACK_LABEL.to_owned()],
     };

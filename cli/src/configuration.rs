@@ -8,11 +8,7 @@ use std::{
     sync::mpsc,
 };
 
-use placement::ledger::Origin;
-use render::{CellFacts, Failed, Found, Problem};
-use serde_json::Value;
-use tokio::{sync::mpsc::unbounded_channel, task::spawn_blocking};
-use wire::{
+use api::{
     calls,
     documents::{
         List,
@@ -20,6 +16,10 @@ use wire::{
         node::{Node, NodeState},
     },
 };
+use ledger::Origin;
+use render::{CellFacts, Failed, Found, Problem};
+use serde_json::Value;
+use tokio::{sync::mpsc::unbounded_channel, task::spawn_blocking};
 
 use crate::{
     compose_file::{self, Converted, Purpose, Request},

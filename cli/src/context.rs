@@ -6,17 +6,17 @@ mod login;
 use std::{
     env,
     ffi::OsString,
-    fs, io,
-    io::Write,
+    fs,
+    io::{self, Write},
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
 };
 
 use gossip::tls::{ClientCredentials, TlsError};
-use placement::{
+use ledger::Role;
+use model::{
     ids::{CellId, Principal},
     job::name::is_label,
-    ledger::Role,
 };
 use serde::{Deserialize, Serialize};
 

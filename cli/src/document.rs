@@ -1,5 +1,5 @@
 //! Helpers for the JSON documents that nodes send. `--json` prints them unchanged, while other code parses
-//! them into the types in `wire::documents`.
+//! them into the types in `api::documents`.
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;

@@ -2,14 +2,17 @@
 
 use std::{env, fmt, io::ErrorKind, path::PathBuf, sync::Arc, time::Duration};
 
+use api::Request;
 use gossip::{
     client::{self, ClientError, ReplyStream},
     transport::{JoinError, OnRenewal},
 };
+use model::{
+    error::{ErrorCode, Refusal},
+    job::document::CREDENTIAL_VARIABLE,
+};
 use parking_lot::Mutex;
-use placement::{error::ErrorCode, job::document::CREDENTIAL_VARIABLE, ledger::Refusal};
 use tokio::{net::lookup_host, sync::watch, time::timeout};
-use wire::Request;
 
 use crate::context::{Login, MAX_NODES};
 

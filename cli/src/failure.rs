@@ -8,7 +8,7 @@ use std::{
 
 use agent::daemon::AgentError;
 use gossip::{client::ClientError, frame::FrameError};
-use placement::{error::ErrorCode, ledger::Refusal};
+use model::error::{ErrorCode, Refusal};
 use serde_json::{Value, json};
 
 use crate::{

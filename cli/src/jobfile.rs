@@ -15,7 +15,7 @@ use std::{
     path::Path,
 };
 
-use placement::job::{DocumentError, Job, monitoring::AlertFile};
+use model::job::{DocumentError, Job, monitoring::AlertFile};
 use serde_json::Value;
 
 use crate::printable::printable;

@@ -15,11 +15,9 @@ macro_rules! say {
     }};
 }
 
-mod address;
 mod args;
 #[cfg(test)]
 mod book;
-mod cell_files;
 mod commands;
 mod compose_file;
 mod configuration;
@@ -27,17 +25,14 @@ mod context;
 mod document;
 mod endpoint;
 mod failure;
+mod files;
 pub mod jobfile;
-mod names;
-mod new_file;
 mod output;
 mod printable;
 mod session;
-mod snapshot_file;
-mod times;
 mod token;
-mod trace;
 mod upload;
+mod values;
 
 use std::{ffi::OsString, process::ExitCode};
 
@@ -53,9 +48,9 @@ use crate::{args::Cli, failure::Failure, output::Output};
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.into_iter().collect();
     if let [_, verb, step @ ..] = args.as_slice()
-        && verb == commands::install::package::VERB
+        && verb == commands::nodes::install::package::VERB
     {
-        let result = commands::install::package::run(step);
+        let result = commands::nodes::install::package::run(step);
         return report(&Output::new(false), "run this step of the package", result, 1);
     }
     let matches = Cli::command().try_get_matches_from(&args);

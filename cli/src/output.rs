@@ -1,43 +1,20 @@
 //! The output of commands: JSON documents for programs, tables and sentences for people.
 
-pub(crate) mod advice;
-mod alert;
-pub(crate) mod audit;
-mod backup;
+pub(crate) mod access;
+pub(crate) mod backups;
 pub(crate) mod cell;
-mod context;
-mod copy;
-pub(crate) mod doctor;
-mod endpoint;
-mod event;
-mod freeze;
 mod grid;
-mod image;
-pub(crate) mod job;
-mod node;
+pub(crate) mod images;
+pub(crate) mod jobs;
+pub(crate) mod nodes;
+pub(crate) mod observe;
 pub(crate) mod overcommit;
 pub(crate) mod packing;
-pub(crate) mod past_usage;
-pub(crate) mod problems;
 mod progress;
-mod recovery;
-pub(crate) mod rotation;
-mod schedule;
-mod secret;
-mod sql;
 mod table;
-pub(crate) mod task;
-pub(crate) mod tolerance;
-pub(crate) mod top;
+pub(crate) mod tasks;
 mod units;
-mod update;
-pub(crate) mod upgrade;
-pub(crate) mod usage;
-mod user;
-mod volume;
-pub(crate) mod volume_files;
-pub(crate) mod whatif;
-pub(crate) mod why;
+pub(crate) mod volumes;
 
 use std::{
     cell::{Cell, RefCell},
@@ -47,58 +24,71 @@ use std::{
     time::SystemTime,
 };
 
-pub(crate) use placement::text::counted;
+use api::documents::{Coverage, List};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use wire::documents::{Coverage, List};
+
+use crate::{document, failure::Failure};
+
+pub(crate) use model::text::counted;
 
 pub(crate) use self::{
-    advice::{advice, applied, nothing_to_apply},
-    alert::{alerts, alerts_changed, metrics},
-    audit::{audit, audit_line},
-    backup::{
+    access::{
+        audit::{audit, audit_line},
+        context::{ContextCredentials, ContextItem, contexts},
+        secrets::{secret_changed, secrets},
+        user::{
+            amounts, bounds, granted, login_removed, quota_capacity, quota_changed, quota_removed, quotas,
+            token_removed, tokens, user_removed, users,
+        },
+    },
+    backups::{
         backed_up, backups, restore_plan, snapshot, snapshot_stored, store, taken, volumes_moved,
         volumes_restored,
     },
-    cell::cell,
-    context::{ContextCredentials, ContextItem, contexts},
-    copy::copied,
-    doctor::doctor,
-    endpoint::{endpoints, service},
-    event::{event_line, events, task_history},
-    freeze::{freeze_changed, freeze_note},
-    image::{images, logged_in, pruned, removed},
-    job::{environment, job, jobs, stacks, version},
-    node::{drain_notes, nodes},
+    cell::{
+        cell,
+        freeze::{freeze_changed, freeze_note},
+        recovery::{recovered, resolved},
+        rotation::rotation,
+        tolerance::tolerance,
+        upgrades::{aborted, finished, some_names, upgrade, upgrade_plan, upgrade_progress},
+    },
+    images::{images, logged_in, pruned, removed},
+    jobs::{
+        endpoint::{endpoints, service},
+        job::{environment, job, jobs, stacks, version},
+        update::{diff, history},
+    },
+    nodes::{drain_notes, nodes},
+    observe::{
+        advice::{advice, applied, nothing_to_apply},
+        alerts::{alerts, alerts_changed, metrics},
+        doctor::doctor,
+        event::{event_line, events, task_history},
+        past_usage::past_usage,
+        problems::{problem_list, problems},
+        sql::{sql_answer, sql_catalog},
+        top::{Line, NO_TERMINAL, ScreenSize, Sort, top},
+        usage::usage,
+        whatif::{more, whatif},
+        why::{fit, taken_back, why, why_job, why_no_tasks},
+    },
     overcommit::{overcommit, scored_resource},
     packing::{Packing, packing},
-    past_usage::past_usage,
-    problems::{problem_list, problems},
     progress::bar,
-    recovery::{recovered, resolved},
-    rotation::rotation,
-    secret::{secret_changed, secrets},
-    sql::{sql_answer, sql_catalog},
-    task::{task, tasks},
-    tolerance::tolerance,
-    top::{Line, NO_TERMINAL, ScreenSize, Sort, top},
+    tasks::{
+        copy::copied,
+        task::{task, tasks},
+    },
     units::describe_exit,
-    update::{diff, history},
-    upgrade::{aborted, finished, some_names, upgrade, upgrade_plan, upgrade_progress},
-    usage::usage,
-    user::{
-        amounts, bounds, granted, login_removed, quota_capacity, quota_changed, quota_removed, quotas,
-        token_removed, tokens, user_removed, users,
+    volumes::{
+        files::{volume_files, volume_files_deleted},
+        volumes, volumes_out_of_reach, volumes_removed, volumes_renamed, volumes_set_aside,
+        volumes_to_remove,
     },
-    volume::{
-        volumes, volumes_out_of_reach, volumes_removed, volumes_renamed, volumes_set_aside, volumes_to_remove,
-    },
-    volume_files::{volume_files, volume_files_deleted},
-    whatif::{more, whatif},
-    why::{fit, taken_back, why, why_job, why_no_tasks},
 };
 pub(crate) use crate::printable::printable;
-use crate::{document, failure::Failure};
 
 /// The logged-in user, whose jobs are shown without an owner prefix. It is unset on the local socket, where
 /// the user is `root`.

@@ -9,15 +9,15 @@ use std::{
     time::Duration,
 };
 
+use api::{Call, PROTOCOL, Reply, Request, calls::Declaration, documents::cell::freeze::Frozen};
 use gossip::{
     client::{ClientError, ReplyStream, StreamHalves},
     frame::FrameError,
 };
-use placement::ids::RequestId;
+use model::ids::RequestId;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
-use wire::{Call, PROTOCOL, Reply, Request, calls::Declaration, documents::freeze::Frozen};
 
 use crate::{
     document,

@@ -2,13 +2,13 @@
 
 use std::{future::pending, io, path::Path};
 
+use api::{Call, Reply};
 use gossip::frame;
 use serde_json::Value;
 use tokio::{
     fs::File,
     io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader, copy_buf},
 };
-use wire::{Call, Reply};
 
 use crate::{failure::Failure, session::Session};
 

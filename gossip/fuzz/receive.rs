@@ -1,24 +1,24 @@
 //! Passes the same bytes to everything that parses input from the network. Shared by the fuzzer and the replay of its
 //! corpus.
 
-use gossip::membership::StateSync;
 use std::{
     pin::pin,
     task::{Context, Poll, Waker},
     time::Duration,
 };
 
+use api::{Reply, Request};
 use foca::Header;
 use gossip::{
     frame::{self, FrameError},
-    membership::{Input, Membership, Output},
+    membership::{Input, Membership, Output, StateSync},
     peer::Peer,
     token::Token,
 };
-use placement::ids::NodeId;
+use model::ids::NodeId;
 use serde::{Serialize, de::DeserializeOwned};
 use wire::{
-    FromAgent, Hello, Reply, Request, ToAgent, Welcome,
+    FromAgent, Hello, ToAgent, Welcome,
     join::{JoinRequest, JoinResponse},
     peer_request::{ForwardedRequest, PeerRequest, PeerResponse},
 };

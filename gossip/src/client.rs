@@ -9,13 +9,13 @@ use std::{
     time::Duration,
 };
 
-use placement::{error::ErrorCode, ledger::Refusal};
+use api::{Reply, Request};
+use model::error::{ErrorCode, Refusal};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::UnixStream,
     time::timeout,
 };
-use wire::{Reply, Request};
 
 use crate::{
     frame::{self, FrameError},

@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use placement::ids::NodeId;
+use model::ids::NodeId;
 use tokio::{
     sync::{mpsc, watch},
     task::JoinSet,

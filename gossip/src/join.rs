@@ -5,15 +5,16 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use placement::{error::ErrorCode, ids::CellId, ledger::Refusal};
+use api::PROTOCOL;
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::CellId,
+};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::timeout;
-use wire::{
-    PROTOCOL,
-    join::{
-        CertificateRequest, JoinCredentials, JoinRequest, JoinResponse, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES,
-    },
+use wire::join::{
+    CertificateRequest, JoinCredentials, JoinRequest, JoinResponse, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES,
 };
 
 use crate::{

@@ -24,17 +24,17 @@ use std::{collections::BTreeMap, mem, net::SocketAddr, time::Duration};
 use foca::{
     AccumulatingRuntime, Foca, Message, NoCustomBroadcast, OwnedNotification, PostcardCodec, State, Timer,
 };
-use placement::{fnv::fnv1a, ids::NodeId};
+use model::{fnv::fnv1a, ids::NodeId};
 use rand_chacha::{
     ChaCha8Rng,
     rand_core::{Rng, SeedableRng},
 };
 
-pub use seen::{Health, MemberState, StateSync};
-pub use timing::MIN_SUSPICION;
-
 use self::{packet::Packet, suspicion::Suspicions};
 use crate::peer::Peer;
+
+pub use seen::{Health, MemberState, StateSync};
+pub use timing::MIN_SUSPICION;
 
 /// Time since an arbitrary fixed moment, on a monotonic clock.
 pub type Now = Duration;

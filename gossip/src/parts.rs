@@ -5,12 +5,13 @@
 //! JSON with named fields. Unknown kinds are ignored. The stream itself limits the output. Input is limited by
 //! acknowledgements (`INPUT_WINDOW_BYTES`), so that a signal never waits behind unread input.
 
-use placement::ledger::Refusal;
+use model::error::Refusal;
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-pub use wire::TerminalSize;
 
 use crate::frame::FrameError;
+
+pub use api::TerminalSize;
 
 /// Maximum length of a part.
 pub const MAX_PART_BYTES: usize = 64 << 10;

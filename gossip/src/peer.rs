@@ -2,7 +2,7 @@
 
 use std::{fmt, net::SocketAddr};
 
-use placement::ids::NodeId;
+use model::ids::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -11,7 +11,7 @@ mod verify;
 
 use std::{sync::Arc, time::SystemTime};
 
-use placement::ids::CellId;
+use model::ids::CellId;
 use ring::hmac;
 use rustls::{
     ClientConfig, ServerConfig,
@@ -34,7 +34,7 @@ pub(crate) use verify::Clients;
 pub use verify::{Servers, validity};
 
 /// ALPN protocol for connections on which both sides have a certificate of the cell.
-pub const ALPN: &[u8] = wire::PROTOCOL.as_bytes();
+pub const ALPN: &[u8] = api::PROTOCOL.as_bytes();
 /// ALPN protocol for clients with a token and no certificate. They may only join. It is the same in all major versions,
 /// so that a member can tell a client of another version why it is refused.
 pub(crate) const ALPN_JOIN: &[u8] = b"covey-join/1";

@@ -26,8 +26,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+use api::rotation::RenewedLogin;
 use bytes::Bytes;
-use placement::ids::{CellId, NodeId, Principal};
+use model::ids::{CellId, NodeId, Principal};
 use quinn::{
     ClientConfig, Connection, ConnectionError, ConnectionId, ConnectionIdGenerator, Endpoint, EndpointConfig,
     IdleTimeout, ServerConfig, TransportConfig, VarInt,
@@ -42,7 +43,7 @@ use tokio::{
     runtime::Handle,
     sync::{Semaphore, mpsc, oneshot, watch},
 };
-use wire::{PublicKey, rotation::RenewedLogin};
+use wire::PublicKey;
 
 use crate::{
     peer::Peer,

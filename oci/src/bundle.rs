@@ -12,21 +12,25 @@
 
 mod bind;
 
-use std::ffi::OsStr;
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _};
-use std::path::{Path, PathBuf};
+use std::{
+    ffi::OsStr,
+    fs::{self, File},
+    io::{self, Write as _},
+    os::unix::{
+        ffi::OsStrExt as _,
+        fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _},
+    },
+    path::{Path, PathBuf},
+};
 
+use oci_image::os::if_found;
+use oci_network::Attachment;
 use oci_spec::runtime::Spec;
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use crate::cgroup::{Limits, Placement};
 
 pub use self::bind::{Bind, BindKind};
-use crate::cgroup::{Limits, Placement};
-use crate::network::Attachment;
-use crate::os::if_found;
 pub use crate::pidfd::Process;
 
 /// The version that this build writes, and the newest that it can read.
@@ -412,5 +416,9 @@ fn overwrite(path: &Path, text: &[u8]) -> io::Result<()> {
 }
 
 #[cfg(test)]
-#[path = "bundle_tests.rs"]
 pub(crate) mod tests;
+
+/// The bundles in a directory; none if it cannot be listed.
+pub fn bundles_in(dir: &Path) -> impl Iterator<Item = Bundle> {
+    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| Bundle::at(entry.path()))
+}

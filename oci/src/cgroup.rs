@@ -22,17 +22,19 @@ mod pressure_trigger;
 mod tree;
 mod weights;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::ops::RangeInclusive;
-use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::{self, File},
+    io::{self, Write as _},
+    ops::RangeInclusive,
+    os::unix::fs::FileExt as _,
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
 
+use oci_image::os::if_found;
 use serde::{Deserialize, Serialize};
 
-use crate::os::if_found;
 use crate::pidfd;
 
 pub use devices::Device;
@@ -417,5 +419,4 @@ fn reread(file: &File) -> Option<String> {
 }
 
 #[cfg(test)]
-#[path = "cgroup/tests.rs"]
 mod tests;

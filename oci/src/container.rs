@@ -8,18 +8,25 @@ pub mod accepts_signal;
 mod fork_server;
 mod shim_process;
 
-use std::fs::File;
-use std::io;
-use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
-use std::path::Path;
+use std::{
+    fs::File,
+    io,
+    os::fd::{AsFd as _, AsRawFd as _, OwnedFd},
+    path::Path,
+};
 
-use nix::fcntl::{FcntlArg, fcntl};
-use nix::poll::{PollFd, PollFlags, poll};
+use nix::{
+    fcntl::{FcntlArg, fcntl},
+    poll::{PollFd, PollFlags, poll},
+};
+use oci_image::os::if_found;
 
-use crate::bundle::{self, Announcement, Bundle, ExitRecord, Process, State};
+use crate::{
+    bundle::{self, Announcement, Bundle, ExitRecord, Process, State},
+    cgroup, pidfd,
+};
+
 pub use crate::delete_tree::delete as delete_tree;
-use crate::os::if_found;
-use crate::{cgroup, pidfd};
 
 pub use accepts_signal::accepts_signal;
 pub use fork_server::ForkServer;

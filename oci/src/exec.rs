@@ -6,23 +6,33 @@
 
 pub(crate) mod message;
 
-use std::io::{self, Read as _};
-use std::os::fd::{AsRawFd as _, OwnedFd};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
-use std::time::Duration;
+use std::{
+    io::{self, Read as _},
+    os::fd::{AsRawFd as _, OwnedFd},
+    path::{Path, PathBuf},
+    process::{Child, Stdio},
+    time::Duration,
+};
 
-use nix::fcntl::OFlag;
-use nix::sys::socket::{Shutdown, setsockopt, shutdown, sockopt::ReceiveTimeout};
-use nix::sys::time::{TimeVal, TimeValLike as _};
+use nix::{
+    fcntl::OFlag,
+    sys::{
+        socket::{Shutdown, setsockopt, shutdown, sockopt::ReceiveTimeout},
+        time::{TimeVal, TimeValLike as _},
+    },
+};
+use oci_image::os;
 use serde::{Deserialize, Serialize};
 
-use crate::bundle::{Bundle, ExitRecord, Failure};
-use crate::container::{self, LiveRun};
-pub use crate::exit_status::ExitStatus;
-use crate::sealed::SealedBinary;
-use crate::{os, packet};
+use crate::{
+    bundle::{Bundle, ExitRecord, Failure},
+    container::{self, LiveRun},
+    packet,
+    sealed::SealedBinary,
+};
 use message::{AgentMessage, ExecRequest, HelperMessage, Operation};
+
+pub use crate::exit_status::ExitStatus;
 
 /// How long the helper may take to start the command. In a frozen container it would hang for ever.
 const START_TIMEOUT_S: i64 = 20;

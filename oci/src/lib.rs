@@ -7,15 +7,6 @@
 //! All calls block. This crate must not know about cells, jobs or tokio.
 
 // Images.
-pub mod binary;
-pub mod content;
-pub mod digest;
-pub mod disk;
-pub mod layers;
-pub mod layout;
-pub mod manifest;
-mod platform;
-pub mod reference;
 pub mod rootfs;
 
 // Containers.
@@ -28,11 +19,8 @@ pub mod dial;
 pub mod exec;
 mod exit_status;
 pub mod logs;
-pub mod network;
-mod os;
 mod packet;
 pub mod pidfd;
-pub mod processor;
 pub mod quota;
 mod sealed;
 pub mod seccomp;

@@ -3,12 +3,15 @@
 //! Each stream is one sequence of bytes. [`Chunk::offset`] is a position in it that stays valid when old segments are
 //! deleted. A reader learns how many bytes were deleted before it could read them.
 
-use std::fs::{self, File};
-use std::io::{self, Read as _, Seek as _, SeekFrom};
-use std::path::{Path, PathBuf};
+use std::{
+    fs::{self, File},
+    io::{self, Read as _, Seek as _, SeekFrom},
+    path::{Path, PathBuf},
+};
+
+use oci_image::os::if_found;
 
 use crate::bundle::Stream;
-use crate::os::if_found;
 
 /// Where to begin reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -183,5 +186,4 @@ fn tail(dir: &Path, stream: Stream, segments: &[Segment], lines: usize) -> Resul
 }
 
 #[cfg(test)]
-#[path = "logs_tests.rs"]
 mod tests;

@@ -1,13 +1,13 @@
 //! Pidfds: a file descriptor for a process. A signal sent through it can never reach a later process with the same
 //! pid.
 
-use std::fs;
-use std::io;
-use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::{
+    fs, io,
+    os::fd::{AsRawFd as _, OwnedFd},
+};
 
+use oci_image::os::{done, owned, tolerate};
 use serde::{Deserialize, Serialize};
-
-use crate::os::{done, owned, tolerate};
 
 /// Open a pidfd for `pid`. It polls as readable once the process has ended.
 ///

@@ -5,15 +5,17 @@
 //! Everything created in a directory with a project belongs to that project. Writes beyond the limit fail with
 //! `EDQUOT`.
 
-use std::fs::{self, File};
-use std::io;
-use std::os::fd::AsRawFd as _;
-use std::os::unix::fs::DirBuilderExt as _;
-use std::path::Path;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::{
+    fs::{self, File},
+    io,
+    os::{fd::AsRawFd as _, unix::fs::DirBuilderExt as _},
+    path::Path,
+    sync::atomic::{AtomicU32, Ordering},
+};
+
+use oci_image::os::{done, now_ms, tolerate};
 
 use crate::bundle::Bundle;
-use crate::os::{done, now_ms, tolerate};
 
 /// The quotas of one file system.
 #[derive(Debug)]

@@ -9,13 +9,15 @@ mod ranges;
 
 use std::collections::BTreeSet;
 
-use oci_spec::OciSpecError;
-use oci_spec::runtime::{
-    Capability, LinuxSeccomp, LinuxSeccompAction, LinuxSeccompArg, LinuxSeccompArgBuilder,
-    LinuxSeccompBuilder, LinuxSeccompOperator, LinuxSyscall, LinuxSyscallBuilder,
+use oci_image::processor::{Processor, THIS};
+use oci_spec::{
+    OciSpecError,
+    runtime::{
+        Capability, LinuxSeccomp, LinuxSeccompAction, LinuxSeccompArg, LinuxSeccompArgBuilder,
+        LinuxSeccompBuilder, LinuxSeccompOperator, LinuxSyscall, LinuxSyscallBuilder,
+    },
 };
 
-use crate::processor::{Processor, THIS};
 pub(crate) use filter::Filter;
 
 const ALLOWED: &str = "\
@@ -208,7 +210,7 @@ mod tests {
 
     #[test]
     fn the_profile_of_each_processor_compiles() {
-        for processor in [crate::processor::AMD64, crate::processor::ARM64] {
+        for processor in [oci_image::processor::AMD64, oci_image::processor::ARM64] {
             for name in processor.own_calls.split_whitespace() {
                 assert!(libseccomp::ScmpSyscall::from_name(name).is_ok(), "{name} would be ignored");
             }

@@ -62,5 +62,4 @@ fn wait() {
 }
 
 #[cfg(test)]
-#[path = "shim/pump_tests.rs"]
 mod pump_tests;

@@ -274,5 +274,4 @@ fn mounts(input: &SpecInput, host: &HostFeatures) -> Result<Vec<Mount>, OciSpecE
 }
 
 #[cfg(test)]
-#[path = "spec_tests.rs"]
 mod tests;

@@ -8,14 +8,17 @@ mod generated;
 
 use std::time::Instant;
 
-use generated::Random;
-use placement::{
+use model::{
     ids::NodeId,
     job::{Band, Job},
-    plan::{Plan, Planner},
     resources::{CPU, Resources},
+};
+use placement::{
+    plan::{Plan, Planner},
     simulate::{Cell, Policy, Task, compact},
 };
+
+use generated::Random;
 
 const NODES: usize = 10_000;
 const TASKS: u32 = 100_000;

@@ -8,15 +8,20 @@ mod nodes;
 
 use alloc::{collections::BTreeSet, vec::Vec};
 
-pub use self::nodes::carry_out;
-use crate::{
+use ledger::{Command, Ledger, UpdateState, UpdateStep};
+use model::{
+    error::Refusal,
     ids::{Generation, NodeId},
-    intent::{DesiredJob, Intent},
     job::update::Stage,
-    ledger::{Command, Ledger, Refusal, UpdateState, UpdateStep},
+};
+
+use crate::{
+    intent::{DesiredJob, Intent},
     plan::{Plan, PlannedStep, Planner},
     view::View,
 };
+
+pub use self::nodes::carry_out;
 
 /// Maximum number of plans in a forecast. This is more than enough to update the largest job one task at a
 /// time.

@@ -12,17 +12,18 @@ use alloc::{
     sync::Arc,
     vec::Vec,
 };
-use serde_json::Value;
 
-use self::changes::changes;
-use crate::{
+use ledger::{Freeze, JobRecord, Ledger, Recoveries, Update, UpdateState, Volumes};
+use model::{
     change::Change,
     ids::{JobKey, NodeId, TaskKey, Uid, Version},
     image::is_same_value,
     job::{Job, Kind, Template, document::with_job_settings, update::Stage},
-    ledger::{Freeze, JobRecord, Ledger, Recoveries, Update, UpdateState, Volumes},
     task::{Report, TaskSpec},
 };
+use serde_json::Value;
+
+use self::changes::changes;
 
 /// The reason given for leaving a task alone when its job was lost in a recovery.
 pub const HELD: &str = "held after a recovery: see `covey doctor`";

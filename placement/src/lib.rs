@@ -11,39 +11,16 @@
 #![no_std]
 extern crate alloc;
 
-pub mod capacity;
-pub mod change;
-pub mod error;
 pub mod feasible;
-pub mod fnv;
 pub mod forecast;
-pub mod ids;
-pub mod image;
 pub mod intent;
-pub mod job;
-pub mod ledger;
-pub mod node;
-pub mod obstacle;
-pub mod open_enum;
 pub mod plan;
-pub mod preemption;
-pub mod resources;
 mod search;
-pub mod shared_map;
 pub mod simulate;
 mod table;
-pub mod task;
-pub mod text;
-pub mod time;
 pub mod timed;
-pub mod version;
 pub mod view;
 pub mod volume_affinity;
 pub mod voters;
 pub mod whatif;
 pub mod why;
-
-/// Whether a value equals its default. Used with `skip_serializing_if`.
-pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
-}

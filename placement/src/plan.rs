@@ -11,47 +11,41 @@ mod choose;
 mod copies;
 mod directory;
 mod disruption;
-mod earlier_limits;
 mod freeze;
-mod lost_nodes;
 mod max_per;
 mod missing;
-mod node_avoidance;
+pub(crate) mod moves;
 mod pending;
 mod planner;
 mod preempt;
-pub mod preview;
-mod rebalance;
-mod replace;
 mod request;
 mod settle;
-mod shutdown;
-mod slow_nodes;
-mod start_first;
 mod strict;
 pub mod system;
-mod update_in_place;
-mod update_step;
+pub(crate) mod updates;
 mod volumes;
 
 use alloc::{collections::BTreeMap, string::String, sync::Arc, vec::Vec};
 
-pub use self::{
-    node_avoidance::{current_failure, is_current},
-    pending::{Pending, PendingTasks},
-    planner::Planner,
-    preview::{TaskChange, TaskDiff, preview},
-};
-
-use crate::{
+use ledger::{Completion, UpdateStep};
+use model::{
     ids::{Generation, JobKey, NodeId, TaskKey, Uid, Version},
-    intent::Intent,
-    ledger::{Completion, UpdateStep},
     obstacle::Obstacle,
     preemption::Victim,
     resources::Resources,
     task::TaskSpec,
+};
+
+use crate::{
+    intent::Intent,
     view::{OpenOffer, View},
+};
+
+pub use self::{
+    moves::node_avoidance::{current_failure, is_current},
+    pending::{Pending, PendingTasks},
+    planner::Planner,
+    updates::preview::{TaskChange, TaskDiff, preview},
 };
 
 /// What to do now, and the reasons why some tasks cannot run.

@@ -10,16 +10,22 @@ mod spread;
 
 use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
 
-use self::class::{Cached, Class, Mode, Shape, Tier, Top};
-use self::spread::Crowd;
-pub(crate) use self::spread::Spread;
-use crate::{
+use model::{
     image::Pinned,
     job::{Job, Template},
     preemption::Victim,
+};
+
+use self::{
+    class::{Cached, Class, Mode, Shape, Tier, Top},
+    spread::Crowd,
+};
+use crate::{
     table::{Demand, Labels, RowSet, Scored, Table, least},
     view::View,
 };
+
+pub(crate) use self::spread::Spread;
 
 /// The class cache is cleared when it reaches this size. A class takes at most 200 bytes per block.
 const MAX_CLASSES: usize = 2048;

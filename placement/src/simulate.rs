@@ -8,14 +8,15 @@ pub mod compact;
 use alloc::{collections::BTreeMap, format, string::String, vec, vec::Vec};
 use core::str::FromStr;
 
-pub use self::{
-    cell::Cell,
-    compact::{Compaction, compact},
-};
-use crate::{
+use model::{
     ids::BadId,
     job::{Band, Job},
     resources::Resources,
+};
+
+pub use self::{
+    cell::Cell,
+    compact::{Compaction, compact},
 };
 
 /// A machine in the simulated cell.

@@ -18,23 +18,22 @@ use alloc::{
 };
 use core::ops::Range;
 
+use model::{
+    capacity::is_reclaimable, ids::NodeId, job::Band, node::TAINT, obstacle::Infeasible,
+    resources::Resources, task::Report,
+};
+
 use self::victims::{Holder, LEVELS};
+use crate::{
+    feasible::MAX_PORTS_PER_NODE,
+    view::{NodeStatus, NodeView, View},
+};
+
 pub(crate) use self::{
     labels::{Domains, Labels},
     row_set::{RowSet, bits, least, mask_of},
     score::{Scored, Scorer},
     victims::EvictionCost,
-};
-use crate::{
-    capacity::is_reclaimable,
-    feasible::MAX_PORTS_PER_NODE,
-    ids::NodeId,
-    job::Band,
-    node::TAINT,
-    obstacle::Infeasible,
-    resources::Resources,
-    task::Report,
-    view::{NodeStatus, NodeView, View},
 };
 
 pub(crate) const MAX_BLOCK_ROWS: usize = u64::BITS as usize;

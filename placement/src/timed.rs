@@ -3,10 +3,11 @@
 
 use alloc::vec::Vec;
 
+use ledger::{BatchFailure, RunTime, SkipCause, Skipped, TimedAction, TimedStep};
+use model::job::timing::{MAX_OPEN_RUNS, Missed, Overlap};
+
 use crate::{
     intent::{DesiredJob, Intent},
-    job::timing::{MAX_OPEN_RUNS, Missed, Overlap},
-    ledger::{BatchFailure, RunTime, SkipCause, Skipped, TimedAction, TimedStep},
     view::{NodeStatus, View},
 };
 

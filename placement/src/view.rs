@@ -9,11 +9,11 @@ use alloc::{
     vec::Vec,
 };
 
-use crate::{
+use ledger::{Holder, IndexName};
+use model::{
     capacity::FreeCapacity,
     ids::{Generation, JobKey, NodeId, TaskKey, Uid, Version},
     job::{Band, Kind},
-    ledger::{Holder, IndexName},
     node::{Allocations, NodeFinding, NodeInfo, SLOW_NODE},
     preemption::Victim,
     resources::Resources,
@@ -255,7 +255,7 @@ impl NodeView {
 
     /// Whether the label has this value or one of its aliases.
     pub fn has_label(&self, label: &str, value: &str) -> bool {
-        self.label(label).is_some_and(|has| crate::image::is_same_value(label, has, value))
+        self.label(label).is_some_and(|has| model::image::is_same_value(label, has, value))
     }
 
     /// All labels, detected ones and those of operators.

@@ -18,10 +18,10 @@ use alloc::{
     string::String,
     vec::Vec,
 };
-use derive_more::Display;
-use serde::{Deserialize, Serialize};
 
-use crate::ids::NodeId;
+use derive_more::Display;
+use model::ids::NodeId;
+use serde::{Deserialize, Serialize};
 
 /// A member of the roster, as the leader knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,24 +9,28 @@ use alloc::{
     string::{String, ToString},
     vec::Vec,
 };
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
-pub use self::more::{More, more};
-use crate::{
-    error::ErrorCode,
-    forecast::{Forecast, HasTime},
+use ledger::{Command, UpdateState, UpdateVerb};
+use model::{
+    error::{ErrorCode, Refusal},
     ids::{NodeId, TaskKey},
-    intent::Verdict,
-    ledger::{Command, Refusal, UpdateState, UpdateVerb},
     node::{Allocations, NodeInfo, PredictedUsage},
     open_enum::OpenEnum,
-    plan::Plan,
     resources::Resources,
     task::Report,
     text::truncate,
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    forecast::{Forecast, HasTime},
+    intent::Verdict,
+    plan::Plan,
     view::{NodeStatus, NodeView, View},
 };
+
+pub use self::more::{More, more};
 
 /// Maximum number of nodes that one query can add.
 pub const MAX_NEW_NODES: u32 = 1_000;
@@ -164,7 +168,7 @@ pub fn whatif(mut before: Forecast, scenario: &Scenario, has_time: HasTime<'_>) 
         let texts = rest.obstacles_of(key).iter().map(ToString::to_string).chain(remarks.remove(&key));
         let [node, to] = [old, new].map(|copy| copy.map(|(_, name, _)| name.to_string()));
         let evicted_by = evicted.remove(&key).map(|(job, index)| format!("{job}/{index}"));
-        let text = truncate(texts.collect::<Vec<_>>().join("; "), crate::obstacle::MAX_SHOWN_BYTES);
+        let text = truncate(texts.collect::<Vec<_>>().join("; "), model::obstacle::MAX_SHOWN_BYTES);
         let owner = job.owner.clone();
         let job = job.name.clone();
         let change = outcome.into();

@@ -21,24 +21,28 @@ use core::{
     cell::OnceCell,
     ops::{Range, RangeInclusive},
 };
+
+use ledger::UpdateState;
+use model::{
+    ids::JobKey,
+    job::{Template, update::Stage},
+    obstacle::{FrozenStep, Infeasible, Obstacle},
+    task::{Report, STOPPING_PREFIX, State},
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::{
+    feasible::Obstacles,
+    forecast::{Forecast, HasTime},
+    intent::{DesiredJob, Verdict},
+    plan::{Plan, plan},
+    view::NodeStatus,
+};
 
 pub use self::{
     cuts::exact_amount,
     fit::{Fit, fits},
-};
-use crate::{
-    feasible::Obstacles,
-    forecast::{Forecast, HasTime},
-    ids::JobKey,
-    intent::{DesiredJob, Verdict},
-    job::{Template, update::Stage},
-    ledger::UpdateState,
-    obstacle::{FrozenStep, Infeasible, Obstacle},
-    plan::{Plan, plan},
-    task::{Report, STOPPING_PREFIX, State},
-    view::NodeStatus,
 };
 
 /// Maximum number of distinct obstacle sets for which one query computes fixes.

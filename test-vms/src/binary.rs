@@ -31,7 +31,7 @@ fn build_directory() -> Result<PathBuf> {
     Ok(path)
 }
 
-/// The build stamp of this checkout's binaries, up to the ledger level. `agent/src/upgrade/binary.rs` defines its form.
+/// The build stamp of this checkout's binaries, up to the ledger level. `agent/control/src/upgrades/binary.rs` defines its form.
 const STAMP: &str = concat!("covey build stamp: ", env!("CARGO_PKG_VERSION"), " ");
 /// The size of a stamp, including the zeros at its end.
 const STAMP_BYTES: usize = 64;

@@ -7,11 +7,8 @@
 //! This crate only runs the built `covey` binary, as users do. It must not link the product's crates.
 
 pub mod binary;
-pub mod browser;
 pub mod cgroups;
-pub mod controller;
 pub mod debian;
-pub mod domains;
 mod error;
 pub mod guest;
 pub mod https;
@@ -19,17 +16,14 @@ pub mod image;
 pub mod jobs;
 pub mod lab;
 pub mod node;
-pub mod packages;
 pub mod process;
+pub mod programs;
 pub mod random;
-pub mod servers;
-pub mod sql;
 pub mod steady_load;
 pub mod threads;
 pub mod usage;
 pub mod vm;
 pub mod wait;
-pub mod webhook;
 
 pub use error::{Error, Result};
 

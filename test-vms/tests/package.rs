@@ -3,7 +3,7 @@
 
 use std::{path::Path, process::Command, time::Duration};
 
-use test_vms::{binary, controller::busybox_image, debian, lab::MODULES, vm::Vm};
+use test_vms::{binary, debian, lab::MODULES, programs::controller::busybox_image, vm::Vm};
 
 const TIMEOUT: Duration = Duration::from_secs(1800);
 const SCRIPT: &str = "touch /etc/covey-test-machine && bash /root/test /root/old.deb /root/new.deb";

@@ -7,13 +7,10 @@ pub mod observe;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use placement::{
-    job::monitoring::AlertSeverity,
-    ledger::{
-        Alert, AlertKey, AlertState, DeliveryFailure, Episode, Monitoring, PendingAlert, Receiver, Subject,
-        truncate,
-    },
+use ledger::{
+    Alert, AlertKey, AlertState, DeliveryFailure, Episode, Monitoring, PendingAlert, Receiver, Subject,
 };
+use model::{job::monitoring::AlertSeverity, text::truncate};
 
 /// An alert resolves once its condition has been false for this many milliseconds. The delay keeps it firing
 /// while a task moves.

@@ -6,10 +6,8 @@ pub mod proxy;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use placement::{
-    ids::CellId,
-    ledger::{Certificate, DomainRecord, DomainSettings, JobRecord, JobRoute, Ledger, Rotation},
-};
+use ledger::{Certificate, DomainRecord, DomainSettings, JobRecord, JobRoute, Ledger, Rotation};
+use model::ids::CellId;
 
 use crate::services::ServiceList;
 

@@ -8,14 +8,15 @@ use std::{
     str::FromStr,
 };
 
-use placement::{
+use api::EventRecord;
+use model::{
     ids::{Activation, BadId, Generation, JobKey, TaskKey, Version},
     job::{Band, Check, Health},
     node::{FailureRecord, IndexVolumes, NodeFinding},
     resources::Resources,
     task::{Cause, ResourcePressure, TaskSpec},
 };
-use wire::{EventRecord, FromAgent, Hello, SessionId, ToAgent, Welcome};
+use wire::{FromAgent, Hello, SessionId, ToAgent, Welcome};
 
 use crate::{
     device::Device,

@@ -1,9 +1,10 @@
 //! Eviction policy: how much memory and disk stays free for production, and which batch or free task ends when there is less.
-//! Readings in, decisions out. The loops that read the machine are in the agent (`agent/src/eviction`).
+//! Readings in, decisions out. The loops that read the machine are in the agent (`agent/node/src/eviction`).
 
 pub mod cpu_throttle;
 pub mod disk_pressure;
 pub mod disk_victims;
+pub mod log_retention;
 pub mod memory_pressure;
 pub mod snapshot;
 pub mod victims;

@@ -14,33 +14,19 @@
 //! `upgrade`, `problems`, `summary`.
 
 pub mod alerts;
-pub mod api;
 pub mod cell;
-pub mod copy_sources;
 pub mod device;
-pub mod doctor;
 pub mod domains;
 pub mod event;
 pub mod eviction;
-pub mod exposition;
-pub mod gate;
-pub mod history;
-pub mod log_retention;
+pub mod explain;
 pub mod metrics;
 pub mod node;
 pub mod place;
-pub mod problems;
 pub mod record;
 pub mod recovery;
-mod refusal;
 pub mod rotation;
-pub mod scraped;
 pub mod services;
-pub mod slowness;
-pub mod standby;
-pub mod summary;
 mod text;
-pub mod tolerance;
-pub mod upgrade;
-pub mod usage_summary;
-pub mod workers;
+pub mod upgrades;
+pub mod worker_reports;

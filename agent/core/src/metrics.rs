@@ -8,9 +8,13 @@
 //!   client writes.
 //! - openmetrics-parser has a licence that a static binary cannot comply with.
 
+pub mod exposition;
+pub mod gate;
+pub mod scraped;
+
 use std::borrow::Cow;
 
-use placement::job::selector::{LabelMatcher, MatchOp, Selector};
+use model::job::selector::{LabelMatcher, MatchOp, Selector};
 use regex::bytes::{Regex, RegexBuilder};
 
 /// The maximum total size of a selector's compiled regular expressions. This memory is not charged to the

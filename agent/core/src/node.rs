@@ -6,33 +6,24 @@
 //! brings the run closer to the goal. The state that users see is derived from the three.
 
 mod admit;
-mod alloc;
 mod cut_off;
 mod depends;
-mod devices;
 mod env;
-mod estimate;
-mod evict;
 mod failures;
-mod gate;
 mod health;
-mod oom;
-mod ports;
-mod preempt;
-mod profiles;
 mod reconcile;
+pub(crate) mod refusal;
 pub mod removed;
 mod report;
+pub mod resources;
 mod restore;
 mod run;
 mod serve;
 mod session;
 mod shutdown;
 mod strict;
-mod successor;
 mod task;
-mod update_in_place;
-mod usage;
+pub(crate) mod updates;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -40,7 +31,7 @@ use std::{
     sync::Arc,
 };
 
-use placement::{
+use model::{
     ids::{Activation, NodeId, TaskKey},
     job::Band,
     node::NodeInfo,
@@ -49,22 +40,20 @@ use placement::{
 };
 use wire::{AgentReport, PlacerCommand, ToAgent};
 
-pub(crate) use self::task::total_backoff_ms;
 use self::{
-    estimate::Estimation,
-    ports::Ports,
+    resources::{estimate::Estimation, history::History, ports::Ports, slowness::SlownessDetector},
     session::{Opening, Session},
     task::{Run, Stored, Task, Writing},
 };
-pub use self::{estimate::EstimatorConfig, shutdown::ShutdownProgress};
 use crate::{
     device::Device,
     event::{Action, Event, RunId, StoreChange, Ticket},
-    history::History,
     record::{CopyId, Trial},
     services::ServiceList,
-    slowness::SlownessDetector,
 };
+
+pub(crate) use self::task::total_backoff_ms;
+pub use self::{resources::estimate::EstimatorConfig, shutdown::ShutdownProgress};
 
 /// Time until a failed write is retried.
 const WRITE_RETRY_INTERVAL_MS: u64 = 1_000;

@@ -10,13 +10,11 @@
 //!   the two.
 //! - `node_liveness` combines the roster with membership.
 
+pub(crate) mod allocatable;
 mod brake;
-pub(crate) mod census;
-mod drain_status;
 mod freeze;
 mod instruct;
 mod jobs;
-mod last_reports;
 mod leaderless;
 pub mod lease;
 mod link;
@@ -24,14 +22,12 @@ pub mod node_liveness;
 mod preview;
 mod profiles;
 mod rebalance;
-mod rollout_status;
-mod rows;
 mod schedules;
 mod services;
 mod session;
+pub(crate) mod status;
 mod strict;
 mod timeouts;
-mod update_status;
 mod volumes;
 mod workers;
 
@@ -40,25 +36,28 @@ use std::{
     sync::Arc,
 };
 
-use placement::{
+use ledger::{Command, Completion, Ledger};
+use model::{
     ids::{Activation, JobKey, NodeId, TaskKey},
-    intent::{Intent, Verdict},
-    ledger::{Command, Completion, Ledger},
-    plan::{Plan, Planner},
     time::Now,
+};
+use placement::{
+    intent::{Intent, Verdict},
+    plan::{Plan, Planner},
     view::{NodeStatus, NodeView, View},
 };
 use wire::{FromAgent, SessionId, ToAgent};
 
-pub use leaderless::self_report;
+use self::status::last_reports;
+use crate::services::ServiceList;
 use link::Link;
+
+pub use self::status::rollout_status::RolloutStatus;
+pub use self::status::rows::{NodeRow, TaskRow};
+pub(crate) use self::status::update_status::needs_approval;
+pub use leaderless::self_report;
 pub use link::{MAX_OPENING_SESSIONS, MIN_SUSPICION_MS};
 pub use preview::preview_jobs;
-pub use rollout_status::RolloutStatus;
-pub use rows::{NodeRow, TaskRow};
-pub(crate) use update_status::needs_approval;
-
-use crate::services::ServiceList;
 
 /// The inputs of the placer.
 #[derive(Debug, Clone, PartialEq)]

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use placement::{
+use model::{
     ids::{Generation, JobKey, TaskKey, Version},
     job::{Kind, container::Network},
     preemption::Victim,

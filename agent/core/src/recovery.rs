@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use placement::{
-    error::ErrorCode,
+use ledger::{CellGeneration, Ledger};
+use model::{
+    error::{ErrorCode, Refusal},
     ids::NodeId,
-    ledger::{CellGeneration, Ledger, Refusal},
 };
 use wire::recovery::Standing;
 
@@ -119,7 +119,7 @@ pub fn names(ledger: &Ledger, nodes: impl IntoIterator<Item = NodeId>) -> Vec<St
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use placement::ledger::Member;
+    use ledger::Member;
 
     use super::*;
 

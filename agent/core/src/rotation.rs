@@ -3,10 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use placement::{
-    ids::{CellId, NodeId},
-    ledger::{Ledger, Rotation, RotationStage, RotationStep},
-};
+use ledger::{Ledger, Rotation, RotationStage, RotationStep};
+use model::ids::{CellId, NodeId};
 use wire::rotation::Authorities;
 
 /// How long a stage waits for a live node, in milliseconds. The timeout prevents a single node from keeping

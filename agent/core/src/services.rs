@@ -12,7 +12,7 @@ use std::{
     sync::Arc,
 };
 
-use placement::{
+use model::{
     ids::{JobKey, NodeId},
     job::stack::Condition,
     task::{Report, State},
@@ -185,7 +185,7 @@ fn fnv1a(bytes: &[u8]) -> u32 {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use placement::ids::{Generation, Version};
+    use model::ids::{Generation, Version};
 
     use super::*;
 

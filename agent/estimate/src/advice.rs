@@ -4,7 +4,7 @@
 //! that a task is OOM-killed within a day. Usage never shows what a task needed above its limit. So a task that is often at
 //! its limit gets a higher one, and a recommendation is never below the highest usage plus a margin.
 
-use placement::resources::{CPU, MEMORY, Resources};
+use model::resources::{CPU, MEMORY, Resources};
 
 use super::{
     histogram::HALF_LIFE_MS,

@@ -19,19 +19,16 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use agent_core::standby::MIN_LARGE_CELL_MEMBERS;
+use agent_core::cell::standby::MIN_LARGE_CELL_MEMBERS;
 use futures_util::{StreamExt, stream};
 use gossip::{
     peer::Peer,
     tls::{Authority, Credentials, Key},
 };
+use ledger::{Command, Expect, NodeLossSettings};
+use model::ids::{JobKey, NodeId};
 use nix::time::ClockId;
-use placement::{
-    ids::{JobKey, NodeId},
-    ledger::{Command, Expect, NodeLossSettings},
-    view::NodeStatus,
-    voters::VoterStep,
-};
+use placement::{view::NodeStatus, voters::VoterStep};
 use serde_json::json;
 use tokio::{sync::watch, time::sleep};
 
@@ -49,7 +46,7 @@ type Members = BTreeMap<NodeId, Peer>;
 
 fn main() {
     let count = std::env::args().nth(1).and_then(|text| text.parse().ok()).expect("usage: many_agents NODES");
-    agent::limits::prepare();
+    agent_node::machine::limits::prepare();
     let dir = tempfile::tempdir().unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(run(count, dir.path()));

@@ -10,21 +10,22 @@ use std::{
     time::Duration,
 };
 
-use agent::{
+use agent_core::cell::{
+    copy_sources::{CopySources, pull_delay},
+    standby::{MIN_LARGE_CELL_MEMBERS, standby_report},
+};
+use agent_member::{
     peers::Peers,
     session::{self, AgentEnd, ToPlacer},
     standby::OwnReport,
-};
-use agent_core::{
-    copy_sources::{CopySources, pull_delay},
-    standby::{MIN_LARGE_CELL_MEMBERS, standby_report},
 };
 use gossip::{
     peer::Peer,
     tls::Credentials,
     transport::{Event, StreamKind, Transport},
 };
-use placement::{ids::NodeId, ledger::level::LEVEL, task::State};
+use ledger::level::LEVEL;
+use model::{ids::NodeId, task::State};
 use tokio::{
     runtime::{Builder, Handle},
     sync::{mpsc::UnboundedSender, watch},

@@ -4,9 +4,12 @@ use std::{
     collections::BTreeSet, fs, net::SocketAddr, path::Path, sync::atomic::Ordering::Relaxed, time::Duration,
 };
 
-use agent::{
+use agent::daemon::{
+    membership::{ledger_copy, raft_transport},
+    placer::PlacerLoop,
+};
+use agent_member::{
     cell::Cell,
-    daemon::{ledger_copy, placer::PlacerLoop, raft_transport},
     journal::Journal,
     node_handle::{NodeHandle, NodeMsg},
     peers::Peers,
@@ -20,12 +23,10 @@ use gossip::{
     transport::{Event, Stream, StreamKind},
 };
 use history::History;
-use ledger::{LedgerHandle, Role};
-use placement::{
-    ids::NodeId,
-    ledger::{Answer, Command, Entry},
-    view::View,
-};
+use ledger::{Answer, Command, Entry};
+use model::ids::NodeId;
+use placement::view::View;
+use raft::{LedgerHandle, Role};
 use tokio::{
     runtime::{Builder, Runtime},
     sync::{mpsc::unbounded_channel, watch},

@@ -8,13 +8,13 @@ use std::{
     time::Instant,
 };
 
-use history::{Directory, sampler::Sampler};
-use placement::{ids::NodeId, job::Band};
-use wire::{
+use api::{
     EventRecord, JobName,
-    history::{Figures, Measured, Query, Subject},
-    series::{SeriesCall, Span, UsageSinceCall},
+    observe::series::{SeriesCall, Span, UsageSinceCall},
 };
+use history::{Directory, sampler::Sampler};
+use model::{ids::NodeId, job::Band};
+use wire::history::{Figures, Measured, Query, Subject};
 
 const TASKS: u32 = 50;
 const START_S: u64 = 1_777_852_800;

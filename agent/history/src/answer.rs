@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use placement::ids::NodeId;
-use tokio::task::JoinSet;
-use wire::{
+use api::{
     EventRecord,
-    history::{Answer, Figures, Measured, Query},
-    series::{Lines, PastUsageItem},
+    observe::series::{Lines, PastUsageItem},
 };
+use model::ids::NodeId;
+use tokio::task::JoinSet;
+use wire::history::{Answer, Figures, Measured, Query};
 
 /// The maximum number of nodes that one node contacts for a query.
 pub const FAN_OUT: usize = 16;

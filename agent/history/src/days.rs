@@ -6,14 +6,11 @@
 
 use std::collections::BTreeMap;
 
+use api::observe::series::{Amounts, PastUsageItem};
 use host::private_files;
-use placement::{fnv::fnv1a, ids::NodeId, job::Band};
+use model::{fnv::fnv1a, ids::NodeId, job::Band};
 use rusqlite::{Connection, OptionalExtension, Row, params};
-use wire::{
-    history::FileId,
-    series::{Amounts, PastUsageItem},
-    sql::DailySum,
-};
+use wire::{history::FileId, sql::DailySum};
 
 use crate::{
     directory::Directory,

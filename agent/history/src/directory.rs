@@ -10,12 +10,10 @@ use std::{
     time::Duration,
 };
 
+use api::EventRecord;
 use host::clock;
-use placement::ids::NodeId;
-use wire::{
-    EventRecord,
-    history::{Answer, Batch, FileId, KeptCopy, Position, Query},
-};
+use model::ids::NodeId;
+use wire::history::{Answer, Batch, FileId, KeptCopy, Position, Query};
 
 use crate::{
     answer::merge,

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use api::{EventRecord, EventsCall};
 use host::clock::{parse_rfc3339, rfc3339};
-use placement::{ids::base_name, ledger::truncate};
+use model::{ids::base_name, text::truncate};
 use rusqlite::{Connection, Result, Row, params};
 use serde_json::json;
-use wire::{EventRecord, EventsCall};
 
 use crate::number::{int, uint};
 

@@ -2,12 +2,10 @@
 
 use std::{fs, path::Path, time::Instant};
 
+use api::EventRecord;
 use host::private_files;
 use rusqlite::{Connection, OptionalExtension};
-use wire::{
-    EventRecord,
-    history::{Answer, Batch, FileId, Minute, Position, Query},
-};
+use wire::history::{Answer, Batch, FileId, Minute, Position, Query};
 
 use crate::{
     error::{Error, Result},

@@ -12,11 +12,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use api::EventRecord;
 use host::clock;
-use placement::ids::NodeId;
+use model::ids::NodeId;
 use tokio::sync::{Semaphore, oneshot, watch};
 use wire::{
-    EventRecord,
     history::{Answer, Batch, FileId, Position, Query},
     sql::{DailySum, Page, PageRequest},
 };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use placement::job::Band;
+use model::job::Band;
 use wire::history::{Measured, Subject};
 
 use crate::answer::{Peaks, add, mean};

@@ -9,14 +9,13 @@ use std::{
     path::Path,
 };
 
-use host::clock::rfc3339;
-use placement::{ids::NodeId, job::Band};
-use wire::{
+use api::{
     EventRecord, EventsCall,
-    history::{Answer, Figures, Measured, Query, Subject},
-    series::UsageSinceCall,
-    usage::UsageBy,
+    observe::{series::UsageSinceCall, usage::UsageBy},
 };
+use host::clock::rfc3339;
+use model::{ids::NodeId, job::Band};
+use wire::history::{Answer, Figures, Measured, Query, Subject};
 
 use crate::{
     Directory,

@@ -3,13 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use placement::{ids::base_name, job::Band};
-use rusqlite::{Connection, OptionalExtension, Result, Row, params, params_from_iter};
-use wire::{
-    history::{Figures, Measured, Minute, Subject},
+use api::observe::{
     series::{Amounts, PastUsageItem, SeriesCall, Span, UsageSinceCall},
     usage::UsageBy,
 };
+use model::{ids::base_name, job::Band};
+use rusqlite::{Connection, OptionalExtension, Result, Row, params, params_from_iter};
+use wire::history::{Figures, Measured, Minute, Subject};
 
 use crate::{
     answer::{Peaks, add, add_total},

@@ -3,8 +3,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use model::time::Now;
 use nix::time::{ClockId, clock_gettime};
-use placement::time::Now;
 
 /// The current time of both clocks.
 pub fn now() -> Now {

@@ -5,6 +5,9 @@
 
 pub mod clock;
 pub mod compact;
+pub mod own_thread;
 pub mod private_files;
+pub mod root_cause;
 pub mod supervision;
+pub mod sync;
 pub mod ticks;

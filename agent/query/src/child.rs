@@ -8,6 +8,7 @@ use std::{
     sync::Arc,
 };
 
+use model::error::{ErrorCode, Refusal};
 use nix::{
     sys::{
         prctl,
@@ -15,7 +16,6 @@ use nix::{
     },
     unistd::{Gid, Uid, alarm, setgid, setgroups, setuid},
 };
-use placement::{error::ErrorCode, ledger::Refusal};
 use serde::de::DeserializeOwned;
 
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use placement::{error::ErrorCode, ledger::Refusal};
+use model::error::{ErrorCode, Refusal};
 use rusqlite::{
     Connection, Error, Result,
     functions::FunctionFlags,
@@ -107,7 +107,7 @@ pub(crate) fn json(value: ValueRef<'_>) -> Value {
         ValueRef::Integer(number) => number.into(),
         ValueRef::Real(number) => number.into(),
         ValueRef::Text(text) => String::from_utf8_lossy(text).into_owned().into(),
-        ValueRef::Blob(bytes) => wire::hex(bytes).into(),
+        ValueRef::Blob(bytes) => api::hex(bytes).into(),
     }
 }
 

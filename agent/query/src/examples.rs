@@ -1,6 +1,6 @@
 //! Statements for common questions. The command line, the page and the book show them, and the scenario `sql` checks them.
 
-use wire::sql::SqlExample;
+use api::observe::sql::SqlExample;
 
 /// All examples. Their names are for `covey sql --example`.
 pub static EXAMPLES: [SqlExample; 10] = [

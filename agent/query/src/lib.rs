@@ -22,7 +22,7 @@ pub mod tables;
 mod tests;
 mod virtual_table;
 
-use wire::sql::{SqlCatalog, SqlColumn, SqlTable};
+use api::observe::sql::{SqlCatalog, SqlColumn, SqlTable};
 
 /// All tables and examples.
 pub fn catalog() -> SqlCatalog {

@@ -3,7 +3,7 @@
 
 use std::panic::RefUnwindSafe;
 
-use placement::{error::ErrorCode, ledger::Refusal};
+use model::error::{ErrorCode, Refusal};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use wire::sql::{Page, Scan};

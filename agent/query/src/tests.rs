@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use placement::ledger::Refusal;
+use model::error::Refusal;
 use rusqlite::{Connection, functions::FunctionFlags, types::Value as Sql};
 use serde_json::{Value, json};
 use wire::sql::{Condition, Page, Scan};

@@ -6,12 +6,10 @@ use std::{
     time::Duration,
 };
 
-use ledger::{Batch, LedgerView, RaftTransport, ResponseTracker, StateMachine, raft_config, track_responses};
+use ledger::{Answer, Entry, Ledger};
+use model::ids::NodeId;
 use openraft::{Config, EmptyNode, Membership, Raft, ServerState, SnapshotPolicy};
-use placement::{
-    ids::NodeId,
-    ledger::{Answer, Entry, Ledger},
-};
+use raft::{Batch, LedgerView, RaftTransport, ResponseTracker, StateMachine, raft_config, track_responses};
 use tokio::sync::oneshot;
 
 use super::{

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use ledger::{Disk, DiskChange, DiskError, MetaKey};
+use raft::{Disk, DiskChange, DiskError, MetaKey};
 
 use super::runtime::{chance, now, random_in, sleep_until};
 

@@ -7,9 +7,10 @@ use std::{
     time::Duration,
 };
 
-use ledger::{Batch, LedgerTypeConfig, RaftCallError, SendRpc, VoterUnreachable, handle_rpc};
+use ledger::Answer;
+use model::ids::NodeId;
 use openraft::{EmptyNode, Raft, impls::OneshotResponder};
-use placement::{ids::NodeId, ledger::Answer};
+use raft::{Batch, LedgerTypeConfig, RaftCallError, SendRpc, VoterUnreachable, handle_rpc};
 
 use super::{
     raft_runtime::SimRuntime,

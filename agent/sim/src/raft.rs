@@ -9,10 +9,8 @@ use std::{
     time::Duration,
 };
 
-use placement::{
-    ids::{CellId, NodeId, Principal, RequestId},
-    ledger::{Answer, Command, Entry, RequestStamp},
-};
+use ledger::{Answer, Command, Entry, RequestStamp};
+use model::ids::{CellId, NodeId, Principal, RequestId};
 
 use super::{
     cell::{Cell, propose},

@@ -10,13 +10,11 @@ use std::{
     time::Duration,
 };
 
-use ledger::{ResponseTracker, VoterChangeError, change_voters, voter_set};
+use ledger::{Command, Entry};
+use model::ids::{CellId, NodeId};
 use openraft::Raft;
-use placement::{
-    ids::{CellId, NodeId},
-    ledger::{Command, Entry},
-    voters::{Candidate, ReplaceTimeouts, VoterStep, next_step, target_size},
-};
+use placement::voters::{Candidate, ReplaceTimeouts, VoterStep, next_step, target_size};
+use raft::{ResponseTracker, VoterChangeError, change_voters, voter_set};
 
 use super::{
     cell::{Cell, propose},

@@ -2,45 +2,46 @@
 
 use std::{collections::BTreeMap, mem::take, net::SocketAddr, sync::Arc};
 
+use agent_control::upgrades::{self, Upgrades};
 use agent_core::{
     event::{Action, FoundRun, RunId},
-    history::History,
-    node::NodeCore,
+    node::{NodeCore, resources::history::History},
+};
+use agent_images::{Images, Timing, registry::Registries};
+use agent_member::{
+    audit::Audit,
+    dir::{io_error, quarantine},
+    identity::{Identity, IdentityHandle},
+    removed,
+    settings::TASK_PORTS,
+};
+use agent_node::{
+    devices::Sources,
+    discovery::{self, Withdrawal},
+    event_loop::NodeLoop,
+    logs::RetainedLogs,
+    machine::{self, labels},
+    measure,
+    network::{firewall::Firewall, task_dns::TaskDns},
+    retained_files::RetainedFiles,
+    runner::{Containers, Runner, Storage, TaskFiles},
+    volumes::{Volumes, anonymous::AnonymousVolumes},
 };
 use host::{clock, private_files};
-use oci::{
-    cgroup::Tree,
-    container::ForkServer,
-    network::{NamespacePool, Networks, NodeAccess},
-    quota::Quotas,
-};
-use placement::{ids::NodeId, node::NodeInfo, resources::Resources};
+use model::{ids::NodeId, node::NodeInfo, resources::Resources};
+use oci::{cgroup::Tree, container::ForkServer, quota::Quotas};
+use oci_network::{NamespacePool, Networks, NodeAccess};
 use tokio::sync::{
     Notify,
     mpsc::{UnboundedReceiver, unbounded_channel},
     watch,
 };
 
-use super::{AgentError, Ready, node::NodeLoop, open::Opened, placer::PlacerLoop};
+use super::{AgentError, Ready, open::Opened, placer::PlacerLoop};
 use crate::{
-    audit::Audit,
-    config::{Config, TASK_PORTS},
-    devices::Sources,
-    dir::{io_error, quarantine},
-    discovery::{self, Withdrawal},
-    firewall::Firewall,
+    config::Config,
     https,
-    identity::{Identity, IdentityHandle},
-    images::{Images, Timing, registry::Registries},
-    labels,
-    logs::RetainedLogs,
-    machine, measure, removed,
-    retained::RetainedFiles,
-    runner::{Containers, Runner, Storage, TaskFiles},
     server::{Intake, Services},
-    task_dns::TaskDns,
-    upgrade::{self, Upgrades},
-    volumes::{Volumes, anonymous::AnonymousVolumes},
 };
 
 /// The components of an agent, built from an `Opened` and ready to start.
@@ -60,7 +61,7 @@ pub(super) fn assemble(config: &Config, opened: &mut Opened) -> Result<Agent, Ag
     let Opened { dir, identity, tree, content, node, addr, cell, journal, warnings, .. } = opened;
     let (https, https_port) = https::open(&config.http, dir, (&identity.name, addr.ip()))?.unzip();
     let mut info = info(config, identity, tree, *addr);
-    info.labels.extend(https.as_ref().map(|site| (placement::node::HTTPS.to_owned(), site.address.clone())));
+    info.labels.extend(https.as_ref().map(|site| (model::node::HTTPS.to_owned(), site.address.clone())));
     warnings.extend(machine::capacity_warnings(&info.capacity, &config.capacity));
     let registries = Registries::open(config.registries.clone(), &dir.join("registries.json"))?;
     let content = content.clone();
@@ -139,7 +140,7 @@ fn restore_core(
         first_port: first_port(identity.node),
         restored_from_backup: state.restored,
         after_boot: state.after_boot,
-        devices: Sources::of(config).find(warnings),
+        devices: Sources::new(&config.devices, &config.capacity).find(warnings),
         estimator: measure::learned::read(config.estimate, state.learned, warnings),
         services: discovery::read(dir.path()),
     };
@@ -165,8 +166,8 @@ fn info(config: &Config, identity: &Identity, tree: &Tree, addr: SocketAddr) -> 
         id: identity.node,
         name: identity.name.clone(),
         addr: addr.to_string(),
-        version: upgrade::version().to_string(),
-        ledger_level: ledger::known_level(),
+        version: upgrades::version().to_string(),
+        ledger_level: raft::known_level(),
         labels,
         capacity,
         images: Default::default(),
@@ -225,7 +226,7 @@ fn containers(
         dns: TaskDns::new(store.clone(), identity.node, identity.cell_name.clone()),
         spares: NamespacePool::default(),
         limited_starts: Notify::default(),
-        deadlines: crate::runner::Deadlines::default(),
+        deadlines: agent_node::runner::Deadlines::default(),
         pauses: Default::default(),
         files,
         identities: Default::default(),

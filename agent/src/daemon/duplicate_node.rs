@@ -12,15 +12,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use gossip::transport;
-use placement::ids::NodeId;
-
-use super::AgentError;
-use crate::{
-    config::{Config, SOCKET},
+use agent_member::{
     dir::{self, DataDir},
     identity::Identity,
+    settings::SOCKET,
 };
+use gossip::transport;
+use model::ids::NodeId;
+
+use super::AgentError;
+use crate::config::Config;
 
 /// `DIR/address.json`: the last address of this node, or of the node whose directory was copied.
 fn path(dir: &DataDir) -> PathBuf {

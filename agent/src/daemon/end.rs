@@ -8,6 +8,11 @@ use std::{
     time::Duration,
 };
 
+use agent_member::{
+    dir::{DataDir, DirError, io_error},
+    journal::Journal,
+};
+use agent_node::{discovery, measure, orphans::record, recording::history_file, volumes::Volumes};
 use gossip::driver::Driver;
 use tokio::{
     task::{AbortHandle, spawn_blocking},
@@ -15,9 +20,7 @@ use tokio::{
 };
 
 use super::{AgentError, duplicate_node};
-use crate::{
-    dir::DataDir, discovery, history_file, journal::Journal, measure, orphans::record, server::Services,
-};
+use crate::server::Services;
 
 /// Time from SIGTERM to SIGKILL for the containers of a throw-away cell.
 const DEV_GRACE_PERIOD: Duration = Duration::from_secs(2);
@@ -27,7 +30,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// saved periodically.
 const USAGE_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) enum End {
+pub(crate) enum End {
     /// A signal was received.
     Told,
     /// The process executes the binary at this path.
@@ -138,14 +141,22 @@ impl Running {
             End::Upgrade(path) => {
                 // The new agent would not reap this child.
                 containers.server.stop();
-                Err(AgentError::Io { what: "run", source: crate::upgrade::execute(&path, true), path })
+                Err(AgentError::Io {
+                    what: "run",
+                    source: agent_control::upgrades::execute(&path, true),
+                    path,
+                })
             }
             End::NewRole | End::NewAddress(_) => {
                 let path = containers.exe.clone();
                 containers.server.stop();
-                Err(AgentError::Io { what: "run", source: crate::upgrade::execute(&path, false), path })
+                Err(AgentError::Io {
+                    what: "run",
+                    source: agent_control::upgrades::execute(&path, false),
+                    path,
+                })
             }
-            End::Left => Ok(dir.forget_cell()?),
+            End::Left => Ok(forget_cell(&dir)?),
             // The cell does not know the containers that ran here, and starts their tasks elsewhere. The next
             // start first checks the address of the duplicate node.
             End::DuplicateNode(addr) => {
@@ -155,4 +166,11 @@ impl Running {
             End::Fault(why) => Err(AgentError::Part(why)),
         }
     }
+}
+
+/// Removes everything that ties the data directory to the cell that the node has left.
+pub(super) fn forget_cell(dir: &DataDir) -> Result<(), DirError> {
+    let volumes = dir.join("volumes");
+    Volumes::new(volumes.clone()).forget_generations().map_err(io_error("change", &volumes))?;
+    dir.forget_cell()
 }

@@ -2,18 +2,18 @@
 
 use std::{error::Error as _, io, iter, net::SocketAddr, path::PathBuf};
 
-use gossip::{driver, token::BadToken};
-use ledger::{DiskError, ProposeError};
-
-use crate::{
+use agent_images::registry::RegistriesError;
+use agent_member::{
     dir::{self, DirError},
     identity::IdentityError,
-    images::registry::RegistriesError,
     join::JoinError,
-    runner::ScanError,
-    server::ServerError,
     store::StoreError,
 };
+use agent_node::runner::ScanError;
+use gossip::{driver, token::BadToken};
+use raft::{DiskError, ProposeError};
+
+use crate::server::ServerError;
 
 /// Why an agent could not start or had to exit.
 #[derive(Debug, thiserror::Error)]
@@ -48,7 +48,7 @@ pub enum AgentError {
     #[error(transparent)]
     Registries(#[from] RegistriesError),
     #[error("cannot open the images: {0}")]
-    Images(#[from] oci::content::Error),
+    Images(#[from] oci_image::content::Error),
     #[error(transparent)]
     Server(#[from] ServerError),
     #[error(transparent)]
@@ -58,7 +58,7 @@ pub enum AgentError {
     #[error(transparent)]
     ForkServer(Box<oci::container::Error>),
     #[error("invalid name for the built-in image: {0}")]
-    Hello(#[source] oci::reference::ParseError),
+    Hello(#[source] oci_image::reference::ParseError),
     #[error(transparent)]
     Scan(#[from] ScanError),
     #[error("the agent cannot start: an internal error occurred, and its log has the details")]
@@ -74,7 +74,7 @@ pub enum AgentError {
     )]
     Port { addr: SocketAddr, source: io::Error },
     #[error("cannot keep a copy of the ledger: {0}")]
-    Copy(#[from] ledger::CopyError),
+    Copy(#[from] raft::CopyError),
     #[error("this node's certificate: {0}")]
     Credentials(#[from] gossip::tls::TlsError),
 }

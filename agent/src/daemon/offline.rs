@@ -3,16 +3,19 @@
 
 use std::{net::UdpSocket, path::Path};
 
-use oci::{bundle::Bundle, cgroup::OtherNode, container::LiveRun};
-
-use super::{AgentError, duplicate_node, open};
-use crate::{
-    config::Config,
+use agent_member::{
     dir::{DataDir, IDENTITY, read_json},
     identity::Identity,
-    orphans,
-    runner::{TaskFiles, bundles_in},
 };
+use agent_node::{orphans, runner::TaskFiles};
+use oci::{
+    bundle::{Bundle, bundles_in},
+    cgroup::OtherNode,
+    container::LiveRun,
+};
+
+use super::{AgentError, duplicate_node, open};
+use crate::config::Config;
 
 /// Reads the identity of the node in a data directory, even while its agent is running. Returns `None` if the
 /// directory belongs to no cell.

@@ -9,39 +9,42 @@ use std::{
 };
 
 use agent_core::event::Event;
+use agent_member::{
+    cell::Cell,
+    dir::{DataDir, THROW_AWAY, format, quarantine, reserve},
+    identity::Identity,
+    join,
+    journal::Journal,
+    node_handle::{NodeHandle, NodeMsg},
+    peers::Peers,
+    session,
+    store::{Store, StoredState},
+};
+use agent_node::{machine::limits, measure, recording};
 use gossip::{
     driver::{self, Driver, Settings},
     token::Token,
 };
 use history::History;
 use host::{clock, supervision::unsupervised};
-use ledger::{LedgerCopy, LedgerHandle, ProposeError, known_level};
+use ledger::{Command, Entry};
+use model::ids::Activation;
 use nix::{ifaddrs::getifaddrs, net::if_::InterfaceFlags};
 use oci::cgroup::Tree;
-use placement::{
-    ids::Activation,
-    ledger::{Command, Entry},
-};
+use raft::{LedgerCopy, LedgerHandle, ProposeError, known_level};
 use tokio::{
     net::UnixListener,
     sync::mpsc::{UnboundedReceiver, unbounded_channel},
     task::spawn_blocking,
 };
 
-use super::{AgentError, duplicate_node, error::is_ledger_damage, member_events, own_ports, raft_transport};
-use crate::{
-    cell::Cell,
-    config::Config,
-    dir::{DataDir, THROW_AWAY, format, quarantine, reserve},
-    identity::Identity,
-    join,
-    journal::Journal,
-    limits, measure,
-    node_handle::{NodeHandle, NodeMsg},
-    peers::Peers,
-    recording, server, session,
-    store::{Store, StoredState},
+use super::{
+    AgentError, duplicate_node,
+    error::is_ledger_damage,
+    membership::{member_events, raft_transport},
+    own_ports,
 };
+use crate::{config::Config, server};
 
 /// Selects a program for the `hello:1` image other than the agent's own binary. `make test` sets it, because
 /// copying the large unoptimised binary into each agent's image would take a third of the test time.
@@ -62,7 +65,7 @@ pub(super) struct Opened {
     pub(super) identity: Identity,
     pub(super) listener: UnixListener,
     pub(super) tree: Tree,
-    pub(super) content: Arc<oci::content::Store>,
+    pub(super) content: Arc<oci_image::content::Store>,
     pub(super) store: Store,
     pub(super) state: StoredState,
     /// Sends messages to the node's loop, which reads them from `inbox`.
@@ -81,13 +84,14 @@ pub(super) struct Opened {
 pub(super) async fn open(config: &Config) -> Result<Opened, AgentError> {
     let dir = DataDir::open(&config.data)?;
     format::check_level(dir.path(), known_level())?;
-    let is_new =
-        ![crate::dir::IDENTITY, "ledger.redb", "agent.redb"].iter().any(|name| dir.join(name).exists());
+    let is_new = ![agent_member::dir::IDENTITY, "ledger.redb", "agent.redb"]
+        .iter()
+        .any(|name| dir.join(name).exists());
     let opened = open_in(config, dir).await;
     if opened.is_err() && is_new && config.join.is_empty() {
         // Otherwise the next start would continue the cell that this one began to create, even if it should join
         // another one.
-        DataDir::open(&config.data)?.forget_cell()?;
+        super::end::forget_cell(&DataDir::open(&config.data)?)?;
     }
     opened
 }
@@ -101,7 +105,7 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
     }
     let identity = enter(config, &dir).await?;
     duplicate_node::refuse(&dir, &identity).await?;
-    let is_worker = super::role::tidy(&dir, &identity)?;
+    let is_worker = super::membership::role::tidy(&dir, &identity)?;
     let listener = server::listen(&config.socket).await?;
     let (tree, problems) = Tree::open_below(&identity.node.to_string(), config.cgroup.as_deref());
     warnings.extend(problems.iter().map(|w| format!("{}: {} ({})", w.problem, w.effect, w.hint)));
@@ -317,14 +321,14 @@ fn first_address() -> Ipv4Addr {
 async fn content(
     config: &Config,
     dir: &DataDir,
-) -> Result<(Arc<oci::content::Store>, Option<String>), AgentError> {
+) -> Result<(Arc<oci_image::content::Store>, Option<String>), AgentError> {
     let exe = std::env::var_os(HELLO_VARIABLE).map_or_else(|| config.exe.clone(), Into::into);
     let path = dir.join("content");
     let opened = spawn_blocking(move || {
-        let store = oci::content::Store::open(&path)?;
+        let store = oci_image::content::Store::open(&path)?;
         let name = HELLO.parse().map_err(AgentError::Hello)?;
-        let hello = oci::binary::Binary { exe: &exe, name: "hello", cmd: &[] };
-        let made = oci::binary::image_from_binary(&store, &hello, &name);
+        let hello = oci_image::binary::Binary { exe: &exe, name: "hello", cmd: &[] };
+        let made = oci_image::binary::image_from_binary(&store, &hello, &name);
         let trouble = made.err().map(|error| format!("the image {HELLO} cannot be created: {error}"));
         Ok((Arc::new(store), trouble))
     });

@@ -16,16 +16,25 @@ use agent_core::place::{
     lease::{LeaderObservation, LeaseStep, PlacerLease},
     node_liveness::NodeLiveness,
 };
+use agent_member::{
+    cell::{Acting, Cell},
+    journal::Journal,
+    node_handle::NodeHandle,
+    placer_handle::{PlacerHandle, PlacerMsg},
+    session::PlacerEnd,
+    silent_machine,
+    standby::is_large,
+};
 use host::{
     clock,
     ticks::{instant_at, next_tick},
 };
-use ledger::Role;
-use placement::{
+use ledger::{Answer, Command, Member};
+use model::{
     ids::{Activation, NodeId},
-    ledger::{Answer, Command, Member},
     shared_map::SharedMap,
 };
+use raft::Role;
 use tokio::{
     sync::{
         Semaphore,
@@ -36,16 +45,6 @@ use tokio::{
     time::{Instant, sleep_until, timeout_at},
 };
 use wire::{SessionId, ToAgent};
-
-use crate::placer_handle::{PlacerHandle, PlacerMsg};
-use crate::{
-    cell::{Acting, Cell},
-    journal::Journal,
-    node_handle::NodeHandle,
-    session::PlacerEnd,
-    silent_machine,
-    standby::is_large,
-};
 
 /// The task that owns the placer's core, its lease, and its sessions with the agents.
 pub struct PlacerLoop {

@@ -3,6 +3,26 @@
 
 use std::{path::Path, sync::Arc};
 
+use agent_control::{
+    rotation,
+    upgrades::{self, level},
+};
+use agent_member::{
+    audit, certificates,
+    dir::{SURPLUS, reserve},
+    removed,
+};
+use agent_node::{
+    devices,
+    discovery::{self, Discovery},
+    eviction::{self, Snapshots, memory::Parts, signals::Signals},
+    leftovers::Leftovers,
+    measure,
+    metrics::gates,
+    orphans,
+    recording::{self, history_file},
+    volumes::{self, anonymous},
+};
 use host::supervision::Supervisor;
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -10,21 +30,14 @@ use super::{
     Ready,
     assemble::Agent,
     end::{End, Running},
-    ledger_copy, member_events,
+    membership::{ledger_copy, member_events, role, voters},
     open::Opened,
-    role, streams, voters,
+    streams,
 };
 use crate::{
-    audit, certificates,
     config::Config,
-    devices,
-    dir::{SURPLUS, reserve},
-    discovery::{self, Discovery},
-    eviction::{self, Snapshots, memory::Parts, signals::Signals},
-    gates, history_file, images, measure, memory, orphans, recording, removed, rotation,
+    memory,
     server::{self, Services},
-    upgrade::{self, level},
-    volumes::{self, anonymous},
 };
 
 impl Agent {
@@ -76,7 +89,10 @@ impl Agent {
         );
         supervisor.spawn("history", history_file::run(node.clone(), store.clone(), journal.clone()));
         supervisor.spawn("measurements", measure::run(containers.clone(), node.clone(), journal.clone()));
-        supervisor.spawn("devices", devices::watch(devices::Sources::of(config), node.clone()));
+        supervisor.spawn(
+            "devices",
+            devices::watch(devices::Sources::new(&config.devices, &config.capacity), node.clone()),
+        );
         supervisor.spawn("containers", containers.clone().maintain());
         supervisor.spawn("self-check", server::self_check::run(services.clone()));
         supervisor.spawn("own memory", memory::trim_periodically());
@@ -95,7 +111,7 @@ impl Agent {
         supervisor.spawn("sockets of tasks", server::serve_tasks(services.clone()));
         let requests = supervisor.spawn("requests", server::serve(listener, services.clone()));
 
-        journal.node("agent_started", format!("covey {} started", upgrade::version()));
+        journal.node("agent_started", format!("covey {} started", upgrades::version()));
         if is_removed {
             removed::begin(identity, node, journal);
         }
@@ -108,7 +124,7 @@ impl Agent {
 
 /// Starts the components that maintain the proxy and the domain certificates while this node is the placer.
 fn start_domains(supervisor: &Supervisor, services: &Services) {
-    let keeper = crate::domains::Keeper {
+    let keeper = agent_control::domains::Keeper {
         cell: services.cell.clone(),
         identity: services.identity.clone(),
         journal: services.journal.clone(),
@@ -124,7 +140,8 @@ fn start_domains(supervisor: &Supervisor, services: &Services) {
 fn start_recording(supervisor: &Supervisor, services: &Arc<Services>, tasks: Snapshots) {
     let Services { node, cell, journal, .. } = &**services;
     supervisor.spawn("usage samples", recording::sample(node.clone(), journal.clone(), cell.clone()));
-    supervisor.spawn("daily sums", crate::daily_sums::maintain_sums(journal.history().clone(), cell.clone()));
+    supervisor
+        .spawn("daily sums", recording::daily_sums::maintain_sums(journal.history().clone(), cell.clone()));
     supervisor.spawn("history copies", recording::replicate(journal.clone(), cell.clone()));
     supervisor.spawn("backups", server::backups::schedule::run(services.clone()));
     let address_of = services.containers.addresses();
@@ -135,7 +152,7 @@ fn start_recording(supervisor: &Supervisor, services: &Arc<Services>, tasks: Sna
 /// Starts the components for upgrades and recovery. `dir` is the data directory.
 fn start_upgrades_and_recovery(supervisor: &Supervisor, services: &Arc<Services>, dir: &Path) {
     let Services { upgrades, cell, placer, .. } = &**services;
-    supervisor.spawn("upgrades", upgrade::roll::run(upgrades.clone(), placer.clone()));
+    supervisor.spawn("upgrades", upgrades::roll::run(upgrades.clone(), placer.clone()));
     // These two tasks are not supervised, because they finish when their work is done.
     tokio::spawn(level::follow(cell.clone(), dir.to_path_buf(), upgrades.known_since.clone()));
     tokio::spawn(upgrades.clone().end_trial());
@@ -155,7 +172,7 @@ fn start_cell(supervisor: &Supervisor, services: &Services, ends: UnboundedSende
         supervisor.spawn("audit copies", audit::replicate(services.audit.clone(), cell()));
     }
     supervisor.spawn("elections", voters::manage_candidacy(cell()));
-    supervisor.spawn("early elections", super::early_election::run(cell()));
+    supervisor.spawn("early elections", super::membership::early_election::run(cell()));
     supervisor.spawn("authority", voters::drop_authority_when_demoted(cell(), identity()));
     supervisor.spawn("rotation", rotation::follow(cell(), identity(), journal.clone()));
     supervisor.spawn("rotation steps", rotation::lead::run(cell(), identity(), journal.clone()));
@@ -176,12 +193,15 @@ fn start_storage(supervisor: &Supervisor, services: &Services, config: &Config) 
     let volumes = || storage.volumes.clone();
     let bundles = || containers.bundles.clone();
     if !cell.peers.is_worker_here() {
-        supervisor.spawn("image copies", images::maintain_replicas(images()));
+        supervisor.spawn("image copies", agent_images::maintain_replicas(images()));
     }
     let logs = storage.logs.clone();
     let retained = storage.retained.clone();
-    supervisor.spawn("image pruning", images::collect_garbage(images(), config.collect, logs, retained));
-    supervisor.spawn("image reports", images::report(images(), node.clone()));
+    supervisor.spawn(
+        "image pruning",
+        agent_images::collect_garbage(images(), config.collect, Leftovers { logs, files: retained }),
+    );
+    supervisor.spawn("image reports", agent_images::report(images(), node.clone()));
     supervisor.spawn("volume reports", volumes::report(volumes(), node.clone()));
     let renamer = volumes::Renamer {
         volumes: volumes(),

@@ -1,29 +1,34 @@
 //! Dispatches each stream from another node or a client to its handler.
 
+pub(crate) mod late_commands;
+pub(crate) mod session_stream;
+
 use std::sync::Arc;
 
+use agent_control::upgrades::transfer;
+use agent_member::{
+    cell::Acting,
+    join, removed,
+    session::{self, AgentEnd},
+};
+use agent_node::recording;
+use api::Reply;
 use gossip::transport::{Event, Refused, Stream, StreamKind};
-use ledger::NewerCopy;
-use placement::{ids::NodeId, ledger::Refusal};
+use model::{error::Refusal, ids::NodeId};
+use raft::NewerCopy;
 use tokio::sync::mpsc;
 use tracing::{Instrument, info_span};
 use wire::{
-    Reply,
     join::JoinResponse,
     peer_request::{PeerRequest, PeerResponse},
     recovery::RecoveryRequest,
-    upgrade::UpgradeRequest,
+    upgrades::UpgradeRequest,
     worker::WorkerRequest,
 };
 
-use super::{late_commands, ledger_copy, member_events, raft_transport, session_stream::SessionStream};
-use crate::{
-    cell::Acting,
-    images, join, recording, removed,
-    server::{self, Services, worker},
-    session::{self, AgentEnd},
-    upgrade::transfer,
-};
+use self::session_stream::SessionStream;
+use super::membership::{ledger_copy, member_events, raft_transport};
+use crate::server::{self, Services, worker};
 
 /// Serves streams until the transport is closed.
 pub(super) async fn serve(mut arrived: mpsc::Receiver<Event>, services: Arc<Services>) {
@@ -171,9 +176,9 @@ async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, services: 
             return;
         }
         PeerRequest::Image(request) if cell.peers.is_worker(from) => {
-            return images::handle_for_worker(from, request, stream, images).await;
+            return agent_images::handle_for_worker(from, request, stream, images).await;
         }
-        PeerRequest::Image(request) => return images::handle_request(request, stream, images).await,
+        PeerRequest::Image(request) => return agent_images::handle_request(request, stream, images).await,
         PeerRequest::Upgrade(UpgradeRequest::Binary { digest }) => {
             return transfer::send(&upgrades.binaries, &digest, stream).await;
         }
@@ -187,9 +192,9 @@ async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, services: 
         }
         PeerRequest::Secret { task, name, recipient, have } => {
             let parts = (cell, identity, &services.placer);
-            crate::secrets::answer(parts, (from, task), name, (&recipient, have)).await
+            agent_member::secrets::answer(parts, (from, task), name, (&recipient, have)).await
         }
-        PeerRequest::StoreDailySums(sums) => crate::daily_sums::store(history, cell, from, sums).await,
+        PeerRequest::StoreDailySums(sums) => recording::daily_sums::store(history, cell, from, sums).await,
         PeerRequest::StoreHistory(batch) => recording::store(history, cell, from, *batch).await,
         request => {
             let answer = match join::asked(cell, identity, from, &request).await {

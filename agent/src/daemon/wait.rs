@@ -5,13 +5,11 @@
 
 use std::{env, fs, path::Path, process};
 
+use agent_member::dir::{self, quarantine};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{AgentError, error::Lasting};
-use crate::{
-    dir::{self, quarantine},
-    server,
-};
+use crate::server;
 
 /// Whether an agent with this data directory should wait rather than exit after a failure with this cause.
 ///

@@ -1,22 +1,23 @@
-//! Decides who may make which request, by the declarations in `wire::calls`. What a job's document needs, such as a band or a device, is
+//! Decides who may make which request, by the declarations in `api::calls`. What a job's document needs, such as a band or a device, is
 //! decided when its entry is proposed (`Ledger::authorize`).
 
 use std::{future::pending, time::Duration};
 
-use placement::{
-    ids::{JobKey, Principal},
-    ledger::{
-        Ledger, Refusal, Role,
-        grants::{JOBS, READ_JOBS},
-    },
-};
-use tokio::time::timeout;
-use wire::{
+use api::{
     Call,
     access::{Action, Need},
     calls::{self, route::Kind},
     documents::job::JobDetails,
 };
+use ledger::{
+    Ledger, Role,
+    access::grants::{JOBS, READ_JOBS},
+};
+use model::{
+    error::Refusal,
+    ids::{JobKey, Principal},
+};
+use tokio::time::timeout;
 
 use super::{Caller, Services, encoded::Encoded, no_quorum};
 
@@ -209,11 +210,8 @@ pub(super) fn visible_job(
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use placement::{
-        error::ErrorCode,
-        ids::CellId,
-        ledger::{Command, Entry},
-    };
+    use ledger::{Command, Entry};
+    use model::{error::ErrorCode, ids::CellId};
 
     use super::*;
 

@@ -2,32 +2,31 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use agent_core::node::NodeCore;
+use agent_core::{explain::documents, node::NodeCore};
+use api::documents::{
+    Coverage,
+    advice::{Advice, JobAdvice, LimitAdvice, Verdict},
+};
 use estimate::{
     JobProfile,
     advice::{self, AdviceOptions},
 };
 use host::clock;
-use placement::{
+use ledger::JobRecord;
+use model::{
+    error::Refusal,
     ids::JobKey,
     job::{
         Job,
         quantity::{format_bytes, format_cpu},
     },
-    ledger::{JobRecord, Refusal},
     resources::{CPU, MEMORY},
 };
 use serde_json::{Value, json};
-use wire::{
-    documents::{
-        Coverage,
-        advice::{Advice, JobAdvice, LimitAdvice, Verdict},
-    },
-    peer_request::{PeerRequest, PeerResponse},
-};
+use wire::peer_request::{PeerRequest, PeerResponse};
 
 use super::{PeerAnswer, Services, invalid};
-use crate::{api, server::gather::SNAPSHOT_TIMEOUT};
+use crate::server::gather::SNAPSHOT_TIMEOUT;
 
 /// Handles another node's query for the usage history of this node's jobs, or of one job.
 pub(super) async fn answer_history(services: &Services, only: Option<JobKey>) -> PeerAnswer {
@@ -70,7 +69,7 @@ pub(super) async fn advise(
         .filter_map(|(job, record)| item(job, record, jobs.get(job), wish, now.wall_ms))
         .collect();
     let coverage = Coverage { stale, missing: missing.into_iter().collect(), ..Coverage::default() };
-    let list = api::list(now.wall_ms, coverage, items);
+    let list = documents::list(now.wall_ms, coverage, items);
     Ok(Advice { list, risk: wish.max_risk, enough_s: wish.min_history_ms / 1000 })
 }
 

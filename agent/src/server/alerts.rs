@@ -6,20 +6,17 @@ mod evaluate;
 
 use std::collections::BTreeMap;
 
-use placement::{
-    error::ErrorCode,
+use agent_member::{journal::of_cell, secrets};
+use api::{EventRecord, calls::AlertDocument, observe::monitoring::AlertsChanged};
+use ledger::{Command, Monitoring, Receiver};
+use model::{
+    error::{ErrorCode, Refusal},
     ids::JobKey,
     job::monitoring::{AlertFile, NewReceiver},
-    ledger::{Command, Monitoring, Receiver, Refusal},
 };
-use wire::{
-    EventRecord,
-    calls::AlertDocument,
-    monitoring::{AlertsChanged, MonitoringRequest, MonitoringResponse},
-};
+use wire::monitoring::{MonitoringRequest, MonitoringResponse};
 
 use super::{Context, Decided, Services, change::owner_of, invalid};
-use crate::{journal::of_cell, secrets};
 
 pub(crate) use self::evaluate::{HandOver, run};
 
@@ -37,9 +34,9 @@ pub(super) async fn set(
 }
 
 /// Refuses a rule whose regular expressions the nodes could not use. The ledger checks only their syntax.
-pub(super) fn check_rules(rules: &[placement::job::monitoring::Rule]) -> Result<(), Refusal> {
+pub(super) fn check_rules(rules: &[model::job::monitoring::Rule]) -> Result<(), Refusal> {
     for (name, gate) in rules.iter().filter_map(|rule| Some((&rule.name, rule.gate()?))) {
-        if let Err(why) = agent_core::gate::Meter::small(&gate) {
+        if let Err(why) = agent_core::metrics::gate::Meter::small(&gate) {
             let hint = "simplify it; character classes in rules match only ASCII";
             return Err(Refusal::new(
                 ErrorCode::Invalid,

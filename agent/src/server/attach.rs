@@ -8,24 +8,23 @@ mod forward;
 mod here;
 pub(super) mod left;
 
+use api::{
+    JobName, Reply,
+    calls::{self, Declaration, route},
+    documents::task::Task,
+};
 use gossip::{
     frame,
     parts::{Part, Parts},
     transport::Stream,
 };
-use oci::exec::Exec;
-use placement::{
-    error::ErrorCode,
+use model::{
+    error::{ErrorCode, Refusal},
     ids::{JobKey, NodeId},
-    ledger::Refusal,
 };
+use oci::exec::Exec;
 use tokio::io::{AsyncWrite, copy as pass_bytes};
-use wire::{
-    JobName, Reply,
-    calls::{self, Declaration, route},
-    documents::task::Task,
-    peer_request::ForwardTarget,
-};
+use wire::peer_request::ForwardTarget;
 
 use super::{
     Answered, Context, Incoming, Out, access,
@@ -322,8 +321,8 @@ async fn up(read: Incoming<'_>, outgoing: &mut (impl AsyncWrite + Unpin)) {
 
 #[cfg(test)]
 mod tests {
-    use placement::task::{Cause, State};
-    use wire::documents::task::Exit;
+    use api::documents::task::Exit;
+    use model::task::{Cause, State};
 
     use super::*;
 

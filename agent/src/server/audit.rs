@@ -2,23 +2,27 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
+use agent_core::explain::documents;
+use agent_member::audit::{Audit, Report, keepers, newest};
+use api::{
+    access::{Action, Audited},
+    documents::{Coverage, List},
+    observe::audit::{AuditEntry, AuditFilter, MAX_ENTRIES, Outcome},
+};
 use gossip::{tls::Verify, token::Token};
 use host::clock;
-use placement::{error::ErrorCode, ids::NodeId, ledger::Refusal};
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::NodeId,
+};
 use tokio::{task::JoinSet, time::sleep};
 use wire::{
-    access::{Action, Audited},
-    audit::{AuditEntry, AuditFilter, MAX_ENTRIES, Outcome, Positions},
-    documents::{Coverage, List},
+    audit::Positions,
     join::{CertificateRequest, JoinCredentials, JoinResponse},
     peer_request::{PeerRequest, PeerResponse},
 };
 
 use super::{Answered, Caller, Services, Stopped, quota::short_hash, sink::Sink};
-use crate::{
-    api,
-    audit::{Audit, Report, keepers, newest},
-};
 
 /// How often `covey audit -f` polls the keepers.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
@@ -128,7 +132,7 @@ pub(super) async fn show(
     let mut after = Positions::new();
     let (mut entries, missing) = gather(services, nodes, &filter, &mut after).await;
     if !follow {
-        return out.respond(api::list(clock::now().wall_ms, Coverage::without(missing), entries)).await;
+        return out.respond(documents::list(clock::now().wall_ms, Coverage::without(missing), entries)).await;
     }
     let filter = AuditFilter { limit: MAX_ENTRIES, ..filter };
     loop {

@@ -23,24 +23,24 @@ use std::{
     time::Duration,
 };
 
+use agent_core::explain::documents;
+use agent_member::peers::AskError;
+use api::documents::{Coverage, List, backup::Backup};
 use futures_util::future::BoxFuture;
 use gossip::transport::Stream;
-use host::clock;
-use placement::{
-    error::ErrorCode,
+use host::{clock, sync::locked};
+use model::{
+    error::{ErrorCode, Refusal},
     ids::{JobKey, NodeId},
     job::container::STAY_VOLUME,
-    ledger::Refusal,
 };
 use tokio::{sync::watch, time::timeout};
 use wire::{
-    backup::{BackupRequest, BackupResponse},
-    documents::{Coverage, List, backup::Backup},
+    backups::{BackupRequest, BackupResponse},
     peer_request::{PeerRequest, PeerResponse},
 };
 
 use super::{Out, Services, Stopped, blocking, failed};
-use crate::{api, peers::AskError, sync::locked};
 
 /// How often long-running work sends a heartbeat. It counts as lost after `SILENCE_TIMEOUT` without one.
 const WORKING_INTERVAL: Duration = Duration::from_secs(2);
@@ -153,7 +153,7 @@ async fn list(services: &Services, repository: String) -> Result<List<Backup>, R
         process::run(&services, &services.backups.lists, request, &cancel).await
     });
     let items = listed.await?.backups.into_iter().map(document).collect();
-    Ok(api::list(clock::now().wall_ms, Coverage::default(), items))
+    Ok(documents::list(clock::now().wall_ms, Coverage::default(), items))
 }
 
 /// Waits for `work` while sending progress messages to the client.

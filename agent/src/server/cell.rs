@@ -3,16 +3,14 @@
 
 use std::collections::BTreeSet;
 
+use agent_member::journal::of_cell;
+use api::documents::cell::{Cell, CellSettings, Rights, Token, User};
 use host::clock;
-use placement::{
-    ids::{NodeId, Principal},
-    ledger::{Command, DomainSettings, Ledger, PrincipalRecord, Role, RotationStage},
-};
+use ledger::{Command, DomainSettings, Ledger, PrincipalRecord, Role, RotationStage};
+use model::ids::{NodeId, Principal};
 use serde_json::json;
-use wire::documents::cell::{Cell, CellSettings, Rights, Token, User};
 
 use super::{Context, Decided, quota};
-use crate::journal::of_cell;
 
 /// `covey cell`.
 pub(super) fn cell(ledger: &Ledger, voters: &BTreeSet<NodeId>) -> Cell {

@@ -6,25 +6,24 @@ mod image_volumes;
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::future::BoxFuture;
-use host::clock;
-use ledger::Role;
-use placement::{
-    error::ErrorCode,
-    ids::JobKey,
-    image::Pinned,
-    job::{document::MAX_JOB_TASKS, name::is_label},
-    ledger::{
-        Command, Expect, JobRecord, Ledger, Origin, Refusal, RequestStamp, RunTime, Submission, UpdateVerb,
-    },
-};
-use serde_json::json;
-use tokio::time::timeout;
-use wire::{
+use agent_member::journal::of_job;
+use api::{
     Envelope, EventRecord, JobDocument, JobName, ReadVersion,
     calls::{self, Declaration, RunJob, route},
     documents::change::{Changed, Submitted, SubmittedAll},
 };
+use futures_util::future::BoxFuture;
+use host::clock;
+use ledger::{Command, Expect, JobRecord, Ledger, Origin, RequestStamp, RunTime, Submission, UpdateVerb};
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::JobKey,
+    image::Pinned,
+    job::{document::MAX_JOB_TASKS, name::is_label},
+};
+use raft::Role;
+use serde_json::json;
+use tokio::time::timeout;
 
 use super::{
     Context, Decided, Out, Services, Stopped, access, alerts,
@@ -32,7 +31,6 @@ use super::{
     forward::{ForwardError, forward_with_retry},
     invalid, registries,
 };
-use crate::journal::of_job;
 
 pub(super) use self::digests::digests_of;
 
@@ -83,7 +81,7 @@ pub(super) fn decide<'a>(
         let action = cx.forwarded.request.call.action(cx.stamp.principal.owner());
         access::check_rights(&cx.ledger(), &cx.stamp.principal, &action)?;
         let document = call.decide(cx).await?;
-        let frozen = crate::api::frozen(&cx.ledger());
+        let frozen = agent_core::explain::documents::frozen(&cx.ledger());
         Ok(Encoded::new(Envelope { document, removed: false, frozen }).cast())
     })
 }

@@ -6,21 +6,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use agent_core::place::{TaskRow, preview_jobs};
-use gossip::frame::MAX_FRAME_BYTES;
-use placement::{
-    error::ErrorCode,
-    forecast::{Forecast, HasTime},
-    ids::{JobKey, NodeId, Principal},
-    job::document::{MAX_JOB_TASKS, set_count},
-    ledger::{Command, Expect, Refusal, RequestStamp, RunTime, Submission},
-    plan::system,
-    whatif::{self, More, Scenario, WhatIf, out_of_time},
-    why,
+use agent_core::{
+    explain::documents,
+    place::{TaskRow, preview_jobs},
 };
-use serde_json::json;
-use tokio::time::timeout;
-use wire::{
+use api::{
     JobDocument, JobVerb, MoreOf, WhatIfCall,
     calls::DiffJobs,
     documents::{
@@ -29,6 +19,21 @@ use wire::{
         why::{Why, WhyJob},
     },
 };
+use gossip::frame::MAX_FRAME_BYTES;
+use ledger::{Command, Expect, RequestStamp, RunTime, Submission};
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::{JobKey, NodeId, Principal},
+    job::document::{MAX_JOB_TASKS, set_count},
+};
+use placement::{
+    forecast::{Forecast, HasTime},
+    plan::system,
+    whatif::{self, More, Scenario, WhatIf, out_of_time},
+    why,
+};
+use serde_json::json;
+use tokio::time::timeout;
 
 use super::{
     Context,
@@ -37,7 +42,6 @@ use super::{
     read::{Seen, list},
     request_limits::{FairTurns, Turn},
 };
-use crate::api;
 
 /// The maximum number of concurrent computations. Each uses a CPU core, and memory for a few copies of the
 /// state.
@@ -88,7 +92,7 @@ impl Question {
     ) -> Vec<Why> {
         let asked = (rows.iter().map(|row| row.key.index), is_whole_job);
         let whys = why::why_each(cell, job, asked, &self.stamp.principal.0, &time_limit());
-        rows.iter().zip(&whys).map(|(row, why)| api::why(row, why)).collect()
+        rows.iter().zip(&whys).map(|(row, why)| documents::why(row, why)).collect()
     }
 
     /// Explains a job, whose tasks are `rows`. The receiving node adds the problems with the job's name.

@@ -2,19 +2,15 @@
 
 use std::sync::Arc;
 
+use agent_member::cell::Cell;
+use api::{Call, EventRecord, JobName, Request};
 use host::clock;
-use ledger::ProposeError;
-use placement::{
-    ids::{JobKey, Uid, Version},
-    ledger::{Answer, Command, Entry, Ledger, RequestStamp},
-};
-use wire::{
-    Call, EventRecord, JobName, Request,
-    peer_request::{ForwardTarget, ForwardedRequest},
-};
+use ledger::{Answer, Command, Entry, Ledger, RequestStamp};
+use model::ids::{JobKey, Uid, Version};
+use raft::ProposeError;
+use wire::peer_request::{ForwardTarget, ForwardedRequest};
 
 use super::{Services, change, forward::ForwardError, invalid};
-use crate::cell::Cell;
 
 /// The job that an entry refers to, and whether the entry changed anything.
 type Done = (Option<(Uid, Version)>, bool);

@@ -4,31 +4,33 @@
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use agent_core::{
-    doctor::{self as core, CellFacts, diagnose},
     domains::Domains,
+    explain::{
+        doctor::{self as core, CellFacts, diagnose},
+        documents,
+    },
+};
+use agent_member::{dir::read_json, identity::Identity, peers::Peers};
+use agent_node::{discovery::health, machine::has_io_weights, orphans};
+use api::documents::{
+    Coverage,
+    doctor::{self as document, Connection, Doctor, ExaminedNode, Finding, Warning},
 };
 use host::clock;
-use ledger::Role;
+use model::ids::NodeId;
 use nix::sys::statvfs::statvfs;
-use placement::{ids::NodeId, view::NodeStatus};
+use placement::view::NodeStatus;
+use raft::Role;
 use tokio::{
     task::{JoinSet, spawn_blocking},
     time::Instant,
 };
 use wire::{
     diagnosis::{BlockingFirewall, DiskState, NodeDiagnosis, Reachability},
-    documents::{
-        Coverage, doctor as document,
-        doctor::{Connection, Doctor, ExaminedNode, Finding, Warning},
-    },
     peer_request::{PeerRequest, PeerResponse},
 };
 
 use super::{Services, tolerance};
-use crate::{
-    api, dir::read_json, discovery::health, identity::Identity, machine::has_io_weights, orphans,
-    peers::Peers,
-};
 
 /// Timeout for a ping to a live node.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
@@ -170,8 +172,8 @@ pub(super) async fn examine_with(
     NodeDiagnosis {
         node: me,
         name: services.identity.identity().name,
-        version: crate::upgrade::version().to_owned(),
-        ledger_level: ledger::known_level(),
+        version: agent_control::upgrades::version().to_owned(),
+        ledger_level: raft::known_level(),
         capacity: services.node.read(|core| core.node_info().capacity.clone()).await.unwrap_or_default(),
         applied: ledger.applied,
         voter: cell.ledger.voters().contains(&me),
@@ -236,7 +238,7 @@ fn disk(services: &Services) -> Option<DiskState> {
 
 /// The validity of the certificate on disk, which is the newest one, in milliseconds since 1970.
 fn certificate_validity(data: &Path) -> Option<(u64, u64)> {
-    let identity: Identity = read_json(&data.join(crate::dir::IDENTITY), "an identity").ok()??;
+    let identity: Identity = read_json(&data.join(agent_member::dir::IDENTITY), "an identity").ok()??;
     let (from, until) = identity.credentials().ok()?.validity().ok()?;
     Some((clock::wall_ms(from), clock::wall_ms(until)))
 }
@@ -263,7 +265,7 @@ fn document(facts: &CellFacts) -> Doctor {
         tolerance: None,
         nodes: nodes(facts),
         pairs: pairs.collect(),
-        list: api::list(facts.now_ms, coverage, findings),
+        list: documents::list(facts.now_ms, coverage, findings),
     }
 }
 

@@ -2,10 +2,10 @@
 
 use std::marker::PhantomData;
 
-use placement::ledger::Refusal;
+use api::{Envelope, Reply};
+use model::error::Refusal;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
-use wire::{Envelope, Reply};
 
 use super::failed;
 
@@ -62,7 +62,7 @@ impl<T: Serialize + DeserializeOwned> Encoded<T> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use wire::documents::{Single, cell::Cell, job::JobDetails};
+    use api::documents::{Single, cell::Cell, job::JobDetails};
 
     use super::*;
 

@@ -3,16 +3,13 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use agent_core::services::LocalServices;
+use agent_core::{explain::documents, services::LocalServices};
+use api::documents::{Coverage, List, endpoint};
 use host::clock;
-use placement::ids::JobKey;
-use wire::{
-    documents::{Coverage, List, endpoint},
-    service::Service,
-};
+use model::ids::JobKey;
+use wire::service::Service;
 
 use super::{Answered, Services, sink::Sink};
-use crate::api;
 
 /// Sends the endpoints of one job or of all jobs. With `follow`, keeps sending a job's whole list after each
 /// change.
@@ -31,7 +28,7 @@ pub(super) async fn endpoints(
     if !follow {
         let items = now.values().flat_map(|service| document(services, service).endpoints).collect();
         let coverage = Coverage { stale: services.cell.placer().is_none(), ..Coverage::default() };
-        return out.respond(api::list(clock::now().wall_ms, coverage, items)).await;
+        return out.respond(documents::list(clock::now().wall_ms, coverage, items)).await;
     }
     for service in now.values() {
         out.item(document(services, service)).await?;

@@ -8,12 +8,14 @@ use std::{
     time::Duration,
 };
 
+use agent_core::explain::documents;
+use agent_member::journal::Journal;
+use api::{Call, EventRecord, EventsCall, Reply, calls, documents::List};
 use history::answer::FAN_OUT;
 use host::clock;
-use placement::{
-    error::ErrorCode,
+use model::{
+    error::{ErrorCode, Refusal},
     ids::{NodeId, Principal},
-    ledger::Refusal,
 };
 use tokio::{
     sync::{
@@ -24,8 +26,6 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 use wire::{
-    Call, EventRecord, EventsCall, Reply, calls,
-    documents::List,
     history::Query,
     peer_request::{ForwardTarget, ForwardedRequest},
 };
@@ -36,7 +36,6 @@ use super::{
     past::{self, Found},
     sink::Sink,
 };
-use crate::{api, journal::Journal};
 
 /// In a large cell, a short event list is cached for this long per node, because open web pages poll for it.
 const REUSE_PER_NODE: Duration = Duration::from_millis(5);
@@ -141,7 +140,7 @@ pub(super) async fn all(
         if filter.call.index.is_some() && filter.call.kind.is_none() {
             explain_moves(cx.services, &filter, &mut events).await?;
         }
-        return out.respond(api::list(as_of_ms, coverage, events)).await;
+        return out.respond(documents::list(as_of_ms, coverage, events)).await;
     }
     // Each node resends its past events, so that none is missed in between. Exclude those that the limit has
     // cut off.
@@ -302,7 +301,7 @@ async fn follow_own(journal: Journal, filter: EventFilter, node: NodeId, tell: T
     }
 }
 
-async fn follow_other(cell: crate::cell::Cell, node: NodeId, forwarded: ForwardedRequest, tell: Tell) {
+async fn follow_other(cell: agent_member::cell::Cell, node: NodeId, forwarded: ForwardedRequest, tell: Tell) {
     let followed = async {
         let mut answer = pass(&cell, node, &forwarded).await?;
         let mut first = true;

@@ -6,16 +6,13 @@ mod found;
 use std::time::Duration;
 
 use agent_core::event::RunId;
-use placement::{
-    error::ErrorCode,
+use api::{LogPosition, Reply, calls};
+use model::{
+    error::{ErrorCode, Refusal},
     ids::{JobKey, NodeId, TaskKey},
-    ledger::Refusal,
 };
 use tokio::time::sleep;
-use wire::{
-    LogPosition, Reply, calls,
-    peer_request::{ForwardTarget, PeerResponse},
-};
+use wire::peer_request::{ForwardTarget, PeerResponse};
 
 use self::found::find;
 use super::{
@@ -195,7 +192,7 @@ pub(super) async fn runs(services: &Services, task: TaskKey, earlier: Option<Job
 
 #[cfg(test)]
 mod tests {
-    use wire::LogStream::{self, Stderr, Stdout};
+    use api::LogStream::{self, Stderr, Stdout};
 
     use super::*;
 

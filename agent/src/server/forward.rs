@@ -6,14 +6,18 @@ use std::{
     time::Duration,
 };
 
+use agent_member::cell::Cell;
+use api::Reply;
 use gossip::transport::{Stream, StreamKind};
-use placement::{error::ErrorCode, ids::NodeId, ledger::Refusal};
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::NodeId,
+};
 use serde_json::Value;
 use tokio::time::{Instant, sleep_until, timeout};
-use wire::{Reply, peer_request::ForwardedRequest};
+use wire::peer_request::ForwardedRequest;
 
 use super::encoded::Encoded;
-use crate::cell::Cell;
 
 /// Timeout for a change, including all retries with other placers.
 pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -205,7 +209,7 @@ impl Tried {
     pub(super) fn no_quorum(&self, cell: &Cell) -> Refusal {
         if cell.peers.members().is_empty() && cell.is_left_behind() {
             let message = "the other members have another authority than this node";
-            return Refusal::new(ErrorCode::NoQuorum, message, Some(crate::join::MISSED_HINT));
+            return Refusal::new(ErrorCode::NoQuorum, message, Some(agent_member::join::MISSED_HINT));
         }
         if let Some(refusal) = minority(&cell.ledger.voters(), &cell.peers.alive(), |node| cell.name(node)) {
             return refusal;

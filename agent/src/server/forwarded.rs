@@ -1,16 +1,14 @@
 //! Requests from other nodes: forwarded client requests, and the nodes' own queries.
 
+use api::calls::route::Kind;
 use gossip::{
     frame::{self, FrameError},
     transport::Stream,
 };
 use host::clock;
-use placement::{ids::NodeId, ledger::Refusal};
+use model::{error::Refusal, ids::NodeId};
 use tracing::{Instrument, info_span};
-use wire::{
-    calls::route::Kind,
-    peer_request::{ForwardedRequest, PeerRequest, PeerResponse},
-};
+use wire::peer_request::{ForwardedRequest, PeerRequest, PeerResponse};
 
 use super::{
     Context, Out, PeerAnswer, Services, admit, advise, doctor, failed, finish, finish_stream, follow, gather,

@@ -1,15 +1,16 @@
 //! `covey freeze` and `covey thaw`.
 
-use placement::ledger::Command;
-use wire::documents::freeze::{FreezeChanged, Frozen};
+use agent_core::explain::documents;
+use agent_member::journal::of_cell;
+use api::documents::cell::freeze::{FreezeChanged, Frozen};
+use ledger::Command;
 
 use super::{Context, Decided};
-use crate::{api, journal::of_cell};
 
 /// Commits a `Command::Freeze` or `Command::Thaw`.
 pub(super) async fn change(cx: &Context<'_>, command: Command) -> Decided<FreezeChanged> {
     let (_, changed) = cx.propose(command).await?;
-    let frozen = api::frozen(&cx.ledger());
+    let frozen = documents::frozen(&cx.ledger());
     let by = cx.by();
     if changed {
         let event = match frozen.as_deref() {

@@ -4,25 +4,21 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use agent_core::{
+    explain::usage_summary,
     place::{self, PlacerCore},
-    usage_summary,
 };
+use api::{Call, Reply, calls};
 use host::clock;
-use ledger::known_level;
-use placement::{
-    ids::NodeId,
-    ledger::{Entry, Ledger, Refusal},
-    view::NodeStatus,
-};
+use ledger::{Entry, Ledger};
+use model::{error::Refusal, ids::NodeId};
+use placement::view::NodeStatus;
+use raft::known_level;
 use serde_json::Value;
 use tokio::{
     task::spawn_blocking,
     time::{sleep, timeout},
 };
-use wire::{
-    Call, Reply, calls,
-    peer_request::{NodeSnapshot, PeerRequest, PeerResponse},
-};
+use wire::peer_request::{NodeSnapshot, PeerRequest, PeerResponse};
 
 use super::{
     Context, Services,
@@ -317,7 +313,8 @@ fn with_entries(ledger: &Arc<Ledger>, first: u64, entries: &[Value]) -> Option<A
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use placement::{ids::CellId, ledger::Command};
+    use ledger::Command;
+    use model::ids::CellId;
 
     use super::*;
 

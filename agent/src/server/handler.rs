@@ -3,11 +3,11 @@
 
 use std::future::ready;
 
-use wire::{
+use api::{
     Response,
     calls::{Declaration, route},
-    peer_request::ForwardTarget,
 };
+use wire::peer_request::ForwardTarget;
 
 use super::{Answered, Caller, Context, Incoming, Out, Stopped, invalid, sink::Sink};
 

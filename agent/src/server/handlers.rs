@@ -1,4 +1,4 @@
-//! The handlers of calls, grouped like their declarations in [`wire::calls`]. The modules `attach` and `backups` have their own.
+//! The handlers of calls, grouped like their declarations in [`api::calls`]. The modules `attach` and `backups` have their own.
 
 mod access;
 mod alerts;

@@ -2,6 +2,10 @@
 
 use std::{io::Cursor, os::fd::AsRawFd, sync::Arc};
 
+use api::{
+    Reply, Request,
+    http::{KeysEnded, Link, NewKey},
+};
 use futures_util::{
     StreamExt,
     future::BoxFuture,
@@ -9,18 +13,14 @@ use futures_util::{
 };
 use gossip::{frame, tls::PRINCIPAL_CERTIFICATE_LIFETIME};
 use host::clock;
+use model::error::{ErrorCode, Refusal};
 use nix::sys::socket::{MsgFlags, recv};
-use placement::{error::ErrorCode, ledger::Refusal};
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, Interest, duplex, split},
     net::UnixStream,
 };
 use web::{Backend, Caller, MetricsPage, Server};
-use wire::{
-    Reply, Request,
-    http::{KeysEnded, Link, NewKey},
-};
 
 use super::{MAX_REFUSED_BYTES, Out, Services, client_with, invalid};
 use crate::https::Port;

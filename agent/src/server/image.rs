@@ -8,29 +8,24 @@ use std::{
     time::Duration,
 };
 
-use host::clock;
-use oci::{digest::Digest, layout::Upload, reference::Reference};
-use placement::{
-    ids::NodeId,
-    image::Pinned,
-    job::Job,
-    ledger::{Refusal, Role},
+use agent_core::explain::documents;
+use agent_images::own_manifest;
+use api::documents::{
+    Coverage, List,
+    image::{Image, ImagePorts, ImageRemoved, ImagesPruned},
 };
+use host::clock;
+use ledger::Role;
+use model::{error::Refusal, ids::NodeId, image::Pinned, job::Job};
+use oci_image::{digest::Digest, layout::Upload, reference::Reference};
 use tokio::{
     io::AsyncReadExt as _,
     sync::{OwnedSemaphorePermit, mpsc},
     time::{sleep, timeout},
 };
-use wire::{
-    documents::{
-        Coverage, List,
-        image::{Image, ImagePorts, ImageRemoved, ImagesPruned},
-    },
-    image::ImageName,
-};
+use wire::images::ImageName;
 
 use super::{Context, Incoming, Out, Services, Stopped, invalid};
-use crate::{api, images::own_manifest};
 
 /// The maximum interval between progress messages. A client that hears nothing for too long treats this node
 /// as dead.
@@ -100,7 +95,7 @@ async fn load_file(
         let _turn = turn;
         // A progress report is dropped if the previous one was not sent yet, so that loading never waits for
         // the client.
-        oci::layout::load(&store, &path, name.as_ref(), &mut |done, total| {
+        oci_image::layout::load(&store, &path, name.as_ref(), &mut |done, total| {
             // A later report supersedes a dropped one.
             let _ = tell.try_send((done, total));
         })
@@ -117,7 +112,7 @@ async fn load_file(
             name.ok_or_else(|| invalid(format!("{} was removed while it was loaded", image.reference)))?;
         items.push(keep_copies(services, name, out).await?);
     }
-    Ok(api::list(clock::now().wall_ms, Coverage::default(), items))
+    Ok(documents::list(clock::now().wall_ms, Coverage::default(), items))
 }
 
 /// Returns the user to whom this client's image names are private, or `None` for an admin, whose names apply
@@ -153,7 +148,7 @@ pub(super) async fn pull(cx: &Context<'_>, reference: String, out: &mut Out) -> 
     let pulled_bytes = Some(pulled.fetched.bytes);
     let from = Some(pulled.fetched.sources);
     let items = vec![Image { pulled_bytes, from, ..image }];
-    Ok(api::list(clock::now().wall_ms, Coverage::default(), items))
+    Ok(documents::list(clock::now().wall_ms, Coverage::default(), items))
 }
 
 /// Replicates the image to other nodes, and sends the progress.
@@ -185,7 +180,7 @@ pub(super) async fn list(services: &Services) -> Result<List<Image>, Refusal> {
         row.name.document(nodes.into_iter().collect())
     });
     // No placer is involved, so the coverage lists only the nodes that did not respond.
-    Ok(api::list(clock::now().wall_ms, Coverage::without(all.unanswered), items.collect()))
+    Ok(documents::list(clock::now().wall_ms, Coverage::without(all.unanswered), items.collect()))
 }
 
 /// Resolves each of a job's image names to the manifests that the job is pinned to (PROTOCOL 200).
@@ -207,7 +202,7 @@ pub(super) async fn config(
     cx: &Context<'_>,
     name: &str,
     pinned: Pinned<'_>,
-) -> Result<oci::content::Image, Refusal> {
+) -> Result<oci_image::content::Image, Refusal> {
     // Any variant will do, but this node is most likely to have its own.
     let first = || Digest::from_str(pinned.first_manifest()).map_err(|e| invalid(format!("{name}: {e}")));
     let manifest = own_manifest(name, pinned).or_else(|_| first())?;
@@ -241,6 +236,6 @@ pub(super) async fn prune(services: &Services, unused_ms: u64, loaded: bool) -> 
     let (all, missing) = services.storage.images.prune(unused_ms, loaded).await;
     let freed_bytes: u64 = all.iter().map(|pruned| pruned.freed_bytes).sum();
     let images: BTreeSet<String> = all.iter().flat_map(|pruned| pruned.images.iter().cloned()).collect();
-    let list = api::list(clock::now().wall_ms, Coverage::without(missing), all);
+    let list = documents::list(clock::now().wall_ms, Coverage::without(missing), all);
     ImagesPruned { list, changed: freed_bytes > 0 || !images.is_empty(), freed_bytes, images }
 }

@@ -3,19 +3,19 @@
 
 use std::time::Duration;
 
-use agent_core::cell::check_leave;
-use ledger::{LedgerHandle, Role};
-use placement::{
-    error::ErrorCode,
+use agent_core::cell::voters::check_leave;
+use agent_node::recording;
+use api::{Call, Request, calls, documents::node::Left};
+use model::{
+    error::{ErrorCode, Refusal},
     ids::{NodeId, RequestId},
-    ledger::Refusal,
 };
+use raft::{LedgerHandle, Role};
 use ring::digest::{SHA256, digest};
 use tokio::time::{Instant, sleep};
-use wire::{Call, Request, calls, documents::node::Left, worker::WorkerRequest};
+use wire::worker::WorkerRequest;
 
 use super::{Answered, Context, Out, Services, Stopped, change, sink::Sink};
-use crate::recording;
 
 /// Interval at which the remaining tasks are counted.
 const COUNT_INTERVAL: Duration = Duration::from_millis(100);
@@ -97,7 +97,7 @@ async fn submit_part(
 pub(super) fn part_id(request: &RequestId, part: &str) -> RequestId {
     let id = format!("{}-{part}", request.0);
     let fits = id.len() <= RequestId::MAX_BYTES;
-    RequestId(if fits { id } else { wire::hex(digest(&SHA256, id.as_bytes()).as_ref()) })
+    RequestId(if fits { id } else { api::hex(digest(&SHA256, id.as_bytes()).as_ref()) })
 }
 
 /// Waits until no task runs on this node, or until the timeout. Returns the number of remaining tasks. `gone`
@@ -113,7 +113,7 @@ async fn wait_until_empty(
     let mut said = None;
     let mut moved = begun;
     loop {
-        let held = |report: &placement::task::Report| report.state.holds_resources();
+        let held = |report: &model::task::Report| report.state.holds_resources();
         let count = services.node.read(move |core| core.reports().into_iter().filter(held).count());
         let left = count.await.unwrap_or(0);
         most = most.max(left);

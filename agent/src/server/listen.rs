@@ -8,10 +8,10 @@ use std::{
     time::Duration,
 };
 
+use agent_member::settings::SOCKET;
 use tokio::net::{UnixListener, UnixStream};
 
 use super::{Services, answer};
-use crate::config::SOCKET;
 
 /// Why the agent cannot listen on its local socket.
 #[derive(Debug, thiserror::Error)]

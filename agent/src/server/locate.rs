@@ -1,10 +1,10 @@
 //! Finds the current copy of a task that a client refers to.
 
-use placement::{
+use api::{JobName, calls, documents::task::Task};
+use model::{
+    error::Refusal,
     ids::{JobKey, NodeId, TaskKey},
-    ledger::Refusal,
 };
-use wire::{JobName, calls, documents::task::Task};
 
 use super::{Context, gather, invalid, member::find};
 

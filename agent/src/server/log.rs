@@ -8,20 +8,21 @@ use std::{
 };
 
 use agent_core::event::RunId;
-use oci::logs as segments;
-use placement::{
-    ids::{JobKey, TaskKey},
-    ledger::{Refusal, truncate},
-    task::{Report, State},
-};
-use tokio::{task::spawn_blocking, time::sleep};
-use wire::{LogPosition, LogStream, Reply};
-
-use super::{Answered, Out, Services, Stopped, invalid};
-use crate::logs::{
+use agent_node::logs::{
     self,
     time_index::{self, StreamEnds},
 };
+use api::{LogPosition, LogStream, Reply};
+use model::{
+    error::Refusal,
+    ids::{JobKey, TaskKey},
+    task::{Report, State},
+    text::truncate,
+};
+use oci::logs as segments;
+use tokio::{task::spawn_blocking, time::sleep};
+
+use super::{Answered, Out, Services, Stopped, invalid};
 
 /// Selects a part of a task's log.
 #[derive(Debug, Clone)]

@@ -3,21 +3,22 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use agent_core::{
-    cell::{check_leave, check_remove},
-    doctor::voter_loss,
+    cell::voters::{check_leave, check_remove},
+    explain::doctor::voter_loss,
 };
-use placement::{
-    ids::{JobKey, NodeId},
-    job::name::is_node_label,
-    ledger::{Answer, Command, Ledger, Refusal, RequestStamp},
-};
-use wire::{
+use agent_member::journal::{of_job, of_node};
+use api::{
     EventRecord,
     documents::node::{Drained, Labelled, Removed},
 };
+use ledger::{Answer, Command, Ledger, RequestStamp};
+use model::{
+    error::Refusal,
+    ids::{JobKey, NodeId},
+    job::name::is_node_label,
+};
 
 use super::{Context, Decided, Services, forward::ForwardError, invalid, leave::hand_over};
-use crate::journal::{of_job, of_node};
 
 /// `covey label NODE k=v k-`.
 pub(super) async fn label(
@@ -27,11 +28,11 @@ pub(super) async fn label(
 ) -> Decided<Labelled> {
     let id = find(&cx.ledger(), node)?;
     check_labels(&labels)?;
-    if labels.get(placement::image::ARCH).is_some_and(Option::is_some) {
+    if labels.get(model::image::ARCH).is_some_and(Option::is_some) {
         let message = "the label `arch` cannot be set: it decides which images the node can run";
         return Err(invalid(message).into());
     }
-    if labels.contains_key(placement::node::ROLE) {
+    if labels.contains_key(model::node::ROLE) {
         let message = "the label `node.role` cannot be set: `covey node demote` and `promote` change it";
         return Err(invalid(message).into());
     }
@@ -156,7 +157,7 @@ fn has_key(services: &Services, node: NodeId) -> bool {
     let cell = &services.cell;
     let ledger = services.cell.state();
     let present = cell.peers.alive().into_iter().chain([node]).collect();
-    crate::rotation::lead::holders(cell, &ledger, &present).contains(&node)
+    agent_control::rotation::lead::holders(cell, &ledger, &present).contains(&node)
         || ledger.roster.get(&node).is_some_and(|member| member.leaving)
 }
 
@@ -211,7 +212,7 @@ pub(super) fn find(ledger: &Ledger, text: &str) -> Result<NodeId, Refusal> {
         return Ok(id);
     }
     let names: Vec<&str> = ledger.roster.values().map(|member| member.name.as_str()).collect();
-    let hint = match placement::text::nearest(&text.to_lowercase(), &names) {
+    let hint = match model::text::nearest(&text.to_lowercase(), &names) {
         Some(name) => format!("did you mean {name}? `covey nodes` lists all nodes"),
         None => "`covey nodes` lists all nodes".to_owned(),
     };
@@ -222,7 +223,8 @@ pub(super) fn find(ledger: &Ledger, text: &str) -> Result<NodeId, Refusal> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use placement::{error::ErrorCode, ledger::Member};
+    use ledger::Member;
+    use model::error::ErrorCode;
 
     #[test]
     fn nodes_are_found_by_name_or_id_and_others_are_suggested() {

@@ -2,23 +2,27 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use agent_core::exposition::{self, Membership};
+use agent_core::metrics::exposition::{self, Membership};
+use agent_member::journal::of_cell;
+use api::{
+    Call, PROTOCOL, Request, calls,
+    documents::{OpenEnum, cell, node::Node},
+    observe::monitoring::TaskMetrics,
+};
 use gossip::token::Token;
 use host::clock;
-use placement::{
-    error::ErrorCode,
+use ledger::{Command, Ledger, Monitoring, ROOT};
+use model::{
+    error::{ErrorCode, Refusal},
     ids::{JobKey, Principal, RequestId},
     job::{Job, document::has_metrics, selector::Selector},
-    ledger::{Command, Ledger, Monitoring, ROOT, Refusal},
     node::HTTPS,
 };
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 use web::MetricsPage;
 use wire::{
-    Call, PROTOCOL, Request, calls,
-    documents::{OpenEnum, cell, node::Node},
-    monitoring::{MonitoringRequest, MonitoringResponse, TaskMetrics},
+    monitoring::{MonitoringRequest, MonitoringResponse},
     peer_request::{PeerRequest, PeerResponse},
     service::Service,
 };
@@ -31,7 +35,6 @@ use super::{
     read::no_such_task,
     survey,
 };
-use crate::journal::of_cell;
 
 /// `covey metrics`.
 pub(super) async fn of_task(

@@ -1,11 +1,8 @@
 //! Adds a hint to the "no such job" error of any command. The ledger cannot do this, because all voters must
 //! store the same refusal regardless of their version.
 
-use placement::{
-    ids::JobKey,
-    ledger::{Ledger, Refusal},
-    text::nearest,
-};
+use ledger::Ledger;
+use model::{error::Refusal, ids::JobKey, text::nearest};
 
 /// If `refusal` says that `job` does not exist, sets its hint to what `user` may have meant.
 pub(super) fn add_hint(refusal: &mut Refusal, ledger: &Ledger, job: &JobKey, user: &str) {

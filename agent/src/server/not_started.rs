@@ -2,24 +2,24 @@
 
 use std::time::Duration;
 
-use gossip::frame::{self, FrameError};
-use host::clock;
-use placement::{error::ErrorCode, ledger::Refusal};
-use tokio::{
-    io::AsyncReadExt as _,
-    net::{UnixListener, UnixStream},
-    time::{sleep, timeout},
-};
-use wire::{
+use agent_core::explain::documents;
+use api::{
     Request, calls,
     documents::{
         Coverage,
         doctor::{Doctor, Finding, Severity},
     },
 };
+use gossip::frame::{self, FrameError};
+use host::clock;
+use model::error::{ErrorCode, Refusal};
+use tokio::{
+    io::AsyncReadExt as _,
+    net::{UnixListener, UnixStream},
+    time::{sleep, timeout},
+};
 
 use super::{MAX_REFUSED_BYTES, Out, REFUSED_REQUEST_TIMEOUT, finish, http, not_root};
-use crate::api;
 
 const EFFECT: &str = "its containers keep running, but it starts none, and other nodes consider it gone";
 const HINT: &str = "correct that, and start the agent again (systemctl restart covey); see docs/recovery.md";
@@ -63,5 +63,5 @@ fn doctor(text: String) -> Doctor {
     let finding =
         Finding { severity, kind, nodes: Vec::new(), text, means: EFFECT.into(), hint: HINT.into() };
     let coverage = Coverage { stale: true, ..Coverage::default() };
-    Doctor { list: api::list(clock::now().wall_ms, coverage, vec![finding]), ..Doctor::default() }
+    Doctor { list: documents::list(clock::now().wall_ms, coverage, vec![finding]), ..Doctor::default() }
 }

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
-use placement::{error::ErrorCode, ledger::Refusal};
+use agent_member::peers::AskError;
+use agent_node::orphans;
+use api::documents::node::Pruned;
+use model::error::{ErrorCode, Refusal};
 use wire::{
     diagnosis::Orphan,
-    documents::node::Pruned,
     peer_request::{PeerRequest, PeerResponse},
 };
 
 use super::{Services, member::find};
-use crate::{orphans, peers::AskError};
 
 /// Timeout to end all orphaned containers. Those of different nodes are ended one after the other.
 const PRUNE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -9,14 +9,21 @@ use std::{
     time::Duration,
 };
 
+use agent_member::peers::Peers;
+use agent_node::recording::{CANDIDATES, successors};
+use api::{
+    JobName,
+    documents::Coverage,
+    observe::series::{PastUsage, PastUsageItem, Series, SeriesCall, Span, UsageSinceCall},
+};
 use history::{
     answer::{FAN_OUT, MAX_TOTALS, fan_out, lines, merge},
     sampler::SLOT_S,
 };
-use host::clock;
-use placement::{
+use host::{clock, sync::locked};
+use model::{
+    error::Refusal,
     ids::{NodeId, Principal},
-    ledger::Refusal,
 };
 use tokio::{
     sync::{OnceCell, OwnedSemaphorePermit},
@@ -24,19 +31,11 @@ use tokio::{
     time::{sleep, timeout},
 };
 use wire::{
-    JobName,
-    documents::Coverage,
     history::{Answer, FileId, KeptCopy, Query},
     peer_request::{PeerRequest, PeerResponse},
-    series::{PastUsage, PastUsageItem, Series, SeriesCall, Span, UsageSinceCall},
 };
 
 use super::{Context, Services, invalid, member::find, request_limits::FairTurns};
-use crate::{
-    peers::Peers,
-    recording::{CANDIDATES, successors},
-    sync::locked,
-};
 
 /// How long a node may take to read its files.
 const READ_TIMEOUT: Duration = Duration::from_secs(8);

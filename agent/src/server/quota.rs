@@ -2,24 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use agent_member::journal::of_cell;
+use api::documents::cell::{Bounds, KnownToken, Quota, QuotaChange, Removed};
 use host::clock;
-use placement::{
-    ids::Principal,
-    job::Band,
-    ledger::{Command, Ledger, NewBounds, NewQuota, Refusal, Role, grants},
-    resources::Resources,
-};
+use ledger::{Command, Ledger, NewBounds, NewQuota, Role, access::grants};
+use model::{error::Refusal, ids::Principal, job::Band, resources::Resources};
 use serde_json::json;
-use wire::documents::cell::{Bounds, KnownToken, Quota, QuotaChange, Removed};
 
 use super::{Context, Decided, Services, forward::ForwardError, invalid};
-use crate::journal::of_cell;
 
 /// Lists all quotas with their current usage.
 pub(super) fn list(ledger: &Ledger) -> Vec<Quota> {
-    let of_owner = |(owner, bands): (&String, &BTreeMap<Band, placement::ledger::Quota>)| {
+    let of_owner = |(owner, bands): (&String, &BTreeMap<Band, ledger::Quota>)| {
         let used = ledger.demand(owner);
-        let quota = |(band, quota): (&Band, &placement::ledger::Quota)| Quota {
+        let quota = |(band, quota): (&Band, &ledger::Quota)| Quota {
             owner: owner.clone(),
             band: (*band).into(),
             limits: quota.limits.clone(),
@@ -109,7 +105,7 @@ pub(super) fn tokens(ledger: &Ledger) -> Vec<KnownToken> {
         KnownToken {
             id,
             role: match token.is_for_metrics {
-                true => wire::documents::OpenEnum::Unknown(wire::documents::cell::METRICS_ROLE.into()),
+                true => api::documents::OpenEnum::Unknown(api::documents::cell::METRICS_ROLE.into()),
                 false => token.role.into(),
             },
             name: token.name.clone(),

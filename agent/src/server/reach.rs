@@ -2,21 +2,21 @@
 
 use std::collections::BTreeSet;
 
-use agent_core::doctor::{self, Severity};
+use agent_core::explain::doctor::{self, Severity};
+use agent_member::peers::REQUEST_TIMEOUT;
+use api::documents::why::{NameProblem, Why};
 use host::clock;
-use placement::{
+use model::{
     ids::{JobKey, NodeId},
     job::{Job, Kind},
 };
 use wire::{
     diagnosis::NodeDiagnosis,
-    documents::why::{NameProblem, Why},
     peer_request::{PeerRequest, PeerResponse},
     service::Service,
 };
 
 use super::{Services, doctor::examine};
-use crate::peers::REQUEST_TIMEOUT;
 
 /// The maximum number of other nodes to examine. In a cell larger than this, only nodes that run the job are
 /// considered.
@@ -134,7 +134,7 @@ async fn examine_nodes(services: &Services, service: &Service) -> Vec<NodeDiagno
 mod tests {
     use std::collections::BTreeMap;
 
-    use placement::ids::{Generation, Version};
+    use model::ids::{Generation, Version};
     use wire::service::Endpoint;
 
     use super::*;

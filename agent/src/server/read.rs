@@ -3,25 +3,26 @@
 
 use std::sync::Arc;
 
-use agent_core::{place::PlacerCore, summary::Survey};
-use placement::{
-    error::ErrorCode,
-    forecast::Forecast,
-    ids::{JobKey, Principal, TaskKey},
-    ledger::{JobRecord, Ledger, Refusal},
-    text::counted,
-    view::NodeStatus,
+use agent_core::{
+    explain::{documents, summary::Survey},
+    place::PlacerCore,
 };
-use wire::{
+use api::{
     Envelope, Response,
     calls::{Declaration, route},
     documents::{Coverage, List, job::JobDetails},
 };
+use ledger::{JobRecord, Ledger};
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::{JobKey, Principal, TaskKey},
+    text::counted,
+};
+use placement::{forecast::Forecast, view::NodeStatus};
 
 use super::{Context, encoded::Encoded, gather};
-use crate::api;
 
-pub(super) use crate::api::Seen;
+pub(super) use agent_core::explain::documents::Seen;
 
 /// Handles a call that reads the state of the cell.
 pub(super) trait ReadHandler: Declaration<Route = route::Read, Response: Response> {
@@ -113,7 +114,7 @@ impl Read {
     pub(super) fn of<C: ReadHandler>(cx: &Context<'_>, call: C) -> Read {
         let removed = cx.services.identity.identity().removed.is_some();
         let encode = move |document: C::Response, seen: &Seen| -> Encoded {
-            Encoded::new(Envelope::new(document, api::frozen(&seen.ledger), removed)).cast()
+            Encoded::new(Envelope::new(document, documents::frozen(&seen.ledger), removed)).cast()
         };
         let encoding = |look: Look<C::Response>| -> Look<Encoded> {
             Arc::new(move |core| {
@@ -170,8 +171,13 @@ pub(super) fn whole_job(core: &PlacerCore, job: JobKey) -> Show<JobDetails> {
         // Only the placer knows the rollout status, because a merged response may lack tasks that run on
         // other nodes.
         let state = (settled.as_ref().filter(|_| !seen.stale), update.as_ref());
-        let details =
-            api::whole_job(&row.ok_or_else(|| status_unavailable(&job))?, record, &tasks, state, coverage);
+        let details = documents::whole_job(
+            &row.ok_or_else(|| status_unavailable(&job))?,
+            record,
+            &tasks,
+            state,
+            coverage,
+        );
         Ok(JobDetails { schedule, ..details })
     })
 }
@@ -181,7 +187,7 @@ pub(super) fn record<'a>(ledger: &'a Ledger, job: &JobKey) -> Result<&'a JobReco
 }
 
 pub(super) fn list<T>(seen: &Seen, coverage: Coverage, items: Vec<T>) -> List<T> {
-    api::list(seen.now.wall_ms, coverage, items)
+    documents::list(seen.now.wall_ms, coverage, items)
 }
 
 pub(super) fn no_such_task(ledger: &Ledger, job: &JobKey, index: u32) -> Refusal {

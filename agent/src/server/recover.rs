@@ -20,26 +20,25 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use agent_core::recovery::{
     Survey, check_needed, names, needs_authority, newest_copy, next_number, recovered_by,
 };
+use agent_member::journal::of_cell;
+use api::{documents::cell::recovery::Recovered, recovery::RecoverCall};
 use gossip::tls::Key;
 use host::clock;
-use placement::{
-    error::ErrorCode,
+use ledger::Ledger;
+use model::{
+    error::{ErrorCode, Refusal},
     ids::NodeId,
-    ledger::{Ledger, Refusal},
 };
 use tokio::time::timeout;
-use wire::{
-    documents::recovery::Recovered,
-    recovery::{RecoverCall, RecoveryRequest},
-};
+use wire::recovery::RecoveryRequest;
+
+use super::{Services, member};
 
 pub(crate) use self::survey::{State, answer};
 pub(super) use self::{
     authority::{trust, trust_command},
     resolve::{held_jobs, resolve},
 };
-use super::{Services, member};
-use crate::journal::of_cell;
 
 /// How long the command waits for this node to become the placer and for the responding nodes to follow it.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(3);
@@ -115,7 +114,7 @@ pub(super) async fn recover(services: &Services, call: &RecoverCall, by: &str) -
 
 /// Returns the names of all secrets, except those that covey manages itself.
 fn secrets_of_users(ledger: &Ledger) -> Vec<String> {
-    let of_users = ledger.secrets.iter().filter(|(key, _)| !crate::domains::is_own_secret(key));
+    let of_users = ledger.secrets.iter().filter(|(key, _)| !agent_control::domains::is_own_secret(key));
     of_users.map(|(key, _)| key.to_string()).collect()
 }
 

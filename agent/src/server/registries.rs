@@ -1,8 +1,9 @@
 //! Restricts the registries that a request may name, because the agent contacts them from the node's own
 //! network.
 
-use placement::ledger::{Refusal, Role};
-use wire::JobDocument;
+use api::JobDocument;
+use ledger::Role;
+use model::error::Refusal;
 
 use super::Context;
 

@@ -9,21 +9,21 @@ use std::{
     time::Duration,
 };
 
+use api::{MAX_JSON_BYTES, MAX_PARSED_BYTES, PROTOCOL, Request, parsed_bytes};
 use gossip::frame::{self, FrameError};
-use placement::{
-    error::ErrorCode,
+use host::sync::locked;
+use ledger::{ROOT, RequestStamp};
+use model::{
+    error::{ErrorCode, Refusal},
     ids::{NodeId, Principal},
-    ledger::{ROOT, Refusal, RequestStamp},
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt, copy, sink},
     sync::{OwnedSemaphorePermit, Semaphore},
     time::timeout,
 };
-use wire::{MAX_JSON_BYTES, MAX_PARSED_BYTES, PROTOCOL, Request, parsed_bytes};
 
 use super::{Stopped, invalid};
-use crate::sync::locked;
 
 /// The minimum memory charged to a request. It covers the stream, the task and the response.
 const MIN_REQUEST_BYTES: usize = 16 << 10;
@@ -204,7 +204,8 @@ impl<const ALL: usize, const EACH: usize> FairTurns<ALL, EACH> {
 /// too long.
 pub(super) fn admit(request: &Request, node: NodeId) -> Result<RequestStamp, Refusal> {
     if request.protocol != PROTOCOL {
-        let hint = format!("use the command of covey {}, which this agent runs", crate::upgrade::version());
+        let hint =
+            format!("use the command of covey {}, which this agent runs", agent_control::upgrades::version());
         let message = format!("this agent speaks {PROTOCOL}, the client `{}`", request.protocol);
         return Err(Refusal::new(ErrorCode::Invalid, message, Some(&hint)));
     }

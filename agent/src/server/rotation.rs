@@ -1,15 +1,15 @@
-//! `covey cell rotate`: starts a rotation and shows its progress. `crate::rotation` carries it out.
+//! `covey cell rotate`: starts a rotation and shows its progress. `agent_control::rotation` carries it out.
 
 use std::time::Duration;
 
 use agent_core::{recovery::names, rotation::next_move};
+use agent_member::journal::of_cell;
+use api::{Reply, documents::cell::rotation::Rotation, rotation::RotateCall};
 use host::clock;
-use placement::ledger::{Command, Ledger, RotationStage, RotationStep};
+use ledger::{Command, Ledger, RotationStage, RotationStep};
 use tokio::time::{sleep, timeout};
-use wire::{Reply, documents::rotation::Rotation, rotation::RotateCall};
 
 use super::{Context, Decided, Out, Services, Stopped, forward::ForwardError};
-use crate::journal::of_cell;
 
 /// The maximum interval between progress reports. A client gives up on a node that stays silent.
 const MAX_SILENCE: Duration = Duration::from_secs(1);

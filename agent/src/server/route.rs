@@ -4,14 +4,15 @@
 
 use std::io::ErrorKind;
 
+use agent_core::explain::documents;
+use api::{
+    Envelope,
+    calls::{Accept, Declaration, Visit, Visitor, route},
+};
 use futures_util::future::BoxFuture;
 use gossip::frame::FrameError;
 use serde::Serialize;
-use wire::{
-    Envelope,
-    calls::{Accept, Declaration, Visit, Visitor, route},
-    peer_request::ForwardTarget,
-};
+use wire::peer_request::ForwardTarget;
 
 use super::{
     Answered, Caller, Context, Incoming, Out, Stopped,
@@ -23,7 +24,6 @@ use super::{
     sink::Sink,
     wait_for_disconnect,
 };
-use crate::api;
 
 type Serving<'a> = BoxFuture<'a, Answered>;
 
@@ -141,7 +141,7 @@ impl<C: DirectHandler> Serve<C> for route::Direct {
         while_connected(
             read,
             Box::pin(async move {
-                let frozen = api::frozen(&cx.ledger());
+                let frozen = documents::frozen(&cx.ledger());
                 let response = call.respond(&cx, Client { caller: client, out }).await?;
                 out.item(Envelope::new(response, frozen, false)).await
             }),
@@ -160,7 +160,7 @@ impl<Item: Serialize + Send + 'static, C: StreamHandler<Item>> Serve<C> for rout
         while_connected(
             read,
             Box::pin(async move {
-                let mut sink = Sink::new(out, api::frozen(&cx.ledger()));
+                let mut sink = Sink::new(out, documents::frozen(&cx.ledger()));
                 call.stream(&cx, &mut sink).await
             }),
         )

@@ -2,23 +2,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use host::clock;
-use placement::{
-    error::ErrorCode,
-    ids::Principal,
-    ledger::{Command, Ledger, Refusal, SecretKey},
-};
-use tokio::task::spawn_blocking;
-use wire::{
+use agent_core::explain::documents;
+use agent_member::{journal::of_cell, secrets};
+use api::{
     EventRecord, Secret,
     documents::{
         Coverage, List,
         secret::{KnownSecret, SecretChanged},
     },
 };
+use host::clock;
+use ledger::{Command, Ledger, SecretKey};
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::Principal,
+};
+use tokio::task::spawn_blocking;
 
 use super::{Context, Decided, Services, invalid};
-use crate::{api, journal::of_cell, secrets};
 
 pub(super) async fn set(
     cx: &Context<'_>,
@@ -111,5 +112,5 @@ pub(super) async fn list(services: &Services, reader: Principal) -> Result<List<
     let items = items.await.map_err(|error| Refusal::new(ErrorCode::Internal, error, None))?;
     let cell = &services.cell;
     let stale = !cell.placer().is_some_and(|placer| cell.peers.is_alive(placer));
-    Ok(api::list(clock::now().wall_ms, Coverage { stale, ..Coverage::default() }, items))
+    Ok(documents::list(clock::now().wall_ms, Coverage { stale, ..Coverage::default() }, items))
 }

@@ -3,9 +3,9 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use agent_core::{doctor::SelfCheck, event::Event};
+use agent_core::{event::Event, explain::doctor::SelfCheck};
 use host::clock;
-use placement::ids::NodeId;
+use model::ids::NodeId;
 use tokio::time::{Instant, timeout};
 
 use super::{Services, doctor};

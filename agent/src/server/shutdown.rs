@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use agent_core::{event::Event, node::ShutdownProgress};
-use placement::{error::ErrorCode, ledger::Refusal};
+use agent_node::recording;
+use api::documents::node::ShutDown;
+use model::error::{ErrorCode, Refusal};
 use tokio::time::{Instant, sleep};
-use wire::documents::node::ShutDown;
 
 use super::{Out, Services, Stopped};
-use crate::recording;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);

@@ -2,8 +2,8 @@
 
 use std::marker::PhantomData;
 
+use api::{Envelope, Response, documents::cell::freeze::Frozen};
 use serde::Serialize;
-use wire::{Envelope, Response, documents::freeze::Frozen};
 
 use super::{Answered, Out, Stopped, encoded::Encoded};
 

@@ -3,29 +3,31 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use agent_core::{api::Seen, place::PlacerCore};
+use agent_control::domains::is_own_secret;
+use agent_core::{explain::documents::Seen, place::PlacerCore};
+use api::{
+    JobDocument, MoreOf, WhatIfCall,
+    documents::{Coverage, Single, backup::SnapshotPart},
+};
 use host::clock;
-use placement::{
-    error::ErrorCode,
-    forecast::Forecast,
+use ledger::{ROOT, RequestStamp};
+use model::{
+    error::{ErrorCode, Refusal},
     ids::{NodeId, Principal, RequestId},
-    ledger::{ROOT, Refusal, RequestStamp},
     time::Now,
+};
+use placement::{
+    forecast::Forecast,
     view::NodeStatus,
     whatif::{self, More, Scenario, WhatIf},
 };
 use ring::digest::{SHA256, digest};
 use tokio::task::spawn_blocking;
-use wire::{
-    JobDocument, MoreOf, WhatIfCall,
-    documents::{Coverage, Single, backup::SnapshotPart},
-    snapshot::{CellSnapshot, FORMAT, SavedSecrets, SnapshotHeader},
-};
+use wire::snapshot::{CellSnapshot, FORMAT, SavedSecrets, SnapshotHeader};
 
 use super::{
     Answered, Context, Services, compute::Question, gather, invalid, request_limits::Turn, sink::Sink,
 };
-use crate::domains::is_own_secret;
 
 /// The timeout for fetching the nodes' reports and the newest ledger. It is longer than for listings, because
 /// a snapshot should be complete.
@@ -91,7 +93,7 @@ pub(super) async fn take(
 
 /// Returns the closing checksum field for a snapshot that starts with `before`.
 fn checksum_field(before: &[u8]) -> String {
-    format!(r#","sha256":"{}"}}"#, wire::hex(digest(&SHA256, before).as_ref()))
+    format!(r#","sha256":"{}"}}"#, api::hex(digest(&SHA256, before).as_ref()))
 }
 
 /// Returns whether a snapshot file matches its checksum.

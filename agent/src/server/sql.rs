@@ -6,19 +6,19 @@ mod sources;
 
 use std::{pin::pin, time::Duration};
 
+use api::{
+    documents::Coverage,
+    observe::sql::{ExportPart, SqlAnswer, SqlCall},
+};
 use host::clock;
-use placement::{
-    error::ErrorCode,
+use ledger::ROOT;
+use model::{
+    error::{ErrorCode, Refusal},
     ids::Principal,
-    ledger::{ROOT, Refusal},
 };
 use query::message::{LESS_HINT, Start};
 use serde_json::{Value, json};
 use tokio::{sync::OwnedSemaphorePermit, time::timeout};
-use wire::{
-    documents::Coverage,
-    sql::{ExportPart, SqlAnswer, SqlCall},
-};
 
 use self::{process::Statement, sources::Sources};
 use super::{Answered, Context, Out, Stopped, request_limits::FairTurns, sink::Sink};

@@ -4,9 +4,12 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use agent_core::{event::Event, record::CopyId};
-use placement::{error::ErrorCode, ids::JobKey, ledger::Refusal};
+use api::documents::change::StoppedHere;
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::JobKey,
+};
 use tokio::time::{Instant, sleep};
-use wire::documents::change::StoppedHere;
 
 use super::{Context, Out, Services, Stopped};
 

@@ -1,4 +1,4 @@
-//! Reads that are served from a survey of the cell (`agent_core::summary`). The placer caches the latest
+//! Reads that are served from a survey of the cell (`agent_core::explain::summary`). The placer caches the latest
 //! survey for all readers and refreshes it only when a reader finds it stale, so no work is done without
 //! readers.
 
@@ -7,9 +7,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use agent_core::{place::PlacerCore, summary::Survey};
+use agent_core::{explain::summary::Survey, place::PlacerCore};
 use host::clock;
-use placement::{ids::Principal, ledger::Refusal};
+use model::{error::Refusal, ids::Principal};
 use tokio::{sync::Mutex, task::JoinSet};
 use wire::peer_request::{PeerRequest, PeerResponse};
 

@@ -8,12 +8,13 @@ use std::{
     time::Duration,
 };
 
+use agent_node::runner::{Credential, TaskSocket};
+use api::Request;
 use gossip::frame;
 use host::clock;
-use placement::{
-    error::ErrorCode,
+use model::{
+    error::{ErrorCode, Refusal},
     ids::{Principal, RequestId},
-    ledger::Refusal,
 };
 use ring::digest::{SHA256, digest};
 use tokio::{
@@ -24,10 +25,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 use web::{Caller, TaskClient, TaskMemory};
-use wire::Request;
 
 use super::{Out, REFUSED_REQUEST_TIMEOUT, Services, client, finish, http};
-use crate::runner::{Credential, TaskSocket};
 
 /// The connection limit for one task. `MAX_OWNER_CONNECTIONS` covers all of an owner's tasks on this node,
 /// and `MAX_CONNECTIONS` all tasks on this node.
@@ -112,7 +111,7 @@ pub(super) fn sent_by(request: Request, principal: &Principal) -> Request {
     let id = match principal.is_task() {
         true => {
             let unique = format!("{} {}", principal.0, request.id.0);
-            RequestId(wire::hex(digest(&SHA256, unique.as_bytes()).as_ref()))
+            RequestId(api::hex(digest(&SHA256, unique.as_bytes()).as_ref()))
         }
         false => request.id,
     };

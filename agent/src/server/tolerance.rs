@@ -1,20 +1,20 @@
 //! Finds out how many nodes the cell can lose. It asks the placer and then the voters, so its cost does not depend on the size
-//! of the cell. `agent_core::tolerance` draws the conclusion.
+//! of the cell. `agent_core::explain::tolerance` draws the conclusion.
 
 use std::time::Duration;
 
-use agent_core::tolerance::Observations;
+use agent_core::explain::tolerance::Observations;
+use api::documents::cell::tolerance::Tolerance;
 use futures_util::future::join_all;
-use placement::ids::NodeId;
+use host::sync::locked;
+use model::ids::NodeId;
 use tokio::time::timeout;
 use wire::{
-    documents::tolerance::Tolerance,
     peer_request::{PeerRequest, PeerResponse},
     readiness::{Readiness, ReadinessRequest},
 };
 
 use super::Services;
-use crate::sync::locked;
 
 /// How long a node waits for ledger entries that the placer has already applied.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);

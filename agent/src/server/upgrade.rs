@@ -1,15 +1,17 @@
 //! Handles the requests of `covey upgrade`.
 
-use agent_core::upgrade::{Node, finished_level, plan, short_leases};
-use host::clock;
-use placement::ledger::{Command, Ledger, Refusal, Release, Turn, UpgradeState as Stored, UpgradeStep};
-use wire::{
-    documents::upgrade::{Upgrade, UpgradeState, UpgradedNode, UpgradedNodeState, Uploaded},
-    upgrade::UpgradeCall,
+use agent_control::upgrades::roll::members;
+use agent_core::upgrades::{Node, finished_level, plan, short_leases};
+use agent_member::journal::of_cell;
+use api::{
+    documents::cell::upgrades::{Upgrade, UpgradeState, UpgradedNode, UpgradedNodeState, Uploaded},
+    upgrades::UpgradeCall,
 };
+use host::clock;
+use ledger::{Command, Ledger, Release, Turn, UpgradeState as Stored, UpgradeStep};
+use model::error::Refusal;
 
 use super::{Context, Decided, Incoming, Out, Services, Stopped, forward::ForwardError, invalid};
-use crate::{journal::of_cell, upgrade::roll::members};
 
 /// Stores an uploaded binary. No node runs it until its digest is recorded in the ledger.
 pub(super) async fn upload(
@@ -79,7 +81,7 @@ pub(super) fn status(ledger: &Ledger) -> Upgrade {
             ..Upgrade::default()
         };
     };
-    let node = |(id, member): (_, &placement::ledger::Member)| {
+    let node = |(id, member): (_, &ledger::Member)| {
         let state = match (upgrade.state, upgrade.turn.nodes.contains(id)) {
             _ if upgrade.done.contains(id) => UpgradedNodeState::Done,
             (Stored::Running, true) => UpgradedNodeState::Switching,

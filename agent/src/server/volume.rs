@@ -6,28 +6,29 @@ mod records;
 
 use std::{collections::BTreeSet, time::Duration};
 
+use agent_core::explain::documents;
+use agent_member::journal::of_job;
+use api::{
+    JobName, calls,
+    documents::{
+        Coverage,
+        volume::{NodeVolumesRemoved, VolumesRemoved},
+    },
+};
 use host::clock;
-use placement::{
-    error::ErrorCode,
+use model::{
+    error::{ErrorCode, Refusal},
     ids::NodeId,
-    ledger::{Refusal, VolumeKey},
+    volume::VolumeKey,
 };
 use serde_json::json;
 use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep},
 };
-use wire::{
-    JobName, calls,
-    documents::{
-        Coverage,
-        volume::{NodeVolumesRemoved, VolumesRemoved},
-    },
-    peer_request::{PeerRequest, PeerResponse, VolumeList, VolumeSelector},
-};
+use wire::peer_request::{PeerRequest, PeerResponse, VolumeList, VolumeSelector};
 
 use super::{Context, Services, failed, invalid, leave::part_id, member::find, no_quorum};
-use crate::{api, journal::of_job};
 
 pub(super) use self::{
     list::list,
@@ -206,7 +207,7 @@ impl<'a> Removal<'a> {
         let mut missing: Vec<String> = self.answers.missing.iter().map(|(node, _)| node.clone()).collect();
         missing.sort();
         VolumesRemoved {
-            list: api::list(clock::now().wall_ms, Coverage::without(missing), items),
+            list: documents::list(clock::now().wall_ms, Coverage::without(missing), items),
             job: self.of.job.name.clone(),
             owner: self.of.job.owner.clone(),
             index: self.of.index,
@@ -241,7 +242,7 @@ async fn ask(
         match answer {
             Ok(PeerResponse::Volumes(found)) => answers.found.push((node, found)),
             Ok(_) => answers.missing.push((cell.name(node), "unexpected response".into())),
-            Err(crate::peers::AskError::Refused { refusal, .. }) => return Err(refusal),
+            Err(agent_member::peers::AskError::Refused { refusal, .. }) => return Err(refusal),
             Err(error) => answers.missing.push((cell.name(node), error.without_node_name())),
         }
     }

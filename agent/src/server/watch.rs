@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use agent_core::place::RolloutStatus;
-use placement::ids::JobKey;
+use api::{
+    JobName, Reply, calls,
+    documents::job::{JobDetails, JobSettled},
+};
+use model::ids::JobKey;
 use tokio::{
     sync::watch,
     time::{Instant, sleep_until, timeout_at},
-};
-use wire::{
-    JobName, Reply, calls,
-    documents::job::{JobDetails, JobSettled},
 };
 
 use super::{

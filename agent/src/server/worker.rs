@@ -8,16 +8,16 @@ use std::{
     time::Duration,
 };
 
+use agent_member::journal::of_node;
+use api::{calls::WorkerChange, documents::node::RoleChanged};
 use host::clock;
-use placement::{
-    error::ErrorCode,
+use ledger::{Command, WorkerStep};
+use model::{
+    error::{ErrorCode, Refusal},
     ids::NodeId,
-    ledger::{Command, Refusal, WorkerStep},
 };
 use serde_json::json;
 use wire::{
-    calls::WorkerChange,
-    documents::node::RoleChanged,
     peer_request::{PeerRequest, PeerResponse},
     worker::{Passage, WorkerRequest},
 };
@@ -29,7 +29,6 @@ use super::{
     member::{find, give_up_vote},
     no_quorum,
 };
-use crate::journal::of_node;
 
 pub(crate) use self::local::send_on;
 pub(super) use self::local::{admits, ask_placer, read, way_back};

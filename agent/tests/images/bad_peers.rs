@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use agent::images::{FetchError, FetchPhase};
-use oci::digest::Digest;
+use agent_images::{FetchError, FetchPhase};
+use oci_image::digest::Digest;
 
 use super::{
     image::load,

@@ -5,12 +5,9 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use agent::{
-    images::{GcPolicy, collect_garbage},
-    logs::RetainedLogs,
-    retained::RetainedFiles,
-};
-use oci::digest::Digest;
+use agent_images::{GcPolicy, collect_garbage};
+use agent_node::{leftovers::Leftovers, logs::RetainedLogs, retained_files::RetainedFiles};
+use oci_image::digest::Digest;
 
 use super::{
     image::load,
@@ -118,8 +115,10 @@ async fn old_unused_images_are_collected() {
     let tidying = tokio::spawn(collect_garbage(
         nodes[0].images.clone(),
         policy,
-        RetainedLogs::new(nodes[0].dir.path().join("logs")),
-        RetainedFiles::new(nodes[0].dir.path().join("left")),
+        Leftovers {
+            logs: RetainedLogs::new(nodes[0].dir.path().join("logs")),
+            files: RetainedFiles::new(nodes[0].dir.path().join("left")),
+        },
     ));
     let text = collected(&nodes[0]).await;
     assert!(text.starts_with("removed old:1, unused for a long time; freed "), "{text}");
@@ -148,8 +147,10 @@ async fn disk_pressure_removes_old_images_and_keeps_recent_and_loaded_ones() {
     let tidying = tokio::spawn(collect_garbage(
         nodes[0].images.clone(),
         policy,
-        RetainedLogs::new(nodes[0].dir.path().join("logs")),
-        RetainedFiles::new(nodes[0].dir.path().join("left")),
+        Leftovers {
+            logs: RetainedLogs::new(nodes[0].dir.path().join("logs")),
+            files: RetainedFiles::new(nodes[0].dir.path().join("left")),
+        },
     ));
     collected(&nodes[0]).await;
     assert_eq!(nodes[0].names(), ["loaded:1", "new:1"]);

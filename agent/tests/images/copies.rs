@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use agent::images::maintain_replicas;
-use oci::digest::Digest;
-use placement::error::ErrorCode;
+use agent_images::maintain_replicas;
+use model::error::ErrorCode;
+use oci_image::digest::Digest;
 use tokio::sync::mpsc;
 
 use super::{
@@ -12,7 +12,7 @@ use super::{
     node::{Node, TIMEOUT, cell},
 };
 
-async fn spread(node: &Node, name: &str) -> wire::documents::image::Image {
+async fn spread(node: &Node, name: &str) -> api::documents::image::Image {
     let told = node.images.named_image(&name.parse().unwrap()).unwrap().unwrap();
     node.images.replicate(told, mpsc::channel(1).0).await
 }

@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use oci::{content::Store, digest::Digest};
+use oci_image::{content::Store, digest::Digest};
 use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

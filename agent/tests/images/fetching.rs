@@ -1,8 +1,8 @@
 //! A node fetches missing blobs from other nodes, and resolves names to digests.
 
-use agent::images::{FetchError, FetchPhase, Timing};
-use oci::digest::Digest;
-use placement::error::ErrorCode;
+use agent_images::{FetchError, FetchPhase, Timing};
+use model::error::ErrorCode;
+use oci_image::digest::Digest;
 
 use super::{
     image::load,

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use oci::{digest::Digest, layout};
+use oci_image::{digest::Digest, layout};
 use serde_json::{Value, json};
 
 use super::node::Node;

@@ -2,8 +2,8 @@
 
 use std::{os::unix::fs::FileExt, time::Duration};
 
-use agent::images::{FetchPhase, Fetched, Timing};
-use oci::digest::Digest;
+use agent_images::{FetchPhase, Fetched, Timing};
+use oci_image::digest::Digest;
 use tokio::{
     sync::watch,
     time::{sleep, timeout},

@@ -1,8 +1,9 @@
 //! A registry with a mirror.
 
-use agent::images::registry::Settings;
+use agent_images::registry::Settings;
+use api::Secret;
 use tokio::sync::mpsc;
-use wire::{Secret, image::Login};
+use wire::images::Login;
 
 use super::{
     fake::{Answers, Fake},

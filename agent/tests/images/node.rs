@@ -8,35 +8,35 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use agent::{
+use agent_core::node::{NodeConfig, NodeCore};
+use agent_images::{
+    FetchPhase, Images, Timing,
+    registry::{self, Registries},
+};
+use agent_member::{
     cell::Cell,
-    images::{
-        FetchPhase, Images, Timing,
-        registry::{self, Registries},
-    },
     journal::Journal,
     node_handle::{NodeHandle, NodeMsg},
     peers::Peers,
 };
-use agent_core::node::{NodeConfig, NodeCore};
 use gossip::{
     driver::{self, Driver, Settings},
     tls::{Authority, Credentials, Key},
     transport::{Event, Stream, StreamKind, Transport},
 };
 use host::clock;
-use ledger::LedgerHandle;
-use oci::digest::Digest;
-use placement::{
+use ledger::{Command, Entry};
+use model::{
     ids::{Activation, NodeId},
-    ledger::{Command, Entry},
     node::NodeInfo,
     resources::Resources,
 };
+use oci_image::digest::Digest;
+use raft::LedgerHandle;
 use tempfile::TempDir;
 use tokio::sync::{mpsc, watch};
 use wire::{
-    image::{ImageRequest, ImageResponse},
+    images::{ImageRequest, ImageResponse},
     peer_request::{PeerRequest, PeerResponse},
 };
 
@@ -163,7 +163,7 @@ impl Node {
         let (history, _) =
             history::History::open(&dir.path().join("history"), id, name, Box::new(|| 0)).unwrap();
         let journal = Journal::new(name, 0, history);
-        let content = oci::content::Store::open(&dir.path().join("content")).unwrap();
+        let content = oci_image::content::Store::open(&dir.path().join("content")).unwrap();
         let cell = Cell::new(Peers::new(id, driver.transport.clone(), driver.members.clone()), ledger);
         let node = read_only_node(id, name);
         let registries = Registries::open(registries, &dir.path().join("registries.json")).unwrap();
@@ -308,7 +308,7 @@ async fn serve(
                     return send_badly(stream, sends, bytes, *from as usize, &transport).await;
                 }
             }
-            agent::images::handle_request(question, stream, &images).await;
+            agent_images::handle_request(question, stream, &images).await;
         });
     }
 }

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use agent::images::{FetchPhase, registry::Settings};
-use oci::digest::Digest;
-use placement::{error::ErrorCode, image::Pinned};
+use agent_images::{FetchPhase, registry::Settings};
+use api::Secret;
+use model::{error::ErrorCode, image::Pinned};
+use oci_image::digest::Digest;
 use tokio::sync::mpsc;
-use wire::{Secret, image::Login};
+use wire::images::Login;
 
 use super::{
     fake::{Answers, Fake},
@@ -25,7 +26,7 @@ async fn one_image(names: &[&str]) -> (Fake, String, Digest, Vec<Node>) {
     (fake, name, image, cell(names).await)
 }
 
-async fn pull(node: &Node, name: &str) -> Result<agent::images::PulledImage, placement::ledger::Refusal> {
+async fn pull(node: &Node, name: &str) -> Result<agent_images::PulledImage, model::error::Refusal> {
     let (tell, _told) = mpsc::channel(1);
     node.images.pull_image(name, None, tell).await
 }

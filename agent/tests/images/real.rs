@@ -8,14 +8,15 @@ use std::{
     time::Duration,
 };
 
-use agent::images::registry::Settings;
-use oci::{content::Store, digest::Digest};
-use placement::error::ErrorCode;
+use agent_images::registry::Settings;
+use api::Secret;
+use model::error::ErrorCode;
+use oci_image::{content::Store, digest::Digest};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::{net::TcpStream, sync::mpsc, time::sleep};
-use wire::{Secret, image::Login};
+use wire::images::Login;
 
 use super::{
     image::load,

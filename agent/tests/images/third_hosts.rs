@@ -7,11 +7,12 @@ use std::{
     thread,
 };
 
-use placement::{error::ErrorCode, ledger::Refusal};
+use api::Secret;
+use model::error::{ErrorCode, Refusal};
 use rustls::{ServerConfig, ServerConnection, StreamOwned, pki_types::PrivatePkcs8KeyDer};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
-use wire::{Secret, image::Login};
+use wire::images::Login;
 
 use super::node::cell;
 

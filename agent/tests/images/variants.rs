@@ -1,8 +1,8 @@
 //! Images for several architectures. The test nodes are amd64.
 
-use agent::images::{FetchPhase, own_manifest};
-use oci::digest::Digest;
-use placement::{error::ErrorCode, image::Pinned};
+use agent_images::{FetchPhase, own_manifest};
+use model::{error::ErrorCode, image::Pinned};
+use oci_image::digest::Digest;
 use serde_json::json;
 use tokio::sync::mpsc;
 

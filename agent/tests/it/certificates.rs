@@ -5,7 +5,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use agent::{
+use agent_member::{
     cell::{Acting, Cell},
     certificates::{self, CertificateError},
     dir::DataDir,
@@ -18,12 +18,12 @@ use gossip::{
     tls::{Authority, Key, NODE_CERTIFICATE_LIFETIME},
     transport::{Event, StreamKind, Transport},
 };
-use ledger::LedgerHandle;
-use placement::{
+use ledger::{Command, Entry};
+use model::{
     error::ErrorCode,
     ids::{Activation, NodeId},
-    ledger::{Command, Entry},
 };
+use raft::LedgerHandle;
 use tempfile::TempDir;
 use tokio::sync::watch;
 use wire::{

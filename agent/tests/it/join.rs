@@ -6,7 +6,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use agent::{
+use agent_member::{
     dir::DataDir,
     identity::{Identity, IdentityHandle},
     join::{self, JoinError, admit},
@@ -17,8 +17,8 @@ use gossip::{
     token::Token,
     transport::{Event, Transport},
 };
-use ledger::LedgerHandle;
-use placement::ledger::{Answer, Command, Entry, Role};
+use ledger::{Answer, Command, Entry, Role};
+use raft::LedgerHandle;
 use tempfile::TempDir;
 use wire::{
     PublicKey,

@@ -6,7 +6,7 @@
 use std::{env, fs, path::Path};
 
 use gossip::membership::StateSync;
-use ledger::{RaftCall, RaftReply};
+use raft::{RaftCall, RaftReply};
 use schemars::JsonSchema;
 use serde_json::Value;
 use wire::{

@@ -1,10 +1,13 @@
 //! Executes a route's plan, producing either one document or a stream of items.
 
-use placement::{error::ErrorCode, job::document::hide_env, ledger::Refusal};
+use api::{LogStream, Reply, calls};
+use model::{
+    error::{ErrorCode, Refusal},
+    job::document::hide_env,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
-use wire::{LogStream, Reply, calls};
 
 use crate::{
     backend::Replies,

@@ -2,16 +2,19 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use axum::body::Bytes;
-use futures_util::{StreamExt, future::BoxFuture, stream::BoxStream};
-use parking_lot::Mutex;
-use placement::{error::ErrorCode, ids::RequestId, ledger::Refusal};
-use serde_json::Value;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
-use wire::{
+use api::{
     Call, PROTOCOL, Reply, Request,
     access::{Audited, Need},
 };
+use axum::body::Bytes;
+use futures_util::{StreamExt, future::BoxFuture, stream::BoxStream};
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::RequestId,
+};
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use crate::{
     keys::{Caller, Key, Keys, random},

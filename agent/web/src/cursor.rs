@@ -2,13 +2,13 @@
 
 use std::{collections::BTreeMap, time::UNIX_EPOCH};
 
-use placement::ledger::Refusal;
-use serde_json::Value;
-use wire::{
+use api::{
     Call, LogPosition, Reply,
-    audit::MAX_ENTRIES,
     calls::{self, AccessCall, ObserveCall, TasksCall},
+    observe::audit::MAX_ENTRIES,
 };
+use model::error::Refusal;
+use serde_json::Value;
 
 use crate::error::invalid;
 
@@ -192,7 +192,7 @@ mod tests {
         let (text, bytes, lost) = Default::default();
         let start = Reply::Log {
             run: "r".into(),
-            stream: wire::LogStream::Stderr,
+            stream: api::LogStream::Stderr,
             offset: 7,
             text,
             bytes,

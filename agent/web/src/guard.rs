@@ -1,7 +1,7 @@
 //! Rejects cross-site requests and sets the security headers that protect the page.
 
 use axum::http::{HeaderMap, HeaderValue, uri::Authority};
-use placement::{error::ErrorCode, ledger::Refusal};
+use model::error::{ErrorCode, Refusal};
 
 use crate::{connection::Tls, page::BUILD};
 

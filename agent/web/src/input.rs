@@ -2,11 +2,11 @@
 
 use std::{borrow::Cow, collections::BTreeMap};
 
-use placement::ledger::Refusal;
+use api::{JobDocument, JobName};
+use model::error::Refusal;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value, json};
-use wire::{JobDocument, JobName};
 
 use crate::error::invalid;
 

@@ -5,14 +5,17 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use placement::{error::ErrorCode, ids::Principal, ledger::Refusal};
+use api::{hex, http::NewKey};
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::Principal,
+};
 use ring::{
     digest::{SHA256, digest},
     rand::{SecureRandom, SystemRandom},
 };
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use wire::{hex, http::NewKey};
 
 use crate::now_ms;
 

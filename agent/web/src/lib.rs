@@ -1,7 +1,7 @@
 //! The HTTP API and the web page, served by the agent and by `covey ui` (docs/api.md).
 //!
 //! `Server` accepts connections and authenticates requests against `Keys`. A route turns each HTTP request
-//! into a `wire::Request`, which a [`Backend`] handles on behalf of a `Caller`.
+//! into a `api::Request`, which a [`Backend`] handles on behalf of a `Caller`.
 //!
 //! This crate must not know what rights users have or how a call is carried out. Rights, users' limits and
 //! the audit log stay in the agent.

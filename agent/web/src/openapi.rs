@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use axum::http::Method;
-use placement::{ids::RequestId, job::Band};
+use model::{ids::RequestId, job::Band};
 use schemars::{JsonSchema, SchemaGenerator, generate::SchemaSettings};
 use serde_json::{Map, Value, json};
 
@@ -34,7 +34,7 @@ fn document() -> Value {
         errors[status.as_str()] = json!({"description": codes.join(", "), "content": content});
     }
     let mut schemas = answers.take_definitions(true);
-    schemas.insert("JobFile".into(), wire::job_schema());
+    schemas.insert("JobFile".into(), api::job_schema());
     let key = json!({"type": "http", "scheme": "bearer", "description": "`covey ui --key` prints one."});
     json!({
         "openapi": "3.1.0",

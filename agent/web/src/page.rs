@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use flate2::{Compression, write::GzEncoder};
-use placement::{error::ErrorCode, ledger::Refusal};
+use model::error::{ErrorCode, Refusal};
 
 use crate::{error::Error, guard::header};
 

@@ -1,18 +1,18 @@
 //! Defines a route as a description plus a handler. Both the router and the OpenAPI file are generated from
 //! routes.
 
-use axum::http::Method;
-use futures_util::future::BoxFuture;
-use percent_encoding::percent_decode_str;
-use placement::{error::ErrorCode, ledger::Refusal};
-use schemars::{JsonSchema, Schema, SchemaGenerator};
-use serde::{Serialize, de::DeserializeOwned};
-use serde_json::{Value, json};
-use wire::{
+use api::{
     Call, JobName,
     calls::{self, Declaration, route::Kind},
     documents::{Single, whatif::WhatIf},
 };
+use axum::http::Method;
+use futures_util::future::BoxFuture;
+use model::error::{ErrorCode, Refusal};
+use percent_encoding::percent_decode_str;
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::{Value, json};
 
 use crate::{backend::Client, input::Input};
 

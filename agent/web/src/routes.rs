@@ -1,4 +1,4 @@
-//! All routes. A test fails if a `wire::Call` has none.
+//! All routes. A test fails if a `api::Call` has none.
 
 mod access;
 mod alerts;
@@ -13,8 +13,9 @@ mod upgrade;
 
 use std::sync::LazyLock;
 
-pub(crate) use self::session::PathEvent;
 use crate::route::Route;
+
+pub(crate) use self::session::PathEvent;
 
 pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     let groups = [

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use api::parsed_bytes;
 use axum::{
     Router,
     body::{Body, HttpBody, to_bytes},
@@ -12,19 +13,18 @@ use axum::{
     routing::{MethodFilter, get, on},
 };
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
-use placement::{
-    error::ErrorCode,
+use ledger::ROOT;
+use model::{
+    error::{ErrorCode, Refusal},
     ids::{Principal, RequestId},
-    ledger::{ROOT, Refusal},
 };
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::{
     net::{TcpListener, UnixStream},
     sync::OwnedSemaphorePermit,
     time::timeout,
 };
-use wire::parsed_bytes;
 
 use crate::{
     admission::Seat,
@@ -167,10 +167,10 @@ async fn read_counted(
     body: Body,
 ) -> Result<(Input, OwnedSemaphorePermit), Refusal> {
     let _text = account
-        .reserve(body.size_hint().upper().unwrap_or(u64::MAX).min(wire::MAX_JSON_BYTES as u64) as usize)?;
-    let text = read(headers, body, wire::MAX_JSON_BYTES).await?;
+        .reserve(body.size_hint().upper().unwrap_or(u64::MAX).min(api::MAX_JSON_BYTES as u64) as usize)?;
+    let text = read(headers, body, api::MAX_JSON_BYTES).await?;
     let bytes = parsed_bytes(&text);
-    if bytes > wire::MAX_PARSED_BYTES {
+    if bytes > api::MAX_PARSED_BYTES {
         return Err(Refusal::new(
             ErrorCode::TooLarge,
             "the body has too many values",

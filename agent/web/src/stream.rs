@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use futures_util::{StreamExt, stream};
-use placement::{error::ErrorCode, ledger::Refusal};
+use model::error::{ErrorCode, Refusal};
 use serde_json::json;
 use tokio::{
     sync::{mpsc, watch},

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::http::HeaderMap;
-use placement::ledger::Refusal;
+use model::error::Refusal;
 use tokio::sync::Semaphore;
 
 use crate::{

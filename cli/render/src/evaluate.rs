@@ -7,7 +7,7 @@ use std::{
     collections::{BTreeMap, HashMap},
 };
 
-use placement::job::Job;
+use model::job::Job;
 use serde_json::{Map, Value as Json, json};
 use starlark::{
     PrintHandler,

@@ -1,6 +1,6 @@
 //! Maps an error in a job document back to its location in the source.
 
-use placement::job::{DocumentError, PathSegment};
+use model::job::{DocumentError, PathSegment};
 use starlark::{
     codemap::{FileSpan, Span},
     syntax::{

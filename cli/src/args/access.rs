@@ -1,10 +1,12 @@
 //! Verbs about users, tokens, quota and the audit log.
 
-use clap::{Args, Subcommand};
-use placement::job::{Band, quantity::parse_bytes};
-use wire::audit::MAX_ENTRIES;
+pub(crate) mod secrets;
 
-use crate::times::{TimeArg, parse_date};
+use api::observe::audit::MAX_ENTRIES;
+use clap::{Args, Subcommand};
+use model::job::{Band, quantity::parse_bytes};
+
+use crate::values::times::{TimeArg, parse_date};
 
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]

@@ -1,11 +1,14 @@
 //! Verbs about the cell: its nodes, settings, users and tokens, and logins.
 
+pub(crate) mod freeze;
+pub(crate) mod recovery;
+pub(crate) mod upgrades;
+
 use clap::{Args, Subcommand};
-use placement::ledger::HostNetwork;
+use ledger::{HostNetwork, Role, access::grants::RIGHTS};
 
 use super::access::TokenVerb;
-use crate::{names::LabelChange, times::DurationArg};
-use placement::ledger::{Role, grants::RIGHTS};
+use crate::values::{names::LabelChange, times::DurationArg};
 
 /// Create a token for joining nodes, or for the login of a user
 ///
@@ -75,7 +78,7 @@ pub(crate) struct Login {
 }
 
 fn parse_context_name(text: &str) -> Result<String, String> {
-    if placement::job::name::is_label(text) && text != crate::context::LOCAL {
+    if model::job::name::is_label(text) && text != crate::context::LOCAL {
         Ok(text.to_owned())
     } else {
         Err("must be a lower-case letter, then lower-case letters, digits and -, and not `local`".into())
@@ -101,7 +104,7 @@ fn parse_role(text: &str) -> Result<Role, String> {
 }
 
 pub(super) fn parse_user_name(text: &str) -> Result<String, String> {
-    if placement::job::name::is_label(text) {
+    if model::job::name::is_label(text) {
         Ok(text.to_owned())
     } else {
         Err("must be a lower-case letter, then lower-case letters, digits and -, at most 63 characters"
@@ -131,7 +134,7 @@ fn grant_help() -> String {
     let examples = "covey grant\n  covey grant ann host.path:/etc/ssl kernel.cap.net_admin\n  covey grant robot jobs:shop\n  covey \
                     grant ann --revoke admin.jobs";
     let mut verbs = String::new();
-    for (who, names) in wire::calls::access_table() {
+    for (who, names) in api::calls::access_table() {
         let lines: Vec<String> = names.chunks(6).map(|names| names.join(", ")).collect();
         verbs += &format!("  {who}:\n    {}\n", lines.join(",\n    "));
     }
@@ -250,7 +253,7 @@ pub(crate) enum Node {
         name: String,
         /// The resources to change
         #[arg(value_name = "cpu=…,memory=…")]
-        capacity: super::node_values::Capacity,
+        capacity: super::nodes::node_values::Capacity,
     },
     /// Stop orphaned containers on a node's host
     ///

@@ -4,10 +4,11 @@
 use super::{markdown, row};
 
 /// The source files that define the configuration tables.
-const SOURCES: [&str; 3] = [
-    include_str!("../commands/agent/config.rs"),
+const SOURCES: [&str; 4] = [
+    include_str!("../commands/nodes/agent/config.rs"),
+    include_str!("../../../agent/member/src/settings.rs"),
     include_str!("../../../agent/src/config.rs"),
-    include_str!("../../../agent/src/images/registry/endpoint.rs"),
+    include_str!("../../../agent/images/src/registry/endpoint.rs"),
 ];
 
 const INTRODUCTION: &str = "\

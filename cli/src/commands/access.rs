@@ -1,18 +1,23 @@
 //! `covey user`, `covey grant`, `covey quota`, and `covey token ls|rm`.
 
-use placement::{ids::Principal, ledger::NewBounds};
-use serde::Deserialize;
-use serde_json::json;
-use wire::{
+pub(crate) mod context;
+pub(crate) mod secrets;
+pub(crate) mod token;
+
+use api::{
     calls,
     documents::{List, cell},
 };
+use ledger::NewBounds;
+use model::ids::Principal;
+use serde::Deserialize;
+use serde_json::json;
 
 use crate::{
     args::{
         access::{Bounds, Quota, SetQuota, TokenVerb, User},
         cell::Grant,
-        node_values::Capacity,
+        nodes::node_values::Capacity,
     },
     document,
     failure::Failure,

@@ -1,9 +1,13 @@
 //! `covey cell`.
 
-use placement::ledger::{DomainSettings, NodeLossSettings};
-use wire::{Call, calls, documents::rotation::Rotation, rotation::RotateCall};
+pub(crate) mod freeze;
+pub(crate) mod recovery;
+pub(crate) mod upgrades;
 
-use super::wait::Display;
+use api::{Call, calls, documents::cell::rotation::Rotation, rotation::RotateCall};
+use ledger::{DomainSettings, NodeLossSettings};
+
+use super::jobs::wait::Display;
 use crate::{
     args::cell::{Cell, CellVerb, Rotate, Setting},
     document,

@@ -8,12 +8,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use serde_json::Value;
-use tempfile::NamedTempFile;
-use wire::{
+use api::{
     calls,
     documents::{List, image::Image},
 };
+use serde_json::Value;
+use tempfile::NamedTempFile;
 
 use super::send_image;
 use crate::{
@@ -77,7 +77,7 @@ impl compose::Disk for RealDisk {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {
                 let archive = NamedTempFile::new()?;
-                let digest = oci::layout::pack(path, target, archive.as_file())?.to_string();
+                let digest = oci_image::layout::pack(path, target, archive.as_file())?.to_string();
                 new.insert(Packed { name: name.into(), digest, archive })
             }
         };

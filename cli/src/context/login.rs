@@ -1,8 +1,8 @@
 //! The credentials with which a command connects. They change when the cell's authority is replaced.
 
+use api::rotation::RenewedLogin;
 use gossip::tls::ClientCredentials;
 use parking_lot::Mutex;
-use wire::rotation::RenewedLogin;
 
 use super::{Context, ContextError, ContextStore};
 

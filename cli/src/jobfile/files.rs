@@ -8,7 +8,7 @@ use std::{
     path::Path,
 };
 
-use placement::job::{
+use model::job::{
     DocumentError, PathSegment,
     document::{CONTENT_KEYS, MAX_DOCUMENT_BYTES, MAX_FILES},
 };
@@ -39,8 +39,8 @@ pub(crate) fn entries(source: &Path, target: &str) -> Result<Vec<Value>, String>
             let bytes = File::open(&at).and_then(|file| super::read_limited(file, left as u64));
             let (key, text) = match String::from_utf8(bytes.map_err(failed)?) {
                 Ok(text) if !text.contains('\0') => ("content", text),
-                Ok(text) => ("base64", wire::Secret::encode(text.as_bytes()).0),
-                Err(other) => ("base64", wire::Secret::encode(other.as_bytes()).0),
+                Ok(text) => ("base64", api::Secret::encode(text.as_bytes()).0),
+                Err(other) => ("base64", api::Secret::encode(other.as_bytes()).0),
             };
             left = left.checked_sub(text.len()).ok_or_else(|| too_large(source))?;
             let mut item = json!({"path": path, key: text});

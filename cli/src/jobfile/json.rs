@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, ops::Range};
 
-use placement::job::PathSegment;
+use model::job::PathSegment;
 use serde::de::IgnoredAny;
 use serde_json::{Deserializer, Value};
 

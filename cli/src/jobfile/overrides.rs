@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use placement::job::{PathSegment, keys::TASK};
+use model::job::{PathSegment, keys::TASK};
 use serde_json::{Map, Value};
 
 use super::{JobFileError, toml};

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use placement::job::PathSegment;
+use model::job::PathSegment;
 
 /// The position of a value, and of the values in it.
 #[derive(Debug)]

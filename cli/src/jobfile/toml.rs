@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use placement::job::{
+use model::job::{
     PathSegment,
     keys::{Form, JOB, Keys},
 };

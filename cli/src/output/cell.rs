@@ -1,12 +1,16 @@
 //! The cell (`covey cell`).
 
-use serde_json::json;
-use wire::documents::cell::Cell;
+pub(crate) mod freeze;
+pub(crate) mod recovery;
+pub(crate) mod rotation;
+pub(crate) mod tolerance;
+pub(crate) mod upgrades;
 
-use super::{
-    joined, optional, printable,
-    tolerance::{figures, lacks_placer},
-};
+use api::documents::cell::Cell;
+use serde_json::json;
+
+use self::tolerance::{figures, lacks_placer};
+use super::{joined, optional, printable};
 
 pub(crate) fn cell(cell: &Cell) -> String {
     let mut text = format!("cell {}", optional(cell.name.as_ref()));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use placement::obstacle::resource_name;
+use model::obstacle::resource_name;
 use serde::{Deserialize, Serialize};
 
 use super::text;

@@ -1,9 +1,9 @@
 //! Tables without borders.
 
 use anstyle::{AnsiColor, Style};
+use api::documents::{OpenEnum, job::JobState, node::NodeState};
 use comfy_table::{CellAlignment, ContentArrangement, TableStyle};
-use placement::task::State;
-use wire::documents::{OpenEnum, job::JobState, node::NodeState};
+use model::task::State;
 
 use super::grid::Column;
 

@@ -2,8 +2,8 @@
 
 use std::time::SystemTime;
 
-use placement::{resources::Resources, task::Cause};
-use wire::documents::task::Exit;
+use api::documents::task::Exit;
+use model::{resources::Resources, task::Cause};
 
 use super::text;
 

@@ -1,21 +1,21 @@
-//! Every identity sends every verb of `wire::calls` to a real agent. Needs root.
+//! Every identity sends every verb of `api::calls` to a real agent. Needs root.
 
 use std::{collections::BTreeSet, env, fs};
 
-use gossip::{
-    client::{self, ClientError},
-    tls::ClientCredentials,
-};
-use placement::{
-    error::ErrorCode,
-    ids::{Principal, RequestId},
-};
-use serde_json::Value;
-use wire::{
+use api::{
     Call, PROTOCOL, Request,
     access::{Audited, Need, Verb},
     calls,
 };
+use gossip::{
+    client::{self, ClientError},
+    tls::ClientCredentials,
+};
+use model::{
+    error::ErrorCode,
+    ids::{Principal, RequestId},
+};
+use serde_json::Value;
 
 use crate::access::{User, cell, done};
 

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, process::Command};
 
-use oci::digest::Digest;
+use oci_image::digest::Digest;
 use serde_json::{Value, json};
 
 use crate::support::node::Node;
@@ -18,7 +18,7 @@ fn blob(layout: &Path, kind: &str, bytes: &[u8]) -> Value {
 fn variant(layout: &Path, architecture: &str) -> Value {
     let tar = Command::new("tar").args(["-C", "/bin", "-chf", "-", "busybox"]).output().unwrap().stdout;
     let layer = blob(layout, "layer.v1.tar", &tar);
-    let program = if architecture == oci::processor::ARCHITECTURE { "/busybox" } else { "/none" };
+    let program = if architecture == oci_image::processor::ARCHITECTURE { "/busybox" } else { "/none" };
     let config = json!({
         "architecture": architecture, "os": "linux", "config": {"Cmd": [program, "sleep", "1000"]},
         "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]},
@@ -44,7 +44,7 @@ fn a_job_keeps_the_index_and_the_node_runs_its_own_manifest() {
     let loaded = node.covey(&["image", "load", layout.to_str().unwrap(), "--name", "both:1"]);
     assert!(loaded.status.success(), "{loaded:?}");
 
-    let require = format!("require = [\"arch={}\"]", oci::processor::ARCHITECTURE);
+    let require = format!("require = [\"arch={}\"]", oci_image::processor::ARCHITECTURE);
     let file =
         format!("name = \"web\"\n{require}\n[task]\nimage = \"both:1\"\nsettle = \"0s\"\ngrace = \"0s\"\n");
     node.run_job(&file);

@@ -66,7 +66,7 @@ fn a_snapshot_and_a_volume_backup_of_1_0_0_are_restored() {
     for job in JOBS {
         let key = format!("root/{job}");
         let document = |ledger: &Value| {
-            let ledger: placement::ledger::Ledger = serde_json::from_value(ledger.clone()).unwrap();
+            let ledger: ledger::Ledger = serde_json::from_value(ledger.clone()).unwrap();
             let (_, record) = ledger.jobs.iter().find(|(name, _)| name.to_string() == key).unwrap();
             record.document.clone()
         };

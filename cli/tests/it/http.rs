@@ -8,13 +8,13 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
+use api::http::Link;
+use ledger::level::LEVEL;
 use nix::{
     sched::{CloneFlags, unshare},
     sys::signal::Signal,
 };
-use placement::ledger::level::LEVEL;
 use serde_json::Value;
-use wire::http::Link;
 
 use crate::{
     access::{self, User, done},

@@ -15,7 +15,7 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use oci::digest::Digest;
+use oci_image::digest::Digest;
 use serde_json::json;
 
 use crate::{access::done, cell::Node};

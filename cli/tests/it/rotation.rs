@@ -4,8 +4,8 @@ mod old_key;
 
 use std::{fs, path::Path, process::Stdio};
 
+use ledger::level::LEVEL;
 use nix::sys::signal::Signal;
-use placement::ledger::level::LEVEL;
 use serde_json::{Value, json};
 
 use crate::{

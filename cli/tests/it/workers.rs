@@ -9,8 +9,8 @@ use std::{
     process::Command,
 };
 
+use ledger::level::LEVEL;
 use nix::sys::signal::Signal;
-use placement::ledger::level::LEVEL;
 use serde_json::Value;
 
 use crate::{

@@ -1,11 +1,11 @@
 //! `covey advise --apply`: submits the job's document with new limits, by compare and set.
 
-use placement::error::ErrorCode;
-use serde_json::{Value, json};
-use wire::{
+use api::{
     Call,
     calls::{self, ExplainCall, JobsCall},
 };
+use model::error::ErrorCode;
+use serde_json::{Value, json};
 
 use super::fake_agent::{FakeAgent, end, item, refuse};
 

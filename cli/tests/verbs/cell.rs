@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use gossip::token::Token;
-use placement::{error::ErrorCode, ids::Principal, ledger::Role};
-use serde_json::json;
-use wire::{
+use api::{
     Call, Reply,
     calls::{self, AccessCall, NodesCall},
 };
+use gossip::token::Token;
+use ledger::Role;
+use model::{error::ErrorCode, ids::Principal};
+use serde_json::json;
 
 use super::fake_agent::{FakeAgent, Step, end, item, refuse};
 

@@ -1,7 +1,7 @@
 //! `covey login` and `covey context`: which agent gets the requests, with which credentials.
 
+use api::{Call, calls};
 use serde_json::json;
-use wire::{Call, calls};
 
 use super::fake_agent::{FakeAgent, end, item};
 
@@ -31,7 +31,7 @@ fn node_addresses_have_a_default_port() {
     let fake = FakeAgent::new(|_, _| vec![item(json!({"items": []})), end()]);
     assert_eq!(fake.covey(&["events", "--node", "n1"]).code, Some(0));
     let of_n1 = Call::from(calls::ListEvents {
-        filter: wire::EventsCall {
+        filter: api::EventsCall {
             job: None,
             node: Some("n1".into()),
             since_ms: None,

@@ -10,11 +10,11 @@ use std::{
     time::Duration,
 };
 
+use api::{Call, Reply, Request};
 use gossip::frame;
-use placement::{error::ErrorCode, ledger::Refusal};
+use model::error::{ErrorCode, Refusal};
 use serde_json::Value;
 use tempfile::TempDir;
-use wire::{Call, Reply, Request};
 
 /// A step of the script for a connection. After the last one the agent closes the connection.
 pub(crate) enum Step {

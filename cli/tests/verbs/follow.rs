@@ -1,11 +1,11 @@
 //! `covey logs` and `covey events`, whose answers have many replies.
 
-use placement::error::ErrorCode;
-use serde_json::{Value, json};
-use wire::{
+use api::{
     Call, LogPosition, LogStream, Reply,
     calls::{self, ObserveCall, TasksCall},
 };
+use model::error::ErrorCode;
+use serde_json::{Value, json};
 
 use super::fake_agent::{FakeAgent, Finished, Step, end, item, refuse};
 
@@ -173,7 +173,7 @@ fn events_are_printed_as_lines_or_as_one_document() {
     assert_eq!(done.out.lines().next(), Some(line));
     assert_eq!(fake.covey(&["events", "--json"]).json(), list);
     let Call::Observe(ObserveCall::ListEvents(calls::ListEvents {
-        filter: wire::EventsCall { job: Some(job), node: Some(node), since_ms: Some(1000), follow: false, .. },
+        filter: api::EventsCall { job: Some(job), node: Some(node), since_ms: Some(1000), follow: false, .. },
     })) = &fake.calls()[0]
     else {
         panic!("{:?}", fake.calls())
@@ -195,7 +195,7 @@ fn events_continue_after_a_reconnect_without_duplicates() {
         .collect();
     assert_eq!(seqs, [1, 2, 3]);
     let Call::Observe(ObserveCall::ListEvents(calls::ListEvents {
-        filter: wire::EventsCall { since_ms: Some(since), .. },
+        filter: api::EventsCall { since_ms: Some(since), .. },
     })) = fake.calls()[1]
     else {
         panic!("{:?}", fake.calls())

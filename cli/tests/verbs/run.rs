@@ -1,14 +1,14 @@
 //! `covey run`, and other verbs that change jobs and images.
 
-use placement::{
+use api::{
+    Call, JobName, PROTOCOL, ReadVersion,
+    calls::{self, JobsCall, TasksCall},
+};
+use model::{
     error::ErrorCode,
     ids::{Uid, Version},
 };
 use serde_json::json;
-use wire::{
-    Call, JobName, PROTOCOL, ReadVersion,
-    calls::{self, JobsCall, TasksCall},
-};
 
 use super::{
     fake_agent::{FakeAgent, Finished, Step, end, item, refuse},

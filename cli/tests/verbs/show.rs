@@ -1,12 +1,12 @@
 //! Verbs that print a document, invalid arguments, and `--help`.
 
-use placement::error::ErrorCode;
-use serde_json::json;
-use wire::{
+use api::{
     Call, JobName,
     calls::{self, ExplainCall, TasksCall},
-    usage::UsageBy,
+    observe::usage::UsageBy,
 };
+use model::error::ErrorCode;
+use serde_json::json;
 
 use super::fake_agent::{FakeAgent, Finished, Step, end, item, refuse};
 
@@ -155,7 +155,7 @@ fn a_missing_agent_is_reported_with_a_hint() {
 
 #[test]
 fn unexpected_documents_do_not_crash_the_client() {
-    let fake = FakeAgent::new(|_, _| vec![Step::Say(wire::Reply::Item(json!(17))), end()]);
+    let fake = FakeAgent::new(|_, _| vec![Step::Say(api::Reply::Item(json!(17))), end()]);
     for verb in [
         &["jobs"][..],
         &["tasks"],

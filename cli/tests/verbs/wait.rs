@@ -1,11 +1,11 @@
 //! `covey run --wait`.
 
-use placement::error::ErrorCode;
-use serde_json::{Value, json};
-use wire::{
+use api::{
     Call, LogStream, Reply,
     calls::{self, JobsCall, TasksCall},
 };
+use model::error::ErrorCode;
+use serde_json::{Value, json};
 
 use super::{
     fake_agent::{FakeAgent, Finished, Step, end, item, refuse},

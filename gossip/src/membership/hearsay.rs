@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use foca::{Header, Message, State};
-use placement::ids::NodeId;
+use model::ids::NodeId;
 
 use super::{Health, MemberState, Membership, Output, packet::Packet, timing};
 use crate::peer::Peer;

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use placement::ids::NodeId;
+use model::ids::NodeId;
 
 use super::timing::{
     CONFIRMATION_LIFETIME, CONFIRMATIONS, MAX_SUSPICION_FACTOR, MIN_SUSPICION, SLOWNESS_LIFETIME,

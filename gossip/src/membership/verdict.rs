@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use foca::{Header, Member, Message, State};
-use placement::ids::NodeId;
+use model::ids::NodeId;
 
 use super::{Due, Membership, Output, packet::Packet, suspicion::Check, timing};
 use crate::peer::Peer;

@@ -2,13 +2,14 @@
 
 use std::fmt;
 
-use placement::ids::NodeId;
+use api::{hex, unhex};
+use model::ids::NodeId;
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, SigningKey};
 use ring::{
     digest::{SHA256, digest},
     signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey},
 };
-use wire::{PublicKey, hex, unhex};
+use wire::PublicKey;
 
 use super::{TlsError, subject};
 

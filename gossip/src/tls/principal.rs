@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use placement::ids::{CellId, Principal};
+use model::ids::{CellId, Principal};
 use rustls::{
     ClientConfig,
     pki_types::{CertificateDer, PrivateKeyDer},

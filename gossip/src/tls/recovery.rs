@@ -4,7 +4,7 @@
 //! membership, because any former voter can issue one. It does know the node that recovered the cell, though,
 //! and nobody else has that node's key.
 
-use placement::ledger::{Ledger, RecoveryProof};
+use ledger::{Ledger, RecoveryProof};
 use wire::PublicKey;
 
 use super::{Key, TlsError, Verify};
@@ -37,10 +37,8 @@ pub fn is_recovered(ledger: &Ledger, proofs: &[RecoveryProof]) -> bool {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use placement::{
-        ids::CellId,
-        ledger::{Command, Entry},
-    };
+    use ledger::{Command, Entry};
+    use model::ids::CellId;
 
     use super::*;
 

@@ -4,7 +4,7 @@
 //! authority's key. The signature covers the cell and the node, so members that forward it can neither create nor
 //! change it.
 
-use placement::ids::NodeId;
+use model::ids::NodeId;
 
 use super::{Authority, Credentials, TlsError, Verify, subject};
 

@@ -5,15 +5,16 @@
 
 use std::fmt;
 
-use placement::{
+use api::hex;
+use ledger::ROOT;
+use model::{
     ids::{CellId, NodeId, Principal},
     job::name::is_label,
-    ledger::ROOT,
 };
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
 use webpki::EndEntityCert;
-use wire::{PublicKey, hex};
+use wire::PublicKey;
 
 /// The identity of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]

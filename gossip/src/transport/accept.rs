@@ -5,8 +5,8 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
+use model::ids::{CellId, NodeId, Principal};
 use parking_lot::Mutex;
-use placement::ids::{CellId, NodeId, Principal};
 use quinn::{Connection, Incoming, RecvStream, SendStream, VarInt, crypto::rustls::HandshakeData};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::{sync::mpsc, time::timeout};

@@ -2,14 +2,15 @@
 
 use std::{collections::BTreeSet, future::pending, sync::Arc, time::Duration};
 
-use placement::ids::{CellId, NodeId, Principal};
+use api::rotation::RenewedLogin;
+use model::ids::{CellId, NodeId, Principal};
 use quinn::{ClientConfig, Connection};
 use tokio::{
     sync::oneshot,
     task::AbortHandle,
     time::{sleep, timeout},
 };
-use wire::{PublicKey, join::MAX_REQUEST_BYTES, rotation::RenewedLogin};
+use wire::{PublicKey, join::MAX_REQUEST_BYTES};
 
 use super::{BindError, CloseCode, Event, Stream, Transport};
 use crate::tls::{Clients, Credentials};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use model::ids::NodeId;
 use parking_lot::Mutex;
-use placement::ids::NodeId;
 use quinn::{ConnectionError, TransportErrorCode};
 
 use super::Transport;
@@ -44,7 +44,7 @@ impl Conflicts {
     }
 }
 
-/// Whether a handshake has failed because the other side runs another major version of covey (see `wire::PROTOCOL`).
+/// Whether a handshake has failed because the other side runs another major version of covey (see `api::PROTOCOL`).
 pub(super) fn is_other_version(ended: &ConnectionError) -> bool {
     is_alert(ended, NO_COMMON_PROTOCOL)
 }

@@ -3,8 +3,8 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use model::ids::Principal;
 use parking_lot::Mutex;
-use placement::ids::Principal;
 
 /// Maximum number of connections for one principal. A command uses one connection.
 pub(super) const MAX_PER_PRINCIPAL: usize = 64;

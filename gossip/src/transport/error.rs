@@ -2,7 +2,7 @@
 
 use std::{io, net::SocketAddr, time::Duration};
 
-use placement::ids::NodeId;
+use model::ids::NodeId;
 use quinn::{ConnectionError, crypto::rustls::NoInitialCipherSuite};
 
 use crate::tls::{BadSubject, TlsError};
@@ -12,7 +12,7 @@ use crate::tls::{BadSubject, TlsError};
 pub enum Refused {
     #[error("the handshake failed: {0}")]
     Handshake(ConnectionError),
-    #[error("it runs another major version of covey, or is not covey: it does not speak {}", wire::PROTOCOL)]
+    #[error("it runs another major version of covey, or is not covey: it does not speak {}", api::PROTOCOL)]
     OtherVersion,
     #[error("it has no certificate of this cell")]
     NotAMember,

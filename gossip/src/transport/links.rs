@@ -7,8 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use model::ids::NodeId;
 use parking_lot::Mutex;
-use placement::ids::NodeId;
 use quinn::Connection;
 
 use super::CloseCode;

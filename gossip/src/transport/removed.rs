@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use placement::ids::NodeId;
+use model::ids::NodeId;
 use quinn::{Connection, ConnectionError};
 
 use super::{CloseCode, Transport};

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use placement::ids::CellId;
+use model::ids::CellId;
 use quinn::{Connection, Endpoint};
 use tokio::time::timeout;
 

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use placement::ids::NodeId;
+use model::ids::NodeId;
 use quinn::Connection;
 use serde::{Serialize, de::IgnoredAny};
 use tokio::time::timeout;

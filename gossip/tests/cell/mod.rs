@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use gossip::tls::{Authority, Credentials, Key};
-use placement::ids::CellId;
+use model::ids::CellId;
 
 pub(crate) struct Cell {
     pub(crate) authority: Authority,

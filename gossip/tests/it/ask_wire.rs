@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use placement::{
-    error::ErrorCode,
+use api::{Call, JobName, PROTOCOL, Request, calls};
+use model::{
+    error::{ErrorCode, Refusal},
     ids::{Activation, JobKey, NodeId, Principal, RequestId, TaskKey, Uid},
     job::Band,
-    ledger::Refusal,
     node::{Allocations, NodeInfo},
     resources::Resources,
     task::{Cause, ResourcePressure},
@@ -14,7 +14,6 @@ use placement::{
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use wire::{
-    Call, JobName, PROTOCOL, Request, calls,
     diagnosis::Orphan,
     monitoring::{MonitoringRequest, MonitoringResponse, RuleFigures},
     peer_request::{
@@ -102,16 +101,16 @@ fn questions() -> Vec<PeerRequest> {
         PeerRequest::Worker(wire::worker::WorkerRequest::Credentials),
         PeerRequest::Worker(wire::worker::WorkerRequest::Drain),
         PeerRequest::Worker(wire::worker::WorkerRequest::Remove),
-        PeerRequest::Upgrade(wire::upgrade::UpgradeRequest::Switch { id: 7 }),
-        PeerRequest::Upgrade(wire::upgrade::UpgradeRequest::Binary { digest: "sha256:0f".into() }),
-        PeerRequest::Upgrade(wire::upgrade::UpgradeRequest::KnownLevel),
+        PeerRequest::Upgrade(wire::upgrades::UpgradeRequest::Switch { id: 7 }),
+        PeerRequest::Upgrade(wire::upgrades::UpgradeRequest::Binary { digest: "sha256:0f".into() }),
+        PeerRequest::Upgrade(wire::upgrades::UpgradeRequest::KnownLevel),
         PeerRequest::StoreAudit { entries: Vec::new() },
         PeerRequest::Audit { filter: Default::default(), after: [(NodeId(7), 9)].into() },
         PeerRequest::Recovery(RecoveryRequest::Standing),
         PeerRequest::Recovery(RecoveryRequest::Claim { number: 2 }),
         PeerRequest::Recovery(RecoveryRequest::Ledger),
         PeerRequest::Recovery(RecoveryRequest::Report {
-            generation: placement::ledger::CellGeneration { number: 2, by: Some(NodeId(7)) },
+            generation: ledger::CellGeneration { number: 2, by: Some(NodeId(7)) },
             part: ReportPart::End,
         }),
     ]
@@ -130,7 +129,7 @@ fn told() -> Vec<PeerResponse> {
         volumes: Default::default(),
         failures: Vec::new(),
         shutting_down: false,
-        findings: vec![placement::node::NodeFinding {
+        findings: vec![model::node::NodeFinding {
             severity: Default::default(),
             kind: "no_connection".into(),
             text: "n1 does not reach n2".into(),
@@ -185,9 +184,9 @@ fn told() -> Vec<PeerResponse> {
         PeerResponse::Secret { index: 9, sealed: Some("YWdl".into()) },
         PeerResponse::Volumes(VolumeList { names: vec!["data".into()], bytes: 4096 }),
         PeerResponse::Refused(Refusal { code: ErrorCode::Invalid, message: "no".into(), hint: None }),
-        PeerResponse::Switch(wire::upgrade::Switch::Well),
-        PeerResponse::Switch(wire::upgrade::Switch::Failed("why".into())),
-        PeerResponse::KnownLevel(wire::upgrade::KnownLevel { level: 8, for_ms: 5 }),
+        PeerResponse::Switch(wire::upgrades::Switch::Well),
+        PeerResponse::Switch(wire::upgrades::Switch::Failed("why".into())),
+        PeerResponse::KnownLevel(wire::upgrades::KnownLevel { level: 8, for_ms: 5 }),
         PeerResponse::Orphans(vec![Orphan { node: NodeId(9), dir: "/var/lib/covey".into(), containers: 2 }]),
     ]
 }

@@ -1,17 +1,17 @@
 //! The messages of backups and snapshots.
 
-use placement::{
+use api::{
+    Call, JobName, Secret,
+    backups::{FilesRequest, NewStore, Upload},
+    calls,
+};
+use ledger::SnapshotSchedule;
+use model::{
     ids::{Generation, JobKey, NodeId, Principal},
     job::backup::BackupSchedule,
-    ledger::SnapshotSchedule,
 };
 use wire::{
-    Call, JobName, Secret,
-    backup::{
-        BackupRequest, BackupResponse, CopySummary, FilesRequest, Holder, MissedBackup, NewStore, Step,
-        Upload,
-    },
-    calls,
+    backups::{BackupRequest, BackupResponse, CopySummary, Holder, MissedBackup, Step},
     peer_request::{PeerRequest, PeerResponse},
     snapshot::{SavedSecret, SavedSecrets},
 };

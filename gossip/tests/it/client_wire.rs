@@ -1,17 +1,17 @@
 //! An example of each request and reply. `wire.rs` compares them with the golden file.
 
-use placement::{
-    error::ErrorCode,
-    ids::{NodeId, Principal, RequestId},
-    ledger::{Refusal, Role, UpdateVerb},
-    resources::Resources,
-};
-use serde_json::json;
-use wire::{
+use api::{
     Call, JobName, LogPosition, LogStream, MoreOf, PROTOCOL, ReadVersion, Reply, Request, Secret,
     TerminalSize,
     calls::{self, RunJob},
 };
+use ledger::{Role, UpdateVerb};
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::{NodeId, Principal, RequestId},
+    resources::Resources,
+};
+use serde_json::json;
 
 use crate::wire::{KEY, VERSION};
 
@@ -39,7 +39,7 @@ fn about_jobs() -> Vec<Call> {
         Call::from(calls::ShowTask { job: name(), index: 1 }),
         Call::from(calls::ExplainTask { job: name(), index: 1 }),
         Call::from(calls::ListEvents {
-            filter: wire::EventsCall {
+            filter: api::EventsCall {
                 job: None,
                 node: Some("n1".into()),
                 since_ms: Some(5),
@@ -76,7 +76,11 @@ fn about_jobs() -> Vec<Call> {
         Call::from(calls::ListProblems {}),
         Call::from(calls::SummarizeCell {}),
         Call::from(calls::FindJobs {
-            filter: wire::summary::JobFilter { search: Some("we".into()), band: None, troubled: true },
+            filter: api::observe::summary::JobFilter {
+                search: Some("we".into()),
+                band: None,
+                troubled: true,
+            },
         }),
         Call::from(calls::SummarizeJob { job: name(), index: Some(1) }),
         Call::from(calls::SummarizeNode { node: "n1".into() }),
@@ -85,10 +89,10 @@ fn about_jobs() -> Vec<Call> {
 
 fn what_if() -> Vec<Call> {
     vec![
-        Call::from(calls::Predict { change: wire::WhatIfCall::Crash { nodes: vec!["rack=r1".into()] } }),
-        Call::from(calls::Predict { change: wire::WhatIfCall::Drain { nodes: vec!["n2".into()] } }),
+        Call::from(calls::Predict { change: api::WhatIfCall::Crash { nodes: vec!["rack=r1".into()] } }),
+        Call::from(calls::Predict { change: api::WhatIfCall::Drain { nodes: vec!["n2".into()] } }),
         Call::from(calls::Predict {
-            change: wire::WhatIfCall::Add {
+            change: api::WhatIfCall::Add {
                 count: 2,
                 like: Some("n1".into()),
                 capacity: Resources::new(2000, 1 << 30),
@@ -96,15 +100,15 @@ fn what_if() -> Vec<Call> {
             },
         }),
         Call::from(calls::Predict {
-            change: wire::WhatIfCall::Run { documents: vec![json!({"name": "web"}).into()], owner: None },
+            change: api::WhatIfCall::Run { documents: vec![json!({"name": "web"}).into()], owner: None },
         }),
         Call::from(calls::PredictMore { of: MoreOf::Existing { job: name() } }),
         Call::from(calls::Predict {
-            change: wire::WhatIfCall::Job { job: name(), verb: wire::JobVerb::Stop { index: Some(1) } },
+            change: api::WhatIfCall::Job { job: name(), verb: api::JobVerb::Stop { index: Some(1) } },
         }),
-        Call::from(calls::Predict { change: wire::WhatIfCall::Undrain { node: "n2".into() } }),
+        Call::from(calls::Predict { change: api::WhatIfCall::Undrain { node: "n2".into() } }),
         Call::from(calls::Predict {
-            change: wire::WhatIfCall::Label { node: "n2".into(), labels: [("rack".into(), None)].into() },
+            change: api::WhatIfCall::Label { node: "n2".into(), labels: [("rack".into(), None)].into() },
         }),
         Call::from(calls::PredictMore {
             of: MoreOf::New { document: json!({"name": "web"}).into(), owner: None },
@@ -197,7 +201,7 @@ fn about_the_cell() -> Vec<Call> {
     vec![
         Call::from(calls::Diagnose {}),
         Call::from(calls::CreateHttpKey {
-            options: wire::http::NewKey { for_page: true, read_only: false, ttl_ms: 1000 },
+            options: api::http::NewKey { for_page: true, read_only: false, ttl_ms: 1000 },
         }),
         Call::from(calls::EndHttpKeys {}),
         Call::from(calls::SaveSnapshot {}),
@@ -235,20 +239,16 @@ fn about_the_cell() -> Vec<Call> {
         Call::from(calls::Drain { node: "n2".into(), on: true, leaves: false, deadline_ms: Some(5000) }),
         Call::from(calls::UploadBinary { digest: "sha256:0f".into(), bytes: 1024 }),
         Call::from(calls::ShowUpgrade {}),
-        Call::from(calls::ControlUpgrade { step: wire::upgrade::UpgradeCall::Finish }),
+        Call::from(calls::ControlUpgrade { step: api::upgrades::UpgradeCall::Finish }),
         Call::from(calls::ControlUpgrade {
-            step: wire::upgrade::UpgradeCall::Start {
-                release: placement::ledger::Release {
-                    version: "0.3.0".into(),
-                    level: 9,
-                    binaries: Vec::new(),
-                },
+            step: api::upgrades::UpgradeCall::Start {
+                release: ledger::Release { version: "0.3.0".into(), level: 9, binaries: Vec::new() },
                 source: Some(NodeId(7)),
             },
         }),
         Call::from(calls::Leave { deadline_ms: Some(60_000) }),
         Call::from(calls::Recover {
-            options: wire::recovery::RecoverCall {
+            options: api::recovery::RecoverCall {
                 dry_run: true,
                 off: vec!["n2".into()],
                 new_authority: false,
@@ -256,7 +256,7 @@ fn about_the_cell() -> Vec<Call> {
         }),
         Call::from(calls::Trust { address: "n1:7411".into(), fingerprint: "ab".repeat(32), secret: None }),
         Call::from(calls::Resolve {
-            verb: wire::recovery::Resolution::Adopt,
+            verb: api::recovery::Resolution::Adopt,
             names: vec!["web".into()],
             all: false,
         }),

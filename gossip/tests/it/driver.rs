@@ -5,13 +5,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::cell::Cell;
-use gossip::tls::Key;
 use gossip::{
     driver::{self, Driver, MembershipEvent, Settings},
+    tls::Key,
     transport::{Event, StreamKind},
 };
-use placement::ids::NodeId;
+use model::ids::NodeId;
+
+use crate::cell::Cell;
 
 /// Generous, since busy machines are slow. The tests end as soon as they are done.
 const TIMEOUT: Duration = Duration::from_secs(60);

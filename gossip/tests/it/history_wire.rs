@@ -1,11 +1,11 @@
 //! The format of copies of the history, and of queries. `UPDATE=1` rewrites the golden file.
 
-use placement::{ids::NodeId, job::Band};
+use api::{Call, EventRecord, EventsCall, calls, observe::sql::SqlCall};
+use model::{ids::NodeId, job::Band};
 use wire::{
-    Call, EventRecord, EventsCall, calls,
     history::{Answer, Batch, FileId, KeptCopy, Measured, Minute, Position, Query, Subject},
     peer_request::{PeerRequest, PeerResponse},
-    sql::{Condition, DailySum, Page, PageRequest, Scan, SqlCall},
+    sql::{Condition, DailySum, Page, PageRequest, Scan},
 };
 
 use crate::golden::{frozen, lines};

@@ -1,8 +1,8 @@
 //! The format of requests about images. `UPDATE=1` rewrites the golden file.
 
+use api::Secret;
 use wire::{
-    Secret,
-    image::{Credential, ImageName, ImageRequest, ImageResponse, IncomingBlob, Login, StoredBlob},
+    images::{Credential, ImageName, ImageRequest, ImageResponse, IncomingBlob, Login, StoredBlob},
     peer_request::{PeerRequest, PeerResponse},
 };
 

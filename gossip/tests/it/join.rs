@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use api::PROTOCOL;
 use gossip::{
     frame::FrameError,
     join::{self, RequestJoinError},
@@ -10,10 +11,7 @@ use gossip::{
 };
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
-use wire::{
-    PROTOCOL,
-    join::{CertificateRequest, JoinCredentials, JoinRequest, JoinResponse, MAX_REQUEST_BYTES},
-};
+use wire::join::{CertificateRequest, JoinCredentials, JoinRequest, JoinResponse, MAX_REQUEST_BYTES};
 
 use crate::cell::Cell;
 

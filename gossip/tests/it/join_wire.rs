@@ -1,12 +1,13 @@
 //! The format of join requests and of requests about certificates. `UPDATE=1` rewrites the golden file.
 
-use placement::{
-    error::ErrorCode,
+use api::PROTOCOL;
+use ledger::Role;
+use model::{
+    error::{ErrorCode, Refusal},
     ids::{Activation, Principal},
-    ledger::{Refusal, Role},
 };
 use wire::{
-    AuthorityKey, PROTOCOL, PublicKey,
+    AuthorityKey, PublicKey,
     join::{CertificateRequest, JoinCredentials, JoinRequest, JoinResponse, NewNode, NewPrincipal},
     peer_request::{PeerRequest, PeerResponse},
 };

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
+use api::{Call, PROTOCOL, Reply, Request, calls};
 use bytes::Bytes;
 use gossip::{
     client::{self, ClientError},
@@ -10,14 +11,12 @@ use gossip::{
     tls::{self, CertificateIdentity, ClientCredentials, Credentials, Key, TlsError, Verify},
     transport::{ConnectError, Event, JoinError, Refused, Stream, StreamKind, Transport},
 };
-use placement::{
-    error::ErrorCode,
+use model::{
+    error::{ErrorCode, Refusal},
     ids::{Principal, RequestId},
-    ledger::Refusal,
 };
 use serde_json::json;
 use tokio::{net::UdpSocket, sync::mpsc::Receiver};
-use wire::{Call, PROTOCOL, Reply, Request, calls};
 
 use crate::cell::Cell;
 

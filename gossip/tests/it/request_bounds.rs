@@ -1,9 +1,10 @@
 //! All texts and lists of requests have a maximum length.
 
-use placement::ids::{Principal, RequestId};
-use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use wire::{Call, JobName, Request, calls};
+
+use api::{Call, JobName, Request, calls};
+use model::ids::{Principal, RequestId};
+use serde_json::{Value, json};
 
 use crate::client_wire::{name, requests};
 

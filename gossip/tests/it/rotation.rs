@@ -2,19 +2,22 @@
 
 use std::time::SystemTime;
 
+use api::{
+    Call, Secret, calls,
+    rotation::{RenewedLogin, RotateCall},
+};
 use gossip::{
     peer::Peer,
     tls::{Authority, Credentials, Key},
     transport::{Event, Refused, Stream, StreamKind, Transport},
 };
-use placement::ids::{CellId, Principal};
+use model::ids::{CellId, Principal};
 use rcgen::{CertificateParams, DistinguishedName, DnType, Issuer, KeyPair};
 use tokio::sync::mpsc::Receiver;
 use wire::{
-    Call, Secret, calls,
     join::JoinCredentials,
     peer_request::{PeerRequest, PeerResponse},
-    rotation::{Authorities, RenewedLogin, RotateCall},
+    rotation::Authorities,
 };
 
 use crate::{

@@ -2,13 +2,13 @@
 
 use std::{fmt::Write as _, fs, path::PathBuf};
 
+use api::TerminalSize;
 use gossip::{
     frame::FrameError,
     parts::{self, MAX_PART_BYTES, Part, Parts},
 };
-use placement::{error::ErrorCode, ledger::Refusal};
+use model::error::{ErrorCode, Refusal};
 use serde_json::json;
-use wire::TerminalSize;
 
 fn parts() -> Vec<Part> {
     vec![

@@ -5,7 +5,6 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use crate::cell::Cell;
 use bytes::Bytes;
 use gossip::{
     frame::FrameError,
@@ -13,8 +12,10 @@ use gossip::{
     tls::{Credentials, Key},
     transport::{self, ConnectError, Event, Refused, Stream, StreamKind, Transport},
 };
-use placement::ids::NodeId;
+use model::ids::NodeId;
 use tokio::sync::mpsc::Receiver;
+
+use crate::cell::Cell;
 
 struct Node {
     id: NodeId,

@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 
+use api::{PROTOCOL, Request};
 use gossip::{
     frame::{self, FrameError},
     membership::{Health as SeenAs, MemberState, StateSync},
     peer::Peer,
 };
-use placement::{
+use model::{
     ids::{Activation, Generation, JobKey, NodeId, TaskKey, Uid, Version},
     job::{Band, Health, Kind, Probe},
     node::{Allocations, NodeInfo},
@@ -19,8 +20,8 @@ use placement::{
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use wire::{
-    AgentReport, Delta, FromAgent, Hello, Offer, OfferRefusal, PROTOCOL, PlacerCommand, Request, SessionId,
-    ToAgent, UpdateRefusal, Welcome,
+    AgentReport, Delta, FromAgent, Hello, Offer, OfferRefusal, PlacerCommand, SessionId, ToAgent,
+    UpdateRefusal, Welcome,
     peer_request::PeerRequest,
     profile::JobProfile,
     standby::{Difference, Figures, FirstReport, Greeting, StandbyReport},

@@ -10,7 +10,7 @@ use gossip::{
     membership::{Input, MemberState, Membership, Output},
     peer::Peer,
 };
-use placement::ids::NodeId;
+use model::ids::NodeId;
 use rand_chacha::{
     ChaCha8Rng,
     rand_core::{Rng, SeedableRng},

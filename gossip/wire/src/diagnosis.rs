@@ -1,7 +1,7 @@
 //! The self-diagnosis that each node performs for `covey doctor`, including whether it can reach the other
 //! nodes.
 
-use placement::{
+use model::{
     ids::{JobKey, NodeId},
     resources::Resources,
     task::OomKills,
@@ -9,7 +9,7 @@ use placement::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use crate::documents::node::Orphan;
+pub use api::documents::node::Orphan;
 
 /// The diagnosis of one node.
 #[serde_with::skip_serializing_none]
@@ -56,7 +56,7 @@ pub struct NodeDiagnosis {
     pub brake: Option<BrakeState>,
     /// The first few volumes that tasks are waiting for. Only the placer sets this.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub unavailable_volumes: Vec<placement::volume_affinity::UnavailableVolume>,
+    pub unavailable_volumes: Vec<model::volume::UnavailableVolume>,
     /// The jobs whose tasks are held after a recovery. Only the placer sets this.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub held_jobs: Vec<JobKey>,
@@ -67,7 +67,7 @@ pub struct NodeDiagnosis {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub oom_killed: Vec<OomKilled>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub missed_backups: Vec<crate::backup::MissedBackup>,
+    pub missed_backups: Vec<crate::backups::MissedBackup>,
     pub peers: Vec<Reachability>,
     /// Whether the node was removed from the cell.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

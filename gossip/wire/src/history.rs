@@ -2,14 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use placement::{ids::NodeId, job::Band};
+use api::{
+    EventRecord, EventsCall,
+    observe::series::{SeriesCall, UsageSinceCall},
+};
+use model::{ids::NodeId, job::Band};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::{
-    EventRecord, EventsCall,
-    series::{SeriesCall, UsageSinceCall},
-};
 
 /// Names a history file and its copies. A node begins a new file if it cannot continue its last one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
@@ -113,7 +112,7 @@ pub struct Answer {
     /// Usage by step number.
     pub steps: BTreeMap<u32, Measured>,
     /// Totals by group name.
-    pub totals: BTreeMap<String, crate::series::PastUsageItem>,
+    pub totals: BTreeMap<String, api::observe::series::PastUsageItem>,
 }
 
 /// A copy of a file.

@@ -4,9 +4,10 @@
 
 use std::net::SocketAddr;
 
-use placement::{
+use ledger::Role;
+use model::{
+    error::Refusal,
     ids::{Activation, Principal},
-    ledger::{Refusal, Role},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

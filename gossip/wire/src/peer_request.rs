@@ -3,10 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use placement::{
+use api::{
+    Request,
+    observe::audit::{AuditEntry, AuditFilter},
+};
+use ledger::CellGeneration;
+use model::{
+    error::Refusal,
     ids::{Activation, CellId, JobKey, NodeId, Principal, TaskKey},
     job::Band,
-    ledger::{CellGeneration, Refusal},
     node::{Allocations, NodeInfo},
     resources::Resources,
     task::{Report, ResourcePressure},
@@ -16,11 +21,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Request,
-    audit::{AuditEntry, AuditFilter, Positions},
+    audit::Positions,
     diagnosis::{NodeDiagnosis, Orphan},
     history::{Answer, Batch, FileId, Position, Query},
-    image::{ImageRequest, ImageResponse},
     join::{CertificateRequest, JoinResponse},
     monitoring::{MonitoringRequest, MonitoringResponse},
     readiness::{Readiness, ReadinessRequest},
@@ -28,7 +31,10 @@ use super::{
     sql::{DailySum, Page, PageRequest},
     usage::EndedRuns,
 };
-use crate::{AuthorityKey, PublicKey};
+use crate::{
+    AuthorityKey, PublicKey,
+    images::{ImageRequest, ImageResponse},
+};
 
 /// A client's request that a node forwards to another. The forwarding node has authenticated `request.principal`.
 /// Requests are forwarded only once.
@@ -154,9 +160,9 @@ pub enum PeerRequest {
     /// Stops orphaned containers on the node's host. The response is `Orphans`.
     EndOrphans,
     Worker(crate::worker::WorkerRequest),
-    Upgrade(crate::upgrade::UpgradeRequest),
+    Upgrade(crate::upgrades::UpgradeRequest),
     Image(ImageRequest),
-    Backup(crate::backup::BackupRequest),
+    Backup(crate::backups::BackupRequest),
     Monitoring(MonitoringRequest),
     /// Stores audit log entries. The list may be empty. The response is `AuditStored`.
     StoreAudit {
@@ -261,12 +267,12 @@ pub enum PeerResponse {
     },
     /// The orphaned containers that the node stopped.
     Orphans(Vec<Orphan>),
-    Switch(crate::upgrade::Switch),
-    KnownLevel(crate::upgrade::KnownLevel),
+    Switch(crate::upgrades::Switch),
+    KnownLevel(crate::upgrades::KnownLevel),
     Image(ImageResponse),
     /// Registry credentials.
-    Credentials(Vec<crate::image::Credential>),
-    Backup(Box<crate::backup::BackupResponse>),
+    Credentials(Vec<crate::images::Credential>),
+    Backup(Box<crate::backups::BackupResponse>),
     Monitoring(MonitoringResponse),
     /// How much of the audit log the node has on disk.
     AuditStored {

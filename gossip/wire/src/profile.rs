@@ -4,7 +4,7 @@
 //! Each pair holds CPU and memory, in millionths of the task's limit. Profiles carry ages instead of
 //! timestamps, because clocks differ.
 
-use placement::ids::JobKey;
+use model::ids::JobKey;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use placement::{ids::NodeId, ledger::CellGeneration};
+use ledger::CellGeneration;
+use model::ids::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

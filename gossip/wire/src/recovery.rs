@@ -1,37 +1,11 @@
-//! The recovery messages sent by clients and between nodes. See docs/recovery.md.
+//! Messages that nodes exchange about the recovery of a cell.
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use placement::{
-    ids::NodeId,
-    ledger::{CellGeneration, Completion, Held, RecoveryProof},
-};
+use ledger::{CellGeneration, Completion, Held, RecoveryProof};
+use model::ids::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-/// Asks the receiving node to recover the cell.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct RecoverCall {
-    /// Only report what would happen.
-    pub dry_run: bool,
-    /// Names or ids of nodes that the operator knows to be off.
-    pub off: Vec<String>,
-    /// Create a new certificate authority if no reachable node has the existing one.
-    pub new_authority: bool,
-}
-
-/// What an operator decides after a recovery: that nodes are off, that held changes take effect, or that they are deleted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
-#[serde(rename_all = "snake_case")]
-#[strum(serialize_all = "snake_case")]
-pub enum Resolution {
-    // Displayed as the command-line flag.
-    #[strum(to_string = "--off")]
-    Off,
-    Adopt,
-    Drop,
-}
 
 /// A request to another node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use placement::{
+use model::{
     ids::{Generation, JobKey, NodeId, Version},
     job::stack::{Condition, Published},
 };
@@ -90,6 +90,6 @@ pub struct ServiceChanges {
 
 impl ServiceChanges {
     pub fn is_empty(&self) -> bool {
-        placement::is_default(self)
+        model::is_default(self)
     }
 }

@@ -1,6 +1,6 @@
 //! The session between the placer and an agent (PROTOCOL 14).
 
-use placement::{
+use model::{
     ids::{Activation, Generation, NodeId, TaskKey, Version},
     node::{Allocations, NodeInfo},
     preemption::Victim,
@@ -54,7 +54,7 @@ pub struct ToAgent {
     pub services: ServiceChanges,
     /// The node defers the command until its copy of the ledger has the entry with this index (PROTOCOL 30).
     /// With 0, it acts immediately.
-    #[serde(default, skip_serializing_if = "placement::is_default")]
+    #[serde(default, skip_serializing_if = "model::is_default")]
     pub needs_entry: u64,
 }
 

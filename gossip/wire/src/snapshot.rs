@@ -4,7 +4,7 @@
 //!
 //! The last field is `sha256`, the checksum of all bytes before the comma that precedes it.
 
-use placement::ledger::Ledger;
+use ledger::Ledger;
 use serde::{Deserialize, Serialize};
 
 use crate::peer_request::NodeSnapshot;
@@ -62,7 +62,7 @@ pub struct SavedSecrets {
 pub struct SavedSecret {
     pub owner: String,
     pub name: String,
-    pub value: crate::Secret,
+    pub value: api::Secret,
 }
 
 impl CellSnapshot {

@@ -1,7 +1,7 @@
 //! Standby reports, which the voters of a large cell keep in case one of them becomes the placer (PROTOCOL
 //! 310 to 312).
 
-use placement::{
+use model::{
     node::{Allocations, NodeInfo},
     resources::Resources,
     task::{Report, ResourcePressure},

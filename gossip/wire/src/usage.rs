@@ -1,23 +1,8 @@
-//! Types for the usage reports.
+//! Messages that nodes exchange about the usage of their tasks.
 
-use placement::{job::Band, task::Cause};
+use model::{job::Band, task::Cause};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-/// How tasks are grouped in a usage report.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-#[derive(strum::Display, strum::EnumString)]
-#[strum(serialize_all = "snake_case")]
-pub enum UsageBy {
-    #[default]
-    Band,
-    Owner,
-    Job,
-    Node,
-    /// No grouping.
-    Task,
-}
 
 /// Runs of a band's tasks that were ended on a node, by cause. Runs that exited by themselves are not counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -1,17 +1,17 @@
 //! Worker-specific requests, and the table of which requests a worker may send and receive (PROTOCOL 270).
 //! See docs/workers.md.
 
-use placement::ledger::CellGeneration;
+use ledger::CellGeneration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    backup::{BackupRequest, Step},
-    image::ImageRequest,
+    backups::{BackupRequest, Step},
+    images::ImageRequest,
     monitoring::MonitoringRequest,
     peer_request::PeerRequest,
     recovery::{RecoveryRequest, ReportPart},
-    upgrade::UpgradeRequest,
+    upgrades::UpgradeRequest,
 };
 
 /// A request from a worker to a full node. It always concerns the sender.
@@ -57,7 +57,7 @@ impl PeerRequest {
     /// request has to be classified.
     ///
     /// A handler must still limit a worker to what is entrusted to it, and a worker's responses are filtered
-    /// by `agent_core::workers`.
+    /// by `agent_core::worker_reports`.
     pub fn passage(&self) -> Passage {
         use Passage::{Both, FromWorker, Never, ToWorker};
         match self {

@@ -1,10 +1,13 @@
 //! Finds the host's cgroup hierarchies: where they are mounted, and in which cgroup this process is.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
+
+use oci_image::os::unescaped;
 
 use super::UNIFIED;
-use crate::os::unescaped;
 
 /// The v1 controllers in use here. Others (cpuset, freezer …) are ignored: their cgroups would have to be created,
 /// joined and removed for nothing.

@@ -3,11 +3,14 @@
 //! The kernel drops signals from an outer pid namespace to the init process of an inner one if that process neither
 //! handles nor blocks them (pid_namespaces(7)). All other processes receive every signal.
 
-use std::fs::{self, File};
-use std::os::unix::fs::FileExt as _;
+use std::{
+    fs::{self, File},
+    os::unix::fs::FileExt as _,
+};
+
+use oci_image::processor::SIGTIMEDWAIT_CALLS;
 
 use crate::bundle::Process;
-use crate::processor::SIGTIMEDWAIT_CALLS;
 
 /// Whether the kernel would deliver `signal` to the process now. True if the process has ended.
 pub fn accepts_signal(process: &Process, signal: i32) -> bool {

@@ -1,14 +1,16 @@
 //! Writes a file or directory as a tar archive.
 
-use std::ffi::{OsStr, OsString};
-use std::fs::{self, File};
-use std::io::{Read, Write};
-use std::path::{Path, PathBuf};
+use std::{
+    ffi::{OsStr, OsString},
+    fs::{self, File},
+    io::{Read, Write},
+    path::{Path, PathBuf},
+};
 
+use oci_image::os::if_found;
 use tar::{Builder, EntryType, Header};
 
 use super::{CopyStats, Error};
-use crate::os::if_found;
 
 /// File sizes up to this many bytes are not trusted. Files in /proc report a size of 0 and files in /sys one
 /// page, whatever they contain.

@@ -3,12 +3,14 @@
 //! New files and directories are assembled under a temporary name next to the destination, and renamed at the
 //! end. In an existing directory, each file is replaced atomically.
 
-use std::ffi::OsString;
-use std::fs::{self, File, Permissions};
-use std::io::{self, Read};
-use std::os::unix::fs::{PermissionsExt as _, lchown, symlink};
-use std::path::{Component, Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::{
+    ffi::OsString,
+    fs::{self, File, Permissions},
+    io::{self, Read},
+    os::unix::fs::{PermissionsExt as _, lchown, symlink},
+    path::{Component, Path, PathBuf},
+    time::{Duration, SystemTime},
+};
 
 use tar::{Archive, Entry, EntryType};
 
@@ -234,7 +236,7 @@ impl Unpacking<'_> {
     fn undo(&self) {
         if let Some(Place { at, finally: Some(_), .. }) = &self.place {
             // Cleanup is best effort, and the caller reports the original error.
-            let _ = crate::os::remove_all(at);
+            let _ = oci_image::os::remove_all(at);
         }
     }
 }

@@ -1,15 +1,17 @@
 //! Mounts of host files and directories that are not attached anywhere yet; for the container's mount namespace.
 
-use std::fs::File;
-use std::io;
-use std::os::fd::{AsFd, OwnedFd};
-use std::path::Path;
+use std::{
+    fs::File,
+    io,
+    os::fd::{AsFd, OwnedFd},
+    path::Path,
+};
 
 use libc::{MOUNT_ATTR_NODEV, MOUNT_ATTR_NOEXEC, MOUNT_ATTR_NOSUID, MOUNT_ATTR_RDONLY};
+use oci_image::os::tolerate;
 
 use super::{Error, namespace_for, syscalls, user_namespace};
 use crate::bundle::IdMap;
-use crate::os::tolerate;
 
 /// A detached clone of a mount (open_tree(2)).
 pub(crate) struct DetachedMount(OwnedFd);
@@ -64,7 +66,7 @@ impl DetachedMount {
 
     /// Open the mount's root. The mount can then neither be attached nor changed any more.
     pub(crate) fn into_file(self) -> io::Result<File> {
-        File::open(crate::os::fd_path(&self.0))
+        File::open(oci_image::os::fd_path(&self.0))
     }
 
     /// Attaches the mount to a file or directory in the current mount namespace.

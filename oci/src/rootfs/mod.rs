@@ -9,19 +9,26 @@ mod detached_mount;
 mod syscalls;
 pub(crate) mod user_namespace;
 
-use std::collections::BTreeMap;
-use std::fs::{self, Permissions};
-use std::io;
-use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown};
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    fs::{self, Permissions},
+    io,
+    os::{
+        fd::{AsFd, OwnedFd},
+        unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown},
+    },
+    path::{Path, PathBuf},
+};
 
-use crate::bundle::IdMap;
-use crate::delete_tree;
-use crate::disk::hint;
-use crate::os::{fd_path, if_found, tolerate};
-pub(crate) use detached_mount::DetachedMount;
+use oci_image::{
+    disk::hint,
+    os::{fd_path, if_found, tolerate},
+};
+
+use crate::{bundle::IdMap, delete_tree};
 use syscalls::FsContext;
+
+pub(crate) use detached_mount::DetachedMount;
 
 /// The id on the host for `id` of the image. An id that is not mapped would have no valid owner in the container, so
 /// it becomes the container's root.

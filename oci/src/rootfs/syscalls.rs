@@ -1,15 +1,18 @@
 //! Wrappers for mount system calls that libc lacks: fsopen(2), open_tree(2), mount_setattr(2) and related ones.
 
-use std::ffi::{CStr, CString};
-use std::fs::File;
-use std::io::{self, Read};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::{
+    ffi::{CStr, CString},
+    fs::File,
+    io::{self, Read},
+    os::{
+        fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
+        unix::ffi::OsStrExt,
+    },
+    path::Path,
+};
 
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
-
-use crate::os::{done, owned};
+use oci_image::os::{done, owned};
 
 /// The directory argument for calls that are given an absolute path.
 // SAFETY: AT_FDCWD is a constant that the calls accept, not a descriptor that could be closed.

@@ -1,9 +1,11 @@
 //! Creates user namespaces only for their id mapping.
 
-use std::ffi::{c_int, c_void};
-use std::fs::{self, File};
-use std::io;
-use std::os::fd::OwnedFd;
+use std::{
+    ffi::{c_int, c_void},
+    fs::{self, File},
+    io,
+    os::fd::OwnedFd,
+};
 
 use crate::bundle::IdMap;
 
@@ -23,7 +25,7 @@ pub(crate) fn make(map: &IdMap) -> io::Result<OwnedFd> {
     let pid = unsafe {
         libc::clone(wait_to_be_killed, stack.as_mut_ptr_range().end.cast(), flags, std::ptr::null_mut())
     };
-    crate::os::done(pid)?;
+    oci_image::os::done(pid)?;
     let child = Child { pid, _stack: stack };
     let ids = format!("0 {} {}\n", map.host, map.size);
     fs::write(format!("/proc/{}/uid_map", child.pid), &ids)?;

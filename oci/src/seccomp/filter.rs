@@ -2,17 +2,23 @@
 //!
 //! libcontainer would compile the filter for each container, which takes longer than the rest of a start.
 
-use std::fs::File;
-use std::io::{self, Read as _, Seek as _, Write as _};
+use std::{
+    fs::File,
+    io::{self, Read as _, Seek as _, Write as _},
+};
 
-use libseccomp::error::SeccompError;
-use libseccomp::{ScmpAction, ScmpArch, ScmpArgCompare, ScmpCompareOp, ScmpFilterContext, ScmpSyscall};
-use nix::sys::memfd::{MemFdCreateFlag, memfd_create};
-use nix::sys::wait::waitpid;
-use nix::unistd::{ForkResult, fork};
+use libseccomp::{
+    ScmpAction, ScmpArch, ScmpArgCompare, ScmpCompareOp, ScmpFilterContext, ScmpSyscall, error::SeccompError,
+};
+use nix::{
+    sys::{
+        memfd::{MemFdCreateFlag, memfd_create},
+        wait::waitpid,
+    },
+    unistd::{ForkResult, fork},
+};
+use oci_image::os::done;
 use oci_spec::runtime::{Arch, LinuxSeccomp, LinuxSeccompAction, LinuxSeccompArg, LinuxSeccompOperator};
-
-use crate::os::done;
 
 /// A filter could not be compiled.
 #[derive(Debug, thiserror::Error)]

@@ -3,8 +3,7 @@
 //! libseccomp emits a comparison for each system call, and the kernel compiles all of them again for each container. Most calls
 //! have the same result as their neighbours, so a binary search over ranges of numbers is about half as long.
 
-use std::cmp::Ordering;
-use std::collections::BTreeSet;
+use std::{cmp::Ordering, collections::BTreeSet};
 
 // Instructions of classic BPF (linux/bpf_common.h).
 const LOAD: u16 = (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16;
@@ -153,8 +152,8 @@ mod tests {
     use oci_spec::runtime::Capability;
 
     use super::*;
-    use crate::processor::{AMD64, ARM64};
     use crate::seccomp::{PERSONALITIES, filter, profile_on};
+    use oci_image::processor::{AMD64, ARM64};
 
     /// What the kernel would decide.
     fn result(program: &[Instruction], architecture: u32, number: u32, argument: u64) -> u32 {

@@ -3,20 +3,29 @@
 //! libcontainer mounts as the container's root, which may have no access to the parent directories (such as the
 //! agent's) and may not create devices. So everything is prepared beforehand, below [`mounts::BINDS`].
 
-use std::fs::{self, File};
-use std::io;
-use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _, chown};
-use std::path::Path;
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _, chown},
+    path::Path,
+};
 
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use nix::sys::stat::{Mode, SFlag, mknod};
+use nix::{
+    mount::{MntFlags, MsFlags, mount, umount2},
+    sys::stat::{Mode, SFlag, mknod},
+};
+use oci_image::os::unescaped;
 
-use super::container_root::ContainerRoot;
-use super::start::{Step as _, failed};
-use super::{mounts, volume};
-use crate::bundle::{Bind, BindKind, Failure, IdMap, bind_source};
-use crate::os::unescaped;
-use crate::rootfs::DetachedMount;
+use super::{
+    container_root::ContainerRoot,
+    mounts,
+    start::{Step as _, failed},
+    volume,
+};
+use crate::{
+    bundle::{Bind, BindKind, Failure, IdMap, bind_source},
+    rootfs::DetachedMount,
+};
 
 /// The container directory for volume seeds. A new volume is initialized from whatever is mounted here under
 /// its name.
@@ -136,7 +145,11 @@ fn device(bind: &Bind, meta: &fs::Metadata) -> Result<BindSource, Failure> {
         kind if kind.is_char_device() => SFlag::S_IFCHR,
         kind if kind.is_block_device() => SFlag::S_IFBLK,
         _ => {
-            return Err(failed(describe_step(bind), "it is not a device", "name a character or block device"));
+            return Err(failed(
+                describe_step(bind),
+                "it is not a device",
+                "name a character or block device",
+            ));
         }
     };
     Ok(BindSource::Device { kind, mode: meta.mode() & 0o777, number: meta.rdev() })

@@ -4,36 +4,49 @@
 //! The builder can therefore join the container's cgroups before creating that process, and does not need to
 //! leave them, because it exits soon after.
 
-use std::ffi::c_int;
-use std::fs::{self, File};
-use std::io::Write as _;
-use std::mem::ManuallyDrop;
-use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
-use std::os::unix::net::UnixStream;
-use std::path::Path;
-use std::sync::Arc;
+use std::{
+    ffi::c_int,
+    fs::{self, File},
+    io::Write as _,
+    mem::ManuallyDrop,
+    os::{
+        fd::{AsFd as _, AsRawFd as _, OwnedFd},
+        unix::net::UnixStream,
+    },
+    path::Path,
+    sync::Arc,
+};
 
-use libcontainer::container::builder::ContainerBuilder;
-use libcontainer::syscall::syscall::SyscallType;
-use nix::fcntl::OFlag;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use nix::sys::signal::Signal;
-use nix::sys::statvfs::{FsFlags, statvfs};
+use libcontainer::{container::builder::ContainerBuilder, syscall::syscall::SyscallType};
+use nix::{
+    fcntl::OFlag,
+    sys::{
+        resource::{Resource, getrlimit, setrlimit},
+        signal::Signal,
+        statvfs::{FsFlags, statvfs},
+    },
+};
+use oci_image::os::now_ms;
 use oci_spec::runtime::{PosixRlimit, PosixRlimitBuilder, PosixRlimitType, Spec};
 use waiter::StartMessage;
 
-use super::binds::{Binds, Owner};
-use super::cgroup_namespace::CgroupNamespace;
-use super::cgroupfs::CgroupView;
-use super::container_root::{ContainerRoot, set_owner};
-use super::program::Program;
-use super::report::{self, Reporter};
-use super::serve::Prewarmed;
-use super::start::{Shared, Step as _, failed};
-use super::{capability, default_mounts, mounts, network, user};
-use crate::bundle::{Bundle, BundleConfig, ExitRecord, Failure, Process, State, VERSION};
-use crate::os::now_ms;
-use crate::{pidfd, rootfs};
+use super::{
+    binds::{Binds, Owner},
+    capability,
+    cgroup_namespace::CgroupNamespace,
+    cgroupfs::CgroupView,
+    container_root::{ContainerRoot, set_owner},
+    default_mounts, mounts, network,
+    program::Program,
+    report::{self, Reporter},
+    serve::Prewarmed,
+    start::{Shared, Step as _, failed},
+    user,
+};
+use crate::{
+    bundle::{Bundle, BundleConfig, ExitRecord, Failure, Process, State, VERSION},
+    pidfd, rootfs,
+};
 
 /// The container's name for libcontainer. There is one container per builder.
 const CONTAINER_ID: &str = "c";

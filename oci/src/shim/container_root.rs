@@ -1,15 +1,18 @@
 //! Access to files in a container's root file system; symbolic links cannot lead out of it.
 
-use std::fs::File;
-use std::io::{self, Read as _};
-use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, FromRawFd as _, OwnedFd};
-use std::path::{Component, Path};
+use std::{
+    fs::File,
+    io::{self, Read as _},
+    os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, FromRawFd as _, OwnedFd},
+    path::{Component, Path},
+};
 
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
-use nix::sys::stat::{Mode, mkdirat};
-use nix::unistd::{Gid, Uid, UnlinkatFlags, fchown, unlinkat};
-
-use crate::os::if_found;
+use nix::{
+    fcntl::{OFlag, OpenHow, ResolveFlag, openat2},
+    sys::stat::{Mode, mkdirat},
+    unistd::{Gid, Uid, UnlinkatFlags, fchown, unlinkat},
+};
+use oci_image::os::if_found;
 
 /// A mounted root file system.
 pub(super) struct ContainerRoot(OwnedFd);

@@ -5,15 +5,14 @@
 
 use std::path::Path;
 
-use nix::fcntl::OFlag;
-use nix::mount::{MsFlags, mount};
+use nix::{
+    fcntl::OFlag,
+    mount::{MsFlags, mount},
+};
 use oci_spec::runtime::{Mount, Spec};
 
-use super::container_root::ContainerRoot;
-use super::mounts::SYSFS;
-use super::start::Step as _;
-use crate::bundle::Failure;
-use crate::rootfs::DetachedMount;
+use super::{container_root::ContainerRoot, mounts::SYSFS, start::Step as _};
+use crate::{bundle::Failure, rootfs::DetachedMount};
 
 /// The mount point for mqueue, which only the container's first process can mount. The directory is created
 /// here, because libcontainer would need another fifty system calls for that.
@@ -41,7 +40,7 @@ pub(super) fn make(spec: &mut Spec, container_root: &ContainerRoot, base: u32) -
         left.remove(index);
         let made = container_root.make_dirs(path, base).and_then(|()| {
             let on = container_root.open_at(path, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
-            let by_number = crate::os::fd_path(&on);
+            let by_number = oci_image::os::fd_path(&on);
             Ok(mount(Some(source), by_number.as_str(), Some(kind), flags, Some(options.as_str()))?)
         });
         made.step(format_args!("mount {target}"))?;

@@ -9,27 +9,39 @@ mod enter;
 mod exited;
 mod terminal;
 
-use std::convert::Infallible;
-use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
-use std::process::ExitCode;
-use std::time::Duration;
+use std::{
+    convert::Infallible,
+    os::fd::{AsFd as _, AsRawFd as _, OwnedFd},
+    process::ExitCode,
+    time::Duration,
+};
 
-use nix::errno::Errno;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sched::{CloneFlags, setns};
-use nix::sys::signal::{Signal, killpg};
-use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
-use nix::unistd::{ForkResult, Gid, Pid, Uid, fork, setgroups, setresgid, setresuid};
+use nix::{
+    errno::Errno,
+    poll::{PollFd, PollFlags, PollTimeout, poll},
+    sched::{CloneFlags, setns},
+    sys::{
+        signal::{Signal, killpg},
+        wait::{WaitPidFlag, WaitStatus, waitpid},
+    },
+    unistd::{ForkResult, Gid, Pid, Uid, fork, setgroups, setresgid, setresuid},
+};
 
 use self::enter::ContainerEntry;
-use super::report::{self, Reporter};
-use super::start::{Step, failed};
-use crate::bundle::{Bundle, Failure};
-use crate::cgroup::ExecCgroup;
-use crate::container::LiveRun;
-use crate::exec::ExitStatus;
-use crate::exec::message::{self, AgentMessage, ExecRequest, HelperMessage, Operation};
-use crate::pidfd;
+use super::{
+    report::{self, Reporter},
+    start::{Step, failed},
+};
+use crate::{
+    bundle::{Bundle, Failure},
+    cgroup::ExecCgroup,
+    container::LiveRun,
+    exec::{
+        ExitStatus,
+        message::{self, AgentMessage, ExecRequest, HelperMessage, Operation},
+    },
+    pidfd,
+};
 
 /// How long an abandoned command may take to end by itself before it is killed.
 const TERM_TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,7 +50,7 @@ pub(super) fn main() -> ExitCode {
     // SAFETY: nothing in this process owns a descriptor but the standard three.
     let control = unsafe {
         libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0);
-        crate::os::owned(libc::fcntl(0, libc::F_DUPFD_CLOEXEC, 3))
+        oci_image::os::owned(libc::fcntl(0, libc::F_DUPFD_CLOEXEC, 3))
     };
     let Ok(control) = control else { return ExitCode::FAILURE };
     // The child must not inherit descriptors by accident, and processes in the container must not ptrace this one.

@@ -1,26 +1,33 @@
 //! Executes the container's program as the last step of its init process, or reports precisely why that failed.
 
-use std::ffi::{CString, OsStr};
-use std::fs::{self, File};
-use std::io::{self, Read as _};
-use std::os::fd::{AsFd as _, OwnedFd};
-use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::{
+    ffi::{CString, OsStr},
+    fs::{self, File},
+    io::{self, Read as _},
+    os::{
+        fd::{AsFd as _, OwnedFd},
+        unix::{ffi::OsStrExt as _, fs::PermissionsExt as _},
+    },
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
-use libcontainer::oci_spec::runtime::Spec;
-use libcontainer::workload::{Executor, ExecutorError, ExecutorValidationError};
-use nix::errno::Errno;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::signal::{SigHandler, SigSet, SigmaskHow, Signal, signal, sigprocmask};
+use libcontainer::{
+    oci_spec::runtime::Spec,
+    workload::{Executor, ExecutorError, ExecutorValidationError},
+};
+use nix::{
+    errno::Errno,
+    poll::{PollFd, PollFlags, PollTimeout, poll},
+    sys::signal::{SigHandler, SigSet, SigmaskHow, Signal, signal, sigprocmask},
+};
 
-use super::cgroup_namespace::CgroupNamespace;
-use super::report::Reporter;
-use super::start::{Step as _, failed};
-use crate::bundle::Failure;
-use crate::cgroup::CgroupProcs;
-use crate::seccomp::Filter;
+use super::{
+    cgroup_namespace::CgroupNamespace,
+    report::Reporter,
+    start::{Step as _, failed},
+};
+use crate::{bundle::Failure, cgroup::CgroupProcs, seccomp::Filter};
 
 #[derive(Clone)]
 pub(super) struct Program {
@@ -189,7 +196,7 @@ fn machine(head: &[u8]) -> Option<String> {
     }
     let field = [head[18], head[19]];
     let number = if head[5] == 2 { u16::from_be_bytes(field) } else { u16::from_le_bytes(field) };
-    let names = crate::processor::elf_machine_names(number);
+    let names = oci_image::processor::elf_machine_names(number);
     Some(names.map_or_else(|| format!("machine {number} (ELF)"), |(_, name)| name.into()))
 }
 

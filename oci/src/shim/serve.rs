@@ -3,25 +3,35 @@
 //! A request is one message on its standard input, a socket: the path of a bundle, and the descriptor of the
 //! announcement pipe. The server ends when the agent closes the socket. Its shims keep running.
 
-use std::ffi::OsStr;
-use std::fs::{self, File};
-use std::io;
-use std::os::fd::{AsFd as _, AsRawFd as _, FromRawFd as _, OwnedFd};
-use std::os::unix::ffi::OsStrExt as _;
-use std::path::PathBuf;
-use std::process::ExitCode;
+use std::{
+    ffi::OsStr,
+    fs::{self, File},
+    io,
+    os::{
+        fd::{AsFd as _, AsRawFd as _, FromRawFd as _, OwnedFd},
+        unix::ffi::OsStrExt as _,
+    },
+    path::PathBuf,
+    process::ExitCode,
+};
 
-use nix::poll::{PollFd, PollFlags, poll};
-use nix::sys::signal::{SigHandler, Signal, signal};
-use nix::unistd::dup2;
+use nix::{
+    poll::{PollFd, PollFlags, poll},
+    sys::signal::{SigHandler, Signal, signal},
+    unistd::dup2,
+};
 use oci_spec::runtime::LinuxSeccomp;
 
-use super::start::{self, Step as _, failed};
-use super::vfork::Stack;
-use super::{mounts, report};
-use crate::bundle::Failure;
-use crate::packet;
-use crate::seccomp::{self, Filter};
+use super::{
+    mounts, report,
+    start::{self, Step as _, failed},
+    vfork::Stack,
+};
+use crate::{
+    bundle::Failure,
+    packet,
+    seccomp::{self, Filter},
+};
 
 /// PATH_MAX of Linux.
 pub(super) const MAX_PATH_BYTES: usize = 4096;
@@ -35,7 +45,7 @@ pub(super) struct Prewarmed {
 
 impl Prewarmed {
     fn make() -> Result<Prewarmed, Failure> {
-        crate::processor::detect_features();
+        oci_image::processor::detect_features();
         let profile = seccomp::profile(&[]).ok();
         // SAFETY: there is one thread.
         let compile = |profile: &LinuxSeccomp| unsafe { Filter::compile_in_child(profile) }.ok();

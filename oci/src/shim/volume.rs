@@ -1,21 +1,28 @@
 //! Creates a volume with the content that the image has at the mount point, as Docker does.
 
-use std::collections::HashMap;
-use std::fs::{self, File, FileTimes, Metadata, Permissions};
-use std::io;
-use std::os::fd::{AsRawFd, FromRawFd as _};
-use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _, MetadataExt as _, PermissionsExt as _};
-use std::os::unix::fs::{chown, lchown, symlink};
-use std::path::{Path, PathBuf};
+use std::{
+    collections::HashMap,
+    fs::{self, File, FileTimes, Metadata, Permissions},
+    io,
+    os::{
+        fd::{AsRawFd, FromRawFd as _},
+        unix::fs::{
+            DirBuilderExt as _, FileTypeExt as _, MetadataExt as _, PermissionsExt as _, chown, lchown,
+            symlink,
+        },
+    },
+    path::{Path, PathBuf},
+};
 
-use nix::fcntl::OFlag;
-use nix::sys::stat::Mode;
+use nix::{fcntl::OFlag, sys::stat::Mode};
+use oci_image::os::{fd_path, if_found};
 
-use super::binds::Owner;
-use super::container_root::ContainerRoot;
-use super::start::{Step as _, failed};
+use super::{
+    binds::Owner,
+    container_root::ContainerRoot,
+    start::{Step as _, failed},
+};
 use crate::bundle::{Bind, BindKind, Failure};
-use crate::os::{fd_path, if_found};
 
 /// Creates the volume's directory if it is missing. The directory appears atomically, after its content has
 /// been flushed to disk. If `seed` is set, the content comes from that directory instead of the image, and is

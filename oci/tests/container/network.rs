@@ -1,14 +1,18 @@
 //! Containers with private networks, on a simulated host: a network namespace made for the test.
 
-use std::io::Read as _;
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::os::unix::fs::PermissionsExt as _;
-use std::time::{Duration, Instant};
+use std::{
+    io::Read as _,
+    net::{Ipv4Addr, SocketAddr, TcpStream},
+    os::unix::fs::PermissionsExt as _,
+    time::{Duration, Instant},
+};
 
 use nix::sched::{CloneFlags, unshare};
 use oci::container;
-use oci::network::files::{EtcFiles, NetworkMode};
-use oci::network::{Namespace, NamespacePool, Networks, Published};
+use oci_network::{
+    Namespace, NamespacePool, Networks, Published,
+    files::{EtcFiles, NetworkMode},
+};
 
 use crate::container::world::{IDS, Run, World};
 

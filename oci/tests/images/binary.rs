@@ -1,9 +1,8 @@
 //! Images built from users' static binaries.
 
-use std::fs;
-use std::path::Path;
+use std::{fs, path::Path};
 
-use oci::binary::{FileError, image_from_file};
+use oci_image::binary::{FileError, image_from_file};
 
 use crate::images::support::World;
 

@@ -1,9 +1,8 @@
 //! Replays the fuzzer's corpus and mutations of real layers: reading must end, and nothing may be written outside.
 
-use std::fs;
-use std::path::Path;
+use std::{fs, path::Path};
 
-use oci::layers::{Limits, read_all_entries};
+use oci_image::layers::{Limits, read_all_entries};
 
 use crate::images::support::unpack;
 

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use oci::layers::Limits;
+use oci_image::layers::Limits;
 use tar::EntryType::{self, Block, Char, Fifo, GNULongLink, GNULongName, GNUSparse, Link, Regular, XHeader};
 
 use crate::images::support::{Tar, gzip, unpack, zstd};
@@ -248,7 +248,7 @@ fn errors_name_layer_and_entry() {
         fs::write(dir.path().join("sentinel"), "untouched").unwrap();
         let archive = tar.bytes();
         let error = unpack(dir.path(), &archive, &[], &limits).unwrap_err().to_string();
-        let layer = format!("layer {}", oci::digest::Digest::of(&archive));
+        let layer = format!("layer {}", oci_image::digest::Digest::of(&archive));
         let (named, said) = error.split_at(layer.len());
         if (named, said) != (&layer, expected) {
             wrong.push(format!("expected …{expected}\n     got …{said}"));

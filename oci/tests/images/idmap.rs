@@ -1,14 +1,18 @@
 //! Layers as seen by the root of a user namespace, on the real kernel.
 
-use std::fs;
-use std::io::Read;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::{
+    fs,
+    io::Read,
+    os::unix::fs::{MetadataExt, PermissionsExt, symlink},
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+};
 
-use oci::bundle::IdMap;
-use oci::layers::Limits;
-use oci::rootfs::{self, Error};
+use oci::{
+    bundle::IdMap,
+    rootfs::{self, Error},
+};
+use oci_image::layers::Limits;
 
 use crate::images::support::{Tar, own_mounts, unpack};
 

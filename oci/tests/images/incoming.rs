@@ -1,7 +1,9 @@
 //! Blobs that are received in pieces from another store.
 
-use oci::content::{Error, ImageBlob, Store};
-use oci::digest::Digest;
+use oci_image::{
+    content::{Error, ImageBlob, Store},
+    digest::Digest,
+};
 
 use crate::images::support::{Image, Tar, World};
 

@@ -1,13 +1,14 @@
 //! Loading images from layouts and archives, valid and damaged ones.
 
-use std::collections::BTreeMap;
-use std::fs;
+use std::{collections::BTreeMap, fs};
 
-use oci::content::Store;
-use oci::digest::Digest;
-use oci::layout;
-use oci::processor::{ARCHITECTURE, ARCHITECTURES};
-use oci::reference::Reference;
+use oci_image::{
+    content::Store,
+    digest::Digest,
+    layout,
+    processor::{ARCHITECTURE, ARCHITECTURES},
+    reference::Reference,
+};
 use serde_json::json;
 
 use crate::images::support::{Files, Image, Tar, World, gzip, zstd};

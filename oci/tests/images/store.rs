@@ -1,16 +1,16 @@
 //! Tests of the store: names, garbage collection, crashes, a full disk, several threads.
 
-use std::fs;
-use std::path::Path;
-use std::sync::Barrier;
+use std::{fs, path::Path, sync::Barrier};
 
 use nix::mount::{MsFlags, mount};
-use oci::binary::{Binary, image_from_binary};
-use oci::content::{Error, Store};
-use oci::digest::Digest;
-use oci::layers::Limits;
-use oci::layout;
-use oci::reference::Reference;
+use oci_image::{
+    binary::{Binary, image_from_binary},
+    content::{Error, Store},
+    digest::Digest,
+    layers::Limits,
+    layout,
+    reference::Reference,
+};
 
 use crate::images::support::{Image, Tar, World, own_mounts};
 
@@ -432,7 +432,7 @@ fn neither_small_files_nor_a_download_take_the_reserve_of_the_disk() {
     let small = (0..9000).fold(Tar::default(), |tar, n| tar.file(&format!("f{n}"), vec![7]));
     let layout_dir = Image::new("small:1").layer(small).files().write_dir(&dir.path().join("layout"));
     let unpacked = layout::load(&store, &layout_dir, None, &mut |_, _| {}).unwrap_err().to_string();
-    let blob = oci::content::ImageBlob { what: "layer", digest: Digest::of(b""), size: None };
+    let blob = oci_image::content::ImageBlob { what: "layer", digest: Digest::of(b""), size: None };
     let received = store.receive_blob(&blob, 31 << 20).unwrap().write(b"x").unwrap_err().to_string();
     for error in [unpacked, received] {
         assert!(error.contains("of the disk that images may still use"), "{error}");

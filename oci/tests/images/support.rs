@@ -1,13 +1,17 @@
 //! Creates layers and images, valid and invalid ones; byte by byte where no tool would do it.
 
-use std::fs;
-use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::{
+    fs,
+    io::Write,
+    path::{Path, PathBuf},
+};
 
-use oci::content::Store;
-use oci::digest::Digest;
-use oci::layers::{self, ExpectedLayer, Limits};
-use oci::layout::{self, LoadedImage};
+use oci_image::{
+    content::Store,
+    digest::Digest,
+    layers::{self, ExpectedLayer, Limits},
+    layout::{self, LoadedImage},
+};
 use serde_json::{Value, json};
 use tar::{EntryType, Header};
 
@@ -144,7 +148,7 @@ pub struct Image {
 
 impl Image {
     pub fn new(name: &str) -> Self {
-        let architecture = oci::processor::ARCHITECTURE;
+        let architecture = oci_image::processor::ARCHITECTURE;
         let config = json!({"Entrypoint": ["/bin/sh"], "Env": ["A=1"], "Cmd": null});
         Self { name: Some(name.into()), architecture: architecture.into(), config, layers: Vec::new() }
     }

@@ -1,12 +1,14 @@
 //! The unpacked form of layers, and what an overlay of them shows.
 
-use std::ffi::OsStr;
-use std::fs;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::{
+    ffi::OsStr,
+    fs,
+    os::unix::fs::{FileTypeExt, MetadataExt},
+    path::{Path, PathBuf},
+};
 
-use oci::layers::Limits;
 use oci::rootfs;
+use oci_image::layers::Limits;
 use tar::EntryType;
 
 use crate::images::support::{Tar, own_mounts, unpack};

@@ -3,13 +3,16 @@
 use alloc::{collections::BTreeSet, vec::Vec};
 use core::mem::take;
 
-use crate::{
+use model::{
     change::growth,
     ids::{Generation, NodeId, TaskKey, Version},
-    intent::Intent,
     job::Template,
-    plan::Plan,
     task::{Report, State, TaskSpec},
+};
+
+use crate::{
+    intent::Intent,
+    plan::Plan,
     view::{NodeStatus, NodeView, View},
 };
 

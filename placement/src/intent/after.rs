@@ -1,11 +1,12 @@
 //! Finds the runs of a schedule, and resolves the names in `after`.
 
-use super::{DesiredJob, Intent};
-use crate::{
+use ledger::PredecessorEnd;
+use model::{
     ids::JobKey,
     job::{Job, timing::AfterFailure},
-    ledger::PredecessorEnd,
 };
+
+use super::{DesiredJob, Intent};
 
 impl Intent {
     /// Returns the scheduled runs of a job that are in the ledger, in no particular order.
@@ -71,7 +72,7 @@ impl DesiredJob {
     }
 
     /// Returns the job's schedule, or `None` if it has none or its document cannot be read.
-    pub fn schedule(&self) -> Option<&crate::job::timing::Schedule> {
+    pub fn schedule(&self) -> Option<&model::job::timing::Schedule> {
         self.job.as_ref().ok()?.timing.schedule.as_ref()
     }
 

@@ -5,13 +5,14 @@ use alloc::{
     string::String,
 };
 
-use super::{Changed, Changes};
-use crate::{
+use ledger::{JobRecord, VersionRecord};
+use model::{
     change::{Change, required_change},
     ids::{JobKey, Version},
     job::Job,
-    ledger::{JobRecord, VersionRecord},
 };
+
+use super::{Changed, Changes};
 
 /// Computes the change that copies of every other version need in order to reach version `to`.
 pub(super) fn changes(

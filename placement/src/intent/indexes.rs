@@ -3,8 +3,9 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
+use model::job::{Job, Kind};
+
 use super::{DesiredJob, Verdict};
-use crate::job::{Job, Kind};
 
 impl DesiredJob {
     /// The indexes that should run. For batch jobs: those that have not completed.

@@ -1,7 +1,9 @@
 //! The indexes of a system job: each belongs to one node.
 
+use ledger::NodeUse;
+use model::{ids::NodeId, job::Kind};
+
 use super::{DesiredJob, Verdict};
-use crate::{ids::NodeId, job::Kind, ledger::NodeUse};
 
 impl DesiredJob {
     /// Whether this is a system job with a readable document.

@@ -2,13 +2,14 @@
 
 use alloc::{collections::BTreeMap, string::String};
 
-use super::DesiredJob;
-use crate::{
+use model::{
     image::{ARCH, Pinned},
     job::{Job, Template},
     obstacle::Infeasible,
-    view::NodeView,
 };
+
+use super::DesiredJob;
+use crate::view::NodeView;
 
 /// The images of a version, by name.
 pub(crate) type Images = BTreeMap<String, String>;

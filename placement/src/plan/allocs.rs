@@ -11,6 +11,16 @@ use alloc::{
 };
 use core::{cmp::Reverse, ops::Range};
 
+use model::{
+    change::growth,
+    ids::{Generation, JobKey, NodeId},
+    job::{Job, Kind},
+    node::{ROLE, WORKER},
+    obstacle::{Infeasible, Obstacle, shortage_text},
+    resources::Resources,
+    task::{Report, State},
+};
+
 use super::{
     Pending, Plan, PlannedOffer,
     copies::{Cell, Copy},
@@ -19,14 +29,7 @@ use super::{
     volumes,
 };
 use crate::{
-    change::growth,
-    ids::{Generation, JobKey, NodeId},
     intent::{DesiredJob, Verdict},
-    job::{Job, Kind},
-    node::{ROLE, WORKER},
-    obstacle::{Infeasible, Obstacle, shortage_text},
-    resources::Resources,
-    task::{Report, State},
     view::NodeView,
     volume_affinity::Affinity,
 };

@@ -3,20 +3,23 @@
 
 use alloc::{collections::BTreeMap, format};
 
+use model::{
+    ids::{JobKey, TaskKey, Uid},
+    obstacle::{Infeasible, Obstacle},
+    task::Report,
+};
+
 use super::{
     copies::{Cell, Copy},
     disruption::{Disruptions, DownCause, Purpose},
     settle::JobProgress,
 };
 use crate::{
-    ids::{JobKey, TaskKey, Uid},
     intent::{DesiredJob, Verdict},
-    obstacle::{Infeasible, Obstacle},
-    task::Report,
     view::NodeView,
 };
 
-pub(super) struct Budgets<'j, 'a> {
+pub(crate) struct Budgets<'j, 'a> {
     pub(super) cell: Cell<'a>,
     /// The open jobs, sorted by name.
     pub(super) open: &'j mut [JobProgress<'a>],

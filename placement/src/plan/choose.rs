@@ -3,11 +3,10 @@
 use alloc::{boxed::Box, collections::VecDeque, format, string::String, sync::Arc, vec::Vec};
 use core::{cmp::Reverse, ops::Range};
 
+use model::obstacle::{Infeasible, Obstacle};
+
 use super::{Pending, Plan, PlannedOffer, disruption::DownCause, request::Request, settle::JobProgress};
-use crate::{
-    obstacle::{Infeasible, Obstacle},
-    search::Nodes,
-};
+use crate::search::Nodes;
 
 /// A range of equivalent indexes of one job that need to be placed.
 struct Waiting {

@@ -3,17 +3,20 @@
 
 use alloc::vec::Vec;
 
+use model::{
+    ids::{NodeId, TaskKey, Uid},
+    task::{Report, State},
+};
+
 use super::directory::{Directory, Locations};
 use crate::{
-    ids::{NodeId, TaskKey, Uid},
     intent::{DesiredJob, Intent},
-    task::{Report, State},
     view::{NodeStatus, NodeView, OpenOffer, View},
 };
 
 /// The inputs of a plan.
 #[derive(Clone, Copy)]
-pub(super) struct Cell<'a> {
+pub(crate) struct Cell<'a> {
     pub(super) intent: &'a Intent,
     pub(super) view: &'a View,
     pub(super) directory: &'a Directory,
@@ -28,7 +31,7 @@ pub(super) struct KeyCopies<'a> {
 
 /// A copy, as its node last reported it.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Copy<'a> {
+pub(crate) struct Copy<'a> {
     pub(super) id: NodeId,
     pub(super) node: &'a NodeView,
     pub(super) report: &'a Report,

@@ -8,10 +8,9 @@ use alloc::{
 };
 use core::ops::RangeInclusive;
 
-use crate::{
-    ids::{JobKey, NodeId, TaskKey, Uid},
-    view::{NodeStatus, NodeView},
-};
+use model::ids::{JobKey, NodeId, TaskKey, Uid};
+
+use crate::view::{NodeStatus, NodeView};
 
 /// An inverted index of the view.
 #[derive(Debug, Clone, Default)]

@@ -4,8 +4,10 @@
 use alloc::collections::BTreeMap;
 use core::ops::Range;
 
-use super::{copies::Copy, node_avoidance};
-use crate::{intent::DesiredJob, task::State, view::View};
+use model::task::State;
+
+use super::{copies::Copy, moves::node_avoidance};
+use crate::{intent::DesiredJob, view::View};
 
 /// Why a task is down, or will be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,19 +3,20 @@
 
 use alloc::vec::Vec;
 
+use model::{
+    change::Change,
+    obstacle::{FrozenStep, Infeasible, Obstacle},
+    task::State,
+};
+
 use super::{
     Plan,
     copies::{Cell, Copy},
     directory::Locations,
     settle::JobProgress,
-    start_first,
+    updates::start_first,
 };
-use crate::{
-    change::Change,
-    intent::DesiredJob,
-    obstacle::{FrozenStep, Infeasible, Obstacle},
-    task::State,
-};
+use crate::intent::DesiredJob;
 
 fn is_asked(wanted: &DesiredJob, index: u32) -> bool {
     wanted.record.asked.as_ref().is_some_and(|asked| asked.covers(index))

@@ -4,11 +4,12 @@
 use alloc::collections::BTreeSet;
 use core::ops::Range;
 
+use model::obstacle::{FrozenStep, Infeasible, Obstacle};
+
 use super::{
-    Pending, Plan, disruption::DownCause, freeze, settle::JobProgress, strict, update_step::waits_for,
-    volumes,
+    Pending, Plan, disruption::DownCause, freeze, settle::JobProgress, strict,
+    updates::update_step::waits_for, volumes,
 };
-use crate::obstacle::{FrozenStep, Infeasible, Obstacle};
 
 /// Splits the indexes into ranges of equivalent ones, and either queues each range for placement or marks it
 /// as pending.

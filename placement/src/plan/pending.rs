@@ -4,7 +4,7 @@
 use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
 use core::ops::Range;
 
-use crate::{
+use model::{
     ids::{TaskKey, Uid},
     obstacle::Obstacle,
 };

@@ -10,20 +10,22 @@ use alloc::{
 };
 use core::ops::Range;
 
+use model::ids::{JobKey, NodeId, Uid};
+
 use super::{
     Plan, allocs,
     budgets::Budgets,
     choose,
     copies::Cell,
     directory::{Directory, Locations},
-    freeze, preempt, rebalance, replace,
+    freeze,
+    moves::{rebalance, slow_nodes},
+    preempt,
     settle::{self, JobProgress},
-    slow_nodes,
     system::{self, SystemJobs},
-    update_in_place, update_step,
+    updates::{in_place, replace, update_step},
 };
 use crate::{
-    ids::{JobKey, NodeId, Uid},
     intent::{DesiredJob, Intent},
     search::Nodes,
     view::View,
@@ -96,7 +98,7 @@ impl Planner {
         if jobs.iter().any(JobProgress::needs_nodes) || !view.rebalancing.is_empty() {
             let nodes = self.nodes.get_or_insert_with(|| Nodes::new(view));
             system::reserve(&node_changes, view, &mut nodes.table);
-            update_in_place::update_in_place(&mut jobs, &mut nodes.table, &mut plan);
+            in_place::update_in_place(&mut jobs, &mut nodes.table, &mut plan);
             choose::choose(&mut jobs, nodes, &mut plan);
             let with_nodes = plan.offers.len();
             allocs::place(&mut jobs, &mut plan);

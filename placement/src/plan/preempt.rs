@@ -4,8 +4,10 @@
 use alloc::{format, vec::Vec};
 use core::cmp::Reverse;
 
+use model::{ids::TaskKey, preemption::Victim};
+
 use super::{Plan, PlannedStop, budgets::Budgets, copies::Copy, disruption::Purpose};
-use crate::{ids::TaskKey, preemption::Victim, view::NodeView};
+use crate::view::NodeView;
 
 /// The longest that a preemptor waits for a `max_unavailable`. The victims' own checks and deadlines cannot
 /// bound the wait, because their owner chooses them.

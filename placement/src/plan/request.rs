@@ -3,19 +3,22 @@
 
 use alloc::{string::String, sync::Arc, vec::Vec};
 
-use super::{node_avoidance, settle::JobProgress, volumes};
-use crate::{
+use model::{
     image::ARCH,
     job::Job,
     obstacle::{FrozenStep, Infeasible, Obstacle},
+    task::TaskSpec,
+};
+
+use super::{moves::node_avoidance, settle::JobProgress, volumes};
+use crate::{
     search::{Nodes, Place, Search},
     table::{Labels, RowSet, Table},
-    task::TaskSpec,
     volume_affinity::Affinity,
 };
 
 /// The request for one index, or for a range of equivalent indexes (see `missing::add`).
-pub(super) struct Request<'a> {
+pub(crate) struct Request<'a> {
     job: &'a Job,
     /// The index that gets the next place.
     index: u32,

@@ -3,30 +3,34 @@
 use alloc::{format, string::ToString, vec::Vec};
 use core::ops::Range;
 
+use ledger::Completion;
+use model::{
+    change::Change,
+    ids::{Generation, TaskKey},
+    job::{Job, Kind, Template},
+    obstacle::{Infeasible, Obstacle},
+    task::{Cause, Exit, State},
+};
+
 use super::{
     Pending, Plan, PlannedKeep, PlannedStop,
     copies::{Cell, Copy, KeyCopies, Offered},
     directory::Locations,
     disruption::{self, Disruptions, DownCause},
     max_per::Occupancy,
-    missing, node_avoidance,
+    missing,
+    moves::{node_avoidance, shutdown, slow_nodes},
     planner::OpenJob,
-    shutdown, slow_nodes, start_first,
+    updates::start_first,
 };
 use crate::{
-    change::Change,
-    ids::{Generation, TaskKey},
     intent::{DesiredJob, Verdict},
-    job::{Job, Kind, Template},
-    ledger::Completion,
-    obstacle::{Infeasible, Obstacle},
     search::Spread,
-    task::{Cause, Exit, State},
     view::{NodeStatus, OpenUpdate},
 };
 
 /// The open indexes of a job, grouped by what they need next.
-pub(super) struct JobProgress<'a> {
+pub(crate) struct JobProgress<'a> {
     pub(super) wanted: &'a DesiredJob,
     pub(super) cell: Cell<'a>,
     pub(super) locations: &'a Locations,

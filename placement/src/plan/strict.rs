@@ -6,12 +6,13 @@ use alloc::{
     vec::Vec,
 };
 
-use super::copies::Cell;
-use crate::{
+use model::{
     ids::NodeId,
-    intent::DesiredJob,
     obstacle::{Infeasible, Obstacle},
 };
+
+use super::copies::Cell;
+use crate::intent::DesiredJob;
 
 /// Returns why an index without a copy cannot get one yet. An early offer would stop a copy whose node
 /// returns before the lease expires.

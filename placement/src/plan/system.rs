@@ -7,17 +7,20 @@ use alloc::{
     vec::Vec,
 };
 
+use ledger::NodeUse;
+use model::{
+    ids::{JobKey, NodeId, Uid},
+    job::Job,
+    obstacle::{Infeasible, Obstacle},
+};
+
 use super::Plan;
 use crate::{
-    feasible::Obstacles,
-    ids::{JobKey, NodeId, Uid},
+    feasible::{Obstacles, unmet_on},
     intent::{
         DesiredJob, Intent,
         variants::{Images, missing_variant},
     },
-    job::Job,
-    ledger::NodeUse,
-    obstacle::{Infeasible, Obstacle},
     table::Table,
     view::{NodeStatus, NodeView, View},
 };
@@ -111,7 +114,7 @@ fn next_use(was: NodeUse, node: &NodeView, wanted: &DesiredJob, intent: &Intent)
 /// Returns why the job could not run on the node even if the node were empty.
 fn misfits(job: &Job, images: &Images, node: &NodeView) -> impl Iterator<Item = Infeasible> {
     let short = node.info.as_ref().and_then(|info| info.capacity.first_shortage(&job.task.limit));
-    let unmet = job.unmet_on(node).chain(missing_variant(&job.task, images, node));
+    let unmet = unmet_on(job, node).chain(missing_variant(&job.task, images, node));
     unmet.chain(short.map(|(name, wanted, capacity)| Infeasible::InsufficientResource {
         resource: name.into(),
         wanted,

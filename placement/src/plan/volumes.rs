@@ -3,12 +3,15 @@
 use alloc::{collections::BTreeSet, string::ToString, vec::Vec};
 use core::ops::Range;
 
-use super::copies::Cell;
-use crate::{
+use model::{
     ids::{JobKey, NodeId},
-    intent::DesiredJob,
     job::Kind,
     obstacle::{Infeasible, Obstacle},
+};
+
+use super::copies::Cell;
+use crate::{
+    intent::DesiredJob,
     view::NodeStatus,
     volume_affinity::{Affinity, KnownVolumes},
 };

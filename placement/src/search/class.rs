@@ -2,11 +2,10 @@
 
 use alloc::{string::String, sync::Arc, vec::Vec};
 
+use model::job::Constraint;
+
 use super::obstacles::KnownObstacles;
-use crate::{
-    job::Constraint,
-    table::{Demand, EvictionCost, Labels, RowSet, Scored, Scorer, Table, least},
-};
+use crate::table::{Demand, EvictionCost, Labels, RowSet, Scored, Scorer, Table, least};
 
 /// What the tasks of a class have in common.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,14 +2,17 @@
 
 use alloc::{string::ToString, sync::Arc, vec::Vec};
 
+use model::{
+    job::{Constraint, eligibility::untolerated},
+    obstacle::{Infeasible, Obstacle},
+};
+
 use super::{
     Nodes, Search,
     class::{Cached, Class},
 };
 use crate::{
-    feasible::{Obstacles, untolerated},
-    job::Constraint,
-    obstacle::{Infeasible, Obstacle},
+    feasible::Obstacles,
     table::{Demand, Labels, PROD, RowSet, Table, bits, mask_of},
 };
 

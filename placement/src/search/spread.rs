@@ -2,10 +2,9 @@
 
 use alloc::{string::String, sync::Arc, vec, vec::Vec};
 
-use crate::{
-    job::{Job, document::MAX_SPREAD_LABELS},
-    table::{Domains, Labels, Table},
-};
+use model::job::{Job, document::MAX_SPREAD_LABELS};
+
+use crate::table::{Domains, Labels, Table};
 
 /// How many of the job's tasks are in each of a row's domains, packed into 16 bits per label. The widest
 /// domains are the most significant, so tasks are spread over racks before nodes, even if the racks differ in

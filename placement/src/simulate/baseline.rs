@@ -2,8 +2,9 @@
 
 use alloc::vec::Vec;
 
+use model::resources::Resources;
+
 use super::{Node, Outcome, Policy, Task};
-use crate::resources::Resources;
 
 pub(super) fn place(nodes: &[Node], tasks: &[Task], policy: Policy, progress: &mut dyn FnMut()) -> Outcome {
     let all: Resources =

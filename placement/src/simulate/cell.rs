@@ -3,14 +3,17 @@
 use alloc::{string::String, sync::Arc, vec::Vec};
 use core::cmp::Reverse;
 
+use ledger::level::LEVEL;
+use model::{
+    ids::{Generation, JobKey, NodeId, Uid},
+    job::Job,
+    node::NodeInfo,
+};
+
 use super::Node;
 use crate::{
     forecast::carry_out,
-    ids::{Generation, JobKey, NodeId, Uid},
     intent::{DesiredJob, Intent},
-    job::Job,
-    ledger::level::LEVEL,
-    node::NodeInfo,
     plan::{Plan, PlannedStop, Planner},
     view::{NodeStatus, NodeView, View},
 };

@@ -1,10 +1,11 @@
 //! Cell compaction: how few nodes a policy needs for a workload (Verma et al., EuroSys 2015, 5.1).
 
 use alloc::vec::Vec;
+
+use model::resources::Resources;
 use sha2::{Digest, Sha256};
 
 use super::{Node, Policy, Task, place};
-use crate::resources::Resources;
 
 /// How many tasks per thousand may stay pending.
 const MAX_PENDING_PERMILLE: usize = 2;

@@ -2,11 +2,12 @@
 
 use alloc::{collections::BTreeMap, string::String, sync::Arc, vec, vec::Vec};
 
-use super::{RowSet, Table};
-use crate::{
-    feasible::{satisfies, untolerated},
-    job::Constraint,
+use model::job::{
+    Constraint,
+    eligibility::{satisfies, untolerated},
 };
+
+use super::{RowSet, Table};
 
 /// A cache is cleared when it reaches this many entries.
 const MAX_LABELS: usize = 256;

@@ -2,8 +2,10 @@
 //! idle for now (`PredictedUsage::idle_cpu`). A task that fits at the peak causes no reclaiming, so such
 //! nodes are preferred.
 
+use model::resources::CPU;
+
 use super::{Demand, NON_PROD, PROD, Table, amount, mask_of};
-use crate::{resources::CPU, view::NodeView};
+use crate::view::NodeView;
 
 impl Table {
     pub(super) fn read_idle(&mut self, row: usize, node: &NodeView) {

@@ -3,13 +3,14 @@
 use alloc::{collections::BTreeSet, vec::Vec};
 use core::cmp::Reverse;
 
-use super::{Column, Demand, NON_PROD, Table, bits, least, mask_of};
-use crate::{
+use model::{
     job::Band,
     preemption::{MAX_VICTIMS, Victim, may_preempt},
     task::Report,
-    view::NodeView,
 };
+
+use super::{Column, Demand, NON_PROD, Table, bits, least, mask_of};
+use crate::view::NodeView;
 
 /// The number of priority levels (below 50, 100, 150 and 200) for which the table sums the resources of
 /// potential victims. These sums rule out most nodes without examining their tasks.

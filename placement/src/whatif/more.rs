@@ -5,14 +5,18 @@ use alloc::{
     string::{String, ToString},
     vec::Vec,
 };
+
+use ledger::{Command, Expect, Share};
+use model::{
+    error::Refusal,
+    ids::{JobKey, TaskKey},
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::out_of_time;
 use crate::{
     forecast::{Forecast, HasTime},
-    ids::{JobKey, TaskKey},
-    ledger::{Command, Expect, Refusal, Share},
     plan::Plan,
     why::largest,
 };

@@ -6,12 +6,12 @@ use alloc::{
     string::{String, ToString},
     vec::Vec,
 };
-use serde_json::{Value, json};
 
-use crate::{
+use model::{
     obstacle::{format_amount, resource_name},
     resources::{CPU, DISK, MEMORY, Resources},
 };
+use serde_json::{Value, json};
 
 /// The number of steps in which a reduction's cost rises. Each step is 5 % of the limit.
 const STEPS: u64 = 20;

@@ -1,18 +1,19 @@
 //! The largest tasks that would be placed now: `covey why --fit`.
 
 use alloc::{string::String, vec::Vec};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
-use super::{cuts::unit, room::holders};
-use crate::{
+use model::{
     job::Band,
     node::TAINT,
     open_enum::OpenEnum,
     preemption::may_preempt,
     resources::{CPU, MEMORY, Resources},
-    view::{NodeStatus, NodeView, View},
 };
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{cuts::unit, room::holders};
+use crate::view::{NodeStatus, NodeView, View};
 
 /// An item of `covey why --fit`: the limits with which one more unconstrained task would fit.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]

@@ -1,19 +1,22 @@
 //! Finds changes that would help. Each is tried in a forecast.
 
 use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
+
+use ledger::{Command, Expect, UpdateState};
+use model::{
+    ids::{JobKey, Principal, TaskKey},
+    job::document::items,
+    obstacle::{Infeasible, format_amount},
+    resources::MEMORY,
+    task::Report,
+};
 use serde_json::{Value, json};
 
 use super::{Fix, largest, search::search, short_name, waiting_update};
 use crate::{
     forecast::{Forecast, HasTime},
-    ids::{JobKey, Principal, TaskKey},
     intent::{DesiredJob, Verdict},
-    job::document::items,
-    ledger::{Command, Expect, UpdateState},
-    obstacle::{Infeasible, format_amount},
     plan::Plan,
-    resources::MEMORY,
-    task::Report,
 };
 
 /// The task or job that a query is about.

@@ -2,8 +2,9 @@
 
 use alloc::{format, vec::Vec};
 
+use model::obstacle::{FrozenStep, Infeasible, Obstacle};
+
 use super::{Fix, fixes::Question};
-use crate::obstacle::{FrozenStep, Infeasible, Obstacle};
 
 pub(super) fn fixes(question: &Question<'_>, obstacles: &[Obstacle]) -> Vec<Fix> {
     let waits = |step| obstacles.iter().any(|why| why.reason == Infeasible::Frozen(step));

@@ -6,15 +6,16 @@ use alloc::{
     string::{String, ToString},
     vec::Vec,
 };
+
+use ledger::Command;
+use model::{
+    ids::{JobKey, NodeId},
+    job::{Band, Job},
+    text::counted,
+};
 use serde_json::{Value, json};
 
 use super::{Fix, cuts::Cut, fixes::Question};
-use crate::{
-    ids::{JobKey, NodeId},
-    job::{Band, Job},
-    ledger::Command,
-    text::counted,
-};
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Remedy {

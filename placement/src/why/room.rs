@@ -3,18 +3,21 @@
 
 use alloc::{collections::BTreeSet, vec::Vec};
 
-use super::remedy::{Remedy, band_of};
-use crate::{
+use model::{
     capacity::{FreeCapacity, is_reclaimable},
-    feasible::{satisfies, untolerated},
     ids::{NodeId, TaskKey, Uid},
-    job::Job,
+    job::{
+        Job,
+        eligibility::{satisfies, untolerated},
+    },
     node::TAINT,
     preemption::may_preempt,
     resources::Resources,
     task::Report,
-    view::NodeView,
 };
+
+use super::remedy::{Remedy, band_of};
+use crate::view::NodeView;
 
 /// A connected node, as the waiting tasks see it.
 pub(super) struct Site<'a> {

@@ -9,6 +9,14 @@ use alloc::{
 };
 use core::cmp::Reverse;
 
+use model::{
+    ids::{NodeId, TaskKey, Uid},
+    job::{Band, Job, Op},
+    node::DETECTED_LABELS,
+    obstacle::Infeasible,
+    resources::{MEMORY, Resources},
+};
+
 use super::{
     Fix,
     cuts::cuts,
@@ -17,12 +25,7 @@ use super::{
     room::{Room, Site, holders},
 };
 use crate::{
-    ids::{NodeId, TaskKey, Uid},
-    job::{Band, Job, Op},
-    node::DETECTED_LABELS,
-    obstacle::Infeasible,
     plan::{current_failure, is_current},
-    resources::{MEMORY, Resources},
     view::{NodeStatus, NodeView},
 };
 

@@ -2,11 +2,11 @@
 //! largest has a twelfth of all. Half of the jobs are prod, and half have a constraint.
 #![allow(dead_code, clippy::unwrap_used)]
 
-use placement::{
+use model::{
     job::{Band, Job},
     resources::{CPU, MEMORY, Resources},
-    simulate::Node,
 };
+use placement::simulate::Node;
 
 /// Cores and GiB.
 const KINDS: [(u64, u64); 5] = [(16, 64), (32, 64), (32, 128), (32, 256), (64, 256)];

@@ -1,12 +1,10 @@
 //! Allocs and rebalancing, with the real ledger and planner in a forecast.
 
+use ledger::{Command, Expect, NewQuota, UpdateVerb};
+use model::{ids::NodeId, job::Band, resources::CPU};
 use placement::{
     forecast::Forecast,
-    ids::NodeId,
-    job::Band,
-    ledger::{Command, Expect, NewQuota, UpdateVerb},
     plan::{Plan, plan},
-    resources::CPU,
     view::NodeStatus,
     whatif::{Outcome, Scenario, whatif},
     why::why,
@@ -172,7 +170,7 @@ fn why_says_what_a_task_lacks_of_its_alloc() {
 fn running_allocs_give_no_quota_back() {
     let mut cell = Cell::with_allocs();
     cell.run("slots", slots(1.5));
-    let limits = placement::resources::Resources::new(4000, 4 << 30);
+    let limits = model::resources::Resources::new(4000, 4 << 30);
     let quota = NewQuota { capacity: limits.clone(), limits, until_ms: None, force: false };
     cell.0.apply(Command::SetQuota { owner: "me".into(), band: Band::Batch, quota }).unwrap();
     cell.run("slots", slots(2.0));

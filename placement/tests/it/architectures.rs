@@ -1,10 +1,8 @@
 //! Cells with nodes of several architectures: n1 and n2 are amd64, n3 is arm64.
 
-use placement::{
-    ids::NodeId,
-    ledger::{Command, Expect},
-    plan::system::excluded,
-};
+use ledger::{Command, Expect};
+use model::ids::NodeId;
+use placement::plan::system::excluded;
 use serde_json::{Value, json};
 
 use crate::world::{World, document, job, pending, three};

@@ -1,12 +1,11 @@
 //! Updates of running tasks in place.
 
-use crate::world::{World, indexes, job};
-use placement::{
-    ledger::Command,
-    resources::Resources,
-    view::{NeedsRestart, OpenUpdate},
-};
+use ledger::Command;
+use model::resources::Resources;
+use placement::view::{NeedsRestart, OpenUpdate};
 use serde_json::json;
+
+use crate::world::{World, indexes, job};
 
 #[test]
 fn other_limits_are_given_in_place_and_all_at_once() {

@@ -1,6 +1,6 @@
 //! The key `host` of health checks.
 
-use placement::job::Job;
+use model::job::Job;
 use serde_json::{Value, json};
 
 fn document(key: &str, check: Value) -> Value {

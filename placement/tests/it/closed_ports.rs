@@ -1,6 +1,6 @@
 //! Which jobs have closed ports (PROTOCOL 220).
 
-use placement::ledger::{Answer, Command, Entry, Expect, Ledger, Submission};
+use ledger::{Answer, Command, Entry, Expect, Ledger, Submission};
 use serde_json::json;
 
 use crate::ledger::{Run, key};

@@ -1,6 +1,6 @@
 //! Taints, `max_per`, weights, and the labels of jobs.
 
-use placement::job::Job;
+use model::job::Job;
 use serde_json::json;
 
 use crate::world::{World, document, job, three};

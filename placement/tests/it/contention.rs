@@ -1,11 +1,13 @@
 //! Whom the planner preempts.
 
-use placement::{
+use model::{
     job::{Band, Job, update::Share},
-    plan::Plan,
     resources::{CPU, Resources},
-    simulate::{Cell, Node},
     task::Report,
+};
+use placement::{
+    plan::Plan,
+    simulate::{Cell, Node},
     view::NodeView,
 };
 

@@ -1,7 +1,7 @@
 //! The times of schedules.
 
 use jiff::Timestamp;
-use placement::job::{Job, cron::Calendar};
+use model::job::{Job, cron::Calendar};
 use serde_json::json;
 
 use crate::world::document;

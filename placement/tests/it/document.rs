@@ -1,7 +1,6 @@
 //! Parsing of job documents: valid ones, error messages, and that no input causes a panic.
 
-use crate::{golden, world};
-use placement::{
+use model::{
     ids::JobKey,
     job::{
         Band, Job, Kind, PathSegment,
@@ -11,6 +10,8 @@ use placement::{
 };
 use proptest::prelude::*;
 use serde_json::{Value, json};
+
+use crate::{golden, world};
 
 fn read(document: &Value) -> Job {
     Job::from_document(document).unwrap_or_else(|e| panic!("{e} in {document}"))
@@ -156,13 +157,13 @@ fn all_that_a_container_can_be() {
     let stored = serde_json::to_value(&spec).unwrap();
     assert_eq!(stored["container"]["volumes"][0], json!({"path": "/data", "name": "data"}));
     assert_eq!(stored["startup"]["command"][2], "test -e /up");
-    assert_eq!(serde_json::from_value::<placement::task::TaskSpec>(stored).unwrap(), spec);
+    assert_eq!(serde_json::from_value::<model::task::TaskSpec>(stored).unwrap(), spec);
     let plain =
         read(&json!({"name": "a", "task": {"image": "pg:1"}})).task_spec(0, &key, &images, 0).unwrap();
     let plain = serde_json::to_value(&plain).unwrap();
     assert_eq!((plain.get("container"), plain.get("estimate"), plain.get("settle_ms")), (None, None, None));
     assert_eq!((job.task.estimate, spec.estimate, spec.settle_ms), (false, false, 0));
-    assert_eq!(serde_json::from_value::<placement::task::TaskSpec>(plain).unwrap().settle_ms, 3_000);
+    assert_eq!(serde_json::from_value::<model::task::TaskSpec>(plain).unwrap().settle_ms, 3_000);
 }
 
 #[test]
@@ -312,13 +313,13 @@ fn valid() -> impl Strategy<Value = Value> {
     (job, task).prop_map(|((name, band, count, require), (cpu, memory, ports, env, grace))| {
         let mut task = json!({"image": "hello:1", "ports": ports, "env": env});
         if let Some(cpu) = cpu {
-            task["cpu"] = placement::job::quantity::format_cpu(cpu).into();
+            task["cpu"] = model::job::quantity::format_cpu(cpu).into();
         }
         if let Some(memory) = memory {
-            task["memory"] = placement::job::quantity::format_bytes(memory).into();
+            task["memory"] = model::job::quantity::format_bytes(memory).into();
         }
         if let Some(grace) = grace {
-            task["grace"] = placement::job::quantity::format_duration(grace).into();
+            task["grace"] = model::job::quantity::format_duration(grace).into();
         }
         if let Some(port) = ports.first() {
             task["health"] = json!({"http": "/", "port": port});
@@ -352,7 +353,7 @@ proptest! {
         prop_assert!(is_equivalent(&document, &back));
         prop_assert_eq!(&job.name, document["name"].as_str().unwrap());
         if let Some(cpu) = document["task"]["cpu"].as_str() {
-            prop_assert_eq!(placement::job::quantity::format_cpu(job.task.limit.get(CPU)), cpu);
+            prop_assert_eq!(model::job::quantity::format_cpu(job.task.limit.get(CPU)), cpu);
         }
     }
 }

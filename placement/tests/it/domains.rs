@@ -1,14 +1,14 @@
 //! Who may have which domain, and the entries about certificates.
 
-use placement::{
-    ids::{CellId, Principal},
-    intent::DesiredJob,
-    job::{Job, document::is_same_version},
-    ledger::{
-        Answer, Certificate, Command, DomainSettings, DomainStep, Entry, Expect, Ledger, OrderFailure,
-        Sealed, Submission, UpdateStep, UpdateVerb,
-    },
+use ledger::{
+    Answer, Certificate, Command, DomainSettings, DomainStep, Entry, Expect, Ledger, OrderFailure, Sealed,
+    Submission, UpdateStep, UpdateVerb,
 };
+use model::{
+    ids::{CellId, Principal},
+    job::{Job, document::is_same_version},
+};
+use placement::intent::DesiredJob;
 use serde_json::{Value, json};
 
 use crate::{

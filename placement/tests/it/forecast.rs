@@ -1,12 +1,12 @@
 //! Plans that are carried out on a copy of the state.
 
-use placement::{
-    forecast::{Forecast, carry_out},
+use ledger::{Command, Expect};
+use model::{
     ids::{Generation, NodeId},
-    ledger::{Command, Expect},
     node::PredictedUsage,
     resources::Resources,
 };
+use placement::forecast::{Forecast, carry_out};
 use serde_json::json;
 
 use crate::world::{DIGEST, G, World, document, job, three};

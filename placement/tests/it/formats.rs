@@ -3,17 +3,18 @@
 
 use std::collections::BTreeMap;
 
-use crate::golden;
-use placement::{
+use ledger::{
+    Answer, Command, Completion, Entry, Expect, Ledger, RequestStamp, Role, UpdateCause, UpdateStep,
+    UpdateVerb,
+};
+use model::{
     ids::{CellId, JobKey, NodeId, Principal, RequestId, Uid, Version},
-    ledger::{
-        Answer, Command, Completion, Entry, Expect, Ledger, RequestStamp, Role, UpdateCause, UpdateStep,
-        UpdateVerb,
-    },
     task::{Cause, Exit},
 };
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
+
+use crate::golden;
 
 /// Compares with the golden file and parses it again.
 pub(crate) fn frozen<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(
@@ -188,7 +189,7 @@ fn entries_of_updates_and_the_record_that_they_lead_to() {
     }
     frozen("update_entries", &entries);
     let written = frozen("update_record", &*ledger.jobs[&job()]);
-    keeps_later_fields::<placement::ledger::JobRecord>(&written, &["", "/update", "/versions/0"]);
+    keeps_later_fields::<ledger::JobRecord>(&written, &["", "/update", "/versions/0"]);
 }
 
 #[test]
@@ -320,7 +321,7 @@ fn settings_of_the_cell() {
                 domains: Default::default(),
                 lost_after_ms: None,
                 node_loss: Default::default(),
-                host_network: Some(placement::ledger::HostNetwork::Granted),
+                host_network: Some(ledger::HostNetwork::Granted),
             },
             json!({"set": {"host_network": "granted"}}),
         ),
@@ -369,7 +370,7 @@ fn access() {
 #[test]
 fn the_key_of_a_member() {
     let key_hash = Some("f0".repeat(32));
-    let member = placement::ledger::Member { key_hash: key_hash.clone(), ..Default::default() };
+    let member = ledger::Member { key_hash: key_hash.clone(), ..Default::default() };
     frozen(
         "member_key",
         &(Command::Address { node: NodeId(0xA1), addr: "10.0.0.1:7411".into(), key_hash }, member),
@@ -378,7 +379,7 @@ fn the_key_of_a_member() {
 
 #[test]
 fn entries_about_the_loss_of_nodes() {
-    let node_loss = placement::ledger::NodeLossSettings {
+    let node_loss = ledger::NodeLossSettings {
         brake_nodes: Some(3),
         brake_rate: Some(5),
         rebalance_after_ms: Some(1_000),
@@ -391,17 +392,17 @@ fn entries_about_the_loss_of_nodes() {
 
 #[test]
 fn workers_and_their_entries() {
-    use placement::ledger::{Entrusted, EntrustedTask, Worker, WorkerStep};
+    use ledger::{Entrusted, EntrustedTask, Worker, WorkerStep};
     let job = JobKey { owner: "ann".into(), name: "db".into() };
     let key = "1.7.0".parse().unwrap();
     let generation = [1, 3, 5].into();
-    let limit = placement::resources::Resources::new(100, 1 << 20);
+    let limit = model::resources::Resources::new(100, 1 << 20);
     let task = EntrustedTask {
         volumes: Some((job.clone(), 0)),
         job,
         generation,
         version: Default::default(),
-        band: placement::job::Band::Batch,
+        band: model::job::Band::Batch,
         limit: limit.clone(),
         grace_ms: 10_000,
         lease_ms: Some(5_000),
@@ -425,13 +426,13 @@ fn workers_and_their_entries() {
 
 #[test]
 fn leases_and_their_entries() {
-    use placement::ledger::{Holder, Lease, LeaseChanges, Leases};
+    use ledger::{Holder, Lease, LeaseChanges, Leases};
     let job = JobKey { owner: "ann".into(), name: "db".into() };
     let key = "1.7.0".parse().unwrap();
     let holder = Holder { job, key, generation: [1, 3, 5].into(), node: NodeId(2), lease_ms: 10_000 };
     let ended = vec![Lease { holder: holder.clone(), token: 1_000_000_000_009 }];
     let leases = Leases::from(ended.clone());
-    let placer = placement::ids::Activation { cell: 1, index: 3 };
+    let placer = model::ids::Activation { cell: 1, index: 3 };
     let entry = Command::Leases(LeaseChanges { placer, ended, granted: vec![holder] });
     let written = frozen("leases", &json!({"leases": leases, "entry": entry}));
     assert_eq!(serde_json::from_value::<Leases>(written["leases"].clone()).unwrap(), leases);
@@ -439,7 +440,8 @@ fn leases_and_their_entries() {
 
 #[test]
 fn volumes() {
-    use placement::ledger::{VolumeChange, VolumeCopy, VolumeKey, VolumeStep, VolumeUpdate};
+    use ledger::{VolumeChange, VolumeCopy, VolumeStep, VolumeUpdate};
+    use model::volume::VolumeKey;
 
     let mut world = crate::world::three();
     let key = VolumeKey { job: crate::world::job("ann", "db"), index: 0 };
@@ -449,6 +451,6 @@ fn volumes() {
     let entries = [VolumeStep::Update(vec![update]), VolumeStep::SetAside(key)].map(Command::Volumes);
     entries.iter().for_each(|command| world.entry(command.clone()));
     let written = frozen("volumes", &json!({"entries": entries, "volumes": world.ledger.volumes}));
-    let read: placement::ledger::Volumes = serde_json::from_value(written["volumes"].clone()).unwrap();
+    let read: ledger::Volumes = serde_json::from_value(written["volumes"].clone()).unwrap();
     assert_eq!(read, world.ledger.volumes);
 }

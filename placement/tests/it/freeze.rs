@@ -1,11 +1,8 @@
 //! While the cell is frozen, the placer does only what commands have asked for since.
 
-use placement::{
-    ids::NodeId,
-    ledger::{Answer, Asked, Command, Entry, Expect, Freeze, RunTime, UpdateState, UpdateStep, UpdateVerb},
-    timed,
-    view::NodeStatus,
-};
+use ledger::{Answer, Asked, Command, Entry, Expect, Freeze, RunTime, UpdateState, UpdateStep, UpdateVerb};
+use model::ids::NodeId;
+use placement::{timed, view::NodeStatus};
 use serde_json::{Value, json};
 
 use crate::{
@@ -191,7 +188,7 @@ fn the_placer_does_not_end_a_freeze_that_was_prolonged() {
 
 #[test]
 fn entries_and_records_of_a_freeze() {
-    let freeze = Freeze { since_ms: 1, until_ms: Some(2), by: Some(placement::ids::Principal("ann".into())) };
+    let freeze = Freeze { since_ms: 1, until_ms: Some(2), by: Some(model::ids::Principal("ann".into())) };
     let asked = Asked { at: 7, from: Some(3), indexes: [1].into(), update: true };
     let commands = vec![Command::Freeze { for_ms: Some(1) }, Command::Thaw { until_ms: Some(2) }];
     frozen("freeze", &(commands, UpdateStep::Served { at: 7 }, freeze, asked));

@@ -1,9 +1,7 @@
 //! The gate of an update: tasks of the new version are judged by their own metric.
 
-use placement::{
-    ledger::{UpdateState, UpdateVerb},
-    task::{GateReport, GateVerdict, Report},
-};
+use ledger::{UpdateState, UpdateVerb};
+use model::task::{GateReport, GateVerdict, Report};
 use serde_json::{Value, json};
 
 use crate::{

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use placement::{
+use ledger::{Command, Entry, Expect, RequestStamp, Role, UpdateVerb};
+use model::{
     ids::{Principal, RequestId},
     job::{Job, document::identity_in},
-    ledger::{Command, Entry, Expect, RequestStamp, Role, UpdateVerb},
 };
 use serde_json::{Value, json};
 

@@ -2,14 +2,15 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use placement::{
+use model::{
     capacity::FreeCapacity,
-    feasible::satisfies,
     ids::NodeId,
-    job::{Band, Job, Kind, update::Share},
+    job::{Band, Job, Kind, eligibility::satisfies, update::Share},
     node::PredictedUsage,
-    plan::plan,
     resources::{CPU, MEMORY, Resources},
+};
+use placement::{
+    plan::plan,
     simulate::Cell,
     view::{NodeStatus, NodeView},
 };

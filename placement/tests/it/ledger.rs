@@ -18,14 +18,16 @@
 
 use std::{fmt::Write as _, fs, sync::Arc};
 
-use crate::golden;
-use placement::{
+use ledger::{Access, Answer, Command, Completion, Entry, Expect, JobRecord, Ledger, RequestStamp};
+use model::{
+    error::Refusal,
     ids::{CellId, JobKey, NodeId, Principal, RequestId, Version},
-    intent::Intent,
-    ledger::{Access, Answer, Command, Completion, Entry, Expect, JobRecord, Ledger, Refusal, RequestStamp},
     task::{Cause, Exit},
 };
+use placement::intent::Intent;
 use serde_json::{Value, json};
+
+use crate::golden;
 
 #[test]
 fn scripts() {

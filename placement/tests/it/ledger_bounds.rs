@@ -1,12 +1,13 @@
 //! The ledger stays small, whatever clients send.
 
-use crate::ledger::{Run, key};
-use placement::ledger::{Answer, Command, Entry, Expect, Ledger};
-use placement::{
+use ledger::{Answer, BatchFailure, Command, Entry, Expect, Ledger, SkipCause, UpdateCause};
+use model::{
+    error::Refusal,
     ids::{Principal, RequestId},
-    ledger::{BatchFailure, Refusal, SkipCause, UpdateCause},
 };
 use serde_json::{Map, Value, json};
+
+use crate::ledger::{Run, key};
 
 #[test]
 fn versions_and_requests_are_bounded() {

@@ -6,13 +6,13 @@ use std::{
     sync::Arc,
 };
 
-use placement::{
+use ledger::{Answer, Command, Entry, Expect, Ledger, NewBounds, NewQuota, RequestStamp};
+use model::{
     ids::{Principal, RequestId},
-    intent::Intent,
     job::Band,
-    ledger::{Answer, Command, Entry, Expect, Ledger, NewBounds, NewQuota, RequestStamp},
     resources::Resources,
 };
+use placement::intent::Intent;
 use proptest::{collection::vec, prelude::*};
 use serde_json::{Value, json};
 

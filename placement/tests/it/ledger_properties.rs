@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use placement::{
+use ledger::{Access, Answer, Command, Completion, Entry, Expect, Ledger, RequestStamp, Role};
+use model::{
     ids::{CellId, JobKey, NodeId, Principal, RequestId, Uid, Version},
-    ledger::{Access, Answer, Command, Completion, Entry, Expect, Ledger, RequestStamp, Role},
     task::{Cause, Exit},
 };
 use proptest::{collection::vec, option, prelude::*, sample::select};

@@ -1,15 +1,15 @@
 //! The keys `metrics` and `alert`, and alerts in the ledger.
 
-use placement::{
+use ledger::{
+    Alert, AlertKey, Answer, Command, DeliveryFailure, Entry, Episode, Ledger, Monitoring, PendingAlert,
+    Receiver, Sealed, Subject,
+};
+use model::{
     ids::{CellId, Principal},
     job::{
         Job,
         document::is_same_version,
         monitoring::{AlertFile, AlertSeverity, ReceiverKind},
-    },
-    ledger::{
-        Alert, AlertKey, Answer, Command, DeliveryFailure, Entry, Episode, Ledger, Monitoring, PendingAlert,
-        Receiver, Sealed, Subject,
     },
 };
 use serde_json::{Value, json};

@@ -1,8 +1,9 @@
 //! Tasks that fail repeatedly on a node are tried on another one.
 
-use crate::world::{World, three};
-use placement::task::State;
+use model::task::State;
 use serde_json::json;
+
+use crate::world::{World, three};
 
 #[test]
 fn what_fails_again_and_again_is_tried_elsewhere() {

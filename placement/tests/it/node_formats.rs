@@ -1,10 +1,9 @@
 //! The serialized formats of what nodes are given and report. The rules of `formats.rs` apply.
 
-use placement::{
-    error::ErrorCode,
+use model::{
+    error::{ErrorCode, Refusal},
     ids::{Activation, CellId, Generation, NodeId, TaskKey, Uid, Version},
     job::{Band, Job, Kind},
-    ledger::Refusal,
     node::{Allocations, FailureRecord, NodeInfo},
     resources::Resources,
     task::{Cause, GateReport, GateVerdict, Report, State},
@@ -32,7 +31,7 @@ fn what_a_node_is_given_and_reports() {
     for field in ["command", "env", "ports", "health", "restart_at", "retries", "gate"] {
         least.as_object_mut().unwrap().remove(field);
     }
-    assert!(serde_json::from_value::<placement::task::TaskSpec>(least).is_ok());
+    assert!(serde_json::from_value::<model::task::TaskSpec>(least).is_ok());
 
     let report = Report {
         key: TaskKey { uid: Uid { cell: 1, index: 4, part: 0 }, index: 2 },
@@ -139,7 +138,7 @@ fn names_and_amounts() {
         "generation": Generation { cell: 1, activation: 3, seq: 9 }, "activation": Activation { cell: 1, index: 3 },
         "version": Version { cell: 1, number: 2 }, "bands": Band::ALL, "kinds": [Kind::Service, Kind::Batch],
         "causes": causes, "states": states, "exit": exit(137), "allocations": allocations, "node": node, "refusal": refusal,
-        "constraint": "zone in (a,b)".parse::<placement::job::Constraint>().unwrap(),
+        "constraint": "zone in (a,b)".parse::<model::job::Constraint>().unwrap(),
     });
     frozen("nouns", &all);
     assert_eq!(serde_json::from_value::<[Cause; 11]>(all["causes"].clone()).unwrap(), causes);

@@ -1,9 +1,9 @@
 //! Bounds of owners, summaries of ended jobs, and the end of credentials.
 
-use placement::{
-    error::ErrorCode,
+use ledger::{Answer, Command, Completion, Entry, Expect, NewBounds, Role, Submission};
+use model::{
+    error::{ErrorCode, Refusal},
     ids::{NodeId, Principal},
-    ledger::{Answer, Command, Completion, Entry, Expect, NewBounds, Refusal, Role, Submission},
 };
 use serde_json::{Value, json};
 

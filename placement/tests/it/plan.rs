@@ -1,13 +1,14 @@
 //! Where the planner places new tasks.
 
-use crate::world::{DIGEST, World, indexes, job, pending, three};
-use placement::ids::NodeId;
-use placement::ledger::{Command, Expect};
-use placement::node::PredictedUsage;
-use placement::plan::Plan;
-use placement::resources::Resources;
-use placement::view::{NodeRefusal, NodeStatus};
+use ledger::{Command, Expect};
+use model::{ids::NodeId, node::PredictedUsage, resources::Resources};
+use placement::{
+    plan::Plan,
+    view::{NodeRefusal, NodeStatus},
+};
 use serde_json::json;
+
+use crate::world::{DIGEST, World, indexes, job, pending, three};
 
 #[test]
 fn a_job_spreads_over_nodes_and_then_over_racks() {

@@ -1,12 +1,15 @@
 //! What the planner does with copies that exist: stops, updates, restarts and completions.
 
-use crate::world::{World, ended, indexes, job, pending, report, three};
-use placement::ids::{NodeId, Uid};
-use placement::ledger::Command;
-use placement::preemption::Victim;
-use placement::task::{Report, State};
+use ledger::Command;
+use model::{
+    ids::{NodeId, Uid},
+    preemption::Victim,
+    task::{Report, State},
+};
 use placement::view::NodeStatus;
 use serde_json::json;
+
+use crate::world::{World, ended, indexes, job, pending, report, three};
 
 #[test]
 fn an_old_name_waits_for_every_member_and_a_new_one_does_not() {
@@ -193,7 +196,7 @@ fn restarts_go_one_at_a_time_in_place() {
 fn what_the_ledger_cannot_know_is_left_alone() {
     let mut world = three();
     let stranger = |world: &World, cell, index| {
-        let key = placement::ids::TaskKey { uid: Uid { cell, index, part: 0 }, index: 0 };
+        let key = model::ids::TaskKey { uid: Uid { cell, index, part: 0 }, index: 0 };
         report(world, key, &job("me", "web"), 1, State::Running)
     };
     // PROTOCOL 18 and 28: jobs of a later ledger entry and of a cell before its recovery; and a deleted one.
@@ -209,7 +212,7 @@ fn what_the_ledger_cannot_know_is_left_alone() {
     assert!(world.plan().offers.is_empty());
 }
 
-fn etl(world: &mut World, node: u64, state: State, code: i32) -> placement::ids::TaskKey {
+fn etl(world: &mut World, node: u64, state: State, code: i32) -> model::ids::TaskKey {
     world.submit("me", "etl", json!({"kind": "batch"}));
     world.run(node, "me", "etl", 0);
     let key = world.key("me", "etl", 0);

@@ -2,21 +2,24 @@
 
 use std::collections::BTreeSet;
 
-use crate::world::{World, ended, job, report};
-use placement::preemption::Victim;
-use placement::{
+use ledger::Command;
+use model::{
     ids::{NodeId, TaskKey, Uid},
-    intent::Verdict,
     job::Band,
-    ledger::Command,
     node::PredictedUsage,
-    plan::Plan,
+    preemption::Victim,
     resources::{CPU, MEMORY, Resources},
     task::State,
+};
+use placement::{
+    intent::Verdict,
+    plan::Plan,
     view::{NodeStatus, NodeView},
 };
 use proptest::prelude::*;
 use serde_json::json;
+
+use crate::world::{World, ended, job, report};
 
 /// Describes a cell by numbers, which proptest can shrink and print.
 #[derive(Debug, Clone)]
@@ -266,7 +269,7 @@ fn check(world: &World, plan: &Plan) -> Result<(), TestCaseError> {
             let key = wanted.task(index);
             let runs = present.iter().any(|(k, _, holds)| *k == key && *holds);
             let finished = world.view.nodes.values().filter(|n| n.status != NodeStatus::Gone).any(|n| {
-                n.tasks.get(&key).is_some_and(|t| t.state.is_final() && t.kind == placement::job::Kind::Batch)
+                n.tasks.get(&key).is_some_and(|t| t.state.is_final() && t.kind == model::job::Kind::Batch)
             });
             let pending = plan.pending.get(&key).map(|p| p.obstacles.len());
             prop_assert!(pending != Some(0), "{key} waits without a reason");
@@ -297,7 +300,7 @@ fn check(world: &World, plan: &Plan) -> Result<(), TestCaseError> {
         let wanted = intent.verdict(*key) == Verdict::Wanted;
         prop_assert!(
             copy.state.is_final()
-                && !(wanted && copy.state == State::Succeeded && copy.kind == placement::job::Kind::Batch)
+                && !(wanted && copy.state == State::Succeeded && copy.kind == model::job::Kind::Batch)
         );
     }
     for done in &plan.complete {

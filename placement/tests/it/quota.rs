@@ -1,10 +1,10 @@
 //! Quota, and the rights of users and teams.
 
-use placement::{
-    error::ErrorCode,
+use ledger::{Answer, Command, Entry, Expect, NewQuota, Role, Submission, UpdateVerb};
+use model::{
+    error::{ErrorCode, Refusal},
     ids::Principal,
     job::Band,
-    ledger::{Answer, Command, Entry, Expect, NewQuota, Refusal, Role, Submission, UpdateVerb},
     resources::{CPU, MEMORY, Resources},
 };
 use proptest::prelude::*;

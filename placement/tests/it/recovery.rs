@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use placement::{
+use ledger::{Answer, Command, Entry, Ledger, RecoveryStep};
+use model::{
     change::Change,
     ids::{JobKey, NodeId, TaskKey, Uid},
-    intent::{Intent, Verdict},
-    ledger::{Answer, Command, Entry, Ledger, RecoveryStep},
 };
+use placement::intent::{Intent, Verdict};
 
 use crate::{formats::frozen, ledger::Run};
 

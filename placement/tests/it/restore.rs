@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use placement::{
+use ledger::{
+    Answer, BackupStep, BackupStore, Command, Completion, Entry, Expect, Holder, KeyChange, KeyChangeKind,
+    LeaseChanges, Ledger, RestorePlan, Role, Sealed, SnapshotSchedule,
+};
+use model::{
     error::ErrorCode,
     ids::{CellId, Generation, JobKey, NodeId, Principal, TaskKey},
     job::{Job, backup::BackupSchedule},
-    ledger::{
-        Answer, BackupStep, BackupStore, Command, Completion, Entry, Expect, Holder, KeyChange,
-        KeyChangeKind, LeaseChanges, Ledger, RestorePlan, Role, Sealed, SnapshotSchedule,
-    },
     task::{Cause, Exit},
 };
 use serde_json::{Value, json};
@@ -231,7 +231,7 @@ fn the_entries_are_as_they_were() {
 fn rules_of_alerts_come_back() {
     let mut saved = cell("a");
     let mut present = cell("b");
-    let off = placement::ledger::Monitoring::RemoveRule { owner: "root".into(), name: "job-pending".into() };
+    let off = ledger::Monitoring::RemoveRule { owner: "root".into(), name: "job-pending".into() };
     apply(&mut saved, Command::Monitoring(off));
     assert_ne!(present.settings.alerts, saved.settings.alerts);
     restore(&saved, &mut present, 0);

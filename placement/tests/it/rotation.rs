@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use placement::{
+use ledger::{
+    Answer, BackupStore, Certificate, Command, DomainRecord, Entry, Held, HeldChange, Item, Ledger,
+    NewAuthority, Receiver, RecoveryStep, Role, RotationStage, RotationStep, Sealed,
+};
+use model::{
     ids::{CellId, NodeId},
     job::monitoring::ReceiverKind,
-    ledger::{
-        Answer, BackupStore, Certificate, Command, DomainRecord, Entry, Held, HeldChange, Item, Ledger,
-        NewAuthority, Receiver, RecoveryStep, Role, RotationStage, RotationStep, Sealed,
-    },
 };
 use serde_json::json;
 

@@ -1,14 +1,13 @@
 //! Scheduled runs, deadlines, and jobs after one that fails.
 
-use placement::{
+use ledger::{Answer, Command, Completion, Entry, Expect, JobRecord, NewQuota, Role, RunTime, UpdateVerb};
+use model::{
     error::ErrorCode,
     ids::Principal,
     job::Band,
-    ledger::{Answer, Command, Completion, Entry, Expect, JobRecord, NewQuota, Role, RunTime, UpdateVerb},
     resources::{CPU, Resources},
-    timed,
-    view::NodeStatus,
 };
+use placement::{timed, view::NodeStatus};
 use serde_json::{Value, json};
 
 use crate::{

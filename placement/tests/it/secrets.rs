@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use placement::{
+use ledger::{
+    Answer, Command, Entry, Expect, Ledger, RecoveryStep, Sealed, Submission, UpdateCause, UpdateStep,
+    UpdateVerb,
+};
+use model::{
     change::{Change, required_change},
     ids::{CellId, NodeId},
     job::{
         Job,
         document::{difference, hide_env},
-    },
-    ledger::{
-        Answer, Command, Entry, Expect, Ledger, RecoveryStep, Sealed, Submission, UpdateCause, UpdateStep,
-        UpdateVerb,
     },
     task::TaskSpec,
 };

@@ -1,8 +1,9 @@
 //! Latency-sensitive tasks leave and avoid nodes that have become slow.
 
-use crate::world::{World, three};
-use placement::node::{NodeFinding, SLOW_NODE};
+use model::node::{NodeFinding, SLOW_NODE};
 use serde_json::json;
+
+use crate::world::{World, three};
 
 fn slow_down(world: &mut World, node: u64) {
     let kind = SLOW_NODE.to_string();

@@ -1,11 +1,11 @@
 //! The keys of stacks: published ports, rights, and volumes that keep tasks on a node.
 
-use placement::{
+use ledger::{Answer, Command, Entry, Expect, Ledger, Submission, access::grants::required_rights};
+use model::{
     job::{Job, document::is_same_version},
-    ledger::{Answer, Command, Entry, Expect, Ledger, Submission, grants::required_rights},
     node::IndexVolumes,
-    view::NodeStatus,
 };
+use placement::view::NodeStatus;
 use serde_json::{Value, json};
 
 use crate::{

@@ -1,9 +1,7 @@
 //! Start first: the successor of a copy runs beside it until it is ready.
 
-use placement::{
-    ledger::{UpdateState, UpdateVerb},
-    task::{State, Successor},
-};
+use ledger::{UpdateState, UpdateVerb};
+use model::task::{State, Successor};
 use serde_json::json;
 
 use crate::{

@@ -1,6 +1,7 @@
 //! When strict singletons are offered.
 
-use placement::{ids::NodeId, plan::plan, view::NodeStatus};
+use model::ids::NodeId;
+use placement::{plan::plan, view::NodeStatus};
 use serde_json::json;
 
 use crate::world::{World, pending, three};

@@ -1,12 +1,10 @@
 //! System jobs: one task on each node that fits.
 
+use ledger::{Command, Expect, Ledger, UpdateState};
+use model::{ids::NodeId, job::Band, resources::CPU};
 use placement::{
-    ids::NodeId,
     intent::Intent,
-    job::Band,
-    ledger::{Command, Expect, Ledger, UpdateState},
     plan::{Planner, TaskChange, preview, system::excluded},
-    resources::CPU,
     view::NodeStatus,
     whatif::{Outcome, Scenario, whatif},
 };

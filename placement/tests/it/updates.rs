@@ -1,12 +1,13 @@
 //! Updates in stages: the ledger's list of released indexes, and the steps by which the placer extends it.
 
-use placement::{
+use ledger::{Answer, Command, Entry, RequestStamp, UpdateState, UpdateStep, UpdateVerb};
+use model::{
+    error::Refusal,
     ids::{NodeId, Version},
-    ledger::{Answer, Command, Entry, Refusal, RequestStamp, UpdateState, UpdateStep, UpdateVerb},
     resources::Resources,
     task::State,
-    view::{NodeStatus, NodeView},
 };
+use placement::view::{NodeStatus, NodeView};
 use serde_json::{Value, json};
 
 use crate::world::{World, job};
@@ -22,7 +23,7 @@ pub(crate) fn running(keys: Value) -> World {
     world
 }
 
-pub(crate) fn record(world: &World) -> &placement::ledger::JobRecord {
+pub(crate) fn record(world: &World) -> &ledger::JobRecord {
     &world.ledger.jobs[&job("me", "web")]
 }
 
@@ -64,7 +65,7 @@ pub(crate) fn submit(world: &mut World, keys: Value, again: bool) -> Result<bool
     let index = world.ledger.applied + 1;
     let images = [("hello:1".to_string(), crate::world::DIGEST.to_string())].into();
     let document = crate::world::document("web", keys);
-    let expect = placement::ledger::Expect::Any;
+    let expect = ledger::Expect::Any;
     let command = Command::Submit { job: job("me", "web"), document, images, expect, again, force: false };
     match world.ledger.apply(index, &Entry::new(None::<RequestStamp>, 0, command)) {
         Answer::Done { changed, .. } => Ok(changed),

@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use placement::{
-    ledger::{Command, UpdateState, UpdateVerb},
-    task::{State, Successor},
-    view::NeedsRestart,
-};
+use ledger::{Command, UpdateState, UpdateVerb};
+use model::task::{State, Successor};
+use placement::view::NeedsRestart;
 use serde_json::{Value, json};
 
 use crate::{
@@ -143,7 +141,7 @@ fn a_job_without_tasks_accepts_no_version() {
     let mut world = running(with("1"));
     submit(&mut world, with("2"), false).unwrap();
     let scale = |world: &mut World, count| {
-        let expect = placement::ledger::Expect::Any;
+        let expect = ledger::Expect::Any;
         world.entry(Command::Scale { job: job("me", "web"), count, expect });
         world.settle();
     };

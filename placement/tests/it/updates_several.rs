@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use placement::{
-    ledger::{Answer, Command, Entry, Expect, Refusal, Submission, UpdateState, UpdateVerb},
+use ledger::{Answer, Command, Entry, Expect, Submission, UpdateState, UpdateVerb};
+use model::{
+    error::Refusal,
     task::{State, Successor},
 };
 use serde_json::{Value, json};

@@ -1,13 +1,11 @@
 //! Volumes: an index runs on the node with its data.
 
-use crate::world::{World, job, pending, three};
-use placement::{
-    ids::NodeId,
-    ledger::{Answer, Command, Entry, VolumeChange, VolumeCopy, VolumeKey, VolumeStep, VolumeUpdate},
-    node::IndexVolumes,
-    view::NodeStatus,
-};
+use ledger::{Answer, Command, Entry, VolumeChange, VolumeCopy, VolumeStep, VolumeUpdate};
+use model::{ids::NodeId, node::IndexVolumes, volume::VolumeKey};
+use placement::view::NodeStatus;
 use serde_json::json;
+
+use crate::world::{World, job, pending, three};
 
 /// Index 0 of `db` must run on the node with its volume `data`.
 fn with_volume(world: &mut World, holders: &[(u64, u64)]) {
@@ -267,7 +265,7 @@ fn an_alloc_waits_for_the_node_with_the_data_of_its_tasks() {
 fn on_node_loss_is_only_for_named_volumes_and_has_two_values() {
     let error = |volume| {
         let document = crate::world::document("db", json!({"task.volumes": [volume]}));
-        placement::job::Job::from_submission(&document).unwrap_err().to_string()
+        model::job::Job::from_submission(&document).unwrap_err().to_string()
     };
     let unknown = error(json!({"name": "data", "path": "/data", "on_node_loss": "move"}));
     assert!(unknown.contains("on_node_loss") && unknown.contains("empty"), "{unknown}");

@@ -2,12 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use placement::{
-    ids::NodeId,
-    voters::{
-        Candidate, ReplaceTimeouts, VoterSet, VoterStep, next_step, successor, target_size, target_voters,
-        tolerated_failures,
-    },
+use model::ids::NodeId;
+use placement::voters::{
+    Candidate, ReplaceTimeouts, VoterSet, VoterStep, next_step, successor, target_size, target_voters,
+    tolerated_failures,
 };
 use proptest::{collection::vec, prelude::*};
 

@@ -1,11 +1,13 @@
 //! Answers to changes that are not made, and the largest tasks that fit.
 
-use placement::{
+use ledger::{Command, Expect};
+use model::{
     error::ErrorCode,
     ids::NodeId,
     job::Band,
-    ledger::{Command, Expect},
     resources::{CPU, MEMORY, Resources},
+};
+use placement::{
     whatif::{Scenario, TaskOutcome, more, whatif},
     why::{exact_amount, fits},
 };
@@ -65,8 +67,8 @@ fn an_abort_concerns_only_the_tasks_that_the_update_has_reached() {
     };
     step("1", false);
     step("2", true);
-    let job = placement::ids::JobKey { owner: "me".into(), name: "api".into() };
-    let abort = Command::ControlUpdate { job: job.clone(), verb: placement::ledger::UpdateVerb::Abort };
+    let job = model::ids::JobKey { owner: "me".into(), name: "api".into() };
+    let abort = Command::ControlUpdate { job: job.clone(), verb: ledger::UpdateVerb::Abort };
     assert_eq!(shown(&world, &Scenario::Commands(vec![abort])), ["me/api/0 Restart n2 n2"]);
     let restart = Command::Restart { job, index: Some(2) };
     assert_eq!(shown(&world, &Scenario::Commands(vec![restart])).len(), 1);
@@ -140,7 +142,7 @@ fn more_tasks_are_counted_with_and_without_evictions_and_against_the_quota() {
     let found = ask(&world);
     assert_eq!((found.more, found.more_with_evictions, found.evicted, found.quota_allows), (1, 3, 1, None));
     assert!(found.obstacles[0].starts_with("memory: needs 2 GiB"), "{found:?}");
-    let quota = placement::ledger::NewQuota {
+    let quota = ledger::NewQuota {
         limits: Resources::new(9000, 7 * G),
         until_ms: None,
         force: false,

@@ -1,14 +1,17 @@
 //! Explanations of obstacles, and that each suggested fix works.
 
-use crate::world::{G, World, ended, job};
-use placement::{
-    ledger::Command,
+use ledger::Command;
+use model::{
     resources::DISK,
     task::{Cause, OomKills, State},
+};
+use placement::{
     view::NodeStatus,
     why::{Why, why_each},
 };
 use serde_json::json;
+
+use crate::world::{G, World, ended, job};
 
 fn shown(why: &Why) -> Vec<String> {
     let obstacles = why.obstacles.iter().map(|o| o.text());

@@ -3,10 +3,10 @@
 //! Nothing of `why` or of its forecast is used here: the costs are those of docs/why-and-whatif.md, and commands are read as text and
 //! carried out by the tests' own nodes. `WHY_CELLS` and `WHY_SEED` select other cells.
 
-use placement::{
+use ledger::{Answer, Command, Entry, Expect};
+use model::{
     ids::NodeId,
     job::{Band, Job},
-    ledger::{Answer, Command, Entry, Expect},
     resources::{CPU, MEMORY},
 };
 use serde_json::{Value, json};

@@ -3,15 +3,17 @@
 
 use std::collections::BTreeMap;
 
-use placement::{
-    forecast::Forecast,
+use ledger::{Command, Entry, Expect, Ledger, level::LEVEL};
+use model::{
     ids::{Activation, CellId, Generation, JobKey, NodeId, TaskKey, Version},
-    intent::Intent,
-    ledger::{Command, Entry, Expect, Ledger, level::LEVEL},
     node::{Allocations, FailureRecord, NodeInfo},
-    plan::{Plan, PlannedStep, plan},
     resources::Resources,
     task::{Cause, Exit, Report, State},
+};
+use placement::{
+    forecast::Forecast,
+    intent::Intent,
+    plan::{Plan, PlannedStep, plan},
     view::{NodeStatus, NodeView, OpenOffer, View},
     why::{Why, why},
 };
@@ -56,8 +58,8 @@ pub(crate) fn report(world: &World, key: TaskKey, job: &JobKey, generation: u64,
     Report {
         key,
         job: job.clone(),
-        kind: spec.as_ref().map_or(placement::job::Kind::Service, |s| s.kind),
-        band: spec.as_ref().map_or(placement::job::Band::Batch, |s| s.band),
+        kind: spec.as_ref().map_or(model::job::Kind::Service, |s| s.kind),
+        band: spec.as_ref().map_or(model::job::Band::Batch, |s| s.band),
         priority: spec.as_ref().map_or(150, |s| s.priority),
         generation: world.generation(generation),
         version: wanted.by_uid(key.uid).map_or(Version::default(), |w| w.record.version),
@@ -132,7 +134,7 @@ impl World {
     pub(crate) fn entry(&mut self, command: Command) {
         let index = self.ledger.applied + 1;
         let answer = self.ledger.apply(index, &Entry::new(None, 0, command));
-        assert!(!matches!(answer, placement::ledger::Answer::Refused(_)), "{answer:?}");
+        assert!(!matches!(answer, ledger::Answer::Refused(_)), "{answer:?}");
     }
 
     pub(crate) fn submit(&mut self, owner: &str, name: &str, keys: Value) -> &mut Self {
@@ -223,7 +225,7 @@ impl World {
             job: job(owner, name),
             generation: self.generation(self.seq),
             version: Version::default(),
-            band: placement::job::Band::Batch,
+            band: model::job::Band::Batch,
             restart_at: 0,
             limit,
             ports: 0,

@@ -3,7 +3,7 @@ use std::process::Stdio;
 use serde_json::Value;
 use test_vms::{
     debian::{PackageSet, with_dependencies},
-    webhook::Webhook,
+    programs::webhook::Webhook,
 };
 
 use crate::scenarios::fixture::Cell;

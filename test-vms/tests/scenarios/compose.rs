@@ -2,7 +2,7 @@ use std::{fs, net::Ipv4Addr, path::PathBuf};
 
 use test_vms::{
     lab,
-    servers::{prometheus_image, write},
+    programs::servers::{prometheus_image, write},
 };
 
 use crate::scenarios::{

@@ -1,4 +1,4 @@
-use test_vms::controller::batch_under_faults;
+use test_vms::programs::controller::batch_under_faults;
 
 use crate::scenarios::fixture::Cell;
 

@@ -1,15 +1,19 @@
 //! The site of `examples/` gets HTTPS on all public nodes, from a real ACME server and a real Caddy. The scenario
 //! `long::domains` adds updates and a power loss.
 
-use std::io::{self, BufReader, Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
-use std::thread::spawn;
-use std::time::Duration;
+use std::{
+    io::{self, BufReader, Read as _, Write as _},
+    net::{TcpListener, TcpStream},
+    thread::spawn,
+    time::Duration,
+};
 
 use serde_json::Value;
-use test_vms::domains::{Pebble, address, load_caddy};
-use test_vms::https::{Client, Stream, read_head, request};
-use test_vms::steady_load::enter_network;
+use test_vms::{
+    https::{Client, Stream, read_head, request},
+    programs::domains::{Pebble, address, load_caddy},
+    steady_load::enter_network,
+};
 
 use crate::scenarios::fixture::Cell;
 

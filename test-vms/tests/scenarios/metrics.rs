@@ -2,10 +2,8 @@ use std::{fs, process::Command};
 
 use serde_json::{Value, json};
 use test_vms::{
-    domains::address,
     image::{ImageBuilder, ImageLayout},
-    packages::owned_dir,
-    servers::prometheus_layer,
+    programs::{domains::address, packages::owned_dir, servers::prometheus_layer},
 };
 
 use crate::scenarios::fixture::{Cell, stdout_of};

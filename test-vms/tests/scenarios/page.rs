@@ -6,7 +6,7 @@ use crate::scenarios::fixture::Cell;
 #[test]
 fn the_page_shows_and_changes_the_cell() {
     let cell = Cell::new("page", 3);
-    let mut tests = test_vms::browser::script("tests.py").unwrap();
+    let mut tests = test_vms::programs::browser::script("tests.py").unwrap();
     tests.env("LAB", cell.name()).env("COVEY_LAB", env!("CARGO_BIN_EXE_covey-lab"));
     assert!(tests.status().unwrap().success());
 }

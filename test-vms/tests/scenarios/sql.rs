@@ -7,6 +7,6 @@ use crate::scenarios::fixture::Cell;
 #[test]
 fn examples_and_exports_equal_a_reference_with_two_of_five_nodes_dead() {
     let cell = Cell::new("sql", 5);
-    let mut script = test_vms::sql::script(&cell, 20_000).unwrap();
+    let mut script = test_vms::programs::sql::script(&cell, 20_000).unwrap();
     assert!(script.env("COVEY_LAB", env!("CARGO_BIN_EXE_covey-lab")).status().unwrap().success());
 }

@@ -1,8 +1,8 @@
 //! The controllers of `examples/controller` that run in a container.
 
 use test_vms::{
-    controller::{EXAMPLE, busybox_image},
     node::Node,
+    programs::controller::{EXAMPLE, busybox_image},
 };
 
 use crate::stock_images::servers::python_image;

@@ -10,7 +10,7 @@ use std::{
 use test_vms::{
     image::ImageLayout,
     node::Node,
-    servers::{postgres_image, redis_image},
+    programs::servers::{postgres_image, redis_image},
 };
 
 use crate::stock_images::servers::python_image;

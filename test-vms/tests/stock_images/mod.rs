@@ -9,4 +9,4 @@ mod programs;
 mod running_image;
 mod servers;
 
-use test_vms::{image, packages};
+use test_vms::{image, programs::packages};

@@ -1,7 +1,7 @@
 //! Images of servers.
 
 use serde_json::json;
-use test_vms::servers::{postgres_image, redis_image, write};
+use test_vms::programs::servers::{postgres_image, redis_image, write};
 
 use crate::stock_images::{
     image::{ImageBuilder, ImageLayout},

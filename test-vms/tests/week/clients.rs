@@ -1,17 +1,23 @@
 //! The customers of the team: they send requests, and write rows to the database. Like browsers, they try the next address if
 //! one gives no connection, and repeat nothing else.
 
-use std::collections::BTreeSet;
-use std::io::{self, BufReader, Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
-use std::thread::{JoinHandle, sleep, spawn};
-use std::time::Duration;
+use std::{
+    collections::BTreeSet,
+    io::{self, BufReader, Read as _, Write as _},
+    net::{SocketAddr, TcpStream},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    thread::{JoinHandle, sleep, spawn},
+    time::Duration,
+};
 
-use test_vms::domains::ACME_HOST;
-use test_vms::https::{Client, Response, request};
-use test_vms::steady_load::enter_network;
+use test_vms::{
+    https::{Client, Response, request},
+    programs::domains::ACME_HOST,
+    steady_load::enter_network,
+};
 
 use crate::team::Team;
 

@@ -1,13 +1,19 @@
 //! The week. It begins with agents of an older version that were set up by hand. Each step names its page.
 
 use serde_json::Value;
-use test_vms::domains::{Pebble, caddy_image};
-use test_vms::https::Client;
-use test_vms::image::ImageLayout;
-use test_vms::servers::postgres_image;
+use test_vms::{
+    https::Client,
+    image::ImageLayout,
+    programs::{
+        domains::{Pebble, caddy_image},
+        servers::postgres_image,
+    },
+};
 
-use crate::clients::{self, DOMAIN, Load, Orders};
-use crate::team::{LARGE, SMALL, Team};
+use crate::{
+    clients::{self, DOMAIN, Load, Orders},
+    team::{LARGE, SMALL, Team},
+};
 
 const FIRST_NODES: [&str; 5] = ["h2", "h3", "h4", "h5", "h6"];
 const USERS: [&str; 3] = ["ann", "bob", "cy"];

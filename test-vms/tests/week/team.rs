@@ -1,20 +1,24 @@
 //! The machines of the story, and the commands that are typed on them. All that differs between the kinds of hosts is here.
 
-use std::cell::RefCell;
-use std::collections::BTreeSet;
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
-use std::{env, fs};
+use std::{
+    cell::RefCell,
+    collections::BTreeSet,
+    env, fs,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    process::Stdio,
+    thread::sleep,
+    time::{Duration, Instant},
+};
 
 use serde_json::Value;
 use tempfile::TempDir;
-use test_vms::domains::{ACME_HOST, address};
-use test_vms::lab::{Lab, LabConfig, Limits};
-use test_vms::steady_load::enter_network;
-use test_vms::{binary, debian};
+use test_vms::{
+    binary, debian,
+    lab::{Lab, LabConfig, Limits},
+    programs::domains::{ACME_HOST, address},
+    steady_load::enter_network,
+};
 
 pub(crate) const LARGE: Limits = Limits { cpu_milli: 2000, memory_bytes: 1536 << 20, disk_bytes: 3 << 30 };
 pub(crate) const SMALL: Limits = Limits { cpu_milli: 1500, memory_bytes: 1 << 30, disk_bytes: 2 << 30 };

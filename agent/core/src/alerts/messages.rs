@@ -1,14 +1,12 @@
 //! Formats alerts for users and receivers.
 
-use placement::{
-    ids::Principal,
-    ledger::{ActiveRule, Alert, Ledger, ROOT, Receiver, Role, Subject},
-};
-use serde_json::{Value, json};
-use wire::{
+use api::{
     documents::List,
-    monitoring::{AlertItem, AlertStatus, Alerts, ReceiverItem, RuleItem},
+    observe::monitoring::{AlertItem, AlertStatus, Alerts, ReceiverItem, RuleItem},
 };
+use ledger::{ActiveRule, Alert, Ledger, ROOT, Receiver, Role, Subject};
+use model::ids::Principal;
+use serde_json::{Value, json};
 
 use super::needs_notification;
 use crate::text::rfc3339;

@@ -2,16 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use placement::{
+use api::observe::problems::{Problem, ProblemKind, ProblemSeverity};
+use ledger::{ActiveRule, AlertKey, Ledger, ROOT, Subject};
+use model::{
     ids::{JobKey, NodeId},
     job::monitoring::{AlertSeverity, Condition},
-    ledger::{ActiveRule, AlertKey, Ledger, ROOT, Subject},
-    view::{NodeStatus, View},
 };
-use wire::{
-    monitoring::RuleFigures,
-    problems::{Problem, ProblemKind, ProblemSeverity},
-};
+use placement::view::{NodeStatus, View};
+use wire::monitoring::RuleFigures;
 
 use super::{Observation, Sign};
 

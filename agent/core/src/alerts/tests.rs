@@ -1,10 +1,11 @@
 #![allow(clippy::unwrap_used)]
-use placement::{
+
+use api::observe::problems::{Problem, ProblemKind};
+use ledger::{Command, Entry, Ledger, Sealed};
+use model::{
     ids::{CellId, JobKey},
     job::monitoring::{PROBLEM_KINDS, ReceiverKind},
-    ledger::{Command, Entry, Ledger, Sealed},
 };
-use wire::problems::{Problem, ProblemKind};
 
 use super::{
     observe::{Affected, Figures, observe},

@@ -1,7 +1,7 @@
 //! Decides when to order, retry and renew certificates (PROTOCOL 171 to 173). All timestamps are Unix
 //! milliseconds.
 
-use placement::ledger::{DomainRecord, DomainStep, JobRoute, MAX_CELL_ROUTES, Order};
+use ledger::{DomainRecord, DomainStep, JobRoute, MAX_CELL_ROUTES, Order};
 
 use super::Domains;
 

@@ -2,16 +2,14 @@
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
-use placement::{
-    ids::JobKey,
-    ledger::{JobRoute, ROOT},
-};
+use ledger::{JobRoute, ROOT};
+use model::ids::JobKey;
 use serde_json::{Value, json};
 
 use super::Domains;
 
 /// The name of the job.
-const NAME: &str = placement::feasible::PROXY_JOB;
+const NAME: &str = model::job::eligibility::PROXY_JOB;
 /// The name of the root-owned secret that holds the proxy's configuration.
 pub const CONFIGURATION: &str = "covey-proxy.json";
 /// Marks the job as covey's own. Another job of this name is left alone.
@@ -88,12 +86,11 @@ pub fn configuration<E>(
     domains: &Domains,
     zone: &str,
     thumbprint: &str,
-    key: impl Fn(&placement::ledger::Sealed) -> Result<String, E>,
+    key: impl Fn(&ledger::Sealed) -> Result<String, E>,
 ) -> Result<Value, E> {
     let is_named = |name: &&String| domains.routes.iter().any(|it| it.route.name == **name);
     let names = domains.records.keys().filter(is_named);
-    let pair =
-        |it: &placement::ledger::Certificate| Ok(json!({ "certificate": it.chain, "key": key(&it.key)? }));
+    let pair = |it: &ledger::Certificate| Ok(json!({ "certificate": it.chain, "key": key(&it.key)? }));
     let certificates =
         names.filter_map(|name| domains.certificate(name)).map(pair).collect::<Result<Vec<_>, E>>()?;
 

@@ -2,18 +2,18 @@
 
 use std::convert::Infallible;
 
-use placement::{
+use ledger::{Command, DomainStep, Entry, MAX_CELL_ROUTES, MAX_CHAIN_BYTES, NodeUse, OrderFailure, Sealed};
+use model::{
     ids::{JobKey, NodeId},
     job::{
         Job,
         domain::{MAX_NAME_BYTES, MAX_PATH_BYTES, Route},
     },
-    ledger::{Command, DomainStep, Entry, MAX_CELL_ROUTES, MAX_CHAIN_BYTES, NodeUse, OrderFailure, Sealed},
 };
 use serde_json::Value;
 
 use super::{proxy::Change, *};
-use crate::doctor::{CellFacts, diagnose};
+use crate::explain::doctor::{CellFacts, diagnose};
 
 const MINUTE: u64 = 60_000;
 const DAY: u64 = 24 * 60 * MINUTE;
@@ -212,7 +212,7 @@ fn the_largest_configuration_fits_into_a_secret() {
     let mut domains = with((0..MAX_CELL_ROUTES).map(longest).collect());
     assert_eq!(run(&mut domains, START, MINUTE, true).len(), MAX_CELL_ROUTES);
     let bytes = configuration(&domains).to_string().len();
-    assert!(bytes <= placement::ledger::MAX_SECRET_BYTES, "{bytes}");
+    assert!(bytes <= ledger::MAX_SECRET_BYTES, "{bytes}");
 }
 
 #[test]
@@ -228,7 +228,7 @@ fn the_proxy_keeps_what_an_admin_has_set() {
     let found = diagnose(&CellFacts { domains: domains.clone(), ..CellFacts::default() });
     assert!(found.iter().any(|it| it.text.ends_with("does not have the image mine:1 yet")), "{found:?}");
     let task = Job::from_submission(&document).unwrap().task;
-    assert_eq!((task.image.as_str(), task.limit.get(placement::resources::CPU)), ("mine:1", 2000));
+    assert_eq!((task.image.as_str(), task.limit.get(model::resources::CPU)), ("mine:1", 2000));
     assert_eq!(change(&mut domains, |it| it.stopped = true), None);
     domains.routes.clear();
     assert_eq!(proxy::change(&domains), Some(Change::Remove));

@@ -2,7 +2,7 @@
 //! share halves every second, and afterwards recovers slowly, batch first. There is no clock: the caller
 //! takes one step per second.
 
-use placement::job::Band;
+use model::job::Band;
 
 /// Shares of the CPU limit, in thousandths. The minimum is above 0, since a task without any CPU might as well be stopped.
 const MIN_SHARE: u32 = 50;

@@ -1,7 +1,7 @@
 //! Detects when the data directory's disk is so full that a task must be evicted. The remaining space is
 //! reserved for production and for the agent's own records. This module does no I/O.
 
-use placement::{obstacle::format_amount, resources::DISK};
+use model::{obstacle::format_amount, resources::DISK};
 
 use super::victims::Shortage;
 

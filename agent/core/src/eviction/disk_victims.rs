@@ -6,7 +6,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use placement::{obstacle::format_amount, resources::DISK};
+use model::{obstacle::format_amount, resources::DISK};
 
 use super::{
     disk_pressure::DiskSpace,
@@ -135,7 +135,7 @@ fn fewest(needed: u64, order: Vec<&Candidate>, is_writer: impl Fn(&Candidate) ->
 
 #[cfg(test)]
 mod tests {
-    use placement::{
+    use model::{
         ids::{Generation, TaskKey, Uid},
         job::Band::{self, Batch, Free, Production},
     };

@@ -4,7 +4,7 @@
 //! Some memory (`headroom`) is always kept free, more while production grows. Preemptible tasks have a common limit that leaves
 //! the headroom free. When production uses the headroom, or tasks wait for memory at that limit, tasks are evicted.
 
-use placement::{obstacle::format_amount, resources::MEMORY};
+use model::{obstacle::format_amount, resources::MEMORY};
 
 use super::victims::Shortage;
 

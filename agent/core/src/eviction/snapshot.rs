@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use placement::{
+use model::{
     ids::JobKey,
     job::{Band, monitoring::Metrics, signal::Signal, update::Gate},
 };

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use placement::{job::Band, obstacle::format_amount, resources::MEMORY};
+use model::{job::Band, obstacle::format_amount, resources::MEMORY};
 
 use crate::event::{Eviction, RunId};
 
@@ -16,7 +16,7 @@ const MEMORY_RELEASE_TIMEOUT_MS: u64 = 1_000;
 /// Memory or disk space that must be released by evictions.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Shortage {
-    /// [`MEMORY`] or [`placement::resources::DISK`].
+    /// [`MEMORY`] or [`model::resources::DISK`].
     pub resource: &'static str,
     pub needed_bytes: u64,
     /// The resource will run out in a moment. For memory, that leaves no time for a grace period.

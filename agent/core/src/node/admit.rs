@@ -1,11 +1,11 @@
 //! Admission control: the node accepts or refuses each offer based on its own allocations (PROTOCOL 2, 7, 17,
 //! 19, 20, 24).
 
-use placement::{
-    feasible::{TASKS, max_tasks_per_node},
+use model::{
     ids::{Activation, Generation},
     task::{Cause, Exit, State, TaskSpec},
 };
+use placement::feasible::{TASKS, max_tasks_per_node};
 use wire::{AgentReport, Offer, OfferRefusal};
 
 use super::{
@@ -15,8 +15,8 @@ use super::{
 };
 use crate::{
     event::{Action, about_task, of_cell},
+    node::refusal::offer_refusal,
     record::{CopyId, TaskRecord, Trial},
-    refusal::offer_refusal,
 };
 
 impl NodeCore {

@@ -4,7 +4,7 @@
 //! The copy remains as an ended record until a placer has seen it. Only a new offer starts the task on this
 //! node again.
 
-use placement::{
+use model::{
     ids::JobKey,
     job::quantity::format_duration,
     task::{Cause, Exit, State},

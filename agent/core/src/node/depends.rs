@@ -1,7 +1,7 @@
 //! Implements `depends_on`: each start of a task waits until its dependencies have reached the required
 //! condition (PROTOCOL 182).
 
-use placement::{ids::JobKey, job::stack::Condition};
+use model::{ids::JobKey, job::stack::Condition};
 
 use super::{NodeCore, task::Task};
 use crate::{record::CopyId, services::reached};

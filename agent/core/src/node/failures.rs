@@ -4,10 +4,10 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use placement::{
+use model::{
     ids::{TaskKey, Uid},
-    ledger::truncate,
     node::FailureRecord,
+    text::truncate,
 };
 
 use super::{NodeCore, task::Task};

@@ -1,6 +1,6 @@
 //! Health checks. After enough failures in a row a run is restarted (startup, live) or marked as not ready (ready).
 
-use placement::{
+use model::{
     job::{Check, Probe},
     task::{Cause, State},
 };

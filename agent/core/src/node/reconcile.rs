@@ -1,6 +1,6 @@
 //! Compares a task's run with its goal and takes at most one step. The result comes as an event, after which this runs again.
 
-use placement::{
+use model::{
     ids::TaskKey,
     job::{Kind, quantity::format_duration},
     task::{Cause, STOPPING_PREFIX},

@@ -1,19 +1,19 @@
 //! Read access to the node's reports, allocations and running containers, and helpers that record task
 //! events.
 
-use estimate::JobProfile;
 use std::collections::{BTreeMap, BTreeSet};
 
-use placement::{
+use estimate::JobProfile;
+use model::{
     ids::{JobKey, TaskKey},
     job::{
         Band,
         container::{Container, Io},
     },
-    ledger::VolumeKey,
     node::{Allocations, NodeInfo},
     resources::{DISK, Resources},
     task::{Report, State},
+    volume::VolumeKey,
 };
 use wire::usage::EndedRuns;
 
@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     event::{Action, RunId, about_task, of_cell, of_node},
-    history::History,
+    node::resources::history::History,
     record::CopyId,
 };
 
@@ -114,7 +114,7 @@ impl NodeCore {
     }
 
     /// Returns the activation of the newest placer that this node has accepted.
-    pub fn promise(&self) -> placement::ids::Activation {
+    pub fn promise(&self) -> model::ids::Activation {
         self.promise
     }
 
@@ -199,7 +199,7 @@ impl NodeCore {
         self.out.push(Action::RecordEvent(of_node(kind, &self.config.node.name, text).into()));
     }
 
-    pub(crate) fn record(&mut self, copy: CopyId, event: wire::EventRecord) {
+    pub(crate) fn record(&mut self, copy: CopyId, event: api::EventRecord) {
         let Some(task) = self.tasks.get(&copy) else { return };
         let detail = event_details(&event.kind, &task.record.spec);
         let event = about_task(&task.record.spec.job, copy, event.with_detail(detail));
@@ -209,7 +209,7 @@ impl NodeCore {
 
 /// Returns the task attributes to attach to an event, so that the history can be grouped by them after the
 /// job is gone.
-fn event_details(kind: &str, spec: &placement::task::TaskSpec) -> Vec<(&'static str, serde_json::Value)> {
+fn event_details(kind: &str, spec: &model::task::TaskSpec) -> Vec<(&'static str, serde_json::Value)> {
     use serde_json::json;
     let usual = || vec![("band", json!(spec.band)), ("image", json!(spec.image))];
     match kind {

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use placement::time::Now;
+use model::time::Now;
 
 use super::{
     NodeConfig, NodeCore,

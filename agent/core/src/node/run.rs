@@ -1,9 +1,9 @@
 //! Events of runs: started, failed to start, exited.
 
-use placement::{
+use model::{
     job::quantity::format_duration,
-    ledger::truncate,
     task::{Cause, Exit, State},
+    text::truncate,
 };
 use serde_json::json;
 
@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     event::{ContainerExit, Fault, RunEvent, RunId, of_cell},
-    history::RunExit,
+    node::resources::history::RunExit,
     record::CopyId,
 };
 

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use placement::task::State;
+use model::task::State;
 use wire::service::{Endpoint, Service, ServiceChanges};
 
 use super::{NodeCore, task::Goal};

@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use placement::{
+use model::{
     ids::{Generation, TaskKey},
     task::{Cause, State},
 };

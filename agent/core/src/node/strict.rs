@@ -1,7 +1,7 @@
 //! Strict singletons on their node (PROTOCOL 27, 121, 124): a copy runs once, and only under a lease. The shim enforces the lease too,
 //! so that it holds without the agent.
 
-use placement::{
+use model::{
     ids::{TaskKey, Version},
     task::{Exit, State},
 };

@@ -2,7 +2,7 @@
 
 use std::{fmt, net::Ipv4Addr, sync::Arc};
 
-use placement::{
+use model::{
     change::growth,
     ids::Version,
     job::{Kind, container::ProcessKind},
@@ -12,7 +12,11 @@ use placement::{
 use wire::SessionId;
 
 use super::{
-    estimate::TaskNeed, gate::GateState, health::Checks, oom::Killed, serve::Withdrawal, strict::LeaseState,
+    health::Checks,
+    resources::{estimate::TaskNeed, oom::Killed},
+    serve::Withdrawal,
+    strict::LeaseState,
+    updates::gate::GateState,
 };
 use crate::{
     event::{ContainerExit, Fault, RunId, RunOutcome, Ticket},

@@ -2,12 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use placement::{
-    ids::NodeId,
-    obstacle::Infeasible,
-    time::Now,
-    view::{Brake, NodeStatus},
-};
+use model::{ids::NodeId, obstacle::Infeasible, time::Now};
+use placement::view::{Brake, NodeStatus};
 use wire::diagnosis::BrakeState;
 
 use super::{Active, PlacerCore};

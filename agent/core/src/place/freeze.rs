@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use placement::{
+use ledger::Command;
+use model::{
     ids::Uid,
-    ledger::Command,
     obstacle::{Infeasible, Obstacle},
     time::Now,
 };

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
-use placement::{
+use ledger::Command;
+use model::{
     ids::{Generation, NodeId, TaskKey},
-    intent::Verdict,
-    ledger::Command,
-    plan::{Plan, PlannedOffer, PlannedRestart, PlannedStep, PlannedStop, PlannedUpdate, plan},
     task::{STOPPING_PREFIX, State},
     time::Now,
+};
+use placement::{
+    intent::Verdict,
+    plan::{Plan, PlannedOffer, PlannedRestart, PlannedStep, PlannedStop, PlannedUpdate, plan},
     view::{NodeStatus, NodeView, OpenUpdate, SentStep},
 };
 use wire::{Offer, PlacerCommand, TaskMove, ToAgent};

@@ -2,21 +2,21 @@
 
 use std::collections::BTreeMap;
 
-use placement::{
+use api::documents::job::{JobState, JobSummary};
+use ledger::UpdateState;
+use model::{
     change::Change,
     ids::JobKey,
-    intent::DesiredJob,
     job::{Band, Kind},
-    ledger::{UpdateState, truncate},
     obstacle::{Infeasible, Obstacle},
-    plan::system,
     task::{Report, State},
+    text::truncate,
 };
-use wire::documents::job::{JobState, JobSummary};
+use placement::{intent::DesiredJob, plan::system};
 
 use super::{
     Active, PlacerCore,
-    rows::{MAX_REASON_BYTES, TaskRow},
+    status::rows::{MAX_REASON_BYTES, TaskRow},
 };
 use crate::text::rfc3339;
 

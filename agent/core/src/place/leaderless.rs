@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use placement::{ids::Activation, ledger::Ledger, plan::Plan, time::Now, view::NodeStatus};
+use ledger::Ledger;
+use model::{ids::Activation, time::Now};
+use placement::{plan::Plan, view::NodeStatus};
 use wire::peer_request::NodeSnapshot;
 
 use super::{Active, PlacerConfig, PlacerCore};
@@ -54,17 +56,17 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::collections::BTreeMap;
 
-    use placement::{
+    use ledger::{Command, Entry, Expect};
+    use model::{
         ids::{CellId, Generation, JobKey, NodeId, TaskKey},
         job::Band,
-        ledger::{Command, Entry, Expect},
         node::Allocations,
         task::{Report, State},
     };
     use serde_json::json;
 
     use super::*;
-    use crate::usage_summary::tests;
+    use crate::explain::usage_summary::tests;
 
     /// A cell of nodes 1 to 3 that wants four copies of a job.
     fn ledger() -> Arc<Ledger> {

@@ -5,7 +5,7 @@
 //! passing an event to the placer's core, whenever its role or the ledger may have changed, and four times a
 //! second to check the quorum.
 
-use placement::ids::{Activation, NodeId};
+use model::ids::{Activation, NodeId};
 
 /// The maximum age of the last heartbeats acknowledged by a quorum (E in PROTOCOL 6). Voters refuse to vote
 /// for 500 ms after a leader's message, so this shorter limit stops the old placer before a new leader can be

@@ -1,9 +1,7 @@
 //! The placer's connection to one member, and how long that member may be silent.
 
-use placement::{
-    ledger::Ledger,
-    view::{NodeStatus, NodeView},
-};
+use ledger::Ledger;
+use placement::view::{NodeStatus, NodeView};
 use wire::SessionId;
 
 use super::{Active, PlacerConfig};

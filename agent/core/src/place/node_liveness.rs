@@ -6,10 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use placement::{
-    ids::NodeId,
-    voters::{Candidate, Unresponsive},
-};
+use model::ids::NodeId;
+use placement::voters::{Candidate, Unresponsive};
 
 use super::PlacerEvent;
 

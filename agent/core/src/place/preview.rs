@@ -2,16 +2,19 @@
 
 use std::sync::Arc;
 
+use api::documents::diff::JobDiff;
+use ledger::{Answer, Command, Entry, Ledger, Submission};
+use model::{
+    error::Refusal,
+    ids::JobKey,
+    job::{document::difference, update::Stage},
+};
 use placement::{
     forecast::Forecast,
-    ids::JobKey,
     intent::{DesiredJob, Intent},
-    job::{document::difference, update::Stage},
-    ledger::{Answer, Command, Entry, Ledger, Refusal, Submission},
     plan::preview,
     view::View,
 };
-use wire::documents::diff::JobDiff;
 
 use super::PlacerCore;
 

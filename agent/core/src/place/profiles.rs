@@ -1,6 +1,6 @@
 //! Usage profiles of jobs: merges those of all nodes, and adds them to offers (PROTOCOL 40).
 
-use placement::{ids::JobKey, time::Now};
+use model::{ids::JobKey, time::Now};
 use wire::profile::JobProfile;
 
 use super::Active;

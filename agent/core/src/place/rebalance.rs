@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use placement::{
+use ledger::{Command, Ledger};
+use model::{
     ids::{JobKey, NodeId},
-    ledger::{Command, Ledger},
     time::Now,
-    view::NodeStatus,
 };
+use placement::view::NodeStatus;
 
 use super::{Active, PlacerAction, timeouts::PROPOSAL_RETRY_INTERVAL_MS};
 

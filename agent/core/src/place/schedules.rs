@@ -1,17 +1,12 @@
 //! Proposes the steps of schedules and deadlines (`placement::timed`), and describes schedules for users.
 
-use placement::{
-    ids::JobKey,
-    intent::DesiredJob,
-    job::timing::Overlap,
-    ledger::{Command, Skipped, TimedStep},
-    time::Now,
-    timed,
-};
-use wire::documents::{
+use api::documents::{
     job::JobState,
     schedule::{JobSchedule, ScheduledRun, SkippedTimes},
 };
+use ledger::{Command, Skipped, TimedStep};
+use model::{ids::JobKey, job::timing::Overlap, time::Now};
+use placement::{intent::DesiredJob, timed};
 
 use super::{Active, PlacerAction, PlacerCore, timeouts::PROPOSAL_RETRY_INTERVAL_MS};
 

@@ -3,16 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use placement::{
+use model::{
     ids::{JobKey, NodeId},
-    intent::DesiredJob,
     job::stack::Condition,
     obstacle::{Infeasible, Obstacle},
-    plan::Pending,
     task::Report,
     time::Now,
-    view::NodeStatus,
 };
+use placement::{intent::DesiredJob, plan::Pending, view::NodeStatus};
 use wire::{
     PlacerCommand, SessionId, ToAgent,
     service::{Endpoint, Reached, Service, ServiceChanges, StackMember},
@@ -20,8 +18,8 @@ use wire::{
 
 use super::{Active, PlacerAction};
 use crate::{
+    cell::standby::MIN_LARGE_CELL_MEMBERS,
     services::{GROWTH_INTERVAL_MS, ServiceList, endpoint, reached},
-    standby::MIN_LARGE_CELL_MEMBERS,
 };
 
 /// Rebuilding the list scans all tasks, jobs and nodes. The next rebuild is delayed by one millisecond per

@@ -2,18 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use placement::{
+use model::{
     ids::{Generation, NodeId, TaskKey, Uid, Version},
-    intent::Verdict,
     job::Kind,
     task::{Cause, Report, State},
     time::Now,
+};
+use placement::{
+    intent::Verdict,
     view::{NeedsRestart, NodeRefusal, NodeStatus, NodeView},
 };
 use wire::{AgentReport, Delta, FromAgent, OfferRefusal, PlacerCommand, SessionId, ToAgent, UpdateRefusal};
 
 use super::{Active, Effect, MAX_OPENING_SESSIONS, PlacerAction};
-use crate::refusal::{offer_refusal, update_refusal};
+use crate::node::refusal::{offer_refusal, update_refusal};
 
 /// The backoff after a refusal. It doubles from the minimum to the maximum.
 const MIN_REFUSAL_PAUSE_MS: u64 = 1_000;

@@ -3,12 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use placement::{
+use ledger::{Command, Holder, IndexName, Lease, LeaseChanges, Leases};
+use model::{
     ids::{NodeId, TaskKey},
-    intent::Verdict,
-    ledger::{Command, Holder, IndexName, Lease, LeaseChanges, Leases},
     task::{Report, State},
     time::Now,
+};
+use placement::{
+    intent::Verdict,
     view::{NodeStatus, NodeView},
 };
 use wire::{LeaseRequest, PlacerCommand, SessionId};

@@ -1,8 +1,8 @@
 //! The placer's timers: they mark silent members as gone, expire refusals, and retry proposals.
 
-use placement::{
-    ids::TaskKey, intent::Verdict, ledger::Command, obstacle::Infeasible, time::Now, view::NodeStatus,
-};
+use ledger::Command;
+use model::{ids::TaskKey, obstacle::Infeasible, time::Now};
+use placement::{intent::Verdict, view::NodeStatus};
 
 use super::{Active, PlacerAction};
 

@@ -3,15 +3,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use placement::{
+use ledger::{Command, VolumeChange, VolumeCopy, VolumeRecord, VolumeStep, VolumeUpdate};
+use model::{
     ids::{JobKey, NodeId},
-    intent::DesiredJob,
     job::Kind,
-    ledger::{Command, VolumeChange, VolumeCopy, VolumeKey, VolumeRecord, VolumeStep, VolumeUpdate},
     obstacle::Infeasible,
     time::Now,
+    volume::{UnavailableVolume, VolumeKey},
+};
+use placement::{
+    intent::DesiredJob,
     view::NodeStatus,
-    volume_affinity::{KnownVolumes, UnavailableVolume, reported},
+    volume_affinity::{KnownVolumes, reported},
 };
 use wire::{Offer, PlacerCommand, SessionId};
 

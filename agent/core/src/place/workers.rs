@@ -10,9 +10,9 @@ mod review;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use placement::{
+use ledger::{Command, Entrusted, EntrustedTask, Member, WorkerStep};
+use model::{
     ids::{Generation, NodeId, TaskKey, Version},
-    ledger::{Command, Entrusted, EntrustedTask, Member, WorkerStep},
     shared_map::SharedMap,
     task::Report,
     time::Now,
@@ -20,7 +20,7 @@ use placement::{
 use wire::{AgentReport, Delta, FromAgent, OfferRefusal, PlacerCommand, ToAgent};
 
 use super::{Active, PlacerAction};
-use crate::workers::Belief;
+use crate::worker_reports::Belief;
 
 /// An entry that is not applied within this time is proposed again. This is also the minimum interval between
 /// withdrawals.

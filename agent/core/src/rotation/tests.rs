@@ -1,12 +1,10 @@
 #![allow(clippy::unwrap_used)]
 
-use placement::{
-    ids::JobKey,
-    ledger::{Command, Entry, NewAuthority, Sealed},
-};
+use ledger::{Command, Entry, NewAuthority, Sealed};
+use model::ids::JobKey;
 
 use super::*;
-use crate::doctor::{Severity, rotation_findings};
+use crate::explain::doctor::{Severity, rotation_findings};
 
 /// Five nodes, of which three vote, with two secrets. Each node has the whole ledger at once.
 struct Cell {

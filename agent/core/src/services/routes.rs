@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use placement::{
+use model::{
     ids::{JobKey, NodeId},
     job::stack::Published,
 };

@@ -4,7 +4,8 @@ use agent_core::{
     event::{Action, Event, Fault, RunEvent, StoreChange},
     node::NodeCore,
 };
-use placement::{
+use api::PROTOCOL;
+use model::{
     ids::{Activation, Generation, NodeId, TaskKey, Uid, Version},
     job::{Band, Kind},
     node::FailureRecord,
@@ -12,7 +13,7 @@ use placement::{
     task::TaskSpec,
     time::Now,
 };
-use wire::{AgentReport, Hello, Offer, OfferRefusal, PROTOCOL, PlacerCommand, SessionId, ToAgent, Welcome};
+use wire::{AgentReport, Hello, Offer, OfferRefusal, PlacerCommand, SessionId, ToAgent, Welcome};
 
 use crate::node::{script::config, spec::spec};
 

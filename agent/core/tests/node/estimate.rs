@@ -4,17 +4,16 @@ use agent_core::{
     event::{Action, Event, RunEvent, RunId},
     node::{EstimatorConfig, NodeCore},
 };
+use api::PROTOCOL;
 use estimate::{Preset, SavedState, Settings};
-use placement::{
+use model::{
     ids::{Activation, Generation, NodeId, TaskKey, Uid, Version},
     job::{Band, Kind},
     node::Allocations,
     resources::{CPU, MEMORY, Resources},
     time::Now,
 };
-use wire::{
-    AgentReport, FromAgent, Hello, Offer, OfferRefusal, PROTOCOL, PlacerCommand, SessionId, ToAgent, Welcome,
-};
+use wire::{AgentReport, FromAgent, Hello, Offer, OfferRefusal, PlacerCommand, SessionId, ToAgent, Welcome};
 
 use crate::node::{script::config, spec::spec};
 

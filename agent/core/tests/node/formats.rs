@@ -7,14 +7,15 @@ use agent_core::{
     node::NodeCore,
     record::{CheckResults, Preemption, Stopping, TaskRecord, Trial},
 };
-use placement::{
+use api::PROTOCOL;
+use model::{
     ids::{Activation, JobKey, NodeId, TaskKey, Uid, Version},
     job::{Health, Kind, Probe},
     preemption::Victim,
     task::{Cause, Exit, State, Successor},
     time::Now,
 };
-use wire::{Hello, Offer, PROTOCOL, PlacerCommand, SessionId, ToAgent};
+use wire::{Hello, Offer, PlacerCommand, SessionId, ToAgent};
 
 use crate::node::{script::config, spec::spec};
 

@@ -12,7 +12,8 @@ use agent_core::{
     node::{NodeConfig, NodeCore},
     record::TaskRecord,
 };
-use placement::{
+use api::PROTOCOL;
+use model::{
     ids::{Activation, Generation, NodeId, TaskKey, Version},
     job::Check,
     node::NodeInfo,
@@ -20,7 +21,7 @@ use placement::{
     task::{Cause, Report},
     time::Now,
 };
-use wire::{Hello, Offer, PROTOCOL, PlacerCommand, SessionId, ToAgent, Welcome};
+use wire::{Hello, Offer, PlacerCommand, SessionId, ToAgent, Welcome};
 
 use crate::node::{
     show,

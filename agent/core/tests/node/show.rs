@@ -4,7 +4,7 @@ use agent_core::{
     event::{Action, Signal, StoreChange},
     record::Trial,
 };
-use placement::{
+use model::{
     job::{Check, Kind, Probe},
     node::{Allocations, NodeInfo},
     resources::Resources,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use placement::{
+use model::{
     ids::JobKey,
     job::{
         Band, Health, Kind, Probe,

@@ -17,12 +17,12 @@ use std::{
 };
 
 use agent_core::place::{PlacerAction, PlacerConfig, PlacerCore, PlacerEvent};
-use placement::{
+use ledger::{Answer, Command, Entry, Expect, Ledger};
+use model::{
     ids::{CellId, JobKey, NodeId},
-    ledger::{Answer, Command, Entry, Expect, Ledger},
     time::Now,
-    view::NodeStatus,
 };
+use placement::view::NodeStatus;
 use serde_json::json;
 
 use self::{checks::Checks, contention::Contention, node::Node};

@@ -6,12 +6,12 @@ use agent_core::{
     place::{MAX_OPENING_SESSIONS, PlacerAction, PlacerConfig, PlacerCore, PlacerEvent},
     services::ServiceList,
 };
-use placement::{
+use ledger::{Command, Entry, Expect, Ledger};
+use model::{
     ids::{CellId, Generation, JobKey, NodeId, Version},
-    ledger::{Command, Entry, Expect, Ledger},
     time::Now,
-    view::NodeStatus,
 };
+use placement::view::NodeStatus;
 use serde_json::json;
 use wire::{
     FromAgent, SessionId,

@@ -3,9 +3,9 @@
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use agent_core::place::{PlacerAction, PlacerConfig, PlacerCore, PlacerEvent};
-use placement::{
+use ledger::{Answer, Command, Completion, Entry, Expect, Ledger, UpdateState};
+use model::{
     ids::{CellId, JobKey, NodeId, TaskKey},
-    ledger::{Answer, Command, Completion, Entry, Expect, Ledger, UpdateState},
     task::{Cause, Exit, State},
     time::Now,
 };

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use agent_core::services::ServiceList;
-use placement::{
+use model::{
     ids::{JobKey, NodeId, TaskKey},
     node::{Allocations, FailureRecord, NodeInfo},
     resources::Resources,

@@ -11,16 +11,17 @@ use agent_core::{
     node::{EstimatorConfig, NodeConfig, NodeCore},
     place::{PlacerAction, PlacerConfig, PlacerCore, PlacerEvent},
 };
+use api::PROTOCOL;
 use estimate::{Preset, Settings};
-use placement::{
+use ledger::{Command, Entry, Expect, Ledger};
+use model::{
     ids::{CellId, JobKey, NodeId},
-    ledger::{Command, Entry, Expect, Ledger},
     resources::{CPU, MEMORY, Resources},
     task::Report,
     time::Now,
 };
 use serde_json::json;
-use wire::{Hello, PROTOCOL, Welcome};
+use wire::{Hello, Welcome};
 
 use crate::place::cell::node::config;
 

@@ -4,10 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use agent_core::recovery::{Survey, check_needed, gives_way, newest_copy, next_number};
-use placement::{
-    ids::{CellId, JobKey, NodeId},
-    ledger::{Answer, Command, Entry, Expect, Ledger, RecoveryStep, Surplus},
-};
+use ledger::{Answer, Command, Entry, Expect, Ledger, RecoveryStep, Surplus};
+use model::ids::{CellId, JobKey, NodeId};
 use serde_json::json;
 use wire::recovery::Standing;
 

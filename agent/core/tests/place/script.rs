@@ -10,13 +10,13 @@ use std::{
 };
 
 use agent_core::place::{PlacerAction, PlacerConfig, PlacerCore, PlacerEvent, RolloutStatus};
-use placement::{
+use ledger::{Answer, Command, Entry, Expect, Ledger};
+use model::{
     ids::{Activation, CellId, Generation, JobKey, NodeId, TaskKey, Uid},
-    ledger::{Answer, Command, Entry, Expect, Ledger},
     resources::DISK,
     time::Now,
-    why::why,
 };
+use placement::why::why;
 use serde_json::{Value, json};
 use wire::{AgentReport, Delta, FromAgent, OfferRefusal, SessionId};
 

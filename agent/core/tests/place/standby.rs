@@ -1,7 +1,7 @@
 //! The placer restores a full report from a standby report and the node's difference (PROTOCOL 311).
 
-use agent_core::standby::{Base, shorten, standby_report};
-use placement::{
+use agent_core::cell::standby::{Base, shorten, standby_report};
+use model::{
     ids::{Generation, JobKey, NodeId, TaskKey, Version},
     resources::Resources,
     task::{Report, ResourcePressure, State},

@@ -3,16 +3,16 @@
 mod cell;
 mod kinds;
 
-use placement::{
+use api::observe::summary::{Condition, JobFilter};
+use ledger::{Command, UpdateVerb};
+use model::{
     ids::NodeId,
     job::Band,
-    ledger::{Command, UpdateVerb},
     node::{IndexVolumes, NodeFinding, Severity},
     resources::Resources,
     task::{Cause, Exit},
 };
 use serde_json::json;
-use wire::summary::{Condition, JobFilter};
 
 use self::cell::{ALL, Cell, key};
 
@@ -313,7 +313,9 @@ fn notes_are_listed_apart_and_a_wrong_clock_belongs_to_the_silent_node() {
     );
     cell.kill(2..3);
     let all = cell.survey().problems(ALL);
-    assert!(all.items[0].kind.is(wire::problems::ProblemKind::Finding) && all.items[0].nodes == ["n2"]);
+    assert!(
+        all.items[0].kind.is(api::observe::problems::ProblemKind::Finding) && all.items[0].nodes == ["n2"]
+    );
     assert!(all.notes.iter().any(|note| note.cause == "1 of 3 voters does not answer: n2"));
 }
 

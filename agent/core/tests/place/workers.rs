@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use agent_core::place::{PlacerAction, PlacerCore, PlacerEvent};
-use placement::{
+use ledger::{Answer, Command, Entry, Expect, Ledger, Role, WorkerStep};
+use model::{
     ids::{CellId, JobKey, NodeId, TaskKey},
-    ledger::{Answer, Command, Entry, Expect, Ledger, Role, WorkerStep},
     resources::{CPU, Resources},
     time::Now,
 };

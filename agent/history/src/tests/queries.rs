@@ -3,9 +3,9 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use wire::{
+use api::{
     JobName,
-    series::{Lines, SeriesCall, Span},
+    observe::series::{Lines, SeriesCall, Span},
 };
 
 use super::*;

@@ -2,7 +2,7 @@
 //!
 //! Shared with the real agent: the node's core (`agent_core::node::Core`), and so all its decisions. The code
 //! around it is written again here, without tokio, disk and containers: this loop for
-//! `agent/src/daemon/node.rs`, `runner` for `agent/src/runner`, `store` for `agent/src/store.rs`, and
+//! `agent/node/src/event_loop.rs`, `runner` for `agent/node/src/runner`, `store` for `agent/member/src/store.rs`, and
 //! `membership` for the loop of `gossip::driver`.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -11,13 +11,13 @@ use agent_core::{
     event::{Action, Event, RunEvent},
     node::{NodeConfig, NodeCore},
 };
-use ledger::{LedgerView, ResponseTracker};
-use openraft::Raft;
-use placement::{
+use model::{
     ids::{Activation, NodeId},
     node::NodeInfo,
     task::Report,
 };
+use openraft::Raft;
+use raft::{LedgerView, ResponseTracker};
 use wire::{AgentReport, PlacerCommand, SessionId, ToAgent, Welcome, standby::Greeting};
 
 use super::{
@@ -203,7 +203,7 @@ impl World {
         }
     }
 
-    fn check_successor(&mut self, id: NodeId, note: &wire::EventRecord) {
+    fn check_successor(&mut self, id: NodeId, note: &api::EventRecord) {
         let Some(generation) = note.generation.filter(|_| note.kind == "took_over") else { return };
         let machine = &self.machines[&id];
         let next = machine.living().map(|(run, _)| run);

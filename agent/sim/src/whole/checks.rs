@@ -26,13 +26,12 @@ mod volume_affinity;
 use std::collections::{BTreeMap, BTreeSet};
 
 use agent_core::event::{RunId, StoreChange};
-use placement::{
+use ledger::{Entry, Ledger};
+use model::{
     ids::{Activation, Generation, JobKey, NodeId, TaskKey, Uid},
-    intent::Intent,
-    ledger::{Entry, Ledger},
     task::Report,
-    view::View,
 };
+use placement::{intent::Intent, view::View};
 use wire::PlacerCommand;
 
 use super::machine::Machine;

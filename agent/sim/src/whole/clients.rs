@@ -3,10 +3,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use placement::{
-    ids::{JobKey, NodeId, Principal, RequestId},
-    ledger::{Answer, Command, Entry, Expect, RequestStamp, Submission, UpdateVerb},
-};
+use ledger::{Answer, Command, Entry, Expect, RequestStamp, Submission, UpdateVerb};
+use model::ids::{JobKey, NodeId, Principal, RequestId};
 use serde_json::{Value, json};
 
 use super::{

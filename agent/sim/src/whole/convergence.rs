@@ -3,13 +3,13 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use agent_core::place::RolloutStatus;
-use placement::{
+use ledger::{Ledger, UpdateState};
+use model::{
     ids::{JobKey, NodeId, TaskKey},
-    intent::DesiredJob,
-    ledger::{Ledger, UpdateState},
     obstacle::Infeasible,
-    volume_affinity::Unavailability,
+    volume::Unavailability,
 };
+use placement::intent::DesiredJob;
 
 use super::{
     agent::Agent,

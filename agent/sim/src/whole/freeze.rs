@@ -4,10 +4,8 @@
 use std::sync::Mutex;
 
 use agent_core::place::{PlacerAction, PlacerCore};
-use placement::{
-    ids::JobKey,
-    ledger::{Command, Entry, JobRecord, Ledger},
-};
+use ledger::{Command, Entry, JobRecord, Ledger};
+use model::ids::JobKey;
 use wire::PlacerCommand;
 
 use super::{

@@ -5,13 +5,12 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use ledger::LedgerUpdate;
-use placement::{
+use ledger::{Command, Entry, Expect, JobRecord, Ledger, UpdateState, UpdateStep};
+use model::{
     ids::{JobKey, NodeId},
     job::document::set_count,
-    ledger::{Command, Entry, Expect, JobRecord, Ledger, UpdateState, UpdateStep},
 };
-
+use raft::LedgerUpdate;
 use serde_json::Value;
 
 use super::{machine::TOO_LITTLE_MEMORY, rules::Rule, world::World};

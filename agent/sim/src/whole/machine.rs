@@ -6,7 +6,7 @@ use std::{
 };
 
 use agent_core::event::{ContainerExit, FoundRun, RunId};
-use placement::{
+use model::{
     ids::{Generation, JobKey, NodeId, TaskKey, Version},
     job::Band,
     node::{IndexVolumes, NodeInfo},
@@ -19,7 +19,7 @@ use super::{store::Store, world::now_ms};
 use crate::runtime::{Group, chance, random_in};
 
 /// The ledger level of the version to which nodes are upgraded.
-pub(super) const NEWER: u32 = placement::ledger::level::TEST_LEVEL;
+pub(super) const NEWER: u32 = ledger::level::TEST_LEVEL;
 
 /// The environment variable that selects how a program fails.
 const DEFECT: &str = "DEFECT";

@@ -6,7 +6,7 @@ use gossip::{
     membership::{Input, Membership, Output},
     peer::Peer,
 };
-use placement::ids::NodeId;
+use model::ids::NodeId;
 
 use super::{
     machine::{address, node_at},

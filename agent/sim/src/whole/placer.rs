@@ -12,13 +12,11 @@ use agent_core::place::{
     lease::{LeaderObservation, LeaseStep, PlacerLease},
     node_liveness::NodeLiveness,
 };
-use ledger::{LedgerView, ResponseTracker};
+use ledger::{Answer, Command, Entry, Ledger};
+use model::ids::{Activation, NodeId};
 use openraft::{EmptyNode, Raft, RaftMetrics, ServerState};
-use placement::{
-    ids::{Activation, NodeId},
-    ledger::{Answer, Command, Entry, Ledger},
-    view::NodeStatus,
-};
+use placement::view::NodeStatus;
+use raft::{LedgerView, ResponseTracker};
 use tokio::sync::watch;
 
 use super::{

@@ -7,12 +7,8 @@ use agent_core::{
     event::Event,
     place::{PlacerConfig, PlacerCore, PlacerEvent},
 };
-use placement::{
-    ids::NodeId,
-    job::Kind,
-    ledger::{Command, Ledger, VolumeCopy, VolumeStep},
-    task::Report,
-};
+use ledger::{Command, Ledger, VolumeCopy, VolumeStep};
+use model::{ids::NodeId, job::Kind, task::Report};
 use wire::{AgentReport, Delta, FromAgent, Hello, OfferRefusal, PlacerCommand, SessionId, ToAgent};
 
 use super::{rules::Rule, updates::tasks_mut, world::World};

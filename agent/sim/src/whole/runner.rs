@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use agent_core::event::{
     ContainerExit, Event, Eviction, Fault, RunEvent, RunId, Signal, StartRun, UpdateRun,
 };
-use placement::{
+use model::{
     ids::NodeId,
     job::{
         Check, Kind,

@@ -1,8 +1,9 @@
 //! The placer's sessions: one to each member of the roster, opened again after it has ended.
 
-use agent_core::{place::PlacerEvent, standby::Base};
-use placement::{ids::NodeId, node::Allocations, resources::Resources};
-use wire::{AgentReport, FromAgent, Hello, PROTOCOL, SessionId, Welcome, standby::Greeting};
+use agent_core::{cell::standby::Base, place::PlacerEvent};
+use api::PROTOCOL;
+use model::{ids::NodeId, node::Allocations, resources::Resources};
+use wire::{AgentReport, FromAgent, Hello, SessionId, Welcome, standby::Greeting};
 
 use super::{
     placer::RETRY_INTERVAL_MS,

@@ -3,11 +3,9 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use agent_core::event::Event;
-use placement::{
-    ids::NodeId,
-    ledger::{Command, Entry},
-    view::NodeStatus,
-};
+use ledger::{Command, Entry};
+use model::ids::NodeId;
+use placement::view::NodeStatus;
 
 use super::{
     clients::spawn_request,
@@ -48,11 +46,11 @@ impl Simulation {
         let cell = Cell::with_voters(size + late, placement::voters::target_size(size as usize) as u64).await;
         let world = World::new(cell.net.clone(), telling, remove);
         // All simulated nodes share this process, so it must be able to read the entries of the newer ones.
-        ledger::assume_level(NEWER);
+        raft::assume_level(NEWER);
         let level = level.unwrap_or_else(|| if chance(750) { NEWER } else { 1 });
         let mut simulation = Simulation { cell, world, level, last_machine_group: 1 << 40 };
         let found = Command::CreateCell {
-            cell: placement::ids::CellId("ab".repeat(32)),
+            cell: model::ids::CellId("ab".repeat(32)),
             name: "sim".into(),
             generation: 1,
         };

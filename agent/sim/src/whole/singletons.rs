@@ -8,10 +8,8 @@ use std::{
 };
 
 use agent_core::event::{RunId, StartRun};
-use placement::{
-    ids::{JobKey, NodeId},
-    ledger::{Command, Expect, IndexName},
-};
+use ledger::{Command, Expect, IndexName};
+use model::ids::{JobKey, NodeId};
 use serde_json::json;
 use wire::AgentReport;
 

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use agent_core::standby::{Base, is_large, shorten, standby_report};
-use placement::ids::NodeId;
+use agent_core::cell::standby::{Base, is_large, shorten, standby_report};
+use model::ids::NodeId;
 use wire::{FromAgent, standby::FirstReport};
 
 use super::{

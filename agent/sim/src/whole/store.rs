@@ -9,7 +9,7 @@ use agent_core::{
     event::{Event, StoreChange, Ticket},
     record::TaskRecord,
 };
-use placement::{
+use model::{
     ids::{Activation, NodeId, TaskKey},
     node::FailureRecord,
 };

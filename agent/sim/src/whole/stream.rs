@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use placement::ids::NodeId;
+use model::ids::NodeId;
 use wire::{
     FromAgent, ToAgent, Welcome,
     standby::{FirstReport, Greeting},

@@ -3,15 +3,14 @@
 use std::{sync::Arc, time::Duration};
 
 use agent_core::{event::Event, place::PlacerEvent};
-use placement::{
+use ledger::{Command, Entry, JobRecord, Ledger, UpdateState, UpdateStep};
+use model::{
     ids::{NodeId, TaskKey},
-    intent::Verdict,
     job::{Job, Kind},
-    ledger::{Command, Entry, JobRecord, Ledger, UpdateState, UpdateStep},
     obstacle::Infeasible,
     task::{Report, State},
-    view::NodeView,
 };
+use placement::{intent::Verdict, view::NodeView};
 use serde_json::{Value, json};
 use wire::{AgentReport, PlacerCommand, ToAgent};
 

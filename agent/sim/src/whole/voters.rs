@@ -1,11 +1,9 @@
 //! Changes the voters of the ledger, if this node leads it.
 
-use agent_core::cell::{VoterChange, next_voter_change};
-use ledger::{change_voters, voter_set};
-use placement::{
-    ids::NodeId,
-    ledger::{Command, Entry},
-};
+use agent_core::cell::voters::{VoterChange, next_voter_change};
+use ledger::{Command, Entry};
+use model::ids::NodeId;
+use raft::{change_voters, voter_set};
 
 use super::world::{World, now_ms};
 use crate::{cell::propose, runtime::spawn_in};

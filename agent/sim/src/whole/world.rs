@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use placement::ids::{Generation, NodeId, TaskKey};
+use model::ids::{Generation, NodeId, TaskKey};
 
 use super::{
     agent::{Agent, EventCounts},

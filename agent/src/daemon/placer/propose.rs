@@ -1,14 +1,12 @@
 //! The entries that the placer's core proposes.
 
+use agent_member::journal::{of_cell, of_job};
+use api::EventRecord;
 use host::clock;
-use placement::{
-    ids::NodeId,
-    ledger::{Answer, Command, Entry, UpdateStep},
-};
-use wire::EventRecord;
+use ledger::{Answer, Command, Entry, UpdateStep};
+use model::ids::NodeId;
 
 use super::PlacerLoop;
-use crate::journal::{of_cell, of_job};
 
 impl PlacerLoop {
     /// Proposes an entry. If that fails, the core proposes it again.

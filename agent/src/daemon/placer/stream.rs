@@ -2,18 +2,19 @@
 
 use std::{sync::Arc, time::Duration};
 
-use gossip::transport::StreamKind;
-use placement::ids::{Activation, NodeId};
-use tokio::{sync::Notify, time::timeout};
-use wire::{Hello, PROTOCOL};
-
-use super::{PlacerLoop, RETRY_INTERVAL};
-use crate::{
-    daemon::session_stream::SessionStream,
+use agent_member::{
     placer_handle::PlacerMsg,
     session::{self, Opening, PlacerEnd},
     standby::{OwnReport, is_large},
 };
+use api::PROTOCOL;
+use gossip::transport::StreamKind;
+use model::ids::{Activation, NodeId};
+use tokio::{sync::Notify, time::timeout};
+use wire::Hello;
+
+use super::{PlacerLoop, RETRY_INTERVAL};
+use crate::daemon::streams::session_stream::SessionStream;
 
 /// Pause before the next attempt to connect to a node that is not alive.
 const DEAD_NODE_RETRY_INTERVAL: Duration = Duration::from_secs(1);

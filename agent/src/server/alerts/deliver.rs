@@ -4,19 +4,16 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use agent_core::alerts::{Tracker, messages};
-use host::clock;
-use placement::{
-    job::monitoring::ReceiverKind,
-    ledger::{Alert, Ledger, Receiver},
-};
+use agent_member::{identity::IdentityHandle, secrets};
+use host::{clock, root_cause::root_cause};
+use ledger::{Alert, Ledger, Receiver};
+use model::job::monitoring::ReceiverKind;
 use reqwest::{Client, Url, redirect::Policy};
 use serde_json::{Value, json};
 use tokio::{
     task::{JoinSet, spawn_blocking},
     time::Instant,
 };
-
-use crate::{identity::IdentityHandle, root_cause::root_cause, secrets};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The retry delay grows by this much with each further failure, up to `MAX_PAUSE`.

@@ -14,28 +14,25 @@ use agent_core::{
         Observation, Tracker, messages,
         observe::{Affected, Figures, nodes_with, observe},
     },
+    explain::summary::Survey,
     place::PlacerCore,
-    summary::Survey,
 };
-use host::{clock, ticks::tick};
-use placement::{
-    error::ErrorCode,
+use agent_member::journal::{of_cell, of_job, of_node};
+use api::EventRecord;
+use host::{clock, sync::locked, ticks::tick};
+use ledger::{ActiveRule, Alert, AlertState, Command, Ledger, RuleSource, Subject};
+use model::{
+    error::{ErrorCode, Refusal},
     ids::{Activation, JobKey, NodeId},
-    ledger::{ActiveRule, Alert, AlertState, Command, Ledger, Refusal, RuleSource, Subject},
 };
 use tokio::time::{Instant, timeout};
 use wire::{
-    EventRecord,
     monitoring::{MonitoringRequest, MonitoringResponse},
     peer_request::{PeerRequest, PeerResponse},
 };
 
 use super::deliver::Deliveries;
-use crate::{
-    journal::{of_cell, of_job, of_node},
-    server::{Services, gather, survey},
-    sync::locked,
-};
+use crate::server::{Services, gather, survey};
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 /// Each node adds this much to the interval between evaluations, so a large cell is evaluated less often.

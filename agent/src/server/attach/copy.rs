@@ -2,25 +2,23 @@
 
 use std::path::PathBuf;
 
+use api::documents::attach::{Copied, CopyStarted};
 use gossip::parts::Part;
+use host::own_thread::in_own_thread;
+use model::error::{ErrorCode, Refusal};
 use oci::{
     copy::{self, CopyResult, CopyStats, Destination},
     exec::{CommandIo, RunningCommand},
 };
-use placement::{error::ErrorCode, ledger::Refusal};
 use serde_json::json;
 use tokio::{io::AsyncReadExt as _, task::JoinSet, time::timeout};
-use wire::documents::attach::{Copied, CopyStarted};
 
 use super::{
     Here, Incoming,
     carry::{self, As, drain, feed},
     exec::{HangUp, OUTPUT_TIMEOUT, connect},
 };
-use crate::{
-    own_thread::in_own_thread,
-    server::{Answered, failed, invalid, sink::Sink},
-};
+use crate::server::{Answered, failed, invalid, sink::Sink};
 
 /// Maximum size of the result that the copy process reports, in bytes.
 const MAX_RESULT_BYTES: u64 = 64 << 10;

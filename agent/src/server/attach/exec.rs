@@ -2,21 +2,19 @@
 
 use std::time::Duration;
 
+use api::documents::attach::{ExecEnded, ExecStarted};
 use gossip::parts::{Part, TerminalSize};
+use host::own_thread::in_own_thread;
+use model::error::Refusal;
 use oci::exec::{self, CommandIo, Exec, RunningCommand, WindowSize};
-use placement::ledger::Refusal;
 use serde_json::json;
 use tokio::{net::unix::pipe, task::JoinSet, time::timeout};
-use wire::documents::attach::{ExecEnded, ExecStarted};
 
 use super::{
     Here, Incoming,
     carry::{self, As, Terminal, drain, feed},
 };
-use crate::{
-    own_thread::in_own_thread,
-    server::{Answered, Out, failed, sink::Sink},
-};
+use crate::server::{Answered, Out, failed, sink::Sink};
 
 /// Timeout to read the remaining output after the command has ended. All processes that write it have ended
 /// by then.

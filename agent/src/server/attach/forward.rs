@@ -2,16 +2,14 @@
 
 use std::io::ErrorKind;
 
+use api::documents::attach::PortForwarded;
 use gossip::parts::Part;
+use ledger::access::grants::HOST_NETWORK;
+use model::error::{ErrorCode, Refusal};
 use oci::{container::LiveRun, dial::dial};
 use oci_spec::runtime::LinuxNamespaceType;
-use placement::{
-    error::ErrorCode,
-    ledger::{Refusal, grants::HOST_NETWORK},
-};
 use serde_json::json;
 use tokio::{net::TcpStream, task::spawn_blocking};
-use wire::documents::attach::PortForwarded;
 
 use super::{
     About, Here, Incoming,

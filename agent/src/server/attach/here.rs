@@ -3,16 +3,19 @@
 use std::path::Path;
 
 use agent_core::event::{RunId, about_task, of_cell};
-use host::clock;
+use api::documents::task::Task;
+use host::{clock, own_thread::in_own_thread};
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::TaskKey,
+};
 use oci::{
     bundle::{Bundle, ExitRecord},
     exec,
 };
-use placement::{error::ErrorCode, ids::TaskKey, ledger::Refusal};
-use wire::documents::task::Task;
 
 use super::{About, exec::start_interrupted};
-use crate::{own_thread::in_own_thread, server::Context};
+use crate::server::Context;
 
 pub(in crate::server) struct Here<'a> {
     pub(super) cx: &'a Context<'a>,
@@ -37,7 +40,7 @@ impl<'a> Here<'a> {
             Some((Some((run, _)), _)) => {
                 Ok(Here { cx, about, run, bundle: cx.services.containers.bundle(run), over: false, node })
             }
-            Some((None, Some(report))) if report.kind == placement::job::Kind::Alloc => {
+            Some((None, Some(report))) if report.kind == model::job::Kind::Alloc => {
                 let message = format!("{job}/{index} is an alloc, and has no container");
                 Err(Refusal::new(ErrorCode::Invalid, message, Some("name a task of a job that runs in it")))
             }

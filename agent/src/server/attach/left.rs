@@ -3,14 +3,15 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use agent_core::event::RunId;
-use placement::{
+use agent_node::logs;
+use model::{
+    error::Refusal,
     ids::{JobKey, NodeId, TaskKey},
-    ledger::Refusal,
 };
 use tokio::task::spawn_blocking;
 use wire::peer_request::{PeerRequest, PeerResponse};
 
-use crate::{logs, server::Services};
+use crate::server::Services;
 
 /// Timeout for a node to report its retained files.
 const LIST_TIMEOUT: Duration = Duration::from_millis(500);

@@ -1,9 +1,11 @@
 //! Which data of a task is outside of its named volumes, and is therefore not copied by a backup or a move.
 
-use placement::{job::container::Source, text::truncate};
+use agent_images::own_manifest;
+use agent_node::volumes::anonymous::mount_points;
+use model::{job::container::Source, text::truncate};
 
 use super::Index;
-use crate::{images::own_manifest, server::Services, volumes::anonymous::mount_points};
+use crate::server::Services;
 
 /// The maximum number of paths listed. It is small because the list is stored with each backup.
 const MAX_PATHS: usize = 20;

@@ -2,8 +2,8 @@
 //!
 //! Most of them let the ledger catch up first: the store may just have been set, or the task stopped, through another node.
 
-use placement::ledger::BackupStep;
-use wire::{JobName, calls, documents::backup::SnapshotPart};
+use api::{JobName, calls, documents::backup::SnapshotPart};
+use ledger::BackupStep;
 
 use super::{
     Index, list,

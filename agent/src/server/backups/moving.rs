@@ -9,22 +9,20 @@ mod transfer;
 
 use std::{sync::Arc, time::Duration};
 
+use api::{
+    Call, PROTOCOL, Request,
+    documents::backup::{Backup, VolumesCopied},
+};
 use backup::transfer::Pass;
 use host::clock;
-use placement::{
-    error::ErrorCode,
+use model::{
+    error::{ErrorCode, Refusal},
     ids::{NodeId, Principal, RequestId},
-    ledger::Refusal,
 };
 use ring::digest::{SHA256, digest};
 use tokio::time::{Instant, timeout};
-use wire::{
-    Call, PROTOCOL, Request,
-    backup::{BackupRequest, BackupResponse, CopySummary},
-    documents::backup::{Backup, VolumesCopied},
-};
+use wire::backups::{BackupRequest, BackupResponse, CopySummary};
 
-pub(super) use self::{switch::resume_interrupted, transfer::receive};
 use self::{
     switch::{Ending, Switch},
     transfer::Transfer,
@@ -34,6 +32,8 @@ use super::{
     volumes::{home, volume_holder},
 };
 use crate::server::{Context, Services, member::find, request_limits::admit};
+
+pub(super) use self::{switch::resume_interrupted, transfer::receive};
 
 /// If a pass takes longer than this, enough may have changed for another live pass to shorten the downtime.
 const SHORT_PASS: Duration = Duration::from_millis(500);
@@ -216,7 +216,7 @@ fn unchanged(services: &Services, why: Refusal) -> Refusal {
 /// Creates a request on behalf of the user who started the move.
 fn on_behalf<'a>(services: &'a Services, by: &Principal, call: Call) -> Result<Context<'a>, Refusal> {
     let unique = format!("{} {} {call:?}", services.cell.me(), clock::now().wall_ms);
-    let id = RequestId(wire::hex(&digest(&SHA256, unique.as_bytes()).as_ref()[..16]));
+    let id = RequestId(api::hex(&digest(&SHA256, unique.as_bytes()).as_ref()[..16]));
     let request = Request { protocol: PROTOCOL.into(), principal: Some(by.clone()), id, call };
     let stamp = admit(&request, services.cell.me())?;
     Ok(Context::new(services, request, stamp))

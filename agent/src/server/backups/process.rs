@@ -10,15 +10,19 @@ use std::{
 };
 
 use agent_core::event::RunId;
+use agent_node::runner::Containers;
 use backup::{
     Fault, Moment, Outcome, Request, Work,
     child::{Message, SUBCOMMAND},
+};
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::Principal,
 };
 use oci::{
     bundle::Bundle,
     cgroup::{Band, Placement, Tree, UNIFIED},
 };
-use placement::{error::ErrorCode, ids::Principal, ledger::Refusal};
 use serde::Serialize;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
@@ -27,12 +31,9 @@ use tokio::{
 };
 
 use super::{Cancel, blocking, failed};
-use crate::{
-    runner::Containers,
-    server::{
-        Services,
-        request_limits::{FairTurns, Turn},
-    },
+use crate::server::{
+    Services,
+    request_limits::{FairTurns, Turn},
 };
 
 /// The name prefix of the copy processes' cgroups.

@@ -7,19 +7,20 @@ use std::{
     time::Duration,
 };
 
-use host::clock;
-use placement::{
-    error::ErrorCode,
+use agent_node::volumes::Volumes;
+use host::{clock, sync::locked};
+use ledger::Ledger;
+use model::{
+    error::{ErrorCode, Refusal},
     ids::JobKey,
     job::cron::Calendar,
-    ledger::{Ledger, Refusal},
 };
 use serde::{Deserialize, Serialize};
 use tokio::{task::spawn_blocking, time::sleep};
-use wire::backup::{MissedBackup, Step};
+use wire::backups::{MissedBackup, Step};
 
 use super::{Index, blocking, moving, process, snapshots, step, volumes::holders};
-use crate::{server::Services, sync::locked, volumes::Volumes};
+use crate::server::Services;
 
 /// The minimum interval between two checks of the schedules.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -222,7 +223,7 @@ async fn back_up(services: &Services, index: &Index) -> Result<bool, Refusal> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use placement::job::backup::BackupSchedule;
+    use model::job::backup::BackupSchedule;
 
     use super::*;
 

@@ -3,28 +3,29 @@
 
 use std::{fs, io::Read as _, path::Path, sync::Arc};
 
+use agent_control::domains::is_own_secret;
+use agent_member::{
+    journal::of_cell,
+    secrets::{is_value_lost, saved},
+};
+use api::documents::backup::Backup;
 use backup::{FIRST_REPOSITORY, Outcome, Request, Restore, Save, Work};
-use oci::container::delete_tree;
-use placement::{
+use ledger::{ROOT, SecretKey};
+use model::{
+    error::Refusal,
     ids::{NodeId, Principal},
     job::backup::DEFAULT_KEPT_BACKUPS,
-    ledger::{ROOT, Refusal, SecretKey},
 };
+use oci::container::delete_tree;
 use wire::{
-    backup::{BackupRequest, BackupResponse},
-    documents::backup::Backup,
+    backups::{BackupRequest, BackupResponse},
     snapshot::{MAX_SNAPSHOT_BYTES, SavedSecrets},
 };
 
 use super::{
     Cancel, Claim, ask_authority, blocking, detached, document, process, step::empty_dir, store, unexpected,
 };
-use crate::{
-    domains::is_own_secret,
-    journal::of_cell,
-    secrets::{is_value_lost, saved},
-    server::{Services, snapshot},
-};
+use crate::server::{Services, snapshot};
 
 /// The directory that holds the snapshot inside a backup of the cell.
 const DIRECTORY: &str = "cell";
@@ -114,7 +115,7 @@ pub(super) async fn save_claimed(
         let backup = document(backups.into_iter().next().ok_or_else(unexpected)?);
         let mut text = format!("snapshot {:.8} was saved to the store", backup.id);
         text.extend(warning.map(|warning| format!("; {warning}")));
-        services.journal.add(wire::EventRecord { by: by.map(|by| by.0), ..of_cell("snapshot_saved", text) });
+        services.journal.add(api::EventRecord { by: by.map(|by| by.0), ..of_cell("snapshot_saved", text) });
         services.backups.statuses.succeeded(&None);
         Ok(backup)
     })

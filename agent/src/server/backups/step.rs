@@ -2,26 +2,25 @@
 
 use std::{io::ErrorKind, path::Path, sync::Arc};
 
+use agent_member::journal::of_job;
+use agent_node::{health::probe, machine, volumes::relative_path};
+use api::{EventRecord, backups::FilesRequest};
 use backup::{Outcome, Request, Restore, Save, Work};
 use host::private_files;
-use oci::container::delete_tree;
-use placement::{
-    error::ErrorCode,
+use model::{
+    error::{ErrorCode, Refusal},
     ids::{Generation, Principal, TaskKey},
     job::backup::BackupPolicy,
-    ledger::Refusal,
     obstacle::format_amount,
     resources::DISK,
 };
-use wire::{
-    EventRecord,
-    backup::{BackupResponse, FilesRequest, Step},
-};
+use oci::container::delete_tree;
+use wire::backups::{BackupResponse, Step};
 
 use super::{
     Cancel, Claim, Index, blocking, contents, detached, document, failed, process, store, unexpected,
 };
-use crate::{journal::of_job, machine, probe, server::Services, volumes::relative_path};
+use crate::server::Services;
 
 /// The timeout for the `before_backup` command.
 const COMMAND_TIMEOUT_MS: u64 = 3_600_000;

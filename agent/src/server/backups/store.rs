@@ -1,21 +1,17 @@
 //! The cell's backup store, and the admin commands that change it. The ledger holds the password and keys
 //! only in sealed form. A node fetches them for each backup, and never writes them to disk.
 
-use placement::{
-    error::ErrorCode,
-    ledger::{BackupStep, BackupStore, Command, Entry, Refusal, RestorePart, SnapshotSchedule},
-};
-use wire::{
-    backup::{BackupRequest, BackupResponse, NewStore},
+use agent_member::{journal::of_cell, secrets};
+use api::{
+    backups::NewStore,
     documents::backup::{PartRestored, Store},
 };
+use ledger::{BackupStep, BackupStore, Command, Entry, RestorePart, SnapshotSchedule};
+use model::error::{ErrorCode, Refusal};
+use wire::backups::{BackupRequest, BackupResponse};
 
 use super::{ask_authority, detached, failed, process, unexpected, with_progress};
-use crate::{
-    journal::of_cell,
-    secrets,
-    server::{Answered, Context, Decided, Out, Services, invalid},
-};
+use crate::server::{Answered, Context, Decided, Out, Services, invalid};
 
 const MIN_PASSWORD_BYTES: usize = 8;
 const SET_HINT: &str = "an admin sets one: covey volume store set URL --password-file FILE";

@@ -2,19 +2,20 @@
 
 use std::time::Duration;
 
-use placement::{
-    error::ErrorCode,
-    ids::{Generation, NodeId},
-    job::Job,
-    ledger::{Ledger, Refusal, VolumeKey},
-    view::NodeStatus,
-    volume_affinity::KnownVolumes,
-};
-use tokio::time::{Instant, sleep};
-use wire::{
-    backup::{BackupRequest, BackupResponse, FilesRequest, Holder, Step},
+use api::{
+    backups::FilesRequest,
     documents::{backup::VolumesCopied, volume::VolumeFiles},
 };
+use ledger::Ledger;
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::{Generation, NodeId},
+    job::Job,
+    volume::VolumeKey,
+};
+use placement::{view::NodeStatus, volume_affinity::KnownVolumes};
+use tokio::time::{Instant, sleep};
+use wire::backups::{BackupRequest, BackupResponse, Holder, Step};
 
 use super::{Index, ask, step, unexpected};
 use crate::server::{Context, Services, forward::CHANGE_TIMEOUT, member::find, no_quorum};
@@ -33,7 +34,7 @@ where
     F: Future<Output = Result<bool, Refusal>>,
 {
     let deadline = Instant::now() + patience;
-    while !query_in_use().await? {
+    while !look().await? {
         if Instant::now() >= deadline {
             return Ok(false);
         }

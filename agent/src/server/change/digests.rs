@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use placement::{job::Job, ledger::Refusal};
-use wire::JobDocument;
+use api::JobDocument;
+use model::{error::Refusal, job::Job};
 
 use crate::server::{Context, image};
 

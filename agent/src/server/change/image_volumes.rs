@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use placement::{
-    error::ErrorCode,
+use api::JobDocument;
+use ledger::Ledger;
+use model::{
+    error::{ErrorCode, Refusal},
     ids::JobKey,
     image::Pinned,
     job::{
         Job,
         document::image_volumes::{self, ImageVolume, Storage},
     },
-    ledger::{Ledger, Refusal},
 };
-use wire::JobDocument;
 
 use super::owner_of;
 use crate::server::{Context, image};

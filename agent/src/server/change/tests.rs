@@ -1,4 +1,4 @@
-use placement::error::ErrorCode;
+use model::error::ErrorCode;
 
 use super::*;
 

@@ -1,8 +1,12 @@
 //! Distinguishes a misspelt name from a filter that simply matches no events. A name exists if it is in the
 //! cell or in its history.
 
-use placement::{error::ErrorCode, ids::JobKey, ledger::Refusal, text::nearest};
-use wire::EventsCall;
+use api::EventsCall;
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::JobKey,
+    text::nearest,
+};
 
 use super::EventFilter;
 use crate::server::{Context, locate::exists, member::find};
@@ -52,7 +56,7 @@ pub(super) async fn check(cx: &Context<'_>, filter: &EventFilter) -> Result<(), 
 }
 
 fn unknown_kind(kind: &str) -> Option<Refusal> {
-    let of_calls = wire::calls::all().flat_map(|call| call.events).copied();
+    let of_calls = api::calls::all().flat_map(|call| call.events).copied();
     let mut kinds: Vec<&str> = KINDS.split_whitespace().chain(of_calls).collect();
     kinds.sort_unstable();
     kinds.dedup();

@@ -3,9 +3,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use agent_core::event::RunId;
-use placement::{
+use model::{
+    error::Refusal,
     ids::{JobKey, NodeId, TaskKey},
-    ledger::Refusal,
 };
 use wire::peer_request::{PeerRequest, PeerResponse};
 

@@ -6,24 +6,25 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use agent_member::{cell::Acting, peers::Peers};
+use api::{Call, JobName, PROTOCOL, Request, calls};
 use gossip::{
     peer::Peer,
     tls::{Authority, Credentials, Key},
     transport::{Event, Transport},
 };
-use ledger::LedgerHandle;
-use placement::{
+use ledger::{Command, Entry};
+use model::{
     error::ErrorCode,
     ids::{Activation, CellId, Principal, RequestId},
-    ledger::{Command, Entry},
 };
+use raft::LedgerHandle;
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::sync::{mpsc, watch};
-use wire::{Call, JobName, PROTOCOL, Request, calls, peer_request::ForwardTarget};
+use wire::peer_request::ForwardTarget;
 
 use super::*;
-use crate::{cell::Acting, peers::Peers};
 
 /// The reaction of a node to a forwarded request.
 #[derive(Clone)]

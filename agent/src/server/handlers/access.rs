@@ -1,11 +1,11 @@
 //! The handlers of [`calls::AccessCall`].
 
-use host::clock;
-use wire::{
-    audit::AuditEntry,
+use api::{
     calls,
     documents::{Single, cell::Quotas},
+    observe::audit::AuditEntry,
 };
+use host::clock;
 
 use crate::server::{
     Answered, Context, Decided, audit, cell,

@@ -1,7 +1,7 @@
 //! The handlers of [`calls::AlertsCall`].
 
 use agent_core::alerts::messages;
-use wire::calls;
+use api::calls;
 
 use crate::server::{
     Context, Decided, alerts,

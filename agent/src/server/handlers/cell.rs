@@ -1,7 +1,8 @@
 //! The handlers of [`calls::CellCall`].
 
-use placement::ledger::{Command, Refusal};
-use wire::{calls, documents::Single};
+use api::{calls, documents::Single};
+use ledger::Command;
+use model::error::Refusal;
 
 use crate::server::{
     Context, Decided, Incoming, Out, cell,

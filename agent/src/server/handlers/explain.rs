@@ -1,11 +1,12 @@
 //! The handlers of [`calls::ExplainCall`].
 
-use estimate::advice::AdviceOptions;
-use placement::{ledger::Refusal, why};
-use wire::{
+use api::{
     MoreOf, WhatIfCall, calls,
     documents::{Single, why::WhyJob},
 };
+use estimate::advice::AdviceOptions;
+use model::error::Refusal;
+use placement::why;
 
 use crate::server::{
     Context, advise,

@@ -1,6 +1,7 @@
 //! The handlers of [`calls::ImagesCall`].
 
-use wire::{calls, image::Login};
+use api::calls;
+use wire::images::Login;
 
 use crate::server::{
     Context, Incoming, Out,

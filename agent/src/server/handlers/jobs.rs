@@ -1,28 +1,27 @@
 //! The handlers of [`calls::JobsCall`].
 
-use placement::ledger::{Command, Refusal};
-use wire::{
+use agent_core::explain::documents;
+use api::{
     calls,
     documents::{
         change::{Submitted, SubmittedAll},
         job::JobDetails,
     },
 };
+use ledger::Command;
+use model::error::Refusal;
 
-use crate::{
-    api,
-    server::{
-        Answered, Context, Decided, Out, Stopped, access,
-        change::{self, ChangeHandler, NewJobs},
-        compute::Question,
-        encoded::Encoded,
-        gather,
-        handler::StreamHandler,
-        read::{self, Query, ReadHandler, list, record, status_unavailable},
-        registries,
-        sink::Sink,
-        watch,
-    },
+use crate::server::{
+    Answered, Context, Decided, Out, Stopped, access,
+    change::{self, ChangeHandler, NewJobs},
+    compute::Question,
+    encoded::Encoded,
+    gather,
+    handler::StreamHandler,
+    read::{self, Query, ReadHandler, list, record, status_unavailable},
+    registries,
+    sink::Sink,
+    watch,
 };
 
 impl ReadHandler for calls::ListJobs {
@@ -69,7 +68,7 @@ impl ReadHandler for calls::ListVersions {
     fn query(self, cx: &Context<'_>) -> Query<Self::Response> {
         let job = cx.key(&self.job);
         Query::from_ledger(move |seen, coverage| {
-            let versions = api::history(record(&seen.ledger, &job)?, &seen.ledger.roster);
+            let versions = documents::history(record(&seen.ledger, &job)?, &seen.ledger.roster);
             Ok(list(seen, coverage, versions))
         })
     }

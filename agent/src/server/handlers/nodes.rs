@@ -1,19 +1,17 @@
 //! The handlers of [`calls::NodesCall`].
 
-use wire::calls;
+use agent_core::explain::documents;
+use api::calls;
 
-use crate::{
-    api,
-    server::{
-        Answered, Context, Decided,
-        change::ChangeHandler,
-        handler::{Client, DirectHandler, Responded, StreamHandler},
-        leave, member, no_quorum, orphans,
-        read::{Query, ReadHandler, list},
-        shutdown,
-        sink::Sink,
-        worker,
-    },
+use crate::server::{
+    Answered, Context, Decided,
+    change::ChangeHandler,
+    handler::{Client, DirectHandler, Responded, StreamHandler},
+    leave, member, no_quorum, orphans,
+    read::{Query, ReadHandler, list},
+    shutdown,
+    sink::Sink,
+    worker,
 };
 
 impl ReadHandler for calls::ListNodes {
@@ -21,7 +19,7 @@ impl ReadHandler for calls::ListNodes {
         Query::from_state(|core| {
             let rows = core.nodes();
             Box::new(move |seen, coverage| {
-                Ok(list(seen, coverage, rows.iter().map(|row| api::node(row, seen)).collect()))
+                Ok(list(seen, coverage, rows.iter().map(|row| documents::node(row, seen)).collect()))
             })
         })
     }

@@ -1,6 +1,6 @@
 //! The handlers of [`calls::ObserveCall`].
 
-use wire::{EventRecord, calls, sql::ExportPart};
+use api::{EventRecord, calls, observe::sql::ExportPart};
 
 use crate::server::{
     Answered, Context, Out, events, gather,

@@ -1,6 +1,6 @@
 //! The handlers of [`calls::SecretsCall`].
 
-use wire::calls;
+use api::calls;
 
 use crate::server::{
     Context, Decided,

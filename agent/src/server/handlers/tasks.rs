@@ -1,22 +1,20 @@
 //! The handlers of [`calls::TasksCall`].
 
-use placement::ledger::Refusal;
-use wire::{
+use agent_core::explain::documents;
+use api::{
     calls,
     documents::{Single, endpoint::Service},
 };
+use model::error::Refusal;
 
-use crate::{
-    api,
-    server::{
-        Answered, Context, Out, endpoints, follow,
-        handler::{Client, DirectHandler, Responded, StreamHandler},
-        locate::existing,
-        log,
-        read::{self, Query, ReadHandler, list, no_such_task},
-        sink::Sink,
-        stop_here,
-    },
+use crate::server::{
+    Answered, Context, Out, endpoints, follow,
+    handler::{Client, DirectHandler, Responded, StreamHandler},
+    locate::existing,
+    log,
+    read::{self, Query, ReadHandler, list, no_such_task},
+    sink::Sink,
+    stop_here,
 };
 
 impl ReadHandler for calls::ListTasks {
@@ -26,7 +24,7 @@ impl ReadHandler for calls::ListTasks {
             let rows = job.as_ref().map_or_else(|| core.tasks(), |job| core.job_tasks(job));
             Box::new(move |seen, coverage| match job {
                 Some(job) if !seen.ledger.jobs.contains_key(&job) => Err(Refusal::no_job(&job)),
-                _ => Ok(list(seen, coverage, rows.iter().map(api::task).collect())),
+                _ => Ok(list(seen, coverage, rows.iter().map(documents::task).collect())),
             })
         })
     }
@@ -38,7 +36,7 @@ impl ReadHandler for calls::ShowTask {
         Query::from_state(move |core| {
             let rows = core.job_tasks(&job);
             Box::new(move |seen, coverage| match rows.iter().find(|row| row.key.index == self.index) {
-                Some(row) => Ok(Single { coverage, document: api::task(row) }),
+                Some(row) => Ok(Single { coverage, document: documents::task(row) }),
                 None => Err(no_such_task(&seen.ledger, &job, self.index)),
             })
         })

@@ -1,7 +1,8 @@
 //! The handlers of [`calls::VolumesCall`].
 
-use placement::{ids::JobKey, ledger::VolumeKey};
-use wire::{calls, peer_request::VolumeSelector};
+use api::calls;
+use model::{ids::JobKey, volume::VolumeKey};
+use wire::peer_request::VolumeSelector;
 
 use crate::server::{
     Context, Decided,

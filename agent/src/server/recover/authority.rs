@@ -1,20 +1,16 @@
 //! Creates a new certificate authority for a cell that has lost every node holding the old authority's key
 //! (PROTOCOL 118).
 
+use agent_member::{cell::Cell, identity::Identity, join};
+use api::{Secret, documents::cell::recovery::Trusted};
 use gossip::tls::Credentials;
-use placement::{
+use model::{
+    error::Refusal,
     ids::{CellId, NodeId},
-    ledger::Refusal,
 };
-use wire::{Secret, documents::recovery::Trusted};
 
 use super::failed;
-use crate::{
-    cell::Cell,
-    identity::Identity,
-    join,
-    server::{Services, invalid},
-};
+use crate::server::{Services, invalid};
 
 /// Rejects recovery on a node that missed a rotation: it cannot reach a majority even though the cell has
 /// one. `is_explained` returns whether a member responded or was declared off.
@@ -49,7 +45,7 @@ pub(crate) async fn trust(
     fingerprint: String,
     secret: Option<Secret>,
 ) -> Result<Trusted, Refusal> {
-    if fingerprint.len() != 64 || wire::unhex(&fingerprint).is_none() {
+    if fingerprint.len() != 64 || api::unhex(&fingerprint).is_none() {
         return Err(invalid("the fingerprint of an authority has 64 hex digits"));
     }
     let identity = Identity { cell: CellId(fingerprint.to_lowercase()), ..services.identity.identity() };

@@ -2,8 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
+use api::recovery::RecoverCall;
 use tokio::time::{Instant, sleep};
-use wire::recovery::RecoverCall;
 
 use super::{recover, survey};
 use crate::server::Services;

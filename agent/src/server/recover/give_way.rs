@@ -9,11 +9,15 @@ use std::{
 };
 
 use agent_core::recovery::gives_way;
+use agent_member::{
+    cell::Cell,
+    dir::{quarantine, remove, write_json},
+};
 use host::ticks::next_tick;
-use placement::{
-    error::ErrorCode,
+use ledger::Surplus;
+use model::{
+    error::{ErrorCode, Refusal},
     ids::NodeId,
-    ledger::{Refusal, Surplus},
 };
 use tokio::{
     task::spawn_blocking,
@@ -22,11 +26,7 @@ use tokio::{
 use wire::recovery::{RecoveryRequest, ReportPart};
 
 use super::{failed, strangers, survey};
-use crate::{
-    cell::Cell,
-    dir::{quarantine, remove, write_json},
-    server::{Services, no_quorum},
-};
+use crate::server::{Services, no_quorum};
 
 /// Pause after a failed attempt.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);

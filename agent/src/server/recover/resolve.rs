@@ -7,22 +7,17 @@ use std::{
 };
 
 use agent_core::recovery::names;
-use placement::{
+use agent_member::{cell::Cell, journal::of_cell};
+use api::{documents::cell::recovery::Resolved, recovery::Resolution};
+use ledger::{CellGeneration, Command, Ledger, RecoveryStep};
+use model::{
+    error::Refusal,
     ids::{JobKey, NodeId, Uid},
-    ledger::{CellGeneration, Command, Ledger, RecoveryStep, Refusal},
-    view::NodeStatus,
 };
-use wire::{
-    documents::recovery::Resolved,
-    peer_request::PeerRequest,
-    recovery::{ReportPart, Resolution},
-};
+use placement::view::NodeStatus;
+use wire::{peer_request::PeerRequest, recovery::ReportPart};
 
-use crate::{
-    cell::Cell,
-    journal::of_cell,
-    server::{Context, Decided, Services, member, no_quorum},
-};
+use crate::server::{Context, Decided, Services, member, no_quorum};
 
 /// The timeout for pinging a node that was declared off.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);

@@ -3,16 +3,17 @@
 
 use std::{convert::Infallible, time::Duration};
 
+use agent_member::cell::Cell;
 use gossip::tls::is_recovered;
 use host::ticks::next_tick;
-use placement::ids::NodeId;
+use model::ids::NodeId;
 use tokio::{
     task::JoinSet,
     time::{sleep, sleep_until},
 };
 
 use super::survey;
-use crate::{cell::Cell, server::Services};
+use crate::server::Services;
 
 /// The maximum number of strangers to query at once.
 const MAX_ASKED: usize = 8;

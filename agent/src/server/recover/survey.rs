@@ -7,10 +7,12 @@ use std::{
 };
 
 use agent_core::recovery::{Survey, recovered_by};
-use placement::{
-    error::ErrorCode,
+use agent_member::{cell::Cell, peers::AskError};
+use host::sync::locked;
+use ledger::{CellGeneration, Ledger};
+use model::{
+    error::{ErrorCode, Refusal},
     ids::NodeId,
-    ledger::{CellGeneration, Ledger, Refusal},
 };
 use tokio::{
     sync::watch,
@@ -23,7 +25,7 @@ use wire::{
 };
 
 use super::resolve;
-use crate::{cell::Cell, peers::AskError, server::Services, sync::locked};
+use crate::server::Services;
 
 /// The response timeout for a node that membership considers alive.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);

@@ -2,12 +2,12 @@
 
 use std::io::Cursor;
 
-use placement::{
+use api::{Call, JobName, calls};
+use model::{
     error::ErrorCode,
     ids::{NodeId, RequestId},
 };
 use tokio::io::{AsyncWriteExt, duplex};
-use wire::{Call, JobName, calls};
 
 use super::*;
 

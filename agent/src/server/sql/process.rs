@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, os::unix::process::ExitStatusExt, process::Stdio};
 
-use placement::{error::ErrorCode, ledger::Refusal};
+use model::error::{ErrorCode, Refusal};
 use query::{
     child::SUBCOMMAND,
     message::{FromChild, LESS_HINT, NextPage, Start, out_of_memory},

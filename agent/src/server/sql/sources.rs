@@ -8,8 +8,10 @@ use std::{
     time::Duration,
 };
 
+use agent_member::peers::{AskError, Peers};
 use history::History;
-use placement::ids::NodeId;
+use host::sync::locked;
+use model::ids::NodeId;
 use query::{message::NextPage, tables::Table};
 use tokio::{task::JoinSet, time::timeout};
 use wire::{
@@ -18,11 +20,7 @@ use wire::{
     sql::{Page, PageRequest, Scan},
 };
 
-use crate::{
-    peers::{AskError, Peers},
-    server::{Services, past},
-    sync::locked,
-};
+use crate::server::{Services, past};
 
 /// The maximum number of files from which a scan fetches pages concurrently.
 const MAX_FETCHING: usize = 8;

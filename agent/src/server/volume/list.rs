@@ -1,7 +1,6 @@
 //! `covey volume ls`: combines the nodes' reports with the ledger's records for nodes that have not reported.
 
-use placement::ledger::{Ledger, Refusal, VolumeKey};
-use wire::{
+use api::{
     calls,
     documents::{
         List,
@@ -9,6 +8,8 @@ use wire::{
         volume::Volumes,
     },
 };
+use ledger::Ledger;
+use model::{error::Refusal, volume::VolumeKey};
 
 use crate::server::{Context, gather};
 

@@ -2,23 +2,21 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use placement::{
-    error::ErrorCode,
-    ids::NodeId,
-    ledger::{Command, Refusal, VolumeKey, VolumeStep},
-    view::NodeStatus,
-    volume_affinity::reported,
-};
-use tokio::time::{Instant, sleep};
-use wire::{
+use agent_member::journal::of_job;
+use api::{
     EventRecord,
     documents::volume::{VolumesForgotten, VolumesRenamed},
 };
-
-use crate::{
-    journal::of_job,
-    server::{Context, Decided},
+use ledger::{Command, VolumeStep};
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::NodeId,
+    volume::VolumeKey,
 };
+use placement::{view::NodeStatus, volume_affinity::reported};
+use tokio::time::{Instant, sleep};
+
+use crate::server::{Context, Decided};
 
 /// How long a node may take to report that it has deleted volumes.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);

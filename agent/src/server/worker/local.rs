@@ -3,25 +3,21 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use agent_core::doctor::workers::WITHOUT_FULL_NODE;
+use agent_core::explain::doctor::workers::WITHOUT_FULL_NODE;
+use agent_member::{cell::Cell, peers::AskError};
+use api::Call;
 use gossip::transport::Stream;
-use placement::{
-    error::ErrorCode,
-    ledger::{Ledger, Refusal},
-};
+use ledger::Ledger;
+use model::error::{ErrorCode, Refusal};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
-use wire::{Call, peer_request::PeerRequest, worker::WorkerRequest};
+use wire::{peer_request::PeerRequest, worker::WorkerRequest};
 
-use crate::{
-    cell::Cell,
-    peers::AskError,
-    server::{
-        Caller, Services,
-        encoded::Encoded,
-        gather, no_quorum,
-        read::{Read, Seen},
-    },
+use crate::server::{
+    Caller, Services,
+    encoded::Encoded,
+    gather, no_quorum,
+    read::{Read, Seen},
 };
 
 /// How long a leaving worker tries to reach a placer.
@@ -35,7 +31,7 @@ fn full_nodes(cell: &Cell) -> Vec<SocketAddr> {
 
 /// Returns the hint to show on a worker that cannot see any full node.
 pub(in crate::server) fn way_back(cell: &Cell) -> &'static str {
-    if cell.is_left_behind() { crate::join::MISSED_HINT } else { WITHOUT_FULL_NODE }
+    if cell.is_left_behind() { agent_member::join::MISSED_HINT } else { WITHOUT_FULL_NODE }
 }
 
 fn refusal(services: &Services) -> Refusal {

@@ -2,19 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use placement::{
-    ledger::{NewBounds, Refusal, Role},
-    resources::Resources,
-};
-use wire::{
-    audit::{AuditEntry, AuditFilter},
+use api::{
     calls,
     documents::{
         List, Single,
         cell::{Bounds, KnownToken, NewToken, QuotaChange, Quotas, Removed, Token, User},
     },
-    join::token_text,
+    observe::audit::{AuditEntry, AuditFilter},
 };
+use ledger::{NewBounds, Role};
+use model::{error::Refusal, resources::Resources};
+use wire::join::token_text;
 
 use crate::{
     error::invalid,
@@ -46,7 +44,7 @@ pub(super) fn routes() -> Vec<Route> {
             secret: Option<String>,
         ) -> NewToken, |c| new_token(c, secret, |hash| calls::CreateToken { hash, role, name, uses, ttl_ms }).await?),
         route!(POST "/v1/metrics/tokens", "Creates a token that may only read metrics", (
-            ttl_ms: u64 = placement::ledger::MAX_TOKEN_TTL_MS,
+            ttl_ms: u64 = ledger::MAX_TOKEN_TTL_MS,
             /// 32 random hex digits. Required with an Idempotency-Key, since the cell stores only the hash.
             secret: Option<String>,
         ) -> NewToken, |c| new_token(c, secret, |hash| calls::CreateMetricsToken { hash, ttl_ms }).await?),

@@ -1,10 +1,10 @@
 //! Alerts and task metrics. No route reveals a receiver's URL.
 
-use serde_json::{Map, Value};
-use wire::{
+use api::{
     calls,
-    monitoring::{Alerts, AlertsChanged, TaskMetrics},
+    observe::monitoring::{Alerts, AlertsChanged, TaskMetrics},
 };
+use serde_json::{Map, Value};
 
 use crate::route::{Route, route};
 

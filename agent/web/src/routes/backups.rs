@@ -1,13 +1,8 @@
 //! Backups of volumes, the store, and snapshots in it.
 
-use placement::{
-    job::backup::{BackupSchedule, DEFAULT_KEPT_BACKUPS},
-    ledger::SnapshotSchedule,
-};
-use serde_json::{Map, Value};
-use wire::{
+use api::{
     Secret,
-    backup::{FilesRequest, NewStore},
+    backups::{FilesRequest, NewStore},
     calls,
     documents::{
         List,
@@ -15,6 +10,9 @@ use wire::{
         volume::VolumeFiles,
     },
 };
+use ledger::SnapshotSchedule;
+use model::job::backup::{BackupSchedule, DEFAULT_KEPT_BACKUPS};
+use serde_json::{Map, Value};
 
 use crate::{
     error::invalid,

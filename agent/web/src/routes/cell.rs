@@ -2,34 +2,30 @@
 
 use std::collections::BTreeMap;
 
-use placement::{
-    job::Band,
-    ledger::{DomainSettings, HostNetwork, NodeLossSettings},
-    resources::Resources,
-};
-use wire::{
+use api::{
     EventRecord, EventsCall, MoreOf, Secret, WhatIfCall,
     calls::{self, WorkerChange},
     documents::{
         List, Single,
         backup::SnapshotPart,
-        cell::Cell,
+        cell::{Cell, freeze::FreezeChanged, recovery::Recovered, rotation::Rotation},
         doctor::Doctor,
-        freeze::FreezeChanged,
         image::{Image, ImageRemoved, ImagesPruned, RegistryLogin},
         node::{Drained, Labelled, Left, Node, Pruned, Removed, RoleChanged},
-        recovery::Recovered,
-        rotation::Rotation,
         usage::{Top, Usage},
         whatif::{More, WhatIf},
         why::Fit,
     },
+    observe::{
+        series::{PastUsage, Series, SeriesCall, Span, UsageSinceCall},
+        sql::{ExportPart, SqlAnswer, SqlCall, SqlCatalog},
+        usage::UsageBy,
+    },
     recovery::RecoverCall,
     rotation::{DEFAULT_GRACE_MS, RotateCall},
-    series::{PastUsage, Series, SeriesCall, Span, UsageSinceCall},
-    sql::{ExportPart, SqlAnswer, SqlCall, SqlCatalog},
-    usage::UsageBy,
 };
+use ledger::{DomainSettings, HostNetwork, NodeLossSettings};
+use model::{job::Band, resources::Resources};
 
 use crate::{
     input::{JobFile, JobText},
@@ -182,7 +178,7 @@ pub(super) fn changes() -> Vec<Route> {
             |c| calls::Recover { options: RecoverCall { dry_run: c.dry_run, off: off.unwrap_or_default(), new_authority } })
         .dry_run::<Recovered>(),
         route!(POST "/v1/recovery", "After a recovery: declares nodes off, or adopts or drops held changes",
-            (verb: wire::recovery::Resolution, names: Vec<String>, all: bool = false) -> wire::documents::recovery::Resolved,
+            (verb: api::recovery::Resolution, names: Vec<String>, all: bool = false) -> api::documents::cell::recovery::Resolved,
             |_| calls::Resolve { verb, names, all }),
         route!(POST "/v1/leave", "Drains and removes the node that receives the request", (deadline_ms: Option<u64>) -> Left,
             |_| calls::Leave { deadline_ms }),
@@ -193,7 +189,7 @@ pub(super) fn images() -> Vec<Route> {
     vec![
         route!(GET "/v1/images", "Lists images", () -> List<Image>, |_| calls::ListImages {}),
         route!(GET "/v1/images/ports", "The ports that an image exposes", (reference: String)
-            -> wire::documents::image::ImagePorts, |_| calls::InspectImage { reference }),
+            -> api::documents::image::ImagePorts, |_| calls::InspectImage { reference }),
         route!(DELETE "/v1/images", "Removes an image", (reference: String) -> ImageRemoved,
             |_| calls::RemoveImage { reference }),
         route!(POST "/v1/images/pull", "Fetches an image", (reference: String) -> List<Image>,

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use placement::ledger::{Refusal, UpdateVerb};
-use wire::{
+use api::{
     calls,
     documents::{
         List, Single,
@@ -15,8 +14,10 @@ use wire::{
         volume::{Volumes, VolumesRemoved, VolumesRenamed},
         why::{Why, WhyJob},
     },
-    selector::Selector,
+    jobs::selector::Selector,
 };
+use ledger::UpdateVerb;
+use model::error::Refusal;
 
 use crate::{
     answer::{Log, LogPart},
@@ -118,7 +119,7 @@ pub(super) fn changes() -> Vec<Route> {
         route!(POST "/v1/jobs/{owner}/{name}/stop-here", "Stops the copies on this node, without the placer", (
             /// Stops only the task with this index.
             index: Option<u32>,
-        ) -> wire::documents::change::StoppedHere, |c| calls::StopHere { job: c.job()?, index }),
+        ) -> api::documents::change::StoppedHere, |c| calls::StopHere { job: c.job()?, index }),
         route!(POST "/v1/jobs/{owner}/{name}/trigger", "Starts a run of a job with a schedule", () -> Changed,
             |c| calls::Trigger { job: c.job()? })
         .with_whatif(),

@@ -1,6 +1,6 @@
 //! Secrets. No route reveals a secret's value.
 
-use wire::{
+use api::{
     Secret, calls,
     documents::{
         List,

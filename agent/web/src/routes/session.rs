@@ -1,10 +1,10 @@
 //! The routes that the server handles without a call to the agent.
 
-use placement::{ids::Principal, ledger::Refusal};
+use api::http::KeysEnded;
+use model::{error::Refusal, ids::Principal};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
-use wire::http::KeysEnded;
 
 use crate::{
     backend::Client,

@@ -1,15 +1,7 @@
 //! The routes that submit or change the document of a job. Like the command line, they first read the job, and change it by
 //! compare-and-set.
 
-use placement::{
-    error::ErrorCode,
-    job::{Job, document::merge},
-    ledger::Refusal,
-};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Number, Value, json};
-use wire::{
+use api::{
     JobDocument, JobName, ReadVersion,
     calls::{self, RunJob},
     documents::{
@@ -18,6 +10,13 @@ use wire::{
         job::JobState,
     },
 };
+use model::{
+    error::{ErrorCode, Refusal},
+    job::{Job, document::merge},
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Number, Value, json};
 
 use crate::{
     input::JobFile,

@@ -1,11 +1,13 @@
 //! Routes for problems and for the summaries that the page shows.
 
-use placement::job::Band;
-use wire::{
+use api::{
     calls,
-    problems::Problems,
-    summary::{CellSummary, FoundJobs, JobFilter, JobOverview, NodeOverview},
+    observe::{
+        problems::Problems,
+        summary::{CellSummary, FoundJobs, JobFilter, JobOverview, NodeOverview},
+    },
 };
+use model::job::Band;
 
 use crate::route::{Route, route};
 

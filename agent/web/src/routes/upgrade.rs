@@ -1,6 +1,6 @@
 //! Upgrades of the agents. Only the command line starts one, since it sends the binary.
 
-use wire::{calls, documents::upgrade::Upgrade, upgrade::UpgradeCall};
+use api::{calls, documents::cell::upgrades::Upgrade, upgrades::UpgradeCall};
 
 use crate::route::{Route, route};
 

@@ -1,7 +1,7 @@
 //! Keys, other sites, and wrong requests.
 
+use api::http::NewKey;
 use serde_json::json;
-use wire::http::NewKey;
 
 use crate::support::{FULL, Site, ann};
 

@@ -1,8 +1,8 @@
 //! Sends a request to each operation of the OpenAPI file, and looks at the calls that arrive.
 
+use api::{MoreOf, WhatIfCall, calls};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
-use wire::{MoreOf, WhatIfCall, calls};
 
 use crate::support::{FULL, Site};
 

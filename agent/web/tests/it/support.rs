@@ -3,11 +3,16 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use api::{
+    Call, LogStream, Reply, Request,
+    calls::{self, ObserveCall, TasksCall},
+    http::NewKey,
+};
 use futures_util::{
     StreamExt,
     stream::{self, BoxStream},
 };
-use placement::ids::Principal;
+use model::ids::Principal;
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
@@ -15,11 +20,6 @@ use tokio::{
     sync::watch,
 };
 use web::{Backend, Caller, Keys, Server};
-use wire::{
-    Call, LogStream, Reply, Request,
-    calls::{self, ObserveCall, TasksCall},
-    http::NewKey,
-};
 
 pub(crate) const FULL: NewKey = NewKey { for_page: false, read_only: false, ttl_ms: 3_600_000 };
 

@@ -1,7 +1,7 @@
 //! The built-in functions `job`, `merge` and `arg`, plus `render` and `expect` for tests.
 
 use anyhow::{Context as _, anyhow, ensure};
-use placement::job::document::merge;
+use model::job::document::merge;
 use serde_json::{Map, Value as Json};
 use starlark::{
     environment::GlobalsBuilder,

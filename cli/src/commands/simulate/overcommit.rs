@@ -12,8 +12,8 @@ use serde_json::json;
 use crate::{
     args::simulate::Overcommit,
     failure::Failure,
+    files::trace::read,
     output::{self, Output},
-    trace::read,
 };
 
 pub(in crate::commands) fn overcommit(args: &Overcommit, out: &Output) -> Result<(), Failure> {

@@ -2,18 +2,15 @@
 
 use std::time::Instant;
 
-use placement::{
-    error::ErrorCode,
-    simulate::{compact, place},
-};
+use model::error::ErrorCode;
+use placement::simulate::{compact, place};
 use serde_json::json;
 
 use crate::{
     args::simulate::Placement,
-    cell_files,
     failure::Failure,
+    files::{cell_files, snapshot_file},
     output::{self, Output, Packing},
-    snapshot_file,
 };
 
 pub(in crate::commands) fn placement(args: &Placement, out: &Output) -> Result<(), Failure> {

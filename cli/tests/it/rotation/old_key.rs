@@ -7,10 +7,11 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use agent::{
+use agent_member::{
     dir::DataDir,
     identity::{Identity, IdentityHandle},
 };
+use api::{Call, PROTOCOL, Request, calls, rotation::RotateCall};
 use gossip::{
     client,
     join::request_join,
@@ -19,18 +20,14 @@ use gossip::{
     token::Token,
     transport::{Event, StreamKind, Transport},
 };
-use nix::sys::signal::Signal;
-use placement::{
+use ledger::Sealed;
+use model::{
     error::ErrorCode,
     ids::{CellId, Principal, RequestId},
-    ledger::Sealed,
 };
+use nix::sys::signal::Signal;
 use serde_json::json;
-use wire::{
-    Call, PROTOCOL, Request, calls,
-    join::{JoinCredentials, JoinResponse},
-    rotation::RotateCall,
-};
+use wire::join::{JoinCredentials, JoinResponse};
 
 use super::{NAMES, START_LONG, authority_of, findings, finish, restart, status, until_switched, user};
 use crate::{
@@ -52,7 +49,7 @@ fn opens_url(dir: &Path, authority: &CellId, stolen: &IdentityHandle) -> bool {
     let file = String::from_utf8_lossy(&fs::read(dir.join("n1/ledger.redb")).unwrap()).into_owned();
     let (_, rest) = file.split_once(&format!(r#""authority":"{}","text":""#, authority.0)).unwrap();
     let text = rest.split('"').next().unwrap().into();
-    agent::secrets::open(stolen, &Sealed { authority: stolen.identity().cell, text }).is_ok()
+    agent_member::secrets::open(stolen, &Sealed { authority: stolen.identity().cell, text }).is_ok()
 }
 
 /// Asks for a rotation as the admin `ops`, with a certificate of the old authority. Returns why it has failed.
@@ -118,9 +115,15 @@ async fn the_old_key_alone_is_worth_nothing_afterwards() {
     // Neither a user nor a holder of a new token believes him.
     let token = done(node.command(&["token"])).parse().unwrap();
     let victim = DataDir::open(&dir.join("victim")).unwrap();
-    let joined =
-        agent::join::join(&victim, std::slice::from_ref(&thiefs_address), &token, Some("n2"), None, |_| ())
-            .await;
+    let joined = agent_member::join::join(
+        &victim,
+        std::slice::from_ref(&thiefs_address),
+        &token,
+        Some("n2"),
+        None,
+        |_| (),
+    )
+    .await;
     assert!(joined.unwrap_err().to_string().contains("as the token says"));
     let asked = text(&admin.command(&["jobs", "--node", &thiefs_address]).output().unwrap());
     assert!(asked.contains("another authority than your login"), "{asked}");

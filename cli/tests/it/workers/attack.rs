@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
+use api::PROTOCOL;
 use gossip::{
     peer::Peer,
     tls::{Credentials, Key},
@@ -10,7 +11,7 @@ use gossip::{
 use serde_json::{Value, json};
 use tokio::{runtime::Runtime, sync::mpsc::Receiver, time::timeout};
 use wire::{
-    FromAgent, Hello, PROTOCOL,
+    FromAgent, Hello,
     peer_request::{ForwardedRequest, PeerRequest},
 };
 
@@ -222,7 +223,7 @@ fn requests(attacker: &Attacker, n1: &Node<'_>, public_key: &Value, layer: &str)
         ("KEY", public_key.clone()),
         ("LAYER", json!(layer)),
         ("RECIPIENT", json!(RECIPIENT)),
-        ("AUDIT", json!(wire::audit::AuditFilter::default())),
+        ("AUDIT", json!(api::observe::audit::AuditFilter::default())),
         ("SCAN", json!(wire::sql::Scan::default())),
     ];
     let text = values
@@ -278,7 +279,7 @@ fn streams(attacker: &Attacker, me: &Value) {
     let call = json!({"jobs": {"stop": {"job": {"name": "other"}}}});
     let as_root = json!({"to": "placer", "request": {"protocol": PROTOCOL, "principal": "root", "id": "1", "call": call}});
     serde_json::from_value::<ForwardedRequest>(as_root.clone()).unwrap();
-    let hello = json!({"protocol": PROTOCOL, "placer": me, "activation": placement::ids::Activation { cell: 1, index: 999_999 }, "nonce": 1});
+    let hello = json!({"protocol": PROTOCOL, "placer": me, "activation": model::ids::Activation { cell: 1, index: 999_999 }, "nonce": 1});
     for kind in (0..=u8::MAX).filter_map(StreamKind::from_repr) {
         let message = match kind {
             StreamKind::Session => &hello,

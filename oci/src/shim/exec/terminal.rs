@@ -1,14 +1,18 @@
 //! Opens a terminal in the container's own devpts, so that its name (`/dev/pts/N`) is valid there.
 
-use std::fs::File;
-use std::io;
-use std::os::fd::{AsRawFd as _, OwnedFd};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::{
+    fs::File,
+    io,
+    os::{
+        fd::{AsRawFd as _, OwnedFd},
+        unix::fs::{MetadataExt as _, OpenOptionsExt as _},
+    },
+};
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use oci_image::os::{done, owned};
 
 use crate::exec::{WindowSize, resize};
-use crate::os::{done, owned};
 
 /// Opens a new terminal and returns its master and slave. Must be called inside the container.
 pub(super) fn open(size: WindowSize) -> io::Result<(OwnedFd, OwnedFd)> {

@@ -2,20 +2,21 @@
 //! restic copies the same files under the same load, although its result is not consistent. The time for
 //! `restic init` is not counted, whereas covey's first backup includes that work.
 
-use std::fs;
-use std::path::Path;
-use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::{
+    fs,
+    path::Path,
+    process::{Command, Stdio},
+    time::Duration,
+};
 
-use test_vms::jobs::items;
-use test_vms::process::KillOnDrop;
-use test_vms::servers::postgres_image;
-use test_vms::{Error, Result, scratch};
+use test_vms::{Error, Result, jobs::items, process::KillOnDrop, programs::servers::postgres_image, scratch};
 
 use super::{Cell, lab_config, timed, wait};
-use crate::peers::{output, unavailable};
-use crate::report::{Row, Unit};
-use crate::samples::{Paired, Samples};
+use crate::{
+    peers::{output, unavailable},
+    report::{Row, Unit},
+    samples::{Paired, Samples},
+};
 
 const MAX_RATIO: f64 = 1.2;
 const MAX_PAUSE_MS: f64 = 1000.0;

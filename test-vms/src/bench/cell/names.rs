@@ -1,21 +1,28 @@
 //! Measures what service discovery costs a node: the CPU time per connection, and the memory of the DNS
 //! responder.
 
-use std::io::{self, Read as _};
-use std::net::{Shutdown, SocketAddr, TcpStream};
-use std::time::Duration;
+use std::{
+    io::{self, Read as _},
+    net::{Shutdown, SocketAddr, TcpStream},
+    time::Duration,
+};
 
 use nix::time::ClockId;
 use serde_json::Value;
-use test_vms::jobs::{local_address, server_job};
-use test_vms::threads::in_network;
-use test_vms::usage::{private_mib, process_cpu};
-use test_vms::{Error, Result, domains};
+use test_vms::{
+    Error, Result,
+    jobs::{local_address, server_job},
+    programs::domains,
+    threads::in_network,
+    usage::{private_mib, process_cpu},
+};
 
 use super::{Cell, wait};
-use crate::peers::output;
-use crate::report::{Row, Unit};
-use crate::samples::Paired;
+use crate::{
+    peers::output,
+    report::{Row, Unit},
+    samples::Paired,
+};
 
 const MAX_RATIO: f64 = 1.3;
 const MAX_RESPONDER_MIB: f64 = 2.0;

@@ -9,9 +9,11 @@ use test_vms::{
     image::{ImageBuilder, ImageLayout},
     jobs::items,
     lab,
-    packages::{base, layer},
+    programs::{
+        packages::{base, layer},
+        servers::{mariadb_image, postgres_image, prometheus_image, redis_image, write, write_script},
+    },
     scratch,
-    servers::{mariadb_image, postgres_image, prometheus_image, redis_image, write, write_script},
 };
 
 use crate::scenarios::fixture::Cell;

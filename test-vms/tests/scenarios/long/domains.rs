@@ -1,14 +1,18 @@
 //! A domain in a cell: what updates of its job and the power loss of a public node cost its clients.
 
-use std::net::SocketAddr;
-use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{scope, sleep};
-use std::time::{Duration, Instant};
+use std::{
+    net::SocketAddr,
+    ops::Range,
+    sync::atomic::{AtomicBool, Ordering},
+    thread::{scope, sleep},
+    time::{Duration, Instant},
+};
 
-use test_vms::domains::{ACME_HOST, Pebble, address, load_caddy};
-use test_vms::https::{Client, Stream, request};
-use test_vms::threads::{in_background, in_network, joined};
+use test_vms::{
+    https::{Client, Stream, request},
+    programs::domains::{ACME_HOST, Pebble, address, load_caddy},
+    threads::{in_background, in_network, joined},
+};
 
 use super::{assert_rate, rounds};
 use crate::scenarios::fixture::Cell;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 use test_vms::{
     image::ImageBuilder,
-    packages::{base, layer},
+    programs::packages::{base, layer},
 };
 
 use super::load;

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use test_vms::servers::postgres_image;
+use test_vms::programs::servers::postgres_image;
 
 use super::{load, wait_reported};
 use crate::scenarios::fixture::Cell;

@@ -1,7 +1,8 @@
 #![allow(clippy::unwrap_used)]
 
+use model::ids::{Generation, TaskKey, Uid};
+
 use super::*;
-use placement::ids::{Generation, TaskKey, Uid};
 
 const MIB: u64 = 1 << 20;
 

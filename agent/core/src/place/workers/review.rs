@@ -1,13 +1,16 @@
 //! Keeps the ledger's records of workers up to date: pins their capacity, and withdraws tasks that have ended
 //! (PROTOCOL 276).
 
-use placement::{
+use ledger::{Command, Entrusted, EntrustedTask, Worker, WorkerStep};
+use model::{
+    error::Refusal,
     ids::{Generation, NodeId, TaskKey},
     image::ARCH,
-    intent::Verdict,
-    ledger::{Command, Entrusted, EntrustedTask, Refusal, Worker, WorkerStep},
     resources::CPU,
     time::Now,
+};
+use placement::{
+    intent::Verdict,
     view::{NodeStatus, NodeView},
 };
 

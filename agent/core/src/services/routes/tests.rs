@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used)]
-use placement::ids::{Generation, Version};
+
+use model::ids::{Generation, Version};
 
 use super::*;
 use crate::services::ServiceList;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use agent_core::{event::RunId, node::NodeCore};
-use placement::{
+use model::{
     ids::{Generation, TaskKey},
     node::NodeInfo,
     task::{Report, State},

@@ -6,7 +6,7 @@ use agent_core::{
     event::{ContainerExit, Event, Fault, FoundRun, RunEvent, RunId},
     record::TaskRecord,
 };
-use placement::{ids::JobKey, job::Check, resources::Resources, task::Cause};
+use model::{ids::JobKey, job::Check, resources::Resources, task::Cause};
 
 use super::world::World;
 

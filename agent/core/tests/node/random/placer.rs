@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use placement::{
+use api::PROTOCOL;
+use model::{
     ids::{Activation, Generation, NodeId, TaskKey, Uid, Version},
     job::{Health, Kind, Probe},
     resources::CPU,
     task::{Report, State, TaskSpec},
 };
-use wire::{AgentReport, FromAgent, Hello, Offer, PROTOCOL, PlacerCommand, SessionId, ToAgent};
+use wire::{AgentReport, FromAgent, Hello, Offer, PlacerCommand, SessionId, ToAgent};
 
 use super::dice::Dice;
 use crate::node::spec::spec;

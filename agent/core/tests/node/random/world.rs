@@ -7,7 +7,7 @@ use agent_core::{
     node::{NodeConfig, NodeCore},
     record::TaskRecord,
 };
-use placement::{
+use model::{
     ids::{JobKey, TaskKey},
     job::Kind,
     task::State,

@@ -2,10 +2,10 @@
 
 use std::env;
 
-use placement::{
+use ledger::{Command, Expect};
+use model::{
     ids::{JobKey, NodeId},
     job::Kind,
-    ledger::{Command, Expect},
     obstacle::Infeasible,
     resources::Resources,
 };

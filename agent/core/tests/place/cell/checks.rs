@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use agent_core::event::RunId;
-use placement::{
+use ledger::Ledger;
+use model::{
     ids::{Generation, JobKey, NodeId, TaskKey},
-    ledger::Ledger,
     resources::Resources,
-    view::View,
 };
+use placement::view::View;
 use wire::PlacerCommand;
 
 use super::node::Node;

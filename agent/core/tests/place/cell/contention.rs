@@ -6,10 +6,10 @@ mod rules;
 
 use std::{collections::BTreeMap, env, panic::catch_unwind};
 
-use placement::{
+use ledger::{Command, Expect};
+use model::{
     ids::{JobKey, NodeId},
     job::Band,
-    ledger::{Command, Expect},
     resources::Resources,
 };
 use serde_json::json;

@@ -10,14 +10,15 @@ use agent_core::{
     node::{NodeConfig, NodeCore},
     record::TaskRecord,
 };
-use placement::{
+use api::PROTOCOL;
+use model::{
     ids::{Activation, JobKey, NodeId, TaskKey},
     job::Kind,
     node::NodeInfo,
     resources::Resources,
     time::Now,
 };
-use wire::{FromAgent, Hello, PROTOCOL, PlacerCommand, SessionId, ToAgent, Welcome};
+use wire::{FromAgent, Hello, PlacerCommand, SessionId, ToAgent, Welcome};
 
 use crate::node::random::dice::Dice;
 
@@ -191,7 +192,7 @@ impl Node {
     pub(crate) fn resize(&self, small: bool) -> Event {
         let mut capacity = self.config.node.capacity.clone();
         if small {
-            capacity.set(placement::resources::CPU, 800);
+            capacity.set(model::resources::CPU, 800);
         }
         Event::CapacityChanged(capacity)
     }

@@ -1,7 +1,7 @@
 //! The end of a run: the cell comes to rest, and is as users asked for.
 
 use agent_core::place::{PlacerEvent, RolloutStatus};
-use placement::ids::{JobKey, NodeId};
+use model::ids::{JobKey, NodeId};
 
 use super::Cell;
 
@@ -56,7 +56,7 @@ impl Cell {
                 .collect();
             let wanted: Vec<u32> = record.desired_indexes().collect();
             for index in &wanted {
-                let key = placement::ids::TaskKey { uid: record.uid, index: *index };
+                let key = model::ids::TaskKey { uid: record.uid, index: *index };
                 let copies = runs.iter().filter(|(_, i)| i == index).count();
                 let waits = plan.pending.get(&key).is_some_and(|p| !p.obstacles.is_empty());
                 assert_eq!(copies, usize::from(!waits), "{name}/{index} runs {copies} times, waits: {waits}");

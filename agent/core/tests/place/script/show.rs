@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use placement::{ids::NodeId, resources::CPU};
+use model::{ids::NodeId, resources::CPU};
 use wire::{PlacerCommand, ToAgent, service::ServiceChanges};
 
 use super::Script;
@@ -109,14 +109,14 @@ impl Script {
     }
 }
 
-pub(super) fn lease_changes(changes: &placement::ledger::LeaseChanges) -> String {
+pub(super) fn lease_changes(changes: &ledger::LeaseChanges) -> String {
     let ended =
         changes.ended.iter().map(|lease| format!("the lease of {} has ended", lease.holder.generation));
     let granted = changes.granted.iter().map(|holder| format!("a lease for {}", holder.generation));
     format!("propose: {}", ended.chain(granted).collect::<Vec<_>>().join(", "))
 }
 
-fn word(state: placement::task::State) -> String {
+fn word(state: model::task::State) -> String {
     serde_json::to_value(state).unwrap().as_str().unwrap().to_string()
 }
 

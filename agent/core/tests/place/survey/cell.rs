@@ -7,19 +7,20 @@ use std::{
 };
 
 use agent_core::{
-    api::Seen,
+    explain::{
+        documents::Seen,
+        summary::{MayRead, Survey},
+    },
     place::{PlacerAction, PlacerCore, PlacerEvent},
-    summary::{MayRead, Survey},
 };
-use placement::{
+use api::observe::{problems::Problem, summary::JobOverview};
+use ledger::{Answer, Command, Entry, Expect, Ledger};
+use model::{
     ids::{CellId, JobKey, NodeId, TaskKey},
-    ledger::{Answer, Command, Entry, Expect, Ledger},
     time::Now,
 };
 use serde_json::{Value, json};
-use wire::{
-    AgentReport, Delta, FromAgent, PlacerCommand, SessionId, problems::Problem, summary::JobOverview,
-};
+use wire::{AgentReport, Delta, FromAgent, PlacerCommand, SessionId};
 
 use crate::place::models::NodeModel;
 
@@ -113,7 +114,7 @@ impl Cell {
     /// The nodes end all tasks, as at the end of a lease, and tell no placer.
     pub(super) fn fail_unreported(&mut self) {
         let tasks = self.nodes.iter_mut().flat_map(|(model, _)| model.tasks.values_mut());
-        tasks.for_each(|task| task.state = placement::task::State::Failed);
+        tasks.for_each(|task| task.state = model::task::State::Failed);
     }
 
     pub(super) fn kill(&mut self, nodes: Range<u64>) {

@@ -1,6 +1,7 @@
 //! Schedules, system jobs and allocs.
 
-use placement::{ids::NodeId, ledger::Command};
+use ledger::Command;
+use model::ids::NodeId;
 use serde_json::json;
 
 use super::cell::{ALL, Cell};

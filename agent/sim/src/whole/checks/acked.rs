@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use placement::ledger::{Answer, Ledger, RequestStamp};
+use ledger::{Answer, Ledger, RequestStamp};
 
 use super::CheckResult;
 

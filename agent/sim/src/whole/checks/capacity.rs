@@ -1,7 +1,7 @@
 //! No node exceeds its capacity (PROTOCOL 20). Prod tasks and the others are counted separately, by their
 //! limits: prod may displace the others, and there is no measured usage here.
 
-use placement::{ids::NodeId, resources::Resources};
+use model::{ids::NodeId, resources::Resources};
 
 use super::{super::machine::Machine, CheckResult};
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use agent_core::event::RunId;
-use placement::ids::{Activation, Generation, JobKey, NodeId};
+use model::ids::{Activation, Generation, JobKey, NodeId};
 
 use super::{super::machine::Machine, CheckResult};
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use placement::{
+use model::{
     ids::{Activation, Generation, TaskKey},
     task::{Report, State},
 };

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use agent_core::event::RunId;
-use placement::{
+use model::{
     ids::{Generation, NodeId, TaskKey},
     task::{Cause, Report},
 };

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use agent_core::event::RunId;
-use placement::ids::{Generation, NodeId, TaskKey};
+use model::ids::{Generation, NodeId, TaskKey};
 
 use super::CheckResult;
 

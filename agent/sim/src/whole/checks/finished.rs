@@ -3,10 +3,8 @@
 use std::collections::BTreeSet;
 
 use agent_core::event::RunId;
-use placement::{
-    ids::{NodeId, TaskKey},
-    ledger::Ledger,
-};
+use ledger::Ledger;
+use model::ids::{NodeId, TaskKey};
 
 use super::CheckResult;
 

@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use agent_core::event::RunId;
-use placement::{
+use model::{
     change::Change,
     ids::{JobKey, NodeId, Uid, Version},
-    intent::{DesiredJob, Intent, Verdict},
     job::update::Stage,
     task::Report,
 };
+use placement::intent::{DesiredJob, Intent, Verdict};
 
 use super::{super::machine::Machine, CheckResult};
 

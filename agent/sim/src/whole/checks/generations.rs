@@ -3,10 +3,8 @@
 use std::collections::BTreeMap;
 
 use agent_core::event::StoreChange;
-use placement::{
-    ids::{Generation, NodeId, TaskKey},
-    ledger::Ledger,
-};
+use ledger::Ledger;
+use model::ids::{Generation, NodeId, TaskKey};
 use wire::Offer;
 
 use super::CheckResult;

@@ -4,12 +4,9 @@
 use std::collections::BTreeMap;
 
 use agent_core::event::RunId;
-use placement::{
-    change::Change,
-    ids::NodeId,
-    intent::DesiredJob,
-    ledger::{Ledger, UpdateState},
-};
+use ledger::{Ledger, UpdateState};
+use model::{change::Change, ids::NodeId};
+use placement::intent::DesiredJob;
 
 use super::{
     super::{

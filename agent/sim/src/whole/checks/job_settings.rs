@@ -1,7 +1,7 @@
 //! A job's settings, such as its count, keep the values that users last submitted. No update changes them
 //! (PROTOCOL 64).
 
-use placement::ledger::{Command, Entry, Ledger};
+use ledger::{Command, Entry, Ledger};
 
 use super::CheckResult;
 use crate::whole::history::previous_record;

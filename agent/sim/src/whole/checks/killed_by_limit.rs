@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use placement::{ids::TaskKey, intent::Intent};
+use model::ids::TaskKey;
+use placement::intent::Intent;
 
 use super::CheckResult;
 

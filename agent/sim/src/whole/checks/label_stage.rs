@@ -3,13 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use placement::{
+use ledger::Ledger;
+use model::{
     change::Change,
     ids::{NodeId, Uid},
-    intent::{Intent, Verdict},
     job::update::Stage,
-    ledger::Ledger,
 };
+use placement::intent::{Intent, Verdict};
 
 use super::{super::machine::Machine, CheckResult};
 use crate::whole::history::previous_record;

@@ -3,10 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use placement::{
-    ids::Uid,
-    ledger::{Command, Entry, Ledger, UpdateStep, UpdateVerb},
-};
+use ledger::{Command, Entry, Ledger, UpdateStep, UpdateVerb};
+use model::ids::Uid;
 
 use super::CheckResult;
 use crate::whole::history::previous_record;

@@ -1,6 +1,6 @@
 //! Only the newest placer sends commands (PROTOCOL 3, 6).
 
-use placement::ids::{Activation, NodeId};
+use model::ids::{Activation, NodeId};
 
 use super::CheckResult;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use placement::ids::{Activation, NodeId};
+use model::ids::{Activation, NodeId};
 
 use super::CheckResult;
 

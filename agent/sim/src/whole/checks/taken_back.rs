@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use placement::{
-    ids::Uid,
-    ledger::{Command, Entry, Ledger},
-};
+use ledger::{Command, Entry, Ledger};
+use model::ids::Uid;
 use serde_json::Value;
 
 use super::CheckResult;

@@ -1,10 +1,8 @@
 //! Jobs that were updated together are rolled back together if one of them starts `after` the other (PROTOCOL
 //! 70).
 
-use placement::{
-    ids::JobKey,
-    ledger::{JobRecord, Ledger, Update, UpdateState},
-};
+use ledger::{JobRecord, Ledger, Update, UpdateState};
+use model::ids::JobKey;
 
 use super::CheckResult;
 

@@ -1,7 +1,9 @@
 //! No update lasts forever: some time after the last fault, it is complete, rolled back, or waiting for a
 //! user (PROTOCOL 68).
 
-use placement::{intent::DesiredJob, job::update::Stage, ledger::UpdateState};
+use ledger::UpdateState;
+use model::job::update::Stage;
+use placement::intent::DesiredJob;
 
 use super::CheckResult;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use agent_core::event::RunId;
-use placement::ids::{JobKey, NodeId};
+use model::ids::{JobKey, NodeId};
 
 use super::super::machine::Machine;
 

@@ -2,20 +2,22 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use api::{
+    calls,
+    documents::node::{Node, NodeState},
+};
 use host::clock;
-use placement::{
-    error::ErrorCode,
+use ledger::{Answer, Command, Entry, JobRecord, Ledger};
+use model::{
+    error::{ErrorCode, Refusal},
     ids::{JobKey, NodeId, Principal},
     job::Job,
-    ledger::{Answer, Command, Entry, JobRecord, Ledger, Refusal},
     obstacle::{format_amount, resource_name},
     preemption::may_preempt,
     resources::Resources,
 };
 use wire::{
-    backup::Step,
-    calls,
-    documents::node::{Node, NodeState},
+    backups::Step,
     peer_request::{NodeSnapshot, PeerRequest, PeerResponse},
 };
 

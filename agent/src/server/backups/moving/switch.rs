@@ -8,27 +8,27 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use placement::{
-    error::ErrorCode,
+use agent_member::journal::of_job;
+use api::{EventRecord, JobName, calls};
+use ledger::JobRecord;
+use model::{
+    error::{ErrorCode, Refusal},
     ids::{Generation, JobKey, NodeId, Principal, Uid},
-    ledger::{JobRecord, Refusal, VolumeKey},
+    volume::VolumeKey,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
-use wire::{EventRecord, JobName, backup::Step, calls, peer_request::VolumeSelector};
+use wire::{backups::Step, peer_request::VolumeSelector};
 
 use super::{check::Task, on_behalf};
-use crate::{
-    journal::of_job,
-    server::{
-        Services,
-        backups::{
-            Claim, Index,
-            step::{self, is_in_use},
-            volumes::{REPORT_TIMEOUT, STOP_MARGIN, holders, next_generation, poll_until, query_in_use},
-        },
-        blocking, change, failed, no_quorum, volume,
+use crate::server::{
+    Services,
+    backups::{
+        Claim, Index,
+        step::{self, is_in_use},
+        volumes::{REPORT_TIMEOUT, STOP_MARGIN, holders, next_generation, poll_until, query_in_use},
     },
+    blocking, change, failed, no_quorum, volume,
 };
 
 /// How long the target may take to accept the task.

@@ -2,14 +2,15 @@
 
 use std::{future::pending, path::Path, process::Stdio, sync::Arc, time::Duration};
 
+use agent_images::own_manifest;
+use api::backups::Upload;
 use backup::transfer::{COPY_DIR, Flushed, Pass, RECEIVE_SUBCOMMAND, SEND_SUBCOMMAND};
 use gossip::{frame, transport::Stream};
-use oci::{cgroup::Placement, container::delete_tree};
-use placement::{
-    error::ErrorCode,
+use model::{
+    error::{ErrorCode, Refusal},
     ids::{Generation, NodeId},
-    ledger::Refusal,
 };
+use oci::{cgroup::Placement, container::delete_tree};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     process::{Child, ChildStdin, ChildStdout},
@@ -17,23 +18,20 @@ use tokio::{
     time::{sleep, timeout},
 };
 use wire::{
-    backup::{BackupRequest, BackupResponse, CopySummary, Upload},
+    backups::{BackupRequest, BackupResponse, CopySummary},
     peer_request::{PeerRequest, PeerResponse},
 };
 
 use super::check;
-use crate::{
-    images::own_manifest,
-    server::{
-        Services,
-        backups::{
-            Cancel, Index, SILENCE_TIMEOUT, WORKING_INTERVAL, detached, process,
-            step::{self, empty_dir, is_in_use},
-            unexpected,
-        },
-        blocking, failed,
-        request_limits::Turn,
+use crate::server::{
+    Services,
+    backups::{
+        Cancel, Index, SILENCE_TIMEOUT, WORKING_INTERVAL, detached, process,
+        step::{self, empty_dir, is_in_use},
+        unexpected,
     },
+    blocking, failed,
+    request_limits::Turn,
 };
 
 const CHUNK_BYTES: usize = 256 << 10;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use agent_core::event::RunId;
-use placement::{
+use ledger::Ledger;
+use model::{
     ids::{Generation, JobKey, NodeId, TaskKey},
-    ledger::Ledger,
     resources::{CPU, Resources},
     task::{Report, State},
 };

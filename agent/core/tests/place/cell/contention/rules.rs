@@ -1,14 +1,14 @@
 //! Leaves rules out, to prove that the checks notice. The cores stay as they are: jobs and messages are changed on their way.
 
 use agent_core::event::Event;
-use placement::{
+use ledger::Ledger;
+use model::{
     ids::{Generation, JobKey, TaskKey},
     job::Band,
-    ledger::Ledger,
     preemption::Victim,
     task::Report,
-    view::View,
 };
+use placement::view::View;
 use wire::{AgentReport, FromAgent, PlacerCommand, SessionId, ToAgent};
 
 use super::{

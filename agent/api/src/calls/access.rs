@@ -1,0 +1,189 @@
+//! Calls about users, tokens, quotas, HTTP keys and the audit log.
+
+use std::collections::BTreeSet;
+
+use ledger::{NewBounds, Role, access::grants::MAX_RIGHTS};
+use model::{ids::Principal, job::Band, resources::Resources};
+
+use super::{
+    declaration::calls,
+    route::{Change, Direct, Read, Stream},
+};
+use crate::{
+    access::{Audited, Need, Verb},
+    bounds::{Bounded, Checked, MAX_HASH, MAX_NAME, MAX_RIGHT, Texts, fixed_size},
+    documents::{
+        List, Single,
+        cell::{Bounds, KnownToken, QuotaChange, Quotas, Removed, Token, User},
+    },
+    http::{KeysEnded, Link, NewKey},
+    observe::audit::{AuditEntry, AuditFilter},
+};
+
+calls! {
+    /// Calls about users, tokens, quotas, HTTP keys and the audit log.
+    pub enum AccessCall;
+
+    /// Lists the users and admins who have logged in.
+    pub struct ListUsers {} -> List<User> {
+        route: Read,
+        verb: Verb::new("user ls", Need::Login, Audited::IfDenied),
+    }
+
+    /// Grants and revokes rights of a user.
+    pub struct Grant {
+        principal: Principal [MAX_NAME],
+        #[serde(default)]
+        give: BTreeSet<String> [Texts { count: MAX_RIGHTS, bytes: MAX_RIGHT }],
+        #[serde(default)]
+        take: BTreeSet<String> [Texts { count: MAX_RIGHTS, bytes: MAX_RIGHT }],
+    } -> User {
+        route: Change,
+        verb: Verb::new("grant", Need::Admin, Audited::AtEnd),
+        action: |call, action| {
+            action.with(&call.principal.0).each("", &call.give).each("--revoke ", &call.take)
+        },
+        events: ["granted"],
+    }
+
+    /// Ends a user's access.
+    pub struct RemoveUser {
+        principal: Principal [MAX_NAME],
+        /// Ends only the login whose id has this prefix.
+        login: Option<String> [MAX_NAME],
+    } -> Removed {
+        route: Change,
+        verb: Verb::new("user rm", Need::Admin, Audited::AtEnd),
+        action: |call, action| action.with(&call.principal.0).each("--login ", &call.login),
+        events: ["user_removed"],
+    }
+
+    /// Lists the tokens, without their secrets.
+    pub struct ListTokens {} -> List<KnownToken> {
+        route: Read,
+        verb: Verb::new("token ls", Need::Admin, Audited::IfDenied),
+    }
+
+    /// Creates a token for nodes, or for a user or an admin. The client generates the secret and sends only its hash, so a
+    /// repeated request creates just one token.
+    pub struct CreateToken {
+        /// The `gossip::token::Token::hash` of the secret.
+        hash: String [MAX_HASH],
+        role: Role,
+        name: Option<String> [MAX_NAME],
+        uses: u32,
+        ttl_ms: u64,
+    } -> Token {
+        route: Change,
+        verb: Verb::new("token", Need::Admin, Audited::AtEnd),
+        action: |call, action| {
+            let CreateToken { hash, role, name, uses, .. } = call;
+            action.with(format_args!("{hash:.12} --role {role} --uses {uses}")).each("--name ", name)
+        },
+        events: ["token_made"],
+    }
+
+    /// Creates a token that may only read metrics.
+    pub struct CreateMetricsToken {
+        /// The `gossip::token::Token::hash` of the secret.
+        hash: String [MAX_HASH],
+        ttl_ms: u64,
+    } -> Token {
+        route: Change,
+        verb: CreateToken::VERB,
+        action: |call, action| action.with(format_args!("{:.12} --metrics", call.hash)),
+        events: ["token_made"],
+    }
+
+    /// Revokes a token.
+    pub struct RemoveToken {
+        /// A prefix of the token's hash.
+        id: String [MAX_NAME],
+    } -> Removed {
+        route: Change,
+        verb: Verb::new("token rm", Need::Admin, Audited::AtEnd),
+        action: |call, action| action.with(&call.id),
+        events: ["token_removed"],
+    }
+
+    /// Lists the quotas and bounds of all owners.
+    pub struct ListQuotas {} -> Single<Quotas> {
+        route: Read,
+        verb: Verb::new("quota ls", Need::Login, Audited::IfDenied),
+    }
+
+    /// Sets how much an owner's tasks may request in a band.
+    pub struct SetQuota {
+        owner: String [MAX_NAME],
+        band: Band,
+        limits: Resources [MAX_RIGHTS],
+        until_ms: Option<u64>,
+        force: bool,
+    } -> QuotaChange {
+        route: Change,
+        verb: Verb::new("quota set", Need::Admin, Audited::AtEnd),
+        action: |call, action| {
+            let action = action.with(&call.owner).with(call.band).fields(&call.limits);
+            action.each("until_ms=", call.until_ms).flag("--force", call.force)
+        },
+        events: ["quota_set"],
+    }
+
+    /// Removes an owner's quota in a band.
+    pub struct RemoveQuota {
+        owner: String [MAX_NAME],
+        band: Band,
+    } -> QuotaChange {
+        route: Change,
+        verb: Verb::new("quota rm", Need::Admin, Audited::AtEnd),
+        action: |call, action| action.with(&call.owner).with(call.band),
+        events: ["quota_set"],
+    }
+
+    /// Changes how much of the ledger an owner may use.
+    pub struct SetBounds {
+        owner: String [MAX_NAME],
+        bounds: NewBounds,
+    } -> Bounds {
+        route: Change,
+        verb: Verb::new("quota bounds", Need::Admin, Audited::AtEnd),
+        action: |call, action| action.with(&call.owner).fields(call.bounds),
+    }
+
+    /// Creates a key for the HTTPS port of the receiving node.
+    pub struct CreateHttpKey {
+        #[serde(flatten)]
+        options: NewKey,
+    } -> Link {
+        route: Direct,
+        verb: Verb::new("ui --on-node", Need::Login, Audited::AtEnd).not_for_tasks(),
+        action: |call, action| action.fields(call.options),
+    }
+
+    /// Revokes the caller's keys on the receiving node.
+    pub struct EndHttpKeys {} -> KeysEnded {
+        route: Direct,
+        verb: Verb::new("ui --end", Need::Login, Audited::AtEnd).not_for_tasks(),
+        on_removed_node: true,
+    }
+
+    /// Reads the audit log, oldest entry first.
+    pub struct ReadAudit {
+        filter: AuditFilter,
+        /// Streams each entry as an item instead.
+        follow: bool,
+    } -> List<AuditEntry> {
+        route: Stream<AuditEntry>,
+        verb: Verb::new("audit", Need::Admin, Audited::IfDenied),
+        on_removed_node: true,
+    }
+}
+
+impl Bounded for AuditFilter {
+    fn check(&self, _: &str, (): ()) -> Checked {
+        let AuditFilter { user, since_ms: _, until_ms: _, limit: _ } = self;
+        user.check("user", MAX_NAME)
+    }
+}
+
+fixed_size!(Band, NewBounds, NewKey, Role);

@@ -1,0 +1,187 @@
+//! Calls about backups of volumes, snapshots of the cell, and the store that holds both.
+
+use ledger::{RestorePart, SnapshotSchedule};
+
+use super::{
+    declaration::calls,
+    route::{Change, Direct, Stream},
+};
+use crate::{
+    JobName,
+    access::{Audited, Need, Verb},
+    backups::NewStore,
+    bounds::{
+        Bounded, Checked, MAX_HASH, MAX_JOBS, MAX_NAME, MAX_PASSWORD, MAX_URL, MAX_USER, items, job_document,
+    },
+    documents::{
+        List,
+        backup::{Backup, PartRestored, SnapshotPart, Store, VolumesCopied},
+    },
+};
+
+/// Large enough for a post-quantum age key, which has 2,000 characters.
+const MAX_KEY: usize = 4096;
+
+calls! {
+    /// Calls about backups of volumes, snapshots of the cell, and the store that holds both.
+    pub enum BackupsCall;
+
+    /// Lists the backups of a task, newest first.
+    pub struct ListBackups {
+        job: JobName,
+        index: u32,
+    } -> List<Backup> {
+        route: Direct,
+        verb: Verb::new("volume backups", Need::Read, Audited::IfDenied),
+        action: |call, action| action.on(&call.job, Some(call.index)),
+    }
+
+    /// Backs up the volumes of a task.
+    pub struct BackUpVolumes {
+        job: JobName,
+        index: u32,
+    } -> VolumesCopied {
+        route: Direct,
+        verb: Verb::new("volume backup", Need::Change, Audited::AtStart),
+        action: |call, action| action.entering(&call.job, call.index),
+    }
+
+    /// Restores the volumes of a stopped task.
+    pub struct RestoreVolumes {
+        job: JobName,
+        index: u32,
+        /// A prefix of the id. Defaults to the newest.
+        backup: Option<String> [MAX_HASH],
+        /// Defaults to the node that has the volumes, or else to the receiving node.
+        on: Option<String> [MAX_NAME],
+        /// Overwrites existing volumes.
+        replace: bool,
+    } -> VolumesCopied {
+        route: Direct,
+        verb: Verb::new("volume restore", Need::Change, Audited::AtStart),
+        action: |call, action| {
+            let action = action.entering(&call.job, call.index);
+            action.each("", &call.backup).each("--on ", &call.on).flag("--replace", call.replace)
+        },
+    }
+
+    /// Streams a file with the jobs, settings and rights of the cell.
+    pub struct SaveSnapshot {} -> SnapshotPart {
+        route: Stream<SnapshotPart>,
+        verb: Verb::new("snapshot save", Need::Admin, Audited::AtStart),
+    }
+
+    /// Streams a snapshot that also contains the encrypted secrets.
+    pub struct SaveSnapshotWithSecrets {
+        /// A public key of age.
+        recipient: String [MAX_KEY],
+        /// The matching private key, encrypted with a passphrase.
+        key: Option<String> [MAX_KEY],
+    } -> SnapshotPart {
+        route: Stream<SnapshotPart>,
+        verb: SaveSnapshot::VERB,
+        action: |_, action| action.with("with secrets"),
+    }
+
+    /// Saves a snapshot to the store.
+    pub struct StoreSnapshot {} -> Backup {
+        route: Direct,
+        verb: SaveSnapshot::VERB,
+        action: |_, action| action.with("--stored"),
+    }
+
+    /// Lists the snapshots in the store, newest first.
+    pub struct ListSnapshots {} -> List<Backup> {
+        route: Direct,
+        verb: Verb::new("snapshot ls", Need::Admin, Audited::IfDenied),
+    }
+
+    /// Streams a snapshot from the store.
+    pub struct FetchSnapshot {
+        /// A prefix of the id. Defaults to the newest.
+        id: Option<String> [MAX_HASH],
+    } -> SnapshotPart {
+        route: Stream<SnapshotPart>,
+        verb: Verb::new("snapshot show", Need::Admin, Audited::AtStart),
+        action: |call, action| action.with("--stored").each("", &call.id),
+    }
+
+    /// Applies one part of a snapshot to the cell.
+    pub struct RestoreSnapshot {
+        part: Box<RestorePart>,
+    } -> PartRestored {
+        route: Change,
+        verb: Verb::new("snapshot restore", Need::Admin, Audited::AtEnd),
+        action: |call, action| {
+            let counts = format!("submitted={} stopped={}", call.part.jobs.len(), call.part.stop.len());
+            action.flag("settings", call.part.cell.is_some()).with(counts)
+        },
+        events: ["snapshot_restored"],
+    }
+
+    /// Sets when snapshots are saved to the store.
+    pub struct ScheduleSnapshots {
+        /// `None` turns scheduled snapshots off.
+        schedule: Option<SnapshotSchedule>,
+    } -> Store {
+        route: Change,
+        verb: Verb::new("snapshot schedule", Need::Admin, Audited::AtEnd),
+        action: |call, action| action.fields(&call.schedule),
+        events: ["cell_set"],
+    }
+
+    /// Describes the store.
+    pub struct ShowStore {} -> Store {
+        route: Direct,
+        verb: Verb::new("volume store show", Need::Admin, Audited::IfDenied),
+    }
+
+    /// Sets the store. The receiving node tests it first.
+    pub struct SetStore {
+        #[serde(flatten)]
+        store: NewStore,
+    } -> Store {
+        route: Change,
+        verb: Verb::new("volume store set", Need::Admin, Audited::AtEnd),
+        action: |call, action| {
+            // An invalid URL may have a password before its host.
+            action.each("", call.store.url.rsplit('@').next())
+        },
+        events: ["cell_set"],
+    }
+
+    /// Forgets the store. The backups stay in it.
+    pub struct RemoveStore {} -> Store {
+        route: Change,
+        verb: Verb::new("volume store rm", Need::Admin, Audited::AtEnd),
+        events: ["cell_set"],
+    }
+}
+
+impl Bounded for NewStore {
+    fn check(&self, _: &str, (): ()) -> Checked {
+        let NewStore { url, password, region, key_id, secret_key } = self;
+        url.check("url", MAX_URL)?;
+        password.check("password", MAX_PASSWORD)?;
+        region.check("region", MAX_NAME)?;
+        key_id.check("key_id", MAX_USER)?;
+        secret_key.check("secret_key", MAX_PASSWORD)
+    }
+}
+
+impl Bounded for SnapshotSchedule {
+    fn check(&self, _: &str, (): ()) -> Checked {
+        let SnapshotSchedule { schedule, keep: _ } = self;
+        schedule.0.check("schedule", MAX_URL)
+    }
+}
+
+impl Bounded for Box<RestorePart> {
+    fn check(&self, _: &str, (): ()) -> Checked {
+        // Only admins can send this. The ledger validates the names, and the request size limit bounds the
+        // rest.
+        let RestorePart { cell: _, stop, jobs } = &**self;
+        items("jobs", stop.len().max(jobs.len()), MAX_JOBS)?;
+        jobs.iter().try_for_each(|job| job_document(&job.submission.document))
+    }
+}

@@ -1,0 +1,210 @@
+//! Calls about the whole cell: its settings, freezes, rotations, recoveries and upgrades.
+
+use ledger::{Binary, DomainSettings, HostNetwork, NodeLossSettings, Release};
+use model::image::Architecture;
+
+use super::{
+    declaration::calls,
+    jobs::ListJobs,
+    route::{Change, Direct, Read, Upload},
+};
+use crate::{
+    Secret,
+    access::{Audited, Need, Verb},
+    bounds::{
+        Bounded, Checked, MAX_AUTHORITIES, MAX_DIGEST, MAX_HASH, MAX_IMAGE, MAX_NAME, MAX_REGISTRY, MAX_URL,
+        NODE_NAMES, fixed_size,
+    },
+    documents::{
+        Single,
+        cell::{
+            Cell,
+            freeze::FreezeChanged,
+            recovery::{Recovered, Resolved, Trusted},
+            rotation::Rotation,
+            upgrades::{Upgrade, Uploaded},
+        },
+    },
+    observe::summary::CellSummary,
+    recovery::{RecoverCall, Resolution},
+    rotation::RotateCall,
+    upgrades::UpgradeCall,
+};
+
+calls! {
+    /// Calls about the whole cell: its settings, freezes, rotations, recoveries and upgrades.
+    pub enum CellCall;
+
+    /// Describes the cell and its settings.
+    pub struct ShowCell {} -> Single<Cell> {
+        route: Read,
+        verb: Verb::new("cell", Need::Login, Audited::IfDenied),
+    }
+
+    /// Summarizes the cell for the web page.
+    pub struct SummarizeCell {} -> CellSummary {
+        route: Read,
+        verb: ListJobs::VERB,
+    }
+
+    /// Changes settings of the cell. Absent settings keep their values.
+    pub struct SetCell {
+        lost_after_ms: Option<u64>,
+        host_network: Option<HostNetwork>,
+        #[serde(default, skip_serializing_if = "model::is_default")]
+        node_loss: NodeLossSettings,
+        #[serde(default, skip_serializing_if = "model::is_default")]
+        domains: DomainSettings,
+    } -> Cell {
+        route: Change,
+        verb: Verb::new("cell set", Need::Admin, Audited::AtEnd),
+        action: |call, action| action.fields(call),
+        events: ["cell_set"],
+    }
+
+    /// Starts or finishes a rotation of the cell's authority.
+    pub struct Rotate {
+        step: RotateCall,
+    } -> Rotation {
+        route: Change,
+        verb: Verb::new("cell rotate", Need::Admin, Audited::AtEnd),
+        action: |call, action| match call.step {
+            RotateCall::Start { grace_ms } => action.each("grace_ms=", [grace_ms]),
+            RotateCall::Finish => action.with("--finish"),
+        },
+        events: ["rotation_started"],
+    }
+
+    /// Shows the newest rotation.
+    pub struct ShowRotation {
+        /// Reports progress until the rotation with this id is done.
+        wait_for: Option<u64>,
+    } -> Rotation {
+        route: Direct,
+        verb: ShowCell::VERB,
+    }
+
+    /// Stops everything that the placer does on its own.
+    pub struct Freeze {
+        /// `None` freezes the cell until [`Thaw`].
+        for_ms: Option<u64>,
+    } -> FreezeChanged {
+        route: Change,
+        verb: Verb::new("freeze", Need::Admin, Audited::AtEnd),
+        action: |call, action| action.each("for_ms=", call.for_ms),
+        events: ["frozen"],
+    }
+
+    /// Ends the freeze.
+    pub struct Thaw {} -> FreezeChanged {
+        route: Change,
+        verb: Verb::new("thaw", Need::Admin, Audited::AtEnd),
+        events: ["thawed"],
+    }
+
+    /// Makes the receiving node the only voter of a cell that has lost its quorum.
+    pub struct Recover {
+        #[serde(flatten)]
+        options: RecoverCall,
+    } -> Recovered {
+        route: Direct,
+        verb: Verb::new("recover", Need::Admin, Audited::AtEnd),
+        action: |call, action| action.fields(&call.options),
+    }
+
+    /// Makes the receiving node trust the new authority of its cell.
+    pub struct Trust {
+        address: String [MAX_REGISTRY],
+        fingerprint: String [MAX_HASH],
+        /// The secret of a token, for a node that has missed a rotation.
+        secret: Option<Secret> [MAX_HASH],
+    } -> Trusted {
+        route: Direct,
+        verb: Recover::VERB,
+        action: |call, action| action.with("trust").with(&call.address).with(&call.fingerprint),
+        on_worker: |_| true,
+    }
+
+    /// Decides on nodes or held changes after a recovery.
+    pub struct Resolve {
+        verb: Resolution,
+        names: Vec<String> [NODE_NAMES],
+        #[serde(default)]
+        all: bool,
+    } -> Resolved {
+        route: Change,
+        verb: Recover::VERB,
+        action: |call, action| action.with(call.verb).each("", &call.names).flag("--all", call.all),
+        events: ["adopted", "declared_off", "dropped"],
+    }
+
+    /// Plans, starts, aborts or finishes an upgrade of the agents.
+    pub struct ControlUpgrade {
+        step: UpgradeCall,
+    } -> Upgrade {
+        route: Change,
+        verb: Verb::new("upgrade", Need::Admin, Audited::AtEnd),
+        action: |call, action| match &call.step {
+            UpgradeCall::Plan(release) => action.with(&release.version).with("--dry-run"),
+            UpgradeCall::Start { release, .. } => {
+                action.with(&release.version).each("", release.binaries.iter().map(|binary| &binary.digest))
+            }
+            UpgradeCall::Abort => action.with("--abort"),
+            UpgradeCall::Finish => action.with("--finish"),
+        },
+        events: ["ledger_level", "upgrade_aborted", "upgrade_started"],
+    }
+
+    /// Stores a covey binary on the receiving node.
+    pub struct UploadBinary {
+        digest: String [MAX_DIGEST],
+        bytes: u64,
+    } -> Uploaded {
+        route: Upload,
+        verb: ControlUpgrade::VERB,
+        action: |call, action| action.with("upload").with(&call.digest),
+    }
+
+    /// Shows the newest upgrade of the agents.
+    pub struct ShowUpgrade {} -> Upgrade {
+        route: Direct,
+        verb: Verb::new("upgrade --status", Need::Login, Audited::IfDenied),
+    }
+}
+
+impl Bounded for DomainSettings {
+    fn check(&self, _: &str, (): ()) -> Checked {
+        let DomainSettings { acme, acme_ca, proxy_image } = self;
+        acme.check("acme", MAX_URL)?;
+        acme_ca.check("acme_ca", MAX_AUTHORITIES)?;
+        proxy_image.check("proxy_image", MAX_IMAGE)
+    }
+}
+
+impl Bounded for RecoverCall {
+    fn check(&self, _: &str, (): ()) -> Checked {
+        let RecoverCall { off, dry_run: _, new_authority: _ } = self;
+        off.check("off", NODE_NAMES)
+    }
+}
+
+impl Bounded for UpgradeCall {
+    fn check(&self, _: &str, (): ()) -> Checked {
+        let Release { version, level: _, binaries } = match self {
+            UpgradeCall::Plan(release) | UpgradeCall::Start { release, source: _ } => release,
+            UpgradeCall::Abort | UpgradeCall::Finish => return Ok(()),
+        };
+        version.check("version", MAX_NAME)?;
+        binaries.check("binaries", Architecture::ALL.len())
+    }
+}
+
+impl Bounded for Binary {
+    fn check(&self, _: &str, (): ()) -> Checked {
+        let Binary { arch, digest, bytes: _ } = self;
+        arch.check("arch", MAX_NAME)?;
+        digest.check("digest", MAX_DIGEST)
+    }
+}
+
+fixed_size!(HostNetwork, NodeLossSettings, Resolution, RotateCall);

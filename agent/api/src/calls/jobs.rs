@@ -1,0 +1,256 @@
+//! Calls that submit, change and show jobs.
+
+use ledger::{MAX_ORIGIN_BYTES, Origin, UpdateVerb};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    declaration::calls,
+    route::{Change, Read, Stream},
+};
+use crate::{
+    JobDocument, JobName, JobVerb, ReadVersion, WhatIfCall,
+    access::{Audited, Need, Verb},
+    bounds::{Bounded, Checked, MAX_JOBS, MAX_NAME, MAX_ORIGIN_ARGUMENTS, check_limit, items},
+    documents::{
+        List,
+        change::{Changed, Submitted, SubmittedAll},
+        diff::Diff,
+        job::{HistoryItem, JobDetails, JobSummary},
+    },
+    observe::summary::{FoundJobs, JobFilter, JobOverview},
+};
+
+const RESUME: Verb = Verb::new("resume", Need::Change, Audited::AtEnd);
+const PROMOTE: Verb = Verb::new("promote", Need::Change, Audited::AtEnd);
+const ABORT: Verb = Verb::new("abort", Need::Change, Audited::AtEnd);
+const ROLLBACK: Verb = Verb::new("rollback", Need::Change, Audited::AtEnd);
+
+calls! {
+    /// Calls that submit, change and show jobs.
+    pub enum JobsCall;
+
+    /// Lists all jobs.
+    pub struct ListJobs {} -> List<JobSummary> {
+        route: Read,
+        verb: Verb::new("jobs", Need::Login, Audited::IfDenied),
+        is_large: true,
+    }
+
+    /// Finds jobs for the web page, worst first.
+    pub struct FindJobs {
+        #[serde(flatten)]
+        filter: JobFilter,
+    } -> FoundJobs {
+        route: Read,
+        verb: ListJobs::VERB,
+    }
+
+    /// Describes a job. A user who may not read the job gets [`JobDetails::public_view`].
+    pub struct ShowJob {
+        job: JobName,
+    } -> JobDetails {
+        route: Read,
+        verb: Verb::new("job", Need::Login, Audited::IfDenied),
+        action: |call, action| action.on(&call.job, None),
+        is_large: true,
+    }
+
+    /// Summarizes a job for the web page.
+    pub struct SummarizeJob {
+        job: JobName,
+        /// A task that the response must include, if it exists.
+        index: Option<u32>,
+    } -> JobOverview {
+        route: Read,
+        verb: ShowJob::VERB,
+        action: |call, action| action.on(&call.job, None),
+    }
+
+    /// Lists the versions of a job, newest first.
+    pub struct ListVersions {
+        job: JobName,
+    } -> List<HistoryItem> {
+        route: Read,
+        verb: Verb::new("history", Need::Read, Audited::IfDenied),
+        action: |call, action| action.on(&call.job, None),
+    }
+
+    /// Shows what submitting these jobs would change.
+    pub struct DiffJobs {
+        documents: Vec<JobDocument> [MAX_JOBS],
+        /// Defaults to the caller.
+        owner: Option<String> [MAX_NAME],
+        /// Image names keep the digests that they have in the current version.
+        #[serde(default)]
+        keep_images: bool,
+    } -> Diff {
+        route: Read,
+        verb: Verb::new("diff", Need::Read, Audited::IfDenied),
+        other_verbs: [Verb::FILE_IMAGE],
+        action: |call, action| action.submitting(&call.owner, &call.documents),
+    }
+
+    /// Sends the job at once and after each change, until it has settled or cannot settle.
+    pub struct Watch {
+        job: JobName,
+    } -> JobDetails {
+        route: Stream<JobDetails>,
+        verb: Verb::new("run --wait", Need::Read, Audited::IfDenied),
+        action: |call, action| action.on(&call.job, None),
+    }
+
+    /// Creates or changes a job.
+    pub struct Run {
+        document: JobDocument,
+        /// Defaults to the caller.
+        owner: Option<String> [MAX_NAME],
+        /// Fails if the job exists.
+        create: bool,
+        /// The version that the client has read. `None` if the job did not exist or was stopped.
+        read: Option<ReadVersion>,
+        /// Image names keep the digests that they have in the current version.
+        #[serde(default)]
+        keep_images: bool,
+        /// The job still belongs to the configuration that its current version came from.
+        #[serde(default)]
+        keep_origin: bool,
+        /// Also accepts a version that was rolled back before.
+        #[serde(default)]
+        again: bool,
+        /// Also accepts the change if another job needs something that it removes.
+        #[serde(default)]
+        force: bool,
+    } -> Submitted {
+        route: Change,
+        verb: Verb::new("run", Need::Change, Audited::AtEnd),
+        other_verbs: [Verb::FILE_IMAGE],
+        action: |call, action| action.submitting(&call.owner, [&call.document]),
+        events: ["submitted"],
+    }
+
+    /// Creates or changes several jobs atomically.
+    pub struct RunAll {
+        jobs: Vec<RunJob> [MAX_JOBS],
+        /// Defaults to the caller.
+        owner: Option<String> [MAX_NAME],
+        /// Also accepts a version that was rolled back before.
+        #[serde(default)]
+        again: bool,
+        /// Also accepts the change if another job needs something that it removes.
+        #[serde(default)]
+        force: bool,
+    } -> SubmittedAll {
+        route: Change,
+        verb: Run::VERB,
+        other_verbs: [Verb::FILE_IMAGE],
+        action: |call, action| action.submitting(&call.owner, call.jobs.iter().map(|job| &job.document)),
+        events: ["submitted"],
+    }
+
+    /// Stops a job, or one of its tasks.
+    pub struct Stop {
+        job: JobName,
+        index: Option<u32>,
+    } -> Changed {
+        route: Change,
+        verb: Verb::new("stop", Need::Change, Audited::AtEnd),
+        action: |call, action| action.on(&call.job, call.index),
+        events: ["stopped"],
+        dry_run: |call| WhatIfCall::Job { job: call.job.clone(), verb: JobVerb::Stop { index: call.index } },
+    }
+
+    /// Restarts all tasks of a job, or one of them.
+    pub struct Restart {
+        job: JobName,
+        index: Option<u32>,
+    } -> Changed {
+        route: Change,
+        verb: Verb::new("restart", Need::Change, Audited::AtEnd),
+        action: |call, action| action.on(&call.job, call.index),
+        events: ["restarted"],
+        dry_run: |call| WhatIfCall::Job { job: call.job.clone(), verb: JobVerb::Restart { index: call.index } },
+    }
+
+    /// Changes the number of a job's tasks.
+    pub struct Scale {
+        job: JobName,
+        count: u32,
+        /// Rejects the call if the job has changed since this version.
+        read: Option<ReadVersion>,
+    } -> Changed {
+        route: Change,
+        verb: Verb::new("scale", Need::Change, Audited::AtEnd),
+        action: |call, action| action.on(&call.job, None).with(call.count),
+        events: ["scaled"],
+    }
+
+    /// Deletes a job that has ended.
+    pub struct DeleteJob {
+        job: JobName,
+    } -> Changed {
+        route: Change,
+        verb: Verb::new("rm", Need::Change, Audited::AtEnd),
+        action: |call, action| action.on(&call.job, None),
+        events: ["deleted"],
+    }
+
+    /// Starts a run of a scheduled job. The response names the run.
+    pub struct Trigger {
+        job: JobName,
+    } -> Changed {
+        route: Change,
+        verb: Verb::new("trigger", Need::Change, Audited::AtEnd),
+        action: |call, action| action.on(&call.job, None),
+        events: ["triggered"],
+        dry_run: |call| WhatIfCall::Job { job: call.job.clone(), verb: JobVerb::Trigger },
+    }
+
+    /// Pauses, resumes, promotes or rolls back a job's update.
+    pub struct ControlUpdate {
+        job: JobName,
+        verb: UpdateVerb,
+    } -> Changed {
+        route: Change,
+        verb: Verb::new("pause", Need::Change, Audited::AtEnd),
+        other_verbs: [RESUME, PROMOTE, ABORT, ROLLBACK],
+        action: |call, action| {
+            let action = action.on(&call.job, None);
+            match call.verb {
+                UpdateVerb::Pause => action,
+                UpdateVerb::Resume => action.using(RESUME),
+                UpdateVerb::Promote => action.using(PROMOTE),
+                UpdateVerb::Abort => action.using(ABORT),
+                UpdateVerb::Rollback { to } => action.using(ROLLBACK).each("", to),
+            }
+        },
+        events: ["schedule_paused", "schedule_resumed", "taken_back", "update_paused", "update_promoted", "update_resumed"],
+        dry_run: |call| WhatIfCall::Job { job: call.job.clone(), verb: JobVerb::Update(call.verb) },
+    }
+}
+
+/// One job of a [`RunAll`]. The fields are those of [`Run`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct RunJob {
+    pub document: JobDocument,
+    pub read: Option<ReadVersion>,
+    /// The configuration that the document was rendered from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Origin>,
+}
+
+impl Bounded for RunJob {
+    fn check(&self, _: &str, (): ()) -> Checked {
+        let RunJob { document, read: _, origin } = self;
+        document.check("document", ())?;
+        let Some(origin) = origin else { return Ok(()) };
+        check_limit("origin", origin.text_bytes(), "bytes", MAX_ORIGIN_BYTES)?;
+        items("origin", origin.arguments.len().max(origin.selectors.len()), MAX_ORIGIN_ARGUMENTS)
+    }
+}
+
+impl Bounded for JobFilter {
+    fn check(&self, _: &str, (): ()) -> Checked {
+        let JobFilter { search, band: _, troubled: _ } = self;
+        search.check("search", 2 * MAX_NAME + 1)
+    }
+}

@@ -1,0 +1,207 @@
+//! The cell, its users and its tokens.
+
+pub mod freeze;
+pub mod recovery;
+pub mod rotation;
+pub mod tolerance;
+pub mod upgrades;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ledger::{Role, Share};
+use model::{ids::CellId, job::Band, resources::Resources};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use self::tolerance::Tolerance;
+use super::OpenEnum;
+
+/// The output of `covey cell` and `covey cell set`.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Cell {
+    /// The cell's id. Null if the node has no copy of the ledger yet.
+    pub id: Option<CellId>,
+    pub name: Option<String>,
+    /// The cell generation. It is 1 at first, and each recovery increases it.
+    pub generation: Option<u64>,
+    /// The placer's name.
+    pub placer: Option<String>,
+    /// Names of the nodes that vote.
+    pub voters: Vec<String>,
+    pub nodes: usize,
+    /// How many nodes the cell can lose. Absent on a worker, and in the response to `cell set`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tolerance: Option<Tolerance>,
+    pub settings: CellSettings,
+    /// Whether any setting changed. Only present for `cell set`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub changed: Option<bool>,
+}
+
+/// The cell-wide settings, which `covey cell set` changes.
+#[serde_with::skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct CellSettings {
+    /// How long a node may be silent before its tasks are placed elsewhere.
+    pub lost_after_ms: Option<u64>,
+    /// Who may run tasks on the host network.
+    pub host_network: Option<ledger::HostNetwork>,
+    #[serde(flatten)]
+    pub node_loss: ledger::NodeLossSettings,
+    /// The domain settings that differ from their defaults. For `acme_ca`, only the size is shown.
+    #[serde(flatten)]
+    pub domains: ledger::DomainSettings,
+    /// Settings from newer versions of covey, passed through unchanged.
+    #[serde(flatten)]
+    pub later: BTreeMap<String, Value>,
+}
+
+/// A user who has logged in, as listed by `covey grant`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct User {
+    pub name: String,
+    #[serde(flatten)]
+    pub rights: Option<Rights>,
+    /// Whether the user's rights changed. Only present for `covey grant USER`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub changed: Option<bool>,
+}
+
+/// A user's role, grants and logins.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Rights {
+    pub role: OpenEnum<Role>,
+    /// Rights beyond those of the role.
+    pub grants: BTreeSet<String>,
+    /// When the user first logged in (RFC 3339).
+    pub created: String,
+    /// The ids of the logins, one for each machine.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub logins: Vec<String>,
+}
+
+/// The response to `covey token`. The client adds the token itself, because it only sent the hash.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Token {
+    pub cell: Option<CellId>,
+    pub cell_name: Option<String>,
+    pub role: OpenEnum<Role>,
+    /// The name of the user that the token is for.
+    pub name: Option<String>,
+    /// How many times the token can be used.
+    pub uses: u32,
+    /// When the token expires (RFC 3339).
+    pub expires: String,
+    /// Whether the name belongs to a team, and not yet to a user.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_team: bool,
+}
+
+/// The `role` in the documents of a token that may only read metrics.
+pub const METRICS_ROLE: &str = "metrics";
+
+/// The output of `covey quota ls` and `covey quota capacity`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Quotas {
+    /// When the list was made, RFC 3339.
+    pub as_of: String,
+    pub items: Vec<Quota>,
+    /// The total capacity of all nodes that are not gone.
+    pub capacity: Resources,
+    /// The sum of all production and monitoring quotas.
+    pub promised: Resources,
+    /// The bounds of every owner who has jobs or custom bounds.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub bounds: Vec<Bounds>,
+}
+
+/// How much of the ledger an owner may use and currently uses, as listed by `covey quota bounds`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Bounds {
+    pub owner: String,
+    pub limits: Share,
+    pub used: Share,
+}
+
+/// The total resources that an owner's tasks may request in a band.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Quota {
+    pub owner: String,
+    pub band: OpenEnum<Band>,
+    pub limits: Resources,
+    /// The limits of the tasks that should run.
+    pub used: Resources,
+    /// When the quota expires (RFC 3339). Nothing more is admitted after that.
+    pub until: Option<String>,
+    /// Whether the quota was set even though it promises more than the cell has.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub forced: bool,
+}
+
+/// The output of `covey quota set` and `covey quota rm`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct QuotaChange {
+    pub owner: String,
+    pub band: OpenEnum<Band>,
+    pub changed: bool,
+}
+
+/// An item of `covey token ls`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct KnownToken {
+    /// A prefix of the token's hash. The token itself is not stored.
+    pub id: String,
+    pub role: OpenEnum<Role>,
+    pub name: Option<String>,
+    pub uses: u32,
+    pub used: usize,
+    /// When the token expires (RFC 3339). Empty if it is no longer valid and is only listed because nodes
+    /// joined with it.
+    pub expires: String,
+    /// Who created the token.
+    pub by: Option<String>,
+    /// The members that joined with the token.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub nodes: Vec<String>,
+}
+
+/// The output of `covey user rm` and `covey token rm`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Removed {
+    pub name: String,
+    pub changed: bool,
+    /// The members that joined with the token. The node that received the request comes last.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub nodes: Vec<String>,
+}
+
+/// A new token including its secret, which only its creator knows.
+#[derive(Serialize, JsonSchema)]
+pub struct NewToken {
+    token: String,
+    role: OpenEnum<Role>,
+    name: Option<String>,
+    /// When the token expires (RFC 3339).
+    expires: String,
+    uses: u32,
+    /// The name of the cell.
+    cell: Option<String>,
+}
+
+impl NewToken {
+    /// Combines the token's text with the cell's response.
+    pub fn new(token: String, Token { role, name, expires, uses, cell_name, .. }: Token) -> NewToken {
+        NewToken { token, role, name, expires, uses, cell: cell_name }
+    }
+}

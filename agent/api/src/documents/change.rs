@@ -1,0 +1,64 @@
+//! The results of changing jobs with `covey run`, `stop`, `restart` and `scale`.
+
+use model::ids::Uid;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The result of submitting a job with `covey run`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Submitted {
+    pub name: String,
+    pub owner: String,
+    pub uid: Option<Uid>,
+    /// The job's current version number.
+    pub version: u64,
+    /// The previous version. Null if the job is new.
+    pub was: Option<u64>,
+    pub changed: bool,
+    /// What the user should know about the submission, such as volumes that covey has added.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
+}
+
+/// The result of submitting several jobs, as in `covey run FILE FILE`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct SubmittedAll {
+    pub jobs: Vec<Submitted>,
+    /// Names of jobs that this configuration defined in an earlier run but no longer defines.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub dropped: Vec<String>,
+    /// What the user should know about the submission, such as volumes that covey has added.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
+}
+
+/// The output of `covey stop`, `restart` and `scale`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Changed {
+    pub name: String,
+    pub owner: String,
+    /// The job's current version number.
+    pub version: Option<u64>,
+    /// The job has a schedule.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub scheduled: bool,
+    /// The job has volumes, and they are kept. Only for `stop` and `rm`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_volumes: bool,
+    /// False if the job was already in the requested state.
+    pub changed: bool,
+}
+
+/// The output of `covey stop --here`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct StoppedHere {
+    pub name: String,
+    pub owner: String,
+    pub node: String,
+    /// The tasks whose copies have ended.
+    pub indexes: Vec<u32>,
+}

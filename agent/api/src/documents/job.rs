@@ -1,0 +1,303 @@
+//! The output of `covey jobs` and `covey job`.
+
+use std::collections::BTreeMap;
+
+use ledger::{Origin, UpdateState};
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::{Principal, Uid},
+    job::{Band, Kind},
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{Coverage, OpenEnum, task::Task};
+use crate::ReadVersion;
+
+/// An item of `covey jobs`.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct JobSummary {
+    pub name: String,
+    pub owner: String,
+    pub uid: Option<Uid>,
+    pub band: OpenEnum<Band>,
+    pub priority: u32,
+    pub kind: OpenEnum<Kind>,
+    /// The desired number of tasks.
+    pub count: u32,
+    pub running: u32,
+    pub pending: u32,
+    /// The number of tasks that a user has stopped individually.
+    #[serde(skip_serializing_if = "model::is_default")]
+    pub stopped: u32,
+    /// The job's newest version number.
+    pub version: u64,
+    pub state: OpenEnum<JobState>,
+    /// An explanation, if the job is not running normally.
+    pub reason: Option<String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// Whether the job's ports accept clients from outside the cell.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub public: bool,
+    /// For a system job, sentences explaining why some nodes have no task.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub excluded: Vec<String>,
+    /// When the job was created (RFC 3339).
+    pub created: String,
+    /// When the job's newest version was committed (RFC 3339).
+    pub changed: String,
+}
+
+impl JobSummary {
+    /// Whether the job has succeeded, failed or been stopped.
+    pub fn has_ended(&self) -> bool {
+        matches!(self.state.known(), Some(JobState::Succeeded | JobState::Failed | JobState::Stopped))
+    }
+}
+
+/// The overall state of a job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum JobState {
+    Running,
+    Updating,
+    Paused,
+    Halted,
+    /// A task cannot be placed at the moment.
+    Waiting,
+    /// A task cannot be placed until someone intervenes.
+    Blocked,
+    Succeeded,
+    Failed,
+    Stopped,
+}
+
+/// An item of `covey stack ls`, which the CLI computes from the list of jobs.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StackSummary {
+    pub name: String,
+    pub owner: String,
+    /// The state of the job in the stack that most needs attention.
+    pub state: OpenEnum<JobState>,
+    /// The desired number of tasks across the stack's jobs.
+    pub count: u32,
+    pub running: u32,
+    pub jobs: Vec<String>,
+}
+
+/// `covey job`: one job with its versions and tasks.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct JobDetails {
+    #[serde(flatten)]
+    pub coverage: Coverage,
+    #[serde(flatten)]
+    pub job: JobSummary,
+    /// What a client sends back with a change (compare-and-set).
+    pub read: Option<ReadVersion>,
+    /// The job file of the newest version.
+    pub document: Value,
+    /// The job's versions, oldest first.
+    pub versions: Vec<JobVersion>,
+    pub tasks: Vec<Task>,
+    pub settled: Settled,
+    /// The update in progress, or else the most recent one.
+    pub update: Option<JobUpdate>,
+    /// The number of tasks that are down because of preemption, by preempting job (`OWNER/NAME`).
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub preempted_by: BTreeMap<String, u32>,
+    /// The number of tasks that have succeeded. Only present for batch jobs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub succeeded: Option<usize>,
+    /// The job's schedule, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<super::schedule::JobSchedule>,
+    /// The summary that replaces the document and versions of a job that has ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub summary: Option<ledger::Summary>,
+}
+
+/// The part of `JobDetails` needed to wait for a job. It leaves out the tasks, of which there may be
+/// thousands.
+#[derive(Debug, Clone, Deserialize)]
+pub struct JobSettled {
+    pub settled: Settled,
+    /// The tasks are only counted.
+    #[serde(default)]
+    pub tasks: Vec<serde::de::IgnoredAny>,
+}
+
+/// One version of a job.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct JobVersion {
+    pub version: u64,
+    /// When the version was committed (RFC 3339).
+    pub time: String,
+    /// Who submitted the version.
+    pub by: Option<Principal>,
+    /// The digest of each image, by the name in the job file.
+    pub images: BTreeMap<String, String>,
+    /// The job file.
+    pub document: Value,
+    /// The configuration that the version was rendered from (`covey render`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Origin>,
+}
+
+/// An update of a job from one version to another.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct JobUpdate {
+    pub from: u64,
+    pub to: u64,
+    pub state: OpenEnum<UpdateState>,
+    /// A sentence describing the update's progress.
+    pub text: String,
+    /// Why the update was halted or rolled back.
+    pub why: Option<String>,
+    /// The index of the task that had failed when the update was rolled back. `covey logs --previous
+    /// JOB/INDEX` shows its output.
+    pub failed: Option<u32>,
+    /// The current stage, counting from 1. A number past the end of `stages` means that the remaining tasks
+    /// are being updated.
+    pub stage: u32,
+    /// The stages, as written in the job file.
+    pub stages: Vec<String>,
+    /// How many tasks have been released to run the new version.
+    pub released: u32,
+    /// When the current wait ends, or when the update times out unless it makes progress (RFC 3339).
+    pub until: Option<String>,
+    pub unavailable: Unavailable,
+}
+
+/// The tasks of a job that are down for any reason.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Unavailable {
+    /// How many tasks may be taken down at once.
+    pub max: u32,
+    pub now: u32,
+    /// The first few unavailable tasks, each with its reason.
+    pub by: Vec<String>,
+}
+
+/// An item of `covey history`.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct HistoryItem {
+    pub version: u64,
+    pub state: OpenEnum<VersionState>,
+    /// Who submitted the version.
+    pub by: Option<Principal>,
+    /// When the version was committed (RFC 3339).
+    pub time: String,
+    /// The node through which the version was submitted. Null if that node is unknown or has left the cell.
+    pub node: Option<String>,
+    /// The changes from the previous version, as a list of keys and values.
+    pub changed: String,
+    /// Why the version was rolled back.
+    pub reason: Option<String>,
+    /// Whether the version ran successfully, so that the job can be rolled back to it.
+    pub passed: bool,
+    /// The job file.
+    pub document: Value,
+}
+
+/// The state of a version in a job's history.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum VersionState {
+    Running,
+    /// An update to this version is in progress.
+    Updating,
+    Replaced,
+    TakenBack,
+}
+
+/// Whether a job has reached the state that its newest version describes.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Settled {
+    pub state: OpenEnum<SettledState>,
+    /// Why the job has not settled.
+    pub reason: Option<String>,
+}
+
+/// Whether a job has settled or still can.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SettledState {
+    Yes,
+    NotYet,
+    /// The job will not settle without intervention.
+    Never,
+}
+
+impl Settled {
+    /// Whether a client can stop waiting, because the job has settled or never will.
+    pub fn is_decided(&self) -> bool {
+        self.state.is(SettledState::Yes) || self.state.is(SettledState::Never)
+    }
+}
+
+impl JobDetails {
+    /// What users may see of a job that they have no right to read. A field is hidden unless it is listed here.
+    ///
+    /// `summary` must stay hidden, because a short password could be guessed from its hash of the document.
+    pub fn public_view(self) -> JobDetails {
+        JobDetails {
+            coverage: self.coverage,
+            job: self.job,
+            read: self.read,
+            tasks: self.tasks,
+            settled: self.settled,
+            update: self.update,
+            preempted_by: self.preempted_by,
+            succeeded: self.succeeded,
+            schedule: self.schedule,
+            ..JobDetails::default()
+        }
+    }
+
+    /// Checks that `user` can change individual values in the job's document. With `again`, a job that has
+    /// ended is accepted too.
+    ///
+    /// # Errors
+    /// Fails with `conflict` if the job has ended or is a scheduled run, and with `denied` if the response
+    /// does not include the document.
+    pub fn check_settable(&self, name: &str, user: &str, again: bool) -> Result<(), Refusal> {
+        let base = model::ids::base_name(name);
+        if base != name {
+            let hint = format!("`covey set {base}` changes later runs, `covey stop {name}` ends this one");
+            return Err(Refusal::new(
+                ErrorCode::Conflict,
+                format_args!("{name} is a run of a schedule"),
+                Some(&hint),
+            ));
+        }
+        if self.summary.is_some() {
+            let message = format_args!("{name} has ended, and the cell keeps only a summary of it");
+            return Err(Refusal::new(
+                ErrorCode::Conflict,
+                message,
+                Some("`covey run FILE` creates it again"),
+            ));
+        }
+        if !self.document.is_object() {
+            let owner = &self.job.owner;
+            let hint = format!("an admin can grant it: covey grant {user} jobs:{owner}");
+            let message = format_args!("you may not change the jobs of `{owner}`");
+            return Err(Refusal::new(ErrorCode::Denied, message, Some(&hint)));
+        }
+        if self.job.has_ended() && !again {
+            let hint = "with --again it is recreated with these values, and all its tasks run again";
+            return Err(Refusal::new(ErrorCode::Conflict, format_args!("{name} has ended"), Some(hint)));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,81 @@
+//! The output of `covey tasks` and `covey task`.
+
+use std::collections::BTreeMap;
+
+use model::{
+    ids::{Generation, Uid},
+    resources::Resources,
+    task::{self, Cause, ResourcePressure, State},
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::OpenEnum;
+
+/// One index of a job: its newest copy, or why there is none.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Task {
+    pub job: String,
+    pub owner: String,
+    pub index: u32,
+    /// The job's uid.
+    pub uid: Option<Uid>,
+    /// The task's generation, which never decreases. Null if the task has not been placed yet.
+    pub generation: Option<Generation>,
+    pub state: OpenEnum<State>,
+    /// Whether the task is `pending` because a user stopped it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub stopped: bool,
+    /// The name of the task's current or most recent node.
+    pub node: Option<String>,
+    /// The host process id of the container's init process.
+    pub pid: Option<u32>,
+    /// Port numbers by name.
+    pub ports: BTreeMap<String, u16>,
+    /// The task's address in the node's private network.
+    pub address: Option<String>,
+    /// The name of the alloc set that the task runs in.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alloc: Option<String>,
+    /// Restarts in place, within this generation.
+    pub restarts: u32,
+    /// The job version that the task runs or would run.
+    pub version: u64,
+    /// The image, as `NAME@sha256:…`.
+    pub image: String,
+    /// The result of the health checks. Null if the task has no checks or no result yet.
+    pub healthy: Option<bool>,
+    /// Whether the task is running and passes all its checks.
+    pub ready: bool,
+    /// For a service task without health checks, how many more milliseconds it must run to count as settled.
+    pub settling_ms: Option<u64>,
+    /// When the task's state last changed (RFC 3339).
+    pub since: Option<String>,
+    /// Why the task is in this state.
+    pub reason: Option<String>,
+    /// How the last run ended.
+    pub exit: Option<Exit>,
+    pub limit: Resources,
+    pub reservation: Resources,
+    pub usage: Resources,
+    /// How much the task waits for resources and is throttled. Null until measured.
+    pub pressure: Option<ResourcePressure>,
+    /// The number of processes that were OOM-killed during the current run.
+    pub oom_kills: u64,
+}
+
+/// How a run of a task ended.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Exit {
+    pub code: Option<i32>,
+    pub signal: Option<i32>,
+    pub cause: OpenEnum<Cause>,
+}
+
+impl From<&task::Exit> for Exit {
+    fn from(exit: &task::Exit) -> Exit {
+        Exit { code: exit.code, signal: exit.signal, cause: exit.cause.into() }
+    }
+}

@@ -1,0 +1,65 @@
+//! The output of `covey why`.
+
+use model::task::State;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{List, OpenEnum};
+
+pub use placement::why::{Fit, Fix};
+
+/// The output of `covey why JOB`: problems with the job's tasks and with reaching the job by name.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct WhyJob {
+    #[serde(flatten)]
+    pub list: List<Why>,
+    /// What keeps others from reaching the job by its name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Vec<NameProblem>")]
+    pub names: Option<Vec<NameProblem>>,
+    /// For a system job, sentences explaining why some nodes have no task.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Vec<String>")]
+    pub excluded: Option<Vec<String>>,
+}
+
+/// A reason why a job cannot be reached by its name.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct NameProblem {
+    /// A description of the problem.
+    pub text: String,
+    /// Names of the affected nodes. Empty if all nodes are affected.
+    pub nodes: Vec<String>,
+    /// How to fix the problem.
+    pub hint: String,
+}
+
+/// Why a task does not run, and what would help.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Why {
+    pub job: String,
+    pub owner: String,
+    pub index: u32,
+    pub state: OpenEnum<State>,
+    /// Why the task is in this state.
+    pub reason: Option<String>,
+    pub obstacles: Vec<Obstacle>,
+    /// Possible fixes, cheapest first.
+    pub fixes: Vec<Fix>,
+    /// The search for fixes ended early: there may be more.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub timed_out: bool,
+}
+
+/// A reason why a task cannot run.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Obstacle {
+    /// A description of the obstacle.
+    pub text: String,
+    /// Names of the affected nodes. Empty if all nodes are affected.
+    pub nodes: Vec<String>,
+}

@@ -1,0 +1,151 @@
+//! What a response says about the cell, in addition to its document.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    documents::{
+        Coverage, List, Single, advice, backup,
+        cell::{freeze::Frozen, recovery, rotation, upgrades},
+        change, diff, doctor, image, job, node, usage, volume, why,
+    },
+    http,
+    observe::{monitoring, problems, series, sql, summary},
+};
+
+/// A response as a client receives it. In JSON, all fields stand next to those of the document.
+///
+/// A document that can be `stale` has a [`Coverage`], which then holds `removed` and `frozen` as well.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Envelope<T> {
+    /// What the handler has returned.
+    #[serde(flatten)]
+    pub document: T,
+    /// The responding node was removed from its cell, so it knows only itself.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub removed: bool,
+    /// Present while the cell is frozen.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub frozen: Option<Box<Frozen>>,
+}
+
+impl<T> Envelope<T> {
+    /// Wraps a document without saying anything about the cell.
+    pub fn plain(document: T) -> Self {
+        Envelope { document, removed: false, frozen: None }
+    }
+}
+
+impl<T: Response> Envelope<T> {
+    /// Wraps a document, and adds the state of the cell if the document describes the cell.
+    pub fn new(mut document: T, frozen: Option<Box<Frozen>>, removed: bool) -> Self {
+        match document.coverage_mut() {
+            Some(coverage) => {
+                coverage.removed = removed;
+                coverage.frozen = frozen.or(coverage.frozen.take());
+                Envelope::plain(document)
+            }
+            None if T::DESCRIBES_CELL => Envelope { document, removed, frozen },
+            None => Envelope::plain(document),
+        }
+    }
+}
+
+/// Tells [`Envelope::new`] how to wrap a document. The responses to changes do not need this trait: they always mention a freeze.
+pub trait Response: Serialize {
+    /// Whether the response mentions a freeze even though it has no coverage.
+    const DESCRIBES_CELL: bool = false;
+
+    /// The document's coverage, if it has one.
+    fn coverage_mut(&mut self) -> Option<&mut Coverage> {
+        None
+    }
+}
+
+impl<T: Serialize> Response for List<T> {
+    fn coverage_mut(&mut self) -> Option<&mut Coverage> {
+        Some(&mut self.coverage)
+    }
+}
+
+impl<T: Serialize> Response for Single<T> {
+    fn coverage_mut(&mut self) -> Option<&mut Coverage> {
+        Some(&mut self.coverage)
+    }
+}
+
+macro_rules! with_coverage {
+    ($($type:ty => $($field:ident).+,)*) => {
+        $(impl Response for $type {
+            fn coverage_mut(&mut self) -> Option<&mut Coverage> {
+                Some(&mut self.$($field).+)
+            }
+        })*
+    };
+}
+
+with_coverage! {
+    advice::Advice => list.coverage,
+    doctor::Doctor => list.coverage,
+    image::ImagesPruned => list.coverage,
+    job::JobDetails => coverage,
+    monitoring::Alerts => list.coverage,
+    problems::Problems => coverage,
+    series::PastUsage => coverage,
+    series::Series => coverage,
+    sql::SqlAnswer => coverage,
+    summary::CellSummary => coverage,
+    summary::FoundJobs => coverage,
+    summary::JobOverview => coverage,
+    summary::NodeOverview => coverage,
+    usage::Top => coverage,
+    usage::Usage => coverage,
+    volume::VolumesRemoved => list.coverage,
+    why::WhyJob => list.coverage,
+}
+
+impl Response for diff::Diff {
+    const DESCRIBES_CELL: bool = true;
+}
+
+impl Response for upgrades::Upgrade {
+    const DESCRIBES_CELL: bool = true;
+}
+
+impl Response for backup::Backup {}
+impl Response for backup::Store {}
+impl Response for backup::VolumesCopied {}
+impl Response for change::StoppedHere {}
+impl Response for http::KeysEnded {}
+impl Response for http::Link {}
+impl Response for image::ImagePorts {}
+impl Response for image::ImageRemoved {}
+impl Response for image::RegistryLogin {}
+impl Response for monitoring::TaskMetrics {}
+impl Response for node::Left {}
+impl Response for node::Pruned {}
+impl Response for node::ShutDown {}
+impl Response for recovery::Recovered {}
+impl Response for recovery::Trusted {}
+impl Response for rotation::Rotation {}
+impl Response for sql::SqlCatalog {}
+impl Response for volume::VolumeFiles {}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn wrapped(document: impl Response) -> Value {
+        json!(Envelope::new(document, Some(Box::default()), true))
+    }
+
+    #[test]
+    fn only_documents_about_the_cell_mention_its_state() {
+        let frozen = Frozen::default();
+        let list = json!({"as_of": "", "items": [], "stale": false, "missing": [], "removed": true, "frozen": frozen});
+        assert_eq!(wrapped(List::<u32>::default()), list);
+        assert_eq!(wrapped(diff::Diff::default()), json!({"jobs": [], "removed": true, "frozen": frozen}));
+        assert_eq!(wrapped(http::KeysEnded { keys: 1 }), json!({"keys": 1}));
+    }
+}

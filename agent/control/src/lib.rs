@@ -1,0 +1,5 @@
+//! control
+
+pub mod domains;
+pub mod rotation;
+pub mod upgrades;

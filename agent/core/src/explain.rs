@@ -1,0 +1,9 @@
+//! Turns the state of a cell into what users read: documents, problems, summaries and the findings of `covey
+//! doctor`.
+
+pub mod doctor;
+pub mod documents;
+pub mod problems;
+pub mod summary;
+pub mod tolerance;
+pub mod usage_summary;

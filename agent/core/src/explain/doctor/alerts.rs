@@ -1,0 +1,43 @@
+//! Findings that explain why an alert would not reach anyone.
+
+use ledger::Ledger;
+
+use super::{Finding, approximate_duration, finding, list, note};
+use crate::alerts::messages;
+
+/// Reports receivers to which delivery is failing. `now_ms` is Unix time.
+pub(crate) fn failing_receivers(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
+    let failing = ledger.settings.alerts.receivers.iter().filter_map(|(name, receiver)| {
+        let failure = ledger.alerts.failures.get(&receiver.key(name))?;
+        let time = approximate_duration(now_ms.saturating_sub(failure.since_ms));
+        let text = format!("the receiver {name} has not taken alerts for {time}: {}", failure.text);
+        let waiting = messages::receiver(ledger, name, receiver).waiting;
+        let means = format!(
+            "its notifications are not delivered, and covey keeps retrying; queued alerts: {waiting}"
+        );
+        let hint = format!(
+            "repair it, give it another URL with covey alert set, or: covey alert rm --receiver {name}"
+        );
+        Some(finding("receiver", Vec::new(), text, &means, &hint))
+    });
+    failing.collect()
+}
+
+/// Returns all findings about alerts. `now_ms` is Unix time.
+pub(super) fn alert_findings(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
+    let mut found = failing_receivers(ledger, now_ms);
+    let rules = ledger.alert_rules();
+    let idle = rules.iter().filter(|it| ledger.check_rule(&it.owner, &it.rule).is_err());
+    let idle: Vec<String> = idle.map(|it| format!("{}/{}", it.owner, it.rule.name)).collect();
+    if !idle.is_empty() {
+        let text = format!("alert rules refer to jobs that do not exist or have no metrics: {}", list(&idle));
+        let hint = "covey alert ls says more; covey alert rm deletes one";
+        found.push(note("alert_rule", Vec::new(), text, "these rules have no data", hint));
+    }
+    if ledger.settings.alerts.receivers.is_empty() && ledger.alerts.alerts.values().any(|it| it.is_firing()) {
+        let text = "alerts are firing, but the cell has no receiver".to_owned();
+        let means = "only covey alert ls and the page show them";
+        found.push(note("receiver", Vec::new(), text, means, "see covey alert set --help"));
+    }
+    found
+}

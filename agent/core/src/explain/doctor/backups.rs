@@ -1,0 +1,45 @@
+//! Findings about scheduled backups and snapshots that were missed.
+
+use ledger::Ledger;
+use wire::{backups::MissedBackup, diagnosis::NodeDiagnosis};
+
+use super::{Finding, approximate_duration, finding, list};
+
+const MEANS: &str = "the last good copy stays in the store; what was written since is lost if the disk fails";
+
+/// Reports backups that are scheduled although the cell has no store.
+pub(super) fn no_store(ledger: &Ledger) -> Option<Finding> {
+    let backups = &ledger.settings.backups;
+    if backups.store.is_some() {
+        return None;
+    }
+    let jobs = ledger.jobs.iter().filter(|(_, record)| !record.is_ended() && record.run.is_none());
+    let jobs = jobs.filter(|(_, record)| record.document["backup"].get("schedule").is_some());
+    let cell = backups.snapshots.is_some().then(|| "the cell".to_owned());
+    let scheduled: Vec<String> = cell.into_iter().chain(jobs.map(|(job, _)| job.to_string())).collect();
+    let text = format!("backups of {} are scheduled, but the cell has no store", list(&scheduled));
+    let hint = "covey volume store set URL --password-file FILE";
+    (!scheduled.is_empty()).then(|| finding("backup_store", Vec::new(), text, "no backup is made", hint))
+}
+
+/// Reports a node's missed backups in one finding, with details for the first. `now_ms` is Unix time.
+pub(super) fn missed(node: &NodeDiagnosis, now_ms: u64) -> Option<Finding> {
+    let (MissedBackup { task, failure, last_ms }, others) = node.missed_backups.split_first()?;
+    let (what, hint) = match task {
+        Some((job, index)) => (
+            format!("backup of {job}/{index}"),
+            format!(
+                "covey events --job {job} has the details; covey volume backup {job}/{index} tries it now"
+            ),
+        ),
+        None => ("snapshot of the cell".into(), "covey snapshot save --stored tries it now".into()),
+    };
+    let how = failure
+        .as_ref()
+        .map_or_else(|| "is more than an hour late".into(), |why| format!("has failed: {why}"));
+    let mut text = format!("the scheduled {what} on {} {how}", node.name);
+    let age = last_ms.map(|ms| approximate_duration(now_ms.saturating_sub(ms)));
+    text.extend(age.map(|age| format!("; the last one is {age} old")));
+    text.extend((!others.is_empty()).then(|| format!(" ({} more missed)", others.len())));
+    Some(finding("backup", vec![node.name.clone()], text, MEANS, &hint))
+}

@@ -1,0 +1,139 @@
+//! Findings about single nodes: their ledger, disk, certificate, version and warnings.
+
+use std::collections::BTreeMap;
+
+use model::{node::SLOW_NODE, obstacle::format_amount, resources::DISK};
+use wire::diagnosis::{NodeDiagnosis, SlowPart};
+
+use super::{CellFacts, Finding, Severity, approximate_duration, finding, list, note};
+use crate::eviction::disk_pressure::DiskSpace;
+
+/// A copy of the ledger counts as lagging if it is more than this many entries behind.
+pub(super) const MAX_LEDGER_LAG: u64 = 100;
+/// Certificates are renewed halfway through their seven-day lifetime. If less than this remains, renewal has
+/// been failing for days.
+const MIN_CERTIFICATE_MS: u64 = 2 * 24 * 3_600_000;
+
+fn slow(name: &str, part: SlowPart) -> Finding {
+    let (what, hint) = match part {
+        SlowPart::Cpu => {
+            ("CPU", "look for programs outside of covey that use its CPU, and for a limit of its cgroup")
+        }
+        SlowPart::Disk => ("disk", "look for programs that keep its disk busy, and for errors of the disk"),
+    };
+    let text = format!(
+        "{name} is slow: for five minutes, waits for its {what} made tasks at least 2.5 times slower"
+    );
+    let means =
+        "latency-sensitive tasks move to other nodes, and avoid it until 30 minutes after the last such wait";
+    finding(SLOW_NODE, vec![name.to_owned()], text, means, hint)
+}
+
+/// Findings about one node.
+pub(super) fn node_findings(facts: &CellFacts, node: &NodeDiagnosis, found: &mut Vec<Finding>) {
+    let name = &node.name;
+    found.extend(node.slow.map(|part| slow(name, part)));
+    if node.removed {
+        let text = format!("{name} was removed from its cell");
+        let means =
+            "the cell runs its tasks on other nodes; on this one they are stopped, and no others start";
+        let hint = "run covey leave on it: it then can join this or another cell as a new node";
+        found.push(finding("removed", vec![name.clone()], text, means, hint));
+    }
+    for orphan in &node.orphans {
+        let text = format!("on the host of {name} run {orphan}");
+        let means = "no agent manages them, and the resources that they use count as free";
+        let hint = format!("covey node prune {name}");
+        found.push(finding("orphans", vec![name.clone()], text, means, &hint));
+    }
+    if node.ledger_failed {
+        let text = format!("{name} cannot write its ledger");
+        let means = "it does not vote until it can; nothing that was acknowledged is lost";
+        let hint = "check its agent's log; free disk space, mount the disk writable, or repair it if it hangs: the node then continues by itself";
+        found.push(finding("ledger_broken", vec![name.clone()], text, means, hint));
+    }
+    if node.duplicate {
+        let text = format!("another agent runs with the key of {name}, from a copy of its data directory");
+        let means =
+            "the agent that started later is rejected or ends, with its tasks; the node itself continues";
+        let hint = "start the copy with an empty data directory; `covey events` says where it is";
+        found.push(finding("duplicate_node", vec![name.clone()], text, means, hint));
+    }
+    if let Some(disk) = node.disk
+        && (node.min_free_disk.is_some()
+            || DiskSpace { free: disk.free_bytes, size: disk.size_bytes }.is_short())
+    {
+        let free = format_amount(DISK, disk.free_bytes);
+        let text = format!("the disk of {name} has {free} left");
+        let means = "batch and free tasks are refused and evicted there; when the disk is full, all tasks are refused, and a voter cannot vote";
+        let hint = "free space on the file system with its data directory: delete files of other programs; covey image prune; covey volume ls shows large volumes, and covey volume rm-files deletes files in them";
+        found.push(finding("disk", vec![name.clone()], text, means, hint));
+    }
+    let behind = facts.newest_ledger_index().saturating_sub(node.applied);
+    if behind > MAX_LEDGER_LAG {
+        let text = format!("the ledger of {name} is {behind} entries behind");
+        let means = "it shows old data while there is no placer, and would lose entries if the cell had to be recovered from it";
+        let hint = "if it does not catch up, check its agent's log";
+        found.push(finding("ledger_behind", vec![name.clone()], text, means, hint));
+    }
+    if let Some(ends) = node.certificate_ends_ms
+        && ends < facts.now_ms.saturating_add(MIN_CERTIFICATE_MS)
+    {
+        let text = match ends.checked_sub(facts.now_ms) {
+            Some(left) => {
+                format!("the certificate of {name} expires in {}", approximate_duration(left))
+            }
+            None => format!("the certificate of {name} has expired"),
+        };
+        let means =
+            "it should have been renewed by now; once it has expired, the other nodes reject the node";
+        let hint = "check its agent's log: it must reach a voter, and the clocks must agree";
+        found.push(finding("certificate", vec![name.clone()], text, means, hint));
+    }
+}
+
+/// Reports a cell with mixed versions of covey. `nodes` yields each node's name and version.
+pub(super) fn versions<'a>(nodes: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Finding> {
+    let mut by: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    nodes.for_each(|(name, version)| by.entry(version).or_default().push(name));
+    let each: Vec<String> =
+        by.iter().map(|(version, nodes)| format!("{version} on {}", list(nodes))).collect();
+    let text = format!("versions differ: {}", each.join("; "));
+    let means = "this is normal during an upgrade of the cell, node by node";
+    let hint = "covey upgrade BINARY, or install the newer package on the other nodes";
+    (by.len() > 1).then(|| note("versions", Vec::new(), text, means, hint))
+}
+
+/// The agents' own warnings. Nodes with the same warning share one finding.
+pub(super) fn warnings(facts: &CellFacts, found: &mut Vec<Finding>) {
+    let mut by: BTreeMap<&str, (Vec<String>, u64)> = BTreeMap::new();
+    for node in facts.examined.values() {
+        for warned in &node.warnings {
+            let (nodes, at_ms) = by.entry(&warned.text).or_default();
+            nodes.push(node.name.clone());
+            *at_ms = warned.at_ms.max(*at_ms);
+        }
+    }
+    for (text, (nodes, at_ms)) in by {
+        let warn = if nodes.len() == 1 { "warns" } else { "warn" };
+        let ago = approximate_duration(facts.now_ms.saturating_sub(at_ms));
+        let text = format!("{} {warn}: {text}", list(&nodes));
+        let means = format!("that was noticed {ago} ago; it may be over by now");
+        let hint = "follow the warning; a restart of the agent checks again and does not affect containers";
+        found.push(note("warning", nodes, text, &means, hint));
+    }
+}
+
+/// Disks without IO weights. A hint only, since most machines are set up like this.
+pub(super) fn disks(facts: &CellFacts, found: &mut Vec<Finding>) {
+    let plain = |node: &&NodeDiagnosis| node.disk.is_some_and(|disk| disk.weighed == Some(false));
+    let nodes: Vec<String> = facts.examined.values().filter(plain).map(|node| node.name.clone()).collect();
+    if nodes.is_empty() {
+        return;
+    }
+    let (disk, is) = if nodes.len() == 1 { ("disk", "is") } else { ("disks", "are") };
+    let text = format!("the {disk} of {} {is} not shared by weight", list(&nodes));
+    let means = "IO of batch and free tasks may slow down production";
+    let hint = "use the IO scheduler bfq, or io.cost on cgroup v2";
+    found.push(Finding { severity: Severity::Hint, ..finding("no_io_weights", nodes, text, means, hint) });
+}

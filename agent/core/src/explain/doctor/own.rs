@@ -1,0 +1,102 @@
+//! A node's periodic self-check: when it runs, which peers it pings, and the findings that it reports in
+//! `NodeInfo::findings`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use model::{ids::NodeId, node::NodeFinding, text::truncate};
+use wire::diagnosis::NodeDiagnosis;
+
+use super::{CellFacts, Finding, backups, memory, network, node, services};
+
+const MAX_FINDINGS: usize = 16;
+const MAX_TEXT_BYTES: usize = 400;
+const CHECK_INTERVAL_MS: u64 = 60_000;
+/// The shorter check interval used after the agent starts and while there is a problem.
+const RECHECK_INTERVAL_MS: u64 = 15_000;
+/// The number of peers pinged in each check. Two other clocks are enough to tell whether the local one is
+/// wrong.
+const PINGED_NODES: usize = 2;
+
+/// The state that a node carries from one self-check to the next.
+#[derive(Debug, Default)]
+pub struct SelfCheck {
+    findings: Vec<NodeFinding>,
+    checks: usize,
+    /// The highest ledger index among the peers of the last check. `was_behind` records whether this node
+    /// lagged far behind it.
+    seen_index: u64,
+    was_behind: bool,
+}
+
+impl SelfCheck {
+    /// The time until the next check.
+    pub fn pause_ms(&self) -> u64 {
+        let is_wrong = self.findings.iter().any(|finding| finding.severity.is_problem());
+        if self.checks == 0 || is_wrong || self.was_behind { RECHECK_INTERVAL_MS } else { CHECK_INTERVAL_MS }
+    }
+
+    /// Chooses the peers for the next check: two of `neighbours`, round-robin, plus any that the last check
+    /// could not reach.
+    pub fn peers(&self, neighbours: &[NodeId]) -> BTreeSet<NodeId> {
+        let first = (self.checks * PINGED_NODES).checked_rem(neighbours.len()).unwrap_or(0);
+        let next = neighbours.iter().cycle().skip(first).take(PINGED_NODES).copied();
+        next.chain(self.findings.iter().filter_map(|finding| finding.peer)).collect()
+    }
+
+    /// Evaluates a diagnosis, and returns the findings if they changed. Existing findings keep their start
+    /// time.
+    ///
+    /// `alive` names the live nodes that were pinged. `clock_conflicts` names the nodes whose certificates
+    /// were rejected because of clock skew. `now_ms` is Unix time.
+    pub fn judge(
+        &mut self,
+        mut own: NodeDiagnosis,
+        mut alive: BTreeMap<NodeId, String>,
+        clock_conflicts: &BTreeMap<NodeId, String>,
+        now_ms: u64,
+    ) -> Option<Vec<NodeFinding>> {
+        own.peers.retain(|peer| !own.removed && alive.contains_key(&peer.node));
+        alive.insert(own.node, own.name.clone());
+        // In a busy cell, every copy lags slightly, so compare against the index that the peers had at the
+        // previous check.
+        let seen_index = own.peers.iter().filter_map(|peer| peer.applied).max().unwrap_or(0);
+        let known_index = std::mem::replace(&mut self.seen_index, seen_index);
+        self.was_behind = seen_index.saturating_sub(own.applied) > node::MAX_LEDGER_LAG;
+        self.checks += 1;
+        let this_node = own.node;
+        let examined = [(own.node, own.clone())].into();
+        let facts =
+            CellFacts { this_node, now_ms, roster: alive, examined, known_index, ..CellFacts::default() };
+        let unreached = own.peers.iter().filter_map(|peer| {
+            Some((network::no_connection(&facts, own.node, peer.node, peer.error.as_ref()?), Some(peer.node)))
+        });
+        let conflicts =
+            clock_conflicts.iter().map(|(id, name)| (network::clock_conflict(name, ""), Some(*id)));
+        let mut all: Vec<_> = own_findings(&facts, &own).map(|found| (found, None)).collect();
+        all.extend(unreached.chain(conflicts));
+        all.sort_by_key(|(finding, _)| finding.severity);
+        let report = |(Finding { severity, kind, text, hint, .. }, peer)| {
+            let before = self.findings.iter().find(|old| old.kind == kind && old.peer == peer);
+            let text = truncate(text, MAX_TEXT_BYTES);
+            let hint = truncate(hint, MAX_TEXT_BYTES);
+            let since_ms = before.map_or(now_ms, |old| old.since_ms);
+            NodeFinding { severity, kind: kind.to_owned(), text, hint, peer, since_ms }
+        };
+        let found: Vec<NodeFinding> = all.into_iter().take(MAX_FINDINGS).map(report).collect();
+        (std::mem::replace(&mut self.findings, found) != self.findings).then(|| self.findings.clone())
+    }
+}
+
+fn own_findings(facts: &CellFacts, own: &NodeDiagnosis) -> impl Iterator<Item = Finding> {
+    let mut found = Vec::new();
+    if !network::own_clock(facts, &mut found) {
+        network::clocks(facts, &mut found);
+    }
+    node::node_findings(facts, own, &mut found);
+    found.extend(services::name_findings(own));
+    memory::killed(facts, &mut found);
+    found.extend(backups::missed(own, facts.now_ms));
+    node::warnings(facts, &mut found);
+    node::disks(facts, &mut found);
+    found.into_iter().filter(|finding| finding.nodes.contains(&own.name))
+}

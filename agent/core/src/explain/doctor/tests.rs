@@ -1,0 +1,407 @@
+#![allow(clippy::unwrap_used)]
+
+use model::{
+    ids::JobKey,
+    task::{Cause, OomKills},
+};
+use wire::diagnosis::{DiskState, NodeWarning, OomKilled, Orphan, Reachability};
+
+use super::*;
+
+const NOW: u64 = 1_777_896_000_000;
+
+/// Three nodes, all well: n1 places and asks.
+fn well() -> CellFacts {
+    let ids = [NodeId(1), NodeId(2), NodeId(3)];
+    let node = |id: NodeId| NodeDiagnosis {
+        node: id,
+        name: format!("n{}", id.0),
+        version: "0.1.0".into(),
+        ledger_level: 1,
+        capacity: Resources::new(4_000, 8 << 30),
+        applied: 40,
+        voter: true,
+        is_placer: id.0 == 1,
+        disk: Some(DiskState { free_bytes: 10 << 30, size_bytes: 20 << 30, weighed: Some(true) }),
+        certificate_begins_ms: Some(NOW - 2 * 24 * 3_600_000),
+        certificate_ends_ms: Some(NOW + 5 * 24 * 3_600_000),
+        peers: ids
+            .into_iter()
+            .filter(|other| *other != id)
+            .map(|node| Reachability {
+                node,
+                rtt_us: Some(300),
+                clock_offset_ms: Some(1),
+                ..Default::default()
+            })
+            .collect(),
+        ..NodeDiagnosis::default()
+    };
+    CellFacts {
+        this_node: NodeId(1),
+        ledger_level: 1,
+        now_ms: NOW,
+        roster: ids.map(|id| (id, format!("n{}", id.0))).into(),
+        alive: ids.into(),
+        voters: ids.into(),
+        examined: ids.map(|id| (id, node(id))).into(),
+        ..CellFacts::default()
+    }
+}
+
+impl CellFacts {
+    fn node(&mut self, id: u64) -> &mut NodeDiagnosis {
+        self.examined.get_mut(&NodeId(id)).unwrap()
+    }
+
+    fn loses(&mut self, id: u64) {
+        self.examined.remove(&NodeId(id));
+        self.unresponsive.insert(NodeId(id), "it does not answer".into());
+        for node in self.examined.values_mut() {
+            for reach in node.peers.iter_mut().filter(|reach| reach.node == NodeId(id)) {
+                reach.rtt_us = None;
+                reach.clock_offset_ms = None;
+                reach.error = Some("it does not answer".into());
+            }
+        }
+    }
+
+    fn kinds(&self) -> Vec<(&'static str, Vec<String>)> {
+        diagnose(self).into_iter().map(|finding| (finding.kind, finding.nodes)).collect()
+    }
+}
+
+fn of(kind: &'static str, nodes: &[&str]) -> (&'static str, Vec<String>) {
+    (kind, nodes.iter().map(|node| (*node).to_owned()).collect())
+}
+
+#[test]
+fn a_cell_that_is_well_has_no_findings() {
+    assert_eq!(diagnose(&well()), []);
+}
+
+#[test]
+fn a_removed_node_says_so_and_not_that_all_others_are_gone() {
+    let mut facts = well();
+    facts.node(1).removed = true;
+    facts.examined.retain(|id, _| *id == facts.this_node);
+    facts.alive = [facts.this_node].into();
+    assert_eq!(facts.kinds(), [of("removed", &["n1"])]);
+}
+
+#[test]
+fn a_clock_in_the_past_is_named_on_both_sides_and_nothing_is_to_be_removed() {
+    // The others: n3 refuses their certificates.
+    let mut facts = well();
+    facts.loses(3);
+    facts.alive.remove(&NodeId(3));
+    facts.clock_conflicts = [NodeId(3)].into();
+    let found = diagnose(&facts);
+    assert_eq!((found[0].kind, found[0].nodes.as_slice()), ("clock", &["n3".to_owned()][..]));
+    assert!(found.iter().all(|finding| !finding.hint.contains("node rm")), "{found:?}");
+    // The node itself, which reaches nobody. A voter may have issued itself a certificate for its own time.
+    let mut facts = well();
+    facts.this_node = NodeId(3);
+    facts.loses(1);
+    facts.loses(2);
+    let mut early = CellFacts { now_ms: 946_684_800_000, ..facts };
+    assert_eq!(early.kinds(), [of("clock", &["n3"])]);
+    early.node(3).certificate_begins_ms = Some(0);
+    early.clock_conflicts = [NodeId(1), NodeId(2)].into();
+    assert_eq!(early.kinds(), [of("clock", &["n3"])]);
+    assert!(diagnose(&early)[0].hint.contains("timedatectl"));
+}
+
+#[test]
+fn another_cell_at_the_address_of_a_node_is_named() {
+    let mut facts = well();
+    facts.loses(3);
+    facts.other_cells = [NodeId(3)].into();
+    assert_eq!(facts.kinds()[0], of("other_cell", &["n3"]));
+}
+
+#[test]
+fn both_sides_of_a_new_authority_are_told_to_trust_it() {
+    let mut facts = well();
+    facts.loses(3);
+    facts.other_authorities = [NodeId(3)].into();
+    assert_eq!(facts.kinds()[0], of("other_authority", &["n3"]));
+    assert!(diagnose(&facts)[0].hint.contains("`covey recover trust` command here"));
+    facts.trust_command = Some("covey recover trust A F".into());
+    assert_eq!(diagnose(&facts)[0].hint, "on n3: covey recover trust A F");
+}
+
+#[test]
+fn orphans_are_reported_with_the_command_that_removes_them() {
+    let mut facts = well();
+    facts.node(2).orphans = vec![Orphan { node: NodeId(9), dir: "/var/lib/covey".into(), containers: 2 }];
+    let found = diagnose(&facts);
+    assert_eq!(facts.kinds(), [of("orphans", &["n2"])]);
+    assert!(found[0].text.contains("/var/lib/covey") && found[0].hint == "covey node prune n2", "{found:?}");
+}
+
+#[test]
+fn equal_warnings_of_several_nodes_are_one_finding() {
+    let mut facts = well();
+    let warned = |text: &str, ago_s: u64| NodeWarning { text: text.into(), at_ms: NOW - ago_s * 1000 };
+    facts.node(1).warnings = vec![warned("no PSI", 600)];
+    facts.node(3).warnings = vec![warned("no PSI", 60), warned("its cgroups lie", 7)];
+    let found = diagnose(&facts);
+    let said: Vec<_> =
+        found.iter().map(|f| (f.severity, f.text.as_str(), f.means.split(';').next().unwrap())).collect();
+    assert_eq!(
+        said,
+        [
+            (Severity::Note, "n1 and n3 warn: no PSI", "that was noticed 60 s ago"),
+            (Severity::Note, "n3 warns: its cgroups lie", "that was noticed 7 s ago"),
+        ]
+    );
+}
+
+#[test]
+fn a_dead_voter_is_gone_and_its_vote_away() {
+    let mut facts = well();
+    facts.loses(3);
+    facts.alive.remove(&NodeId(3));
+    assert_eq!(facts.kinds(), [of("gone", &["n3"]), of("voter_away", &["n3"])]);
+    let means = &diagnose(&facts)[1].means;
+    assert!(means.starts_with("2 of 3 voters are left: if one of them fails"), "{means}");
+    facts.loses(2);
+    // Membership has not noticed yet.
+    assert_eq!(
+        facts.kinds(),
+        [of("gone", &["n3"]), of("no_majority", &["n2", "n3"]), of("not_answering", &["n2"])]
+    );
+    assert!(diagnose(&facts)[0].means.ends_with("if they have capacity"));
+    facts.node(1).is_placer = false;
+    assert!(diagnose(&facts)[0].means.ends_with("once there is a placer"));
+}
+
+#[test]
+fn a_node_that_refuses_tasks_for_its_disk_is_named() {
+    let mut facts = well();
+    facts.node(2).min_free_disk = Some(400 << 20);
+    assert_eq!(facts.kinds(), [of("disk", &["n2"])]);
+}
+
+#[test]
+fn a_drained_voter_that_nobody_can_replace_is_noted() {
+    let mut facts = well();
+    facts.drained.insert(NodeId(3));
+    assert_eq!(facts.kinds(), [of("drained_voter", &["n3"])]);
+    let means = &diagnose(&facts)[0].means;
+    assert!(means.starts_with("while it is off, 2 of 3 voters are left"), "{means}");
+}
+
+#[test]
+fn a_cut_is_named_by_its_ends() {
+    let mut facts = well();
+    let reach = &mut facts.node(2).peers[1];
+    assert_eq!(reach.node, NodeId(3));
+    reach.rtt_us = None;
+    reach.error = Some("it does not answer".into());
+    let found = diagnose(&facts);
+    assert_eq!(found.len(), 1);
+    assert_eq!(found[0].text, "n2 does not reach n3: it does not answer");
+
+    // One that only the asker does not reach.
+    let mut facts = well();
+    facts.examined.remove(&NodeId(3));
+    facts.unresponsive.insert(NodeId(3), "no answer in 3 s".into());
+    facts.node(1).peers[1].rtt_us = None;
+    let found = diagnose(&facts);
+    assert_eq!(found[0].kind, "unreachable");
+    assert_eq!(found[0].text, "n3 answers n2, but not n1: no answer in 3 s");
+}
+
+#[test]
+fn the_clock_that_is_alone_is_the_wrong_one() {
+    let mut facts = well();
+    let skew = |facts: &mut CellFacts, skews: [i64; 2]| {
+        for (reach, ahead) in facts.node(1).peers.iter_mut().zip(skews) {
+            reach.clock_offset_ms = Some(ahead);
+        }
+    };
+    skew(&mut facts, [3_600_000, 0]);
+    assert_eq!(diagnose(&facts)[0].text, "the clock of n2 is 60 min ahead of the others'");
+    skew(&mut facts, [-5000, -5000]);
+    assert_eq!(diagnose(&facts)[0].text, "the clock of n1 is 5 s ahead of the others'");
+    skew(&mut facts, [-1500, 1500]);
+    assert_eq!(diagnose(&facts), []);
+}
+
+#[test]
+fn each_problem_of_a_node_is_a_finding() {
+    type Harm = fn(&mut NodeDiagnosis);
+    let harms: [(&str, Harm); 6] = [
+        ("ledger_broken", |node| node.ledger_failed = true),
+        ("duplicate_node", |node| node.duplicate = true),
+        ("disk", |node| {
+            node.disk = Some(DiskState { free_bytes: 100 << 20, size_bytes: 10 << 30, weighed: None })
+        }),
+        ("certificate", |node| node.certificate_ends_ms = Some(NOW + 3_600_000)),
+        ("certificate", |node| node.certificate_ends_ms = Some(NOW - 1)),
+        ("versions", |node| node.version = "0.2.0".into()),
+    ];
+    for (kind, harm) in harms {
+        let mut facts = well();
+        harm(facts.node(2));
+        let found = diagnose(&facts);
+        assert_eq!(found.iter().map(|finding| finding.kind).collect::<Vec<_>>(), [kind]);
+        assert_eq!(found[0].severity == Severity::Note, kind == "versions");
+    }
+    let mut facts = well();
+    facts.node(3).applied = 1_000_000;
+    assert_eq!(facts.kinds(), [of("ledger_behind", &["n1"]), of("ledger_behind", &["n2"])]);
+    // A small disk that is half empty.
+    let mut facts = well();
+    facts.node(2).disk = Some(DiskState { free_bytes: 100 << 20, size_bytes: 200 << 20, weighed: None });
+    assert_eq!(diagnose(&facts), []);
+}
+
+#[test]
+fn placers_and_those_who_do_not_report_to_them() {
+    let mut facts = well();
+    facts.node(1).not_reporting = vec![NodeId(2)];
+    assert_eq!(facts.kinds(), [of("not_reporting", &["n2"])]);
+    let mut facts = well();
+    facts.node(2).is_placer = true;
+    assert_eq!(facts.kinds(), [of("placers", &["n1", "n2"])]);
+    let mut facts = well();
+    facts.node(1).is_placer = false;
+    assert_eq!(facts.kinds(), [of("no_placer", &[])]);
+    let mut facts = well();
+    facts.voters = [NodeId(1)].into();
+    for id in [2, 3] {
+        facts.node(id).voter = false;
+    }
+    assert_eq!(facts.kinds(), [of("voters_settling", &[])]);
+}
+
+#[test]
+fn disks_that_could_be_shared_better_are_a_hint_that_comes_last() {
+    let mut facts = well();
+    for id in [1, 3] {
+        facts.node(id).disk =
+            Some(DiskState { free_bytes: 10 << 30, size_bytes: 20 << 30, weighed: Some(false) });
+    }
+    let found = diagnose(&facts);
+    assert_eq!(
+        (found.len(), found[0].severity, &found[0].nodes[..]),
+        (1, Severity::Hint, &["n1", "n3"].map(String::from)[..])
+    );
+    assert_eq!(found[0].text, "the disks of n1 and n3 are not shared by weight");
+    facts.node(2).version = "0.2.0".into();
+    assert_eq!(diagnose(&facts).last().unwrap().kind, "no_io_weights");
+}
+
+#[test]
+fn oom_kills_are_reported_by_job() {
+    let mut facts = well();
+    let killed = |index: u32, count: u64, cause: Cause| OomKilled {
+        job: JobKey { owner: "ann".into(), name: "web".into() },
+        index,
+        kills: OomKills { count, cause, limit_bytes: 64 << 20 },
+    };
+    facts.node(1).oom_killed = vec![killed(0, 3, Cause::OomLimit), killed(2, 4, Cause::OomLimit)];
+    facts.node(2).oom_killed = vec![killed(1, 1, Cause::OomLimit), killed(3, 1, Cause::OomHost)];
+    let found = diagnose(&facts);
+    let said: Vec<_> = found.iter().map(|f| (f.severity, f.nodes.len(), f.text.as_str())).collect();
+    assert_eq!(
+        said,
+        [
+            (
+                Severity::Note,
+                2,
+                "ann/web: the kernel killed 8 processes of 3 tasks of it, at the memory limit of 64MiB"
+            ),
+            (
+                Severity::Note,
+                1,
+                "ann/web: the kernel killed 1 process of 1 task of it, since n2 was out of memory"
+            ),
+        ]
+    );
+    assert!(found[0].hint.contains("/web task.memory=128MiB"), "{}", found[0].hint);
+}
+
+#[test]
+fn quotas_that_promise_more_than_the_cell_has_are_a_problem() {
+    let mut facts = well();
+    facts.promised = Resources::new(10_000, 8 << 30);
+    assert_eq!(facts.kinds(), []);
+    facts.examined.values_mut().for_each(|node| node.capacity = Resources::new(3_000, 8 << 30));
+    assert_eq!(facts.kinds(), [of("promised", &[])]);
+    let text = &diagnose(&facts)[0].text;
+    assert_eq!(text, "cpu: the quotas of production promise 10, and the nodes that answer have 9");
+}
+
+/// The findings of n1 if they have changed: their kinds, peers and times.
+fn judge(check: &mut SelfCheck, facts: &CellFacts, later_ms: u64) -> Option<Vec<(String, Option<u64>, u64)>> {
+    let own = facts.examined[&NodeId(1)].clone();
+    let alive = facts.roster.clone();
+    let found = check.judge(own, alive, &BTreeMap::new(), NOW + later_ms)?;
+    Some(
+        found
+            .into_iter()
+            .map(|found| (found.kind, found.peer.map(|id| id.0), found.since_ms - NOW))
+            .collect(),
+    )
+}
+
+#[test]
+fn a_node_reports_only_its_own_problems_and_keeps_their_times() {
+    let mut facts = well();
+    let check = &mut SelfCheck::default();
+    facts.node(1).peers[0].clock_offset_ms = Some(9_000);
+    assert_eq!(judge(check, &facts, 0), None, "the clock of n2 is wrong");
+    facts.node(1).peers[1].clock_offset_ms = Some(9_000);
+    judge(check, &facts, 0);
+    facts.node(1).min_free_disk = Some(1);
+    facts.node(1).peers[1].error = Some("timeout".into());
+    let expected =
+        [("clock".into(), None, 0), ("disk".into(), None, 5), ("no_connection".into(), Some(3), 5)];
+    assert_eq!(judge(check, &facts, 5).unwrap(), expected);
+}
+
+#[test]
+fn a_ledger_is_behind_if_it_lacks_what_others_had_at_the_check_before() {
+    let mut facts = well();
+    let check = &mut SelfCheck::default();
+    for index in [1_000, 2_000] {
+        (facts.node(1).applied, facts.node(1).peers[0].applied) = (index - 500, Some(index));
+        assert_eq!((judge(check, &facts, 0), check.pause_ms()), (None, 15_000), "it follows a busy cell");
+    }
+    assert_eq!(judge(check, &facts, 0).unwrap(), [("ledger_behind".into(), None, 0)]);
+    facts.node(1).applied = 2_000;
+    assert_eq!(judge(check, &facts, 0), Some(vec![]));
+}
+
+#[test]
+fn a_node_pings_all_its_neighbours_in_turn_and_a_note_causes_no_more_checks() {
+    let mut facts = well();
+    let check = &mut SelfCheck::default();
+    facts.node(1).warnings.push(NodeWarning { text: "it is dark".into(), at_ms: NOW });
+    let neighbours: Vec<_> = (2..9).map(NodeId).collect();
+    let mut pinged: BTreeSet<_> = BTreeSet::new();
+    for round in 0..4 {
+        assert_eq!(check.peers(&neighbours).len(), 2);
+        pinged.extend(check.peers(&neighbours));
+        let changed = judge(check, &facts, round * 60_000);
+        assert_eq!(
+            (changed, check.pause_ms()),
+            ((round == 0).then(|| vec![("warning".into(), None, 0)]), 60_000)
+        );
+    }
+    assert_eq!((Vec::from_iter(pinged), check.peers(&[]).len()), (neighbours, 0));
+}
+
+#[test]
+fn a_slow_node_reports_the_finding_that_placement_reads() {
+    let mut facts = well();
+    facts.node(1).slow = Some(wire::diagnosis::SlowPart::Disk);
+    let found =
+        SelfCheck::default().judge(facts.node(1).clone(), BTreeMap::new(), &BTreeMap::new(), NOW).unwrap();
+    assert_eq!(found[0].kind, model::node::SLOW_NODE);
+    assert!(found[0].text.starts_with("n1 is slow: for five minutes, waits for its disk"), "{found:?}");
+}

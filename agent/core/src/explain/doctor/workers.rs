@@ -1,0 +1,40 @@
+//! Findings about workers.
+
+use ledger::{JobRecord, Ledger};
+
+use super::{Finding, Severity, finding, list};
+
+/// The hint shown on a worker when no full node is available.
+pub const WITHOUT_FULL_NODE: &str = "start a full node. If all are lost, a worker cannot recover the cell: it has neither the ledger nor the \
+authority. Start a new cell, run `covey snapshot restore FILE` there, and join this machine to it (docs/workers.md)";
+
+/// Returns the finding that `covey doctor` shows on a worker. `hint` is used if no full node is alive.
+pub fn on_worker(name: &str, has_full_node: bool, hint: &str) -> Finding {
+    let nodes = vec![name.to_owned()];
+    if has_full_node {
+        let text = format!("{name} is a worker");
+        let means = "only this node was examined";
+        let found =
+            finding("worker", nodes, text, means, "for the whole cell, run `covey doctor` on a full node");
+        return Finding { severity: Severity::Hint, ..found };
+    }
+    let means = "its tasks keep running, but nothing can be changed, placed or recovered, and no secret can be fetched";
+    finding("no_full_node", nodes, format!("{name} is a worker, and no full node is alive"), means, hint)
+}
+
+/// Reports tasks on workers whose jobs have since come to require a full node. Such tasks stay until they are
+/// moved.
+pub fn misplaced(ledger: &Ledger) -> Vec<Finding> {
+    let of_worker = |(node, entrusted): (_, &std::sync::Arc<ledger::Entrusted>)| {
+        let jobs: std::collections::BTreeSet<_> = entrusted.tasks.values().map(|task| &task.job).collect();
+        let is_barred = |it: &JobRecord| !it.is_ended() && it.job().is_ok_and(|job| !job.allows_workers());
+        let jobs = jobs.into_iter().filter(|job| ledger.jobs.get(job).is_some_and(|it| is_barred(it)));
+        let jobs: Vec<String> = jobs.map(ToString::to_string).collect();
+        let name = &ledger.roster.get(node).filter(|_| !jobs.is_empty())?.name;
+        let text = format!("the worker {name} still runs tasks that now need a full node: {}", list(&jobs));
+        let means = "it has their secrets, and their volumes are not backed up";
+        let hint = format!("covey drain {name}, or covey node promote {name}");
+        Some(finding("on_worker", vec![name.clone()], text, means, &hint))
+    };
+    ledger.entrusted.iter().filter_map(of_worker).collect()
+}

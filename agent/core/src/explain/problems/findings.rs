@@ -1,0 +1,53 @@
+//! The findings of `covey doctor`: those that nodes have reported about themselves, and those that compare their reports.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::observe::problems::{ProblemKind, ProblemSeverity};
+use model::{
+    ids::NodeId,
+    node::{NodeFinding, Severity},
+};
+use placement::view::{NodeStatus, View};
+
+use super::{Found, counted, subject};
+use crate::explain::{doctor, documents::Seen};
+
+/// Groups the findings by kind. Notes of one kind can have different causes, so they are merged only if their
+/// texts match.
+pub(super) fn reported_findings(view: &View, seen: &Seen) -> Vec<Found> {
+    let is_live = |id: &NodeId| view.nodes.get(id).map(|node| node.status == NodeStatus::Live);
+    let mut groups: BTreeMap<_, (&NodeFinding, BTreeSet<NodeId>)> = BTreeMap::new();
+    for (id, node) in view.nodes.iter().filter(|(_, node)| node.status == NodeStatus::Live) {
+        for finding in node.info.iter().flat_map(|info| &info.findings) {
+            let about = match finding.peer {
+                None => *id,
+                Some(peer) if finding.kind == "clock" && is_live(&peer) == Some(false) => peer,
+                Some(peer) if finding.kind != "clock" && is_live(&peer) == Some(true) => *id,
+                Some(_) => continue,
+            };
+            let text = finding.text.split_once(&node.name).unwrap_or((&finding.text, ""));
+            let key = (&finding.kind, (finding.severity == Severity::Note).then_some(text));
+            groups.entry(key).or_insert((finding, BTreeSet::new())).1.insert(about);
+        }
+    }
+    let own = groups.into_values().map(|(finding, nodes)| {
+        let mut found = new(finding.severity, subject(view, &nodes), &finding.text, &finding.hint);
+        if nodes.len() > 1 {
+            found.problem.cause += &format!("; likewise {}", counted(nodes.len() - 1, "more node"));
+        }
+        Found { nodes, since_ms: Some(finding.since_ms), ..found }
+    });
+    let compared = if seen.stale { Vec::new() } else { doctor::notes_of_cell(view, seen) };
+    own.chain(compared.iter().map(|note| new(note.severity, "cell".into(), &note.text, &note.hint))).collect()
+}
+
+fn new(severity: Severity, subject: String, text: &str, hint: &str) -> Found {
+    let severity = match severity {
+        Severity::Problem => ProblemSeverity::Broken,
+        Severity::Note => ProblemSeverity::Note,
+        Severity::Hint => ProblemSeverity::Hint,
+    };
+    let mut found = Found::new(severity, ProblemKind::Finding, subject, text.to_owned());
+    found.fix("covey doctor", hint);
+    found
+}

@@ -1,0 +1,424 @@
+//! The problems of one job: at most one of each kind, however many tasks it affects.
+
+mod update;
+
+use api::observe::{
+    problems::{
+        ProblemKind,
+        ProblemSeverity::{Broken, Waiting},
+    },
+    summary::Condition,
+};
+use model::{
+    ids::JobKey,
+    job::Band,
+    node::DETECTED_LABELS,
+    obstacle::{Infeasible, Obstacle, resource_name},
+    resources::{CPU, DISK, MEMORY},
+    task::Cause,
+    time::Now,
+    volume::UnavailableVolume,
+};
+use placement::{
+    timed::{BlockingRun, MAX_COUNTED_MISSES},
+    view::{NodeStatus, View},
+    why::exact_amount,
+};
+
+use super::{FailedRun, Found};
+use crate::{
+    event::RunId,
+    node::total_backoff_ms,
+    place::status::census::{Census, Counted},
+};
+
+/// A task that has failed this many times is a problem until it has run for `MIN_STABLE_MS`.
+const MIN_FAILURES: u32 = 2;
+const MIN_STABLE_MS: u64 = 15 * 60_000;
+/// A task that is not ready after `USUAL_START_MS` is a problem. After `MAX_START_MS`, it no longer counts as
+/// starting.
+const USUAL_START_MS: u64 = 10_000;
+const MAX_START_MS: u64 = 5 * 60_000;
+/// How long a failed batch job is listed as a problem.
+const MAX_FAILED_AGE_MS: u64 = 24 * 3_600_000;
+/// A suggested limit is never lower than the current one divided by this value.
+const MAX_CUT_DIVISOR: u64 = 4;
+
+struct Job<'a> {
+    census: &'a Census<'a>,
+    key: &'a JobKey,
+    view: &'a View,
+    now: Now,
+}
+
+/// Returns the problems of a job. Tasks that were lost with their node are reported under the node's problem
+/// instead.
+pub(crate) fn of_job(census: &Census<'_>, view: &View, now: Now) -> Vec<Found> {
+    if census.wanted.record.stopped || census.wanted.record.summary.is_some() {
+        return Vec::new();
+    }
+    let job = Job { census, key: &census.wanted.key, view, now };
+    if let Err(why) = &census.wanted.job {
+        let mut found = job.problem(ProblemKind::Pending, format!("its job file cannot be read: {why}"));
+        found.fix(format!("covey history {}", job.key), "lists the versions that it can go back to");
+        return vec![Found { severity: Broken, ..found }];
+    }
+    let update = job.update().or_else(|| job.not_replaced());
+    let update = job.lacks_published_port().or(update);
+    let unhealthy = job.unhealthy().or_else(|| job.not_ready());
+    let restarting = job.restarting().or_else(|| job.loses_processes());
+    let blocked = job.blocked().or_else(|| job.schedule_blocked());
+    let all = [
+        blocked,
+        job.waits_for_volume(),
+        job.failing(),
+        job.failed(),
+        job.pending(),
+        unhealthy,
+        restarting,
+        update,
+    ];
+    all.into_iter().flatten().collect()
+}
+
+/// Returns a task's most informative obstacle. An issue with the job itself comes first, then a shortage,
+/// then an obstacle specific to some nodes.
+pub(super) fn main_obstacle<'a>(task: &Counted<'a>) -> Option<&'a Obstacle> {
+    let lasting = task.pending?.obstacles.iter().filter(|obstacle| !obstacle.reason.is_passing());
+    lasting.min_by_key(|obstacle| {
+        let order = match &obstacle.reason {
+            Infeasible::Job(_)
+            | Infeasible::AfterFailed { .. }
+            | Infeasible::Alloc(_)
+            | Infeasible::NoMatchingNode { .. }
+            | Infeasible::Volume { .. }
+            | Infeasible::VolumeUnavailable(_) => 0,
+            Infeasible::InsufficientResource { .. } if obstacle.reason.is_permanent() => 1,
+            Infeasible::InsufficientResource { .. } | Infeasible::Refused(_) => 2,
+            Infeasible::UnmetConstraint { .. }
+            | Infeasible::OtherValues { .. }
+            | Infeasible::NoVariant(_)
+            | Infeasible::Taint(_) => 4,
+            _ => 3,
+        };
+        (order, std::cmp::Reverse(obstacle.nodes.len() + obstacle.more))
+    })
+}
+
+fn unavailable_volume<'a>(task: &Counted<'a>) -> Option<&'a UnavailableVolume> {
+    task.pending?.obstacles.iter().find_map(|obstacle| match &obstacle.reason {
+        Infeasible::VolumeUnavailable(volume) => Some(&**volume),
+        _ => None,
+    })
+}
+
+impl<'a> Job<'a> {
+    fn problem(&self, kind: ProblemKind, cause: String) -> Found {
+        let wanted = self.census.wanted;
+        let mut found = Found::new(Waiting, kind, self.key.name.clone(), cause);
+        found.problem.job = Some(self.key.name.clone());
+        found.problem.owner = Some(self.key.owner.clone());
+        found.band = Some(wanted.job.as_ref().map_or(Band::Batch, |job| job.band));
+        found.jobs.insert(wanted.uid());
+        found.jobs.extend(self.census.parent());
+        found
+    }
+
+    /// Builds a problem for the selected tasks, and returns it with the first of them. The cause starts with
+    /// the singular verb `one` or the plural verb `several`.
+    fn select(
+        &self,
+        kind: ProblemKind,
+        [one, several]: [&str; 2],
+        selects: impl Fn(&Counted<'_>) -> bool,
+    ) -> Option<(Found, &'a Counted<'a>)> {
+        let tasks = || self.census.tasks.iter().filter(|task| selects(task));
+        let first = tasks().next()?;
+        let count = tasks().map(|task| task.count).sum();
+        let cause = match (count, self.census.wanted.record.last_count()) {
+            (1, ..=1) => format!("its task {one}"),
+            (1, all) => format!("1 of {all} tasks {one}"),
+            (some, all) if some < all => format!("{some} of {all} tasks {several}"),
+            (all, _) => format!("all {all} tasks {several}"),
+        };
+        let mut found = self.problem(kind, cause);
+        found.problem.index = Some(first.index);
+        found.problem.tasks = count;
+        found.nodes = tasks().filter_map(|task| Some(task.copy?.id)).collect();
+        found.since_ms = self.census.last_report(first).map(|(_, report)| report.since_ms);
+        let serves = |task: &Counted<'_>| {
+            matches!(task.condition, Condition::Running | Condition::Starting)
+                && self.starting_ms(task) <= MAX_START_MS
+        };
+        if found.band.is_some_and(Band::is_prod) && !self.census.tasks.iter().any(serves) {
+            found.severity = Broken;
+        }
+        Some((found, first))
+    }
+
+    fn blocked(&self) -> Option<Found> {
+        let mut found = self.problem(ProblemKind::Pending, self.census.blocked()?);
+        found.fix(format!("covey job {}", self.key), "shows the job, and why it has no tasks");
+        Some(Found { severity: Broken, ..found })
+    }
+
+    fn schedule_blocked(&self) -> Option<Found> {
+        let BlockingRun { run, since_ms, missed } = self.census.blocking_run(self.now.wall_ms)?;
+        let at_least = if missed >= MAX_COUNTED_MISSES { "at least " } else { "" };
+        let cause = format!(
+            "the run {} has not ended and blocks the schedule, which has missed {at_least}{}",
+            run.key.name,
+            super::counted(missed, "run")
+        );
+        let mut found = self.problem(ProblemKind::ScheduleBlocked, cause);
+        found.since_ms = Some(since_ms);
+        // A single late run is usual for a job whose duration varies.
+        if missed > 1 {
+            found.severity = Broken;
+        }
+        found.fix(format!("covey logs {}", run.key), "shows what the run is doing");
+        found.fix(format!("covey stop {}", run.key), "ends the run, so that the schedule continues");
+        if self.census.wanted.job.as_ref().is_ok_and(|job| job.timing.deadline_ms.is_none()) {
+            found.fix(
+                format!("covey set {} deadline=1h", self.key),
+                "ends later runs that take longer than that",
+            );
+        }
+        Some(found)
+    }
+
+    fn waits_for_volume(&self) -> Option<Found> {
+        let verbs = ["waits for data", "wait for data"];
+        let (mut found, task) =
+            self.select(ProblemKind::VolumeUnavailable, verbs, |task| unavailable_volume(task).is_some())?;
+        let volume = unavailable_volume(task)?;
+        found.problem.cause += &match found.problem.tasks {
+            1 => format!(": {volume}"),
+            _ => format!(", such as {}/{}: {volume}", self.key.name, task.index),
+        };
+        // The task's last report is from before its node was lost.
+        found.since_ms = None;
+        for way in volume.ways_out() {
+            found.fix(way.command, way.text);
+        }
+        Some(Found { severity: Broken, ..found })
+    }
+
+    fn failing(&self) -> Option<Found> {
+        let (mut found, task) = self
+            .select(ProblemKind::Failing, ["fails", "fail"], |task| task.condition == Condition::Failing)?;
+        let failure = task.failure?;
+        found.problem.cause += &match failure.count {
+            ..=1 => format!(": {}", failure.reason),
+            times => format!(", {times} times in a row: {}", failure.reason),
+        };
+        // The state of a task that has never run has not changed since its first failure.
+        let pauses = total_backoff_ms(failure.count.saturating_sub(1).min(task.copy?.report.restarts));
+        found.since_ms =
+            found.since_ms.map(|last| last.saturating_sub(pauses).max(self.census.wanted.record.created_ms));
+        self.explain_failure(&mut found, task);
+        Some(Found { severity: Broken, ..found })
+    }
+
+    fn failed(&self) -> Option<Found> {
+        let record = &self.census.wanted.record;
+        let (mut found, task) = self.select(ProblemKind::Failed, ["has failed", "have failed"], |task| {
+            task.condition == Condition::Failed
+        })?;
+        let age_ms = self.now.wall_ms.saturating_sub(found.since_ms.unwrap_or(0).max(record.changed_ms));
+        if record.is_finished() && (age_ms > MAX_FAILED_AGE_MS || self.census.is_superseded()) {
+            return None;
+        }
+        if let Some(why) = &record.failure {
+            found.problem.cause += &format!(": {why}");
+            found.fix(format!("covey events {}", self.key), "shows how far its tasks got");
+            found.fix(format!("covey restart {}", self.key), "starts the failed tasks again");
+            return Some(Found { severity: Broken, since_ms: Some(record.changed_ms), ..found });
+        }
+        let row = self.census.row(task, task.index);
+        let why = row.reason.or(row.exit.map(|exit| exit.to_string()));
+        found.problem.cause.extend(why.map(|why| format!(": {why}")));
+        self.explain_failure(&mut found, task);
+        // If the task is not recorded as finished, its node stopped it (for example, when a lease expired),
+        // and the next placer restarts it anyway.
+        if record.finished.contains_key(&task.index) {
+            found.fix(format!("covey restart {}/{}", self.key, task.index), "starts the task again");
+        }
+        Some(Found { severity: Broken, ..found })
+    }
+
+    fn restarting(&self) -> Option<Found> {
+        // A copy counts from 0 after a move. The record on its earlier node still has the failures there.
+        let failures = |task: &Counted<'_>| {
+            let earlier = task.failure.filter(|record| !record.external).map(|record| record.count);
+            earlier.max(task.copy.map(|copy| copy.report.failures)).unwrap_or(0)
+        };
+        let (mut found, task) =
+            self.select(ProblemKind::Restarting, ["keeps restarting", "keep restarting"], |task| {
+                let report = task.copy.map(|copy| copy.report).filter(|_| failures(task) >= MIN_FAILURES);
+                matches!(task.condition, Condition::Running | Condition::Starting)
+                    && report.is_some_and(|report| {
+                        self.now.wall_ms.saturating_sub(report.since_ms) < MIN_STABLE_MS
+                    })
+            })?;
+        let exit = task.copy?.report.exit.as_ref().map(ToString::to_string);
+        let last = exit.or(task.failure.map(|record| record.reason.clone()));
+        found.problem.cause += &format!(" after {} failures", failures(task));
+        found.problem.cause.extend(last.map(|last| format!("; the last run: {last}")));
+        self.explain_failure(&mut found, task);
+        Some(found)
+    }
+
+    /// Adds the fixes for a task that has failed, and the run whose output is to be shown.
+    fn explain_failure(&self, found: &mut Found, task: &Counted<'a>) {
+        let name = format!("{}/{}", self.key, task.index);
+        let Some((node, report)) = self.census.last_report(task).filter(|(_, report)| report.exit.is_some())
+        else {
+            // A new placer has no report of a task that has ended, but the task's node still has the log.
+            let completion = self.census.wanted.record.finished.get(&task.index);
+            if completion.is_some_and(|done| done.exit.code.or(done.exit.signal).is_some()) {
+                return found.fix(format!("covey logs {name}"), "shows the output of a failed run");
+            }
+            return found.fix(format!("covey why {name}"), "shows what would make it run");
+        };
+        let exceeded = match report.exit.as_ref().map(|exit| exit.cause) {
+            Some(Cause::OomLimit) => Some(MEMORY),
+            Some(Cause::Disk) => Some(DISK),
+            _ => None,
+        };
+        if let Some(resource) = exceeded {
+            let doubled = report.limit.get(resource).saturating_mul(2);
+            found.fix(self.set_limit(resource, doubled), "doubles the limit");
+        }
+        let previous = if report.restarts > 1 && !report.state.is_final() { "--previous " } else { "" };
+        found.fix(format!("covey logs {previous}{name}"), "shows the output of a failed run");
+        let run = RunId { key: report.key, generation: report.generation, run: report.restarts };
+        found.failed = Some(FailedRun { node, run });
+    }
+
+    /// Returns the command that sets a limit. For a scheduled run, it changes the parent job, and so affects
+    /// later runs.
+    fn set_limit(&self, resource: &str, amount: u64) -> String {
+        let name = resource_name(resource);
+        let amount = exact_amount(resource, amount);
+        format!("covey set {} task.{name}={amount}", self.key.base())
+    }
+
+    fn unhealthy(&self) -> Option<Found> {
+        let (mut found, task) =
+            self.select(ProblemKind::Unhealthy, ["is unhealthy", "are unhealthy"], |task| {
+                task.condition == Condition::Unhealthy
+            })?;
+        let copy = task.copy?;
+        found.problem.cause.extend(copy.report.reason.as_ref().map(|why| format!(": {why}")));
+        found.since_ms =
+            copy.node.unready.get(&copy.report.key).map(|(_, mono_ms)| self.now.wall_at(*mono_ms));
+        found.fix(format!("covey events {}", self.key), "shows the output of the failed check");
+        Some(found)
+    }
+
+    /// Returns how long a task has been starting, for example because its image pull is stuck or it never
+    /// opens a port.
+    fn starting_ms(&self, task: &Counted<'_>) -> u64 {
+        let unready = task.copy.filter(|_| task.condition == Condition::Starting);
+        let unready = unready.and_then(|copy| copy.node.unready.get(&copy.report.key));
+        unready.map_or(0, |(_, mono_ms)| self.now.mono_ms.saturating_sub(*mono_ms))
+    }
+
+    fn not_ready(&self) -> Option<Found> {
+        let verbs = ["has not become ready", "have not become ready"];
+        let (mut found, task) =
+            self.select(ProblemKind::Unhealthy, verbs, |task| self.starting_ms(task) > USUAL_START_MS)?;
+        let why = self.census.row(task, task.index).reason;
+        found.problem.cause.extend(why.map(|why| format!(": {}", why.trim_start_matches("not ready: "))));
+        found.fix(format!("covey why {}", self.key), "shows what it waits for");
+        Some(found)
+    }
+
+    fn loses_processes(&self) -> Option<Found> {
+        let kills = |task: &Counted<'_>| {
+            let report = task.copy.filter(|_| task.condition == Condition::Running)?.report;
+            report.oom_kills.filter(|kills| kills.may_recur(&report.limit))
+        };
+        let verbs = ["has lost processes", "have lost processes"];
+        let (mut found, task) = self.select(ProblemKind::Restarting, verbs, |task| kills(task).is_some())?;
+        found.problem.cause += &format!(": {}", kills(task)?.why());
+        found.fix(format!("covey why {}", self.key), "shows which limit would help");
+        Some(found)
+    }
+
+    fn pending(&self) -> Option<Found> {
+        let (mut found, task) = self.select(ProblemKind::Pending, ["waits", "wait"], |task| {
+            task.condition == Condition::Pending
+                && main_obstacle(task).is_some()
+                && unavailable_volume(task).is_none()
+        })?;
+        let main = main_obstacle(task)?;
+        let all = &task.pending?.obstacles;
+        let others = all.iter().filter(|other| *other != main && other.reason != Infeasible::Gone).count();
+        found.problem.cause += &format!(": {main}");
+        if others > 0 {
+            found.problem.cause += &format!(" (and {})", super::counted(others, "more obstacle"));
+        }
+        found.since_ms = found.since_ms.max(Some(self.census.wanted.record.changed_ms));
+        match &main.reason {
+            Infeasible::After { .. } => found.severity = Waiting,
+            _ if all.iter().all(|obstacle| obstacle.reason.is_permanent()) => found.severity = Broken,
+            Infeasible::InsufficientResource { resource, .. } if !main.reason.is_permanent() => {
+                found.shortage = Some(resource.clone());
+            }
+            _ => {}
+        }
+        if let Some((command, text)) =
+            self.remove_obstacle(main, task.index, found.problem.tasks).filter(|_| others == 0)
+        {
+            found.fix(command, text);
+        }
+        found.fix(format!("covey why {}", self.key), "searches for the cheapest changes that make it run");
+        Some(found)
+    }
+
+    /// Suggests a command that removes the only obstacle of the `waiting` tasks starting at index `first`.
+    /// Unlike `covey why JOB`, this does not search for a fix.
+    fn remove_obstacle(
+        &self,
+        obstacle: &Obstacle,
+        first: u32,
+        waiting: u32,
+    ) -> Option<(String, &'static str)> {
+        let record = &self.census.wanted.record;
+        match &obstacle.reason {
+            Infeasible::Draining => {
+                Some((format!("covey undrain {}", obstacle.nodes.first()?), "lets the node take tasks again"))
+            }
+            Infeasible::NoMatchingNode { constraint, label, .. } => {
+                let is_equality = constraint.strip_prefix(label.as_str())?.starts_with('=');
+                let mut nodes = self.view.nodes.values();
+                let node = nodes.find(|node| {
+                    node.status == NodeStatus::Live && !node.draining && node.label(label).is_none()
+                })?;
+                // The value comes from a job file, and another user may paste the command into a shell.
+                let is_plain = constraint.chars().all(|c| c.is_ascii_alphanumeric() || "=._-/".contains(c));
+                (is_equality && is_plain && !DETECTED_LABELS.contains(&label.as_str())).then(|| {
+                    (format!("covey label {} {constraint}", node.name), "if that is true of the node")
+                })
+            }
+            Infeasible::InsufficientResource { .. }
+                if first > 0
+                    && first + waiting == record.count()
+                    && !record.is_batch()
+                    && !record.is_system() =>
+            {
+                Some((format!("covey scale {} {first}", self.key), "keeps only the tasks that have a node"))
+            }
+            Infeasible::InsufficientResource { resource, wanted, free, .. }
+                if record.run.is_none() && !record.is_system() =>
+            {
+                let each = free / u64::from(waiting.max(1));
+                ([CPU, MEMORY, DISK].contains(&resource.as_str()) && each > wanted / MAX_CUT_DIVISOR)
+                    .then(|| (self.set_limit(resource, each), "asks for no more than is free"))
+            }
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,290 @@
+//! Node-level problems: a lost quorum, unresponsive nodes, blocked drains, the brake, and quotas that exceed
+//! the capacity.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::observe::{
+    problems::{
+        ProblemKind,
+        ProblemSeverity::{Broken, Waiting},
+    },
+    summary::Condition,
+};
+use model::{ids::NodeId, obstacle::Infeasible};
+use placement::view::{NodeStatus, NodeView, View};
+
+use super::{Found, MAX_SEPARATE, counted, findings, jobs::main_obstacle, names, subject};
+use crate::{
+    explain::{doctor, documents::Seen},
+    place::{
+        PlacerCore,
+        status::census::{Census, Counted},
+    },
+};
+
+struct Cell<'a> {
+    core: &'a PlacerCore,
+    view: &'a View,
+    seen: &'a Seen,
+    /// The tasks that are lost or unknown, the most important first.
+    missing: Vec<(&'a Census<'a>, &'a Counted<'a>)>,
+}
+
+pub(super) fn node_problems(core: &PlacerCore, seen: &Seen, jobs: &[Census<'_>]) -> Vec<Found> {
+    let Some((_, view)) = core.view() else { return Vec::new() };
+    // The tasks of system jobs do not move, so they need no other node.
+    let tasks = jobs
+        .iter()
+        .filter(|job| !job.wanted.is_system())
+        .flat_map(|job| job.tasks.iter().map(move |task| (job, task)));
+    let mut missing: Vec<_> =
+        tasks.filter(|(_, task)| matches!(task.condition, Condition::Lost | Condition::Unknown)).collect();
+    missing.sort_by_key(|(job, _)| std::cmp::Reverse(job.wanted.job.as_ref().map_or(0, |job| job.priority)));
+    let cell = Cell { core, view, seen, missing };
+    let mut found = findings::reported_findings(view, seen);
+    if seen.stale {
+        found.push(cell.no_placer());
+        return found;
+    }
+    let gone = cell.select(|_, node| node.status == NodeStatus::Gone);
+    let suspect = cell.select(|id, node| {
+        !gone.contains(id) && (node.status != NodeStatus::Live || !seen.alive.contains(id))
+    });
+    found.extend(cell.groups(gone).into_iter().map(|(subject, nodes)| cell.gone(subject, nodes)));
+    found.extend(cell.groups(suspect).into_iter().map(|(subject, nodes)| cell.suspect(subject, nodes)));
+    found.extend(cell.drains());
+    found.extend(cell.promised());
+    found.extend(cell.brake());
+    found.extend(cell.freeze());
+    for receiver in doctor::failing_receivers(&seen.ledger, seen.now.wall_ms) {
+        let shows = "shows the receivers, and the alerts that wait for them";
+        found.push(finding("receivers", receiver.text, "covey alert ls", shows));
+    }
+    for domain in doctor::failing_domains(&seen.ledger, seen.now.wall_ms) {
+        found.push(finding("domains", domain.text, "covey doctor", &domain.hint));
+    }
+    found
+}
+
+/// A problem of the cell, with its first fix.
+fn finding(subject: &str, cause: String, command: &str, effect: &str) -> Found {
+    let mut found = Found::new(Waiting, ProblemKind::Finding, subject.into(), cause);
+    found.fix(command, effect);
+    found
+}
+
+impl Cell<'_> {
+    fn select(&self, selects: impl Fn(&NodeId, &NodeView) -> bool) -> BTreeSet<NodeId> {
+        self.view.nodes.iter().filter(|(id, node)| selects(id, node)).map(|(id, _)| *id).collect()
+    }
+
+    /// `n1`, `n1 and n2`, `n1, n2 and 38 more`.
+    fn list(&self, nodes: &BTreeSet<NodeId>) -> String {
+        match names(self.view, nodes)[..] {
+            [a, b, c] => format!("{a}, {b} and {c}"),
+            [a, b, _, ..] => format!("{a}, {b} and {} more", nodes.len() - 2),
+            ref few => few.join(" and "),
+        }
+    }
+
+    /// Groups nodes by their likely common cause, which is a zone or rack with more than half of its nodes
+    /// affected. The remaining nodes form one group if there are many. Returns each group with its subject.
+    fn groups(&self, mut nodes: BTreeSet<NodeId>) -> Vec<(String, BTreeSet<NodeId>)> {
+        let mut groups = Vec::new();
+        for label in ["zone", "rack"] {
+            let mut domains: BTreeMap<_, (usize, BTreeSet<NodeId>)> = BTreeMap::new();
+            for (id, node) in self.view.nodes.iter().take_while(|_| nodes.len() > 1) {
+                let Some(value) = node.label(label) else { continue };
+                let (size, affected) = domains.entry((value, node.label("zone"))).or_default();
+                *size += 1;
+                affected.extend(nodes.get(id));
+            }
+            for ((value, _), (size, affected)) in domains {
+                let racks: BTreeSet<_> =
+                    affected.iter().filter_map(|id| self.view.nodes.get(id)?.label("rack")).collect();
+                if affected.len() > 1 && affected.len() * 2 > size && (label == "rack" || racks.len() != 1) {
+                    nodes.retain(|id| !affected.contains(id));
+                    groups.push((format!("{label} {value}"), affected));
+                }
+            }
+        }
+        let others = match nodes.len() > MAX_SEPARATE {
+            true => vec![nodes],
+            false => nodes.into_iter().map(|id| BTreeSet::from([id])).collect(),
+        };
+        groups.extend(others.into_iter().map(|nodes| (subject(self.view, &nodes), nodes)));
+        groups
+    }
+
+    /// Attaches unresponsive nodes and their tasks to a problem, and returns the most important task. A task
+    /// without a known copy may be on any node that has not reported.
+    fn add_silent(&self, found: &mut Found, nodes: BTreeSet<NodeId>) -> Option<(&Census<'_>, &Counted<'_>)> {
+        let mut views = nodes.iter().filter_map(|id| self.view.nodes.get(id));
+        let is_unreported = views.any(|node| node.status == NodeStatus::NotReported);
+        let mut first = None;
+        for (job, task) in &self.missing {
+            if task.copy.map_or(is_unreported, |copy| nodes.contains(&copy.id)) {
+                found.jobs.insert(job.wanted.uid());
+                found.problem.tasks += task.count;
+                first = first.or(Some((*job, *task)));
+            }
+        }
+        let heard_ms = nodes.iter().filter_map(|id| self.core.last_heard_ms(*id)).min();
+        found.since_ms = heard_ms.map(|ms| self.seen.now.wall_at(ms));
+        found.nodes = nodes;
+        first
+    }
+
+    /// Reports the missing placer, and includes all unresponsive nodes in that one problem.
+    fn no_placer(&self) -> Found {
+        let silent = self.select(|_, node| node.status != NodeStatus::Live);
+        let all = self.seen.voters.len();
+        let answer = self.seen.voters.difference(&silent).count();
+        let (kind, subject, mut cause) = match answer {
+            0 => (ProblemKind::NoMajority, "voters", "no voter answers".to_owned()),
+            1 if all > 1 => (ProblemKind::NoMajority, "voters", format!("only 1 of {all} voters answers")),
+            _ if answer * 2 <= all => {
+                (ProblemKind::NoMajority, "voters", format!("only {answer} of {all} voters answer"))
+            }
+            _ => (ProblemKind::NoPlacer, "placer", "no placer answers".to_owned()),
+        };
+        if !silent.is_empty() {
+            cause += &format!(" (no answer from {})", self.list(&silent));
+        }
+        cause += "; running tasks continue, but the cell takes no changes and places no tasks";
+        let mut found = Found::new(Broken, kind, subject.into(), cause);
+        found.fix("covey doctor", "shows which voters to bring back, and why they do not answer");
+        if kind == ProblemKind::NoMajority {
+            found.fix("covey recover", "on a voter that is left, and only if the others never come back");
+        }
+        // Only a placer can tell a task that waits from one that runs on a silent node.
+        if let Some((job, _)) = self.add_silent(&mut found, silent) {
+            let key = &job.wanted.key;
+            let tasks = counted(found.problem.tasks as usize, "task");
+            let jobs = match found.jobs.len() {
+                ..=1 => key.to_string(),
+                all => format!("{key} and {}", counted(all - 1, "more job")),
+            };
+            found.problem.cause += &format!("; not running on any node that answers: {tasks} of {jobs}");
+            found.fix("covey tasks", "lists them as unknown: they wait, or run on a silent node");
+        }
+        found
+    }
+
+    fn gone(&self, subject: String, nodes: BTreeSet<NodeId>) -> Found {
+        let (is, its) = if nodes.len() == 1 { ("is", "its") } else { ("are", "their") };
+        let mut cause = format!("{} {is} gone", self.list(&nodes));
+        if nodes.iter().filter_map(|id| self.view.nodes.get(id)).all(|node| node.is_shutting_down()) {
+            cause += " after a shutdown";
+        }
+        let is_planned = nodes.iter().filter_map(|id| self.view.nodes.get(id)).all(|node| node.draining);
+        let mut found = Found::new(Broken, ProblemKind::NodesGone, subject, cause);
+        match self.add_silent(&mut found, nodes) {
+            Some((job, task)) => {
+                let key = &job.wanted.key;
+                let tasks = found.problem.tasks;
+                let has = if tasks == 1 { "has" } else { "have" };
+                let why = main_obstacle(task).map(|why| format!(" ({key}/{}: {why})", task.index));
+                found.problem.cause += &format!("; {tasks} of {its} tasks {has} no other node");
+                found.problem.cause.extend(why);
+                found.fix(format!("covey why {key}"), "shows what would make the most important task run");
+            }
+            None if is_planned => {
+                found.severity = Waiting;
+                found.problem.cause += " after a drain";
+            }
+            None => {}
+        }
+        match found.nodes.len() {
+            1 => {
+                let name = found.problem.subject.clone();
+                found.fix(
+                    format!("covey events --about {name}"),
+                    "shows what happened; check its power, network and agent",
+                );
+                found.fix(format!("covey node rm {name}"), "only if it never comes back");
+            }
+            _ => found
+                .fix("covey doctor", "shows whether any node reaches them; check their power and network"),
+        }
+        found
+    }
+
+    fn suspect(&self, subject: String, nodes: BTreeSet<NodeId>) -> Found {
+        let cause = format!(
+            "no answer from {}; if that lasts, the tasks there move to other nodes",
+            self.list(&nodes)
+        );
+        let mut found = Found::new(Waiting, ProblemKind::NodesSuspect, subject, cause);
+        self.add_silent(&mut found, nodes);
+        found.fix("covey doctor", "tests the connections between nodes");
+        found
+    }
+
+    /// One problem for all drains that do not end by themselves.
+    fn drains(&self) -> Option<Found> {
+        let blocked = &self.core.plan()?.blocked;
+        let drained =
+            self.view.nodes.iter().filter(|(_, node)| node.draining && node.status == NodeStatus::Live);
+        let copies = drained.flat_map(|(id, node)| node.tasks.values().map(move |copy| (*id, node, copy)));
+        let stuck: Vec<_> = copies
+            .filter_map(|(id, node, copy)| {
+                let lasting = blocked.get(&copy.key)?.iter().filter(|obstacle| !obstacle.reason.is_passing());
+                Some((id, node, copy, lasting.min_by_key(|o| (o.reason == Infeasible::Draining, &o.reason))?))
+            })
+            .collect();
+        let (_, node, copy, why) = stuck.first()?;
+        let nodes = stuck.iter().map(|(id, ..)| *id).collect();
+        let tasks = counted(stuck.len(), "task");
+        let cause =
+            format!("the drain waits for {tasks} that cannot move ({}/{}: {why})", copy.job, copy.key.index);
+        let mut found = Found::new(Waiting, ProblemKind::DrainBlocked, subject(self.view, &nodes), cause);
+        found.nodes = nodes;
+        found.problem.tasks = stuck.len() as u32;
+        found.jobs = stuck.iter().map(|(_, _, copy, _)| copy.key.uid).collect();
+        let mut obstacles = blocked.get(&copy.key)?.iter();
+        if obstacles.any(|obstacle| matches!(obstacle.reason, Infeasible::Volume { .. })) {
+            let command = format!("covey volume move {}/{} NODE", copy.job, copy.key.index);
+            found.fix(command, "moves the task with its data");
+        }
+        if node.drain_deadline_ms.is_none() {
+            found.fix(format!("covey drain {} --deadline 10m", node.name), "then stops what has not moved");
+        }
+        found.fix(format!("covey undrain {}", node.name), "ends the drain");
+        Some(found)
+    }
+
+    fn brake(&self) -> Option<Found> {
+        let brake = self.core.brake().filter(|brake| brake.waiting_tasks > 0)?;
+        let mut found = Found::new(Waiting, ProblemKind::Finding, "brake".into(), doctor::brake_text(brake));
+        found.problem.tasks = brake.waiting_tasks as u32;
+        found.fix("covey cell set brake-rate=1000", "only if the nodes are really down, not just cut off");
+        Some(found)
+    }
+
+    fn freeze(&self) -> Option<Found> {
+        let waiting = self.core.waiting_for_thaw().filter(|waiting| !waiting.jobs.is_empty())?;
+        let (intent, _) = self.core.view()?;
+        let counts = [(waiting.tasks, "task"), (waiting.updates, "update"), (waiting.schedules, "schedule")];
+        let counts: Vec<_> =
+            counts.iter().filter(|(n, _)| *n > 0).map(|(n, noun)| counted(*n, noun)).collect();
+        let jobs = waiting.jobs.iter().filter_map(|uid| intent.by_uid(*uid)).take(MAX_SEPARATE);
+        let jobs: Vec<String> = jobs.map(|job| job.key.to_string()).collect();
+        let more = waiting.jobs.len() - jobs.len();
+        let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+        let cause = format!("waiting for its end: {}, of {}{more}", counts.join(", "), jobs.join(", "));
+        let mut found = finding("freeze", cause, "covey thaw", "ends the freeze");
+        found.problem.tasks = waiting.tasks as u32;
+        found.jobs = waiting.jobs;
+        found.since_ms = intent.freeze.as_ref().map(|freeze| freeze.since_ms);
+        found.fix(format!("covey why {}", jobs.first()?), "shows what waits, and how to let only that go on");
+        Some(found)
+    }
+
+    fn promised(&self) -> Option<Found> {
+        let promised =
+            Some(self.seen.ledger.promised()).filter(|sum| !sum.is_empty() && self.view.all_reported())?;
+        let cause = doctor::unmet_promise(&promised, &self.view.capacity())?.text;
+        Some(finding("quotas", cause, "covey quota ls", "shows the quotas; lower them, or add nodes"))
+    }
+}

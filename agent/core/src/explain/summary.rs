@@ -1,0 +1,309 @@
+//! Builds the responses for the web UI and `covey why` (`api::observe::summary`, `api::observe::problems`).
+//!
+//! A [`Survey`] scans the whole cell once and is shared by all readers. Each response takes a bounded part of
+//! it, and omits what its reader may not see.
+
+mod jobs;
+mod nodes;
+mod updates;
+
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+
+use api::observe::{
+    problems::{Problem, ProblemSeverity, Problems},
+    summary::{CellSummary, Condition, FoundJobs, JobFilter, JobOverview, NodeOverview},
+};
+use ledger::JobRecord;
+use model::{
+    ids::{Activation, JobKey, NodeId, Uid},
+    resources::MEMORY,
+    time::Now,
+};
+use placement::view::View;
+
+use self::jobs::Tally;
+use crate::{
+    alerts::observe::Affected,
+    explain::{
+        documents::{self, Seen},
+        problems::{self, FailedRun, Found},
+    },
+    place::{PlacerCore, status::census::Census},
+    text::rfc3339,
+};
+
+/// The maximum lengths of lists in the summary and in the other responses.
+const MAX_SUMMARY_ITEMS: usize = 20;
+const MAX_PROBLEMS: usize = 100;
+const MAX_JOBS: usize = 200;
+const MAX_TASKS: usize = 100;
+/// A survey is reused for this multiple of the time that it took, so that it takes 0.2 % of a core in a cell of any size.
+const REUSE_FACTOR: u32 = 500;
+/// Caps the reuse time per task scanned, because on a busy machine the measured duration includes scheduling
+/// delays.
+const REUSE_US_PER_TASK: u64 = 600;
+/// The cost of scanning a node, a job, or a task of an open update, relative to an ordinary task.
+const NODE_COST: usize = 3;
+const JOB_COST: usize = 3;
+const UPDATING_TASK_COST: usize = 4;
+const MIN_REFRESH_MS: u64 = 2_000;
+const MAX_REFRESH_MS: u64 = 60_000;
+
+/// Returns whether the requesting user may read the jobs of the given owner.
+pub type MayRead<'a> = &'a dyn Fn(&str) -> bool;
+
+/// The state of a cell at one time.
+#[derive(Debug)]
+pub struct Survey {
+    seen: Seen,
+    activation: Option<Activation>,
+    reuse_ms: u64,
+    /// The cell summary. Its problems are filled in for each reader.
+    summary: CellSummary,
+    /// All problems, most severe first.
+    problems: Vec<(Found, Problem)>,
+    /// Notes shown only by `covey why`. The web UI shows task conditions instead.
+    not_running: Vec<Problem>,
+    jobs: Vec<Tally>,
+    /// The last lines of the [`Survey::failed_runs`]; empty for a run without output. The agent fills it.
+    pub last_lines: BTreeMap<FailedRun, String>,
+}
+
+impl Survey {
+    /// Scans the cell. Returns `None` if this node is not the placer.
+    pub fn new(core: &PlacerCore, seen: Seen) -> Option<Survey> {
+        let (_, view) = core.view()?;
+        let census = core.census();
+        let reuse_ms = reuse_ms(view.nodes.len() * NODE_COST + census.iter().map(cost).sum::<usize>());
+        let mut summary =
+            CellSummary { refresh_ms: reuse_ms.max(MIN_REFRESH_MS), ..nodes::summary(core, view, &seen) };
+        let mut lines = Vec::new();
+        let mut found = Vec::new();
+        let mut updates = Vec::new();
+        for job in &census {
+            let (row, update) = job.status();
+            let tally = Tally::new(job, row);
+            tally.add_to(&mut summary, job);
+            lines.push(tally);
+            found.extend(problems::of_job(job, view, seen.now));
+            updates.extend(update.map(|update| (job, update)));
+        }
+        let is_open = |job: &Census<'_>| job.wanted.record.open_update().is_some();
+        summary.open_updates = updates.iter().filter(|(job, _)| is_open(job)).count() as u32;
+        updates.sort_by_key(|(job, _)| {
+            let began_ms = job.wanted.record.update.as_ref().map(|update| update.began_ms);
+            (!updates::needs_decision(job), !is_open(job), Reverse(began_ms))
+        });
+        let updates = updates.iter().filter_map(|(job, update)| updates::progress(job, update, &seen.ledger));
+        summary.updates = updates.take(MAX_SUMMARY_ITEMS).collect();
+
+        let mut found = problems::cell_problems(core, &seen, &census, found);
+        let notes = found.split_off(found.partition_point(|found| found.severity < ProblemSeverity::Note));
+        summary.notes = notes.iter().take(MAX_SUMMARY_ITEMS).map(|note| note.document(view)).collect();
+        let not_running =
+            problems::not_running(&census, &found).iter().map(|note| note.document(view)).collect();
+        let broken = found.iter().filter(|found| found.severity == ProblemSeverity::Broken).count();
+        summary.problem_counts.broken = broken as u32;
+        summary.problem_counts.waiting = (found.len() - broken) as u32;
+        let jobs = worst_first(lines, &found);
+        summary.job_counts.troubled = jobs.iter().filter(|job| job.troubled).count() as u32;
+        summary.jobs = jobs::lines(view, jobs.iter().take(MAX_SUMMARY_ITEMS));
+        let problems = with_documents(found, view);
+        let activation = core.activation();
+        let last_lines = BTreeMap::new();
+        Some(Survey { seen, activation, reuse_ms, summary, problems, not_running, jobs, last_lines })
+    }
+
+    /// Sets how long the survey is reused, based on how long [`Survey::new`] took.
+    pub fn set_scan_duration(&mut self, time: Duration) {
+        self.reuse_ms = self.reuse_ms.min((time * REUSE_FACTOR).as_millis() as u64);
+        self.summary.refresh_ms = self.reuse_ms.max(MIN_REFRESH_MS);
+    }
+
+    /// Returns whether the survey can still be reused.
+    pub fn is_fresh(&self, core: &PlacerCore, now: Now) -> bool {
+        self.activation == core.activation()
+            && core.view().is_none_or(|(intent, _)| intent.freeze == self.seen.ledger.freeze)
+            && now.mono_ms < self.seen.now.mono_ms + self.reuse_ms
+    }
+
+    /// Returns the runs whose last log line is shown with the most severe problems.
+    pub fn failed_runs(&self) -> Vec<FailedRun> {
+        self.problems.iter().filter_map(|(found, _)| found.failed).take(MAX_SUMMARY_ITEMS).collect()
+    }
+
+    fn shown<'a>(
+        &self,
+        problems: impl Iterator<Item = &'a (Found, Problem)>,
+        may_read: MayRead<'_>,
+    ) -> Vec<Problem> {
+        let show = |(found, problem): &(Found, Problem)| {
+            let is_readable = problem.owner.as_deref().is_some_and(may_read);
+            let task = found.failed.filter(|_| is_readable).map(|failed| failed.run.key);
+            let mut lines = self.last_lines.iter().filter(|(_, line)| !line.is_empty());
+            let line = lines.find(|(failed, _)| Some(failed.run.key) == task);
+            Problem { last_line: line.map(|(_, line)| line.clone()), ..problem.clone() }
+        };
+        problems.take(MAX_PROBLEMS).map(show).collect()
+    }
+
+    /// The answer to `calls::ListProblems`.
+    pub fn problems(&self, may_read: MayRead<'_>) -> Problems {
+        let as_of = self.summary.as_of.clone();
+        let coverage = self.summary.coverage.clone();
+        let items = self.shown(self.problems.iter(), may_read);
+        let notes = self.not_running.iter().chain(&self.summary.notes).take(MAX_SUMMARY_ITEMS).cloned();
+        Problems { as_of, coverage, counts: self.summary.problem_counts, items, notes: notes.collect() }
+    }
+
+    /// Returns all problems, most severe first, with the jobs and nodes that they affect.
+    pub fn affected(&self) -> Vec<Affected> {
+        let ledger = &self.seen.ledger;
+        let key = |job: &Tally| JobKey { owner: job.row.owner.clone(), name: job.row.name.clone() };
+        let keys: BTreeMap<Uid, JobKey> =
+            self.jobs.iter().filter(|job| job.troubled).map(|job| (job.uid, key(job))).collect();
+        let affected = |(found, problem): &(Found, Problem)| {
+            let nodes = found.nodes.iter().filter(|_| !found.is_about_jobs());
+            Affected {
+                problem: problem.clone(),
+                jobs: found.jobs.iter().filter_map(|uid| Some(keys.get(uid)?.base())).collect(),
+                nodes: nodes.filter_map(|id| Some(ledger.roster.get(id)?.name.clone())).collect(),
+                is_of_jobs: found.is_about_jobs(),
+            }
+        };
+        self.problems.iter().map(affected).collect()
+    }
+
+    /// The answer to `calls::SummarizeCell`.
+    pub fn summary(&self, may_read: MayRead<'_>) -> CellSummary {
+        let mut summary = self.summary.clone();
+        summary.problems = self.shown(self.problems.iter().take(MAX_SUMMARY_ITEMS), may_read);
+        summary.updates.iter_mut().filter(|update| !may_read(&update.owner)).for_each(updates::redact);
+        summary
+    }
+
+    /// The answer to `calls::FindJobs`. The sums of resources are from the present state.
+    pub fn find_jobs(&self, core: &PlacerCore, filter: &JobFilter) -> FoundJobs {
+        let search = filter.search.as_ref().map(|text| text.to_lowercase());
+        let matches = |Tally { row, troubled, .. }: &&Tally| {
+            (*troubled || !filter.troubled)
+                && filter.band.is_none_or(|band| row.band.is(band))
+                && search.as_ref().is_none_or(|text| format!("{}/{}", row.owner, row.name).contains(text))
+        };
+        let found: Vec<&Tally> = self.jobs.iter().filter(matches).collect();
+        let shown = found.iter().copied().take(MAX_JOBS);
+        FoundJobs {
+            as_of: self.summary.as_of.clone(),
+            refresh_ms: self.summary.refresh_ms,
+            coverage: self.summary.coverage.clone(),
+            total: found.len() as u32,
+            items: core.view().map(|(_, view)| jobs::lines(view, shown)).unwrap_or_default(),
+        }
+    }
+
+    /// The answer to `calls::SummarizeJob`, from the present state. Only problems of nodes and runs come from the survey. None: the
+    /// core or the ledger has no such job.
+    pub fn job(
+        &self,
+        core: &PlacerCore,
+        seen: &Seen,
+        job: &JobKey,
+        index: Option<u32>,
+        may_read: MayRead<'_>,
+    ) -> Option<JobOverview> {
+        let ledger = &*seen.ledger;
+        let now = seen.now;
+        let (_, view) = core.view()?;
+        let census = core.job_census(job)?;
+        let record = ledger.jobs.get(job)?;
+        let (row, update) = census.status();
+        let JobRecord { uid, version, revision, .. } = *census.wanted.record;
+        let mut found = with_documents(problems::of_job(&census, view, now), view);
+        let others = self.problems.iter().filter(|(found, problem)| {
+            let is_of_run = record.schedule.is_some() && problem.job.as_ref() != Some(&job.name);
+            (is_of_run || !found.is_about_jobs()) && found.jobs.contains(&uid)
+        });
+        found.extend(others.cloned());
+        found.sort_by_key(|(found, _)| found.rank());
+        let mut overview = JobOverview {
+            as_of: rfc3339(now.wall_ms),
+            refresh_ms: reuse_ms(view.nodes.len() * NODE_COST + cost(&census)).max(MIN_REFRESH_MS),
+            coverage: self.summary.coverage.clone(),
+            job: Tally { troubled: !found.is_empty(), ..Tally::new(&census, row) }.line_of(&census),
+            read: Some(api::ReadVersion { uid, version, revision }),
+            problems: self.shown(found.iter(), may_read),
+            update: update.and_then(|update| updates::progress(&census, &update, ledger)),
+            tasks: jobs::worst_tasks(&census, index, MAX_TASKS),
+            schedule: core.schedule(job),
+            ..JobOverview::default()
+        };
+        if let Some(schedule) = &mut overview.schedule {
+            schedule.runs.drain(..schedule.runs.len().saturating_sub(MAX_TASKS));
+        }
+        if may_read(&job.owner) {
+            overview.versions = jobs::versions(record, ledger);
+            let task = census.wanted.template(index.unwrap_or(0));
+            overview.env = task.iter().flat_map(|task| task.env.keys().cloned()).collect();
+        } else {
+            overview.update.iter_mut().for_each(updates::redact);
+        }
+        Some(overview)
+    }
+
+    /// The answer to `calls::SummarizeNode`. Only its problems come from the survey. None: the core has no such node.
+    pub fn node(
+        &self,
+        core: &PlacerCore,
+        seen: &Seen,
+        id: NodeId,
+        may_read: MayRead<'_>,
+    ) -> Option<NodeOverview> {
+        let mut tasks = core.node_tasks(id);
+        tasks.sort_by_key(|(condition, row)| {
+            (*condition, Reverse(row.report.as_ref().map(|copy| copy.usage.get(MEMORY))))
+        });
+        Some(NodeOverview {
+            as_of: rfc3339(seen.now.wall_ms),
+            refresh_ms: reuse_ms(seen.ledger.roster.len() * NODE_COST).max(MIN_REFRESH_MS),
+            coverage: self.summary.coverage.clone(),
+            node: documents::node(&core.node(id)?, seen),
+            last_seen: core.last_heard_ms(id).map(|ms| rfc3339(seen.now.wall_at(ms) / 1000 * 1000)),
+            problems: self
+                .shown(self.problems.iter().filter(|(found, _)| found.nodes.contains(&id)), may_read),
+            conditions: jobs::by_name(&jobs::count(tasks.iter().map(|(condition, _)| (*condition, 1)))),
+            tasks: tasks
+                .iter()
+                .take(MAX_TASKS)
+                .map(|(condition, row)| jobs::task_line(row, *condition))
+                .collect(),
+        })
+    }
+}
+
+fn cost(job: &Census<'_>) -> usize {
+    JOB_COST
+        + job.tasks.len() * if job.wanted.record.open_update().is_some() { UPDATING_TASK_COST } else { 1 }
+}
+
+fn reuse_ms(cost: usize) -> u64 {
+    (cost as u64 * REUSE_US_PER_TASK / 1000).min(MAX_REFRESH_MS)
+}
+
+fn with_documents(found: Vec<Found>, view: &View) -> Vec<(Found, Problem)> {
+    let documents: Vec<Problem> = found.iter().map(|found| found.document(view)).collect();
+    found.into_iter().zip(documents).collect()
+}
+
+/// Sorts jobs by their worst problem, then by their worst task, then by priority.
+fn worst_first(mut jobs: Vec<Tally>, problems: &[Found]) -> Vec<Tally> {
+    let worst_last = problems.iter().enumerate().rev();
+    let affected = worst_last.flat_map(|(at, found)| found.jobs.iter().map(move |uid| (*uid, at)));
+    let rank: BTreeMap<Uid, usize> = affected.collect();
+    jobs.iter_mut().for_each(|job| job.troubled = rank.contains_key(&job.uid));
+    jobs.sort_by_cached_key(|Tally { uid, row, worst, .. }| {
+        // A failure that no longer counts as a problem ranks as low as a success.
+        let worst = if *worst == Condition::Failed { Condition::Succeeded } else { *worst };
+        (rank.get(uid).copied().unwrap_or(usize::MAX), worst, Reverse(row.priority))
+    });
+    jobs
+}

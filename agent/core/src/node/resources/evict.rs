@@ -1,0 +1,197 @@
+//! Eviction of preemptible (batch and free) tasks. The evictors (`agent/node/src/eviction`) choose the task; it ends with the cause
+//! `reclaimed`. The placer then prefers other nodes for it. It restarts on this node only once as much is available as it used.
+//! A task with volumes that only its image declares stays on this node, because they would be deleted with its copy.
+
+use model::{
+    job::quantity::format_duration,
+    node::FailureRecord,
+    obstacle::format_amount,
+    resources::{DISK, MEMORY},
+    task::Cause,
+};
+
+use crate::{
+    event::Eviction,
+    eviction::snapshot::{Preemptible, Protected, SignalSource, Snapshot},
+    node::{
+        NodeCore,
+        task::{EvictedFor, Goal, Stage, Task, WaitsFor},
+    },
+    record::CopyId,
+};
+
+/// The backoff before an evicted task restarts on this node. It doubles from the minimum to the maximum.
+const MIN_PAUSE_MS: u64 = 5_000;
+const MAX_PAUSE_MS: u64 = 300_000;
+/// How long the placer prefers other nodes.
+const AVOID_NODE_MS: u64 = 60_000;
+/// How often to check whether there is enough capacity again.
+const CAPACITY_CHECK_INTERVAL_MS: u64 = 1_000;
+
+impl NodeCore {
+    pub(crate) fn on_evict(&mut self, eviction: Eviction) {
+        let Eviction { run: id, immediate, resource, used_bytes, reason: why } = eviction;
+        let copy = id.copy();
+        let Some(task) = self.tasks.get_mut(&copy) else { return };
+        // Production is never evicted.
+        if task.record.spec.band.is_prod() {
+            return;
+        }
+        let evicted_for = match resource {
+            DISK => EvictedFor::Disk,
+            _ => EvictedFor::Memory(used_bytes.max(task.usage.get(MEMORY))),
+        };
+        let Some(run) = task.run.as_mut().filter(|r| r.number == id.run) else { return };
+        if matches!(run.stage, Stage::Ended { .. }) {
+            return;
+        }
+        run.kill_now |= immediate;
+        if task.goal == Goal::Run {
+            run.limit_exceeded = Some(why.clone());
+            task.evicted_for = Some(evicted_for);
+            let how = if immediate { "immediately" } else { "with its grace period" };
+            self.record_event(copy, "evicted", format!("evicted {how}: {why}"));
+            self.end_and_restart(copy, Cause::Reclaimed, &format!("evicted: {why}"));
+        } else {
+            self.reconcile(copy);
+        }
+    }
+
+    pub(crate) fn on_free(&mut self, memory: u64) {
+        self.free_memory = Some(memory);
+        self.retry_waiting(WaitsFor::Memory);
+    }
+
+    /// Returns the number of bytes that must stay free, or `None` if there is no disk pressure.
+    pub fn min_free_disk(&self) -> Option<u64> {
+        self.min_free_disk
+    }
+
+    pub(crate) fn on_disk_short(&mut self, kept: Option<u64>) {
+        let before = std::mem::replace(&mut self.min_free_disk, kept);
+        if let (None, Some(kept)) = (before, kept) {
+            let kept = format_amount(DISK, kept);
+            let text = format!("disk pressure: under {kept} free; only production tasks are accepted");
+            self.record_node_event("disk_short", text);
+        } else if before.is_some() && kept.is_none() {
+            let text = "disk pressure is over: batch and free tasks are accepted again";
+            self.record_node_event("disk_well", text.to_string());
+        }
+        // Disk pressure is part of the reported allocations.
+        self.node_changed |= before != kept;
+        self.retry_waiting(WaitsFor::Disk);
+    }
+
+    /// Immediately rechecks whether the waiting tasks can start.
+    fn retry_waiting(&mut self, waits_for: WaitsFor) {
+        for copy in self.copies_where(|task| task.waits_for == Some(waits_for)) {
+            self.tasks.entry(copy).and_modify(|task| task.not_before = self.now.mono_ms);
+            self.reconcile(copy);
+        }
+    }
+
+    /// Reports the eviction, so that the placer moves the task to another node; if there is none, it restarts here later. It
+    /// does not count as a failure of the task.
+    pub(crate) fn after_eviction(&mut self, copy: CopyId, why: &str) {
+        let now = self.now;
+        if self.fail_trial(copy, false, why) || self.yield_to_successor(copy, true) {
+            return;
+        }
+        let Some(task) = self.tasks.get_mut(&copy) else { return };
+        let pause = (MIN_PAUSE_MS << task.evictions.min(16)).min(MAX_PAUSE_MS);
+        task.evictions = task.evictions.saturating_add(1);
+        task.schedule_restart(now.mono_ms + pause);
+        if task.has_image_volumes {
+            let pause = format_duration(pause);
+            let text =
+                format!("{why}; restarts here after {pause}, with the volumes that its image declares");
+            self.set_reason(copy, &text);
+            return self.record_event(copy, "restarting", text);
+        }
+        let failure = task.failure_record(why, now.wall_ms + AVOID_NODE_MS);
+        let bad = FailureRecord { count: task.evictions, reclaimed: true, ..failure };
+        self.add_failure(bad, AVOID_NODE_MS);
+        // The failure record expires in a minute, so it is not written to disk.
+        self.node_changed = true;
+        let text = format!("{why}; restarts on another node, or here after {}", format_duration(pause));
+        self.set_reason(copy, &text);
+        self.record_event(copy, "restarting", text);
+    }
+
+    /// Whether an evicted task must wait until the node has as much available as it used.
+    pub(crate) fn waits_for_capacity(&mut self, copy: CopyId) -> bool {
+        let free = self.free_memory;
+        let short = self.min_free_disk.is_some();
+        let now = self.now.mono_ms;
+        let Some(task) = self.tasks.get_mut(&copy) else { return false };
+        let needed = match task.evicted_for {
+            Some(EvictedFor::Memory(bytes)) => bytes,
+            Some(EvictedFor::Disk) | None => 0,
+        };
+        let waits_for = if task.evicted_for == Some(EvictedFor::Disk) && short {
+            WaitsFor::Disk
+        } else if free.is_none_or(|free| free > needed) {
+            task.evicted_for = None;
+            return false;
+        } else {
+            WaitsFor::Memory
+        };
+        task.not_before = now + CAPACITY_CHECK_INTERVAL_MS;
+        if task.has_image_volumes {
+            task.waits_for = Some(waits_for);
+            self.set_reason(
+                copy,
+                "evicted; waits for room on this node, which has the volumes that its image declares",
+            );
+        } else {
+            self.wait_for(copy, waits_for);
+        }
+        true
+    }
+
+    /// What the evictors need to know about the node's tasks.
+    pub fn eviction_snapshot(&self) -> Snapshot {
+        let mut snapshot = Snapshot::default();
+        for task in self.tasks.values() {
+            if task.record.spec.band.is_prod() && task.is_allocated() {
+                snapshot.prod_limits += task.held().get(MEMORY);
+            }
+            snapshot.gates.extend(task.gate_source());
+            snapshot.metrics.extend(task.metrics_source());
+            let Some(run) = task.run.as_ref() else { continue };
+            let since_ms = match run.stage {
+                Stage::Running { since, ran_ms, .. } => Some(since.saturating_sub(ran_ms)),
+                Stage::Starting => None,
+                Stage::Ended { .. } => continue,
+            };
+            let id = task.record.copy_id().run(run.number);
+            let spec = &task.record.spec;
+            let reserved = task.reservation().get(MEMORY);
+            if spec.band.is_prod() {
+                let limit = spec.limit.0.get(MEMORY).copied();
+                let memory = reserved.min(limit.unwrap_or(u64::MAX));
+                snapshot.protected.push(Protected { run: id, band: spec.band, memory });
+                snapshot.signals.extend(self.signal_of(task));
+            } else {
+                snapshot.preemptible.push(Preemptible {
+                    run: id,
+                    band: spec.band,
+                    priority: spec.priority,
+                    reserved,
+                    disk: task.usage.get(DISK),
+                    cpu_milli: self.cpu_quota(task),
+                    since_ms,
+                });
+            }
+        }
+        snapshot
+    }
+
+    /// Returns where to read the task's health signal, if its job defines one and the task is running.
+    fn signal_of(&self, task: &Task) -> Option<SignalSource> {
+        let signal = task.record.spec.container.signal.clone().filter(|_| task.goal == Goal::Run)?;
+        let (run, _) = task.running_container()?;
+        let port = signal.port().and_then(|name| task.record.port_inside(name));
+        Some(SignalSource { run, band: task.record.spec.band, name: task.name(), signal, port })
+    }
+}

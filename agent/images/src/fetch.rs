@@ -1,0 +1,227 @@
+//! Fetches all blobs of an image.
+
+use oci_image::{
+    content::{ImageBlob, Lease},
+    digest::Digest,
+};
+use tokio::{
+    sync::watch,
+    task::{JoinSet, spawn_blocking},
+    time::sleep,
+};
+
+use crate::{
+    Fetched, Images, join_names,
+    peer_requests::BlobLocations,
+    shared_fetch::{FetchPhase, FetchProgress},
+    transfer::update_progress,
+};
+
+/// Why an image was not fetched.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum FetchError {
+    #[error(
+        "image {image} is on no node that answers: {what} {digest} was requested{}; \
+         load it on any node: covey image load FILE --name {image}",
+        describe_queried_nodes(answered, unanswered)
+    )]
+    NotFound {
+        image: String,
+        what: &'static str,
+        digest: Digest,
+        answered: Vec<String>,
+        unanswered: Vec<String>,
+    },
+    #[error("{what} {digest} of image {image} cannot be fetched: {}", why.join("; "))]
+    AllSourcesFailed { image: String, what: &'static str, digest: Digest, why: Vec<String> },
+    #[error("image {image} cannot be stored: {why}")]
+    Store { image: String, why: String },
+    #[error("{digest} is not an image, and cannot run as {image}: {why}")]
+    NotAnImage { image: String, digest: Digest, why: String },
+    #[error("the fetch of image {image} was aborted")]
+    Aborted { image: String },
+}
+
+fn describe_queried_nodes(answered: &[String], unanswered: &[String]) -> String {
+    match (answered, unanswered) {
+        ([], []) => ", but this node sees no others".into(),
+        ([], unanswered) => format!("; {} did not answer", join_names(unanswered)),
+        (answered, []) => format!(" from {}", join_names(answered)),
+        (answered, unanswered) => {
+            format!(" from {}; {} did not answer", join_names(answered), join_names(unanswered))
+        }
+    }
+}
+
+impl FetchError {
+    pub(crate) fn is_permanent(&self) -> bool {
+        matches!(self, FetchError::NotAnImage { .. })
+    }
+}
+
+/// The maximum delay between two attempts, as a multiple of `Timing::retry_interval`.
+const MAX_RETRY_FACTOR: u32 = 32;
+
+impl Images {
+    /// Retries until the image is complete or the error is permanent. `leases` protects the completed blobs,
+    /// even between attempts.
+    pub(crate) async fn fetch_with_retry(
+        &self,
+        name: &str,
+        digest: Digest,
+        phase: &watch::Sender<FetchPhase>,
+        leases: &mut Vec<Lease>,
+    ) -> Result<Fetched, FetchError> {
+        let mut lease = self.0.store.lease();
+        lease.pin(&digest);
+        leases.push(lease);
+        let mut members = self.0.cell.peers.watch();
+        let mut changed = self.changed();
+        let mut progress = FetchProgress::default();
+        let mut pause = 1;
+        loop {
+            members.mark_unchanged();
+            changed.mark_unchanged();
+            let before = progress.bytes_done;
+            match self.fetch_once(name, digest, phase, leases, &mut progress).await {
+                Ok(()) => {
+                    let FetchProgress { sources, from_registry, bytes_done: bytes, .. } = progress;
+                    return Ok(Fetched { sources: sources.into_iter().collect(), from_registry, bytes });
+                }
+                Err(error) if error.is_permanent() => return Err(error),
+                Err(error) => {
+                    tracing::debug!("{error}");
+                    phase.send_replace(FetchPhase::Waiting(error));
+                }
+            }
+            pause = if progress.bytes_done > before { 1 } else { (pause * 2).min(MAX_RETRY_FACTOR) };
+            tokio::select! {
+                () = sleep(self.0.timing.retry_interval * pause) => {}
+                // This cannot fail, because `self` keeps the sender alive.
+                _ = changed.changed() => {}
+                Ok(()) = members.changed() => {}
+            }
+        }
+    }
+
+    /// Returns an image's metadata. Fetches its manifest and config if they are missing, but no layers.
+    pub async fn describe(
+        &self,
+        name: &str,
+        digest: Digest,
+    ) -> Result<oci_image::content::Image, FetchError> {
+        let phase = watch::Sender::new(FetchPhase::Locating);
+        let mut leases = Vec::new();
+        // Fetch the manifest and then the config, which is listed before the layers.
+        for _ in 0..2 {
+            if self.0.store.image(&digest).is_ok() {
+                break;
+            }
+            let Some(blob) = self.missing_blobs(name, digest).await?.into_iter().next() else { break };
+            let nodes =
+                self.locate_blobs(&[blob.digest]).await.nodes.remove(&blob.digest).unwrap_or_default();
+            leases.push(self.transfer(name, blob, nodes, &phase).await?);
+        }
+        let image = self.0.store.image(&digest);
+        image.map_err(|error| FetchError::NotAnImage {
+            image: name.to_string(),
+            digest,
+            why: error.to_string(),
+        })
+    }
+
+    async fn fetch_once(
+        &self,
+        name: &str,
+        digest: Digest,
+        phase: &watch::Sender<FetchPhase>,
+        leases: &mut Vec<Lease>,
+        progress: &mut FetchProgress,
+    ) -> Result<(), FetchError> {
+        // The first round fetches the manifest, which lists the other blobs.
+        loop {
+            let blobs = self.missing_blobs(name, digest).await?;
+            if blobs.is_empty() {
+                return Ok(());
+            }
+            self.borrow_credentials(name).await;
+            let digests: Vec<Digest> = blobs.iter().map(|blob| blob.digest).collect();
+            let locations = self.locate_blobs(&digests).await;
+            let nowhere = blobs.iter().find(|blob| !locations.nodes.contains_key(&blob.digest));
+            if let Some(blob) = nowhere
+                && self.0.registries.reference(name).is_none()
+            {
+                return Err(self.not_found(name, blob, &locations));
+            }
+            progress.blobs_total = progress.blobs_done + blobs.len();
+            progress.bytes_total =
+                progress.bytes_done + blobs.iter().filter_map(|blob| blob.size).sum::<u64>();
+            phase.send_replace(FetchPhase::Fetching(progress.clone()));
+            let (new_leases, failed) = self.fetch_blobs(name, blobs, locations, phase).await;
+            leases.extend(new_leases);
+            if let FetchPhase::Fetching(now) = &*phase.borrow() {
+                *progress = now.clone();
+            }
+            if let Some(error) = failed {
+                return Err(error);
+            }
+        }
+    }
+
+    /// Transfers several blobs at a time. Each complete one has a lease. After a failure the others continue,
+    /// so that they need not be transferred again.
+    async fn fetch_blobs(
+        &self,
+        name: &str,
+        blobs: Vec<ImageBlob>,
+        mut locations: BlobLocations,
+        phase: &watch::Sender<FetchPhase>,
+    ) -> (Vec<Lease>, Option<FetchError>) {
+        let mut transfers = JoinSet::new();
+        for blob in blobs {
+            let from = locations.nodes.remove(&blob.digest).unwrap_or_default();
+            let images = self.clone();
+            let name = name.to_string();
+            let phase = phase.clone();
+            transfers.spawn(async move { images.transfer(&name, blob, from, &phase).await });
+        }
+        let mut leases = Vec::new();
+        let mut failed = None;
+        while let Some(result) = transfers.join_next().await {
+            match result {
+                Ok(Ok(lease)) => {
+                    update_progress(phase, |progress| progress.blobs_done += 1);
+                    leases.push(lease);
+                }
+                Ok(Err(error)) => failed = failed.or(Some(error)),
+                Err(_) => failed = failed.or(Some(FetchError::Aborted { image: name.to_string() })),
+            }
+        }
+        (leases, failed)
+    }
+
+    async fn missing_blobs(&self, name: &str, digest: Digest) -> Result<Vec<ImageBlob>, FetchError> {
+        let store = self.0.store.clone();
+        let image = || name.to_string();
+        match spawn_blocking(move || store.missing_blobs(&digest)).await {
+            Ok(Ok(blobs)) => Ok(blobs),
+            // The digest is right, but the content is not a manifest.
+            Ok(Err(
+                error @ (oci_image::content::Error::Document { .. }
+                | oci_image::content::Error::LargeDocument { .. }),
+            )) => Err(FetchError::NotAnImage { image: image(), digest, why: error.to_string() }),
+            Ok(Err(error)) => Err(FetchError::Store { image: image(), why: error.to_string() }),
+            Err(_) => Err(FetchError::Aborted { image: image() }),
+        }
+    }
+
+    fn not_found(&self, name: &str, blob: &ImageBlob, locations: &BlobLocations) -> FetchError {
+        FetchError::NotFound {
+            image: name.to_string(),
+            what: blob.what,
+            digest: blob.digest,
+            answered: self.node_names(locations.answered.iter().copied()),
+            unanswered: self.node_names(locations.unanswered.iter().copied()),
+        }
+    }
+}

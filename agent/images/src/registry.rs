@@ -1,0 +1,342 @@
+//! Image registries: names, manifests and blobs. Nothing that a registry sends is trusted: the caller verifies
+//! it by its digest.
+
+mod client;
+mod credentials;
+mod endpoint;
+mod error;
+mod mirror;
+mod resolve;
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use oci_image::{digest::Digest, reference::Reference};
+use reqwest::{Certificate, Response, StatusCode};
+use tokio::time::{Instant, timeout};
+use wire::images::{Credential, Login};
+
+use self::{
+    client::Client,
+    credentials::Credentials,
+    endpoint::Endpoint,
+    error::{RequestContext, RequestFailure},
+};
+use crate::locked;
+
+pub(crate) use self::{
+    credentials::{CredentialsError, host},
+    resolve::Resolved,
+};
+pub use self::{
+    endpoint::{DOCKER_HUB, Settings},
+    error::{RegistriesError, RegistryError},
+    mirror::{InvalidMirror, Mirror},
+};
+
+/// The maximum number of cached clients. The limit is needed because users can name any number of registries.
+const MAX_CLIENTS: usize = 64;
+/// A mirror that did not respond is tried last for this long.
+const SILENT_MIRROR_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Which endpoints are tried first. The others serve as fallbacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Order {
+    MirrorsFirst,
+    RegistryFirst,
+}
+
+/// Access to registries, with credentials. Clones share their state.
+#[derive(Clone)]
+pub struct Registries(Arc<Inner>);
+
+struct Inner {
+    settings: Settings,
+    roots: Vec<Certificate>,
+    credentials: Credentials,
+    /// The cached clients, keyed by host and by whether they use plain HTTP.
+    clients: Mutex<BTreeMap<(String, bool), Client>>,
+    /// The hosts of mirrors that did not respond, each with the time until which it is tried last.
+    silent_mirrors: Mutex<BTreeMap<String, Instant>>,
+    /// The blobs that a registry failed to deliver, each with the earliest time for a retry.
+    failed: Mutex<BTreeMap<Digest, (Instant, RegistryError)>>,
+}
+
+/// The download of a blob.
+pub(crate) struct BlobDownload {
+    answer: Response,
+    /// Bytes to skip at the start, if the registry does not support ranges.
+    skip: u64,
+    /// The size of the whole blob, if the registry reports it.
+    pub(crate) size: Option<u64>,
+    pub(crate) is_from_mirror: bool,
+    context: RequestContext,
+}
+
+impl Registries {
+    /// Loads the configured root certificates, and the cell's credentials from `file`.
+    pub fn open(settings: Settings, file: &Path) -> Result<Registries, RegistriesError> {
+        // reqwest uses the default crypto provider. Installing it fails only if the process already has one.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let roots = settings.ca.iter().map(certificates).collect::<Result<Vec<_>, _>>()?;
+        let credentials = Credentials::open(file, settings.auth_file.clone())?;
+        Ok(Registries(Arc::new(Inner {
+            settings,
+            roots: roots.concat(),
+            credentials,
+            clients: Mutex::default(),
+            silent_mirrors: Mutex::default(),
+            failed: Mutex::default(),
+        })))
+    }
+
+    /// The image's reference, if its name has a registry.
+    pub(crate) fn reference(&self, name: &str) -> Option<Reference> {
+        let reference: Reference = name.parse().ok()?;
+        (!self.0.settings.endpoints(&reference).is_empty()).then_some(reference)
+    }
+
+    /// Whether the configuration lists the registries from which users may pull.
+    pub(crate) fn has_allow_list(&self) -> bool {
+        self.0.settings.allow.is_some()
+    }
+
+    /// The registry of an image, if only admins may pull from it.
+    pub(crate) fn restricted(&self, name: &str) -> Option<String> {
+        Some(self.registry_host(&self.reference(name)?)).filter(|host| !self.0.settings.is_allowed(host))
+    }
+
+    /// The host of the reference's registry, for messages.
+    pub(crate) fn registry_host(&self, reference: &Reference) -> String {
+        self.0.settings.registry(reference).unwrap_or_default().to_string()
+    }
+
+    /// Fetches a manifest or an index, and verifies its digest if the reference has one.
+    pub(crate) async fn manifest(&self, reference: &Reference) -> Result<Vec<u8>, RegistryError> {
+        self.try_endpoints(reference, Order::MirrorsFirst, |endpoint, client| async move {
+            let (repository, version) = endpoint.image(reference);
+            let bytes = client.manifest(&repository, &version).await?;
+            match reference.digest().is_none_or(|digest| Digest::of(&bytes) == *digest) {
+                true => Ok(bytes),
+                false => Err(RequestFailure::InvalidResponse(format!(
+                    "its manifest of {reference} does not match the digest"
+                ))),
+            }
+        })
+        .await
+    }
+
+    /// Starts downloading a blob at the offset `from`.
+    pub(crate) async fn blob(
+        &self,
+        reference: &Reference,
+        digest: &Digest,
+        from: u64,
+        order: Order,
+    ) -> Result<BlobDownload, RegistryError> {
+        let digest = &digest.to_string();
+        self.try_endpoints(reference, order, |endpoint, client| async move {
+            let (repository, _) = endpoint.image(reference);
+            let context = endpoint.context(reference.to_string(), client.login());
+            let answer = client.blob(&repository, digest, from).await?;
+            let skip = if answer.status() == StatusCode::PARTIAL_CONTENT { 0 } else { from };
+            let size = answer.content_length().map(|rest| rest + from - skip);
+            Ok(BlobDownload { answer, skip, size, is_from_mirror: endpoint.is_mirror(), context })
+        })
+        .await
+    }
+
+    /// The last failure for this blob, if the registry should not be asked again yet.
+    pub(crate) fn recent_failure(&self, digest: &Digest) -> Option<RegistryError> {
+        let mut failed = locked(&self.0.failed);
+        failed.retain(|_, (until, _)| *until > Instant::now());
+        failed.get(digest).map(|(_, error)| error.clone())
+    }
+
+    /// Forgets all failures, so that a user's new request reaches the registry.
+    pub(crate) fn clear_failures(&self) {
+        locked(&self.0.failed).clear();
+    }
+
+    pub(crate) fn note_failure(&self, digest: &Digest, error: &RegistryError, quiet: Duration) {
+        locked(&self.0.failed).insert(*digest, (Instant::now() + quiet, error.clone()));
+    }
+
+    /// Checks whether the registry accepts this user.
+    pub(crate) async fn try_login(&self, registry: &str, login: &Login) -> Result<(), RegistryError> {
+        let endpoint = self.0.settings.endpoint(registry);
+        let context = endpoint.context(String::new(), Some(login));
+        let tried =
+            async { self.with_timeout(self.client(&endpoint, Some(login.clone()))?.try_login()).await };
+        match tried.await.map_err(|why| why.with_context(&context)) {
+            // The login was accepted; the address just has no content.
+            Err(RegistryError::NotFound { .. }) => Ok(()),
+            tried => tried,
+        }
+    }
+
+    /// Adds credentials. For each registry the newest ones are kept. Returns whether anything changed.
+    pub fn merge(&self, credentials: Vec<Credential>) -> Result<bool, CredentialsError> {
+        let changed = self.0.credentials.merge(credentials)?;
+        if changed {
+            self.clear_failures();
+        }
+        Ok(changed)
+    }
+
+    /// Replaces all credentials in memory without writing them to disk. Used on workers.
+    pub(crate) fn replace_credentials(&self, credentials: Vec<Credential>) {
+        if self.0.credentials.replace(credentials) {
+            self.clear_failures();
+        }
+    }
+
+    /// The hosts of an image's registry and of its mirrors.
+    pub(crate) fn hosts_of(&self, name: &str) -> Vec<String> {
+        let endpoints = self.reference(name).map(|reference| self.0.settings.endpoints(&reference));
+        endpoints.into_iter().flatten().map(|endpoint| endpoint.host).collect()
+    }
+
+    /// All credentials of the cell, including removed ones.
+    pub fn credentials(&self) -> Vec<Credential> {
+        self.0.credentials.all()
+    }
+
+    fn ordered_endpoints(&self, reference: &Reference, order: Order) -> Vec<Endpoint> {
+        let mut silent = locked(&self.0.silent_mirrors);
+        silent.retain(|_, until| *until > Instant::now());
+        let mut endpoints = self.0.settings.endpoints(reference);
+        endpoints.sort_by_key(|endpoint| {
+            endpoint.is_mirror() && (order == Order::RegistryFirst || silent.contains_key(&endpoint.host))
+        });
+        endpoints
+    }
+
+    /// Tries the mirrors and the registry itself. Returns the first success, or the registry's error.
+    async fn try_endpoints<T, F: Future<Output = Result<T, RequestFailure>>>(
+        &self,
+        reference: &Reference,
+        order: Order,
+        ask: impl Fn(Endpoint, Client) -> F,
+    ) -> Result<T, RegistryError> {
+        let mut last = RegistryError::NoRegistry { image: reference.to_string() };
+        for endpoint in self.ordered_endpoints(reference, order) {
+            let is_mirror = endpoint.is_mirror();
+            let login = self.0.credentials.login_for(&endpoint.host);
+            let context =
+                endpoint.context(reference.to_string(), login.as_ref().ok().and_then(Option::as_ref));
+            let client =
+                login.map_err(RequestFailure::Credentials).and_then(|login| self.client(&endpoint, login));
+            let answer = match client {
+                Ok(client) => self.with_timeout(ask(endpoint, client)).await,
+                Err(why) => Err(why),
+            };
+            match answer {
+                Ok(it) => return Ok(it),
+                Err(why) if is_mirror => {
+                    self.note_mirror_failure(&context.registry, &why.with_context(&context))
+                }
+                Err(why) => last = why.with_context(&context),
+            }
+        }
+        Err(last)
+    }
+
+    async fn with_timeout<T, F: Future<Output = Result<T, RequestFailure>>>(&self, request: F) -> F::Output {
+        let limit = self.0.settings.response_timeout;
+        timeout(limit, request).await.unwrap_or(Err(RequestFailure::Timeout(limit)))
+    }
+
+    /// Logs a mirror's error, because users only see the registry's. A mirror that did not respond is tried
+    /// last for a while.
+    fn note_mirror_failure(&self, host: &str, error: &RegistryError) {
+        tracing::info!("a mirror has failed: {error}");
+        if matches!(error, RegistryError::Unreachable { .. } | RegistryError::Timeout { .. }) {
+            locked(&self.0.silent_mirrors).insert(host.to_string(), Instant::now() + SILENT_MIRROR_INTERVAL);
+        }
+    }
+
+    fn client(&self, endpoint: &Endpoint, login: Option<Login>) -> Result<Client, RequestFailure> {
+        let mut clients = locked(&self.0.clients);
+        let key = (endpoint.host.clone(), endpoint.plain_http);
+        if let Some(client) = clients.get(&key).filter(|client| client.login() == login.as_ref()) {
+            return Ok(client.clone());
+        }
+        let client = Client::new(endpoint, login, &self.0.roots, self.0.settings.response_timeout)?;
+        if clients.len() >= MAX_CLIENTS {
+            clients.clear();
+        }
+        clients.insert(key, client.clone());
+        Ok(client)
+    }
+}
+
+impl BlobDownload {
+    /// The next bytes; `None` at the end.
+    pub(crate) async fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, RegistryError> {
+        loop {
+            let bytes = self
+                .answer
+                .chunk()
+                .await
+                .map_err(|error| RequestFailure::Interrupted(error).with_context(&self.context))?;
+            let Some(bytes) = bytes else { return Ok(None) };
+            let skip = usize::try_from(self.skip).unwrap_or(usize::MAX).min(bytes.len());
+            self.skip -= skip as u64;
+            if skip < bytes.len() {
+                return Ok(Some(bytes[skip..].to_vec()));
+            }
+        }
+    }
+}
+
+/// Reads all certificates of a file.
+fn certificates(path: &PathBuf) -> Result<Vec<Certificate>, RegistriesError> {
+    use rustls::pki_types::{CertificateDer, pem::PemObject};
+    let failed = |why: String| RegistriesError::Certificates { path: path.clone(), why };
+    let text = fs::read(path).map_err(|error| failed(error.to_string()))?;
+    let found = CertificateDer::pem_slice_iter(&text)
+        .map(|der| {
+            let der = der.map_err(|error| failed(error.to_string()))?;
+            Certificate::from_der(&der).map_err(|error| failed(error.to_string()))
+        })
+        .collect::<Result<Vec<_>, _>>()?;
+    match found.is_empty() {
+        true => Err(failed("it contains no certificate (PEM)".into())),
+        false => Ok(found),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[tokio::test]
+    async fn a_mirror_that_does_not_answer_is_asked_last() {
+        let dir = tempfile::tempdir().unwrap();
+        let mirrors = ["127.0.0.1:1", "127.0.0.1:2"].map(|mirror| mirror.parse().unwrap());
+        let mirrors = [("127.0.0.1:3".to_string(), mirrors.to_vec())].into();
+        let settings = Settings { mirror: mirrors, ..Settings::named_only() };
+        let registries = Registries::open(settings, &dir.path().join("registries.json")).unwrap();
+        let reference = "127.0.0.1:3/web:1".parse().unwrap();
+        let asked = Mutex::new(Vec::new());
+        let ask = |endpoint: Endpoint, _: Client| {
+            let port = endpoint.host.chars().last().unwrap();
+            locked(&asked).push(port);
+            let failure =
+                if port == '1' { RequestFailure::Timeout(Duration::ZERO) } else { RequestFailure::Denied };
+            std::future::ready(Err::<(), _>(failure))
+        };
+        for _ in 0..2 {
+            let error = registries.try_endpoints(&reference, Order::MirrorsFirst, ask).await.unwrap_err();
+            assert!(error.to_string().starts_with("registry 127.0.0.1:3 "), "{error}");
+        }
+        assert_eq!(*locked(&asked), ['1', '2', '3', '2', '3', '1']);
+    }
+}

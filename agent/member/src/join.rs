@@ -1,0 +1,216 @@
+//! The node's side of joining a cell, and of returning after its certificate has expired. `admit` is the
+//! cell's side, and `requests` handles the related requests between nodes.
+
+pub mod admit;
+pub mod logins;
+mod requests;
+
+use std::{
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
+
+use gossip::{
+    join::{RequestJoinError, SET_CLOCK, request_join},
+    tls::Key,
+    token::Token,
+    transport::{ConnectError, JoinError as NoWay},
+};
+use host::clock;
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::CellId,
+};
+use wire::join::{JoinCredentials, JoinResponse, NewNode};
+
+use crate::{
+    dir::DataDir,
+    identity::{Identity, IdentityError, host_name, valid_name},
+};
+
+pub use self::admit::removal;
+pub use self::admit::{admit, decide, renew};
+pub use self::requests::{asked, handle_join};
+
+/// Timeout for all attempts together: members may still be starting, or electing a placer.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// Pause between two rounds. Members accept one join request a second from an address.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What to do on a node that the cell has left behind.
+pub const MISSED_HINT: &str = "if this node has missed `covey cell rotate`: make a token on a node that works, and run here \
+     `covey recover trust HOST:PORT --token TOKEN`; it keeps its volumes and tasks";
+
+/// Why a node could not join the cell.
+#[derive(Debug, thiserror::Error)]
+pub enum JoinError {
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    #[error("the cell refuses this node: {}", with_hint(.0))]
+    Refused(Refusal),
+    #[error("{0}. Take the token and the address from the same cell (`covey token` on one of its nodes)")]
+    OtherCell(String),
+    #[error(
+        "no node has admitted this one within {after} s: {why}. Is it the address of an agent (UDP, port 7411 unless its --listen says otherwise), \
+         does that agent run, and do firewalls let it through?"
+    )]
+    NoAnswer { why: String, after: u64 },
+    #[error(
+        "the clock of this machine says {now}, and the certificate of {to} is not valid at that time: {SET_CLOCK}. If this \
+         clock is right, that of the other machine is wrong"
+    )]
+    Clock { to: SocketAddr, now: String },
+    #[error("the cell has removed this node")]
+    Removed { proof: String },
+    #[error("no address to join was given (--join HOST:PORT)")]
+    NoAddress,
+    #[error("unexpected response from {0}")]
+    Confused(SocketAddr),
+}
+
+/// Joins the cell of `token` through the first of `addresses` (`HOST:PORT`) that admits the node, and writes
+/// the identity that the cell has issued.
+///
+/// `name` defaults to the host name. If `cell` is set, the cell must have that name. `setback` receives the
+/// reason for a failure before the next attempt.
+///
+/// An interrupted join can be retried, because the node keeps its key and therefore its ID.
+pub async fn join(
+    dir: &DataDir,
+    addresses: &[String],
+    token: &Token,
+    name: Option<&str>,
+    cell: Option<&str>,
+    setback: impl FnMut(&str),
+) -> Result<Identity, JoinError> {
+    let name = name.map_or_else(|| Ok(host_name()), valid_name)?;
+    let key = Identity::joining_key(dir)?;
+    let secret = token.secret().to_string();
+    let wanted = cell.map(Into::into);
+    let whom = JoinCredentials::Node { secret, name: name.clone(), cell: wanted };
+    match enter(addresses, &token.cell, &key, &whom, setback).await? {
+        (asked, JoinResponse::Node(new)) => {
+            let mut members = vec![asked];
+            members.extend(new.members.iter().filter(|member| **member != asked));
+            Ok(Identity::joined(dir, &key, &name, &token.cell, NewNode { members, ..*new })?)
+        }
+        (asked, _) => Err(JoinError::Confused(asked)),
+    }
+}
+
+/// Gets a new certificate for a member whose certificate expired while it was off. The member keeps its key.
+/// Returns it with the authority's certificate.
+pub async fn come_back(
+    identity: &Identity,
+    addresses: &[String],
+) -> Result<(String, Option<String>), JoinError> {
+    let key = Key::from_pem(&identity.key).map_err(IdentityError::Make)?;
+    match enter(addresses, &identity.cell, &key, &JoinCredentials::Returning, |_| {}).await? {
+        (_, JoinResponse::Renewed { certificate, authority }) => Ok((certificate, authority)),
+        (_, JoinResponse::Removed { proof }) => Err(JoinError::Removed { proof }),
+        (asked, _) => Err(JoinError::Confused(asked)),
+    }
+}
+
+/// Gets a new certificate for a member that has missed a rotation. `identity.cell` and `secret` must come
+/// from a new token.
+pub async fn rejoin(identity: &Identity, addresses: &[String], secret: String) -> Result<NewNode, JoinError> {
+    let key = Key::from_pem(&identity.key).map_err(IdentityError::Make)?;
+    match enter(addresses, &identity.cell, &key, &JoinCredentials::Rejoining { secret }, |_| {}).await? {
+        (_, JoinResponse::Node(new)) => Ok(*new),
+        (asked, _) => Err(JoinError::Confused(asked)),
+    }
+}
+
+/// Sends the request to each address in turn until a member decides, or until the timeout.
+async fn enter(
+    addresses: &[String],
+    cell: &CellId,
+    key: &Key,
+    whom: &JoinCredentials,
+    mut setback: impl FnMut(&str),
+) -> Result<(SocketAddr, JoinResponse), JoinError> {
+    let begun = Instant::now();
+    let mut told = String::new();
+    loop {
+        let mut why = Vec::new();
+        let mut hopeless = !addresses.is_empty();
+        let mut other_clock = None;
+        for address in addresses {
+            match try_address(address, cell, key, whom).await {
+                Ok((_, JoinResponse::Refused(refusal))) if refusal.code == ErrorCode::NoQuorum => {
+                    hopeless = false;
+                    why.push(format!("{address}: {}", with_hint(&refusal)));
+                }
+                Ok((_, JoinResponse::Refused(refusal))) => return Err(JoinError::Refused(refusal)),
+                Ok(joined) => return Ok(joined),
+                Err(Failed::OtherCell(text)) => why.push(text),
+                Err(Failed::Clock(to)) => {
+                    other_clock = Some(to);
+                    why.push(format!("the certificate of {to} is not valid by this machine's clock"));
+                }
+                Err(Failed::Now(text)) => {
+                    hopeless = false;
+                    why.push(text);
+                }
+            }
+        }
+        if let Some(to) = other_clock.filter(|_| hopeless) {
+            return Err(JoinError::Clock { to, now: clock::rfc3339(clock::now().wall_ms) });
+        }
+        let why = why.join("; ");
+        match (addresses.is_empty(), hopeless, begun.elapsed() + RETRY_INTERVAL > JOIN_TIMEOUT) {
+            (true, ..) => return Err(JoinError::NoAddress),
+            (_, true, _) => return Err(JoinError::OtherCell(why)),
+            (_, _, true) => return Err(JoinError::NoAnswer { why, after: JOIN_TIMEOUT.as_secs() }),
+            _ => {}
+        }
+        if why != told {
+            setback(&why);
+            told = why;
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Formats a refusal together with its hint.
+fn with_hint(refusal: &Refusal) -> String {
+    match &refusal.hint {
+        Some(hint) => format!("{refusal} ({hint})"),
+        None => refusal.to_string(),
+    }
+}
+
+enum Failed {
+    /// The address belongs to another cell, so a retry cannot succeed.
+    OtherCell(String),
+    /// The member's certificate is expired, or not valid yet.
+    Clock(SocketAddr),
+    Now(String),
+}
+
+async fn try_address(
+    address: &str,
+    cell: &CellId,
+    key: &Key,
+    whom: &JoinCredentials,
+) -> Result<(SocketAddr, JoinResponse), Failed> {
+    let resolved = tokio::net::lookup_host(address).await;
+    let resolved = resolved.map_err(|e| Failed::Now(format!("cannot resolve {address} (HOST:PORT): {e}")))?;
+    let mut failed = Failed::Now(format!("{address} has no address"));
+    for to in resolved {
+        match request_join(to, cell, key, whom.clone()).await {
+            Ok(joined) => return Ok((to, joined)),
+            Err(RequestJoinError::Connect(NoWay::Connect(error))) if error.is_clock_conflict() => {
+                failed = Failed::Clock(to);
+            }
+            Err(error) => {
+                let text = error.to_string();
+                let other =
+                    matches!(error, RequestJoinError::Connect(NoWay::Connect(ConnectError::Subject { .. })));
+                failed = if other { Failed::OtherCell(text) } else { Failed::Now(text) };
+            }
+        }
+    }
+    Err(failed)
+}

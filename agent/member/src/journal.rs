@@ -1,0 +1,204 @@
+//! The events of this node, for users. The journal numbers them, and passes them to the history and to followers.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    fmt::Display,
+    sync::{Arc, Mutex},
+};
+
+use api::{EventRecord, EventsCall};
+use history::{History, bounded};
+use host::{clock, sync::locked};
+use model::ids::Principal;
+use tokio::sync::broadcast;
+use wire::{diagnosis::NodeWarning, history::Query};
+
+pub use agent_core::event::{of_cell, of_job, of_node};
+
+/// How many events a follower can lag behind. Beyond that, it misses events and is told how many.
+const MAX_BUFFERED_EVENTS: usize = 1_024;
+/// Sequence numbers that are skipped at a start. If an agent is killed, followers may have received events
+/// that were not on disk yet, and their numbers must not be used again.
+const SKIPPED_NUMBERS: u64 = 1_000;
+/// The kind of an event that reports a limitation of the node.
+pub const WARNING: &str = "warning";
+/// The number of recent warnings kept for `covey doctor`.
+const MAX_WARNINGS: usize = 32;
+
+/// A handle to the node's events; cheap to clone.
+#[derive(Clone)]
+pub struct Journal {
+    node: Arc<str>,
+    state: Arc<Mutex<State>>,
+    live: broadcast::Sender<Arc<EventRecord>>,
+    history: History,
+}
+
+struct State {
+    next: u64,
+    /// The current warnings, oldest first and without duplicates.
+    warnings: VecDeque<NodeWarning>,
+}
+
+impl Journal {
+    /// Creates the journal. `last_seq` is the sequence number of the last stored event.
+    pub fn new(node: &str, last_seq: u64, history: History) -> Journal {
+        // Start at the current time or higher, so that numbers keep growing even if the history was lost or a
+        // new node reuses an old name.
+        let next = (last_seq + SKIPPED_NUMBERS).max(clock::now().wall_ms);
+        Journal {
+            node: node.into(),
+            state: Arc::new(Mutex::new(State { next, warnings: VecDeque::new() })),
+            live: broadcast::channel(MAX_BUFFERED_EVENTS).0,
+            history,
+        }
+    }
+
+    /// Where the events are stored.
+    pub fn history(&self) -> &History {
+        &self.history
+    }
+
+    /// Adds an event that a user has caused.
+    pub fn by(&self, user: &Principal, event: EventRecord) {
+        self.add(EventRecord { by: Some(user.name().into()), ..event });
+    }
+
+    /// Adds an event about this node.
+    pub fn node(&self, kind: &str, text: String) {
+        self.add(of_node(kind, &self.node, text));
+    }
+
+    /// Adds a warning about a limitation of the node, and writes it to the log.
+    pub fn warn(&self, text: String) {
+        tracing::warn!("{text}");
+        self.node(WARNING, text);
+    }
+
+    /// Reports the result of a repeated operation. The first failure adds the warning "WHAT: WHY", further
+    /// failures only update it, and a success withdraws it.
+    pub fn warn_while(&self, what: &str, failure: Option<impl Display>) {
+        let prefix = format!("{what}: ");
+        let text = failure.map(|why| bounded(of_cell(WARNING, format!("{prefix}{why}"))).text);
+        let mut state = locked(&self.state);
+        match (state.warnings.iter().position(|warned| warned.text.starts_with(&prefix)), text) {
+            (Some(at), text) => {
+                state.warnings.remove(at);
+                state.warnings.extend(text.map(|text| NodeWarning { text, at_ms: clock::now().wall_ms }));
+            }
+            (None, Some(text)) => {
+                drop(state);
+                self.warn(text);
+            }
+            (None, None) => {}
+        }
+    }
+
+    /// Withdraws a warning from `warn_while` when the operation is no longer attempted.
+    pub fn withdraw(&self, what: &str) {
+        self.warn_while(what, None::<&str>);
+    }
+
+    /// The warnings that were not withdrawn, each with the time of its last occurrence, oldest first.
+    pub fn warnings(&self) -> Vec<NodeWarning> {
+        locked(&self.state).warnings.iter().cloned().collect()
+    }
+
+    /// Adds an event, with the time and this node as its writer.
+    pub fn add(&self, record: EventRecord) {
+        let mut record = bounded(record);
+        let at_ms = clock::now().wall_ms;
+        record.node = self.node.to_string();
+        record.time = clock::rfc3339(at_ms);
+        let mut state = locked(&self.state);
+        if record.kind == WARNING {
+            state.warnings.retain(|warned| warned.text != record.text);
+            if state.warnings.len() == MAX_WARNINGS {
+                state.warnings.pop_front();
+            }
+            state.warnings.push_back(NodeWarning { text: record.text.clone(), at_ms });
+        }
+        record.seq = state.next;
+        state.next += 1;
+        let record = Arc::new(record);
+        // Sent under the lock, so that followers and the history receive the events in order.
+        self.history.add_event(EventRecord::clone(&record));
+        // This fails only if nobody is following the events.
+        let _ = self.live.send(record);
+    }
+
+    /// Returns the matching events so far, oldest first, and a receiver for all later ones. An event may
+    /// appear in both.
+    ///
+    /// `owners` restricts the stored events to those owners' jobs; `None` means no restriction.
+    pub async fn read(
+        &self,
+        call: EventsCall,
+        owners: Option<BTreeSet<String>>,
+    ) -> (Vec<EventRecord>, broadcast::Receiver<Arc<EventRecord>>) {
+        let live = self.live.subscribe();
+        (self.history.read(Query::Events { call, owners }, None).await.events, live)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use model::ids::NodeId;
+
+    use super::*;
+
+    fn open(dir: &std::path::Path) -> Journal {
+        let (history, last) = History::open(dir, NodeId(1), "n1", Box::new(|| i64::MAX)).unwrap();
+        Journal::new("n1", last.seq, history)
+    }
+
+    /// A user whose request is denied chooses the contents of the event: here names of 1 MB.
+    #[tokio::test]
+    async fn what_users_put_into_events_is_cut() {
+        let temp = tempfile::tempdir().unwrap();
+        let journal = open(temp.path());
+        let long = "ä".repeat(500_000);
+        journal.node("denied", format!("ann: the job root/{long} is not its own"));
+        let job = model::ids::JobKey { owner: long.clone(), name: long.clone() };
+        journal.by(&Principal(long.clone()), of_job("volume_removed", &job, long.clone()));
+        journal.warn(long);
+        assert!(journal.warnings()[0].text.len() < 1_100);
+        let (events, _) = journal.read(EventsCall::default(), None).await;
+        assert!(events[0].text.starts_with("ann: the job root/ää") && events[0].text.ends_with('…'));
+        assert!(events.iter().all(|event| serde_json::to_vec(event).unwrap().len() < 2_000));
+    }
+
+    #[tokio::test]
+    async fn a_warning_ends_with_its_cause() {
+        let temp = tempfile::tempdir().unwrap();
+        let journal = open(temp.path());
+        let after = |failure: Option<&str>| {
+            journal.warn_while("cannot write", failure);
+            journal.warnings().into_iter().map(|warned| warned.text).collect::<Vec<_>>()
+        };
+        journal.warn("it is dark".into());
+        assert_eq!(after(Some("full")), ["it is dark", "cannot write: full"]);
+        assert_eq!(after(Some("read-only")), ["it is dark", "cannot write: read-only"]);
+        assert_eq!(after(None), ["it is dark"]);
+        assert_eq!(after(Some("full")), ["it is dark", "cannot write: full"]);
+        assert_eq!(journal.read(EventsCall::default(), None).await.0.len(), 3);
+    }
+
+    #[tokio::test]
+    async fn the_next_agent_has_the_events_but_not_the_warnings() {
+        let temp = tempfile::tempdir().unwrap();
+        let journal = open(temp.path());
+        ["it is dark", "it is cold", "it is dark"].into_iter().for_each(|text| journal.warn(text.into()));
+        let warned: Vec<String> = journal.warnings().into_iter().map(|warned| warned.text).collect();
+        assert_eq!(warned, ["it is cold", "it is dark"]);
+        journal.history().close().await;
+
+        let journal = open(temp.path());
+        assert_eq!(journal.warnings(), []);
+        journal.node("agent_started", "again".into());
+        let (events, _) = journal.read(EventsCall::default(), None).await;
+        assert_eq!(events.len(), 4);
+        assert!(events[3].seq >= events[2].seq + SKIPPED_NUMBERS);
+    }
+}

@@ -1,0 +1,224 @@
+//! Seals and opens secrets with age (PROTOCOL 160). The cell's key is derived from the key of its certificate authority, so the
+//! same nodes have it. `cache` gets values for the tasks of a node.
+#![expect(deprecated, reason = "age prefers its post-quantum keys; ledgers and `age-keygen` have X25519")]
+
+mod cache;
+pub mod saved;
+
+use std::{fmt::Display, sync::Arc};
+
+use age::x25519::{Identity, Recipient};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bech32::{Bech32, Hrp};
+use ledger::{Command, MAX_SECRET_BYTES, Sealed, SecretKey, SecretRecord};
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::{CellId, NodeId, TaskKey},
+    job::document::MAX_ARGUMENT_BYTES,
+};
+use placement::view::NodeStatus;
+use ring::hmac;
+use rustls::pki_types::{PrivatePkcs8KeyDer, pem::PemObject as _};
+use wire::{AuthorityKey, peer_request::PeerResponse};
+
+use crate::{cell::Cell, identity::IdentityHandle, placer_handle::PlacerHandle};
+
+pub use self::cache::{SecretCache, Value};
+
+/// Separates the key for secrets from other uses of the authority's key. Changing this string would make all
+/// secrets unreadable.
+const KEY_PURPOSE: &[u8] = b"covey secrets 1";
+/// The maximum number of values resealed in one ledger entry. An entry also ends once it exceeds
+/// `MAX_RESEALED_BYTES` of ciphertext, which keeps it below 3 MiB.
+const MAX_RESEALED: usize = 200;
+const MAX_RESEALED_BYTES: usize = 1 << 20;
+
+/// Seals a value for the holders of the cell's authority.
+///
+/// # Errors
+/// This node does not have the authority.
+pub fn seal(who: &IdentityHandle, value: &[u8]) -> Result<Sealed, Refusal> {
+    let authority = who.identity().cell;
+    let text = encrypt(&cell_key(who, &authority)?.to_public(), value)?;
+    Ok(Sealed { authority, text })
+}
+
+/// Reseals as many of `values` as fit into one entry from the authority `old` to `new`. Returns them with
+/// their old IDs. Blocks.
+///
+/// # Errors
+/// Fails if this node does not have both authorities.
+pub fn reseal<'a>(
+    who: &IdentityHandle,
+    old: &CellId,
+    new: &CellId,
+    values: impl Iterator<Item = &'a Sealed>,
+) -> Result<Vec<(String, Sealed)>, Refusal> {
+    let from = cell_key(who, old)?;
+    let to = cell_key(who, new)?.to_public();
+    let mut resealed = Vec::new();
+    let mut bytes = 0;
+    for sealed in values.take(MAX_RESEALED) {
+        let again = match decrypt(&from, &sealed.text) {
+            Ok(value) => Sealed { authority: new.clone(), text: encrypt(&to, &value)? },
+            // Mark a damaged value as lost, so that it cannot block the retirement of the old authority.
+            Err(_) => Sealed::lost(),
+        };
+        bytes += again.text.len();
+        resealed.push((sealed.id().to_owned(), again));
+        if bytes > MAX_RESEALED_BYTES {
+            break;
+        }
+    }
+    Ok(resealed)
+}
+
+/// Decrypts a sealed value.
+///
+/// # Errors
+/// Fails if this node does not have the authority that the value was sealed for.
+pub fn open(who: &IdentityHandle, sealed: &Sealed) -> Result<Vec<u8>, Refusal> {
+    decrypt(&cell_key(who, &sealed.authority)?, &sealed.text)
+}
+
+/// Builds the command that sets a secret. An unchanged value keeps its ciphertext, so that the ledger sees no
+/// change.
+pub fn change(
+    cell: &Cell,
+    who: &IdentityHandle,
+    secret: SecretKey,
+    value: &[u8],
+    by_run: bool,
+) -> Result<Command, Refusal> {
+    if value.len() > MAX_SECRET_BYTES {
+        let message = format!("the secret {secret} has more than {} MiB", MAX_SECRET_BYTES >> 20);
+        return Err(Refusal::new(ErrorCode::Invalid, message, None));
+    }
+    let old =
+        find(cell, who, &secret).ok().filter(|old| open(who, &old.sealed).is_ok_and(|old| old == value));
+    let sealed = old.map_or_else(|| seal(who, value), |old| Ok(old.sealed.clone()))?;
+    Ok(Command::SetSecret { secret, sealed, bytes: value.len() as u64, by_run })
+}
+
+/// Strips the trailing line break that `echo` and editors add.
+pub fn one_line(value: &[u8]) -> &[u8] {
+    value.strip_suffix(b"\r\n").or(value.strip_suffix(b"\n")).unwrap_or(value)
+}
+
+/// Formats a secret as an environment variable, `NAME=value`.
+///
+/// # Errors
+/// Fails if the value is not text or is too long.
+pub fn as_variable(name: &str, value: &[u8]) -> Result<Vec<u8>, &'static str> {
+    let pair = [name.as_bytes(), b"=", one_line(value)].concat();
+    if pair.contains(&0) || pair.len() > MAX_ARGUMENT_BYTES || str::from_utf8(&pair).is_err() {
+        return Err("it is not text, or has 128 KiB or more");
+    }
+    Ok(pair)
+}
+
+/// Whether the value was sealed for an authority that the cell has replaced.
+pub fn is_value_lost(who: &IdentityHandle, sealed: &Sealed) -> bool {
+    !who.identity().accepts(&sealed.authority) && who.authority_of(&sealed.authority).is_none()
+}
+
+/// The record of a secret that can be opened.
+fn find(cell: &Cell, who: &IdentityHandle, key: &SecretKey) -> Result<Arc<SecretRecord>, Refusal> {
+    let record = cell.state().secrets.get(key).cloned().ok_or_else(|| Refusal::no_secret(key))?;
+    if is_value_lost(who, &record.sealed) {
+        let message = format!("the secret {key} was lost with the cell's earlier authority");
+        return Err(Refusal::not_found(message, &format!("set it again: covey secret set {key} < FILE")));
+    }
+    Ok(record)
+}
+
+/// Handles a node's request for a secret on the placer. The secret is sealed to the node's key, and is given
+/// out only for a task on that node (PROTOCOL 161).
+pub async fn answer(
+    (cell, who, placer): (&Cell, &IdentityHandle, &PlacerHandle),
+    (node, task): (NodeId, TaskKey),
+    name: String,
+    (recipient, have): (&str, u64),
+) -> Result<PeerResponse, Refusal> {
+    let is_worker = cell.peers.is_worker(node);
+    let has_task = placer.read(move |core| {
+        let view = core.view()?.1.nodes.get(&node)?;
+        let copy = view.tasks.get(&task)?;
+        // A worker must not keep access to a task by ignoring its stop command or by closing its session.
+        let has_lost = view.status != NodeStatus::Live
+            || view.stops.get(&task).is_some_and(|stop| *stop >= copy.generation);
+        (!is_worker || !has_lost).then_some(())
+    });
+    let unknown = || Refusal::new(ErrorCode::UnknownTask, "it does not know of this task on this node", None);
+    has_task.await.flatten().ok_or_else(unknown)?;
+    let ledger = cell.state();
+    if is_worker
+        && !ledger.entrusted_to(node).tasks.get(&task).is_some_and(|task| task.secrets.contains(&name))
+    {
+        return Err(unknown());
+    }
+    let (job, _) =
+        ledger.job_by_uid(task.uid).filter(|(_, job)| job.has_needed_secret(&name)).ok_or_else(unknown)?;
+    let record = find(cell, who, &SecretKey { owner: job.owner.clone(), name })?;
+    if record.index == have {
+        return Ok(PeerResponse::Secret { index: have, sealed: None });
+    }
+    let sealed = encrypt(&recipient.parse::<Recipient>().map_err(failed)?, &open(who, &record.sealed)?)?;
+    Ok(PeerResponse::Secret { index: record.index, sealed: Some(sealed) })
+}
+
+fn cell_key(who: &IdentityHandle, authority: &CellId) -> Result<Identity, Refusal> {
+    let held = who.key_of(authority).map_err(failed)?;
+    derive(&held.ok_or_else(|| failed("this node does not have the cell's authority"))?)
+}
+
+fn derive(authority: &AuthorityKey) -> Result<Identity, Refusal> {
+    let key = PrivatePkcs8KeyDer::from_pem_slice(authority.key.as_bytes());
+    let key = key.map_err(|_| failed("the key of the cell's authority is damaged"))?;
+    // HKDF-Extract (RFC 5869).
+    let bytes = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, KEY_PURPOSE), key.secret_pkcs8_der());
+    let text = bech32::encode_upper::<Bech32>(Hrp::parse_unchecked("AGE-SECRET-KEY-"), bytes.as_ref())
+        .map_err(failed)?;
+    text.parse().map_err(failed)
+}
+
+fn encrypt(to: &Recipient, value: &[u8]) -> Result<String, Refusal> {
+    Ok(STANDARD.encode(age::encrypt(to, value).map_err(failed)?))
+}
+
+fn decrypt(key: &Identity, text: &str) -> Result<Vec<u8>, Refusal> {
+    age::decrypt(key, &STANDARD.decode(text).map_err(failed)?).map_err(failed)
+}
+
+fn failed(error: impl Display) -> Refusal {
+    Refusal::new(ErrorCode::Failed, format_args!("cannot seal or open a secret: {error}"), None)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use gossip::tls::Authority;
+
+    use super::*;
+
+    #[test]
+    fn only_the_same_authority_opens_a_secret() {
+        let ours = Authority::create("a").unwrap();
+        let other = Authority::create("a").unwrap();
+        let text = encrypt(&derive(&ours).unwrap().to_public(), b"hunter2").unwrap();
+        assert!(STANDARD.decode(&text).unwrap().starts_with(b"age-encryption.org/v1\n"));
+        assert_eq!(decrypt(&derive(&ours).unwrap(), &text).unwrap(), b"hunter2");
+        assert!(decrypt(&derive(&other).unwrap(), &text).is_err());
+    }
+
+    /// Stored secrets depend on it.
+    #[test]
+    fn the_key_is_derived_as_before() {
+        let key = "-----BEGIN PRIVATE KEY-----\nY292ZXk=\n-----END PRIVATE KEY-----\n".into();
+        let derived = derive(&AuthorityKey { version: 1, key, certificate: String::new() }).unwrap();
+        assert_eq!(
+            derived.to_public().to_string(),
+            "age1purnmdnvh75g6jrswfd6dw4w9j2lhn9544lk32dfrdkgun9y6gesrknyqh"
+        );
+    }
+}

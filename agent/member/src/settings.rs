@@ -1,0 +1,32 @@
+//! Settings and defaults that several parts of the agent share.
+
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    path::PathBuf,
+};
+
+/// The default path of the local socket.
+pub const SOCKET: &str = "/run/covey/agent.sock";
+
+/// The default UDP port of nodes.
+pub const PORT: u16 = 7411;
+
+/// Host ports that a node allocates to tasks.
+pub const TASK_PORTS: std::ops::RangeInclusive<u16> = 20_000..=31_999;
+
+/// The default listen address: all addresses of the machine.
+pub const LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), PORT);
+
+/// The `http` table of the configuration file.
+#[derive(Debug, Clone, Default, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Http {
+    /// The TCP address to listen on. If it is `None`, no port is opened.
+    pub listen: Option<SocketAddr>,
+    /// The certificate chain in PEM format. Defaults to a self-signed certificate in the data directory.
+    pub certificate: Option<PathBuf>,
+    /// The certificate's private key in PEM format.
+    pub key: Option<PathBuf>,
+    /// The host name to use in links. Defaults to the node's IP address.
+    pub name: Option<String>,
+}

@@ -1,0 +1,195 @@
+//! `DIR/agent.redb`: the node's state that must survive restarts. A single thread writes it, and batches all
+//! pending changes into one transaction.
+
+mod load;
+mod owners;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::mpsc,
+    thread,
+};
+
+use agent_core::{
+    event::{StoreChange, Ticket},
+    record::TaskRecord,
+};
+use estimate::SavedState;
+use host::compact::compact;
+use model::{ids::Activation, node::FailureRecord};
+use redb::TableDefinition;
+use tokio::sync::oneshot;
+
+use self::{
+    load::{load, open},
+    owners::KnownOwners,
+    writer::{Job, Writer},
+};
+use crate::dir;
+
+pub use self::owners::MAX_OWNERS;
+
+/// Task key → `TaskRecord`.
+const TASKS: TableDefinition<&str, &[u8]> = TableDefinition::new("tasks");
+/// One JSON value for each of the keys `promise`, `epoch`, `bad`, `learned` and `endings`.
+const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
+/// `OWNER/NAME` → the usage history of the job, in JSON.
+const HISTORY: TableDefinition<&str, &[u8]> = TableDefinition::new("history");
+/// Owner → the number of its range of user ids on this node.
+const OWNERS: TableDefinition<&str, u32> = TableDefinition::new("owners");
+/// Task key → a record that could not be decoded.
+const QUARANTINE: TableDefinition<&str, &[u8]> = TableDefinition::new("quarantine");
+
+/// An error while opening, reading or writing the node's store.
+#[derive(Debug, thiserror::Error)]
+pub enum StoreError {
+    #[error(
+        "cannot open {path}: {source}. If it is damaged, move it away: the cell then places the node's tasks again"
+    )]
+    Open { path: PathBuf, source: redb::Error },
+    #[error("cannot read {path}: {source}")]
+    Read { path: PathBuf, source: redb::Error },
+    #[error("cannot write to {path}: {source}")]
+    Write { path: PathBuf, source: redb::Error },
+    #[error("cannot write to {path}: the disk is full; free some space there, the agent tries again")]
+    Full { path: PathBuf },
+    #[error("cannot start the thread that writes {path}: {source}")]
+    Thread { path: PathBuf, source: std::io::Error },
+}
+
+impl StoreError {
+    /// Converts the error to `Full` if it was caused by a full disk.
+    fn or_full(self) -> StoreError {
+        match self {
+            StoreError::Open { path, source: redb::Error::Io(error) }
+            | StoreError::Read { path, source: redb::Error::Io(error) }
+            | StoreError::Write { path, source: redb::Error::Io(error) }
+                if error.kind() == std::io::ErrorKind::StorageFull =>
+            {
+                StoreError::Full { path }
+            }
+            other => other,
+        }
+    }
+
+    /// Returns whether the file is corrupt, as opposed to its disk being full or busy.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            StoreError::Open { source, .. } | StoreError::Read { source, .. } => {
+                dir::is_database_damage(source)
+            }
+            _ => false,
+        }
+    }
+}
+
+/// The content of the store when it was opened.
+#[derive(Debug, Default)]
+pub struct StoredState {
+    pub records: Vec<TaskRecord>,
+    pub promise: Activation,
+    /// Jobs whose tasks failed repeatedly on this node.
+    pub failures: Vec<FailureRecord>,
+    /// The epoch of this agent process. It increases with every start (PROTOCOL 22).
+    pub epoch: u64,
+    /// Whether the data directory was restored from a backup, which is the case if its epoch is older than
+    /// the machine's own record (PROTOCOL 22).
+    pub restored: bool,
+    /// Whether this is the first start since boot, meaning that the machine has no record of an earlier
+    /// start.
+    pub after_boot: bool,
+    /// The key and error of each record that could not be decoded. These records are moved to a separate
+    /// table.
+    pub quarantined: Vec<(String, String)>,
+    /// The estimator's state, as it was saved.
+    pub learned: Option<Vec<u8>>,
+    /// The usage history of jobs, as it was saved.
+    pub history: Vec<(String, Vec<u8>)>,
+    /// Recent task exits and their causes, in serialized form.
+    pub endings: Option<Vec<u8>>,
+}
+
+/// A handle to the writer thread. When the last handle is dropped, the thread finishes its pending writes and
+/// exits.
+#[derive(Clone)]
+pub struct Store {
+    jobs: mpsc::Sender<Job>,
+    owners: KnownOwners,
+}
+
+/// Called with each ticket when its changes are on disk, or could not be written.
+pub type OnStored = Box<dyn Fn(Ticket, Result<(), String>) + Send>;
+
+impl Store {
+    /// Opens or creates the store, increments the epoch and starts the writer thread.
+    ///
+    /// `durable` is false for temporary cells. `known` is the last epoch that the machine recorded outside
+    /// the data directory.
+    pub fn open(
+        path: &Path,
+        durable: bool,
+        known: u64,
+        stored: OnStored,
+    ) -> Result<(Store, StoredState), StoreError> {
+        let mut db = open(path).map_err(|source| StoreError::Open { path: path.into(), source }.or_full())?;
+        let state = load(&db, known).and_then(|state| compact(path, &mut db).map(|()| state));
+        let state = state.map_err(|source| StoreError::Read { path: path.into(), source }.or_full())?;
+        let (jobs, inbox) = mpsc::channel();
+        let path = path.to_path_buf();
+        let mut writer = Writer::new(db, path.clone(), durable, stored);
+        let owners = writer.owners.clone();
+        thread::Builder::new()
+            .name("store".into())
+            .spawn(move || writer.run(&inbox))
+            .map_err(|source| StoreError::Thread { path, source })?;
+        Ok((Store { jobs, owners }, state))
+    }
+
+    /// Writes the changes. The result goes to [`OnStored`].
+    pub fn write(&self, ticket: Ticket, changes: Vec<StoreChange>) {
+        // Sending fails only if the writer thread has panicked, which ends the agent.
+        let _ = self.jobs.send(Job::Changes(ticket, changes));
+    }
+
+    /// Replaces the saved state of the estimator.
+    pub async fn save_learned(&self, learned: SavedState) -> Result<(), String> {
+        self.request(|reply| Job::Learned(Box::new(learned), reply)).await
+    }
+
+    /// Replaces the saved usage history of all jobs, and the recent ends of tasks.
+    pub async fn save_history(
+        &self,
+        jobs: BTreeMap<String, Vec<u8>>,
+        endings: Vec<u8>,
+    ) -> Result<(), String> {
+        self.request(|reply| Job::History(jobs, endings, reply)).await
+    }
+
+    /// Waits until all earlier changes are on disk.
+    pub async fn flush(&self) -> Result<(), String> {
+        self.request(Job::Flush).await
+    }
+
+    /// Returns the number of the owner's user id range on this node. The owner keeps the range as long as
+    /// they have a task here.
+    pub async fn owner_id_range(&self, owner: String) -> Result<u32, String> {
+        match self.owners.get(&owner) {
+            Some(number) => Ok(number),
+            None => self.request(|reply| Job::Owner(owner, reply)).await,
+        }
+    }
+
+    async fn request<T>(
+        &self,
+        job: impl FnOnce(oneshot::Sender<Result<T, String>>) -> Job,
+    ) -> Result<T, String> {
+        let (reply, result) = oneshot::channel();
+        // If sending fails, `reply` is dropped and the error is reported below.
+        let _ = self.jobs.send(job(reply));
+        result.await.unwrap_or_else(|_| Err("the store has ended".to_string()))
+    }
+}

@@ -1,0 +1,108 @@
+//! Decides which published ports this node serves.
+//!
+//! Each port is reserved with a socket that accepts nothing. This way, covey never takes a port from a
+//! program on the node, and a program that starts later sees that the port is in use.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket},
+    os::fd::{AsFd as _, OwnedFd},
+    time::Duration,
+};
+
+use model::job::stack::Published;
+use oci_network::PublicPort;
+use tokio::{net::TcpSocket, time::Instant};
+
+/// The delay before a port that could not be reserved is tried again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub(super) struct PublishedPorts {
+    /// The sockets by port, protocol and address. `None` marks a port that could not be reserved.
+    held: BTreeMap<(u16, bool, Option<Ipv4Addr>), Option<OwnedFd>>,
+    pub(super) retry: Option<Instant>,
+}
+
+impl PublishedPorts {
+    /// Reserves the wanted ports, and returns those that this node serves. Calls `warn` once for each port
+    /// that cannot be reserved.
+    pub(super) fn hold(
+        &mut self,
+        wanted: Vec<(Published, Vec<SocketAddrV4>)>,
+        warn: impl Fn(String),
+    ) -> Vec<PublicPort> {
+        let key = |published: &Published| (published.port, published.udp, published.address);
+        let mut before = std::mem::take(&mut self.held);
+        // Close the sockets that are no longer wanted first, because the same port may now be wanted on
+        // another address.
+        self.held = wanted.iter().filter_map(|(published, _)| before.remove_entry(&key(published))).collect();
+        drop(before);
+        let is_due = self.retry.take_if(|at| *at <= Instant::now()).is_some();
+        let mut served = Vec::new();
+        for (published, endpoints) in wanted {
+            let socket = self.held.entry(key(&published)).and_modify(|socket| {
+                if socket.is_none() && is_due {
+                    *socket = bind(published).ok();
+                }
+            });
+            let first_try = || match bind(published) {
+                Ok(socket) => Some(socket),
+                // The address belongs to another node.
+                Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => None,
+                Err(error) => {
+                    warn(format!("the published port {published} does not answer on this node: {error}"));
+                    None
+                }
+            };
+            let Published { port, udp, address, .. } = published;
+            match socket.or_insert_with(first_try) {
+                Some(_) => served.push(PublicPort { port, udp, address, endpoints }),
+                None => self.retry = self.retry.or(Some(Instant::now() + RETRY_INTERVAL)),
+            }
+        }
+        served
+    }
+}
+
+fn bind(published: Published) -> io::Result<OwnedFd> {
+    let at = SocketAddr::from((published.address.unwrap_or(Ipv4Addr::UNSPECIFIED), published.port));
+    if published.udp {
+        return UdpSocket::bind(at).map(OwnedFd::from);
+    }
+    let socket = TcpSocket::new_v4()?;
+    // Set `SO_REUSEADDR` only during the bind: closed connections must not block it, but nobody may share the
+    // port afterwards.
+    socket.set_reuseaddr(true)?;
+    socket.bind(at)?;
+    socket.set_reuseaddr(false)?;
+    socket.as_fd().try_clone_to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::{cell::Cell, net::TcpListener};
+
+    use super::*;
+
+    #[test]
+    fn a_port_is_served_once_no_program_has_it_and_then_none_gets_it() {
+        let program = TcpListener::bind("127.0.0.1:0").unwrap();
+        let at = program.local_addr().unwrap();
+        let wanted = vec![(format!("{at}:80").parse().unwrap(), Vec::new())];
+        let mut ports = PublishedPorts::default();
+        let warnings = Cell::new(0);
+        let mut served = |wanted: &[_]| {
+            ports.retry = Some(Instant::now());
+            ports.hold(wanted.to_vec(), |_| warnings.set(warnings.get() + 1)).len()
+        };
+        assert_eq!((served(&wanted), served(&wanted), warnings.get()), (0, 0, 1));
+        drop(program);
+        assert_eq!(served(&wanted), 1);
+        assert!(TcpListener::bind(at).is_err());
+        served(&[]);
+        TcpListener::bind(at).unwrap();
+    }
+}

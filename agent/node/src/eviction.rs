@@ -1,0 +1,34 @@
+//! Evicts batch and free tasks when the node runs short of resources, before production suffers and before
+//! the kernel's OOM killer steps in.
+//!
+//! There are three evictors: `memory`, `disk`, and `signals` for the health metrics that production tasks
+//! report. Each reads the machine's state and the latest `Snapshot` of the tasks, consults its policy, and
+//! sends `Event::Evict` to the node's core.
+
+pub mod disk;
+pub mod memory;
+pub mod signals;
+
+use std::sync::Arc;
+
+use agent_core::eviction::{
+    snapshot::{Preemptible, Snapshot},
+    victims::Candidate,
+};
+use oci::cgroup::Tree;
+use tokio::sync::watch;
+
+use crate::machine::cgroup_band;
+
+/// The newest snapshot of the node's tasks. It is closed when the node's loop has ended.
+pub type Snapshots = watch::Receiver<Arc<Snapshot>>;
+
+/// Returns the candidates for memory eviction with their current usage. If a task cannot be measured, its
+/// reservation is used instead.
+fn memory_candidates<'a>(tree: &Tree, tasks: impl Iterator<Item = &'a Preemptible>) -> Vec<Candidate> {
+    let measured = |task: &Preemptible| {
+        let cgroup = tree.placement(cgroup_band(task.band), &task.run.to_string());
+        task.memory_candidate(cgroup.memory_working_set().unwrap_or(task.reserved))
+    };
+    tasks.map(measured).collect()
+}

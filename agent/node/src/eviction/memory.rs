@@ -1,0 +1,222 @@
+//! The memory evictor. It runs on a thread of its own, with raised priority: memory can run out within 25 ms, when tokio's
+//! threads may not get a CPU.
+
+use std::{
+    fs,
+    path::PathBuf,
+    thread,
+    time::{Duration, Instant},
+};
+
+use agent_core::{
+    event::Event,
+    eviction::{
+        memory_pressure::{MemoryPressurePolicy, MemorySample, NodeMemory},
+        snapshot::{Protected, Snapshot},
+        victims::VictimSelector,
+    },
+};
+use agent_member::{journal::Journal, node_handle::NodeHandle};
+use host::clock;
+use model::resources::{MEMORY, Resources};
+use oci::cgroup::{
+    Band, MemoryMonitor, MemoryProtection, PreemptibleLimit, PressureTrigger, Tree, TriggerEvent,
+};
+
+use super::{Snapshots, memory_candidates};
+use crate::machine::{capacity, cgroup_band};
+
+/// The interval between updates of the node's capacity and of production's memory protection.
+const UPDATE_INTERVAL: Duration = Duration::from_secs(2);
+/// The nice value of the evictor thread, which runs only for microseconds. The membership thread gets it too,
+/// so that an overloaded node does not look dead.
+const NICE: i32 = -10;
+/// Free memory is reported to the core when it has changed by more than the capacity divided by this number.
+const REPORT_FRACTION: u64 = 20;
+
+/// The dependencies of the memory evictor.
+pub struct Parts {
+    pub tree: Tree,
+    pub tasks: Snapshots,
+    pub node: NodeHandle,
+    pub journal: Journal,
+    /// The data directory: its file system is the node's disk.
+    pub data: PathBuf,
+    /// The capacity limit that the operator has configured.
+    pub limit: Resources,
+}
+
+/// Starts the evictor's thread. It ends with the node's loop.
+pub fn start(parts: Parts) {
+    let mut changes = parts.tasks.clone();
+    let journal = parts.journal.clone();
+    let spawned = thread::Builder::new().name("memory evictor".into()).spawn(move || {
+        raise_priority(0);
+        threads("members").for_each(raise_priority);
+        let Some(mut evictor) = MemoryEvictor::new(parts) else { return };
+        while let Some(pause) = evictor.check() {
+            evictor.wait(pause);
+        }
+    });
+    let evictor = match spawned {
+        Ok(spawned) => spawned.thread().clone(),
+        Err(error) => {
+            return journal
+                .node("warning", format!("memory eviction is off: its thread cannot start: {error}"));
+        }
+    };
+    tokio::spawn(async move {
+        while changes.changed().await.is_ok() {
+            evictor.unpark();
+        }
+    });
+}
+
+/// Raises the priority of a thread, if the agent may do so. 0 is the calling thread.
+fn raise_priority(thread: u32) {
+    // SAFETY: `setpriority` takes only integers and accesses no memory.
+    unsafe { libc::setpriority(libc::PRIO_PROCESS, thread, NICE) };
+}
+
+/// This process's threads with the given name.
+fn threads(name: &'static str) -> impl Iterator<Item = u32> {
+    let all = fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
+    all.filter(move |thread| {
+        fs::read_to_string(thread.path().join("comm")).is_ok_and(|comm| comm.trim_end() == name)
+    })
+    .filter_map(|thread| thread.file_name().to_str()?.parse().ok())
+}
+
+struct MemoryEvictor {
+    parts: Parts,
+    monitor: MemoryMonitor,
+    limit: Option<PreemptibleLimit>,
+    protection: Option<MemoryProtection>,
+    trigger: Option<PressureTrigger>,
+    policy: MemoryPressurePolicy,
+    victims: VictimSelector,
+    about: NodeMemory,
+    capacity: Resources,
+    updated: Option<Instant>,
+    reported_free: Option<u64>,
+    /// The last warning, kept to avoid repeating it.
+    warning: Option<String>,
+}
+
+impl MemoryEvictor {
+    fn new(parts: Parts) -> Option<MemoryEvictor> {
+        let Parts { tree, journal, .. } = &parts;
+        let Some(monitor) = tree.memory_monitor() else {
+            let text = "memory eviction is off: this machine has no memory controller for cgroups";
+            journal.node("warning", text.to_string());
+            return None;
+        };
+        let limit = tree.preemptible_limit().unwrap_or_else(|error| {
+            journal.node("warning", format!("batch and free tasks have no common memory limit: {error}"));
+            None
+        });
+        let protection = tree.memory_protection();
+        let trigger = tree.pressure_trigger();
+        Some(MemoryEvictor {
+            parts,
+            monitor,
+            limit,
+            protection,
+            about: NodeMemory { has_trigger: trigger.is_some(), ..NodeMemory::default() },
+            trigger,
+            policy: MemoryPressurePolicy::default(),
+            victims: VictimSelector::default(),
+            capacity: Resources::default(),
+            updated: None,
+            reported_free: None,
+            warning: None,
+        })
+    }
+
+    /// Samples memory usage once, and evicts tasks as the policy decides. Returns the time until the next
+    /// check, or `None` once the node's loop has ended.
+    fn check(&mut self) -> Option<Duration> {
+        self.parts.tasks.has_changed().ok()?;
+        if self.updated.is_none_or(|at| at.elapsed() >= UPDATE_INTERVAL) {
+            self.update();
+        }
+        let Some(sample) = self.monitor.sample(self.about.capacity) else {
+            // The limits stay as they are.
+            self.warn(
+                "the node's memory use cannot be read from its cgroups: batch and free tasks get no additional memory",
+            );
+            return Some(UPDATE_INTERVAL);
+        };
+        let sample = MemorySample {
+            available: sample.available,
+            prod: sample.prod,
+            preemptible: sample.preemptible,
+            free_band: sample.free_band,
+            limit_reached: sample.limit_reached,
+            stalled_us: sample.stalled_us,
+        };
+        let now = clock::now().mono_ms;
+        let step = self.policy.decide(now, &sample, &self.about);
+        if let Some(limit) = &mut self.limit
+            && let Err(error) = limit.set(step.limits.0, step.limits.1)
+        {
+            self.warn(&format!("the common memory limit of batch and free cannot be changed: {error}"));
+        }
+        if let Some(shortage) = &step.shortage {
+            let tasks = self.parts.tasks.borrow().clone();
+            let candidates = memory_candidates(&self.parts.tree, tasks.preemptible.iter());
+            for eviction in self.victims.select(now, shortage, &candidates) {
+                self.parts.node.tell(Event::Evict(eviction));
+            }
+        }
+        let change = self.about.capacity / REPORT_FRACTION;
+        if self.reported_free.is_none_or(|free| free.abs_diff(sample.available) > change) {
+            self.reported_free = Some(sample.available);
+            self.parts.node.tell(Event::FreeMemory { bytes: sample.available });
+        }
+        Some(Duration::from_millis(step.next_check_ms))
+    }
+
+    /// Waits for `pause`, or until the kernel reports that a task is stalling on memory. A node without tasks
+    /// has nothing to evict or protect, so it waits for its first task or the next update instead.
+    fn wait(&mut self, pause: Duration) {
+        if **self.parts.tasks.borrow() == Snapshot::default() {
+            return thread::park_timeout(UPDATE_INTERVAL);
+        }
+        match self.trigger.as_ref().map(|trigger| trigger.wait(pause)) {
+            None => thread::sleep(pause),
+            Some(TriggerEvent::Timeout) => {}
+            Some(TriggerEvent::Pressure) => self.monitor.invalidate(),
+            Some(TriggerEvent::Closed) => (self.trigger, self.about.has_trigger) = (None, false),
+        }
+    }
+
+    /// Reads the node's capacity again, and protects the memory that production needs.
+    fn update(&mut self) {
+        let first = self.updated.replace(Instant::now()).is_none();
+        self.monitor.reload_limits(&self.parts.tree);
+        let capacity = capacity(&self.parts.tree, &self.parts.data, &self.parts.limit);
+        let changed = std::mem::replace(&mut self.capacity, capacity.clone()) != capacity;
+        self.about.capacity = capacity.get(MEMORY);
+        if changed && !first {
+            self.parts.node.tell(Event::CapacityChanged(capacity));
+        }
+        let tasks = self.parts.tasks.borrow().clone();
+        self.about.prod_limits = tasks.prod_limits;
+        let Some(protection) = &mut self.protection else { return };
+        let of = |task: &Protected| {
+            (cgroup_band(task.band), self.parts.tree.path_of(&task.run.to_string()), task.memory)
+        };
+        let runs: Vec<(Band, String, u64)> = tasks.protected.iter().map(of).collect();
+        if let Err(error) = protection.set(&runs, self.about.capacity) {
+            self.warn(&format!("production's memory cannot be protected: {error}"));
+        }
+    }
+
+    fn warn(&mut self, text: &str) {
+        if self.warning.as_deref() != Some(text) {
+            self.warning = Some(text.to_string());
+            self.parts.journal.warn(text.to_string());
+        }
+    }
+}

@@ -1,0 +1,6 @@
+//! Requests that the node sends to its own tasks: health checks, and reads of their metrics. A new type of
+//! health check is run in [`probe`].
+
+pub(crate) mod http_get;
+pub mod probe;
+pub(crate) mod scrape;

@@ -1,0 +1,183 @@
+//! Scrapes the metrics of tasks that set the `metrics` key. `agent_core::metrics::scraped` decides what is retained.
+
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use agent_core::{
+    alerts::observe::Figures,
+    event::RunId,
+    eviction::snapshot::MetricsSource,
+    metrics::scraped::{Scraped, select},
+};
+use agent_member::cell::Cell;
+use api::observe::monitoring::TaskMetrics;
+use host::{clock, sync::locked, ticks::next_tick};
+use model::{ids::TaskKey, time::Now};
+use nix::time::{ClockId, clock_gettime};
+use tokio::{
+    sync::{Mutex as AsyncMutex, Semaphore},
+    task::{AbortHandle, JoinSet, spawn_blocking},
+    time::{sleep, sleep_until},
+};
+use wire::monitoring::RuleFigures;
+
+use crate::{
+    eviction::Snapshots,
+    health::scrape::{AddressOf, scrape},
+};
+
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The maximum number of concurrent scrapes, which bounds the memory for responses. The limit is per owner,
+/// so that hanging tasks delay only their owner's other tasks.
+const MAX_AT_ONCE: usize = 8;
+/// A new run is scraped at this interval until it has responded twice, which is enough to compute counter
+/// rates, but at most `MAX_START_READINGS` times.
+const START_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_START_READINGS: u32 = 5;
+/// After an expensive response, scraping pauses for this multiple of the CPU time spent on it, so that no
+/// task costs more than 2 % of a core.
+const PAUSE_FACTOR: u32 = 50;
+
+/// Scrapes the metrics of this node's tasks. No timer runs while there is nothing to scrape.
+#[derive(Default)]
+pub struct Scraper {
+    targets: Mutex<BTreeMap<RunId, (Arc<Target>, AbortHandle)>>,
+    /// Held while a response is parsed, so that parsing uses at most one thread.
+    parsing: Arc<AsyncMutex<()>>,
+}
+
+struct Target {
+    source: MetricsSource,
+    address_of: Arc<AddressOf>,
+    /// Shared by the tasks of an owner.
+    turns: Arc<Semaphore>,
+    scraped: Arc<AsyncMutex<Scraped>>,
+}
+
+impl Target {
+    async fn get(&self) -> Result<String, String> {
+        let to = SocketAddr::from(((self.address_of)(self.source.run)?, self.source.port));
+        scrape(to, &self.source.metrics.http, ANSWER_TIMEOUT).await
+    }
+}
+
+impl Scraper {
+    /// Keeps the scrape targets in sync with the node's tasks until the node's loop ends.
+    pub async fn run(self: Arc<Self>, mut tasks: Snapshots, address_of: AddressOf, cell: Cell) {
+        let address_of = Arc::new(address_of);
+        let mut readers = JoinSet::new();
+        loop {
+            let snapshot = tasks.borrow_and_update().clone();
+            let wanted: BTreeMap<RunId, &MetricsSource> =
+                snapshot.metrics.iter().map(|it| (it.run, it)).collect();
+            {
+                let mut targets = locked(&self.targets);
+                let is_old = |run: &RunId, (target, _): &mut (Arc<Target>, _)| {
+                    wanted.get(run) != Some(&&target.source)
+                };
+                targets.extract_if(.., is_old).for_each(|(_, (_, reader))| reader.abort());
+                for (run, source) in wanted {
+                    if targets.contains_key(&run) {
+                        continue;
+                    }
+                    let sibling =
+                        targets.values().find(|(other, _)| other.source.job.owner == source.job.owner);
+                    let target = Arc::new(Target {
+                        source: source.clone(),
+                        address_of: address_of.clone(),
+                        turns: sibling
+                            .map_or_else(|| Arc::new(Semaphore::new(MAX_AT_ONCE)), |it| it.0.turns.clone()),
+                        scraped: Arc::new(AsyncMutex::new(Scraped::new(source.metrics.keep.clone()))),
+                    });
+                    let reader = readers.spawn(self.clone().follow(target.clone(), cell.clone()));
+                    targets.insert(run, (target, reader));
+                }
+            }
+            while readers.try_join_next().is_some() {}
+            if tasks.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Scrapes one run periodically. Never returns.
+    async fn follow(self: Arc<Self>, target: Arc<Target>, cell: Cell) {
+        let interval = Duration::from_millis(target.source.metrics.interval_ms);
+        let job = target.source.job.base();
+        let mut first = None;
+        let mut answers = 0_u32;
+        let mut readings = 0_u32;
+        loop {
+            let is_new = answers < 2 && readings < MAX_START_READINGS;
+            let due = next_tick(if is_new { interval.min(START_INTERVAL) } else { interval });
+            sleep_until(due).await;
+            // Use the scheduled time. With the actual time, two samples could be slightly less than a rule's
+            // `for` apart.
+            let mono_ms = (due - *first.get_or_insert(due)).as_millis() as u64;
+            let turn = target.turns.acquire().await;
+            let answer = target.get().await;
+            answers = answers.saturating_add(answer.is_ok().into());
+            readings = readings.saturating_add(1);
+            let at = Now { mono_ms, wall_ms: clock::now().wall_ms };
+            let ledger = cell.state();
+            let job = job.clone();
+            let scraped = target.scraped.clone();
+            let cost = self.parse(move || {
+                let begun = cpu_time();
+                let answer = answer.as_deref().map_err(String::clone);
+                scraped.blocking_lock().read(answer, &ledger.metric_rules(&job), at);
+                cpu_time().saturating_sub(begun)
+            });
+            let pause = cost.await.unwrap_or_default() * PAUSE_FACTOR;
+            drop(turn);
+            if pause > interval / 2 {
+                sleep(pause).await;
+            }
+        }
+    }
+
+    /// Runs `work` on a blocking thread, because parsing a large response would stall other parts of the
+    /// agent.
+    async fn parse<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+        let turn = self.parsing.clone().lock_owned().await;
+        let work = move || {
+            let _turn = turn;
+            work()
+        };
+        spawn_blocking(work).await.ok()
+    }
+
+    /// Returns a task's retained series or, if `selector` is given, the current values of the matching
+    /// series.
+    pub async fn of_task(&self, task: TaskKey, selector: Option<String>) -> TaskMetrics {
+        let failed = |why: String| TaskMetrics { enabled: true, error: Some(why), ..TaskMetrics::default() };
+        let target =
+            locked(&self.targets).iter().rfind(|(run, _)| run.key == task).map(|(_, it)| it.0.clone());
+        let Some(target) = target else { return failed("the task has no active run with metrics".into()) };
+        let Some(selector) = selector else { return target.scraped.lock().await.document() };
+        let _turn = target.turns.acquire().await;
+        let answer = target.get().await;
+        let selected = self.parse(move || select(&answer?, &selector)).await;
+        selected.unwrap_or_else(|| Err("the agent is ending".into())).unwrap_or_else(failed)
+    }
+
+    /// Returns the values of the alert rules for this node's tasks.
+    pub async fn figures(&self) -> Vec<RuleFigures> {
+        let targets: Vec<Arc<Target>> =
+            locked(&self.targets).values().map(|(target, _)| target.clone()).collect();
+        let mut all = Figures::default();
+        for target in targets {
+            all.add(target.scraped.lock().await.figures(&target.source.job, target.source.run.key.index));
+        }
+        all.into_sums()
+    }
+}
+
+/// Returns the CPU time used by the current thread.
+fn cpu_time() -> Duration {
+    clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map(Duration::from).unwrap_or_default()
+}

@@ -1,0 +1,83 @@
+//! Chooses the DNS server for a task. `discovery` runs the responder and reports whether it works, and
+//! `runner` queries this module at each start.
+
+use std::{net::Ipv4Addr, sync::Arc, time::Duration};
+
+use agent_member::store::Store;
+use model::ids::NodeId;
+use oci_network::Subnet;
+use tokio::{sync::watch, time::timeout};
+
+/// The DNS suffix that all cells share.
+pub const SUFFIX: &str = "covey.internal";
+/// How long a starting task waits for the responder before it falls back to the host's DNS servers.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DnsState {
+    /// The agent has just started.
+    Starting,
+    /// Name resolution works. Service addresses are in the given range.
+    On(Subnet),
+    /// This node cannot resolve job names, for the given reason.
+    Off(String),
+}
+
+/// The DNS state that is needed to start a task. Clones share their state.
+#[derive(Clone)]
+pub struct TaskDns {
+    pub state: Arc<watch::Sender<DnsState>>,
+    store: Store,
+    /// The range of DNS server addresses. A task on the node's network queries the address that belongs to
+    /// its owner.
+    pub(crate) addresses: Subnet,
+    pub cell_name: String,
+}
+
+impl TaskDns {
+    pub fn new(store: Store, node: NodeId, cell_name: String) -> TaskDns {
+        // Pick one of the 1,024 subnets of 127.64.0.0/10, so that agents that share a machine's network are
+        // unlikely to collide.
+        let [high, low] = (node.0 as u16).to_be_bytes();
+        let addresses = Subnet::of(Ipv4Addr::new(127, 64 | high & 63, low << 4, 0), 20);
+        TaskDns { state: Arc::new(watch::Sender::new(DnsState::Starting)), store, addresses, cell_name }
+    }
+
+    /// Returns the DNS server for the owner's tasks on the node's network, or `None` if name resolution does
+    /// not work on this node.
+    pub(crate) async fn server(&self, owner: &str, stack: Option<&str>) -> Option<Ipv4Addr> {
+        let mut state = self.state.subscribe();
+        let known = timeout(START_TIMEOUT, state.wait_for(|state| *state != DnsState::Starting)).await;
+        let on = known.is_ok_and(|state| state.is_ok_and(|state| matches!(*state, DnsState::On(_))));
+        if on { self.address(owner, stack).await.ok() } else { None }
+    }
+
+    /// Returns the range of service addresses, or `None` if they do not work on this node.
+    pub fn service_range(&self) -> Option<Subnet> {
+        match *self.state.borrow() {
+            DnsState::On(range) => Some(range),
+            DnsState::Starting | DnsState::Off(_) => None,
+        }
+    }
+
+    /// Returns the reason why name resolution does not work on this node, if any.
+    pub fn problem(&self) -> Option<String> {
+        match &*self.state.borrow() {
+            DnsState::Off(problem) => Some(problem.clone()),
+            DnsState::Starting | DnsState::On(_) => None,
+        }
+    }
+
+    /// Builds a task's `resolv.conf` from `host`, the contents of the host's file.
+    pub(crate) fn resolv_conf(&self, host: &str, server: Ipv4Addr, owner: &str) -> String {
+        names::resolv_conf(host, server, owner, &self.cell_name, SUFFIX)
+    }
+
+    /// Returns the DNS server address of an owner or stack. Each has its own.
+    pub async fn address(&self, owner: &str, stack: Option<&str>) -> Result<Ipv4Addr, String> {
+        let name = stack.map_or_else(|| owner.to_string(), |stack| format!("{owner}/{stack}"));
+        let number = self.store.owner_id_range(name).await?;
+        // 0 is the network's address.
+        Ok(self.addresses.address(u16::try_from(number + 1).unwrap_or(u16::MAX)))
+    }
+}

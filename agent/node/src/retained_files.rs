@@ -1,0 +1,147 @@
+//! Keeps the writable layer of each task's latest ended run for a while, so that `covey cp` can read it.
+//!
+//! ```text
+//! DIR/left/RUN/upper: the writable layer
+//! DIR/left/RUN/bundle.json: the layers below it, and its user IDs
+//! DIR/left/RUN/rootfs: where all layers are mounted for reading
+//! ```
+
+use std::{
+    fs,
+    path::PathBuf,
+    sync::{Arc, Mutex},
+    time::{Duration, SystemTime},
+};
+
+use agent_core::event::RunId;
+use agent_member::dir::{DirError, io_error};
+use host::{private_files, sync::locked};
+use model::ids::TaskKey;
+use oci::{bundle::Bundle, container};
+
+use crate::logs;
+
+/// The maximum number of runs whose files are kept on a node.
+const MAX_RUNS: usize = 20;
+
+/// Access to the directory with the retained files.
+#[derive(Debug, Clone)]
+pub struct RetainedFiles {
+    root: PathBuf,
+    /// Held during a deletion: runs that end at the same time would delete the same files.
+    deleting: Arc<Mutex<()>>,
+}
+
+impl RetainedFiles {
+    /// Creates a handle for the files below `root`, which is created when needed.
+    pub fn new(root: PathBuf) -> RetainedFiles {
+        RetainedFiles { root, deleting: Arc::default() }
+    }
+
+    /// Retains the files of a run that has started, and deletes those beyond the limits.
+    pub fn retain(&self, run: RunId, bundle: &Bundle) -> Result<(), DirError> {
+        let upper = bundle.upper();
+        // Keep even a run that wrote nothing, because `covey cp` can still read its image's files.
+        let has_started = || bundle.state().is_ok_and(|state| state.is_some());
+        if !fs::read_dir(&upper).is_ok_and(|mut entries| entries.next().is_some() || has_started()) {
+            return Ok(());
+        }
+        let dir = self.root.join(run.to_string());
+        let aside = || {
+            container::delete_tree(&dir)?;
+            private_files::create_directory(&dir)?;
+            fs::copy(bundle.dir().join("bundle.json"), dir.join("bundle.json"))?;
+            // Move the layer last, because its presence marks the entry as complete.
+            fs::rename(&upper, Bundle::at(&dir).upper())
+        };
+        aside().map_err(io_error("move the files in", &upper))?;
+        let mut runs = self.runs()?;
+        runs.sort_by_key(|(_, ended)| std::cmp::Reverse(*ended));
+        for (place, (old, _)) in runs.into_iter().enumerate() {
+            if place >= MAX_RUNS || old.key == run.key && old != run {
+                self.delete(old)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the files of runs that ended longer ago than `after`.
+    pub fn delete_older_than(&self, after: Duration) -> Result<(), DirError> {
+        logs::older_than(self.runs()?, after).try_for_each(|old| self.delete(old))
+    }
+
+    /// The newest run of a task with retained files.
+    pub fn newest(&self, task: TaskKey) -> Option<RunId> {
+        let runs = self.runs().unwrap_or_default().into_iter().map(|(run, _)| run);
+        runs.filter(|run| run.key == task && self.bundle(*run).is_some()).max()
+    }
+
+    /// The retained files of a run, as a bundle without a container.
+    pub fn bundle(&self, run: RunId) -> Option<Bundle> {
+        let bundle = Bundle::at(self.root.join(run.to_string()));
+        bundle.upper().is_dir().then_some(bundle)
+    }
+
+    fn runs(&self) -> Result<Vec<(RunId, SystemTime)>, DirError> {
+        logs::list_runs(&self.root).map_err(io_error("list the files in", &self.root))
+    }
+
+    fn delete(&self, run: RunId) -> Result<(), DirError> {
+        let dir = self.root.join(run.to_string());
+        let _alone = locked(&self.deleting);
+        container::delete_tree(&dir).map_err(io_error("delete the files in", &dir))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::thread;
+
+    use super::*;
+
+    #[test]
+    fn the_newest_of_a_task_is_kept_and_all_are_bounded() {
+        let temp = tempfile::tempdir().unwrap();
+        let left = RetainedFiles::new(temp.path().join("left"));
+        let run = |task: &str, number: u32| format!("{task}-1.2.3-{number}").parse::<RunId>().unwrap();
+        let ended = |run: RunId, wrote: bool| {
+            let bundle = Bundle::at(temp.path().join("bundle"));
+            fs::create_dir_all(bundle.upper()).unwrap();
+            fs::write(bundle.dir().join("bundle.json"), "{}").unwrap();
+            if wrote {
+                fs::write(bundle.upper().join("file"), run.to_string()).unwrap();
+            }
+            left.retain(run, &bundle).unwrap();
+            fs::remove_dir_all(bundle.dir()).unwrap();
+        };
+        let task = "1.7.0".parse().unwrap();
+        assert_eq!(left.newest(task), None);
+        ended(run("1.7.0", 0), true);
+        ended(run("1.7.0", 1), true);
+        ended(run("1.7.0", 2), false);
+        assert_eq!(left.newest(task), Some(run("1.7.0", 1)));
+        assert_eq!(left.bundle(run("1.7.0", 0)).map(|bundle| bundle.upper()), None);
+        let kept = left.bundle(run("1.7.0", 1)).unwrap();
+        assert_eq!(fs::read_to_string(kept.upper().join("file")).unwrap(), "1.7.0-1.2.3-1");
+        for index in 0..MAX_RUNS + 3 {
+            ended(run(&format!("1.8.{index}"), 0), true);
+        }
+        // Runs that end at the same time delete the same files.
+        for number in 0..20 {
+            let old = run("1.7.0", number);
+            let files = left.root.join(old.to_string()).join("upper");
+            (0..50).for_each(|file| fs::create_dir_all(files.join(file.to_string())).unwrap());
+            thread::scope(|scope| {
+                for _ in 0..8 {
+                    scope.spawn(|| left.delete(old).unwrap());
+                }
+            });
+        }
+        assert_eq!(left.runs().unwrap().len(), MAX_RUNS);
+        left.delete_older_than(Duration::from_secs(3600)).unwrap();
+        assert_eq!(left.runs().unwrap().len(), MAX_RUNS);
+        left.delete_older_than(Duration::ZERO).unwrap();
+        assert_eq!(left.runs().unwrap().len(), 0);
+    }
+}

@@ -1,0 +1,332 @@
+//! Runs containers for the node's loop. Each run is a Tokio task that creates a bundle, spawns a shim and
+//! monitors it until it ends.
+
+mod arguments;
+mod containers;
+mod devices;
+mod fetch;
+mod files;
+mod identities;
+mod leases;
+mod network;
+mod pauses;
+pub(crate) mod prepare;
+mod update;
+mod watch;
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    net::SocketAddr,
+    path::PathBuf,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use agent_core::event::{
+    ContainerExit, Event, FoundRun, PortsNeeded, RunEvent, RunId, RunOutcome, Signal, StartRun,
+};
+use agent_member::node_handle::NodeHandle;
+use host::{clock, sync::locked};
+use model::job::{Check, Health};
+use oci::{
+    bundle::{Bundle, Process},
+    container::{self, LiveRun},
+    supervisor,
+};
+use tokio::{
+    sync::oneshot,
+    task::{AbortHandle, spawn_blocking},
+    time::{sleep, timeout},
+};
+
+use self::watch::{Watched, ended, main_begins};
+use crate::{
+    health::probe::{self, Target},
+    network::accept_queue::AcceptQueue,
+};
+
+pub use self::containers::{Containers, Storage};
+pub use self::files::TaskFiles;
+pub use self::identities::{Identities, TaskSocket, credential::Credential};
+pub use self::leases::Deadlines;
+pub use self::pauses::Pauses;
+pub(crate) use self::watch::oom_cause;
+
+/// The state of the existing containers is unknown. The agent does not start in this case, because it would
+/// report running containers as lost.
+#[derive(Debug, thiserror::Error)]
+pub enum ScanError {
+    #[error("cannot list the bundles in {path}: {source}")]
+    List { path: PathBuf, source: io::Error },
+    #[error("cannot find out whether {run} still runs: {source}")]
+    Look { run: RunId, source: Box<container::Error> },
+}
+
+/// A handle for the node's loop. The runner reports results to the loop as events.
+pub struct Runner {
+    containers: Arc<Containers>,
+    node: NodeHandle,
+    probes: BTreeMap<(RunId, Check), AbortHandle>,
+    /// Runs whose ports do not accept connections yet.
+    awaited: BTreeMap<RunId, AbortHandle>,
+    /// Starts that can still be cancelled.
+    starts: BTreeMap<RunId, oneshot::Sender<()>>,
+    /// The containers' init processes, which receive the signals.
+    inits: Arc<Mutex<BTreeMap<RunId, Process>>>,
+}
+
+/// The first and the longest interval between checks of a process. The interval
+/// doubles after each check.
+const CHECK_INTERVALS: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(200)];
+/// The maximum time by which a signal is delayed.
+const MAX_SIGNAL_DELAY: Duration = Duration::from_secs(1);
+
+fn tell(run: RunId, init: &Process, signal: i32) {
+    if let Err(error) = container::signal(init, signal) {
+        tracing::warn!("{run}: {error}");
+    }
+}
+
+/// Waits until `check` has a result.
+async fn poll_until<T>(check: impl Fn() -> Option<T>) -> T {
+    let mut pause = CHECK_INTERVALS[0];
+    loop {
+        match check() {
+            Some(result) => return result,
+            None => sleep(pause).await,
+        }
+        pause = (pause * 2).min(CHECK_INTERVALS[1]);
+    }
+}
+
+/// Delays a signal until the program accepts it: a program that has just started may not have installed its
+/// handler yet, and the signal would be lost. After [`MAX_SIGNAL_DELAY`] the signal is sent in any case.
+async fn signal_when_ready(run: RunId, init: Process, signal: i32) {
+    let heard = poll_until(|| container::accepts_signal(&init, signal).then_some(()));
+    // After the timeout, the signal is deliberately sent anyway.
+    let _ = timeout(MAX_SIGNAL_DELAY, heard).await;
+    tell(run, &init, signal);
+}
+
+/// Delay before a removal is retried.
+const REMOVE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+impl Runner {
+    pub fn new(containers: Arc<Containers>, node: NodeHandle) -> Runner {
+        let probes = BTreeMap::new();
+        let awaited = BTreeMap::new();
+        let starts = BTreeMap::new();
+        Runner { containers, node, probes, awaited, starts, inits: Arc::default() }
+    }
+
+    /// Finds every run that has a bundle or a cgroup, with its state. Call it once, before the loop starts.
+    /// It also starts to monitor the running containers.
+    pub fn scan(&self) -> Result<BTreeMap<RunId, FoundRun>, ScanError> {
+        let mut found = BTreeMap::new();
+        let mut attached = Vec::new();
+        let list = |source| ScanError::List { path: self.containers.bundles.clone(), source };
+        for entry in fs::read_dir(&self.containers.bundles).map_err(list)? {
+            let entry = entry.map_err(list)?;
+            let Some(run) = entry.file_name().to_str().and_then(|n| n.parse::<RunId>().ok()) else {
+                tracing::warn!("{} is not a run's bundle; it is left alone", entry.path().display());
+                continue;
+            };
+            let bundle = Bundle::at(entry.path());
+            let state = self.look(run, &bundle)?;
+            // If the configuration cannot be read, `look` has logged that, or the run is being removed.
+            if let Some(attachment) = bundle.config().ok().and_then(|config| config.network) {
+                let runs = matches!(
+                    state,
+                    FoundRun::Running { .. } | FoundRun::Initializing { .. } | FoundRun::Starting
+                );
+                self.node.tell(Event::Run { run, event: RunEvent::Address(attachment.address) });
+                attached.push((run.to_string(), attachment, runs));
+            }
+            found.insert(run, state);
+        }
+        if let Err(error) = self.containers.networks.adopt(attached) {
+            tracing::warn!("cannot restore private networks: {error}");
+        }
+        for (_, name) in self.containers.tree.list() {
+            if let Ok(run) = name.parse::<RunId>() {
+                // A cgroup without a bundle: the container has no shim or exit record, so it counts as ended.
+                found
+                    .entry(run)
+                    .or_insert_with(|| FoundRun::Ended(ContainerExit::without_record(clock::now().wall_ms)));
+            }
+        }
+        self.containers.files.remove_others(|run| found.contains_key(run));
+        Ok(found)
+    }
+
+    fn look(&self, run: RunId, bundle: &Bundle) -> Result<FoundRun, ScanError> {
+        match LiveRun::find(bundle) {
+            Ok(Some(live)) => {
+                let state = live.state.clone();
+                self.containers.resume_identity(run);
+                // An earlier agent has received the start announcement; the pidfd reports the end.
+                tokio::spawn(self.watched(run).adopted(bundle.clone(), live.shim_pidfd, state.is_some()));
+                let Some(state) = state else { return Ok(FoundRun::Starting) };
+                locked(&self.inits).insert(run, state.init);
+                self.containers.follow_files(run, state.init);
+                let pid = state.init.pid.unsigned_abs();
+                let mut ran_ms = clock::process_age_ms(state.init.start_time);
+                if bundle.config().is_ok_and(|config| config.init_processes) {
+                    let Some(after) = supervisor::main_started_after(&state.init) else {
+                        tokio::spawn(main_begins(self.node.clone(), run, state.init));
+                        return Ok(FoundRun::Initializing { pid });
+                    };
+                    ran_ms = ran_ms.saturating_sub(u64::try_from(after.as_millis()).unwrap_or(u64::MAX));
+                }
+                Ok(FoundRun::Running { pid, started_at_ms: state.started_at_ms, ran_ms })
+            }
+            // No shim has ever locked the bundle: nothing was started.
+            Ok(None) if !bundle.lock().exists() => Ok(FoundRun::NeverStarted),
+            Ok(None) => Ok(FoundRun::Ended(ended(bundle))),
+            // A damaged document affects only its own run; the agent still starts.
+            Err(container::Error::Bundle(error)) => {
+                tracing::warn!("the bundle of {run} cannot be read, it counts as lost: {error}");
+                Ok(FoundRun::Ended(ContainerExit::without_record(clock::now().wall_ms)))
+            }
+            Err(source) => Err(ScanError::Look { run, source: Box::new(source) }),
+        }
+    }
+
+    fn watched(&self, run: RunId) -> Watched {
+        Watched {
+            containers: self.containers.clone(),
+            node: self.node.clone(),
+            inits: self.inits.clone(),
+            run,
+        }
+    }
+
+    /// Starts a run in the background. Its progress and result reach the node's loop as events.
+    pub fn start(&mut self, start: StartRun) {
+        if let Some(kill_at_ms) = start.kill_at_ms {
+            self.containers.deadlines.set(start.run, kill_at_ms);
+        }
+        let (call_off, called_off) = oneshot::channel();
+        // Forget the starts that can no longer be cancelled: they have dropped their receivers.
+        self.starts.retain(|_, start| !start.is_closed());
+        self.starts.insert(start.run, call_off);
+        tokio::spawn(self.watched(start.run).start(start, called_off));
+    }
+
+    /// Tells the shim of a strict singleton when to kill it.
+    pub fn set_lease(&self, run: RunId, kill_at_ms: u64) {
+        leases::renew(self.containers.clone(), run, kill_at_ms);
+    }
+
+    /// Kills a run that has no record. This must happen before the node reports, because the placer then
+    /// assumes that the run's lease has ended (PROTOCOL 122).
+    pub fn kill_orphan(&self, run: RunId) {
+        if let Some(init) = locked(&self.inits).get(&run) {
+            tell(run, init, libc::SIGKILL);
+        }
+    }
+
+    /// Cancels a start if its shim was not spawned yet.
+    pub fn abandon(&mut self, run: RunId) {
+        if let Some(call_off) = self.starts.remove(&run) {
+            // If it is too late to cancel, the start completes and is reported as usual.
+            let _ = call_off.send(());
+        }
+    }
+
+    /// Signals the container's init process. The signal never reaches a later process with the same PID.
+    pub fn signal(&self, run: RunId, signal: Signal) {
+        let number = match signal {
+            Signal::Term => prepare::stop_signal(&self.containers.bundle(run)),
+            Signal::Kill => libc::SIGKILL,
+        };
+        let init = locked(&self.inits).get(&run).copied();
+        match init {
+            Some(init) if container::accepts_signal(&init, number) => tell(run, &init, number),
+            Some(init) => _ = tokio::spawn(signal_when_ready(run, init, number)),
+            None => {}
+        }
+        if signal == Signal::Kill {
+            // Kill the whole cgroup: processes in it may not be descendants of the init process.
+            let containers = self.containers.clone();
+            spawn_blocking(move || {
+                if let Err(error) = containers.tree.kill(&run.to_string()) {
+                    tracing::warn!("{run}: {error}");
+                }
+            });
+        }
+    }
+
+    /// The connections that wait for the run's program at these ports.
+    pub(crate) fn accept_queue(&self, run: RunId, ports: Vec<u16>) -> AcceptQueue {
+        let inits = locked(&self.inits);
+        AcceptQueue { pid: inits.get(&run).map(|init| init.pid), ports }
+    }
+
+    /// Removes a run and retries until that succeeds: its resources are not free while any part of it
+    /// remains.
+    pub fn remove(&mut self, run: RunId, outcome: RunOutcome) {
+        self.unprobe(run);
+        locked(&self.inits).remove(&run);
+        let containers = self.containers.clone();
+        let node = self.node.clone();
+        tokio::spawn(async move {
+            loop {
+                let containers = containers.clone();
+                match spawn_blocking(move || containers.remove(run, outcome)).await {
+                    Ok(Ok(())) => break,
+                    Ok(Err(why)) => tracing::warn!("cannot remove {run} yet: {why}"),
+                    Err(_) => tracing::warn!("the removal of {run} was interrupted"),
+                }
+                sleep(REMOVE_RETRY_INTERVAL).await;
+            }
+            node.tell(Event::Run { run, event: RunEvent::Removed });
+        });
+    }
+
+    /// Starts a health check, replacing any earlier check of the same kind. Without a `port`, the check runs
+    /// in the container. `good` means that the run is already known to be healthy.
+    pub fn probe(&mut self, run: RunId, check: Check, health: Health, port: Option<u16>, good: bool) {
+        let node = self.node.clone();
+        let of = match port {
+            Some(port) => Target::Port(SocketAddr::from((self.containers.reach(run), port))),
+            None => {
+                Target::Container { exe: self.containers.exe.clone(), bundle: self.containers.bundle(run) }
+            }
+        };
+        let containers = self.containers.clone();
+        let length = Duration::from_millis(health.timeout_ms);
+        let task = tokio::spawn(probe::watch(check, health, of, good, move |ok, text| {
+            if ok || !containers.pauses.was_frozen_within(run, length) {
+                node.tell(Event::Run { run, event: RunEvent::Health { check, ok, text } });
+            }
+            true
+        }));
+        if let Some(old) = self.probes.insert((run, check), task.abort_handle()) {
+            old.abort();
+        }
+    }
+
+    /// Waits until enough ports of a run are open.
+    pub fn await_ports(&mut self, run: RunId, ports: Vec<u16>, needed: PortsNeeded) {
+        let node = self.node.clone();
+        let addr = self.containers.reach(run);
+        let inits = self.inits.clone();
+        let pid = move || Some(locked(&inits).get(&run)?.pid);
+        let task = tokio::spawn(async move {
+            probe::until_open(addr, ports, needed, pid).await;
+            node.tell(Event::Run { run, event: RunEvent::Listening });
+        });
+        self.awaited.retain(|_, task| !task.is_finished());
+        if let Some(old) = self.awaited.insert(run, task.abort_handle()) {
+            old.abort();
+        }
+    }
+
+    /// Stops a run's health checks, and stops waiting for its ports.
+    pub fn unprobe(&mut self, run: RunId) {
+        let probes = Check::ALL.into_iter().filter_map(|check| self.probes.remove(&(run, check)));
+        self.awaited.remove(&run).into_iter().chain(probes).for_each(|task| task.abort());
+    }
+}

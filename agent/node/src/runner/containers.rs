@@ -1,0 +1,188 @@
+//! The state that all runs on a node share, and the removal of an ended run.
+
+use std::{
+    os::fd::AsFd,
+    path::PathBuf,
+    sync::{Arc, atomic::AtomicBool},
+    time::{Duration, Instant},
+};
+
+use agent_core::event::{RunId, RunOutcome};
+use agent_images::Images;
+use agent_member::{cell::Cell, store::Store};
+use host::ticks::tick;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use oci::{
+    bundle::{Bundle, bundles_in},
+    cgroup::{self, Tree},
+    container::{self, ForkServer, LiveRun},
+    quota::Quotas,
+};
+use oci_network::{NamespacePool, Networks};
+use tokio::{sync::Notify, task::spawn_blocking};
+
+use crate::{
+    logs::RetainedLogs,
+    machine::is_disk_short,
+    network::task_dns::TaskDns,
+    retained_files::RetainedFiles,
+    volumes::{Volumes, anonymous::AnonymousVolumes},
+};
+
+/// Interval at which the fork server and the links of ended runs are checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The state that the containers of a node share.
+pub struct Containers {
+    /// The covey binary, which runs commands in containers.
+    pub exe: PathBuf,
+    /// The cell, used to look up the rights of job owners.
+    pub cell: Cell,
+    /// Starts the shims.
+    pub server: ForkServer,
+    pub bundles: PathBuf,
+    /// The project quotas, or `None` if the file system has none. Writable layers then have no limit of their
+    /// own.
+    pub quotas: Option<Quotas>,
+    pub tree: Tree,
+    pub host: oci::spec::HostFeatures,
+    pub networks: Networks,
+    /// The DNS servers of tasks.
+    pub dns: TaskDns,
+    pub firewall: crate::network::firewall::Firewall,
+    pub spares: NamespacePool,
+    /// Notified when a container with a block IO limit has started.
+    pub limited_starts: Notify,
+    pub deadlines: super::Deadlines,
+    pub pauses: super::Pauses,
+    pub files: super::TaskFiles,
+    pub identities: super::Identities,
+    /// Whether ID-mapped mounts work, or why they do not. Containers with a user namespace need them for
+    /// their image layers.
+    pub idmaps: Result<(), String>,
+    /// Assigns a number to each job owner, from which the owner's user namespace range is derived.
+    pub store: Store,
+    pub storage: Storage,
+    /// The agent has received SIGTERM, and leaves the exits of containers to the next agent (PROTOCOL 342).
+    pub is_agent_ending: AtomicBool,
+}
+
+/// Images, volumes, logs and retained files on the node's disk.
+#[derive(Clone)]
+pub struct Storage {
+    pub images: Images,
+    pub volumes: Volumes,
+    pub anonymous: AnonymousVolumes,
+    /// Logs of ended runs.
+    pub logs: RetainedLogs,
+    /// Files of ended runs.
+    pub retained: RetainedFiles,
+}
+
+impl Containers {
+    /// The bundle of a run. It may not exist.
+    pub fn bundle(&self, run: RunId) -> Bundle {
+        Bundle::at(self.bundles.join(run.to_string()))
+    }
+
+    /// Kills the run's remaining processes, removes its cgroup and bundle, and retains its logs and files.
+    pub(super) fn remove(&self, run: RunId, outcome: RunOutcome) -> Result<(), String> {
+        self.deadlines.forget(run);
+        self.identities.end(run);
+        self.remove_run(run, outcome)?;
+        self.files.remove(run)?;
+        self.tree.leave_group(&run.to_string()).map_err(|e| e.to_string())?;
+        self.storage.anonymous.run_ended();
+        Ok(())
+    }
+
+    fn remove_run(&self, run: RunId, outcome: RunOutcome) -> Result<(), String> {
+        let bundle = self.bundle(run);
+        let name = run.to_string();
+        // Detach before the bundle is removed: if the agent restarts in between, the new agent finds the
+        // attachment in the bundle.
+        self.networks.detach(&name).map_err(|e| e.to_string())?;
+        if bundle.dir().exists() {
+            self.storage.logs.retain(run, &bundle.log(), outcome).map_err(|e| e.to_string())?;
+            let config = bundle.config().ok();
+            if config.is_none() {
+                // Without the configuration the cgroup paths are unknown, but the cgroups have the run's
+                // name.
+                self.tree.kill(&name).and_then(|()| self.tree.remove(&name)).map_err(|e| e.to_string())?;
+            }
+            // If the files cannot be retained, they are deleted, so that the removal does not wait. If disk
+            // space is low, no files are retained.
+            if !is_disk_short(&self.bundles)
+                && let Err(error) = self.storage.retained.retain(run, &bundle)
+            {
+                tracing::warn!("{run}: {error}");
+            }
+            container::remove(&bundle).map_err(|e| e.to_string())?;
+            if let Some(project) = config.and_then(|config| config.project)
+                && let Some(quotas) = &self.quotas
+                && let Err(error) = quotas.set_limit(project, None)
+            {
+                tracing::warn!("{run}: cannot remove its quota: {error}");
+            }
+            Ok(())
+        } else {
+            self.tree.kill(&name).and_then(|()| self.tree.remove(&name)).map_err(|e| e.to_string())
+        }
+    }
+
+    /// Stops all containers on this node and removes their data. Used when the cell is deleted.
+    pub fn end_all(&self, grace: Duration) {
+        let runs: Vec<Bundle> = bundles_in(&self.bundles).collect();
+        let live: Vec<LiveRun> =
+            runs.iter().filter_map(|bundle| LiveRun::find(bundle).ok().flatten()).collect();
+        for init in live.iter().filter_map(|l| l.state.as_ref()).map(|state| state.init) {
+            // The process may already have exited, and anything left is killed below.
+            let _ = container::signal(&init, libc::SIGTERM);
+        }
+        let until = Instant::now() + grace;
+        for shim in &live {
+            let left = until.saturating_duration_since(Instant::now());
+            let mut fds = [PollFd::new(shim.shim_pidfd.as_fd(), PollFlags::POLLIN)];
+            // A failed poll only shortens the grace period.
+            let _ = poll(&mut fds, PollTimeout::try_from(left).unwrap_or(PollTimeout::ZERO));
+        }
+        for bundle in &runs {
+            let run = bundle.dir().file_name().unwrap_or_default().to_string_lossy();
+            if let Err(error) = self.networks.detach(&run) {
+                tracing::warn!("{error}");
+            }
+            if let Err(error) = container::remove(bundle) {
+                tracing::warn!("cannot remove {}: {error}", bundle.dir().display());
+            }
+        }
+        if let Err(error) = self.networks.detach_lingering(true) {
+            tracing::warn!("{error}");
+        }
+        self.files.remove_others(|_| false);
+        if let Err(error) = self.clear() {
+            tracing::warn!("cannot remove the node's cgroups: {error}");
+        }
+    }
+
+    /// Removes the node's cgroups and kills all processes in them.
+    pub fn clear(&self) -> Result<(), cgroup::Error> {
+        self.server.stop();
+        self.tree.clear()
+    }
+
+    /// Restarts the fork server when it has ended, so that the next start does not wait for it. Removes the links that ended runs
+    /// no longer need.
+    pub async fn maintain(self: Arc<Self>) {
+        loop {
+            tick(CHECK_INTERVAL).await;
+            let containers = self.clone();
+            let check = move || {
+                let server = containers.server.ensure_running().map_err(|error| error.to_string());
+                server.and(containers.networks.detach_lingering(false).map_err(|error| error.to_string()))
+            };
+            if let Ok(Err(error)) = spawn_blocking(check).await {
+                tracing::warn!("{error}");
+            }
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! The resources of the node that a task's container uses besides its image: volumes, files, devices and
+//! privileges.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use agent_core::event::StartRun;
+use ledger::{
+    Ledger,
+    access::grants::{HOST_PATH, HOST_WRITE},
+};
+use model::{
+    ids::Principal,
+    job::container::{STAY_VOLUME, Source},
+};
+use oci::{
+    bundle::{Bind, BindKind, BundleConfig},
+    cgroup::Device,
+    spec::{self, Tmpfs},
+};
+use oci_spec::runtime::Capability;
+
+use super::{
+    Containers,
+    prepare::{Failure, impossible, lasting, transient},
+};
+use crate::volumes::{MAX_VOLUMES_PER_OWNER, anonymous};
+
+pub(super) struct Surroundings {
+    pub(super) capabilities: Vec<Capability>,
+    pub(super) tmpfs: Vec<Tmpfs>,
+    pub(super) binds: Vec<Bind>,
+}
+
+/// Collects the mounts, devices and capabilities of a container. `data` lists the volumes that the image
+/// declares.
+pub(super) fn collect_surroundings(
+    containers: &Containers,
+    start: &StartRun,
+    data: &[String],
+) -> Result<Surroundings, Failure> {
+    let volumes = &containers.storage.volumes;
+    let owner = &start.spec.job.owner;
+    let privileges = &start.spec.container.privileges;
+    let names = privileges.capabilities.iter();
+    let capabilities = names.map(|name| spec::capability(name)).collect::<Result<_, _>>().map_err(lasting)?;
+    let (job, index) = start.spec.container.volume_holder(&start.spec.job, start.run.key.index);
+    let mut tmpfs = Vec::new();
+    let mut binds = Vec::new();
+    for volume in &start.spec.container.volumes {
+        let target = PathBuf::from(&volume.path);
+        let (source, kind) = match &volume.source {
+            Source::Tmpfs(bytes) => {
+                tmpfs.push(Tmpfs { target, bytes: *bytes });
+                continue;
+            }
+            Source::Name(name) if !volumes.has_room_for(&job, index, name) => {
+                return Err(transient(format!(
+                    "cannot create the volume {name}: {} has {MAX_VOLUMES_PER_OWNER} volumes on this node, the maximum; \
+                     `covey volume rm` deletes some",
+                    job.owner
+                )));
+            }
+            Source::Name(name) if volume.read_only => {
+                (volumes.path(&job, index, name), BindKind::VolumeReadOnly)
+            }
+            Source::Name(name) => (volumes.path(&job, index, name), BindKind::Volume),
+            Source::Shared(name) => {
+                let (alloc, _) = start.alloc.ok_or_else(|| lasting("a shared volume needs an alloc"))?;
+                (containers.storage.anonymous.shared(alloc, name), BindKind::Shared)
+            }
+            Source::Image(image) => (in_image(containers, image, &volume.path)?, BindKind::Files),
+            Source::Host(path) if volume.no_links => exact_path(path, volume.write)?,
+            Source::Host(path) if volume.write => {
+                (writable_path(&containers.cell.state(), owner, path)?, BindKind::HostWritable)
+            }
+            Source::Host(path) => (host_path(&containers.cell.state(), owner, path)?, BindKind::Host),
+        };
+        binds.push(Bind { source, target, kind });
+    }
+    // Do not tie the task to a node that lacks a host path, because another node may have it.
+    let has_paths = binds.iter().all(|bind| bind.kind != BindKind::Host || bind.source.exists());
+    let stays = start.spec.container.volumes.iter().any(|volume| volume.stay) && has_paths;
+    if start.spec.container.kept_volumes().next().is_some() {
+        let key = start.spec.container.volume_key(&start.spec.job, start.run.key.index);
+        let cell = &containers.cell;
+        volumes.check_start(&cell.state(), cell.me(), &key, &start.spec.container).map_err(transient)?;
+        let mut marked = volumes.mark_used(&job, index, start.run.generation);
+        if stays && volumes.has_room_for(&job, index, STAY_VOLUME) {
+            marked = marked.and_then(|()| fs::create_dir_all(volumes.path(&job, index, STAY_VOLUME)));
+        }
+        marked.map_err(|e| transient(format!("cannot record who uses the volumes of {job}/{index}: {e}")))?;
+    }
+    for target in anonymous::mount_points(data, &start.spec.container.volumes) {
+        let source = containers.storage.anonymous.path(start.run, &target);
+        binds.push(Bind { source, target, kind: BindKind::Volume });
+    }
+    binds.extend(containers.files.binds(start)?);
+    // A mount point inside another one must be mounted later.
+    binds.sort_by_key(|bind| bind.target.components().count());
+    for path in &privileges.devices {
+        let path = PathBuf::from(path);
+        binds.push(Bind { source: path.clone(), target: path, kind: BindKind::Device });
+    }
+    for device in &start.devices {
+        for (paths, kind) in [(&device.files, BindKind::Device), (&device.mounts, BindKind::Host)] {
+            for (target, source) in paths {
+                if binds.iter().all(|bind| bind.target != Path::new(target)) {
+                    binds.push(Bind { source: source.into(), target: target.into(), kind });
+                }
+            }
+        }
+    }
+    Ok(Surroundings { capabilities, tmpfs, binds })
+}
+
+/// Locates `path` in the last layer of an image. Symbolic links are rejected, because they could point to a
+/// file on the node.
+fn in_image(containers: &Containers, image: &str, path: &str) -> Result<PathBuf, Failure> {
+    let digest = image.rsplit('@').next().unwrap_or(image).parse().map_err(impossible)?;
+    let layers = containers.storage.images.store().ensure_unpacked(&digest).map_err(lasting)?;
+    layers.first().and_then(|layer| without_links(layer, path)).ok_or_else(|| {
+        impossible(format!("the last layer of {image} has no {path}, or a symbolic link on the way to it"))
+    })
+}
+
+fn without_links(dir: &Path, path: &str) -> Option<PathBuf> {
+    let named = dir.canonicalize().ok()?.join(path.trim_start_matches('/'));
+    named.canonicalize().ok().filter(|real| *real == named)
+}
+
+/// Resolves a host path that has `no_links` set. A link that appears after the check is harmless: the empty
+/// ledger grants no right to follow it, and the shim follows no links.
+fn exact_path(path: &str, write: bool) -> Result<(PathBuf, BindKind), Failure> {
+    if Path::new(path).ancestors().any(Path::is_symlink) {
+        return Err(lasting(format!(
+            "cannot mount {path} of the host: it has a symbolic link, and `no_links` is set"
+        )));
+    }
+    match write {
+        true => Ok((writable_path(&Ledger::default(), "", path)?, BindKind::HostWritable)),
+        false => Ok((path.into(), BindKind::Host)),
+    }
+}
+
+/// Resolves the symbolic links in a host path.
+///
+/// The right to `path` itself was checked at submission. But anyone who can write below it can create a link
+/// to anywhere, so the owner also needs a right to the target.
+fn host_path(ledger: &Ledger, owner: &str, path: &str) -> Result<PathBuf, Failure> {
+    // The shim reports a path that does not exist.
+    let Ok(real) = Path::new(path).canonicalize() else { return Ok(path.into()) };
+    permitted(ledger, owner, HOST_PATH, path, real)
+}
+
+/// Like `host_path`, but for a writable mount. Creates the directory if it is missing.
+fn writable_path(ledger: &Ledger, owner: &str, path: &str) -> Result<PathBuf, Failure> {
+    let resolve = |above: &Path| {
+        let rest = Path::new(path).strip_prefix(above).ok()?;
+        Some(above.canonicalize().ok()?.components().chain(rest.components()).collect::<PathBuf>())
+    };
+    let real = Path::new(path).ancestors().find_map(resolve).unwrap_or_else(|| path.into());
+    let real = permitted(ledger, owner, HOST_WRITE, path, real)?;
+    if !real.exists() {
+        fs::create_dir_all(&real).map_err(|e| lasting(format!("cannot create {path} on this node: {e}")))?;
+    }
+    Ok(real)
+}
+
+/// Checks that the owner may mount `real`, which is what `path` resolves to.
+fn permitted(
+    ledger: &Ledger,
+    owner: &str,
+    kind: &str,
+    path: &str,
+    real: PathBuf,
+) -> Result<PathBuf, Failure> {
+    let right = format!("{kind}{}", real.display());
+    if real == Path::new(path) || ledger.has_right(&Principal(owner.into()), &right) {
+        return Ok(real);
+    }
+    Err(lasting(format!(
+        "cannot mount {path} of the host: a symbolic link leads to {}, and `{owner}` lacks the right {right}; \
+         name that path in the job",
+        real.display()
+    )))
+}
+
+/// Permits the devices in the run's cgroups, which were created for that purpose. A path that does not exist
+/// or is not a device is skipped here, because the shim detects and reports it.
+pub(super) fn allow_devices(config: &BundleConfig) -> Result<(), Failure> {
+    let wanted = config.binds.iter().filter(|bind| bind.kind == BindKind::Device);
+    let number = |path: &Path| Device::from_path(path).ok().flatten();
+    let devices: Vec<Device> = wanted.filter_map(|bind| number(&bind.source)).collect();
+    match devices.is_empty() {
+        true => Ok(()),
+        false => config.cgroup.allow_devices(&devices).map_err(transient),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_symbolic_link_leads_only_to_what_the_owner_may_mount() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path().canonicalize().unwrap();
+        let link = dir.join("link");
+        std::os::unix::fs::symlink("/etc", &link).unwrap();
+        let mounted = |owner, path: &Path| host_path(&Ledger::default(), owner, path.to_str().unwrap()).ok();
+        assert_eq!(mounted("ann", &link), None);
+        assert_eq!(mounted("root", &link), Some("/etc".into()));
+        let written =
+            |owner, path: &Path| writable_path(&Ledger::default(), owner, path.to_str().unwrap()).ok();
+        assert_eq!(written("ann", &link.join("covey-test")), None);
+        assert!(written("ann", &dir.join("new/below")).unwrap().is_dir());
+        let in_layer = ["/new/below", "/link", "/link/passwd"].map(|path| without_links(&dir, path));
+        assert_eq!(in_layer, [Some(dir.join("new/below")), None, None]);
+        let exact =
+            |path: PathBuf| [false, true].map(|write| exact_path(path.to_str().unwrap(), write).is_ok());
+        assert_eq!([link.join("ssl"), dir.join("new")].map(exact), [[false; 2], [true; 2]]);
+        assert_eq!(mounted("ann", &dir), Some(dir));
+    }
+}

@@ -1,0 +1,118 @@
+//! Provides the image before a start: fetches it from other nodes if it is missing, and unpacks it. Users see
+//! each phase.
+
+use std::time::{Duration, Instant};
+
+use agent_core::event::{RunEvent, StartRun};
+use agent_images::{FetchPhase, Fetched, own_manifest};
+use model::image::Pinned;
+use oci_image::{content::Lease, digest::Digest};
+use tokio::{
+    sync::{oneshot, watch},
+    task::spawn_blocking,
+    time::sleep,
+};
+
+use super::{
+    prepare::{Failure, lasting, transient},
+    watch::Watched,
+};
+
+/// Interval between progress reports of a fetch.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Protects an image from garbage collection.
+pub(super) struct Hold {
+    _image: Lease,
+    _fetch: Option<watch::Receiver<FetchPhase>>,
+}
+
+impl Watched {
+    /// Ensures that the task's image and those of its volumes are complete and unpacked. Keep the returned value until the run
+    /// is registered: it protects them from garbage collection.
+    pub(super) async fn have_images(
+        &self,
+        start: &StartRun,
+        called_off: &mut oneshot::Receiver<()>,
+    ) -> Result<Vec<Hold>, Failure> {
+        let pinned = start.spec.pinned();
+        let manifest = own_manifest(&start.spec.image, pinned).map_err(lasting)?;
+        let mut all = vec![self.have_image(&start.spec.image, pinned, manifest, called_off).await?];
+        // The files of a volume are the same on each architecture.
+        for (name, digest) in Vec::from_iter(start.spec.container.images()) {
+            all.push(
+                self.have_image(name, Pinned(digest), digest.parse().map_err(lasting)?, called_off).await?,
+            );
+        }
+        Ok(all)
+    }
+
+    async fn have_image(
+        &self,
+        name: &str,
+        pinned: Pinned<'_>,
+        digest: Digest,
+        called_off: &mut oneshot::Receiver<()>,
+    ) -> Result<Hold, Failure> {
+        let images = &self.containers.storage.images;
+        let mut lease = images.store().lease();
+        lease.pin(&digest);
+        images.store().mark_used(&digest);
+        if images.store().is_unpacked(&digest) {
+            return Ok(Hold { _image: lease, _fetch: None });
+        }
+        let mut phase = images.fetch(name, digest);
+        let begun = Instant::now();
+        let fetched = tokio::select! {
+            fetched = self.fetched(name, &mut phase) => fetched?,
+            // A dropped sender cancels the start just as a message does.
+            _ = called_off => return Err(transient("its start was called off")),
+        };
+        if fetched.bytes > 0 {
+            let text = format!("fetched {name}: {fetched}");
+            self.report_phase_done("fetched", text, begun);
+        }
+        self.tell(RunEvent::Phase(format!("unpacking {name}")));
+        let begun = Instant::now();
+        let store = images.store().clone();
+        let unpacked = spawn_blocking(move || store.ensure_unpacked(&digest)).await;
+        unpacked.map_err(transient)?.map_err(lasting)?;
+        self.report_phase_done("unpacked", format!("unpacked {name}"), begun);
+        images.name_pulled_image(name, pinned, &fetched).await;
+        Ok(Hold { _image: lease, _fetch: Some(phase) })
+    }
+
+    fn report_phase_done(&self, kind: &'static str, text: String, begun: Instant) {
+        let ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
+        self.tell(RunEvent::PhaseDone { kind, text: format!("{text} in {ms} ms"), duration_ms: ms });
+    }
+
+    async fn fetched(&self, name: &str, phase: &mut watch::Receiver<FetchPhase>) -> Result<Fetched, Failure> {
+        let mut said = String::new();
+        loop {
+            let now = phase.borrow_and_update().clone();
+            let text = match now {
+                FetchPhase::Done(fetched) => return Ok(fetched),
+                FetchPhase::Failed(error) => return Err(lasting(error)),
+                FetchPhase::Locating => String::new(),
+                FetchPhase::Fetching(moving) => format!("fetching {name}{moving}"),
+                FetchPhase::Waiting(error) => error.to_string(),
+            };
+            if text != said {
+                self.tell(RunEvent::Phase(text.clone()));
+                said = text;
+                // Until the next report, only the end of the fetch is relevant.
+                let ended =
+                    phase.wait_for(|phase| matches!(phase, FetchPhase::Done(_) | FetchPhase::Failed(_)));
+                tokio::select! {
+                    // The next iteration reads the final phase, or notices that the channel is closed.
+                    _ = ended => continue,
+                    () = sleep(PROGRESS_INTERVAL) => {}
+                }
+            }
+            if phase.changed().await.is_err() {
+                return Err(transient(format_args!("the fetch of {name} was interrupted")));
+            }
+        }
+    }
+}

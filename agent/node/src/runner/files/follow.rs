@@ -1,0 +1,213 @@
+//! Keeps the files of a running container up to date, and tells its program of each change at least once.
+
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use agent_core::event::{RunId, about_task, of_cell};
+use host::{own_thread::in_own_thread, sync::locked};
+use model::job::files::{Files, OnChange};
+use oci::{
+    bundle::{Bundle, Process},
+    exec::{self, Exec},
+    supervisor,
+};
+use tokio::{
+    sync::{Mutex, Notify},
+    task::AbortHandle,
+    time::sleep,
+};
+
+use super::{
+    Age, RETRY_INTERVALS,
+    directory::{Directory, State},
+    render::{Inputs, render},
+};
+use crate::runner::{Containers, arguments::expanded, prepare::signal_number, signal_when_ready};
+
+/// How long the command that is run after a change may take.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+/// The maximum number of changed files named in an event.
+const MAX_NAMED_FILES: usize = 3;
+
+/// A running container with files.
+pub(super) struct Followed {
+    run: RunId,
+    init: Process,
+    bundle: Bundle,
+    directory: Directory,
+    /// The run's state, and the inputs that its current files were rendered from. `None` forces a new
+    /// rendering.
+    state: Mutex<(State, Option<Inputs>)>,
+    /// Triggers another check of the files.
+    wake: Notify,
+    task: OnceLock<AbortHandle>,
+    /// Whether the run was removed. The lock is held while files are written.
+    ended: std::sync::Mutex<bool>,
+}
+
+impl Containers {
+    /// Follows the changes of a run's files from now on, if it has any.
+    pub(crate) fn follow_files(self: &Arc<Self>, run: RunId, init: Process) {
+        let Some((directory, state)) = self.files.root.load(run) else { return };
+        let followed = Arc::new(Followed {
+            run,
+            init,
+            bundle: self.bundle(run),
+            directory,
+            state: Mutex::new((state, None)),
+            wake: Notify::new(),
+            task: OnceLock::new(),
+            ended: Default::default(),
+        });
+        // The `OnceLock` was just created, so this cannot fail.
+        let _ = followed.task.set(tokio::spawn(followed.clone().follow(self.clone())).abort_handle());
+        locked(&self.files.followed).insert(run, followed);
+    }
+
+    /// Gives a running container the files of another version of its job. On error, the old files are
+    /// restored.
+    pub(crate) async fn change_files(&self, run: RunId, files: Files) -> Result<(), String> {
+        let followed =
+            locked(&self.files.followed).get(&run).cloned().ok_or("its files are not there any more")?;
+        let mut held = followed.state.lock().await;
+        let old = held.0.replace_files(files);
+        held.1 = None;
+        let result = followed.refresh(self, &mut held, Age::Newest).await;
+        if result.is_err() {
+            held.0.replace_files(old);
+            held.1 = None;
+            followed.wake.notify_one();
+        }
+        result
+    }
+}
+
+impl State {
+    /// Replaces the desired files, and returns the old ones. Drops any pending signal or command that the new
+    /// files do not use.
+    fn replace_files(&mut self, files: Files) -> Files {
+        self.pending.retain(|due| files.entries().any(|file| file.on_change == *due));
+        std::mem::replace(&mut self.files, files)
+    }
+}
+
+impl Followed {
+    /// Stops following the run. No file is written after this returns.
+    pub(super) fn end(&self) {
+        self.task.get().inspect(|task| task.abort());
+        *locked(&self.ended) = true;
+    }
+
+    async fn follow(self: Arc<Self>, containers: Arc<Containers>) {
+        let mut changed = containers.files.changed.subscribe();
+        let mut failure = None;
+        let mut pause = RETRY_INTERVALS[0];
+        loop {
+            let mut held = self.state.lock().await;
+            let now = self.refresh(&containers, &mut held, Age::AsInOwnLedger).await.err();
+            // Do not report the first failure, which is common while a newly started agent knows no placer.
+            if let Some(why) = now.as_ref().filter(|_| pause > RETRY_INTERVALS[0] && now != failure) {
+                self.record(&containers, &held.0, "reload_failed", format!("{why}; trying again"));
+                failure.clone_from(&now);
+            }
+            drop(held);
+            if now.is_none() {
+                failure = None;
+                pause = RETRY_INTERVALS[0];
+            }
+            tokio::select! {
+                // This cannot fail, because `TaskFiles` keeps the sender alive.
+                _ = changed.changed() => {}
+                () = self.wake.notified() => {}
+                () = sleep(pause), if now.is_some() => pause = (pause * 2).min(RETRY_INTERVALS[1]),
+            }
+        }
+    }
+
+    /// Writes the files that have changed, and then tells the program.
+    async fn refresh(
+        self: &Arc<Self>,
+        containers: &Containers,
+        (state, used): &mut (State, Option<Inputs>),
+        age: Age,
+    ) -> Result<(), String> {
+        let inputs = containers.files.inputs(self.run, &state.job.owner, &state.files, age).await?;
+        if used.as_ref() != Some(&inputs) {
+            *used = None;
+            let rendered = render(&state.files, &inputs, &state.variables)?;
+            let changed = self.unless_ended(|| self.directory.write(state, &rendered))?;
+            *used = Some(inputs);
+            if !changed.is_empty() {
+                let more = changed.len().saturating_sub(MAX_NAMED_FILES);
+                let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+                let named = changed[..changed.len().min(MAX_NAMED_FILES)].join(", ");
+                self.record(containers, state, "file_changed", format!("changed {named}{more}"));
+            }
+            self.unless_ended(|| self.directory.save(state))?;
+        }
+        while let Some(due) = state.pending.first() {
+            if let Some(text) = self.tell(containers, due).await? {
+                self.record(containers, state, "reloaded", text);
+            }
+            state.pending.pop_first();
+            self.unless_ended(|| self.directory.save(state))?;
+        }
+        Ok(())
+    }
+
+    /// Calls `write` unless the run has ended. The files are in memory, so this does not block for long.
+    fn unless_ended<T>(&self, write: impl FnOnce() -> std::io::Result<T>) -> Result<T, String> {
+        match self.ended.lock() {
+            Ok(ended) if !*ended => write().map_err(|error| format!("cannot change its files: {error}")),
+            _ => Err("it has ended".into()),
+        }
+    }
+
+    /// Notifies the program of changed files. Returns a description of what was done, if anything.
+    async fn tell(&self, containers: &Containers, due: &OnChange) -> Result<Option<String>, String> {
+        // A main process that has not started will read the new files.
+        let has_init_processes = self.bundle.config().is_ok_and(|config| config.init_processes);
+        if !self.init.exists() || has_init_processes && supervisor::main_started_after(&self.init).is_none() {
+            return Ok(None);
+        }
+        match due {
+            OnChange::Nothing | OnChange::Restart => Ok(None),
+            OnChange::Signal(name) => {
+                let number = signal_number(name).ok_or_else(|| format!("there is no signal {name}"))?;
+                signal_when_ready(self.run, self.init, number).await;
+                Ok(Some(format!("sent {name} for the changed files")))
+            }
+            OnChange::Command(words) => {
+                let exe = containers.exe.clone();
+                let bundle = self.bundle.clone();
+                let command = words.clone();
+                let ran = in_own_thread(move || execute(&exe, &bundle, &command)).await;
+                let shown = words.join(" ");
+                match ran.unwrap_or_else(|error| Err(format!("was not run: {error}"))) {
+                    Ok(()) => Ok(Some(format!("ran `{shown}` for the changed files"))),
+                    Err(why) => Err(format!("its files have changed, but `{shown}` {why}")),
+                }
+            }
+        }
+    }
+
+    fn record(&self, containers: &Containers, state: &State, kind: &'static str, text: String) {
+        containers.files.journal.add(about_task(&state.job, self.run.copy(), of_cell(kind, text)));
+    }
+}
+
+/// Runs a command in the container. Its output is discarded, because it may quote a secret. The error text is
+/// meant to follow the command's name in a sentence.
+fn execute(exe: &std::path::Path, bundle: &Bundle, words: &[String]) -> Result<(), String> {
+    let not_run = |why: &dyn std::fmt::Display| format!("was not run: {why}");
+    let env = crate::health::probe::environment(bundle).map_err(|why| not_run(&why))?;
+    let args = expanded(words, &env).map_err(|failure| not_run(&failure.why))?;
+    let ran = exec::run(exe, bundle, &Exec { args, ..Exec::default() }, COMMAND_TIMEOUT, 0);
+    match ran.map_err(|error| not_run(&error))?.status {
+        Some(status) if status.is_success() => Ok(()),
+        Some(status) => Err(format!("{status} (`covey exec` shows its output)")),
+        None => Err(format!("did not end within {} s", COMMAND_TIMEOUT.as_secs())),
+    }
+}

@@ -1,0 +1,161 @@
+//! The sockets and credentials of runs with an identity (`docs/identity.md`). They live in the run's
+//! in-memory directory:
+//!
+//! - `RUN/principal` tells the next agent whom the run acts as.
+//! - `RUN/identity` contains `socket` and `credential`. The task mounts it read-only.
+//!
+//! The server takes the sockets from this module, and serves requests on them.
+
+pub(super) mod credential;
+
+use std::{
+    collections::BTreeMap,
+    env,
+    fs::{self, Permissions},
+    io,
+    os::unix::{fs::PermissionsExt as _, net::UnixListener},
+    path::Path,
+    sync::Mutex,
+};
+
+use agent_core::event::{RunId, StartRun};
+use host::{clock, sync::locked};
+use model::{
+    ids::Principal,
+    job::document::{CREDENTIAL_VARIABLE, SOCKET_VARIABLE},
+};
+use oci::bundle::{Bind, BindKind};
+use tokio::sync::{Notify, oneshot};
+
+use self::credential::Credential;
+use super::{
+    Containers,
+    prepare::{Failure, transient},
+};
+
+/// The directory in the container that holds the socket and the credential.
+const MOUNT_POINT: &str = "/.covey/identity";
+/// The directory in the container that holds the `covey` command.
+const BINARIES: &str = "/.covey/bin";
+const CREDENTIAL_LIFETIME_MS: u64 = 600_000;
+/// The environment variable with which tests shorten the credential lifetime.
+const TEST_LIFETIME: &str = "COVEY_TEST_CREDENTIAL_MS";
+
+/// The socket of one run.
+pub struct TaskSocket {
+    pub run: RunId,
+    pub principal: Principal,
+    /// The listener, in non-blocking mode.
+    pub listener: UnixListener,
+    pub credential: Credential,
+    /// Closed when the run has ended.
+    pub ended: oneshot::Receiver<()>,
+}
+
+/// The runs with an identity.
+#[derive(Default)]
+pub struct Identities {
+    live: Mutex<BTreeMap<RunId, oneshot::Sender<()>>>,
+    /// Sockets that the server has not taken yet; at most one for each start.
+    new: Mutex<Vec<TaskSocket>>,
+    has_new: Notify,
+}
+
+impl Identities {
+    /// Waits for a socket that is not being served yet. Cancel-safe.
+    pub async fn next(&self) -> TaskSocket {
+        loop {
+            let socket = locked(&self.new).pop();
+            match socket {
+                Some(socket) => return socket,
+                None => self.has_new.notified().await,
+            }
+        }
+    }
+
+    /// Ends the identity of a run, if it has one, and all its open requests.
+    pub(super) fn end(&self, run: RunId) {
+        locked(&self.live).remove(&run);
+    }
+
+    /// Creates the run's socket in `directory`, replacing that of an earlier agent.
+    fn open(&self, run: RunId, principal: Principal, directory: &Path) -> io::Result<()> {
+        let lifetime_ms = env::var(TEST_LIFETIME).ok().and_then(|ms| ms.parse().ok());
+        let file = directory.join("identity/credential");
+        let credential = Credential::open(file, lifetime_ms.unwrap_or(CREDENTIAL_LIFETIME_MS));
+        credential.renew(clock::now().mono_ms)?;
+        // Bind under a temporary name, so that the task never sees the socket with the wrong mode. The name
+        // is short because a socket path is limited to 107 bytes.
+        let new = directory.join("s");
+        // There is usually no leftover socket. If one cannot be removed, `bind` fails.
+        let _ = fs::remove_file(&new);
+        let listener = UnixListener::bind(&new)?;
+        listener.set_nonblocking(true)?;
+        fs::set_permissions(&new, Permissions::from_mode(0o666))?;
+        fs::rename(new, directory.join("identity/socket"))?;
+        let (live, ended) = oneshot::channel();
+        locked(&self.live).insert(run, live);
+        locked(&self.new).push(TaskSocket { run, principal, listener, credential, ended });
+        self.has_new.notify_one();
+        Ok(())
+    }
+}
+
+impl Containers {
+    /// The mounts of a run with an identity. Adds its variables to `env`.
+    pub(super) fn identity_binds(
+        &self,
+        start: &StartRun,
+        env: &mut BTreeMap<String, String>,
+    ) -> Result<Vec<Bind>, Failure> {
+        if start.spec.container.identity.is_none() {
+            return Ok(Vec::new());
+        }
+        env.insert(SOCKET_VARIABLE.into(), format!("{MOUNT_POINT}/socket"));
+        env.insert(CREDENTIAL_VARIABLE.into(), format!("{MOUNT_POINT}/credential"));
+        // Append to `PATH`, so that a `covey` in the image takes precedence.
+        let path = format!("{}:{BINARIES}", env.get("PATH").map_or(oci::spec::DEFAULT_PATH, String::as_str));
+        env.insert("PATH".into(), path);
+        let source = self.files.directory(start.run).map_err(cannot_create)?.join("identity");
+        Ok(vec![
+            Bind { source, target: MOUNT_POINT.into(), kind: BindKind::Files },
+            Bind {
+                source: self.exe.clone(),
+                target: Path::new(BINARIES).join("covey"),
+                kind: BindKind::Files,
+            },
+        ])
+    }
+
+    /// Creates the socket and the credential of a run that is about to start, if it has an identity. Blocking.
+    pub(super) fn create_identity(&self, start: &StartRun) -> Result<(), Failure> {
+        let Some(rights) = &start.spec.container.identity else { return Ok(()) };
+        let principal = Principal::of_task(&start.spec.job, start.run.key, rights);
+        let create = || {
+            let directory = self.files.ensure_directory(start)?;
+            fs::write(directory.join("principal"), &principal.0)?;
+            fs::create_dir(directory.join("identity"))?;
+            fs::set_permissions(directory.join("identity"), Permissions::from_mode(0o755))?;
+            self.identities.open(start.run, principal.clone(), &directory)
+        };
+        create().map_err(cannot_create)
+    }
+
+    /// Reopens the socket of a run that an earlier agent started, if the run has one.
+    pub(super) fn resume_identity(&self, run: RunId) {
+        let Some(directory) = self.files.find_directory(run) else { return };
+        let Ok(principal) = fs::read_to_string(directory.join("principal")).map(Principal) else { return };
+        if principal.is_task()
+            && let Err(error) = self.identities.open(run, principal.clone(), &directory)
+        {
+            let task = principal.name();
+            self.files.journal.warn(format!(
+                "cannot open the socket of {task} again: {error}; `covey restart {task}` gives it a new one"
+            ));
+        }
+    }
+}
+
+fn cannot_create(error: io::Error) -> Failure {
+    transient(format_args!("cannot create its socket and credential: {error}"))
+}

@@ -1,0 +1,135 @@
+//! The network of a run. It is created before the container and removed after it.
+
+use std::{net::Ipv4Addr, sync::Arc};
+
+use agent_core::event::{RunId, StartRun};
+use model::job::container::Network;
+use oci::bundle::Bundle;
+use oci_network::{Attachment, Error, Namespace, Published, files::NetworkMode};
+
+use super::{
+    Containers,
+    prepare::{Failure, impossible, lasting, transient},
+};
+use crate::health::scrape::AddressOf;
+
+/// The network of a container that does not use the node's network.
+#[derive(Default)]
+pub(super) struct Wired {
+    /// Must be held until the container runs.
+    pub(super) namespace: Option<Namespace>,
+    pub(super) attachment: Option<Attachment>,
+}
+
+impl Wired {
+    /// Resolves a value of `task.hosts`, which is `self`, `node` or an address.
+    pub(super) fn host_address(&self, value: &str) -> String {
+        let own = self.attachment.as_ref();
+        match value {
+            "self" => own.map_or(Ipv4Addr::LOCALHOST, |own| own.address).to_string(),
+            "node" => own.map_or(Ipv4Addr::LOCALHOST, Attachment::gateway).to_string(),
+            address => address.to_string(),
+        }
+    }
+
+    pub(super) fn whose(&self) -> NetworkMode {
+        match (&self.attachment, &self.namespace) {
+            (Some(attachment), _) => NetworkMode::Private(attachment.address),
+            (None, Some(_)) => NetworkMode::None,
+            (None, None) => NetworkMode::Host,
+        }
+    }
+}
+
+impl Containers {
+    /// Creates the run's network. `Containers::remove` removes it.
+    pub(super) fn wire(&self, start: &StartRun) -> Result<Wired, Failure> {
+        if start.spec.container.network.is_host() {
+            return Ok(Wired::default());
+        }
+        let failed = |error: Error| if error.is_transient() { transient(error) } else { lasting(error) };
+        let mut namespace = self.spares.take().map_err(failed)?;
+        for (name, value) in &start.spec.container.sysctls {
+            namespace.set(name, value).map_err(|error| {
+                impossible(format!("cannot set {name} to {value} in the task's network: {error}"))
+            })?;
+        }
+        let attachment = match start.spec.container.network {
+            Network::Host | Network::None => None,
+            Network::Private => {
+                let inside = |name: &String, port: u16| {
+                    start.spec.container.container_ports.get(name).copied().unwrap_or(port)
+                };
+                let ports: Vec<Published> = start
+                    .ports
+                    .iter()
+                    .map(|(name, &port)| Published { port, inside: inside(name, port) })
+                    .collect();
+                // A task keeps its ports when it restarts in place. The address is chosen by the first port,
+                // so it nearly always stays the same too.
+                let near = ports.first().map_or(start.run.key.index, |first| u32::from(first.port));
+                let run = start.run.to_string();
+                Some(self.networks.attach(&run, &mut namespace, ports, near).map_err(failed)?)
+            }
+        };
+        Ok(Wired { namespace: Some(namespace), attachment })
+    }
+
+    /// Returns the address at which the node's own programs connect to a run. The run must currently be known
+    /// to the node's core.
+    ///
+    /// A run with its own address has all its ports there. Otherwise, its allocated and published ports are
+    /// at 127.0.0.1.
+    pub(super) fn reach(&self, run: RunId) -> Ipv4Addr {
+        self.networks.address(&run.to_string()).unwrap_or(Ipv4Addr::LOCALHOST)
+    }
+
+    /// Returns a function that looks up the address of a run, and fails if the run has been removed. It is
+    /// for callers that may be working from a stale list of runs.
+    pub fn addresses(self: &Arc<Self>) -> AddressOf {
+        let containers = self.clone();
+        Box::new(move |run| {
+            let name = run.to_string();
+            let own = containers.networks.address(&name);
+            let address = own.or_else(|| on_loopback(&Bundle::at(containers.bundles.join(name))));
+            address.map(Into::into).ok_or_else(|| "its run has ended".into())
+        })
+    }
+
+    /// Creates network namespaces in advance, so that the next start is faster.
+    pub(super) fn wire_ahead(&self) {
+        if let Err(error) = self.spares.refill() {
+            tracing::debug!("cannot create a spare network namespace: {error}");
+        }
+    }
+}
+
+/// Returns 127.0.0.1, but only if the run is known to have no private network. A job with a private network
+/// chooses its own port numbers, which on the loopback could belong to the node's own services.
+fn on_loopback(bundle: &Bundle) -> Option<Ipv4Addr> {
+    bundle.config().ok()?.network.is_none().then_some(Ipv4Addr::LOCALHOST)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_private_run_that_is_being_removed_is_not_sought_on_the_nodes_loopback() {
+        let dir = tempfile::tempdir().unwrap();
+        let bundle = Bundle::at(dir.path());
+        assert_eq!(on_loopback(&bundle), None);
+        let mut config: Value =
+            serde_json::from_str(include_str!("../../../../oci/tests/golden/bundle.json")).unwrap();
+        let private = json!({"address": "10.0.0.2", "prefix": 24, "ports": []});
+        for (network, address) in [(private, None), (Value::Null, Some(Ipv4Addr::LOCALHOST))] {
+            config["network"] = network;
+            std::fs::write(dir.path().join("bundle.json"), config.to_string()).unwrap();
+            assert!(bundle.config().is_ok());
+            assert_eq!(on_loopback(&bundle), address);
+        }
+    }
+}

@@ -1,0 +1,338 @@
+//! Prepares a run: makes a bundle from the core's start command and spawns the shim.
+
+use std::{
+    io::PipeReader,
+    net::{Ipv4Addr, TcpListener},
+    path::PathBuf,
+    sync::Arc,
+};
+
+use agent_core::event::{Fault, StartRun};
+use agent_member::store::MAX_OWNERS;
+use model::{
+    job::{
+        self,
+        container::{Class, Container, Network, ProcessKind},
+    },
+    resources::{CPU, DISK, MEMORY},
+    task::TaskSpec,
+};
+use oci::{
+    bundle::{Bind, BindKind, Bundle, BundleConfig, IdMap},
+    cgroup::{Disk, IoLimits, Limits},
+    quota::Quotas,
+    spec::{self, SpecInput},
+    supervisor,
+};
+use oci_image::digest::Digest;
+use oci_network::{Attachment, Namespace, files::EtcFiles};
+use tokio::task::spawn_blocking;
+
+use super::{
+    Containers,
+    arguments::{self, environment, supervised},
+    devices,
+    network::Wired,
+};
+use crate::{logs, machine::cgroup_band};
+
+/// The reason why a run was not started.
+pub(super) struct Failure {
+    pub(super) why: String,
+    pub(super) fault: Fault,
+}
+
+/// The first user ID for job owners. It is above the range that systemd assigns to its own containers.
+const FIRST_UID: u32 = 0x7000_0000;
+/// Number of user IDs per owner.
+const UIDS_PER_OWNER: u32 = 0x1_0000;
+/// Default maximum size of each log stream of a run, in bytes.
+const DEFAULT_MAX_LOG_BYTES: u64 = 64 << 20;
+/// The annotation of the OCI spec that contains the image's stop signal.
+const STOP_SIGNAL: &str = "org.opencontainers.image.stopSignal";
+/// Default maximum number of processes in a task.
+const DEFAULT_MAX_PIDS: u64 = 4096;
+
+/// Returns the first port that another process listens on. The container binds its ports later. If another
+/// process takes a port in between, the start fails.
+pub(super) fn busy_port(ports: impl Iterator<Item = u16>) -> Option<u16> {
+    ports.into_iter().find(|port| {
+        TcpListener::bind((Ipv4Addr::UNSPECIFIED, *port))
+            .is_err_and(|e| e.kind() == std::io::ErrorKind::AddrInUse)
+    })
+}
+
+/// Closes the run's ports, creates its bundle and spawns its shim. The shim reports the result of the start on the returned
+/// pipe.
+pub(super) async fn spawn(
+    containers: &Arc<Containers>,
+    start: StartRun,
+    files: super::files::Rendered,
+) -> Result<(Bundle, PipeReader, Wired), Failure> {
+    let ports: Vec<u16> = start.ports.values().copied().collect();
+    containers.firewall.await_decision(&ports).await.map_err(not_closed)?;
+    let idmap = match (start.spec.container.privileges.host_users, &containers.idmaps) {
+        (true, _) => None,
+        (false, Ok(())) => Some(idmap(containers, &start.spec.job.owner).await?),
+        (false, Err(why)) => {
+            return Err(transient(format!(
+                "this node cannot give the container a user namespace, and root in it would be root on the node: {why}"
+            )));
+        }
+    };
+    let containers = containers.clone();
+    let dns = match start.spec.container.host_dns || start.spec.container.network == Network::None {
+        true => None,
+        false => containers.dns.server(&start.spec.job.owner, start.spec.container.stack.as_deref()).await,
+    };
+    let made = spawn_blocking(move || {
+        if !ports.is_empty() {
+            containers.firewall.close(&containers.networks, &ports).map_err(not_closed)?;
+        }
+        let dir = containers.bundles.join(start.run.to_string());
+        let wired = containers.wire(&start)?;
+        let resolv_conf = dns.map(|server| {
+            let host = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+            let server = wired.attachment.as_ref().map_or(server, Attachment::gateway);
+            containers.dns.resolv_conf(&host, server, &start.spec.job.owner)
+        });
+        let mut etc = EtcFiles::new(Bundle::at(&dir).etc(), &start.hostname, wired.whose(), resolv_conf);
+        start.spec.container.hosts.iter().for_each(|(name, to)| etc.add_host(&wired.host_address(to), name));
+        let (config, spec) = bundle(&containers, &start, idmap, &wired, etc.mounts.clone())?;
+        // An interrupted start of the same run may have left a bundle. Usually there is nothing to remove.
+        let _ = std::fs::remove_dir_all(&dir);
+        let bundle = Bundle::create(dir, &config, &spec).map_err(transient)?;
+        if let (Some(quotas), Some(project)) = (&containers.quotas, config.project)
+            && let Some(bytes) = layer_quota(&start.spec)
+            && let Err(error) = quotas.limit_bundle(&bundle, project, bytes)
+        {
+            tracing::warn!(
+                "{}: cannot set its disk quota, so its usage is measured instead: {error}",
+                config.run
+            );
+        }
+        etc.write().map_err(transient)?;
+        containers.files.create(&start, &bundle, &config, &files)?;
+        containers.create_identity(&start)?;
+        let origin = logs::Origin { job: start.spec.job.clone(), version: start.version.number };
+        logs::record_origin(&bundle.log(), &origin).map_err(transient)?;
+        if let Some((alloc, cpu_milli)) = start.alloc {
+            config.cgroup.create().map_err(transient)?;
+            containers
+                .tree
+                .limit_group(config.cgroup.band, &alloc.generation.to_string(), cpu_milli)
+                .map_err(transient)?;
+        }
+        devices::allow_devices(&config)?;
+        if start.kill_at_ms.is_some() {
+            bundle.create_lease(containers.deadlines.get(start.run)).map_err(transient)?;
+        }
+        let announcement = containers.server.spawn(bundle.dir(), &config.cgroup).map_err(transient)?;
+        Ok((bundle, announcement, wired))
+    });
+    made.await.unwrap_or_else(|_| Err(transient("the start was interrupted")))
+}
+
+/// The failure for a run whose ports cannot be closed. Such a run must not start (PROTOCOL 221).
+fn not_closed(why: impl std::fmt::Display) -> Failure {
+    transient(format!("its ports cannot be closed: {why}"))
+}
+
+async fn idmap(containers: &Containers, owner: &str) -> Result<IdMap, Failure> {
+    let number = containers.store.owner_id_range(owner.to_string()).await.map_err(transient)?;
+    // Offset by the node ID, so that agents on the same machine probably use different ranges. The kernel
+    // accounts some resources per user ID.
+    let first = (containers.cell.me().0 % u64::from(MAX_OWNERS)) as u32;
+    Ok(IdMap { host: FIRST_UID + (first + number) % MAX_OWNERS * UIDS_PER_OWNER, size: UIDS_PER_OWNER })
+}
+
+fn bundle(
+    containers: &Containers,
+    start: &StartRun,
+    idmap: Option<IdMap>,
+    wired: &Wired,
+    etc: Vec<(PathBuf, PathBuf)>,
+) -> Result<(BundleConfig, oci_spec::runtime::Spec), Failure> {
+    let digest = agent_images::own_manifest(&start.spec.image, start.spec.pinned()).map_err(lasting)?;
+    let image = containers.storage.images.store().image(&digest).map_err(lasting)?;
+    let layers = layers(containers, &digest, &start.spec.container, &image.volumes)?;
+    let mut env = environment(&image.env, &start.env)?;
+    let identity = containers.identity_binds(start, &mut env)?;
+    let args = arguments::command_line(start, &image, &env)?;
+    let container = &start.spec.container;
+    let mut surroundings = devices::collect_surroundings(containers, start, &image.volumes)?;
+    surroundings.binds.extend(identity);
+    let args = match container.processes.is_empty() && !container.init {
+        true => args,
+        false => {
+            let source = containers.exe.clone();
+            let target = supervisor::PATH.into();
+            surroundings.binds.push(Bind { source, target, kind: BindKind::Host });
+            supervised(args, start, &env)?
+        }
+    };
+    let env: Vec<String> = env.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    arguments::check_size(&args, &env)?;
+    let cwd = match container.workdir.as_deref().unwrap_or(&image.working_dir) {
+        "" => "/",
+        dir => dir,
+    };
+    let input = SpecInput {
+        args,
+        env,
+        cwd: cwd.into(),
+        hostname: start.hostname.clone(),
+        idmap,
+        read_only: container.read_only,
+        oom_score_adj: oom_score(start.spec.band),
+        network: wired.namespace.as_ref().map(Namespace::path),
+        etc,
+        capabilities: surroundings.capabilities,
+        tmpfs: surroundings.tmpfs,
+        binds: surroundings.binds.clone(),
+    };
+    let mut spec = spec::build(&input, &containers.host).map_err(lasting)?;
+    if let Some(signal) = container.stop_signal.clone().or(image.stop_signal) {
+        spec.set_annotations(Some([(STOP_SIGNAL.to_string(), signal)].into()));
+    }
+    let run = start.run.to_string();
+    if let Some((alloc, _)) = start.alloc {
+        containers.tree.join_group(&run, &alloc.generation.to_string());
+    }
+    let limits = limits(containers, &start.spec);
+    let cgroup = match container.privileges.devices.is_empty() && start.devices.is_empty() {
+        true => containers.tree.placement(cgroup_band(start.spec.band), &run),
+        false => containers.tree.placement_with_devices(cgroup_band(start.spec.band), &run),
+    };
+    let config = BundleConfig {
+        version: oci::bundle::VERSION,
+        cgroup: containers.tree.with_io(cgroup, &limits),
+        run,
+        layers,
+        idmap,
+        user: container.user.clone().or(Some(image.user)).filter(|u| !u.is_empty()),
+        limits,
+        log_cap_bytes: container.log_bytes.unwrap_or(DEFAULT_MAX_LOG_BYTES),
+        network: wired.attachment.clone(),
+        binds: surroundings.binds,
+        project: layer_quota(&start.spec).and(containers.quotas.as_ref()).map(Quotas::new_project),
+        init_processes: has_init_processes(container),
+    };
+    Ok((config, spec))
+}
+
+/// Returns the layers of a run's root file system. `declared` lists the volumes that its image declares.
+fn layers(
+    containers: &Containers,
+    image: &Digest,
+    container: &Container,
+    declared: &[String],
+) -> Result<Vec<PathBuf>, Failure> {
+    let store = containers.storage.images.store();
+    let layers = store.ensure_unpacked(image).map_err(lasting)?;
+    // Omit the mount point layer if `/etc` is a volume, because a new volume must be filled with the image's
+    // files rather than with mount points.
+    let mut targets = container.volumes.iter().map(|volume| &volume.path).chain(declared);
+    Ok(if targets.any(|target| target.trim_matches('/') == "etc") {
+        layers
+    } else {
+        store.with_mount_points(layers)
+    })
+}
+
+pub(super) fn has_init_processes(container: &Container) -> bool {
+    container.processes.iter().any(|process| process.kind == ProcessKind::Init)
+}
+
+/// The signal that asks a run to stop: the image's stop signal, or SIGTERM.
+pub(super) fn stop_signal(bundle: &Bundle) -> i32 {
+    let spec = bundle.spec().ok();
+    let named = spec.as_ref().and_then(|spec| spec.annotations().as_ref()?.get(STOP_SIGNAL));
+    named.and_then(|name| signal_number(name)).unwrap_or(libc::SIGTERM)
+}
+
+/// Parses `SIGQUIT`, `QUIT`, `3` or `SIGRTMIN+3`.
+pub(super) fn signal_number(name: &str) -> Option<i32> {
+    let name = name.trim().to_ascii_uppercase();
+    let bare = name.strip_prefix("SIG").unwrap_or(&name);
+    let real_time = || Some(libc::SIGRTMIN() + bare.strip_prefix("RTMIN+")?.parse::<i32>().ok()?);
+    let known = || format!("SIG{bare}").parse::<nix::sys::signal::Signal>().ok().map(|signal| signal as i32);
+    let number = bare.parse().ok().or_else(known).or_else(real_time)?;
+    (1..=64).contains(&number).then_some(number)
+}
+
+/// The quota of a task's writable layer in bytes, for file systems with quotas: the task's disk limit minus
+/// the maximum size of its logs, but at least half of the limit. The logs are subtracted because a quota
+/// cannot stop them.
+pub(super) fn layer_quota(TaskSpec { limit, container, .. }: &TaskSpec) -> Option<u64> {
+    let all = limit.get(DISK);
+    let logs = 2 * container.log_bytes.unwrap_or(DEFAULT_MAX_LOG_BYTES);
+    (all > 0).then(|| all.saturating_sub(logs).max(all / 2))
+}
+
+/// The resource limits of a container.
+pub(super) fn limits(containers: &Containers, TaskSpec { band, limit, container, .. }: &TaskSpec) -> Limits {
+    let some = |name| limit.0.get(name).copied().filter(|n| *n > 0);
+    let io = container.io;
+    let disk = if io.is_unlimited() { None } else { Disk::containing(&containers.bundles) };
+    Limits {
+        cpu_milli: some(CPU),
+        memory_bytes: some(MEMORY),
+        pids: Some(container.pids.unwrap_or(DEFAULT_MAX_PIDS)),
+        io: IoLimits { iops: io.iops, bandwidth: io.bandwidth, disk },
+        yields: band.is_prod() && container.class == Some(Class::Batch),
+    }
+}
+
+/// The OOM score adjustment: if the kernel runs out of memory, it kills tasks of the lowest band first. All
+/// values are positive, because an agent may be unable to lower its own score.
+fn oom_score(band: job::Band) -> i32 {
+    match band {
+        job::Band::Free => 1000,
+        job::Band::Batch => 800,
+        job::Band::Production => 300,
+        job::Band::Monitoring => 200,
+    }
+}
+
+pub(super) fn transient(error: impl ToString) -> Failure {
+    Failure { why: error.to_string(), fault: Fault::External }
+}
+
+pub(super) fn lasting(error: impl ToString) -> Failure {
+    Failure { why: error.to_string(), fault: Fault::Task }
+}
+
+/// A failure that persists until the job is changed.
+pub(super) fn impossible(error: impl ToString) -> Failure {
+    Failure { why: error.to_string(), fault: Fault::Job }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn images_name_signals_in_many_ways() {
+        for (name, number) in [
+            ("SIGQUIT", Some(libc::SIGQUIT)),
+            ("quit", Some(libc::SIGQUIT)),
+            ("3", Some(3)),
+            ("SIGRTMIN+3", Some(libc::SIGRTMIN() + 3)),
+            ("SIGNOTHING", None),
+            ("0", None),
+        ] {
+            assert_eq!(signal_number(name), number, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_port_that_somebody_listens_on_is_busy() {
+        let taken = TcpListener::bind("0.0.0.0:0").unwrap();
+        let port = taken.local_addr().unwrap().port();
+        assert_eq!(busy_port([port].into_iter()), Some(port));
+        drop(taken);
+        assert_eq!(busy_port([port].into_iter()), None);
+    }
+}

@@ -1,0 +1,284 @@
+//! Monitors one run from its start to its end, and reports events to the node's loop.
+
+use std::{
+    collections::BTreeMap,
+    os::fd::{AsFd, OwnedFd},
+    path::Path,
+    sync::{Arc, Mutex, atomic::Ordering},
+    time::Duration,
+};
+
+use agent_core::event::{ContainerExit, Event, Fault, RunEvent, RunId, RunOutcome, StartRun};
+use agent_member::node_handle::NodeHandle;
+use host::{clock, sync::locked};
+use model::task::Cause;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use oci::{
+    bundle::{Announcement, Bundle, ExitRecord, Process, Stream},
+    cgroup::OutOfMemory,
+    container, logs, supervisor,
+};
+use tokio::{
+    io::{AsyncReadExt, Interest, unix::AsyncFd},
+    net::unix::pipe,
+    sync::oneshot,
+    task::spawn_blocking,
+};
+
+use super::{
+    Containers, poll_until,
+    prepare::{self, Failure, lasting, transient},
+};
+use crate::machine::is_disk_full;
+
+/// The maximum number of bytes shown from a supervisor message.
+const MAX_MESSAGE_BYTES: usize = 512;
+
+/// A run that is started or monitored.
+pub(super) struct Watched {
+    pub(super) containers: Arc<Containers>,
+    pub(super) node: NodeHandle,
+    pub(super) inits: Arc<Mutex<BTreeMap<RunId, Process>>>,
+    pub(super) run: RunId,
+}
+
+impl Watched {
+    pub(super) fn tell(&self, what: RunEvent) {
+        self.node.tell(Event::Run { run: self.run, event: what });
+    }
+
+    pub(super) async fn start(self, start: StartRun, called_off: oneshot::Receiver<()>) {
+        if let Err(failure) = self.run_to_end(start, called_off).await {
+            self.failed(failure).await;
+        }
+    }
+
+    async fn run_to_end(
+        &self,
+        start: StartRun,
+        mut called_off: oneshot::Receiver<()>,
+    ) -> Result<(), Failure> {
+        // After a failure the images are released before the run is removed. Its record still protects them.
+        let _held = self.have_images(&start, &mut called_off).await?;
+        let files = self.have_files(&start, &mut called_off).await?;
+        drop(called_off);
+        if let Some(port) = prepare::busy_port(start.ports.values().copied()) {
+            self.tell(RunEvent::PortBusy { port });
+            return Ok(());
+        }
+        let has_volumes = !start.spec.container.volumes.is_empty();
+        let limited = !start.spec.container.io.is_unlimited();
+        let init_processes = prepare::has_init_processes(&start.spec.container);
+        let (bundle, channel, wired) = prepare::spawn(&self.containers, start, files).await?;
+        let said = announcement(channel.into()).await;
+        if wired.namespace.is_some() {
+            // The container holds the namespace from now on.
+            let address = wired.attachment.map(|a| a.address);
+            let containers = self.containers.clone();
+            drop(wired.namespace);
+            if let Some(address) = address {
+                self.tell(RunEvent::Address(address));
+            }
+            spawn_blocking(move || containers.wire_ahead());
+        }
+        let state = match container::parse_announcement(bundle.dir(), &said).map_err(transient)? {
+            Announcement::Started(state) => state,
+            Announcement::Failed(failure) if failure.hint.is_empty() => return Err(lasting(failure)),
+            Announcement::Failed(failure) => return Err(lasting(format!("{failure} ({})", failure.hint))),
+        };
+        // Opened before the start is reported, so that the shim's end is not missed. A shim that has
+        // already ended needs no pidfd.
+        let shim = state.shim.open_pidfd();
+        if has_volumes {
+            self.containers.storage.volumes.request_report();
+        }
+        self.started(state.init, init_processes);
+        if limited {
+            self.containers.limited_starts.notify_one();
+        }
+        match shim {
+            Ok(Some(shim)) => wait_for_exit(shim).await,
+            Ok(None) => {}
+            Err(error) => {
+                tracing::warn!("falling back to polling the shim of {}: {error}", self.run);
+                while state.shim.exists() {
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                }
+            }
+        }
+        self.exited(&bundle);
+        Ok(())
+    }
+
+    fn report_image_volumes(&self) {
+        if self.containers.storage.anonymous.copy_dir(self.run).exists() {
+            self.tell(RunEvent::HasImageVolumes);
+        }
+    }
+
+    fn started(&self, init: Process, init_processes: bool) {
+        self.report_image_volumes();
+        locked(&self.inits).insert(self.run, init);
+        self.containers.follow_files(self.run, init);
+        let pid = init.pid.unsigned_abs();
+        if !init_processes {
+            return self.tell(RunEvent::Started { pid });
+        }
+        self.tell(RunEvent::Initializing { pid });
+        tokio::spawn(main_begins(self.node.clone(), self.run, init));
+    }
+
+    fn exited(&self, bundle: &Bundle) {
+        // The signal that ends the agent may have been sent to all processes. The next agent knows whether the machine went down.
+        if self.containers.is_agent_ending.load(Ordering::Relaxed) {
+            return;
+        }
+        self.containers.identities.end(self.run);
+        let ended = ended(bundle);
+        // The failure may be caused by a child process that was killed since the last measurement.
+        if ended.oom.is_none()
+            && ended.code != Some(0)
+            && let Ok(config) = bundle.config()
+            && let count @ 1.. = config.cgroup.oom_kills()
+        {
+            self.tell(RunEvent::OomKills { count, cause: oom_cause(config.cgroup.out_of_memory()) });
+        }
+        self.tell(RunEvent::Exited(ended));
+    }
+
+    /// Reports a failed start. The run is removed first, so that nothing is left of it when the core receives
+    /// the event.
+    async fn failed(&self, mut failure: Failure) {
+        // The failed start may have created volumes, to which the task is now bound.
+        self.containers.storage.volumes.request_report();
+        let containers = self.containers.clone();
+        let run = self.run;
+        // A full disk causes all kinds of errors; overlayfs, for example, mounts read-only. These must not
+        // count against the job's version.
+        if failure.fault != Fault::Job && is_disk_full(&containers.bundles) {
+            failure = transient(format!("the node's disk is full: {}", failure.why));
+        }
+        if let Ok(Err(error)) = spawn_blocking(move || containers.remove(run, RunOutcome::Failed)).await {
+            tracing::warn!("cannot clean up after a failed start: {error}");
+        }
+        self.tell(RunEvent::StartFailed { reason: failure.why, fault: failure.fault });
+    }
+
+    pub(super) async fn adopted(self, bundle: Bundle, shim: OwnedFd, started: bool) {
+        if started {
+            self.report_image_volumes();
+            wait_for_exit(shim).await;
+            return self.exited(&bundle);
+        }
+        // The shim was about to start the container: either the state file appears, or the shim ends.
+        let mut end = std::pin::pin!(wait_for_exit(shim));
+        loop {
+            if let Ok(Some(state)) = bundle.state() {
+                self.containers.storage.volumes.request_report();
+                self.started(state.init, bundle.config().is_ok_and(|config| config.init_processes));
+                end.await;
+                return self.exited(&bundle);
+            }
+            tokio::select! {
+                () = &mut end => break,
+                () = tokio::time::sleep(Duration::from_millis(5)) => {}
+            }
+        }
+        match bundle.exit_record() {
+            Ok(Some(ExitRecord { error: Some(failure), .. })) => self.failed(lasting(failure)).await,
+            // The container started and ended between two checks, or the shim was lost.
+            _ => self.exited(&bundle),
+        }
+    }
+}
+
+/// Reports when a container's init processes have ended and its main process runs. Returns when the container
+/// ends.
+pub(super) async fn main_begins(node: NodeHandle, run: RunId, init: Process) {
+    let has_begun = poll_until(|| match init.exists() {
+        true => supervisor::main_started_after(&init).map(|_| true),
+        false => Some(false),
+    });
+    if has_begun.await {
+        node.tell(Event::Run { run, event: RunEvent::Started { pid: init.pid.unsigned_abs() } });
+    }
+}
+
+/// Reads the shim's announcement until the shim closes the pipe.
+async fn announcement(pipe: OwnedFd) -> Vec<u8> {
+    let mut said = Vec::new();
+    if let Ok(pipe) = pipe::Receiver::from_owned_fd(pipe) {
+        // A read error is not handled here: an incomplete announcement is reported when it is parsed.
+        let _ = pipe.take(64 << 10).read_to_end(&mut said).await;
+    }
+    said
+}
+
+/// Returns when the process of `pidfd` has ended. It must not return earlier, because a running container
+/// would be reported as lost.
+async fn wait_for_exit(pidfd: OwnedFd) {
+    // SAFETY: the descriptor outlives the registration, which borrows it.
+    let registered = unsafe { AsyncFd::register_with_interest(pidfd.as_fd(), Interest::READABLE) };
+    while !has_ended(&pidfd) {
+        match &registered {
+            Ok(fd) => match fd.readable().await {
+                Ok(mut ready) => ready.clear_ready(),
+                // The runtime is stopping, and cancels this task.
+                Err(_) => std::future::pending().await,
+            },
+            // The registration failed, for example because the kernel's limit is reached: poll instead.
+            Err(_) => tokio::time::sleep(Duration::from_secs(1)).await,
+        }
+    }
+}
+
+fn has_ended(pidfd: &OwnedFd) -> bool {
+    let mut fds = [PollFd::new(pidfd.as_fd(), PollFlags::POLLIN)];
+    poll(&mut fds, PollTimeout::ZERO).is_ok_and(|ready| ready > 0)
+}
+
+pub(super) fn ended(bundle: &Bundle) -> ContainerExit {
+    match container::exit_record(bundle) {
+        Ok(Some(record)) => ContainerExit {
+            code: record.code,
+            signal: record.signal,
+            log_bytes_lost: record.log_bytes_lost,
+            oom: record.oom.then(|| whose_memory(bundle)),
+            shim_lost: false,
+            before_boot: has_no_cgroup(bundle),
+            lease_ended: record.signal == Some(libc::SIGKILL) && bundle.has_lost_lease(),
+            reason: (record.code != Some(0)).then(|| supervisor_message(bundle)).flatten(),
+            at_ms: record.finished_at_ms,
+        },
+        _ if has_no_cgroup(bundle) => ContainerExit::power_off(clock::now().wall_ms),
+        _ => ContainerExit::without_record(clock::now().wall_ms),
+    }
+}
+
+/// Whether the run's cgroup is gone. This indicates a reboot, which keeps bundles but not cgroups.
+fn has_no_cgroup(bundle: &Bundle) -> bool {
+    bundle.config().is_ok_and(|config| !config.cgroup.exists())
+}
+
+/// The cause of an OOM kill of this run.
+fn whose_memory(bundle: &Bundle) -> Cause {
+    oom_cause(bundle.config().ok().and_then(|config| config.cgroup.out_of_memory()))
+}
+
+/// Whether the host's memory or the run's own limit caused an OOM kill. If that is unknown, it is the limit.
+pub(crate) fn oom_cause(whose: Option<OutOfMemory>) -> Cause {
+    match whose {
+        Some(OutOfMemory::Host) => Cause::OomHost,
+        Some(OutOfMemory::Limit) | None => Cause::OomLimit,
+    }
+}
+
+/// The last message of the supervisor in a task with several processes: the reason why it ended.
+fn supervisor_message(bundle: &Bundle) -> Option<String> {
+    let supervised = bundle.config().ok()?.binds.iter().any(|b| b.target == Path::new(supervisor::PATH));
+    let last = supervised
+        .then(|| logs::read(&bundle.log(), Stream::Stderr, logs::Position::Tail(1), MAX_MESSAGE_BYTES))?
+        .ok()?;
+    let line = String::from_utf8_lossy(&last.bytes);
+    line.trim_end().strip_prefix(supervisor::MESSAGE_PREFIX).map(str::to_string)
+}

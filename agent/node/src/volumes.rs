@@ -1,0 +1,323 @@
+//! The volumes of this node: directories that belong to an index of a job, and outlive its containers.
+//!
+//! ```text
+//! DIR/volumes/OWNER/JOB/INDEX/NAME      the volume, with the container's user ids; created by the first run that mounts it
+//!                            /.NAME.new while it is created; .NAME.gone while it is deleted
+//!                            /.used     the generation of the newest copy that mounted a volume
+//! ```
+//! The path has the job's name, not its uid, so that a job that is stopped and run again finds its data. Only a user's command
+//! deletes a volume.
+
+pub mod anonymous;
+mod copies;
+mod files;
+mod moves;
+mod remove;
+mod rename;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write as _,
+    fs, io,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use agent_core::event::Event;
+use agent_member::node_handle::NodeHandle;
+use host::{private_files, sync::locked};
+use model::{
+    ids::{Generation, JobKey},
+    node::IndexVolumes,
+};
+use oci::bundle::BundleConfig;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::{
+    sync::Notify,
+    task::spawn_blocking,
+    time::{Instant, timeout_at},
+};
+
+pub use self::copies::relative_path;
+pub use self::rename::Renamer;
+
+/// Volumes by `OWNER/NAME` and index, as they appear in the node's report.
+type VolumesByJob = BTreeMap<String, BTreeMap<u32, IndexVolumes>>;
+
+/// The lower bound on the interval between size measurements. The interval is 1,000 times the duration of a
+/// measurement, up to `MAX_MEASURE_INTERVAL`.
+const MIN_MEASURE_INTERVAL: Duration = Duration::from_secs(20);
+const MAX_MEASURE_INTERVAL: Duration = Duration::from_secs(300);
+
+/// The maximum number of named volumes per owner on a node. They all appear in the node's report, which must
+/// fit in one message.
+pub(crate) const MAX_VOLUMES_PER_OWNER: usize = 1_000;
+
+const LAST_USE_FILE: &str = ".used";
+
+/// Access to the directory with all volumes. Clones share their state.
+#[derive(Debug, Clone)]
+pub struct Volumes {
+    root: PathBuf,
+    changed: Arc<Notify>,
+    /// Held while a run starts to use volumes, and while volumes are removed.
+    starts: Arc<tokio::sync::Mutex<()>>,
+    /// The last measured size in bytes of each index directory.
+    sizes: Arc<Mutex<BTreeMap<PathBuf, u64>>>,
+}
+
+/// The content of `.used`.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct LastUse {
+    generation: Generation,
+}
+
+impl Volumes {
+    /// Manages the volumes under `root`, which is created on demand.
+    pub fn new(root: PathBuf) -> Volumes {
+        Volumes { root, changed: Arc::default(), starts: Arc::default(), sizes: Arc::default() }
+    }
+
+    fn job_dir(&self, job: &JobKey) -> PathBuf {
+        self.root.join(encode_component(&job.owner)).join(encode_component(&job.name))
+    }
+
+    /// The path of a volume, which may not exist yet.
+    pub fn path(&self, job: &JobKey, index: u32, name: &str) -> PathBuf {
+        self.index_dir(job, index).join(name)
+    }
+
+    /// Returns whether the volume exists or its owner may create another one on this node. Performs blocking
+    /// I/O.
+    pub(crate) fn has_room_for(&self, job: &JobKey, index: u32, name: &str) -> bool {
+        let below = |(_, dir): (String, PathBuf)| subdirectories(&dir);
+        let jobs = || subdirectories(&self.root.join(encode_component(&job.owner))).into_iter();
+        self.path(job, index, name).exists()
+            || jobs().flat_map(below).flat_map(below).count() < MAX_VOLUMES_PER_OWNER
+    }
+
+    /// Records that a copy of this generation is about to mount volumes. Performs blocking I/O, so do not
+    /// call it from async code.
+    pub fn mark_used(&self, job: &JobKey, index: u32, generation: Generation) -> io::Result<()> {
+        let _starts = self.starts.blocking_lock();
+        let dir = self.index_dir(job, index);
+        private_files::create_directory(&dir)?;
+        let _ = fs::remove_file(dir.join(moves::ARRIVED_FILE));
+        // A move or a restore may have given the volumes a generation that the placer's counter has not reached yet.
+        let before = read_json::<LastUse>(&dir.join(LAST_USE_FILE));
+        let generation = before.map_or(generation, |before| before.generation.max(generation));
+        write_json(&dir.join(LAST_USE_FILE), &LastUse { generation })
+    }
+
+    /// Deletes the generations of the cell that this node has left. In another cell, they could make these volumes look newer than
+    /// those of a job with the same name.
+    pub fn forget_generations(&self) -> io::Result<()> {
+        let indexes = self.jobs().into_iter().flat_map(|(_, dir)| subdirectories(&dir));
+        indexes
+            .map(|(_, dir)| dir.join(LAST_USE_FILE))
+            .filter(|file| file.exists())
+            .try_for_each(fs::remove_file)
+    }
+
+    /// Requests a report, since there may be new volumes.
+    pub fn request_report(&self) {
+        self.changed.notify_one();
+    }
+
+    /// Lists all volumes, except those that are being created or deleted.
+    pub fn list(&self) -> VolumesByJob {
+        let sizes = locked(&self.sizes).clone();
+        let mut all = VolumesByJob::new();
+        for (job, dir) in self.jobs() {
+            for (name, dir) in subdirectories(&dir) {
+                let Ok(index) = name.parse::<u32>() else { continue };
+                // Read first, because a move deletes the volumes before its record.
+                let moving = self.is_moving(&job, index);
+                let names: BTreeSet<String> =
+                    subdirectories(&dir).into_iter().map(|(name, _)| name).collect();
+                if names.is_empty() {
+                    continue;
+                }
+                let used: Option<LastUse> = read_json(&dir.join(LAST_USE_FILE));
+                let generation = used.map(|used| used.generation).unwrap_or_default();
+                let bytes = sizes.get(&dir).copied().unwrap_or_default();
+                let held = IndexVolumes { generation, names, bytes, moving };
+                all.entry(job.to_string()).or_default().insert(index, held);
+            }
+        }
+        all
+    }
+
+    fn jobs(&self) -> Vec<(JobKey, PathBuf)> {
+        let of_owner = |(owner, dir): (String, PathBuf)| {
+            let key = move |name: &str| {
+                Some(JobKey { owner: decode_component(&owner)?, name: decode_component(name)? })
+            };
+            subdirectories(&dir).into_iter().filter_map(move |(name, dir)| Some((key(&name)?, dir)))
+        };
+        subdirectories(&self.root).into_iter().flat_map(of_owner).collect()
+    }
+
+    fn measure(&self) {
+        let indexes = self.jobs().into_iter().flat_map(|(_, dir)| subdirectories(&dir));
+        let sizes = indexes.map(|(_, dir)| (dir.clone(), oci_image::disk::used(&[&dir]))).collect();
+        *locked(&self.sizes) = sizes;
+    }
+
+    /// Measures the volumes that have no size yet, such as those that were moved here or renamed. Returns whether there were any.
+    fn measure_new(&self) -> bool {
+        let indexes = self.jobs().into_iter().flat_map(|(_, dir)| subdirectories(&dir));
+        let new: Vec<PathBuf> =
+            indexes.map(|(_, dir)| dir).filter(|dir| !locked(&self.sizes).contains_key(dir)).collect();
+        for dir in &new {
+            let bytes = oci_image::disk::used(&[dir]);
+            locked(&self.sizes).insert(dir.clone(), bytes);
+        }
+        !new.is_empty()
+    }
+}
+
+/// Reports the volumes to the node's core after each change, and regularly with new sizes. Runs as long as the
+/// agent.
+pub async fn report(volumes: Volumes, node: NodeHandle) {
+    let mut due = Instant::now();
+    loop {
+        let here = volumes.clone();
+        let begun = Instant::now();
+        let measure = begun >= due;
+        let look = spawn_blocking(move || {
+            if measure {
+                here.measure();
+            }
+            here.list()
+        });
+        if let Ok(all) = look.await {
+            node.tell(Event::VolumesChanged(all));
+        }
+        if measure {
+            due =
+                Instant::now() + (begun.elapsed() * 1_000).clamp(MIN_MEASURE_INTERVAL, MAX_MEASURE_INTERVAL);
+        }
+        // Measure only after reporting, because measuring can be slow and a task may be waiting for the
+        // report.
+        let here = volumes.clone();
+        if spawn_blocking(move || here.measure_new()).await.unwrap_or_default() {
+            continue;
+        }
+        // Both a notification and a timeout lead to the next report.
+        let _ = timeout_at(due, volumes.changed.notified()).await;
+    }
+}
+
+/// The host paths that containers have mounted.
+fn mounted_sources(bundles: &Path) -> BTreeSet<PathBuf> {
+    let sources = |config: BundleConfig| config.binds.into_iter().map(|bind| bind.source);
+    oci::bundle::bundles_in(bundles).filter_map(|bundle| bundle.config().ok()).flat_map(sources).collect()
+}
+
+/// The subdirectories of a directory, sorted. Names with a dot at the start are reserved, and left out.
+fn subdirectories(dir: &Path) -> Vec<(String, PathBuf)> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let named = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    let named = named.filter_map(|entry| Some((entry.file_name().into_string().ok()?, entry.path())));
+    let mut named: Vec<_> = named.filter(|(name, _)| !name.starts_with('.')).collect();
+    named.sort();
+    named
+}
+
+fn read_json<T: DeserializeOwned>(path: &Path) -> Option<T> {
+    serde_json::from_slice(&fs::read(path).ok()?).ok()
+}
+
+/// Writes a file atomically.
+fn write_json(path: &Path, value: &impl Serialize) -> io::Result<()> {
+    let temporary = path.with_added_extension("tmp");
+    let file = fs::File::create(&temporary)?;
+    serde_json::to_writer(&file, value)?;
+    file.sync_all()?;
+    fs::rename(&temporary, path)
+}
+
+/// Encodes a name as one path component. Names of jobs need no encoding, but owners can be any text.
+fn encode_component(text: &str) -> String {
+    let mut out = String::new();
+    for byte in text.bytes() {
+        match byte {
+            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' => out.push(char::from(byte)),
+            other => {
+                // Writing to a `String` cannot fail.
+                let _ = write!(out, "%{other:02x}");
+            }
+        }
+    }
+    out
+}
+
+/// Decodes what `encode_component` has encoded.
+fn decode_component(component: &str) -> Option<String> {
+    let mut parts = component.split('%');
+    let mut bytes = parts.next()?.as_bytes().to_vec();
+    for part in parts {
+        bytes.push(u8::from_str_radix(part.get(..2)?, 16).ok()?);
+        bytes.extend(&part.as_bytes()[2..]);
+    }
+    String::from_utf8(bytes).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    fn job(owner: &str) -> JobKey {
+        JobKey { owner: owner.into(), name: "db".into() }
+    }
+
+    #[test]
+    fn no_owner_leads_out_of_the_directory() {
+        let volumes = Volumes::new("/d".into());
+        let of = |owner: &str| volumes.path(&job(owner), 3, "data").display().to_string();
+        assert_eq!(of("ann"), "/d/ann/db/3/data");
+        assert_eq!(of("../x@y"), "/d/%2e%2e%2fx%40y/db/3/data");
+        assert_eq!(decode_component("%2e%2e%2fx%40y").as_deref(), Some("../x@y"));
+    }
+
+    #[test]
+    fn an_owner_with_the_most_volumes_gets_no_further_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let volumes = Volumes::new(dir.path().into());
+        for index in 0..MAX_VOLUMES_PER_OWNER as u32 {
+            fs::create_dir_all(volumes.path(&job("eve"), index, "data")).unwrap();
+        }
+        let asked = [("eve", "data"), ("eve", "more"), ("ann", "more")];
+        assert_eq!(
+            asked.map(|(owner, name)| volumes.has_room_for(&job(owner), 0, name)),
+            [true, false, true]
+        );
+    }
+
+    #[test]
+    fn what_is_whole_is_listed_with_the_newest_copy_that_used_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let volumes = Volumes::new(dir.path().join("volumes"));
+        assert_eq!(volumes.list(), VolumesByJob::new());
+        let generation = Generation { cell: 1, activation: 7, seq: 3 };
+        let used = |index| volumes.mark_used(&job("a.b"), index, generation).unwrap();
+        used(0);
+        used(12);
+        assert_eq!(volumes.list(), VolumesByJob::new(), "nothing was mounted yet");
+        fs::create_dir(volumes.path(&job("a.b"), 12, "data")).unwrap();
+        fs::create_dir(volumes.path(&job("a.b"), 12, ".more.new")).unwrap();
+        fs::write(volumes.path(&job("a.b"), 12, "data").join("x"), [1; 10_000]).unwrap();
+        volumes.measure();
+        let all = volumes.list();
+        let held = &all["a.b/db"][&12];
+        assert_eq!((all["a.b/db"].len(), held.generation), (1, generation));
+        assert_eq!(held.names, BTreeSet::from(["data".to_string()]));
+        assert!(held.bytes >= 10_000, "{held:?}");
+        // A later release reads it.
+        let golden = r#"{"generation":[1,7,3]}"#;
+        assert_eq!(fs::read_to_string(dir.path().join("volumes/a%2eb/db/12/.used")).unwrap(), golden);
+    }
+}

@@ -1,0 +1,422 @@
+//! The daemon's interface to the ledger.
+
+use std::{
+    collections::BTreeSet,
+    fmt,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use host::{clock, supervision};
+use ledger::{Answer, CellGeneration, Entry, Ledger};
+use model::ids::NodeId;
+use openraft::Raft;
+use placement::voters::{Unresponsive, VoterSet, VoterStep};
+use tokio::{
+    sync::{Semaphore, mpsc, oneshot, watch},
+    task::spawn_blocking,
+};
+
+use crate::{
+    Batch, CopyError, DiskError, Halted, LedgerCopy, LedgerFile, LedgerUpdate, LedgerView, RaftCallError,
+    SendRpc, TokioTypeConfig, VoterChangeError, VoterUnreachable, change_voters,
+    core_call::call_core,
+    generation, handle_rpc, no_transport,
+    quorum_clock::QuorumClock,
+    raft_config,
+    responses::{ResponseTracker, track_responses},
+    rpc::is_empty,
+    supervisor::{Halt, RaftSupervisor, Request, Setup},
+    voter_set,
+};
+
+/// The maximum number of proposals queued for the Raft core. Further proposers wait until there is room.
+const MAX_QUEUED_REQUESTS: usize = 4096;
+/// The maximum size of an entry, which protects the log. Job documents have a much smaller limit.
+const MAX_ENTRY_BYTES: usize = 8 << 20;
+
+/// The role of this node in the ledger.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// This node is the leader and accepts proposals. `start` counts the starts of the Raft core in this
+    /// process. A restarted core leads in the same term, but the daemon needs a new activation to keep
+    /// generations ordered (PROTOCOL 3).
+    Leader { term: u64, start: u64 },
+    /// Another node is the leader, or none has been elected yet.
+    Follower { leader: Option<NodeId> },
+    /// The disk failed or hangs. Proposals are rejected with the reason until it works again.
+    Broken,
+}
+
+impl Role {
+    pub fn is_leader(self) -> bool {
+        matches!(self, Role::Leader { .. })
+    }
+}
+
+/// Why an entry was not committed.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum ProposeError {
+    /// This node is not the leader. Send the proposal to the leader instead.
+    #[error("this node does not lead the ledger{}", leader.map(|id| format!("; node {id} does")).unwrap_or_default())]
+    NotLeader { leader: Option<NodeId> },
+    /// The entry is probably not in the ledger, but it may be. Repeat it with the same request id.
+    #[error("the ledger did not accept the entry: {0}")]
+    Disk(#[from] DiskError),
+    /// The Raft core stopped, but not because of the disk. As with `Disk`, repeat the entry with the same
+    /// request id.
+    #[error("the ledger stopped: {why}; it restarts")]
+    Core { why: String },
+    #[error("an entry of {size} bytes is too large for the ledger, the limit is {MAX_ENTRY_BYTES}")]
+    TooLarge { size: usize },
+    #[error("the entry cannot be written as JSON: {0}")]
+    Encode(Arc<serde_json::Error>),
+    /// The ledger was shut down during the proposal. The entry may still have been committed.
+    #[error("the ledger is shut down")]
+    Closed,
+}
+
+impl ProposeError {
+    pub(crate) fn core(why: impl ToString) -> ProposeError {
+        ProposeError::Core { why: why.to_string() }
+    }
+}
+
+/// A handle of the ledger. Clones share it. It stops when the last one is dropped, but only
+/// [`LedgerHandle::shutdown`] waits for that.
+#[derive(Clone)]
+pub struct LedgerHandle {
+    file: LedgerFile,
+    requests: mpsc::Sender<Request>,
+    halts: mpsc::Sender<Halt>,
+    generation: watch::Receiver<CellGeneration>,
+    pub(crate) view: Arc<LedgerView>,
+    role: watch::Receiver<Role>,
+    quorum_clock: Arc<QuorumClock>,
+    responses: ResponseTracker,
+    pub(crate) core: watch::Receiver<Option<Raft<TokioTypeConfig>>>,
+    /// A leader has admitted this node while its ledger was empty.
+    admitted: Arc<AtomicBool>,
+    /// Held during a change of voters.
+    changing_voters: Arc<Semaphore>,
+    /// Serializes recording an incoming RPC with `campaign`, which holds it from checking for silence until
+    /// the election is triggered.
+    campaigning: Arc<tokio::sync::Mutex<()>>,
+    stop: watch::Sender<bool>,
+}
+
+impl fmt::Debug for LedgerHandle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LedgerHandle").field("role", &*self.role.borrow()).finish_non_exhaustive()
+    }
+}
+
+impl LedgerHandle {
+    /// Opens or creates `ledger.redb`. When this returns, a sole voter leads and has applied its whole log.
+    /// Must run in a tokio runtime.
+    pub async fn open(path: &Path, node: NodeId) -> Result<LedgerHandle, ProposeError> {
+        LedgerHandle::open_with(path, node, raft_config(), no_transport()).await
+    }
+
+    /// Like [`LedgerHandle::open`], with a transport to the other voters.
+    pub async fn open_with_peers(
+        path: &Path,
+        node: NodeId,
+        ask: SendRpc,
+    ) -> Result<LedgerHandle, ProposeError> {
+        LedgerHandle::open_with(path, node, raft_config(), ask).await
+    }
+
+    pub(crate) async fn open_with(
+        path: &Path,
+        node: NodeId,
+        config: openraft::Config,
+        ask: SendRpc,
+    ) -> Result<LedgerHandle, ProposeError> {
+        let config = config.validate().map_err(ProposeError::core)?;
+        let path = path.to_owned();
+        let opened = spawn_blocking(move || LedgerFile::open(&path, node)).await;
+        let file = opened.map_err(|_| ProposeError::Closed)??;
+        let (requests, queue) = mpsc::channel(MAX_QUEUED_REQUESTS);
+        let quorum_clock = Arc::<QuorumClock>::default();
+        let (stop, stopped) = watch::channel(false);
+        let responses = ResponseTracker::default();
+        let tracked = track_responses(ask, responses.clone(), || clock::now().mono_ms);
+        let setup = Setup {
+            file: file.clone(),
+            node,
+            config: Arc::new(config),
+            view: Arc::default(),
+            quorum_clock: quorum_clock.clone(),
+            role: watch::Sender::new(Role::Follower { leader: None }),
+            send: unless_isolated(tracked, quorum_clock.clone()),
+            core: watch::Sender::default(),
+            generation: watch::Sender::default(),
+        };
+        let (halts, halted) = mpsc::channel(1);
+        let handle = LedgerHandle {
+            file,
+            requests,
+            halts,
+            generation: setup.generation.subscribe(),
+            view: setup.view.clone(),
+            role: setup.role.subscribe(),
+            quorum_clock,
+            responses,
+            core: setup.core.subscribe(),
+            admitted: Arc::default(),
+            changing_voters: Arc::new(Semaphore::new(1)),
+            campaigning: Arc::default(),
+            stop,
+        };
+        let supervisor = RaftSupervisor::start(setup).await?;
+        tokio::spawn(supervision::supervised("ledger", supervisor.run(queue, halted, stopped)));
+        Ok(handle)
+    }
+
+    /// Makes this node the sole voter of a new ledger and proposes its first entries. It can be repeated: it
+    /// does nothing if the `Found` entry is there, and completes a call that a crash interrupted.
+    pub async fn initialize(&self, first: Vec<Entry>) -> Result<(), ProposeError> {
+        if self.state().cell.is_some() {
+            return Ok(());
+        }
+        let mut all = Batch::default();
+        for entry in &first {
+            all.append(encode(entry)?);
+        }
+        self.send(all, true).await.map(drop)
+    }
+
+    /// Commits one entry, and returns the state machine's response. A committed entry is on the disks of a
+    /// majority of voters. If the future is dropped, the entry may still be committed.
+    pub async fn propose(&self, entry: &Entry) -> Result<Answer, ProposeError> {
+        if let Err(refusal) = self.check_complete().and_then(|()| self.state().supports(entry)) {
+            return Ok(Answer::Refused(refusal));
+        }
+        if let Some(stall) = self.file.stall() {
+            return Err(stall.into());
+        }
+        let mut answers = self.send(encode(entry)?, false).await?;
+        answers.pop().ok_or_else(|| ProposeError::core("the state machine gave no answer"))
+    }
+
+    async fn send(&self, batch: Batch, initialize: bool) -> Result<Vec<Answer>, ProposeError> {
+        let (reply, answer) = oneshot::channel();
+        self.requests.send(Request { initialize, batch, reply }).await.map_err(|_| ProposeError::Closed)?;
+        answer.await.map_err(|_| ProposeError::Closed)?
+    }
+
+    /// The ledger as applied on this node.
+    pub fn state(&self) -> Arc<Ledger> {
+        self.view.ledger()
+    }
+
+    /// Reads the state without keeping the ledger open.
+    pub fn view(&self) -> Arc<LedgerView> {
+        self.view.clone()
+    }
+
+    /// Watches the index of the last applied entry.
+    pub fn applied_index(&self) -> watch::Receiver<u64> {
+        self.view.applied_index()
+    }
+
+    /// Watches the role of this node.
+    pub fn role(&self) -> watch::Receiver<Role> {
+        self.role.clone()
+    }
+
+    /// Returns the milliseconds since this leader sent the last heartbeats that a quorum acknowledged. The
+    /// placer may act only while they are recent (PROTOCOL 6).
+    ///
+    /// The clock includes time spent suspended. Returns 0 for a sole voter, and `None` if this node is not
+    /// the leader.
+    pub fn millis_since_quorum_ack(&self) -> Option<u64> {
+        self.role.borrow().is_leader().then(|| self.quorum_clock.age_ms())
+    }
+
+    /// Returns whether this node is the leader, has heard from a quorum within the last second, and has
+    /// applied all entries of earlier leaders.
+    pub fn is_up_to_date(&self) -> bool {
+        let Some(metrics) = self.core.borrow().as_ref().map(Raft::metrics) else { return false };
+        let metrics = metrics.borrow();
+        metrics.last_applied.is_some_and(|last| last.leader_id.term == metrics.current_term)
+            && self.millis_since_quorum_ack().is_some_and(|millis| millis < 1_000)
+    }
+
+    /// Returns the voters as applied on this node. During a change, this includes both the old and the new
+    /// ones.
+    pub fn voters(&self) -> BTreeSet<NodeId> {
+        self.view.members().voter_ids().collect()
+    }
+
+    /// Returns the voters if the last membership change in this node's log is complete and applied.
+    pub fn committed_voters(&self) -> Option<BTreeSet<NodeId>> {
+        let newest = self.core.borrow().as_ref()?.metrics().borrow().membership_config.clone();
+        let is_applied = self.view.members().log_id() == newest.log_id();
+        let is_broken = *self.role.borrow() == Role::Broken;
+        match newest.membership().get_joint_config().as_slice() {
+            [voters] if is_applied && !is_broken => Some(voters.clone()),
+            _ => None,
+        }
+    }
+
+    /// The learners, as applied here: they get the log, but have no vote. A learner does not hear that it was removed.
+    pub fn learners(&self) -> BTreeSet<NodeId> {
+        self.view.members().membership().learner_ids().collect()
+    }
+
+    /// Returns the voters and learners, for [`placement::voters::next_step`]. Returns `None` unless this node
+    /// is the leader, has just heard from a quorum, and has no change in progress.
+    pub fn voter_set(&self) -> Option<VoterSet> {
+        voter_set(&self.core.borrow().as_ref()?.metrics().borrow())
+    }
+
+    /// Returns details if the node has not responded to this leader's RPCs for too long.
+    pub fn unresponsive(&self, node: NodeId) -> Option<Unresponsive> {
+        self.responses.unresponsive(node, clock::now().mono_ms)
+    }
+
+    /// Returns whether the node has told this leader that its ledger is empty.
+    pub fn has_lost_ledger(&self, node: NodeId) -> bool {
+        self.responses.has_lost_ledger(node)
+    }
+
+    /// Lets this node take part with an empty ledger. To be called when a leader is about to make it a learner; see
+    /// [`super::handle_rpc`].
+    pub fn admit(&self) {
+        self.admitted.store(true, Ordering::Release);
+    }
+
+    /// Returns the updates for a copy that has all entries up to `after`.
+    pub fn updates_since(&self, after: u64) -> LedgerUpdate {
+        self.view.updates_since(after)
+    }
+
+    /// Opens this node's copy of the ledger, for the time that it does not vote. [`LedgerHandle::state`]
+    /// returns the copy if it is newer.
+    pub async fn open_copy(&self, path: &Path) -> Result<LedgerCopy, CopyError> {
+        let path = path.to_owned();
+        let view = self.view.clone();
+        spawn_blocking(move || LedgerCopy::open(&path, view)).await.map_err(|_| CopyError::TaskFailed)?
+    }
+
+    /// Makes one change to the voters, and waits until it is committed. Concurrent changes are rejected.
+    pub async fn change_voters(&self, step: VoterStep) -> Result<(), VoterChangeError> {
+        let _alone = self.changing_voters.try_acquire().map_err(|_| VoterChangeError::NotReady { step })?;
+        if let VoterStep::AddLearner(node) = step {
+            self.responses.forget(node);
+        }
+        let core = self.core.borrow().clone();
+        change_voters(&core.ok_or(VoterChangeError::Closed)?, step).await
+    }
+
+    /// While `on`, this node gives up leadership and does not call elections. So another voter is elected, if
+    /// there is one.
+    pub fn suspend_leadership(&self, on: bool) {
+        if let Some(core) = self.core.borrow().as_ref() {
+            core.runtime_config().elect(!on);
+            core.runtime_config().heartbeat(!on);
+        }
+    }
+
+    /// Handles a call that another voter sent by its [`SendRpc`]. The caller must have authenticated the
+    /// sender.
+    pub async fn handle_rpc(&self, call: &[u8]) -> Result<Vec<u8>, RaftCallError> {
+        if let Some(stall) = self.file.stall() {
+            // Reject the RPC, because a stalled core would queue them without bound.
+            return Err(RaftCallError::Core { why: stall.to_string() });
+        }
+        let core = self.core.borrow().clone();
+        let core = core.ok_or(RaftCallError::Closed)?;
+        // Read the generation after the core. If it changed in between, that core has already stopped.
+        let call = generation::strip_generation(call, self.generation())?;
+        let campaigning = self.campaigning.lock().await;
+        self.quorum_clock.record_call();
+        drop(campaigning);
+        if !is_empty(&core) {
+            // Should the ledger get lost from now on, the node has to be admitted again.
+            self.admitted.store(false, Ordering::Release);
+        }
+        let answer = call_core(&core, handle_rpc(&core, self.admitted.load(Ordering::Acquire), call)).await;
+        answer.map_err(|fatal| RaftCallError::Core { why: fatal.to_string() })?
+    }
+
+    /// Sets whether this node may start elections. A voter that cannot reach a quorum could not win, and
+    /// would only disrupt the others.
+    pub fn allow_candidacy(&self, on: bool) {
+        if let Some(core) = self.core.borrow().as_ref() {
+            core.runtime_config().elect(on);
+        }
+    }
+
+    /// Returns the cell generation of this node's log. RPCs from other generations are rejected.
+    pub fn generation(&self) -> CellGeneration {
+        *self.generation.borrow()
+    }
+
+    /// Returns the voter sets that each need a majority (two during a change), and the index of the log entry
+    /// that defines them.
+    pub fn quorums(&self) -> (Vec<BTreeSet<NodeId>>, u64) {
+        let members =
+            self.core.borrow().as_ref().map(|core| core.metrics().borrow().membership_config.clone());
+        let members = members.unwrap_or_default();
+        (members.membership().get_joint_config().clone(), members.log_id().map_or(0, |at| at.index))
+    }
+
+    /// Stops the Raft core, so that the caller can replace the log by that of another cell generation. Open proposals fail. Callers
+    /// are served one at a time.
+    pub async fn halt(&self) -> Result<Halted, ProposeError> {
+        if *self.role.borrow() == Role::Broken {
+            return Err(ProposeError::core("its disk cannot be written to"));
+        }
+        let (caller, halted) = oneshot::channel();
+        self.halts.send(caller).await.map_err(|_| ProposeError::Closed)?;
+        halted.await.map_err(|_| ProposeError::Closed)?
+    }
+
+    /// Returns the milliseconds since the last RPC from another voter, or `None` if there has been none since
+    /// startup.
+    pub fn millis_since_call(&self) -> Option<u64> {
+        self.quorum_clock.since_call_ms()
+    }
+
+    /// Starts an election immediately, skipping Raft's random timeout (PROTOCOL 134). Does nothing during the
+    /// leader's lease, because a candidate votes for itself.
+    pub async fn campaign(&self) {
+        let _alone = self.campaigning.lock().await;
+        let core = self.core.borrow().clone();
+        if let Some(core) = core
+            && self.millis_since_call().is_some_and(|silent| silent > core.config().election_timeout_max)
+        {
+            // It fails only if the core has stopped.
+            let _ = core.trigger().elect().await;
+        }
+    }
+
+    /// Completes current work, closes the file and waits for both. Waiting proposals are rejected.
+    pub async fn shutdown(&self) {
+        self.stop.send_replace(true);
+        self.requests.closed().await;
+    }
+}
+
+/// Drops all calls of a leader that receives nothing. See `QuorumClock::is_isolated`.
+fn unless_isolated(ask: SendRpc, quorum_clock: Arc<QuorumClock>) -> SendRpc {
+    Arc::new(move |node, call| {
+        if quorum_clock.is_isolated() {
+            let why = "this node cannot reach a majority, and lets the others elect another leader".into();
+            return Box::pin(std::future::ready(Err(VoterUnreachable { node, why })));
+        }
+        ask(node, call)
+    })
+}
+
+fn encode(entry: &Entry) -> Result<Batch, ProposeError> {
+    let batch = Batch::one(entry).map_err(|e| ProposeError::Encode(Arc::new(e)))?;
+    let size = batch.size();
+    if size > MAX_ENTRY_BYTES { Err(ProposeError::TooLarge { size }) } else { Ok(batch) }
+}

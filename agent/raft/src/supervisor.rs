@@ -1,0 +1,360 @@
+//! Runs the Raft core: collects proposals into batches, and restarts the core after a disk error, since
+//! openraft stops permanently at the first failed write.
+
+mod halt;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use ledger::{Answer, CellGeneration};
+use model::ids::NodeId;
+use openraft::{
+    Config, EmptyNode, LogIdOptionExt, Raft, RaftMetrics, ServerState,
+    error::{ClientWriteError, Fatal, RaftError},
+};
+use tokio::{
+    select,
+    sync::{mpsc, oneshot, watch},
+    task::{JoinHandle, spawn_blocking},
+    time::{Instant, sleep},
+};
+
+use crate::{
+    Batch, LedgerFile, LedgerView, ProposeError, Role, SendRpc, StateMachine, TokioTypeConfig,
+    core_call::{call_core, core_stopped},
+    generation,
+    log_limit::limit_log,
+    network::RaftTransport,
+    quorum_clock::QuorumClock,
+};
+
+pub(crate) use self::halt::Halt;
+
+/// Limits of a batch. It always holds at least one request.
+const MAX_BATCH_ENTRIES: usize = 1024;
+const MAX_BATCH_BYTES: usize = 1 << 20;
+/// Time between two attempts to restart the core.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Entries to commit together.
+#[derive(Debug)]
+pub(crate) struct Request {
+    /// Make this node the sole voter first, if there is no voter yet.
+    pub initialize: bool,
+    pub batch: Batch,
+    pub reply: oneshot::Sender<Result<Vec<Answer>, ProposeError>>,
+}
+
+type Metrics = RaftMetrics<NodeId, EmptyNode>;
+
+/// What is needed to start a Raft core, and where it is published.
+pub(crate) struct Setup {
+    pub file: LedgerFile,
+    pub node: NodeId,
+    pub config: Arc<Config>,
+    pub view: Arc<LedgerView>,
+    pub quorum_clock: Arc<QuorumClock>,
+    pub role: watch::Sender<Role>,
+    pub send: SendRpc,
+    /// The current core; `None` while it is broken.
+    pub core: watch::Sender<Option<Raft<TokioTypeConfig>>>,
+    /// The cell generation of the log. It changes only while there is no core.
+    pub generation: watch::Sender<CellGeneration>,
+}
+
+/// The Raft core, and what is needed to restart it.
+pub(crate) struct RaftSupervisor {
+    setup: Setup,
+    raft: Raft<TokioTypeConfig>,
+    starts: u64,
+    started: Instant,
+    /// Publishes the role of the current core.
+    role_task: JoinHandle<()>,
+}
+
+/// Why the supervisor stopped accepting proposals.
+enum End {
+    Stopped,
+    Failed(ProposeError),
+}
+
+impl RaftSupervisor {
+    pub(crate) async fn start(setup: Setup) -> Result<RaftSupervisor, ProposeError> {
+        let raft = start_core(&setup).await?;
+        let role_task = publish_role(&raft, &setup, 1);
+        Ok(RaftSupervisor { setup, raft, starts: 1, started: Instant::now(), role_task })
+    }
+
+    /// Runs until stopped, or until the last handle is dropped.
+    pub(crate) async fn run(
+        mut self,
+        mut queue: mpsc::Receiver<Request>,
+        mut halts: mpsc::Receiver<Halt>,
+        mut stop: watch::Receiver<bool>,
+    ) {
+        loop {
+            let error = select! {
+                end = self.serve(&mut queue, &mut stop) => match end {
+                    End::Stopped => break,
+                    End::Failed(error) => error,
+                },
+                Some(caller) = halts.recv() => match self.halt(caller, &mut queue).await {
+                    Ok(()) => continue,
+                    Err(error) => {
+                        self.setup.role.send_replace(Role::Broken);
+                        error
+                    }
+                },
+            };
+            tracing::error!(%error, "the ledger is read-only: the Raft core stopped");
+            if let End::Stopped = self.recover(error, &mut queue, &mut stop).await {
+                break;
+            }
+            tracing::info!("the ledger accepts entries again");
+        }
+        self.setup.core.send_replace(None);
+        // Fails only if the core panicked; then it has ended too.
+        let _ = self.raft.shutdown().await;
+        self.setup.role.send_replace(Role::Follower { leader: None });
+        let file = self.setup.file;
+        // This fails only on a panic or when the runtime is shutting down. All commits are already durable.
+        let _ = spawn_blocking(move || file.close()).await;
+        // The queue is dropped here, last: `LedgerHandle::shutdown` waits for that.
+    }
+
+    async fn serve(&mut self, queue: &mut mpsc::Receiver<Request>, stop: &mut watch::Receiver<bool>) -> End {
+        loop {
+            let request = select! {
+                biased;
+                () = stopped(stop) => return End::Stopped,
+                fatal = core_stopped(&self.raft) => {
+                    self.mark_broken().await;
+                    return End::Failed(self.reason(&fatal));
+                }
+                request = queue.recv() => request,
+            };
+            let Some(Request { mut initialize, mut batch, reply }) = request else {
+                return End::Stopped;
+            };
+            let mut waiting = vec![(batch.len(), reply)];
+            let mut bytes = batch.size();
+            while batch.len() < MAX_BATCH_ENTRIES
+                && bytes < MAX_BATCH_BYTES
+                && let Ok(next) = queue.try_recv()
+            {
+                initialize |= next.initialize;
+                bytes += next.batch.size();
+                waiting.push((next.batch.len(), next.reply));
+                batch.append(next.batch);
+            }
+            let committed = select! {
+                biased;
+                () = stopped(stop) => return End::Stopped,
+                committed = call_core(&self.raft, self.commit(batch, initialize)) => {
+                    committed.unwrap_or_else(|fatal| Err(self.reason(&fatal)))
+                }
+            };
+            match committed {
+                Err(error @ (ProposeError::Disk(_) | ProposeError::Core { .. })) => {
+                    // Update the role before responding, because the proposers check it next.
+                    self.mark_broken().await;
+                    reply_to_proposers(waiting, Err(error.clone()));
+                    return End::Failed(error);
+                }
+                committed => reply_to_proposers(waiting, committed),
+            }
+        }
+    }
+
+    async fn commit(&self, batch: Batch, initialize: bool) -> Result<Vec<Answer>, ProposeError> {
+        if initialize && !self.raft.is_initialized().await.map_err(|e| self.reason(&e))? {
+            let alone = BTreeMap::from([(self.setup.node, EmptyNode {})]);
+            match self.raft.initialize(alone).await {
+                Ok(()) => {
+                    wait_until_caught_up(&self.raft, self.setup.node).await.map_err(|e| self.reason(&e))?
+                }
+                Err(RaftError::APIError(e)) => return Err(ProposeError::core(e)),
+                Err(RaftError::Fatal(e)) => return Err(self.reason(&e)),
+            }
+        }
+        match self.raft.client_write(batch).await {
+            Ok(response) => Ok(response.data),
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
+                Err(ProposeError::NotLeader { leader: to.leader_id })
+            }
+            Err(RaftError::APIError(e)) => Err(ProposeError::core(e)),
+            Err(RaftError::Fatal(e)) => Err(self.reason(&e)),
+        }
+    }
+
+    /// Retries until the ledger works again, and rejects proposals meanwhile. An entry that was being committed
+    /// at the failure may or may not be in the log; the new core reads the log to find out.
+    async fn recover(
+        &mut self,
+        mut error: ProposeError,
+        queue: &mut mpsc::Receiver<Request>,
+        stop: &mut watch::Receiver<bool>,
+    ) -> End {
+        // A core that failed right after its start is not restarted immediately.
+        let mut wait = self.started.elapsed() < RETRY_INTERVAL;
+        loop {
+            // This fails only if the core panicked, in which case it has stopped anyway.
+            let _ = self.raft.shutdown().await;
+            if !std::mem::take(&mut wait) {
+                match self.restart().await {
+                    Ok(()) => return End::Failed(error),
+                    Err(new) => error = new,
+                }
+            }
+            let mut again = std::pin::pin!(sleep(RETRY_INTERVAL));
+            loop {
+                select! {
+                    biased;
+                    () = stopped(stop) => return End::Stopped,
+                    () = &mut again => break,
+                    request = queue.recv() => match request {
+                        None => return End::Stopped,
+                        // The proposer may be gone.
+                        Some(request) => drop(request.reply.send(Err(error.clone()))),
+                    },
+                }
+            }
+        }
+    }
+
+    /// Unpublishes the failed core and sets the role to `Broken`. Must be called only once per core.
+    async fn mark_broken(&mut self) {
+        self.setup.core.send_replace(None);
+        self.role_task.abort();
+        // The task was aborted or had already ended. Only its termination matters.
+        let _ = (&mut self.role_task).await;
+        self.setup.role.send_if_modified(|known| std::mem::replace(known, Role::Broken) != Role::Broken);
+    }
+
+    async fn reopen(&mut self) -> Result<(), ProposeError> {
+        let mut file = self.setup.file.clone();
+        let (opened, file) =
+            spawn_blocking(move || (file.reopen(), file)).await.map_err(ProposeError::core)?;
+        self.setup.file = file;
+        Ok(opened?)
+    }
+
+    async fn restart(&mut self) -> Result<(), ProposeError> {
+        self.reopen().await?;
+        self.raft = start_core(&self.setup).await?;
+        self.starts += 1;
+        self.started = Instant::now();
+        self.role_task = publish_role(&self.raft, &self.setup, self.starts);
+        Ok(())
+    }
+
+    fn reason(&self, fatal: &Fatal<NodeId>) -> ProposeError {
+        reason(&self.setup.file, fatal)
+    }
+}
+
+/// Updates role and quorum clock from the core's metrics, until the core ends. A core that waits for its disk does not notice
+/// that another leader was elected, so it has no role meanwhile.
+fn publish_role(raft: &Raft<TokioTypeConfig>, setup: &Setup, start: u64) -> JoinHandle<()> {
+    let mut metrics = raft.metrics();
+    let mut stalled = setup.file.stalled();
+    let role = setup.role.clone();
+    let quorum_clock = setup.quorum_clock.clone();
+    let shown = role.clone();
+    let core = raft.clone();
+    let raft = raft.clone();
+    let publish = move |metrics: &Metrics, stalled: bool| {
+        let leads = metrics.state == ServerState::Leader;
+        let is_sole_voter = metrics.membership_config.voter_ids().count() == 1;
+        quorum_clock.update(metrics.millis_since_quorum_ack, is_sole_voter, leads);
+        // A leader without other voters or learners needs neither heartbeats nor elections.
+        let is_alone = metrics.membership_config.nodes().all(|(node, _)| *node == metrics.id);
+        core.runtime_config().tick(stalled || !leads || !is_alone);
+        let new = match metrics.state {
+            _ if stalled => Role::Broken,
+            ServerState::Leader => Role::Leader { term: metrics.current_term, start },
+            _ => Role::Follower { leader: metrics.current_leader },
+        };
+        shown.send_if_modified(|known| std::mem::replace(known, new) != new);
+    };
+    // Publish immediately, so that the role is known as soon as the ledger is open.
+    publish(&metrics.borrow_and_update(), false);
+    tokio::spawn(async move {
+        loop {
+            select! {
+                changed = metrics.changed() => {
+                    let metrics = metrics.borrow_and_update();
+                    if changed.is_err() || metrics.running_state.is_err() {
+                        return;
+                    }
+                    publish(&metrics, *stalled.borrow());
+                }
+                // After a stall, the role is restored only by fresh metrics, because the age of the old ones
+                // is unknown.
+                Ok(()) = stalled.changed() => if *stalled.borrow() {
+                    raft.runtime_config().tick(true);
+                    role.send_replace(Role::Broken);
+                },
+            }
+        }
+    })
+}
+
+async fn start_core(setup: &Setup) -> Result<Raft<TokioTypeConfig>, ProposeError> {
+    let Setup { file, node, config, view, .. } = setup;
+    let disk = file.clone();
+    let shown = view.clone();
+    let open = move || {
+        let entered = generation::entered(&disk)?;
+        let generation = entered.as_ref().map(|ledger| ledger.cell_generation()).unwrap_or_default();
+        entered.into_iter().for_each(|ledger| shown.enter(ledger));
+        StateMachine::open(disk, shown).map(|machine| (machine, generation))
+    };
+    let (machine, generation) = spawn_blocking(open).await.map_err(ProposeError::core)??;
+    let transport = RaftTransport(generation::marked(setup.send.clone(), generation));
+    let raft = Raft::new(*node, config.clone(), transport, machine.log(), machine).await;
+    let raft = raft.map_err(|e| reason(file, &e))?;
+    wait_until_caught_up(&raft, *node).await.map_err(|e| reason(file, &e))?;
+    if raft.config().snapshot_policy != openraft::SnapshotPolicy::Never {
+        tokio::spawn(limit_log(raft.clone(), view.log_bytes.clone()));
+    }
+    setup.generation.send_replace(generation);
+    setup.core.send_replace(Some(raft.clone()));
+    Ok(raft)
+}
+
+/// If this node is the sole voter, waits until it is the leader and has applied its log. That needs no other
+/// node.
+async fn wait_until_caught_up(raft: &Raft<TokioTypeConfig>, node: NodeId) -> Result<(), Fatal<NodeId>> {
+    // The core itself handles this call, which proves that it is running and that the metrics are current.
+    call_core(raft, raft.is_initialized()).await??;
+    let mut metrics = raft.metrics();
+    let ready = |metrics: &Metrics| {
+        let alone = metrics.membership_config.membership().voter_ids().eq([node]);
+        let applied = metrics.last_applied.index() == metrics.last_log_index;
+        metrics.running_state.is_err() || !alone || (metrics.state == ServerState::Leader && applied)
+    };
+    let metrics = metrics.wait_for(ready).await.map_err(|_| Fatal::Stopped)?;
+    metrics.running_state.clone()
+}
+
+/// Why the core stopped: the disk's error if there is one, else openraft's.
+fn reason(file: &LedgerFile, fatal: &Fatal<NodeId>) -> ProposeError {
+    file.failure().map_or_else(|| ProposeError::core(fatal), ProposeError::Disk)
+}
+
+async fn stopped(stop: &mut watch::Receiver<bool>) {
+    // An error means that all handles are gone: stop too.
+    let _ = stop.wait_for(|stop| *stop).await;
+}
+
+type Waiting = Vec<(usize, oneshot::Sender<Result<Vec<Answer>, ProposeError>>)>;
+
+/// Sends each proposer its share of the responses, or the same error to all.
+fn reply_to_proposers(waiting: Waiting, committed: Result<Vec<Answer>, ProposeError>) {
+    let mut answers = committed.map(Vec::into_iter);
+    for (count, reply) in waiting {
+        let part = answers.as_mut().map(|answers| answers.by_ref().take(count).collect());
+        // The proposer may be gone.
+        let _ = reply.send(part.map_err(|e| e.clone()));
+    }
+}

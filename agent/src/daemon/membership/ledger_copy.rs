@@ -1,0 +1,297 @@
+//! Keeps this node's copy of the ledger up to date by pulling from other nodes, and serves their pulls.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use agent_core::cell::{
+    copy_sources::{CopySources, answer_delay, fail_over_delay, pull_delay},
+    standby::standby_report,
+    voters::copy_source,
+};
+use agent_member::{cell::Cell, node_handle::NodeHandle, peers::AskError, session, standby::is_large};
+use gossip::transport::Stream;
+use host::sync::locked;
+use ledger::{CellGeneration, Ledger, level::EntryLevel};
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::NodeId,
+};
+use raft::{CopyError, LedgerCopy, LedgerUpdate, MAX_UPDATE_ENTRIES, Role, known_level};
+use serde::Deserialize;
+use tokio::{
+    sync::watch,
+    task::spawn_blocking,
+    time::{Instant, sleep, timeout},
+};
+use wire::{
+    peer_request::{PeerRequest, PeerResponse},
+    worker::WorkerRequest,
+};
+
+/// The longest that a pull may wait for new entries.
+const MAX_WAIT: Duration = Duration::from_secs(10);
+/// The interval between a voter's pulls, which let it detect that it has been demoted.
+const VOTER_PULL_INTERVAL: Duration = Duration::from_secs(3);
+/// A worker waits one extra pull delay for every this many members.
+const MEMBERS_PER_DELAY: u32 = 50;
+/// The maximum number of bytes of ledger text in one message.
+const MAX_PART_BYTES: usize = 1 << 20;
+
+#[derive(Debug, thiserror::Error)]
+enum PullError {
+    #[error(transparent)]
+    Ask(#[from] AskError),
+    #[error(transparent)]
+    Copy(#[from] CopyError),
+    #[error("unexpected response from node {0}")]
+    Unfitting(NodeId),
+}
+
+/// Pulls entries until the ledger is shut down, except while this node is the leader and so has all entries.
+///
+/// Also keeps a connection to each voter, so that the next placer needs no handshakes (PROTOCOL 135), and in
+/// a large cell leaves a standby report with the voters (PROTOCOL 310).
+pub(crate) async fn sync_copy(cell: Cell, copy: LedgerCopy, node: NodeHandle) {
+    let sources = watch::Sender::new(CopySources::default());
+    let voters = || sources.borrow().voters() | &cell.ledger.voters();
+    let leave_report = |mut voters: BTreeSet<NodeId>| {
+        let is_large = is_large(&cell.state());
+        let placer = cell.placer();
+        voters.retain(|voter| is_large && Some(*voter) != placer);
+        let read = node.read(|core| standby_report(core.node_info().clone(), core.reports()));
+        cell.own_report.refresh(&cell.peers, voters, read)
+    };
+    tokio::select! {
+        () = pull_all(&cell, copy, &sources) => {}
+        () = cell.peers.keep_connected(voters, || is_large(&cell.state()), leave_report) => {}
+    }
+}
+
+async fn pull_all(cell: &Cell, copy: LedgerCopy, sources: &watch::Sender<CopySources>) {
+    let copy = Arc::new(Mutex::new(copy));
+    let mut failed = false;
+    let mut role = cell.ledger.role();
+    while role.wait_for(|role| !role.is_leader()).await.is_ok() {
+        let Some((from, wait)) = choose_source(cell, sources) else {
+            sleep(VOTER_PULL_INTERVAL / 10).await;
+            continue;
+        };
+        let had = cell.state().applied;
+        if let Err(error) = pull(cell, from, wait, copy.clone(), sources).await {
+            if matches!(&error, PullError::Ask(AskError::Refused { refusal, .. }) if refusal.code == ErrorCode::Worker)
+            {
+                cell.called_worker.notify_one();
+            }
+            sources.send_modify(|sources| sources.pulled(from, BTreeSet::new(), false));
+            if !std::mem::replace(&mut failed, true) {
+                tracing::debug!("the copy of the ledger lags: {error}");
+            }
+            sleep(VOTER_PULL_INTERVAL / 10).await;
+            continue;
+        }
+        failed = false;
+        let has = cell.state().applied;
+        let members = cell.state().roster.len();
+        if wait.is_zero() {
+            while_raft_delivers(cell).await;
+        } else if cell.peers.is_worker_here() {
+            // Workers pull less often in a large cell, because each response contains the whole roster.
+            sleep(pull_delay(members) * (1 + members as u32 / MEMBERS_PER_DELAY)).await;
+        } else if has.saturating_sub(had) < MAX_UPDATE_ENTRIES as u64 {
+            sleep(pull_delay(members)).await;
+        }
+    }
+}
+
+/// Waits between a voter's pulls. As long as Raft delivers entries, the node is still a voter, and a pull
+/// would only write them a second time.
+async fn while_raft_delivers(cell: &Cell) {
+    let mut applied = cell.ledger.applied_index();
+    // The last entry that Raft delivers is the one that demotes this node.
+    while cell.ledger.voters().contains(&cell.me())
+        && let Ok(Ok(())) = timeout(VOTER_PULL_INTERVAL, applied.changed()).await
+    {}
+}
+
+/// Returns the node to pull from, and how long the pull may wait for new entries.
+///
+/// A voter's pull does not wait, because Raft sends it all entries unless it was demoted while it was
+/// offline.
+fn choose_source(cell: &Cell, sources: &watch::Sender<CopySources>) -> Option<(NodeId, Duration)> {
+    let me = cell.me();
+    let role = *cell.ledger.role().borrow();
+    if role.is_leader() {
+        return None;
+    }
+    let voter = cell.ledger.voters().contains(&me) && matches!(role, Role::Follower { leader: Some(_) });
+    let wait = if voter { Duration::ZERO } else { MAX_WAIT };
+    let turn = host::clock::now().mono_ms as usize / 1000;
+    let follower = sources
+        .borrow()
+        .next(me, cell.placer(), |node| cell.peers.is_alive(node) && !cell.peers.is_worker(node))
+        .filter(|_| !voter);
+    follower
+        .or_else(|| copy_source(me, cell.placer(), &cell.full_nodes_alive(), turn))
+        .map(|node| (node, wait))
+}
+
+async fn pull(
+    cell: &Cell,
+    from: NodeId,
+    wait: Duration,
+    copy: Arc<Mutex<LedgerCopy>>,
+    sources: &watch::Sender<CopySources>,
+) -> Result<(), PullError> {
+    let generation = locked(&copy).begin_pull();
+    let Ledger { applied: after, clock_ms, .. } = *cell.state();
+    let wait_ms = wait.as_millis() as u64;
+    let question = match cell.peers.is_worker_here() {
+        true => PeerRequest::Worker(WorkerRequest::PullPart { after, wait_ms, generation }),
+        false => PeerRequest::PullLedger {
+            after,
+            wait_ms,
+            level: known_level(),
+            generation,
+            changed_ms: Some(clock_ms),
+        },
+    };
+    let mut answers = cell.peers.begin(from, &question).await?.after_whole_request();
+    let taken = match answers.next_joined(wait + MAX_WAIT / 2).await? {
+        PeerResponse::Entries { first, entries, voters } => {
+            sources.send_modify(|sources| sources.pulled(from, voters, !entries.is_empty()));
+            if entries.is_empty() {
+                return Ok(());
+            }
+            spawn_blocking(move || locked(&copy).append(first, &entries))
+        }
+        PeerResponse::LedgerPart { text, .. } => spawn_blocking(move || locked(&copy).replace(&text)),
+        _ => return Err(PullError::Unfitting(from)),
+    };
+    match taken.await {
+        Ok(done) => Ok(done?),
+        // The task that held the copy has failed, and the process is ending.
+        Err(_) => std::future::pending().await,
+    }
+}
+
+/// Waits for at most `wait_ms` until the ledger has an entry past `after`. Does not wait for an entry if the
+/// ledger is of another cell generation.
+async fn await_entry(cell: &Cell, generation: CellGeneration, after: u64, wait_ms: u64) {
+    let begun = Instant::now();
+    let mut applied = cell.ledger.applied_index();
+    let wait = Duration::from_millis(wait_ms).min(MAX_WAIT);
+    let is_same = || cell.state().cell_generation() == generation;
+    if wait > Duration::ZERO && is_same() && *applied.borrow() <= after {
+        let newer = applied.wait_for(|applied| *applied > after);
+        if timeout(wait, async { drop(newer.await) }).await.is_ok() {
+            let delay = answer_delay(cell.state().roster.len(), session::random_nonce());
+            if !delay.is_zero() {
+                sleep(delay).await;
+            }
+        }
+    }
+    if wait > Duration::ZERO && is_large(&cell.state()) {
+        let members = cell.state().roster.len();
+        let delay =
+            fail_over_delay(members, cell.activation_age(), wait, begun.elapsed(), session::random_nonce());
+        if !delay.is_zero() {
+            sleep(delay).await;
+        }
+    }
+}
+
+fn other_generation() -> PeerResponse {
+    PeerResponse::Refused(Refusal::new(ErrorCode::Conflict, "its ledger is of another cell generation", None))
+}
+
+/// Handles a `PullPart` request from the node `from`.
+pub(crate) async fn answer_part(
+    mut stream: Stream,
+    cell: &Cell,
+    from: NodeId,
+    generation: CellGeneration,
+    after: u64,
+    wait_ms: u64,
+) {
+    await_entry(cell, generation, after, wait_ms).await;
+    let ledger = cell.state();
+    let sent = if ledger.cell_generation() != generation {
+        stream.write(&other_generation()).await
+    } else if ledger.applied > after {
+        send_ledger(&mut stream, &ledger.part_for(from)).await
+    } else {
+        stream
+            .write(&PeerResponse::Entries { first: 0, entries: Vec::new(), voters: present_voters(cell) })
+            .await
+    };
+    if sent.is_ok() {
+        stream.finish().await;
+    }
+}
+
+/// Handles a `PullLedger` request.
+pub async fn answer(
+    mut stream: Stream,
+    cell: &Cell,
+    (generation, after): (CellGeneration, u64),
+    wait_ms: u64,
+    level: u32,
+) {
+    await_entry(cell, generation, after, wait_ms).await;
+    let sent = match cell.ledger.updates_since(after) {
+        _ if cell.state().cell_generation() != generation => stream.write(&other_generation()).await,
+
+        LedgerUpdate::Entries(entries) if entries.iter().all(|entry| entry_level(entry) <= level) => {
+            stream
+                .write(&PeerResponse::Entries { first: after + 1, entries, voters: present_voters(cell) })
+                .await
+        }
+        LedgerUpdate::Entries(_) => send_ledger(&mut stream, &cell.state()).await,
+        LedgerUpdate::Full(ledger) => send_ledger(&mut stream, &ledger).await,
+    };
+    match sent {
+        Ok(()) => stream.finish().await,
+        // The other node has disconnected or will pull again.
+        Err(error) => tracing::debug!("cannot send a ledger update: {error}"),
+    }
+}
+
+/// Returns the current voters if this node is a voter with a live leader. Otherwise returns an empty set,
+/// because its view of the voters and entries may be stale.
+fn present_voters(cell: &Cell) -> BTreeSet<NodeId> {
+    let has_leader = match *cell.ledger.role().borrow() {
+        Role::Leader { .. } => true,
+        Role::Follower { leader } => leader.is_some_and(|leader| cell.peers.is_alive(leader)),
+        Role::Broken => false,
+    };
+    Some(cell.ledger.voters()).filter(|voters| has_leader && voters.contains(&cell.me())).unwrap_or_default()
+}
+
+/// Handles a request for the whole ledger, regardless of the cell generation. A worker gets only its part.
+pub(crate) async fn answer_whole(mut stream: Stream, cell: &Cell, from: NodeId) {
+    let ledger = cell.state();
+    let part = cell.peers.is_worker(from).then(|| ledger.part_for(from));
+    if send_ledger(&mut stream, part.as_ref().unwrap_or(&ledger)).await.is_ok() {
+        stream.finish().await;
+    }
+}
+
+fn entry_level(entry: &serde_json::Value) -> u32 {
+    EntryLevel::deserialize(entry).map_or(1, |entry| entry.level)
+}
+
+async fn send_ledger(stream: &mut Stream, ledger: &Ledger) -> Result<(), gossip::frame::FrameError> {
+    let text = serde_json::to_string(ledger).map_err(gossip::frame::FrameError::Malformed)?;
+    let mut rest = text.as_str();
+    loop {
+        let (part, more) = rest.split_at(rest.floor_char_boundary(MAX_PART_BYTES));
+        rest = more;
+        stream.write(&PeerResponse::LedgerPart { text: part.to_string(), last: rest.is_empty() }).await?;
+        if rest.is_empty() {
+            return Ok(());
+        }
+    }
+}

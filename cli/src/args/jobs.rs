@@ -1,0 +1,7 @@
+//! Arguments of the commands for jobs and their updates.
+
+pub(crate) mod render;
+pub(crate) mod run;
+pub(crate) mod select;
+pub(crate) mod stack;
+pub(crate) mod update;

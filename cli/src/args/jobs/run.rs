@@ -1,0 +1,117 @@
+//! The arguments of `covey run`.
+
+use std::path::Path;
+
+use clap::Args;
+
+use crate::{args::number, jobfile::DocumentOverride, values::times::DurationArg};
+
+/// Create or update a job from a file, or run a command once in an image
+///
+/// The file is TOML or JSON. A changed file updates the job: one task gets the new version first, and then
+/// the others follow. If the new version fails, the job rolls back automatically. `max_unavailable` and
+/// [update] in the file control this. An unchanged file has no effect. If somebody else changes the job at
+/// the same time, the command fails and changes nothing.
+///
+/// With --wait, the command returns when the job is settled. A service is settled when all its tasks are
+/// running and healthy; a task without health checks must have run for `task.settle` (default 3s). A batch
+/// job is settled when all its tasks have succeeded. The command fails if the job cannot settle, if a task of
+/// a service fails three times in a row, or after --timeout. The job itself continues in each case.
+///
+/// A Starlark configuration (FILE.star) describes any number of jobs; `covey render` prints them. --set
+/// passes arguments to it.
+///
+/// A Compose file (FILE.yaml) describes a stack of jobs; `covey compose convert` prints them. Multiple
+/// Compose files are merged.
+///
+/// Several files are accepted together or not at all. A job with `after = ["db"]` is started or updated once
+/// db is ready. If its update is rolled back, so is the update of db.
+///
+/// With an image instead of a file, one task runs on a node that has room for it. The command prints the
+/// task's output and exits with its exit code, or with 125 if it could not run. Ctrl-C stops the task.
+/// Standard input is not connected. Nothing is left behind.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  covey run web.toml --wait --timeout 1m\n  covey run web.toml --count 3 --set \
+                        task.memory=64MiB\n  sed s/v1/v2/ web.toml | covey run -\n  covey run alpine:3 -- echo hello\n  covey run \
+                        alpine:3 --set task.memory=1GiB --set task.env.MODE=full -- sh -c 'echo $MODE'\n\nA minimal job \
+                        file:\n  name = \"web\"\n  task = { image = \"hello:1\", ports = [\"http\"] }"
+)]
+pub(crate) struct Run {
+    /// Job files, - for standard input, or the name of an image
+    #[arg(value_name = "FILE|IMAGE", required = true)]
+    pub(crate) sources: Vec<String>,
+    /// Only create: fail if the job exists
+    #[arg(long)]
+    pub(crate) create: bool,
+    /// Allow a version that was rolled back before
+    #[arg(long)]
+    pub(crate) again: bool,
+    /// Proceed even if another job needs what this one stops providing
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// Stop jobs that this configuration created earlier but no longer describes
+    #[arg(long)]
+    pub(crate) prune: bool,
+    /// Only show what would change, as `covey diff` does
+    #[arg(long, conflicts_with_all = ["wait", "create", "again", "prune"])]
+    pub(crate) dry_run: bool,
+    /// Submit the job for another owner, such as a team [default: you]
+    #[arg(long, value_name = "OWNER", value_parser = crate::args::cell::parse_user_name)]
+    pub(crate) owner: Option<String>,
+    /// Override a value, for example task.memory=64MiB; may be repeated
+    #[arg(long, value_name = "KEY=VALUE")]
+    pub(crate) set: Vec<DocumentOverride>,
+    /// Override the number of tasks
+    #[arg(long, value_name = "N", value_parser = number::<u32>, allow_negative_numbers = true)]
+    pub(crate) count: Option<u32>,
+    /// Wait until the job is settled, and show its progress
+    #[arg(long)]
+    pub(crate) wait: bool,
+    /// Maximum time to wait, for example 30s or 2m [default: no limit]
+    #[arg(long, value_name = "DURATION", requires = "wait")]
+    pub(crate) timeout: Option<DurationArg>,
+    /// Command to run in the image [default: that of the image]
+    #[arg(value_name = "CMD", last = true)]
+    pub(crate) command: Vec<String>,
+    #[command(flatten)]
+    pub(crate) compose: super::stack::ComposeOptions,
+}
+
+impl Run {
+    /// Returns whether the source is an image. It is if a command follows, or if it is not a file and does
+    /// not look like a file name.
+    pub(crate) fn is_image(&self) -> bool {
+        let [source] = self.sources.as_slice() else { return !self.command.is_empty() };
+        let path = Path::new(source);
+        let like_a_file = source == "-"
+            || source.starts_with(['.', '/'])
+            || path
+                .extension()
+                .is_some_and(|end| ["toml", "json", "star", "yaml", "yml"].iter().any(|e| end == *e));
+        !self.command.is_empty() || !(like_a_file || path.is_file())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use crate::args::{Cli, Verb};
+
+    #[test]
+    fn a_file_is_told_from_an_image() {
+        let is_image = |args: &[&str]| {
+            let args = ["covey", "run"].iter().chain(args);
+            matches!(Cli::try_parse_from(args), Ok(Cli { verb: Verb::Run(run), .. }) if run.is_image())
+        };
+        // Tests run in the directory of the crate.
+        for file in ["-", "web.toml", "./web", "/etc/web", "jobs/web.json", "build.rs"] {
+            assert!(!is_image(&[file]), "{file}");
+        }
+        for image in ["hello:1", "alpine", "ghcr.io/ann/tool:v1.2", "python:3.12"] {
+            assert!(is_image(&[image]), "{image}");
+        }
+        assert!(is_image(&["build.rs", "--", "ls"]));
+    }
+}

@@ -1,0 +1,68 @@
+//! `covey compose` and `covey stack`.
+
+use std::path::PathBuf;
+
+use api::JobName;
+use clap::{Args, Subcommand};
+
+/// How Compose files are read.
+#[derive(Debug, Default, Args)]
+pub(crate) struct ComposeOptions {
+    /// Name of the stack [default: `name` in the file, or its directory]
+    #[arg(long, value_name = "NAME", help_heading = "Compose files")]
+    pub(crate) stack: Option<String>,
+    /// Include services with this profile; may be repeated
+    #[arg(long, value_name = "NAME", help_heading = "Compose files")]
+    pub(crate) profile: Vec<String>,
+    /// Read variables from this file instead of .env; may be repeated
+    #[arg(long, value_name = "FILE", help_heading = "Compose files")]
+    pub(crate) env_file: Vec<PathBuf>,
+}
+
+impl ComposeOptions {
+    pub(crate) fn is_set(&self) -> bool {
+        self.stack.is_some() || !self.profile.is_empty() || !self.env_file.is_empty()
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Compose {
+    /// Print the job files that Compose files convert to
+    ///
+    /// These are the jobs that `covey run` would submit. Later files override earlier ones. Nothing is built
+    /// or changed. The ports that images expose are added if an agent is reachable.
+    #[command(after_help = "Example: covey compose convert compose.yaml")]
+    Convert {
+        /// Compose files
+        #[arg(value_name = "FILE", required = true)]
+        files: Vec<String>,
+        #[command(flatten)]
+        options: ComposeOptions,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+#[command(defer = true)]
+pub(crate) enum Stack {
+    /// List stacks: the jobs of Compose files, and others with the key `stack`
+    #[command(after_help = "Example: covey stack ls      and for its jobs: covey jobs -l stack=shop")]
+    Ls,
+    /// Stop all jobs of a stack; its volumes stay
+    #[command(after_help = "Example: covey stack stop shop")]
+    Stop {
+        /// NAME or OWNER/NAME
+        #[arg(value_name = "STACK", value_parser = crate::values::names::parse_job)]
+        stack: JobName,
+    },
+    /// Stop and remove all jobs of a stack, and the secrets that its file has set
+    ///
+    /// Its volumes are kept, unless you add --volumes.
+    #[command(after_help = "Example: covey stack rm shop")]
+    Rm {
+        /// NAME or OWNER/NAME
+        #[arg(value_name = "STACK", value_parser = crate::values::names::parse_job)]
+        stack: JobName,
+        #[command(flatten)]
+        data: super::select::WithVolumes,
+    },
+}

@@ -1,0 +1,83 @@
+//! `covey agent`.
+
+use std::{net::SocketAddr, path::PathBuf};
+
+use agent::config::AuditSink;
+use clap::Args;
+
+use crate::{
+    args::nodes::node_values::{Capacity, Label, OvercommitPreset, parse_device},
+    values::address::{HostPort, parse_advertise, parse_listen},
+};
+
+/// Run this node's agent in the foreground
+///
+/// `covey init` and `covey join` run it as a service.
+///
+/// The agent needs root. It keeps the node's state in the data directory. With an empty directory it joins the cell named by
+/// --join and --token, or starts a new cell. With the directory of an existing node it ignores --join and --token, so that a
+/// unit file can repeat them. Containers continue to run when the agent ends; the next agent takes them over.
+///
+/// The configuration file (--config) is TOML; docs/agent-file.md lists its keys, such as `trusted` and `[registry]`.
+/// Options of the command line override the file. The agent logs to stderr; COVEY_LOG=debug logs more.
+#[derive(Debug, Default, Args)]
+#[command(
+    after_help = "Examples:\n  covey agent --data /var/lib/covey                                     start a new cell\n  \
+                        covey token > token                                                   create a join token there\n  \
+                        covey agent --data /var/lib/covey --join n1:7411 --token @token       join it on another machine\n  \
+                        covey agent --data /var/lib/covey --label rack=r1 --capacity cpu=2,memory=4GiB\n  \
+                        covey agent --config /etc/covey.toml"
+)]
+pub(crate) struct Agent {
+    /// Data directory of the node; created if it does not exist
+    #[arg(long, value_name = "DIR", required_unless_present = "config")]
+    pub(crate) data: Option<PathBuf>,
+    /// Node name [default: its previous name, or else the host name]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) name: Option<String>,
+    /// Cell name; must match that of an existing data directory
+    #[arg(long, value_name = "NAME")]
+    pub(crate) cell: Option<String>,
+    /// UDP address to listen on; port 0: any free one [default: 0.0.0.0:7411]
+    #[arg(long, value_name = "IP:PORT", value_parser = parse_listen)]
+    pub(crate) listen: Option<SocketAddr>,
+    /// Address for other nodes, if it differs from --listen
+    #[arg(long, value_name = "IP:PORT", value_parser = parse_advertise)]
+    pub(crate) advertise: Option<SocketAddr>,
+    /// Nodes of the cell to join; one that answers is enough
+    #[arg(long, value_name = "HOST:PORT[,…]", value_delimiter = ',')]
+    pub(crate) join: Vec<HostPort>,
+    /// Join token, or @FILE [default: $COVEY_TOKEN]
+    #[arg(long, value_name = "TOKEN")]
+    pub(crate) token: Option<String>,
+    /// Node label, for `require`, `prefer` and `spread`; may be repeated
+    #[arg(long, value_name = "KEY=VALUE")]
+    pub(crate) label: Vec<Label>,
+    /// Resources for tasks: cpu=2,memory=4GiB [default: the machine's]
+    #[arg(long, value_name = "RESOURCES")]
+    pub(crate) capacity: Option<Capacity>,
+    /// A device for exclusive use by one task, such as fpga=/dev/fpga0; may be repeated
+    #[arg(long, value_name = "RESOURCE=PATH", value_parser = parse_device)]
+    pub(crate) device: Vec<(String, String)>,
+    /// Overcommit: conservative, normal, aggressive, off [default: normal]
+    #[arg(long, value_name = "PRESET")]
+    pub(crate) estimate: Option<OvercommitPreset>,
+    /// Also send the audit log of this node to stdout or syslog
+    #[arg(long, value_name = "TO")]
+    pub(crate) audit: Option<AuditSink>,
+    /// Serve the page and the HTTP API on this TCP address, with TLS
+    #[arg(long, value_name = "IP:PORT")]
+    pub(crate) http: Option<SocketAddr>,
+    /// Certificate chain for --http, PEM [default: self-signed]
+    #[arg(long, value_name = "FILE", requires = "http_key")]
+    pub(crate) http_cert: Option<PathBuf>,
+    /// Private key of that certificate, PEM
+    #[arg(long, value_name = "FILE", requires = "http_cert")]
+    pub(crate) http_key: Option<PathBuf>,
+    /// Run containers below this delegated cgroup [default: the agent's own]
+    #[arg(long, value_name = "PATH")]
+    pub(crate) cgroup: Option<PathBuf>,
+    /// Configuration file (TOML)
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
+}

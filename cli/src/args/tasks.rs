@@ -1,0 +1,3 @@
+//! Arguments of the commands for single tasks.
+
+pub(crate) mod attach;

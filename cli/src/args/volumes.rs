@@ -1,0 +1,184 @@
+//! `covey volume`.
+
+use std::path::PathBuf;
+
+use clap::Subcommand;
+
+use crate::values::names::{TaskName, VolumeName};
+
+#[derive(Debug, Subcommand)]
+#[command(defer = true)]
+pub(crate) enum Volume {
+    /// List volumes and the nodes that have them
+    ///
+    /// A volume belongs to an index of a job, and stays on its node until you delete it. It is unused if no active job mounts it.
+    #[command(after_help = "Example: covey volume ls")]
+    Ls,
+    /// Copy the volumes of a task to the cell's store
+    ///
+    /// The files are copied while the task runs. The task is frozen for the final pass, so the backup is
+    /// crash-consistent. The job's `before_backup` runs first, and backups beyond its `backup.keep` are
+    /// deleted afterwards.
+    #[command(after_help = "Example: covey volume backup db/0")]
+    Backup {
+        /// The task
+        #[arg(value_name = "JOB/INDEX")]
+        task: TaskName,
+    },
+    /// List the backups of a task, newest first
+    ///
+    /// ORIGIN changes when the task gets other volumes, such as empty ones after the loss of its node.
+    #[command(after_help = "Example: covey volume backups db/0")]
+    Backups {
+        /// The task
+        #[arg(value_name = "JOB/INDEX")]
+        task: TaskName,
+    },
+    /// Restore a task's volumes from a backup
+    ///
+    /// Fails while a task is using the volumes. The task next starts on the node that has the restored
+    /// volumes.
+    #[command(
+        after_help = "Examples:\n  covey stop db/0 && covey volume restore db/0 --replace && covey restart db/0\n  \
+                      covey volume restore db/0 4bba301e --on h2"
+    )]
+    Restore {
+        /// The task
+        #[arg(value_name = "JOB/INDEX")]
+        task: TaskName,
+        /// A prefix of the backup's id [default: the newest]
+        #[arg(value_name = "ID")]
+        backup: Option<String>,
+        /// Restore on this node [default: the volumes' node, or else the one you are connected to]
+        #[arg(long, value_name = "NODE")]
+        on: Option<String>,
+        /// Discard the current data in the task's volumes
+        #[arg(long)]
+        replace: bool,
+    },
+    /// Move a task with its volumes to another node
+    ///
+    /// covey copies the volumes directly to the new node while the task runs. Then it stops the task, copies the last changes, and
+    /// starts the task there. Tasks that share the volumes move with it. The old volumes are deleted last. If the copy fails, the
+    /// task stays on its node.
+    #[command(after_help = "Example: covey volume move db/0 h2")]
+    Move {
+        /// The task
+        #[arg(value_name = "JOB/INDEX")]
+        task: TaskName,
+        /// The new node
+        #[arg(value_name = "NODE")]
+        to: String,
+    },
+    /// List the files in a volume, largest first
+    ///
+    /// The size of a directory includes its content. The task need not be running.
+    #[command(after_help = "Examples:\n  covey volume files db/0/data\n  covey volume files db/0/data dumps")]
+    Files {
+        /// The task, and the name of the volume
+        #[arg(value_name = "JOB/INDEX/NAME")]
+        volume: VolumeName,
+        /// A directory, relative to the volume [default: the volume itself]
+        path: Option<String>,
+    },
+    /// Delete files in a volume, for example to free space on a full disk
+    ///
+    /// Deletes a directory with all its content. The task need not be running. If one of the paths does not exist, nothing is
+    /// deleted.
+    #[command(after_help = "Example: covey volume rm-files db/0/data dumps/monday.sql tmp")]
+    RmFiles {
+        /// The task, and the name of the volume
+        #[arg(value_name = "JOB/INDEX/NAME")]
+        volume: VolumeName,
+        /// Files or directories, relative to the volume
+        #[arg(value_name = "PATH", required = true)]
+        paths: Vec<String>,
+    },
+    /// Show or set where backups and scheduled snapshots go
+    #[command(subcommand, after_help = "Example: covey volume store show")]
+    Store(Store),
+    /// Let a task that waits for its node start with empty volumes
+    ///
+    /// Nothing is deleted. The node keeps the old data under a name such as db-old-1/0, even if it only
+    /// returns later.
+    #[command(after_help = "Example: covey volume start-empty db/0")]
+    StartEmpty {
+        /// The task
+        #[arg(value_name = "JOB/INDEX")]
+        task: TaskName,
+    },
+    /// Give the volumes of one task to another task
+    ///
+    /// Use it to rename a job, or to go back to data that was set aside. The first task must not run, and the second must have no
+    /// volumes.
+    #[command(after_help = "Example: covey volume rename db-old-1/0 db/0")]
+    Rename {
+        /// The task that has the volumes
+        #[arg(value_name = "JOB/INDEX")]
+        from: TaskName,
+        /// The task that gets them
+        #[arg(value_name = "NEW/INDEX")]
+        to: TaskName,
+    },
+    /// Delete all unused volumes of one owner
+    ///
+    /// Lists the volumes that no active job mounts, including those of stopped jobs, and asks for
+    /// confirmation.
+    #[command(after_help = "Example: covey volume prune")]
+    Prune {
+        /// Whose volumes to delete [default: your own]
+        #[arg(long, value_name = "NAME")]
+        owner: Option<String>,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// Delete the volumes of a task, with their data
+    ///
+    /// Lists the volumes and asks for confirmation. Fails while a task is using them, or while their node is
+    /// gone. The task next starts with an empty volume, or with the files that the image has at the volume's
+    /// path.
+    #[command(
+        after_help = "Examples:\n  covey volume rm db/0               all volumes of index 0\n  covey volume rm db/0/data          \
+                      one volume\n  covey volume rm db/0 --on h2       only on node h2"
+    )]
+    Rm {
+        /// The task, and the name of one volume [default: all volumes of the task]
+        #[arg(value_name = "JOB/INDEX[/NAME]")]
+        volume: VolumeName,
+        /// Delete only on this node [default: all nodes]
+        #[arg(long, value_name = "NODE")]
+        on: Option<String>,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+#[command(defer = true)]
+pub(crate) enum Store {
+    /// Show the store, and the schedule of snapshots
+    #[command(after_help = "Example: covey volume store show")]
+    Show,
+    /// Set the store
+    ///
+    /// A directory must exist, and be the same on all nodes. A bucket must exist; its keys are read from the variables
+    /// AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Keep the password outside of the cell: covey never shows it, and without it
+    /// nobody can read the backups. A store that was used before accepts only its first password.
+    #[command(after_help = "Examples:\n  covey volume store set /mnt/backups --password-file password\n  \
+                      covey volume store set s3:https://s3.example.org/backups --password-file password")]
+    Set {
+        /// An absolute path, or s3:https://HOST/BUCKET[/PREFIX]
+        url: String,
+        /// The first line of this file is the password that encrypts the backups
+        #[arg(long, value_name = "FILE")]
+        password_file: PathBuf,
+        /// The region of the bucket
+        #[arg(long, value_name = "REGION", default_value = "us-east-1")]
+        region: String,
+    },
+    /// Forget the store; the backups stay in it
+    #[command(after_help = "Example: covey volume store rm")]
+    Rm,
+}

@@ -1,0 +1,244 @@
+//! `covey login` and `covey context`: the user's credentials, and the cell that commands go to.
+
+use std::{net::SocketAddr, time::Duration};
+
+use api::documents::{
+    List,
+    node::{Node, NodeState},
+};
+use gossip::{
+    join::{RequestJoinError, request_join},
+    tls::Key,
+    token::Token,
+};
+use model::error::ErrorCode;
+use serde_json::{Value, json};
+use tokio::{
+    net::lookup_host,
+    time::{Instant, sleep},
+};
+use wire::join::{JoinCredentials, JoinResponse, NewPrincipal};
+
+use crate::{
+    args::cell,
+    context::{Context, ContextError, ContextStore, LOCAL, Login},
+    endpoint::{Endpoint, RemoteCell, failed_attempt},
+    failure::Failure,
+    output::{self, ContextCredentials, ContextItem, Output, printable},
+    token::{self, TOKEN_VARIABLE},
+};
+
+/// How long to retry a login. The cell may be electing a placer.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Chooses where requests go: to `node` if given, otherwise to the selected context's cell, otherwise to this
+/// machine's agent.
+pub(crate) fn endpoint(node: Option<&str>, socket: impl FnOnce() -> Endpoint) -> Result<Endpoint, Failure> {
+    let store = match ContextStore::open() {
+        Ok(store) => store,
+        Err(ContextError::NoHome) if node.is_none() => return Ok(socket()),
+        Err(why) => return Err(why.into()),
+    };
+    let Some(name) = selected_context(&store, node)? else {
+        let Some(node) = node else { return Ok(socket()) };
+        let hint = format!(
+            "create a token on a node with `covey token --role user --name NAME`, then run `covey login --node {node} \
+             --token TOKEN`"
+        );
+        return Err(Failure::new(
+            ErrorCode::Denied,
+            format!("no credentials for {node}: log in first"),
+            Some(&hint),
+        ));
+    };
+    let context = store.load(&name)?;
+    let me = context.credentials(&name)?;
+    if let Some(until) = me.expires_at().ok().filter(|until| *until < std::time::SystemTime::now()) {
+        let who = &me.principal.0;
+        let role = context.role;
+        let until = humantime::format_rfc3339_seconds(until);
+        let message =
+            format!("the login of `{who}` in the context {name} expired at {until}, by this machine's clock");
+        let hint = format!(
+            "jobs and rights stay: `covey login` again, with a token from `covey token --role {role} --name {who}`"
+        );
+        return Err(model::error::Refusal::new(ErrorCode::Denied, message, Some(&hint)).into());
+    }
+    output::set_current_user(&me.principal.0);
+    let nodes = node.map_or_else(|| context.nodes.clone(), |node| vec![node.to_owned()]);
+    Ok(Endpoint::Remote(Box::new(RemoteCell::new(Login::new(store, name, context), nodes))))
+}
+
+/// Returns the context whose credentials are used. This is the selected one or, with `--node` and no
+/// selection, the only one that exists.
+fn selected_context(store: &ContextStore, node: Option<&str>) -> Result<Option<String>, ContextError> {
+    if let Some(name) = store.current()? {
+        return Ok(Some(name));
+    }
+    let mut names = if node.is_some() { store.names()? } else { Vec::new() };
+    Ok(if names.len() == 1 { names.pop() } else { None })
+}
+
+pub(crate) async fn login(args: cell::Login, node: Option<String>, out: &Output) -> Result<(), Failure> {
+    let Some(node) = node else {
+        return Err(Failure::Arguments("name a node of the cell with --node HOST:PORT".into()));
+    };
+    let given =
+        args.token.map(|given| (given, "--token")).or_else(|| Some((token::from_env()?, TOKEN_VARIABLE)));
+    let Some((given, from)) = given else {
+        return Err(Failure::Arguments(format!(
+            "a login needs a token: give --token TOKEN or --token @FILE, or set {TOKEN_VARIABLE}"
+        )));
+    };
+    let store = ContextStore::open()?;
+    let token = token::read(&given, from)?;
+    let key = Key::generate()
+        .map_err(|why| Failure::new(ErrorCode::Io, format!("cannot create a private key: {why}"), None))?;
+    let new = join_with_retry(&node, &token, &key).await?;
+    let mut nodes = vec![node.clone()];
+    nodes.extend(new.nodes.iter().map(SocketAddr::to_string).filter(|other| *other != node));
+    // Cell names may contain upper-case letters, but context names may not.
+    let name = args.context.unwrap_or_else(|| match new.cell.to_ascii_lowercase() {
+        name if name == LOCAL => format!("{name}-cell"),
+        name => name,
+    });
+    let context = Context {
+        version: 1,
+        cell: token.cell,
+        cell_name: new.cell,
+        principal: new.principal,
+        role: new.role,
+        nodes,
+        key: key.pem(),
+        certificate: new.certificate,
+        authority: new.authority,
+    };
+    // Checks the credentials before they are stored.
+    context.credentials(&name)?;
+    store.save(&name, &context)?;
+    store.select(&name)?;
+    let document = json!({
+        "context": name, "cell": context.cell_name, "principal": context.principal, "role": context.role,
+        "nodes": context.nodes,
+    });
+    let Context { cell_name, principal, role, .. } = context;
+    let text = format!("logged in to cell {cell_name} as {} ({role}); selected context {name}", principal.0);
+    out.print_either(&document, &printable(&text))
+}
+
+/// Requests a certificate until the node grants or refuses it. Each attempt has the same key, so that the token is used only
+/// once.
+async fn join_with_retry(node: &str, token: &Token, key: &Key) -> Result<NewPrincipal, Failure> {
+    let deadline = Instant::now() + LOGIN_TIMEOUT;
+    loop {
+        let why = match join_once(node, token, key).await {
+            Ok(JoinResponse::Principal(new)) => return Ok(*new),
+            Ok(JoinResponse::Refused(refusal)) if refusal.code != ErrorCode::NoQuorum => {
+                return Err(refusal.into());
+            }
+            Ok(JoinResponse::Refused(refusal)) => refusal.message,
+            Ok(_) => {
+                let what = "it does not answer a login";
+                return Err(Failure::invalid_answer(&format!("the node at {node}"), what));
+            }
+            Err(why) => why,
+        };
+        if Instant::now() >= deadline {
+            return Err(Failure::NoNodeAnswers(failed_attempt(node, why)));
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+async fn join_once(node: &str, token: &Token, key: &Key) -> Result<JoinResponse, String> {
+    let addresses = lookup_host(node).await.map_err(|why| format!("cannot look up its name: {why}"))?;
+    let mut why = "its name has no address".to_owned();
+    for to in addresses {
+        let whom = JoinCredentials::Principal { secret: token.secret().to_owned() };
+        match request_join(to, &token.cell, key, whom).await {
+            Ok(joined) => return Ok(joined),
+            Err(error) => why = RequestJoinError::to_string(&error),
+        }
+    }
+    Err(why)
+}
+
+pub(crate) fn list(out: &Output) -> Result<(), Failure> {
+    let store = ContextStore::open()?;
+    let current = store.current()?;
+    let local = ContextItem { name: LOCAL.to_owned(), current: current.is_none(), ..ContextItem::default() };
+    let mut items = vec![local];
+    for name in store.names()? {
+        // A context that cannot be read is listed with its error.
+        let (credentials, error) = match store.load(&name) {
+            Ok(context) => (Some(credentials(&name, context)), None),
+            Err(why) => (None, Some(why.to_string())),
+        };
+        items.push(ContextItem { current: current.as_ref() == Some(&name), name, credentials, error });
+    }
+    out.print(&json!(output::list_of(items)), output::contexts)
+}
+
+fn credentials(name: &str, context: Context) -> ContextCredentials {
+    let until = context.credentials(name).ok().and_then(|me| me.expires_at().ok());
+    ContextCredentials {
+        cell: context.cell_name,
+        cell_id: context.cell,
+        principal: context.principal,
+        role: context.role,
+        nodes: context.nodes,
+        until: until.map(|at| humantime::format_rfc3339_seconds(at).to_string()),
+    }
+}
+
+pub(crate) fn select(name: &str, out: &Output) -> Result<(), Failure> {
+    ContextStore::open()?.select(name)?;
+    out.print(&json!({"context": name}), |_: &Value| match name {
+        LOCAL => "commands now go to this machine's agent".to_owned(),
+        name => format!("selected context {name}"),
+    })
+}
+
+/// Stores the order in which nodes responded, unless the context has changed in the meantime.
+pub(crate) fn save_node_order(before: &[String], now: &[String]) {
+    change_nodes(|stored| (stored == before).then(|| now.to_vec()));
+}
+
+/// Stores the current addresses of the cell's nodes. `answered` is the address of the node that sent them.
+pub(crate) fn save_node_addresses(nodes: &List<Node>, answered: Option<String>) {
+    let alive = nodes.items.iter().filter(|node| node.state.is(NodeState::Alive) && !node.worker);
+    let addresses = alive.filter_map(|node| node.addr.as_ref()?.parse::<SocketAddr>().ok());
+    let mut known: Vec<String> = addresses.map(|addr| addr.to_string()).collect();
+    if known.is_empty() {
+        return;
+    }
+    known.sort_by_key(|addr| Some(addr) != answered.as_ref());
+    change_nodes(|stored| {
+        // Host names that the user gave are kept: they may stay valid when addresses change.
+        known.extend(stored.iter().filter(|node| node.parse::<SocketAddr>().is_err()).cloned());
+        (known != stored).then_some(known)
+    });
+}
+
+/// Replaces the selected context's node list if `change` returns a new one. Errors are only logged, because
+/// the command does not depend on this.
+fn change_nodes(change: impl FnOnce(&[String]) -> Option<Vec<String>>) {
+    let update = || -> Result<(), ContextError> {
+        let store = ContextStore::open()?;
+        let Some(name) = store.current()? else { return Ok(()) };
+        let context = store.load(&name)?;
+        change(&context.nodes).map_or(Ok(()), |nodes| store.save(&name, &Context { nodes, ..context }))
+    };
+    if let Err(why) = update() {
+        tracing::debug!("cannot store the addresses of the nodes: {why}");
+    }
+}
+
+/// Describes the verb's action for error messages.
+pub(crate) fn describe(verb: &cell::Context) -> String {
+    match verb {
+        cell::Context::Ls => "list contexts".into(),
+        cell::Context::Use { name } => format!("select context {name}"),
+    }
+}

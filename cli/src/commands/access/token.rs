@@ -1,0 +1,80 @@
+//! `covey token`. The secret is generated here, and only its hash is sent.
+
+use std::io::{IsTerminal, stderr};
+
+use api::{
+    calls,
+    documents::{self, cell::NewToken},
+};
+use gossip::token::Token;
+use ledger::Role;
+use model::error::ErrorCode;
+use serde_json::json;
+
+use crate::{
+    args::{access::TokenVerb, cell},
+    failure::Failure,
+    output::printable,
+    session::{self, Session},
+};
+
+pub(crate) async fn token(args: cell::Token, session: &Session) -> Result<(), Failure> {
+    let role = args.role;
+    let uses = args.uses();
+    let ttl_ms = args.ttl.millis();
+    if args.metrics {
+        let (token, made) = create(|hash| calls::CreateMetricsToken { hash, ttl_ms }, session).await?;
+        return session.out.print_either(&json!(NewToken::new(token.clone(), made)), &token);
+    }
+    if let (Role::Node | Role::Worker, Some(name)) = (args.role, &args.name) {
+        let hint = format!("for a user: covey token --role user --name {name}; a node brings its own name");
+        return Err(Failure::new(ErrorCode::Invalid, "a token for nodes has no name", Some(&hint)));
+    }
+    let call = |hash| calls::CreateToken { hash, role, name: args.name, uses, ttl_ms };
+    let (token, made) = create(call, session).await?;
+    if !session.out.is_json() && stderr().is_terminal() {
+        say!("{}", usage_instructions(role, &made, &token));
+    }
+    if let Some(name) = made.name.as_deref().filter(|_| made.is_team).map(printable) {
+        say!("covey: warning: `{name}` is a team: whoever logs in with this token owns its jobs and volumes");
+        say!("  hint: if you did not mean that, revoke the token: `covey token ls`, `covey token rm ID`");
+    }
+    session.out.print_either(&json!(NewToken::new(token.clone(), made)), &token)
+}
+
+/// Returns the text of a new token, and what the cell has stored about it. `call` stores the hash of the new secret.
+pub(crate) async fn create<C: calls::Declaration<Response = documents::cell::Token>>(
+    call: impl FnOnce(String) -> C,
+    session: &Session,
+) -> Result<(String, documents::cell::Token), Failure> {
+    let secret = api::hex(&session::random_bits()?);
+    let made: documents::cell::Token = session.read(call(Token::hash(&secret))).await?;
+    Ok((wire::join::token_text(made.cell.as_ref().map_or("", |cell| &cell.0), &secret), made))
+}
+
+/// Returns instructions for using the token.
+fn usage_instructions(role: Role, made: &documents::cell::Token, token: &str) -> String {
+    let uses = made.uses;
+    let expires = printable(&made.expires);
+    let whom = match (role, uses) {
+        (Role::Node, 1) => "one node can join".to_owned(),
+        (Role::Node, _) => format!("up to {uses} nodes can join"),
+        (Role::Worker, 1) => "one worker can join".to_owned(),
+        (Role::Worker, _) => format!("up to {uses} workers can join"),
+        (_, _) => format!("{} can log in as {role}", printable(made.name.as_deref().unwrap_or("?"))),
+    };
+    let command = match role {
+        Role::Node | Role::Worker => format!("covey join HOST --token {token}"),
+        Role::User | Role::Admin => format!("covey login --node HOST:7411 --token {token}"),
+    };
+    format!("covey: until {expires} {whom} with this command (HOST is any node of the cell)\n  {command}")
+}
+
+/// Describes the verb's action for error messages.
+pub(crate) fn describe(args: &cell::Token) -> &'static str {
+    match args.verb {
+        None => "create a token",
+        Some(TokenVerb::Ls) => "list tokens",
+        Some(TokenVerb::Rm { .. }) => "revoke a token",
+    }
+}

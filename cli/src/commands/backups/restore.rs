@@ -1,0 +1,162 @@
+//! `covey snapshot restore`. Compares the snapshot with the cell's current state, and sends the difference in
+//! parts.
+
+use agent_member::secrets::saved::{self, Opened, Opener};
+use api::{Call, JobName, calls};
+use ledger::{KEY_CHANGES, KeyChange, KeyChangeKind, RestorePlan};
+use model::{error::ErrorCode, ids::JobKey};
+use serde_json::{Value, json};
+use wire::snapshot::{CellSnapshot, SavedSecret};
+
+use super::{download, load};
+use crate::{
+    args::backups::Restore,
+    commands::{access::secrets, cell::recovery::confirm},
+    failure::Failure,
+    files::snapshot_file,
+    output,
+    session::Session,
+};
+
+pub(super) async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
+    let snapshot = load(&args.source, session).await?;
+    let Opened { secrets, receivers } = open_secrets(&args, &snapshot)?;
+    let present = download(Call::from(calls::SaveSnapshot {}), session).await?;
+    let present = snapshot_file::parse(&present, "the present state".as_ref())?;
+    let tables = receivers.iter().filter_map(|document| document["receiver"].as_array()).flatten();
+    let named: Vec<&str> = tables.filter_map(|table| table["name"].as_str()).collect();
+    let key_changes = KeyChange::since(&snapshot.covey_snapshot.version, KEY_CHANGES);
+    let plan = RestorePlan::new(
+        &snapshot.ledger,
+        &present.ledger,
+        args.keep_others,
+        &::agent::proxy_job(),
+        &key_changes,
+    )?;
+    let omitted = snapshot.omitted_secrets
+        + snapshot.secrets.as_ref().map_or(0, |it| it.count).saturating_sub(secrets.len());
+    let mut document = json!({
+        "restored": !args.dry_run, "start": names(&plan.start), "change": names(&plan.change), "stop": names(&plan.stop),
+        "unchanged": plan.unchanged, "ended": plan.ended, "with_volumes": names(&plan.with_volumes),
+        "secrets": secrets.len(), "omitted_secrets": omitted, "receivers": named,
+        "removed_keys": removed_keys(&plan), "new_defaults": new_defaults(&plan),
+    });
+    let planned = output::restore_plan(&snapshot, &plan, secrets.len(), omitted, &named);
+    if args.dry_run {
+        document["parts"] = json!(plan.parts);
+        return session.out.print_either(&document, &planned);
+    }
+    say!("{}", planned.trim_end());
+    if !args.yes {
+        confirm("Restore the snapshot?")?;
+    }
+    let done = format!(
+        "restored (jobs started: {}, changed: {}, stopped: {})",
+        plan.start.len(),
+        plan.change.len(),
+        plan.stop.len()
+    );
+    let mut changes: Vec<_> =
+        plan.parts.into_iter().map(|part| Call::from(calls::RestoreSnapshot { part: part.into() })).collect();
+    let set = |SavedSecret { owner, name, value }| {
+        Call::from(calls::SetSecret { secret: JobName { owner: Some(owner), name }, value, by_run: false })
+    };
+    // Set the secrets before restoring the jobs, so that each task starts only once, with the right values.
+    let first = changes.len().min(1);
+    changes.splice(first..first, secrets.into_iter().map(set));
+    changes.extend(
+        receivers.map(|document| Call::from(calls::SetAlerts { owner: None, document: document.into() })),
+    );
+    for (sent, change) in changes.into_iter().enumerate() {
+        session.ask(change).await.inspect_err(|_| {
+            if sent > 0 {
+                say!("covey: a part of the snapshot was restored; the same command restores the rest");
+            }
+        })?;
+    }
+    session.out.print_either(&document, &done)
+}
+
+fn names(jobs: &[JobKey]) -> Vec<String> {
+    jobs.iter().map(ToString::to_string).collect()
+}
+
+/// The keys that are dropped from restored jobs, for `--json`.
+fn removed_keys(plan: &RestorePlan) -> Vec<Value> {
+    let removed = plan.key_changes.iter().filter(|applied| applied.change.kind == KeyChangeKind::Removed);
+    removed.map(|applied| json!({"key": applied.change.key, "jobs": names(&applied.jobs)})).collect()
+}
+
+/// The keys for which restored jobs get another default, for `--json`.
+fn new_defaults(plan: &RestorePlan) -> Vec<Value> {
+    let mut items = Vec::new();
+    for applied in &plan.key_changes {
+        if let KeyChangeKind::NewDefault { old, new } = applied.change.kind {
+            items.push(
+                json!({"key": applied.change.key, "old": old, "new": new, "jobs": names(&applied.jobs)}),
+            );
+        }
+    }
+    items
+}
+
+fn open_secrets(args: &Restore, snapshot: &CellSnapshot) -> Result<Opened, Failure> {
+    let sealed = snapshot.secrets.as_ref().filter(|sealed| sealed.count > 0 || sealed.receivers.is_some());
+    let Some(sealed) = sealed.filter(|_| !args.without_secrets) else { return Ok(Opened::default()) };
+    let opener = match (&args.password_file, &args.key_file) {
+        (Some(path), _) => Opener::Passphrase(secrets::first_line(path)?),
+        (_, Some(path)) => Opener::Key(secrets::small_file(path)?),
+        (None, None) => {
+            let option = if sealed.key.is_some() { "--password-file" } else { "--key-file" };
+            let hint = format!("{option} FILE opens them; --without-secrets leaves them out");
+            return Err(Failure::new(ErrorCode::Invalid, "the snapshot has sealed secrets", Some(&hint)));
+        }
+    };
+    Ok(saved::open(sealed, &opener)?)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use ledger::{Command, Entry, Ledger};
+    use model::ids::CellId;
+
+    use super::*;
+
+    const TABLE: &[KeyChange] = &[
+        KeyChange { since_major: 2, key: "task.pids", kind: KeyChangeKind::Removed },
+        KeyChange { since_major: 2, key: "task.volumes[].no_such_key", kind: KeyChangeKind::Removed },
+        KeyChange {
+            since_major: 2,
+            key: "task.volumes[].read_only",
+            kind: KeyChangeKind::NewDefault { old: "false", new: "true" },
+        },
+    ];
+
+    #[test]
+    fn the_plan_for_a_snapshot_of_1_0_0_lists_removed_keys_and_new_defaults() {
+        let file = include_bytes!("../../../tests/from-1.0.0/cell.json");
+        let snapshot = snapshot_file::parse(file, "cell.json".as_ref()).unwrap();
+        let mut present = Ledger::default();
+        let create = Command::CreateCell { cell: CellId("c".into()), name: "new".into(), generation: 1 };
+        present.apply(1, &Entry::new(None, 0, create));
+        let changes = KeyChange::since(&snapshot.covey_snapshot.version, TABLE);
+        let plan =
+            RestorePlan::new(&snapshot.ledger, &present, false, &::agent::proxy_job(), &changes).unwrap();
+
+        assert_eq!(removed_keys(&plan), [json!({"key": "task.pids", "jobs": ["root/web"]})]);
+        assert_eq!(
+            new_defaults(&plan),
+            [
+                json!({"key": "task.volumes[].read_only", "old": "false", "new": "true", "jobs": ["root/db", "root/web"]})
+            ]
+        );
+        let text = output::restore_plan(&snapshot, &plan, 0, 0, &[]);
+        let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(text.contains("removed key: `task.pids` is dropped from web"), "{text}");
+        assert!(
+            text.contains("new default: `task.volumes[].read_only` is now true instead of false for db, web"),
+            "{text}"
+        );
+    }
+}

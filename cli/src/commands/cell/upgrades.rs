@@ -1,0 +1,179 @@
+//! `covey upgrade`.
+
+use std::{path::PathBuf, time::Duration};
+
+use agent_control::upgrades::{inspect, is_older};
+use api::{
+    calls,
+    documents::{
+        List,
+        cell::upgrades::{Upgrade, UpgradeState, UpgradedNodeState, Uploaded},
+        node::Node,
+    },
+    upgrades::UpgradeCall,
+};
+use ledger::Release;
+use model::error::{ErrorCode, Refusal};
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    args,
+    commands::jobs::wait::Display,
+    document,
+    failure::Failure,
+    output::{self, printable},
+    session::Session,
+    upload,
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long to tolerate connection failures. The agent that this command talks to restarts too, and may need
+/// several attempts.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(240);
+
+pub(crate) async fn upgrade(args: args::Upgrade, session: &Session) -> Result<(), Failure> {
+    match args {
+        args::Upgrade { status: true, .. } => session.show(calls::ShowUpgrade {}, output::upgrade).await,
+        args::Upgrade { abort: true, .. } => session.show(change(UpgradeCall::Abort), output::aborted).await,
+        args::Upgrade { finish: true, .. } => {
+            session.show(change(UpgradeCall::Finish), output::finished).await
+        }
+        _ => roll(args, session).await,
+    }
+}
+
+fn change(call: UpgradeCall) -> calls::ControlUpgrade {
+    calls::ControlUpgrade { step: call }
+}
+
+/// Returns the names of the nodes whose version satisfies `is_such`.
+async fn nodes_with(session: &Session, is_such: impl Fn(&str) -> bool) -> Result<String, Failure> {
+    let list: List<Node> = session.read(calls::ListNodes {}).await?;
+    let such = list.items.iter().filter(|node| node.version.as_deref().is_some_and(&is_such));
+    Ok(output::some_names(such.map(|node| node.name.as_str())))
+}
+
+async fn roll(args: args::Upgrade, session: &Session) -> Result<(), Failure> {
+    let is_own = args.binaries.is_empty();
+    let paths = if is_own { vec![crate::commands::nodes::agent::exe()?] } else { args.binaries };
+    let release = release(&paths, &args.digest)?;
+    if is_own {
+        // Prevent an accidental downgrade. On a node, this program is still the installed binary, even after
+        // an upgrade.
+        let newer = nodes_with(session, |version| is_older(&release.version, version)).await?;
+        if !newer.is_empty() {
+            let message =
+                format!("this program is covey {}, and a newer version runs on {newer}", release.version);
+            let hint =
+                "name the binary: covey upgrade BINARY; `covey upgrade --status` shows the last upgrade";
+            return Err(Refusal::new(ErrorCode::Conflict, message, Some(hint)).into());
+        }
+    }
+    let plan = session.ask(change(UpgradeCall::Plan(release.clone()))).await?;
+    for warning in document::read::<Upgrade>(&plan)?.warnings {
+        say!("covey: warning: {}", printable(&warning));
+    }
+    if args.dry_run {
+        return session.out.print(&plan, output::upgrade_plan);
+    }
+    let mut source = None;
+    for (path, binary) in paths.iter().zip(&release.binaries) {
+        say!(
+            "sending covey {} for {} ({} MiB)",
+            release.version,
+            binary.arch,
+            binary.bytes.div_ceil(1 << 20)
+        );
+        let call = |bytes| calls::UploadBinary { digest: binary.digest.clone(), bytes };
+        source = Some(document::read::<Uploaded>(&upload::send(path, call, session).await?)?.node);
+    }
+    let started = session.ask(change(UpgradeCall::Start { release, source })).await?;
+    if args.no_wait {
+        return session.out.print(&started, output::upgrade);
+    }
+    let id = document::read::<Upgrade>(&started)?.id;
+    let display = Display::new();
+    let hint = "`covey upgrade --status` shows it, `covey upgrade --abort` ends it";
+    let ended = display.during(until_ended(id, session, &display), "the upgrade continues", hint).await?;
+    check_complete(&document::read(&ended)?)?;
+    session.out.print(&ended, output::upgrade)
+}
+
+/// Inspects the binaries, which must all have the same version.
+fn release(paths: &[PathBuf], digests: &[String]) -> Result<Release, Refusal> {
+    let mut release = Release { version: String::new(), level: 0, binaries: Vec::new() };
+    for path in paths {
+        let refuse =
+            |why: String| Refusal::new(ErrorCode::Invalid, format_args!("{} {why}", path.display()), None);
+        let found = inspect(path).map_err(|why| refuse(why.to_string()))?;
+        let binary = found.binary;
+        let hex = |digest: &str| digest.trim_start_matches("sha256:").to_lowercase();
+        if !digests.is_empty() && !digests.iter().any(|digest| hex(digest) == hex(&binary.digest)) {
+            return Err(refuse(format!("has the digest {}, which --digest does not name", binary.digest)));
+        }
+        if release.binaries.iter().any(|other| other.arch == binary.arch) {
+            return Err(refuse(format!("is a second binary for {}", binary.arch)));
+        }
+        if !release.binaries.is_empty() && (&found.version, found.level) != (&release.version, release.level)
+        {
+            return Err(refuse(format!(
+                "is covey {}, and the other binary {}",
+                found.version, release.version
+            )));
+        }
+        release.version = found.version;
+        release.level = found.level;
+        release.binaries.push(binary);
+    }
+    Ok(release)
+}
+
+/// Waits for the upgrade `id` to end, and returns its final state.
+async fn until_ended(id: u64, session: &Session, display: &Display) -> Result<Value, Failure> {
+    let mut answered = Instant::now();
+    loop {
+        match session.ask(calls::ShowUpgrade {}).await {
+            Ok(answer) => {
+                answered = Instant::now();
+                let upgrade: Upgrade = document::read(&answer)?;
+                if upgrade.id > id {
+                    let message = "it has ended, and another upgrade has started".into();
+                    return Err(Failure::Unsettled { message, hint: "see `covey upgrade --status`".into() });
+                }
+                // A lower id means that the node's copy of the ledger is behind.
+                if upgrade.id == id && !upgrade.state.is(UpgradeState::Running) {
+                    return Ok(answer);
+                }
+                let held = if answer.get("frozen").is_some() { "; the cell is frozen" } else { "" };
+                if let Some(line) = output::upgrade_progress(&upgrade) {
+                    display.show(line + held);
+                }
+            }
+            Err(Failure::Connect { .. } | Failure::ConnectionLost { .. } | Failure::NoNodeAnswers(_))
+                if answered.elapsed() < RESTART_TIMEOUT => {}
+            Err(why) => return Err(why),
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn check_complete(upgrade: &Upgrade) -> Result<(), Failure> {
+    let left = upgrade.nodes.iter().filter(|node| !node.state.is(UpgradedNodeState::Done));
+    let left = output::some_names(left.map(|node| node.name.as_str()));
+    let (message, hint) = match &upgrade.reason {
+        Some(why) => (
+            printable(why).into_owned(),
+            "that node's agent log has more; `covey upgrade --status` shows all nodes",
+        ),
+        None if upgrade.state.is(UpgradeState::Aborted) => {
+            ("it was aborted".into(), "see `covey upgrade --status`")
+        }
+        None if left.is_empty() => return Ok(()),
+        None => (
+            format!("these nodes were away or cannot run the binary: {left}; all others are upgraded"),
+            "repeat the command when they are back; upgraded nodes do not restart again",
+        ),
+    };
+    Err(Failure::Unsettled { message, hint: hint.into() })
+}

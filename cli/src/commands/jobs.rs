@@ -1,0 +1,12 @@
+//! Commands for jobs and their updates.
+
+pub(crate) mod change;
+pub(crate) mod once;
+pub(crate) mod render;
+pub(crate) mod run;
+pub(crate) mod schema;
+pub(crate) mod set;
+pub(crate) mod stack;
+pub(crate) mod trigger;
+pub(crate) mod update;
+pub(crate) mod wait;

@@ -1,0 +1,60 @@
+//! `covey render`: the job documents of a configuration, and its tests.
+
+use serde_json::{Map, Value, json};
+
+use crate::{
+    args,
+    configuration::{self, evaluate, explain},
+    failure::Failure,
+    jobfile,
+    output::Output,
+    session::Session,
+};
+
+pub(crate) async fn render(args: args::Render, session: &Session) -> Result<(), Failure> {
+    let arguments = configuration::arguments(&args.set)?;
+    let found = evaluate(&args.file, arguments, args.test, args.cell_facts.as_deref(), session).await?;
+    if args.test {
+        return report(&args.file, &found, &session.out);
+    }
+    print_jobs(&found.rendered.jobs, &session.out)
+}
+
+/// Prints the jobs as job files or, with `--json`, as a list of documents.
+pub(crate) fn print_jobs(jobs: &[Map<String, Value>], out: &Output) -> Result<(), Failure> {
+    if out.is_json() {
+        return out.print_json(&json!(jobs));
+    }
+    let texts = jobs.iter().map(|job| text(job, jobs.len() > 1)).collect::<Result<Vec<_>, Failure>>()?;
+    out.print_text(texts.join("\n").trim_end())
+}
+
+/// The job file, with a line that names it if there are several.
+fn text(job: &Map<String, Value>, is_one_of_several: bool) -> Result<String, Failure> {
+    let text = jobfile::to_toml(job)
+        .map_err(|why| Failure::Arguments(format!("cannot write a job as TOML: {why}")))?;
+    let name = job.get("name").and_then(Value::as_str).unwrap_or_default();
+    Ok(if is_one_of_several { format!("# {name}.toml\n{text}") } else { text })
+}
+
+fn report(file: &str, found: &render::Found, out: &Output) -> Result<(), Failure> {
+    let tests = &found.rendered.tests;
+    if tests.is_empty() {
+        let message = format!("{file} has no tests: their names begin with test_");
+        return Err(Failure::Arguments(message));
+    }
+    let mut text = String::new();
+    let mut items = Vec::new();
+    for test in tests {
+        let error = test.problem.as_ref().map(|problem| explain(problem, found));
+        text += &match &error {
+            None => format!("ok      {}\n", test.name),
+            Some(error) => format!("failed  {}\n{}\n", test.name, error.explain()),
+        };
+        items.push(json!({"name": test.name, "error": error.map(|error| error.to_string())}));
+    }
+    let failed = tests.iter().filter(|test| test.problem.is_some()).count();
+    text += &format!("{} of {} tests passed", tests.len() - failed, tests.len());
+    out.print_either(&json!({"tests": items, "failed": failed}), &text)?;
+    if failed == 0 { Ok(()) } else { Err(Failure::TestsFailed { failed }) }
+}

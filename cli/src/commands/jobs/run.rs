@@ -1,0 +1,150 @@
+//! `covey run`.
+
+use api::{
+    Call, JobName, ReadVersion,
+    calls::{self, RunJob},
+    documents::{
+        change::{Submitted, SubmittedAll},
+        job::JobState,
+    },
+};
+use model::{
+    error::ErrorCode,
+    job::{Job, container::Source},
+};
+
+use super::{once::once, stack, update, wait};
+use crate::{
+    args,
+    compose_file::{self, Places, Request},
+    configuration::{self, Described},
+    document,
+    failure::Failure,
+    jobfile::DocumentOverride,
+    output,
+    session::Session,
+};
+
+pub(crate) async fn run(args: args::Run, session: &Session) -> Result<(), Failure> {
+    if args.is_image() {
+        return once(args, session).await;
+    }
+    let mut sets = args.set;
+    sets.extend(args.count.map(DocumentOverride::count));
+    let (described, places) = if compose_file::is_compose(&args.sources)? {
+        let request =
+            Request { files: &args.sources, options: &args.compose, owner: args.owner.as_ref(), sets: &sets };
+        stack::prepare(&request, stack::RunOptions { dry_run: args.dry_run, prune: args.prune }, session)
+            .await?
+    } else if args.compose.is_set() {
+        return Err(Failure::Arguments(
+            "--stack, --profile and --env-file are only for Compose files".into(),
+        ));
+    } else {
+        (configuration::read(&args.sources, &sets, session).await?, Places::default())
+    };
+    described.iter().for_each(|it| note_paths_without_backup(&it.file.job));
+    if args.dry_run {
+        let changes = update::changes(&described, args.owner, session).await;
+        return session.out.print(&changes.map_err(|why| places.add_to(why))?, output::diff);
+    }
+    let mut targets = Vec::new();
+    let mut jobs = Vec::new();
+    for Described { file, origin } in described {
+        let name = JobName { owner: args.owner.clone(), name: file.job.name.clone() };
+        // Compare and set: the change fails if somebody else changes the job after this read.
+        let read = if args.create { None } else { read_version(&name, session).await? };
+        jobs.push(RunJob { document: file.document.into(), read, origin });
+        targets.push((file.job, name));
+    }
+    let create = args.create;
+    let again = args.again;
+    let force = args.force;
+    let is_one = jobs.len() == 1 && jobs.iter().all(|job| job.origin.is_none());
+    let owner = args.owner.clone();
+    let call = if is_one {
+        let RunJob { document, read, .. } = jobs.remove(0);
+        let keep_images = false;
+        let keep_origin = false;
+        Call::from(calls::Run { document, owner, create, read, keep_images, keep_origin, again, force })
+    } else {
+        Call::from(calls::RunAll { jobs, owner, again, force })
+    };
+    let done = session.ask(call).await.map_err(|why| places.add_to(why))?;
+    let SubmittedAll { jobs: submitted, dropped, notes } = match is_one {
+        true => SubmittedAll { jobs: vec![document::read::<Submitted>(&done)?], ..SubmittedAll::default() },
+        false => document::read(&done)?,
+    };
+    for note in submitted.iter().flat_map(|job| &job.notes).chain(&notes) {
+        say!("note: {}", output::printable(note));
+    }
+    if args.prune {
+        for name in &dropped {
+            let job = JobName { owner: args.owner.clone(), name: name.clone() };
+            session.ask(calls::Stop { job, index: None }).await?;
+        }
+    }
+    let lines = targets.iter().zip(&submitted).map(|((_, job), done)| report(&job.name, done));
+    let text = lines.collect::<Vec<_>>().join("\n") + &about_dropped(&dropped, args.prune);
+    if !args.wait {
+        return session.out.print_either(&done, &text);
+    }
+    if !session.out.is_json() {
+        session.out.print_text(&text)?;
+    }
+    let targets = targets.into_iter().zip(&submitted);
+    let targets = targets.map(|((job, name), done)| wait::Target::of(&job, name, done.version));
+    wait::until_settled(targets, args.timeout, session).await
+}
+
+/// Warns about host paths that scheduled backups will skip. This happens at submission, because nobody reads
+/// a scheduled backup's output.
+fn note_paths_without_backup(job: &Job) {
+    for volume in job.task.container.volumes.iter().filter(|_| job.backup.schedule.is_some()) {
+        if let (Source::Host(source), true) = (&volume.source, volume.write) {
+            let note = format!(
+                "note: the backups of {} leave out {}, because {source} is a path of the node; only named volumes are backed up",
+                job.name, volume.path
+            );
+            say!("{}", output::printable(&note));
+        }
+    }
+}
+
+/// Returns the job's current version, or `None` if the job does not exist or is stopped and must therefore be
+/// created.
+async fn read_version(job: &JobName, session: &Session) -> Result<Option<ReadVersion>, Failure> {
+    match session.read(calls::ShowJob { job: job.clone() }).await {
+        // Without a version to compare against, the agent refuses to change an existing job.
+        Ok(there) => Ok(there.read.filter(|_| !there.job.state.is(JobState::Stopped))),
+        Err(Failure::Refused(refusal)) if refusal.code == ErrorCode::NotFound => Ok(None),
+        Err(why) => Err(why),
+    }
+}
+
+/// Describes the jobs that earlier runs of these configurations created, but that they no longer define.
+fn about_dropped(names: &[String], stopped: bool) -> String {
+    let names = names.join(", ");
+    match (names.is_empty(), stopped) {
+        (true, _) => String::new(),
+        (false, true) => format!("\nstopped {names}: the configuration does not describe them any more"),
+        (false, false) => {
+            format!(
+                "\n{names}: of an earlier run of the configuration, and not in it any more; --prune stops them"
+            )
+        }
+    }
+}
+
+/// Describes the effect of a submission on a job.
+pub(crate) fn report(name: &str, done: &Submitted) -> String {
+    let now = output::version(done.version);
+    match done.was {
+        _ if !done.changed => format!("{name} {now} is unchanged"),
+        None => format!("created {name} {now}"),
+        Some(was) if was == done.version => {
+            format!("changed the settings of {name}; its tasks stay at {now}")
+        }
+        Some(was) => format!("changed {name} {} → {now}", output::version(was)),
+    }
+}

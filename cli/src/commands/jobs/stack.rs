@@ -1,0 +1,231 @@
+//! `covey stack`, `covey compose convert`, and what `covey run` does before it submits a Compose file.
+
+use std::collections::BTreeMap;
+
+use api::{
+    JobName, calls,
+    documents::{
+        List,
+        job::{JobState, JobSummary, StackSummary},
+    },
+};
+use compose::Predecessor;
+use model::{error::ErrorCode, job::stack::STACK_LABEL};
+use serde_json::json;
+
+use super::{render, update};
+use crate::{
+    args::jobs::{
+        select::WithVolumes,
+        stack::{Compose, Stack},
+    },
+    commands::{access::secrets, volumes::removal::Removal},
+    compose_file::{self, Converted, Places, Purpose, Request},
+    configuration::{self, Described},
+    failure::Failure,
+    output::{self, current_user, printable},
+    session::Session,
+};
+
+/// The options of `covey run` that matter before the jobs are submitted.
+#[derive(Clone, Copy)]
+pub(crate) struct RunOptions {
+    pub(crate) dry_run: bool,
+    pub(crate) prune: bool,
+}
+
+/// Converts Compose files into jobs. Unless this is a dry run, also builds their images and sets their
+/// secrets.
+pub(crate) async fn prepare(
+    request: &Request<'_>,
+    run: RunOptions,
+    session: &Session,
+) -> Result<(Vec<Described>, Places), Failure> {
+    let RunOptions { dry_run, prune } = run;
+    let mut converted =
+        compose_file::read(request, if dry_run { Purpose::Show } else { Purpose::Run }, session).await?;
+    if dry_run {
+        configuration::note_uncompared_secrets(&converted);
+    }
+    let secrets = std::mem::take(&mut converted.secrets);
+    let owner = request.owner.cloned();
+    let places = std::mem::take(&mut converted.places);
+    if !dry_run {
+        stop_predecessors(&converted, owner.as_ref(), prune, session).await?;
+    }
+    let jobs = configuration::of_stack(converted);
+    if !dry_run && !secrets.is_empty() {
+        // Do a dry run first, so that no secret is changed for jobs that will be rejected.
+        update::changes(&jobs, owner.clone(), session).await.map_err(|why| places.add_to(why))?;
+        for (name, value) in secrets {
+            let shown = printable(&name).to_string();
+            if secrets::set(session, JobName { owner: owner.clone(), name }, &value, true).await?.changed {
+                say!("the secret {shown} has a new value");
+            }
+        }
+    }
+    Ok((jobs, places))
+}
+
+/// Stops the jobs whose data a renamed service takes over. They must stop first, because they may also hold
+/// its ports.
+async fn stop_predecessors(
+    converted: &Converted,
+    owner: Option<&String>,
+    prune: bool,
+    session: &Session,
+) -> Result<(), Failure> {
+    for Predecessor { job: name, successor, has_only_paths } in &converted.predecessors {
+        let job = JobName { owner: owner.cloned(), name: name.clone() };
+        if converted.running.contains(name) {
+            if !prune {
+                let message = format!("{name} still runs, and has the data that {successor} is to take over");
+                let hint = format!("add --prune, which stops {name}; its data is kept");
+                return Err(Failure::new(ErrorCode::Conflict, message, Some(&hint)));
+            }
+            session.ask(calls::Stop { job: job.clone(), index: None }).await?;
+            say!("stopped {}", printable(name));
+        }
+        if *has_only_paths {
+            session
+                .ask(calls::RenameVolumes { job, index: 0, to_job: successor.clone(), to_index: 0 })
+                .await?;
+        }
+    }
+    Ok(())
+}
+
+pub(crate) async fn convert(args: Compose, session: &Session) -> Result<(), Failure> {
+    let Compose::Convert { files, options } = args;
+    let request = Request { files: &files, options: &options, owner: None, sets: &[] };
+    let converted = compose_file::read(&request, Purpose::Show, session).await?;
+    for name in converted.secrets.keys() {
+        say!("note: these job files need a secret: covey secret set {} < FILE", printable(name));
+    }
+    let jobs: Vec<_> = converted.files.iter().filter_map(|file| file.document.as_object().cloned()).collect();
+    render::print_jobs(&jobs, &session.out)
+}
+
+pub(crate) fn describe(args: &Stack) -> String {
+    match args {
+        Stack::Ls => "list stacks".into(),
+        Stack::Stop { stack } => format!("stop the stack {stack}"),
+        Stack::Rm { stack, .. } => format!("remove the stack {stack}"),
+    }
+}
+
+pub(crate) async fn stack(args: Stack, session: &Session) -> Result<(), Failure> {
+    let List { as_of, coverage, items } = session.read(calls::ListJobs {}).await?;
+    let items = stacks(items);
+    let (stack, data) = match args {
+        Stack::Ls => return session.out.print(&json!(List { as_of, coverage, items }), output::stacks),
+        Stack::Stop { stack } => (stack, None),
+        Stack::Rm { stack, data } => (stack, Some(data)),
+    };
+    let owner = stack.owner.as_deref().unwrap_or(current_user());
+    let Some(found) = items.into_iter().find(|other| other.owner == owner && other.name == stack.name) else {
+        return remove_leftover_volumes(&stack, data, session).await;
+    };
+    let named = |name: &str| JobName { owner: stack.owner.clone(), name: name.to_owned() };
+    let removes = data.is_some();
+    let removal = match data.filter(|data| data.volumes) {
+        Some(data) => {
+            let jobs: Vec<JobName> = found.jobs.iter().map(|job| named(job)).collect();
+            Some(Removal::of_jobs(&jobs, Some(&stack), data.yes, session).await?)
+        }
+        None => None,
+    };
+    let mut changed = removes;
+    for job in &found.jobs {
+        changed |= session.read(calls::Stop { job: named(job), index: None }).await?.changed;
+    }
+    let jobs = found.jobs.join(", ");
+    let mut text =
+        format!("the stack {stack} is {}: {jobs}", if changed { "stopping" } else { "already stopped" });
+    if removes {
+        // Remove the secrets before the jobs, so that the command can be repeated after a failure.
+        let secrets = session.ask(calls::ListSecrets {}).await?;
+        let of_owner =
+            secrets["items"].as_array().into_iter().flatten().filter(|secret| secret["owner"] == owner);
+        let prefix = format!("{}.", stack.name);
+        for secret in of_owner {
+            let Some(name) = secret["name"].as_str().filter(|name| name.starts_with(&prefix)) else {
+                continue;
+            };
+            // The cell may have the only copy of a value that did not come from the file.
+            if secret["by_run"] != true {
+                let name = printable(name);
+                say!(
+                    "the secret {name} stays, because the stack's file has not set it; `covey secret rm {name}` deletes it"
+                );
+                continue;
+            }
+            match session.ask(calls::RemoveSecret { secret: named(name) }).await {
+                Err(Failure::Refused(why)) => {
+                    say!("the secret {} stays: {}", printable(name), printable(&why.message))
+                }
+                other => other.map(|_| say!("the secret {} is deleted", printable(name)))?,
+            }
+        }
+        let mut keeps_volumes = false;
+        for job in &found.jobs {
+            keeps_volumes |= session.read(calls::DeleteJob { job: named(job) }).await?.keeps_volumes;
+        }
+        text = format!("the stack {stack} is removed: {jobs}");
+        match removal {
+            Some(removal) => removal.carry_out_and_tell(session).await?,
+            None if keeps_volumes => text += "\nits volumes are kept (`covey volume ls` lists them)",
+            None => {}
+        }
+    }
+    let document = json!({"name": found.name, "owner": owner, "jobs": found.jobs, "changed": changed});
+    session.out.print_either(&document, &text)
+}
+
+/// Handles a stack that has no jobs. Its volumes may have outlived them.
+async fn remove_leftover_volumes(
+    stack: &JobName,
+    data: Option<WithVolumes>,
+    session: &Session,
+) -> Result<(), Failure> {
+    let removal = match data.filter(|data| data.volumes) {
+        Some(data) => Removal::of_jobs(&[], Some(stack), data.yes, session).await?,
+        None => Removal::default(),
+    };
+    let removed = removal.carry_out(session).await?;
+    if removed.is_empty() {
+        return Err(Failure::new(
+            ErrorCode::NotFound,
+            "there is no such stack",
+            Some("`covey stack ls` lists them"),
+        ));
+    }
+    let owner = stack.owner.as_deref().unwrap_or(current_user());
+    let document = json!({"name": stack.name, "owner": owner, "jobs": [], "changed": true});
+    session.out.print_either(&document, &removed.iter().map(output::volumes_removed).collect::<String>())
+}
+
+fn stacks(jobs: Vec<JobSummary>) -> Vec<StackSummary> {
+    use JobState::*;
+    let mut by_stack = BTreeMap::<_, Vec<JobSummary>>::new();
+    // Skip scheduled runs, which are handled together with their job.
+    for job in jobs.into_iter().filter(|job| !job.name.contains('.')) {
+        let Some(stack) = job.labels.get(STACK_LABEL) else { continue };
+        by_stack.entry((job.owner.clone(), stack.clone())).or_default().push(job);
+    }
+    let summary = |((owner, name), jobs): ((String, String), Vec<JobSummary>)| {
+        let by_urgency = [Failed, Blocked, Halted, Waiting, Paused, Updating, Running, Stopped, Succeeded];
+        let state = by_urgency.into_iter().find(|state| jobs.iter().any(|job| job.state.is(*state)));
+        let active =
+            || jobs.iter().filter(|job| ![Stopped, Succeeded].iter().any(|state| job.state.is(*state)));
+        StackSummary {
+            name,
+            owner,
+            state: state.unwrap_or(Running).into(),
+            count: active().map(|job| job.count).sum(),
+            running: active().map(|job| job.running).sum(),
+            jobs: jobs.iter().map(|job| job.name.clone()).collect(),
+        }
+    };
+    by_stack.into_iter().map(summary).collect()
+}

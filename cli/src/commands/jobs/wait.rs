@@ -1,0 +1,238 @@
+//! `covey run --wait`: shows the progress of a job until it is settled.
+
+mod excerpt;
+mod progress;
+
+use std::{io::IsTerminal, ops::ControlFlow, time::Duration};
+
+use api::calls;
+use indicatif::ProgressBar;
+use model::{error::ErrorCode, job::document::hide_env};
+use serde_json::{Value, json};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
+
+use self::progress::{Progress, UnreadyTask, Verdict};
+use crate::{document, failure::Failure, output::bar, session::Session, values::times::DurationArg};
+
+pub(crate) use self::progress::Target;
+
+/// How long to wait for an active placer that knows the new version.
+const PLACER_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// When progress goes to a file or pipe, a state is printed only if it lasts this long.
+const MIN_STATE_DURATION: Duration = Duration::from_secs(1);
+const MAX_SILENCE: Duration = Duration::from_secs(10);
+
+/// Follows each job until it is settled, and prints the result. With `--json`, the result is one document,
+/// with multiple jobs listed under `jobs`.
+///
+/// Fails if a job cannot settle, after `timeout`, or on Ctrl-C. The jobs keep running in each case.
+pub(crate) async fn until_settled(
+    targets: impl IntoIterator<Item = Target>,
+    timeout: Option<DurationArg>,
+    session: &Session,
+) -> Result<(), Failure> {
+    let mut jobs = Vec::new();
+    for target in targets {
+        jobs.push(settle(target, timeout, session).await?);
+    }
+    match jobs.as_slice() {
+        _ if !session.out.is_json() => Ok(()),
+        [job] => session.out.print_json(job),
+        _ => session.out.print_json(&json!({"jobs": jobs})),
+    }
+}
+
+/// Returns the document of the settled job.
+async fn settle(target: Target, timeout: Option<DurationArg>, session: &Session) -> Result<Value, Failure> {
+    let name = &target.job;
+    let display = Display::new();
+    let mut last = None;
+    let hint = format!(
+        "`covey job {name}` shows its status; `covey abort {name}` undoes an update, `covey stop {name}` ends the job"
+    );
+    let work = limited(timeout, watch(&target, &mut last, &display, session));
+    let late = display.during(work, &format!("the job {name} continues"), &hint).await?;
+    match last {
+        Some((mut document, Progress { verdict: Verdict::Settled(how), .. })) => {
+            hide_env(&mut document);
+            if !session.out.is_json() {
+                session.out.print(&document, |_: &Value| format!("{name} is settled: {how}"))?;
+            }
+            Ok(document)
+        }
+        last => Err(unsettled(&target, last.map(|(_, progress)| progress), late, session).await),
+    }
+}
+
+/// Runs `work` with a time limit. On a timeout, returns the text `within TIME` for an error message.
+pub(crate) async fn limited(
+    time: Option<DurationArg>,
+    work: impl Future<Output = Result<(), Failure>>,
+) -> Result<Option<String>, Failure> {
+    let time = time.map_or(Duration::MAX, |time| time.0);
+    match timeout(time, work).await {
+        Ok(done) => done.map(|()| None),
+        Err(_) => Ok(Some(format!("within {}", humantime::format_duration(time)))),
+    }
+}
+
+async fn unsettled(
+    target: &Target,
+    last: Option<Progress>,
+    late: Option<String>,
+    session: &Session,
+) -> Failure {
+    let name = &target.job;
+    let late = late.map_or(String::new(), |late| format!(" {late}"));
+    let hint =
+        format!("the job continues; `covey why {name}` shows how to fix it, `covey stop {name}` stops it");
+    let Some(progress) = last else {
+        return Failure::Unsettled {
+            message: format!("{name} did not settle{late}: the cell did not report its state"),
+            hint,
+        };
+    };
+    let mut message = format!("{name} did not settle{late}: {}", progress.counts);
+    let hint = match &progress.verdict {
+        Verdict::Never(_) if progress.unready.iter().all(|task| task.text.is_empty()) => {
+            format!(
+                "correct the file and run it again, or retry this version with --again; `covey history {name}` lists the versions"
+            )
+        }
+        Verdict::Never(_) => format!("`covey why {name}` shows how to fix it"),
+        _ => hint,
+    };
+    if let Verdict::Never(Some(reason)) = &progress.verdict {
+        message.push_str(&format!("\n  {reason}"));
+    }
+    for UnreadyTask { task, text, .. } in progress.unready.iter().filter(|task| !task.text.is_empty()) {
+        message.push_str(&format!("\n  {task}: {text}"));
+    }
+    if let Some(failed) = progress.unready.iter().find(|task| task.ran)
+        && let Some(lines) = excerpt::last_lines(&target.job, failed.index, &failed.runs, session).await
+    {
+        message.push_str(&format!("\n  last lines of the log of {}:{lines}", failed.task));
+    }
+    Failure::Unsettled { message, hint }
+}
+
+/// Watches until the target version is settled, or cannot settle. `last` gets each new state.
+async fn watch(
+    target: &Target,
+    last: &mut Option<(Value, Progress)>,
+    display: &Display,
+    session: &Session,
+) -> Result<(), Failure> {
+    let mut left = PLACER_TIMEOUT;
+    let mut decided = false;
+    loop {
+        let take = |document| {
+            let progress = Progress::of(&document::read(&document)?, target);
+            decided = progress.verdict != Verdict::InProgress;
+            if !decided {
+                display.show(format!("{}: {progress}", target.job));
+            }
+            *last = Some((document, progress));
+            Ok(if decided { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        };
+        match session.each_item(calls::Watch { job: target.job.clone() }, take).await {
+            Ok(()) if decided || left.is_zero() => return Ok(()),
+            // The placer has not applied the change yet, or no placer has been elected yet.
+            Ok(()) => {}
+            Err(Failure::Refused(refusal)) if refusal.code == ErrorCode::NoQuorum && !left.is_zero() => {}
+            Err(why) => return Err(why),
+        }
+        sleep(POLL_INTERVAL).await;
+        left = left.saturating_sub(POLL_INTERVAL);
+    }
+}
+
+/// Shows progress on stderr. On a terminal, one line is updated in place. Otherwise, a line is printed for
+/// each state that persists.
+pub(crate) enum Display {
+    Live(ProgressBar),
+    Lines(watch::Sender<String>),
+}
+
+impl Display {
+    pub(crate) fn new() -> Self {
+        if !std::io::stderr().is_terminal() {
+            let (lines, shown) = watch::channel(String::new());
+            tokio::spawn(print_lasting(shown));
+            return Display::Lines(lines);
+        }
+        let bar = bar("{spinner} {wide_msg} {elapsed}");
+        bar.enable_steady_tick(Duration::from_millis(100));
+        Display::Live(bar)
+    }
+
+    pub(crate) fn show(&self, line: String) {
+        match self {
+            Display::Live(bar) => bar.set_message(line),
+            // A repeated state is not a change, so it must not reset the timer.
+            Display::Lines(lines) if *lines.borrow() == line => {}
+            // Sending fails only if the printing task has ended.
+            Display::Lines(lines) => drop(lines.send(line)),
+        }
+    }
+
+    /// Waits for `work`, and then clears the progress display. On Ctrl-C, fails with `goes_on` and `hint`.
+    pub(crate) async fn during<T>(
+        &self,
+        work: impl Future<Output = Result<T, Failure>>,
+        goes_on: &str,
+        hint: &str,
+    ) -> Result<T, Failure> {
+        let ended = tokio::select! {
+            // Polled in this order, so that the signal handler is installed before anything is shown.
+            biased;
+            _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted { goes_on: goes_on.into(), hint: hint.into() }),
+            ended = work => ended,
+        };
+        if let Display::Live(bar) = self {
+            bar.finish_and_clear();
+        }
+        ended
+    }
+}
+
+/// Prints each line that stays unchanged for `MIN_STATE_DURATION`. If lines keep changing, prints the latest
+/// one every `MAX_SILENCE`.
+async fn print_lasting(mut lines: watch::Receiver<String>) {
+    let mut printed = String::new();
+    while lines.changed().await.is_ok() {
+        let silent = Instant::now();
+        while let Ok(changed) = timeout(MIN_STATE_DURATION, lines.changed()).await {
+            match changed {
+                Ok(()) if silent.elapsed() < MAX_SILENCE => {}
+                Ok(()) => break,
+                // The wait is over, and the caller prints the outcome.
+                Err(_) => return,
+            }
+        }
+        let line = lines.borrow_and_update().clone();
+        if line != printed {
+            say!("{line}");
+            printed = line;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_line_is_no_change() {
+        let (lines, mut shown) = watch::channel(String::new());
+        let display = Display::Lines(lines);
+        for (line, is_new) in [("2 left", true), ("2 left", false), ("1 left", true)] {
+            display.show(line.into());
+            assert_eq!(shown.borrow_and_update().has_changed(), is_new, "{line}");
+        }
+    }
+}

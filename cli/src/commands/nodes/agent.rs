@@ -1,0 +1,106 @@
+//! `covey agent`: the agent in the foreground.
+
+pub(crate) mod config;
+
+use std::{env, io, path::PathBuf, thread, time::Duration};
+
+use agent::{
+    config::Config,
+    daemon::{self, Lasting, Ready},
+};
+use agent_member::settings::SOCKET;
+use tracing_subscriber::EnvFilter;
+
+use crate::{args, failure::Failure, token};
+
+/// Runs the agent until SIGTERM or SIGINT. If startup fails for a persistent reason, the process may wait for
+/// the signal instead of exiting.
+pub(crate) fn agent(args: args::Agent, socket: Option<PathBuf>) -> Result<(), Failure> {
+    log_to_stderr("info");
+    let mut place = (args.data.clone(), socket.clone().unwrap_or_else(|| SOCKET.into()));
+    let Err(failure) = start(args, socket, &mut place) else { return Ok(()) };
+    let cause = match &failure {
+        Failure::Agent(error) => error.lasting(),
+        Failure::Config(_) => Some(Lasting::Mistake),
+        _ => None,
+    };
+    let (Some(data), socket) = place else { return Err(failure) };
+    if !cause.is_some_and(|cause| daemon::should_wait(&data, cause)) {
+        return Err(failure);
+    }
+    let waited = crate::commands::block_on(daemon::wait(&data, &socket, failure.to_string()));
+    if matches!(waited, Ok(Ok(_))) { Ok(()) } else { Err(failure) }
+}
+
+/// Configures and runs the agent. `place` is updated with the data directory and socket once they are known.
+fn start(
+    args: args::Agent,
+    socket: Option<PathBuf>,
+    place: &mut (Option<PathBuf>, PathBuf),
+) -> Result<(), Failure> {
+    let hand_over = |data: &PathBuf| {
+        agent_control::upgrades::hand_over(data).map_err(|why| Box::new(daemon::AgentError::from(why)))
+    };
+    // Hand over before reading the configuration if possible, because it may have keys that only the newer
+    // binary understands.
+    let data = args.data.clone();
+    data.iter().try_for_each(hand_over)?;
+    let config = configure(args, socket)?;
+    *place = (Some(config.data.clone()), config.socket.clone());
+    if data.is_none() {
+        hand_over(&config.data)?;
+    }
+    if config.has_cell() && !config.join.is_empty() {
+        let data = config.data.display();
+        tracing::info!("{data} already belongs to a node of a cell: --join and --token are ignored");
+    }
+    run(config, |ready| {
+        let Ready { node, cell, socket, .. } = ready;
+        tracing::info!("node {} of cell {cell} answers on {}", node.name, socket.display());
+    })
+}
+
+/// Builds the configuration from the options, the environment and the file.
+pub(crate) fn configure(args: args::Agent, socket: Option<PathBuf>) -> Result<Config, Failure> {
+    Ok(config::config(args, socket, exe()?, token::from_env()).map_err(Box::new)?)
+}
+
+/// Runs an agent until SIGTERM or SIGINT. `ready` is called once the agent is serving requests.
+pub(crate) fn run(config: Config, ready: impl FnOnce(Ready)) -> Result<(), Failure> {
+    // More worker threads would only cost memory, since blocking work has its own pool.
+    let threads = thread::available_parallelism().map_or(2, usize::from).clamp(2, 4);
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(threads)
+        // These threads start and remove containers. That work is bound by the disk and the kernel, so more
+        // threads would not be faster.
+        .max_blocking_threads(32)
+        // Work rotates among idle threads, so with tokio's default of 10 s the periodic checks would keep all
+        // of them alive.
+        .thread_keep_alive(Duration::from_secs(3))
+        .enable_all()
+        .build()
+        .map_err(Failure::system("start the event loop"))?;
+    let done = runtime.block_on(daemon::run(config, Box::new(ready)));
+    // Does not wait for blocking work that is still running.
+    runtime.shutdown_background();
+    done.map_err(|why| Failure::Agent(Box::new(why)))
+}
+
+/// Returns the path of the running binary, which the agent also runs as the container shim.
+pub(crate) fn exe() -> Result<PathBuf, Failure> {
+    env::current_exe().map_err(Failure::system("find the path of the running binary"))
+}
+
+/// Logs to stderr. `COVEY_LOG` overrides `level`: a level, or filters in the syntax of `tracing`.
+pub(crate) fn log_to_stderr(level: &str) {
+    let filter = EnvFilter::try_from_env("COVEY_LOG")
+        // openraft logs every step at `info`.
+        .unwrap_or_else(|_| EnvFilter::new(format!("{level},openraft=off")));
+    let colour = anstream::AutoStream::choice(&io::stderr()) != anstream::ColorChoice::Never;
+    tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(io::stderr)
+        .with_ansi(colour)
+        .with_target(false)
+        .init();
+}

@@ -1,0 +1,153 @@
+//! Verbs about one node: label, leave, and the subcommands of node.
+
+use api::{
+    calls::{self, WorkerChange},
+    documents::node::{Labelled, Left, Orphan, Pruned, Removed, RoleChanged, ShutDown},
+};
+
+use crate::{
+    args::cell::{self, Node},
+    failure::Failure,
+    output::{amounts, counted, pairs, printable},
+    session::Session,
+};
+
+pub(crate) async fn label(args: cell::Label, session: &Session) -> Result<(), Failure> {
+    let labels = args.labels.into_iter().map(|change| (change.0, change.1)).collect();
+    let done = session.ask(calls::Label { node: args.name, labels }).await?;
+    session.out.print(&done, |done: &Labelled| {
+        let set = pairs(done.labels.iter().flatten(), " ");
+        // The response lists only labels set with `covey label`, not those that the agent declares.
+        let labels = if set.is_empty() { "no operator labels" } else { &set };
+        let already = if done.changed { "" } else { "already " };
+        format!("{} {already}has {labels}", printable(&done.name))
+    })
+}
+
+pub(crate) async fn node(verb: Node, session: &Session) -> Result<(), Failure> {
+    match verb {
+        Node::Rm { name, force } => remove(name, force, session).await,
+        Node::Promote { name } => role(name, WorkerChange::Promote, session).await,
+        Node::Demote { name } => role(name, WorkerChange::Demote, session).await,
+        Node::Capacity { name, capacity } => role(name, WorkerChange::Capacity(capacity.0), session).await,
+        Node::Prune { name } => prune(name, session).await,
+        Node::Shutdown => shut_down(session).await,
+    }
+}
+
+async fn remove(node: String, force: bool, session: &Session) -> Result<(), Failure> {
+    let done = session.ask(calls::RemoveNode { node, leaves: false, force }).await?;
+    session.out.print(&done, |done: &Removed| {
+        let advice = match (force, done.had_key) {
+            (_, true) => "\nIt has the key of the cell's authority. Replace that now: covey cell rotate",
+            (true, false) => {
+                "\nIf it has ever voted, it may have kept the authority's key. Then run: covey cell rotate"
+            }
+            (false, false) => "",
+        };
+        let mut text = format!("removed {}; its certificate is revoked{advice}", printable(&done.name));
+        if !done.volumes.is_empty() {
+            text += &format!(
+                "\nThese tasks have their volumes on that machine, and do not start without them: {}\n\
+                 `covey why` shows how to restore a backup, or to start with empty volumes.",
+                printable(&done.volumes.join(", "))
+            );
+        }
+        text
+    })
+}
+
+async fn role(node: String, change: WorkerChange, session: &Session) -> Result<(), Failure> {
+    let done = session.ask(calls::ChangeWorker { node, change: change.clone() }).await?;
+    session.out.print(&done, |done: &RoleChanged| {
+        let name = printable(&done.name);
+        match (&change, done.changed) {
+            (WorkerChange::Capacity(_), _) => {
+                let most = done.capacity.as_ref().map(amounts).unwrap_or_default();
+                format!("{name} is limited to {most}")
+            }
+            (WorkerChange::Promote, true) => format!("{name} is a full node now"),
+            (WorkerChange::Promote, false) => format!("{name} is a full node already"),
+            (WorkerChange::Demote, false) => format!("{name} is a worker already"),
+            (WorkerChange::Demote, true) => format!(
+                "{name} is a worker now, and deletes what it had as a full node\n\
+                 if it may have kept the cell's authority, replace that: covey cell rotate"
+            ),
+        }
+    })
+}
+
+async fn prune(node: Option<String>, session: &Session) -> Result<(), Failure> {
+    let done = session.ask(calls::PruneNode { node }).await?;
+    session.out.print(&done, |done: &Pruned| {
+        let line = |of: &Orphan| {
+            let node = of.node;
+            let dir = printable(&of.dir);
+            match of.containers {
+                0 => format!("removed the packet rules of node {node} ({dir})"),
+                count => format!("stopped {count} orphaned containers of node {node} ({dir})"),
+            }
+        };
+        let lines: Vec<String> = done.items.iter().map(line).collect();
+        match lines.is_empty() {
+            true => format!("no orphaned containers on the host of {}", printable(&done.name)),
+            false => lines.join("\n"),
+        }
+    })
+}
+
+async fn shut_down(session: &Session) -> Result<(), Failure> {
+    if !session.is_local() {
+        return Err(Failure::local_only(
+            "`covey node shutdown` stops the tasks of the node on which it runs",
+        ));
+    }
+    let progress = |what: &str, done, total| {
+        if !session.out.is_json() {
+            say!("covey: {}: {done} of {total}", printable(what));
+        }
+    };
+    let done = session.ask_with_progress(calls::ShutDownNode {}, progress).await?;
+    session.out.print(&done, |done: &ShutDown| {
+        format!(
+            "stopped {} on {}; the node runs tasks again when its agent restarts",
+            counted(done.stopped, "container"),
+            printable(&done.name)
+        )
+    })
+}
+
+pub(crate) async fn leave(args: cell::Leave, session: &Session) -> Result<(), Failure> {
+    if !session.is_local() {
+        return Err(Failure::local_only("`covey leave` removes the node on which it runs"));
+    }
+    let deadline_ms = args.deadline.map(|deadline| deadline.millis());
+    let json = session.out.is_json();
+    let done = session
+        .ask_with_progress(calls::Leave { deadline_ms }, |what, done, total| {
+            if !json && total > 0 {
+                say!("covey: {}: {done} of {total}", printable(what));
+            }
+        })
+        .await?;
+    session.out.print(&done, |done: &Left| {
+        let ended = match done.ended {
+            0 => String::new(),
+            1 => "; 1 task could not move and was stopped".to_owned(),
+            n => format!("; {n} tasks could not move and were stopped"),
+        };
+        format!("{} has left the cell; its agent is stopping{ended}", printable(&done.name))
+    })
+}
+
+/// Describes the verb's action for error messages.
+pub(crate) fn describe(verb: &Node) -> String {
+    match verb {
+        Node::Rm { name, .. } => format!("remove node {name}"),
+        Node::Promote { name } => format!("promote {name}"),
+        Node::Demote { name } => format!("demote {name}"),
+        Node::Capacity { name, .. } => format!("set the capacity of {name}"),
+        Node::Shutdown => "prepare the shutdown of this node".into(),
+        Node::Prune { .. } => "stop orphaned containers".into(),
+    }
+}

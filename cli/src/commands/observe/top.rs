@@ -1,0 +1,97 @@
+//! `covey top`.
+
+mod screen;
+
+use api::calls;
+use serde_json::Value;
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    time::{Instant, sleep_until},
+};
+
+use self::screen::{Screen, keys};
+use crate::{
+    args::observe::usage::Top,
+    document,
+    failure::Failure,
+    output::{self, Line, NO_TERMINAL, Sort},
+    session::Session,
+};
+
+pub(crate) async fn top(args: &Top, session: &Session) -> Result<(), Failure> {
+    // Make the first request before clearing the screen, so that an error stays visible.
+    let first = session.ask(calls::ShowTop {}).await?;
+    let screen = if session.out.is_json() { None } else { Screen::begin()? };
+    match screen {
+        Some(screen) => run_live(args, first, session, &screen).await,
+        None => print_pages(args, first, session).await,
+    }
+}
+
+/// Without a terminal: prints one document per line, or one page after another.
+async fn print_pages(args: &Top, first: Value, session: &Session) -> Result<(), Failure> {
+    let mut document = first;
+    let mut left = args.count.or(session.out.is_json().then_some(1));
+    let mut next = Instant::now();
+    loop {
+        session.out.print(&document, |document| page(&output::top(document, args.sort, NO_TERMINAL)))?;
+        left = left.map(|left| left.saturating_sub(1));
+        if left == Some(0) {
+            return Ok(());
+        }
+        next += args.interval.0;
+        sleep_until(next).await;
+        // After a slow response, skip the updates that were missed.
+        next = next.max(Instant::now() - args.interval.0);
+        document = session.ask(calls::ShowTop {}).await?;
+    }
+}
+
+fn page(lines: &[Line]) -> String {
+    let text: Vec<&str> = lines.iter().map(|line| line.text.as_str()).collect();
+    text.join("\n") + "\n\n"
+}
+
+/// On a terminal: redraws the screen until `q` or Ctrl-C.
+async fn run_live(args: &Top, first: Value, session: &Session, screen: &Screen) -> Result<(), Failure> {
+    let system = Failure::system("handle signals");
+    let mut resized = signal(SignalKind::window_change()).map_err(system)?;
+    let mut told = signal(SignalKind::terminate()).map_err(system)?;
+    let mut keys = keys();
+    let mut document = document::read(&first)?;
+    let mut sort = args.sort;
+    let mut left = args.count;
+    loop {
+        screen.draw(&output::top(&document, sort, screen.space()))?;
+        left = left.map(|left| left.saturating_sub(1));
+        if left == Some(0) {
+            return Ok(());
+        }
+        let next = async {
+            sleep_until(Instant::now() + args.interval.0).await;
+            session.ask(calls::ShowTop {}).await
+        };
+        tokio::pin!(next);
+        loop {
+            tokio::select! {
+                answer = &mut next => {
+                    document = document::read(&answer?)?;
+                    break;
+                }
+                key = keys.recv() => match key {
+                    Some(b'c') => sort = Sort::Cpu,
+                    Some(b'm') => sort = Sort::Memory,
+                    Some(b'n') => sort = Sort::Name,
+                    // In raw mode, Ctrl-C arrives as byte 3. `None` means that standard input was closed.
+                    Some(b'q' | b'Q' | 3) | None => return Ok(()),
+                    Some(_) => {}
+                },
+                // The signal carries no data. The screen is redrawn below.
+                _ = resized.recv() => {}
+                // The signal carries no data.
+                _ = told.recv() => return Ok(()),
+            }
+            screen.draw(&output::top(&document, sort, screen.space()))?;
+        }
+    }
+}

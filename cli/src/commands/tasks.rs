@@ -1,0 +1,4 @@
+//! Commands for single tasks.
+
+pub(crate) mod attach;
+pub(crate) mod logs;

@@ -1,0 +1,105 @@
+//! `covey exec`.
+
+use std::{
+    env, fs,
+    io::{self, BufReader},
+    os::unix::fs::FileTypeExt as _,
+    thread,
+};
+
+use api::{calls, documents::attach::ExecEnded};
+use gossip::parts::{Part, Parts};
+use tokio::{
+    io::AsyncRead,
+    signal::unix::{SignalKind, signal},
+};
+
+use super::{
+    CHUNK_SIZE, PartSender, next_part,
+    terminal::{RawMode, size},
+};
+use crate::{
+    args::tasks::attach::Exec, document, failure::Failure, output::write_now, session::Session,
+    values::names::TaskName,
+};
+
+pub(crate) async fn exec(args: Exec, session: &Session) -> Result<(), Failure> {
+    let Exec { target, command, user, workdir, .. } = args;
+    let TaskName { job, index } = super::running_task(target, session).await?;
+    let mut env = std::collections::BTreeMap::from_iter(args.env);
+    // A terminal would alter the bytes of a file and interpret some as Ctrl-C. A pipe is allowed, because a
+    // program may be sending keystrokes.
+    let stdin = fs::metadata("/proc/self/fd/0").ok().map(|input| input.file_type());
+    let tty = args.tty && !stdin.is_some_and(|kind| kind.is_file());
+    if args.tty && !tty {
+        say!("note: -t has no effect, since standard input is a file");
+    } else if tty && stdin.is_some_and(|kind| kind.is_fifo()) {
+        say!("warning: the terminal of -t changes what comes through the pipe; to send data, leave out -t");
+    }
+    if tty && let Ok(term) = env::var("TERM") {
+        env.entry("TERM".to_owned()).or_insert(term);
+    }
+    let terminal = tty.then(size);
+    let call = calls::Exec { job, index, command, env, user, workdir, terminal };
+    let (_, (from, to)) = session.open_stream(call).await?;
+
+    let _raw = if tty { RawMode::begin() } else { None };
+    let sender = PartSender::new(to);
+    let input = sender.clone();
+    thread::spawn(move || {
+        // An error is handled as the end of the input.
+        let _ = io::copy(&mut BufReader::with_capacity(CHUNK_SIZE, io::stdin()), &mut &input);
+        input.blocking_send(Part::InEnd)
+    });
+    let mut parts = Parts::new(from);
+    let ended = run_until_exit(&mut parts, &sender, tty).await;
+    if ended.is_err() {
+        sender.hang_up(&mut parts).await;
+    }
+    match ended? {
+        0 => Ok(()),
+        code => Err(Failure::CommandExited(code)),
+    }
+}
+
+/// Forwards output and signals until the command exits. Returns the exit code for this process.
+async fn run_until_exit(
+    parts: &mut Parts<impl AsyncRead + Unpin>,
+    sender: &PartSender,
+    tty: bool,
+) -> Result<u8, Failure> {
+    let listen = |kind| signal(kind).map_err(Failure::system("handle signals"));
+    let mut resized = listen(SignalKind::window_change())?;
+    let mut interrupts = listen(SignalKind::interrupt())?;
+    let mut terminate = listen(SignalKind::terminate())?;
+    let mut hangup = listen(SignalKind::hangup())?;
+    let mut interrupted = false;
+    loop {
+        tokio::select! {
+            part = next_part(parts) => match part? {
+                Part::Out(bytes) => write_now(io::stdout(), &bytes)?,
+                Part::Err(bytes) => write_now(io::stderr(), &bytes)?,
+                Part::Taken(bytes) => sender.window.add_permits(bytes as usize),
+                Part::End(status) => return Ok(exit_code(document::read(&status)?)),
+                _ => {}
+            },
+            Some(()) = resized.recv(), if tty => drop(sender.send(Part::Resize(size())).await),
+            Some(()) = interrupts.recv() => {
+                if interrupted {
+                    return Ok(128 + 2);
+                }
+                // The first Ctrl-C goes to the command, so that it can clean up. The second ends this process.
+                interrupted = true;
+                // If the stream has broken, the next read reports it.
+                let _ = sender.send(Part::Signal(2)).await;
+            }
+            Some(()) = terminate.recv() => return Err(Failure::CommandExited(128 + 15)),
+            Some(()) = hangup.recv() => return Err(Failure::CommandExited(128 + 1)),
+        }
+    }
+}
+
+/// The exit code by the convention of shells: 128 plus the number of the signal that killed the command.
+fn exit_code(status: ExecEnded) -> u8 {
+    u8::try_from(status.code.or(status.signal.map(|signal| 128 + signal)).unwrap_or(125)).unwrap_or(255)
+}

@@ -1,0 +1,112 @@
+//! `covey volume`.
+
+pub(crate) mod removal;
+
+use api::{
+    Secret,
+    backups::{FilesRequest, NewStore},
+    calls,
+};
+use model::error::{ErrorCode, Refusal};
+
+use super::access::secrets::first_line;
+use crate::{
+    args::{Volume, volumes::Store},
+    failure::Failure,
+    output,
+    session::Session,
+    values::names::{TaskName, VolumeName},
+};
+
+pub(super) async fn volume(args: Volume, session: &Session) -> Result<(), Failure> {
+    match args {
+        Volume::Backup { task } => {
+            session.show(calls::BackUpVolumes { job: task.job, index: task.index }, output::backed_up).await
+        }
+        Volume::Backups { task } => {
+            session.show(calls::ListBackups { job: task.job, index: task.index }, output::backups).await
+        }
+        Volume::Restore { task, backup, on, replace } => {
+            let call = calls::RestoreVolumes { job: task.job, index: task.index, backup, on, replace };
+            session.show(call, output::volumes_restored).await
+        }
+        Volume::Move { task, to } => {
+            let call = calls::MoveVolumes { job: task.job, index: task.index, to };
+            session.show(call, output::volumes_moved).await
+        }
+        Volume::Files { volume, path } => {
+            let request = FilesRequest::List { volume: name_of(&volume)?, path: path.unwrap_or_default() };
+            let call = calls::AccessFiles { job: volume.task.job, index: volume.task.index, request };
+            session.show(call, output::volume_files).await
+        }
+        Volume::RmFiles { volume, paths } => {
+            let request = FilesRequest::Delete { volume: name_of(&volume)?, paths };
+            let call = calls::AccessFiles { job: volume.task.job, index: volume.task.index, request };
+            session.show(call, output::volume_files_deleted).await
+        }
+        Volume::Store(verb) => store(verb, session).await,
+        Volume::Ls => session.show(calls::ListVolumes {}, output::volumes).await,
+        Volume::Rm { volume, on, yes } => removal::remove(volume, on, yes, session).await,
+        Volume::Prune { owner, yes } => removal::prune(owner, yes, session).await,
+        Volume::StartEmpty { task: TaskName { job, index } } => {
+            session.show(calls::StartEmpty { job, index }, output::volumes_set_aside).await
+        }
+        Volume::Rename { from: TaskName { job, index }, to } => {
+            let owner = job.owner.as_deref().unwrap_or(output::current_user());
+            if to.job.owner.is_some_and(|other| other != owner) {
+                return Err(Failure::Arguments("both tasks must have the same owner".into()));
+            }
+            let call = calls::RenameVolumes { job, index, to_job: to.job.name, to_index: to.index };
+            session.show(call, output::volumes_renamed).await
+        }
+    }
+}
+
+fn name_of(volume: &VolumeName) -> Result<String, Failure> {
+    let missing = || {
+        Failure::Arguments(format!(
+            "name one volume, as in {}/NAME; `covey volume ls` shows the names",
+            volume.task
+        ))
+    };
+    volume.name.clone().ok_or_else(missing)
+}
+
+async fn store(verb: Store, session: &Session) -> Result<(), Failure> {
+    match verb {
+        Store::Show => session.show(calls::ShowStore {}, output::store).await,
+        Store::Rm => session.show(calls::RemoveStore {}, output::store).await,
+        Store::Set { url, password_file, region } => {
+            let variable = |name: &str| match std::env::var(name) {
+                _ if !url.starts_with("s3:") => Ok(String::new()),
+                value => value.map_err(|_| {
+                    Refusal::new(ErrorCode::Invalid, format_args!("a bucket needs the variable {name}"), None)
+                }),
+            };
+            let key_id = variable("AWS_ACCESS_KEY_ID")?;
+            let secret_key = Secret(variable("AWS_SECRET_ACCESS_KEY")?);
+            let password = Secret(first_line(&password_file)?);
+            let store = NewStore { url, password, region, key_id, secret_key };
+            session.show(calls::SetStore { store }, output::store).await
+        }
+    }
+}
+
+/// Describes the verb's action for error messages.
+pub(super) fn describe(args: &Volume) -> String {
+    match args {
+        Volume::Ls => "list volumes".into(),
+        Volume::Rm { volume, .. } => format!("delete {volume}"),
+        Volume::Prune { .. } => "delete unused volumes".into(),
+        Volume::StartEmpty { task } => format!("start {task} with empty volumes"),
+        Volume::Rename { from, to } => format!("rename the volumes of {from} to {to}"),
+        Volume::Backup { task } => format!("back up {task}"),
+        Volume::Backups { task } => format!("list the backups of {task}"),
+        Volume::Restore { task, .. } => format!("restore the volumes of {task}"),
+        Volume::Move { task, to } => format!("move {task} to {to}"),
+        Volume::Files { volume, .. } => format!("list the files in {volume}"),
+        Volume::RmFiles { volume, .. } => format!("delete files in {volume}"),
+        Volume::Store(Store::Show) => "show the store".into(),
+        Volume::Store(_) => "change the store".into(),
+    }
+}

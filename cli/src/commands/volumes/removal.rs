@@ -1,0 +1,157 @@
+//! The commands that delete volumes: `volume rm`, `volume prune`, and `--volumes` of `rm` and `stack rm`. Each lists what will be
+//! deleted, and asks first.
+
+use api::{
+    JobName, calls,
+    documents::{
+        List,
+        node::NodeState,
+        volume::{Volumes, VolumesRemoved},
+    },
+};
+use model::{error::ErrorCode, ids::base_name};
+use serde_json::json;
+
+use crate::{
+    commands::cell::recovery::confirm,
+    failure::Failure,
+    output::{self, current_user},
+    session::Session,
+    values::names::{TaskName, VolumeName},
+};
+
+const QUESTION: &str = "Delete these volumes and their data?";
+
+/// `covey volume rm`.
+pub(crate) async fn remove(
+    volume: VolumeName,
+    on: Option<String>,
+    yes: bool,
+    session: &Session,
+) -> Result<(), Failure> {
+    let TaskName { job, index } = volume.task;
+    let call = |dry_run| calls::RemoveVolumes {
+        job: job.clone(),
+        index,
+        name: volume.name.clone(),
+        on: on.clone(),
+        dry_run,
+    };
+    if !yes {
+        let planned: VolumesRemoved = session.read(call(true)).await?;
+        say!("{}", output::volumes_to_remove(&planned).trim_end());
+        confirm(QUESTION)?;
+    }
+    session.show(call(false), output::volumes_removed).await
+}
+
+/// `covey volume prune`.
+pub(crate) async fn prune(owner: Option<String>, yes: bool, session: &Session) -> Result<(), Failure> {
+    let owner = owner.as_deref().unwrap_or(current_user());
+    let mut unused = Vec::new();
+    for mut item in list(session).await?.into_iter().filter(|item| item.volumes.owner == owner) {
+        if item.unused.is_empty() {
+            continue;
+        }
+        if is_out_of_reach(&item) {
+            say!("{}", output::volumes_out_of_reach(&item));
+            continue;
+        }
+        item.volumes.names.clone_from(&item.unused);
+        unused.push(item);
+    }
+    let removed = Removal::confirmed(unused, yes)?.carry_out(session).await?;
+    let text = match removed.is_empty() {
+        true => "no unused volumes".to_owned(),
+        false => removed.iter().map(output::volumes_removed).collect(),
+    };
+    session.out.print_either(&json!({"items": removed}), &text)
+}
+
+fn is_out_of_reach(item: &Volumes) -> bool {
+    !item.state.is(NodeState::Alive) && !item.outside_cell
+}
+
+/// Lists all volumes in the cell.
+///
+/// # Errors
+/// Fails if the request fails, or if no placer responds, because the list may then be incomplete.
+async fn list(session: &Session) -> Result<Vec<Volumes>, Failure> {
+    let list: List<Volumes> = session.read(calls::ListVolumes {}).await?;
+    if list.coverage.stale {
+        let message = "no placer answers, so it is not known which volumes are in use";
+        return Err(Failure::new(ErrorCode::NoQuorum, message, Some("`covey doctor` shows what is wrong")));
+    }
+    Ok(list.items)
+}
+
+/// Volumes whose deletion the user has confirmed.
+#[derive(Default)]
+pub(crate) struct Removal(Vec<Volumes>);
+
+impl Removal {
+    /// Selects the volumes of `jobs` and of `stack`, and asks the user to confirm their deletion.
+    ///
+    /// # Errors
+    /// Fails, without deleting anything, if a node with some of the volumes is unreachable or the user does
+    /// not confirm.
+    pub(crate) async fn of_jobs(
+        jobs: &[JobName],
+        stack: Option<&JobName>,
+        yes: bool,
+        session: &Session,
+    ) -> Result<Removal, Failure> {
+        let is_selected = |item: &Volumes| {
+            let is_owner =
+                |name: &JobName| name.owner.as_deref().unwrap_or(current_user()) == item.volumes.owner;
+            // The runs of a schedule share the volumes of their job.
+            let is_job = |job: &JobName| {
+                is_owner(job) && job.name == item.volumes.job && base_name(&job.name) == job.name
+            };
+            jobs.iter().any(is_job)
+                || stack.is_some_and(|stack| is_owner(stack) && item.stack.as_ref() == Some(&stack.name))
+        };
+        let selected: Vec<Volumes> = list(session).await?.into_iter().filter(is_selected).collect();
+        if let Some(item) = selected.iter().find(|item| is_out_of_reach(item)) {
+            let hint = "repeat the command when the node is back, or without --volumes";
+            return Err(Failure::new(ErrorCode::Unreachable, output::volumes_out_of_reach(item), Some(hint)));
+        }
+        Removal::confirmed(selected, yes)
+    }
+
+    fn confirmed(items: Vec<Volumes>, yes: bool) -> Result<Removal, Failure> {
+        if !items.is_empty() && !yes {
+            say!("{}", output::volumes(&List { items: items.clone(), ..List::default() }).trim_end());
+            confirm(QUESTION)?;
+        }
+        Ok(Removal(items))
+    }
+
+    /// Deletes exactly the volumes that were listed.
+    pub(crate) async fn carry_out(self, session: &Session) -> Result<Vec<VolumesRemoved>, Failure> {
+        let mut removed = Vec::new();
+        for Volumes { volumes, node, outside_cell, .. } in self.0 {
+            let job = JobName { owner: Some(volumes.owner), name: volumes.job };
+            for name in volumes.names {
+                let on = (!outside_cell).then(|| node.clone());
+                let call = calls::RemoveVolumes {
+                    job: job.clone(),
+                    index: volumes.index,
+                    name: Some(name),
+                    on,
+                    dry_run: false,
+                };
+                removed.push(session.read(call).await?);
+            }
+        }
+        Ok(removed)
+    }
+
+    /// Deletes the volumes and lists them on stderr, for commands that print a different result on stdout.
+    pub(crate) async fn carry_out_and_tell(self, session: &Session) -> Result<(), Failure> {
+        for removed in self.carry_out(session).await? {
+            say!("{}", output::volumes_removed(&removed).trim_end());
+        }
+        Ok(())
+    }
+}

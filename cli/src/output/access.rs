@@ -1,0 +1,6 @@
+//! Output of the commands for users, rights and secrets.
+
+pub(crate) mod audit;
+pub(crate) mod context;
+pub(crate) mod secrets;
+pub(crate) mod user;

@@ -1,0 +1,74 @@
+//! `covey recover`.
+
+use std::time::SystemTime;
+
+use api::{
+    documents::cell::recovery::{Recovered, Resolved},
+    recovery::Resolution,
+};
+
+use crate::output::{first_names, joined, text, units::age};
+
+/// Node lists are truncated to this length.
+const MAX_LISTED_NODES: usize = 10;
+
+/// What a recovery has done, or would do.
+pub(crate) fn recovered(done: &Recovered) -> String {
+    let mut all = match done.generation {
+        Some(_) => format!("recovered the cell {}\n", text(&done.cell)),
+        None => format!("the cell {} has no majority, and can be recovered\n", text(&done.cell)),
+    };
+    let mut line = |name: &str, value: String| all.push_str(&format!("  {name:<10} {value}\n"));
+    let node = text(&done.copy_of);
+    let ago = age(&done.last_change, SystemTime::now());
+    line("ledger", format!("the copy of {node}; last change {ago}, at {}", text(&done.last_change)));
+    for (name, nodes) in [("heard", &done.heard), ("not heard", &done.unheard), ("off", &done.off)] {
+        if !nodes.is_empty() {
+            line(name, first_names(nodes, MAX_LISTED_NODES));
+        }
+    }
+    all.push_str(
+        "Later changes are missing. If a node returns with some, they are held: see `covey doctor`.\n",
+    );
+    if !done.unheard.is_empty() {
+        all.push_str(match done.generation {
+            Some(_) => "Strict singletons wait for the nodes not heard. If those are off: covey recover --off NODE,…\n",
+            None => "If the nodes not heard run behind a network failure, tasks run twice until it ends.\n",
+        });
+    }
+    if !done.off.is_empty() {
+        all.push_str("Keep the nodes that are off from starting until they can reach this cell.\n");
+    }
+    match &done.command {
+        Some(command) => all.push_str(&format!(
+            "The cell has a new authority. Users must log in again. Run this on each other node:\n  {}\n",
+            text(command)
+        )),
+        None if done.new_authority => {
+            all.push_str("The cell gets a new authority: each other node needs a command, and users must log in again.\n");
+        }
+        None => {}
+    }
+    if !done.lost_secrets.is_empty() {
+        all.push_str(
+            "Only the old authority could read these secrets. Tasks that run keep them; set each again:\n",
+        );
+        all.extend(
+            done.lost_secrets.iter().map(|name| format!("  covey secret set {} < FILE\n", text(name))),
+        );
+    }
+    all
+}
+
+/// What an operator has decided after a recovery.
+pub(crate) fn resolved(verb: Resolution, done: &Resolved) -> String {
+    let names = joined(&done.names, ", ");
+    let unheard = first_names(&done.unheard, MAX_LISTED_NODES);
+    match verb {
+        Resolution::Off if unheard.is_empty() => format!("{names}: off; strict singletons wait for no node"),
+        Resolution::Off => format!("{names}: off; strict singletons still wait for {unheard}"),
+        _ if done.names.is_empty() => "nothing is held".to_owned(),
+        Resolution::Adopt => format!("adopted {names}"),
+        Resolution::Drop => format!("dropped {names}"),
+    }
+}

@@ -1,0 +1,6 @@
+//! Output of the commands for jobs and their updates.
+
+pub(crate) mod endpoint;
+pub(crate) mod job;
+pub(crate) mod schedule;
+pub(crate) mod update;

@@ -1,0 +1,160 @@
+//! Jobs (`covey jobs`, `covey job`).
+
+use std::time::SystemTime;
+
+use api::documents::{
+    List,
+    job::{JobDetails, JobState, JobSummary, StackSummary},
+};
+use ledger::{Origin, UpdateState};
+
+use crate::output::{
+    counted, full_name, hidden_note, joined, notes, pairs, printable,
+    table::{RowStyle, Table, paragraph},
+    tasks::task::task_table,
+    text,
+};
+
+/// Formats a version number as `v3`. Versions start at 1, so 0 means unknown and is shown as `-`.
+pub(crate) fn version(number: u64) -> String {
+    if number == 0 { "-".to_owned() } else { format!("v{number}") }
+}
+
+pub(crate) fn stacks(list: &List<StackSummary>) -> String {
+    let table = Table::new(&list.items)
+        .style(|stack| RowStyle::of_job(&stack.state))
+        .column("NAME", |stack| full_name(&stack.owner, &stack.name, None))
+        .column("STATE", |stack| text(&stack.state))
+        .column(">JOBS", |stack| text(stack.jobs.len()))
+        .column(">COUNT", |stack| text(stack.count))
+        .column(">RUNNING", |stack| text(stack.running));
+    table.render("no stacks; `covey run compose.yaml` creates one") + &notes(&list.coverage)
+}
+
+/// Formats the job list. Unless `all` is set, ended jobs are hidden and counted in a note.
+pub(crate) fn jobs(list: &List<JobSummary>, all: bool) -> String {
+    let ended = |job: &&JobSummary| !all && job.has_ended();
+    let (hidden, shown): (Vec<&JobSummary>, Vec<&JobSummary>) = list.items.iter().partition(ended);
+    let failed = hidden.iter().filter(|job| job.state.is(JobState::Failed)).count();
+    let none = if hidden.is_empty() { "no jobs; `covey run FILE` creates one" } else { "no jobs run" };
+    let table = Table::new(shown)
+        .style(|job| RowStyle::of_job(&job.state))
+        .column("NAME", |job| full_name(&job.owner, &job.name, None))
+        .column("STATE", state)
+        .column("KIND", kind)
+        .column("BAND", |job| text(&job.band))
+        .column(">PRIORITY", |job| text(job.priority))
+        .column(">COUNT", |job| text(job.count))
+        .column(">RUNNING", |job| text(job.running))
+        .column(">PENDING", |job| text(job.pending))
+        .column(">VERSION", |job| version(job.version));
+    let ways = "`covey jobs --all` lists them, `covey rm JOB` removes one";
+    table.render(none) + &hidden_note("job", hidden.len(), failed, ways) + &notes(&list.coverage)
+}
+
+/// Formats a job's state, including individually stopped tasks: `running, 1 task stopped`.
+fn state(job: &JobSummary) -> String {
+    match job.stopped {
+        0 => text(&job.state),
+        all if all == job.count && job.state.is(JobState::Running) => "all tasks stopped".to_owned(),
+        some => format!("{}, {} stopped", text(&job.state), counted(some, "task")),
+    }
+}
+
+fn kind(job: &JobSummary) -> String {
+    text(&job.kind) + if job.public { ", public" } else { "" }
+}
+
+/// Describes the configuration that a job comes from.
+fn from(origin: &Origin) -> String {
+    let Origin { file, digest, arguments, .. } = origin;
+    let with = if arguments.is_empty() { "" } else { " with " };
+    text(format!("from {file}{with}{} (sha256 {digest:.12})", pairs(arguments, ", ")))
+}
+
+pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
+    let job = &details.job;
+    let update = details.update.as_ref().filter(|update| !update.state.is(UpdateState::Done));
+    let is_said = |reason: &&String| update.is_some_and(|update| update.text.contains(reason.as_str()));
+    let reason = job.reason.as_ref().filter(|reason| !is_said(reason));
+    let reason = reason.map_or(String::new(), |reason| format!(" ({})", printable(reason)));
+    let name = full_name(&job.owner, &job.name, None);
+    let running = format!(", {} of {} running", job.running, job.count);
+    let running = if details.schedule.is_some() { "" } else { &running };
+    let class = format!("{}, band {}, priority {}", kind(job), text(&job.band), job.priority);
+    let mut text = format!("{name}  {}{reason}{running}, {}\n{class}\n", state(job), version(job.version));
+    if !job.labels.is_empty() {
+        text.push_str(&paragraph(&format!("labels: {}", pairs(&job.labels, " "))));
+    }
+    let domain = &details.document["domain"];
+    let routes = domain.as_array().map_or(std::slice::from_ref(domain), Vec::as_slice);
+    let routes: Vec<&str> = routes.iter().filter_map(|route| route.as_str()).collect();
+    if !routes.is_empty() {
+        text.push_str(&paragraph(&format!("domain: {}", printable(&routes.join(" ")))));
+    }
+    for why in job.excluded.iter().filter(|_| job.count > 0) {
+        text.push_str(&paragraph(&format!("not on all nodes: {}", printable(why))));
+    }
+    if let Some(origin) = details.versions.last().and_then(|version| version.origin.as_ref()) {
+        text.push_str(&paragraph(&from(origin)));
+    }
+    if let Some(summary) = &details.summary {
+        let hash = printable(&summary.hash);
+        text += &format!("only its result is kept; its document had the hash {hash:.12}\n");
+    }
+    if let Some(update) = update {
+        let from = version(update.from);
+        let to = version(update.to);
+        text.push_str(&paragraph(&format!("update {from} → {to}: {}", printable(&update.text))));
+        let down = &update.unavailable;
+        if down.now > 0 {
+            let most = format!("{} of {} tasks may be down at a time, {} are", down.max, job.count, down.now);
+            text.push_str(&paragraph(&format!("{most}: {}", joined(&down.by, "; "))));
+        }
+    }
+    if !details.preempted_by.is_empty() {
+        let by = details.preempted_by.iter().map(|(by, tasks)| format!("{tasks} by {}", printable(by)));
+        text.push_str(&paragraph(&format!("preempted tasks: {}", by.collect::<Vec<_>>().join(", "))));
+    }
+    text += &match &details.schedule {
+        Some(schedule) => super::schedule::schedule(&job.owner, schedule),
+        None => format!("\n{}", task_table(&details.tasks, false, now, "no tasks")),
+    };
+    if details.versions.len() > 1 {
+        text.push_str(&format!("\n{} versions: `covey history {name}`\n", details.versions.len()));
+    }
+    text
+}
+
+/// The variables of a job's tasks, with their values.
+pub(crate) fn environment(details: &JobDetails) -> String {
+    let document = &details.document;
+    if document.is_null() && details.summary.is_none() {
+        return format!("\nits environment needs the right jobs:{} or read.jobs\n", text(&details.job.owner));
+    }
+    let mut shown = String::new();
+    for table in [&document["task"]].into_iter().chain(document["override"].as_array().into_iter().flatten())
+    {
+        let Some(variables) = table["env"].as_object().filter(|all| !all.is_empty()) else { continue };
+        let of = table.get("index").map(|index| format!(" of index {}", text(index))).unwrap_or_default();
+        shown += &format!("\nenvironment{of}:\n");
+        for (name, value) in variables {
+            let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+            shown += &format!("  {}={}\n", printable(name), printable(&value));
+        }
+    }
+    if shown.is_empty() { "\nno environment variables\n".to_owned() } else { shown }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_origin_cannot_control_the_terminal() {
+        let code = || "\x1b[2J".to_owned();
+        let arguments = [(code(), code())].into();
+        let origin = Origin { file: code(), digest: code(), arguments, selectors: Vec::new() };
+        assert!(!from(&origin).contains('\x1b'));
+    }
+}

@@ -1,0 +1,92 @@
+//! The findings of `covey doctor`, with its nodes and the connections between them.
+
+use api::documents::doctor::{Doctor, ExaminedNode, Finding, Severity};
+
+use crate::output::{
+    nodes::role,
+    optional,
+    table::{RowStyle, Table},
+    text, tolerance,
+    units::{bytes, known},
+};
+
+/// With more nodes than this, the connection matrix is too large to read, so only the number of connections
+/// is printed.
+const MAX_MATRIX_NODES: usize = 12;
+
+pub(crate) fn doctor(document: &Doctor) -> String {
+    // An agent that cannot start knows no nodes.
+    let mut lines = if document.nodes.is_empty() { String::new() } else { nodes(&document.nodes) + "\n" };
+    lines.push_str(&connections(document));
+    lines.extend(document.tolerance.as_ref().map(tolerance));
+    let (hints, others): (Vec<&Finding>, Vec<&Finding>) =
+        document.list.items.iter().partition(|finding| finding.severity.is(Severity::Hint));
+    let is_wrong = |finding: &Finding| finding.severity.is(Severity::Wrong);
+    for finding in &others {
+        let mark = if is_wrong(finding) { "wrong" } else { "note" };
+        let what = text(&finding.text);
+        let means = text(&finding.means);
+        let to_do = text(&finding.hint);
+        lines.push_str(&format!("{mark}: {what}\n  effect: {means}\n  fix: {to_do}\n"));
+    }
+    if !others.iter().any(|finding| is_wrong(finding)) {
+        lines.push_str(if others.is_empty() { "no problems found\n" } else { "no other problems found\n" });
+    }
+    for hint in hints {
+        let what = text(&hint.text);
+        let means = text(&hint.means);
+        let to_do = text(&hint.hint);
+        lines.push_str(&format!("hint: {what}: {means} ({to_do})\n"));
+    }
+    lines
+}
+
+fn nodes(nodes: &[ExaminedNode]) -> String {
+    Table::new(nodes)
+        .style(|node| if node.answers { RowStyle::Plain } else { RowStyle::Error })
+        .column("NODE", |node| text(&node.name))
+        .column("ANSWERS", |node| text(if node.answers { "yes" } else { "no" }))
+        .column("ROLE", |node| role(node.placer, node.voter, node.worker))
+        .column("VERSION", |node| optional(node.version.as_ref()))
+        .column(">LEDGER", |node| optional(node.applied))
+        .column(">BEHIND", |node| optional(node.behind))
+        .column(">CLOCK", |node| optional(node.clock_ahead_ms.map(|ms| format!("{ms:+} ms"))))
+        .column(">DISK FREE", |node| known(node.disk.map(|disk| disk.free_bytes), bytes))
+        .column("CERTIFICATE", certificate)
+        .render("no nodes")
+}
+
+/// The last day on which the node's certificate is valid.
+fn certificate(node: &ExaminedNode) -> String {
+    let day = node.certificate_ends.as_ref().and_then(|ends| ends.split('T').next());
+    optional(day.map(|day| format!("until {day}")))
+}
+
+/// Formats the round-trip times between nodes in milliseconds or, for a large cell, only the number of
+/// connections.
+fn connections(document: &Doctor) -> String {
+    let nodes = &document.nodes;
+    let pairs = &document.pairs;
+    if nodes.len() < 2 {
+        return String::new();
+    }
+    if nodes.len() > MAX_MATRIX_NODES {
+        let cut = pairs.iter().filter(|pair| pair.rtt_us.is_none()).count();
+        return format!("{} connections between nodes were tested, {cut} of them fail\n\n", pairs.len());
+    }
+    let names = || nodes.iter().map(|node| node.name.as_str());
+    let rtt_us = |from, to| Some(pairs.iter().find(|pair| pair.from == from && pair.to == to)?.rtt_us);
+    let is_cut = |from| names().any(|to| from != to && rtt_us(from, to) == Some(None));
+    let mut table = Table::new(names())
+        .style(|from| if is_cut(from) { RowStyle::Error } else { RowStyle::Plain })
+        .column("ms, FROM \\ TO", text);
+    for to in names() {
+        table = table.column(&format!(">{}", text(to)), |from| match rtt_us(from, to) {
+            _ if from == to => "-".to_owned(),
+            Some(Some(us)) => format!("{}.{}", us / 1000, us % 1000 / 100),
+            Some(None) => "fails".to_owned(),
+            None => "?".to_owned(),
+        });
+    }
+    table.render("") + "\n"
+}

@@ -1,0 +1,171 @@
+//! The reasons why a job or task does not run (`covey why`).
+
+use api::documents::{
+    List,
+    job::{JobDetails, JobState},
+    why::{Fit, Why, WhyJob},
+};
+use ledger::UpdateState;
+use model::{
+    job::Band,
+    resources::{CPU, DISK, MEMORY},
+    task::State,
+};
+use placement::why::exact_amount;
+
+use crate::output::{
+    full_name, joined, notes, pairs, printable,
+    table::{Table, paragraph},
+    text,
+};
+
+/// The largest tasks that fit, with amounts as in job files.
+pub(crate) fn fit(list: &List<Fit>) -> String {
+    let table = Table::fitting(&list.items, false)
+        .column("BAND", |fit| text(&fit.band))
+        .column(">PRIORITY", |fit| text(fit.priority))
+        .column(">CPU", |fit| exact_amount(CPU, fit.limit.get(CPU)))
+        .column(">MEMORY", |fit| exact_amount(MEMORY, fit.limit.get(MEMORY)))
+        .column(">DISK", |fit| exact_amount(DISK, fit.limit.get(DISK)))
+        .column("NODE", |fit| text(&fit.node))
+        .column("EVICTS", |fit| text(if fit.evicts { "yes" } else { "no" }))
+        .column("OTHER", |fit| {
+            pairs(fit.limit.0.iter().filter(|(name, _)| ![CPU, MEMORY, DISK].contains(&name.as_str())), ",")
+        });
+    let is_full = |band: &Band| !list.items.iter().any(|fit| fit.band.is(*band));
+    let full =
+        Band::ALL.into_iter().rev().filter(is_full).map(|band| format!("no task fits in the band {band}\n"));
+    table.render("no node has room") + &full.collect::<String>() + &notes(&list.coverage)
+}
+
+/// Explains a job's tasks, and any problems with reaching the job by name.
+pub(crate) fn why_job(job: &WhyJob) -> String {
+    let WhyJob { list, names, excluded } = job;
+    let names = names.as_deref().unwrap_or_default();
+    let mut text = why_tasks(list, names.is_empty());
+    text.extend(excluded.iter().flatten().map(|why| format!("not on all nodes: {}\n", printable(why))));
+    for problem in names {
+        text.push_str(&format!("{}\n    {}\n", printable(&problem.text), printable(&problem.hint)));
+    }
+    text + &notes(&list.coverage)
+}
+
+fn why_tasks(list: &List<Why>, is_reachable: bool) -> String {
+    let (well, ill): (Vec<_>, Vec<_>) =
+        list.items.iter().partition(|task| runs_or_succeeded(task) && task.obstacles.is_empty());
+    let groups = ill.chunk_by(|one, other| match one.obstacles.is_empty() {
+        true => other.obstacles.is_empty() && one.fixes == other.fixes && state(one) == state(other),
+        false => (&one.obstacles, &one.fixes) == (&other.obstacles, &other.fixes),
+    });
+    let mut text: String = groups.map(why_group).collect();
+    // A running task may still have a remark, such as that its volume started empty.
+    let (remarked, well): (Vec<_>, Vec<_>) =
+        well.into_iter().partition(|task| task.state.is(State::Running) && !reason(task).is_empty());
+    text.push_str(&states(&remarked));
+    text.push_str(&match (well.len(), text.is_empty()) {
+        (0, true) => "the job has no tasks\n".to_owned(),
+        (0, false) => String::new(),
+        (_, true) if !is_reachable => "all tasks run\n".to_owned(),
+        (_, true) => "no problems: all tasks run or have succeeded\n".to_owned(),
+        (1, false) => "1 other task runs or has succeeded\n".to_owned(),
+        (count, false) => format!("{count} other tasks run or have succeeded\n"),
+    });
+    text
+}
+
+/// Returns a note if the job's latest update was rolled back, or else an empty string.
+pub(crate) fn taken_back(details: &JobDetails) -> String {
+    let update = details.update.as_ref().filter(|update| update.state.is(UpdateState::Back));
+    update.map(|update| paragraph(&format!("note: {}", printable(&update.text)))).unwrap_or_default()
+}
+
+/// Explains why a job has no tasks.
+pub(crate) fn why_no_tasks(details: &JobDetails) -> String {
+    let job = &details.job;
+    let name = full_name(&job.owner, &job.name, None);
+    match job.state.is(JobState::Stopped) {
+        true => {
+            format!("{name} has no tasks: it was stopped; `covey run FILE` with its file starts it again\n")
+        }
+        false if details.schedule.is_some() => {
+            let next = printable(job.reason.as_deref().unwrap_or_default());
+            format!("{name} has a schedule: {next}\n`covey job {name}` lists its runs\n")
+        }
+        false if !job.excluded.is_empty() => {
+            format!("{name} has no tasks, since no node fits:\n  {}\n", joined(&job.excluded, "\n  "))
+        }
+        false => format!("{name} has no tasks: its count is {}\n", job.count),
+    }
+}
+
+/// Explains the state of one task.
+pub(crate) fn why(task: &Why) -> String {
+    why_group(&[task])
+}
+
+fn runs_or_succeeded(task: &Why) -> bool {
+    task.state.is(State::Running) || task.state.is(State::Succeeded)
+}
+
+/// The reason for the state of a task, without its obstacles: they are listed below it.
+fn reason(task: &Why) -> &str {
+    let whole = task.reason.as_deref().unwrap_or_default();
+    let end = task.obstacles.iter().filter_map(|obstacle| whole.find(&obstacle.text)).min();
+    end.map_or(whole, |end| whole[..end].trim_end_matches([':', ';', ' ']))
+}
+
+fn state(task: &Why) -> String {
+    match reason(task) {
+        "" => text(&task.state),
+        reason => format!("{}: {}", text(&task.state), printable(reason)),
+    }
+}
+
+/// Formats one line for each group of consecutive tasks with the same state and reason.
+fn states(tasks: &[&Why]) -> String {
+    let line = |same: &[&Why]| {
+        let name = full_name(&same[0].owner, &same[0].job, Some(same[0].index));
+        let state = state(same[0]);
+        match same.len() - 1 {
+            0 => format!("{name} is {state}\n"),
+            more => format!("{name} and {more} more are {state}\n"),
+        }
+    };
+    tasks.chunk_by(|one, other| state(one) == state(other)).map(line).collect()
+}
+
+/// Describes tasks that have the same obstacles and fixes.
+fn why_group(tasks: &[&Why]) -> String {
+    let Some(why) = tasks.first() else { return String::new() };
+    let obstacles = &why.obstacles;
+    let fixes = &why.fixes;
+    let mut text = states(tasks);
+    if obstacles.is_empty() && runs_or_succeeded(why) && reason(why).is_empty() {
+        text.push_str("  no problems\n");
+    } else if obstacles.is_empty() && reason(why).is_empty() {
+        text.push_str("  the reason is not known yet; try again in a moment\n");
+    }
+    for obstacle in obstacles {
+        text += &format!("  {}{}\n", printable(&obstacle.text), nodes(&obstacle.nodes, &obstacle.text));
+    }
+    if !fixes.is_empty() {
+        text.push_str("possible fixes, cheapest first:\n");
+    }
+    for fix in fixes {
+        if !fix.command.is_empty() {
+            text.push_str(&format!("  {}\n    ", printable(&fix.command)));
+        }
+        text.push_str(&format!("  {}\n", printable(&fix.text)));
+    }
+    if why.timed_out {
+        text.push_str("the search for fixes ran out of time; `covey why --fit` shows what fits\n");
+    }
+    text
+}
+
+/// Lists the nodes that have an obstacle. Returns an empty string if the obstacle's text, `said`, already
+/// names them.
+fn nodes(nodes: &[String], said: &str) -> String {
+    let names_it = |name: &String| said.split([' ', ':', ',']).any(|word| word == name);
+    if nodes.iter().all(names_it) { String::new() } else { format!(" (on {})", joined(nodes, ", ")) }
+}

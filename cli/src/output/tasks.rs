@@ -1,0 +1,4 @@
+//! Output of the commands for single tasks.
+
+pub(crate) mod copy;
+pub(crate) mod task;

@@ -1,0 +1,135 @@
+//! Tasks (`covey tasks`, `covey task`).
+
+use std::{borrow::Cow, time::SystemTime};
+
+use api::documents::{List, task::Task};
+use model::{
+    resources::{CPU, MEMORY},
+    task::State,
+};
+
+use crate::output::{
+    full_name, hidden_note,
+    jobs::job::version,
+    notes, optional, pairs, printable,
+    table::{RowStyle, Table},
+    text,
+    units::{Format, age, amount, bytes, cpu, describe_exit},
+};
+
+/// Formats the task list. Unless `all` is set, ended tasks are hidden and counted in a note.
+pub(crate) fn tasks(list: &List<Task>, all: bool, wide: bool, now: SystemTime) -> String {
+    let ended = |task: &&Task| !all && (task.state.is(State::Succeeded) || task.state.is(State::Failed));
+    let (hidden, shown): (Vec<&Task>, Vec<&Task>) = list.items.iter().partition(ended);
+    let failed = hidden.iter().filter(|task| task.state.is(State::Failed)).count();
+    let none = if hidden.is_empty() { "no tasks" } else { "no tasks run" };
+    task_table(shown, wide, now, none)
+        + &hidden_note("task", hidden.len(), failed, "`covey tasks --all` lists them")
+        + &notes(&list.coverage)
+}
+
+/// Renders a table of tasks, or the text `none` if there are no tasks.
+pub(crate) fn task_table<'a>(
+    tasks: impl IntoIterator<Item = &'a Task>,
+    wide: bool,
+    now: SystemTime,
+    none: &str,
+) -> String {
+    let tasks: Vec<_> = tasks.into_iter().map(without_stale_values).collect();
+    Table::fitting(tasks.iter().map(Cow::as_ref), wide)
+        .style(|task| match (RowStyle::of_task(&task.state), task.healthy) {
+            _ if task.stopped => RowStyle::Done,
+            (RowStyle::Plain, Some(false)) => RowStyle::Error,
+            (look, _) => look,
+        })
+        .column("TASK", name)
+        .column("STATE", |task| state(task) + if task.healthy == Some(false) { ", unhealthy" } else { "" })
+        .column("NODE", |task| optional(task.node.as_ref()))
+        .column("PORTS", |task| text(pairs(&task.ports, ",")))
+        .column_if(wide, ">CPU", |task| usage_of_limit(task, CPU, cpu))
+        .column_if(wide, ">MEMORY", |task| usage_of_limit(task, MEMORY, bytes))
+        .column(">RESTARTS", |task| text(task.restarts))
+        .column(">VERSION", |task| version(task.version))
+        .column("SINCE", |task| since(task, now))
+        .column("REASON", |task| reason(task).unwrap_or_default())
+        .render(none)
+}
+
+/// All details of one task.
+pub(crate) fn task(task: &Task, now: SystemTime) -> String {
+    let task = &without_stale_values(task);
+    let age = task.since.as_ref().map(|_| format!(", {}", since(task, now))).unwrap_or_default();
+    let mut rows = vec![
+        ("state", state(task) + &age),
+        ("health", optional(task.healthy.map(|healthy| if healthy { "healthy" } else { "unhealthy" }))),
+        ("node", optional(task.node.as_ref())),
+        ("pid", optional(task.pid)),
+        ("ports", text(pairs(&task.ports, ","))),
+        ("address", optional(task.address.as_ref())),
+        ("image", text(&task.image)),
+        ("version", version(task.version)),
+        ("generation", optional(task.generation)),
+        ("restarts", task.restarts.to_string()),
+        ("cpu", usage_of_limit(task, CPU, cpu)),
+        ("memory", usage_of_limit(task, MEMORY, bytes)),
+    ];
+    rows.extend(task.alloc.as_ref().map(|set| ("alloc", format!("{}/{}", text(set), task.index))));
+    if task.oom_kills > 0 {
+        let text = format!("{} of its processes were killed at the memory limit", task.oom_kills);
+        rows.push(("oom kills", text));
+    }
+    rows.extend(task.reason.as_ref().map(|why| ("reason", printable(why).into_owned())));
+    rows.extend(describe_exit(task.exit.as_ref()).map(|how| ("last exit", how)));
+    let mut text = format!("{}\n", name(task));
+    for (name, value) in rows.iter().filter(|(_, value)| value != "-") {
+        text.push_str(&format!("  {name:<10}  {value}\n"));
+    }
+    text
+}
+
+/// Clears the stale values of a task that is lost or on no node. They come from its copy's last report, and
+/// do not describe its current state.
+fn without_stale_values(task: &Task) -> Cow<'_, Task> {
+    let is_silent = task.state.is(State::Lost) || task.state.is(State::Unknown);
+    if !is_silent && !task.state.is(State::Pending) {
+        return Cow::Borrowed(task);
+    }
+    let mut task = task.clone();
+    (task.usage, task.healthy, task.pid) = Default::default();
+    if is_silent {
+        task.since = None;
+    }
+    if task.state.is(State::Lost) {
+        (task.ports, task.address) = Default::default();
+    }
+    Cow::Owned(task)
+}
+
+fn state(task: &Task) -> String {
+    if task.stopped { "stopped".to_owned() } else { text(&task.state) }
+}
+
+fn name(task: &Task) -> String {
+    full_name(&task.owner, &task.job, Some(task.index))
+}
+
+/// The age of the task's state.
+fn since(task: &Task, now: SystemTime) -> String {
+    age(task.since.as_deref().unwrap_or_default(), now)
+}
+
+/// The reason for a task's state, or how its previous run ended.
+fn reason(task: &Task) -> Option<String> {
+    let exit = describe_exit(task.exit.as_ref());
+    match &task.reason {
+        Some(reason) if !reason.is_empty() => Some(printable(reason).into_owned()),
+        // The exit belongs to the previous run, and does not explain the current state.
+        _ if task.state.is(State::Running) => exit.map(|how| format!("previous run: {how}")),
+        _ => exit,
+    }
+}
+
+/// `USED / LIMIT` of a resource.
+fn usage_of_limit(task: &Task, resource: &str, unit: Format) -> String {
+    format!("{} / {}", amount(&task.usage, resource, unit), amount(&task.limit, resource, unit))
+}

@@ -1,0 +1,5 @@
+//! Parsers for the values in arguments and configuration files.
+
+pub(crate) mod address;
+pub(crate) mod names;
+pub(crate) mod times;

@@ -1,0 +1,130 @@
+//! Unpacks layers: a tar archive becomes a directory that overlayfs uses as a lower layer. Begin with [`unpack`].
+//!
+//! Layers are untrusted. Paths are never passed to the kernel as a whole: each parent directory is opened below the
+//! layer's own directory without following links (`tree`). A dedicated tar reader (`archive`) ensures that no length
+//! in a header makes this process allocate or write more than the [`Limits`].
+
+mod apply;
+mod archive;
+mod fault;
+mod path;
+mod stream;
+mod tree;
+
+use std::{
+    fs::File,
+    path::{Path, PathBuf},
+};
+
+use self::apply::Applier;
+use crate::digest::Digest;
+
+pub use self::fault::{Error, Fault};
+
+pub(crate) use self::archive::{Archive, Kind};
+pub(crate) use self::stream::{Decompressed, is_compressed};
+
+/// Limits of an image. The defaults are far above real images, and far below what harms a machine.
+#[derive(Debug, Clone)]
+pub struct Limits {
+    /// Size of the decompressed archives of all layers, with headers and padding.
+    pub bytes: u64,
+    /// Number of entries of all layers, with whiteouts.
+    pub entries: u64,
+    /// Length of a path in bytes.
+    pub path: usize,
+    /// Size of all extended attributes of one entry in bytes, with their names.
+    pub xattrs: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self { bytes: 32 << 30, entries: 2_000_000, path: 4095, xattrs: 256 << 10 }
+    }
+}
+
+/// How much of the limits a layer has used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LayerSize {
+    /// The size of the decompressed archive.
+    pub bytes: u64,
+    pub entries: u64,
+}
+
+/// The expected digests and size of a layer.
+#[derive(Debug, Clone)]
+pub struct ExpectedLayer {
+    /// Digest and size of the blob in its distributed form, compressed or not.
+    pub blob: Digest,
+    pub size: u64,
+    /// Digest of the uncompressed archive.
+    pub diff_id: Digest,
+}
+
+/// Unpacks the layer in `blob` into the new directory `target`.
+///
+/// `below` lists the unpacked lower layers, topmost first. A directory without its own entry inherits its
+/// attributes from them. `limits` is what remains of the image's limits after the lower layers. `progress` is
+/// called with the number of bytes read from `blob` since the last call.
+///
+/// On error, the caller must delete `target`.
+pub fn unpack(
+    blob: File,
+    source: &ExpectedLayer,
+    target: &Path,
+    below: &[PathBuf],
+    limits: &Limits,
+    progress: &mut dyn FnMut(u64),
+) -> Result<LayerSize, Error> {
+    let layer = source.blob;
+    let whole = |fault| Error { layer, entry: None, fault };
+    let stream =
+        Decompressed::new(blob, limits.bytes, progress).map_err(|error| whole(Fault::read(error, limits)))?;
+    let mut archive = Archive::new(stream.unpacked_to(target), limits);
+    let mut applier = Applier::new(target, below, limits).map_err(whole)?;
+    while let Some(entry) =
+        archive.next_entry().map_err(|(fault, name)| Error { layer, entry: name.map(Into::into), fault })?
+    {
+        let applied = applier.apply(&entry, &mut archive);
+        applied.map_err(|fault| Error { layer, entry: Some(fault::shown(&entry.path).into()), fault })?;
+    }
+    applier.finish().map_err(whole)?;
+    let (found, bytes) = archive.reader.finish().map_err(|error| whole(Fault::read(error, limits)))?;
+    compare(source, &found)?;
+    Ok(LayerSize { bytes, entries: archive.entries })
+}
+
+/// Verify the layer in `blob` without unpacking it.
+pub(crate) fn verify(
+    blob: File,
+    source: &ExpectedLayer,
+    limits: &Limits,
+    progress: &mut dyn FnMut(u64),
+) -> Result<(), Error> {
+    let whole = |error| Error { layer: source.blob, entry: None, fault: Fault::read(error, limits) };
+    let stream = Decompressed::new(blob, limits.bytes, progress).map_err(whole)?;
+    compare(source, &stream.finish().map_err(whole)?.0)
+}
+
+fn compare(source: &ExpectedLayer, found: &ExpectedLayer) -> Result<(), Error> {
+    let fault = if (found.blob, found.size) != (source.blob, source.size) {
+        Fault::Blob { size: source.size, found: found.blob, found_size: found.size }
+    } else if found.diff_id != source.diff_id {
+        Fault::DiffId { expected: source.diff_id, found: found.diff_id }
+    } else {
+        return Ok(());
+    };
+    Err(Error { layer: source.blob, entry: None, fault })
+}
+
+/// Read all entries of a layer and discard them. For the fuzzer.
+#[doc(hidden)]
+pub fn read_all_entries(bytes: &[u8], limits: &Limits) -> Result<u64, Fault> {
+    let mut archive = Archive::new(bytes, limits);
+    let mut entries = 0;
+    while let Some(entry) = archive.next_entry().map_err(|(fault, _)| fault)? {
+        path::components(&entry.path, limits)?;
+        entries += 1;
+    }
+    Ok(entries)
+}

@@ -1,0 +1,199 @@
+//! Loads images from files: an OCI image layout (a directory, or a tar archive of one, perhaps compressed) or an
+//! archive of `docker save`. Begin with [`load`].
+
+mod docker;
+mod error;
+mod files;
+mod oci;
+pub mod pack;
+mod upload;
+
+use std::{io::Read, path::Path};
+
+use self::files::Files;
+use crate::{
+    content::{ExistingLayer, Lease, Store},
+    digest::Digest,
+    documents::{Descriptor, ImageConfig, MAX_LAYERS, Manifest, is_config, is_layer},
+    manifest::Variants,
+    os::now_ms,
+    platform::{self, Platform},
+    reference::Reference,
+};
+
+pub use self::error::Error;
+pub use self::pack::pack;
+pub use self::upload::Upload;
+
+/// A stored and unpacked image with a name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LoadedImage {
+    pub reference: Reference,
+    /// The digest of the manifest.
+    pub digest: Digest,
+    /// Bytes of manifest, config and layers in their distributed form.
+    pub size: u64,
+}
+
+/// An image in the file, before it is stored.
+struct Found {
+    names: Vec<Reference>,
+    /// The digest of the manifest.
+    digest: Digest,
+    manifest_bytes: Vec<u8>,
+    config_bytes: Vec<u8>,
+    manifest: Manifest,
+    /// The file of each layer, in the order of the manifest.
+    layer_files: Vec<String>,
+    /// The index, if the file has variants for other architectures. The variants themselves are in `others`,
+    /// and are stored for other nodes without being unpacked.
+    variants: Option<Variants>,
+    others: Vec<Found>,
+}
+
+impl Found {
+    /// Creates an image without names or variants.
+    fn new(
+        manifest: Manifest,
+        manifest_bytes: Vec<u8>,
+        config_bytes: Vec<u8>,
+        layer_files: Vec<String>,
+    ) -> Self {
+        let digest = Digest::of(&manifest_bytes);
+        let names = Vec::new();
+        let variants = None;
+        let others = Vec::new();
+        Found { names, digest, manifest_bytes, config_bytes, manifest, layer_files, variants, others }
+    }
+
+    /// Returns the total number of bytes for progress reporting. Everything is copied, and then this
+    /// machine's layers are unpacked.
+    fn work(&self) -> u64 {
+        let documents = |image: &Found| (image.manifest_bytes.len() + image.config_bytes.len()) as u64;
+        let copied =
+            self.others.iter().chain([self]).map(|it| it.layer_bytes().saturating_add(documents(it)));
+        copied.fold(self.layer_bytes(), u64::saturating_add)
+    }
+
+    fn layer_bytes(&self) -> u64 {
+        self.manifest.layers.iter().map(|layer| layer.size).fold(0, u64::saturating_add)
+    }
+}
+
+/// Store, unpack and name the images in `path`. `name` replaces the name in the file, and is required if there is
+/// none. `progress` is called with the bytes done and the total.
+///
+/// After an error nothing of the failed image is left. Images before it in the file stay.
+pub fn load(
+    store: &Store,
+    path: &Path,
+    name: Option<&Reference>,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<Vec<LoadedImage>, Error> {
+    let files = Files::open(store, path)?;
+    let images = if files.find("index.json")?.is_some() {
+        oci::images(&files, name)?
+    } else if files.is_archive() && files.find("manifest.json")?.is_some() {
+        docker::images(&files, name)?
+    } else {
+        return Err(Error::NotAnImage { path: path.to_owned() });
+    };
+    if images.is_empty() {
+        return Err(Error::Empty { path: path.to_owned() });
+    }
+    let total = images.iter().map(Found::work).fold(0, u64::saturating_add);
+    let mut done = 0u64;
+    progress(0, total);
+    let mut advance = |bytes: u64| {
+        done = done.saturating_add(bytes).min(total);
+        progress(done, total);
+    };
+    let mut loaded = Vec::new();
+    for image in &images {
+        let mut lease = store.lease();
+        if let Err(error) = store_image(store, &mut lease, &files, image, &mut advance) {
+            // Garbage collection removes anything left over, and the load error matters more.
+            let _ = lease.abandon(store);
+            return Err(error);
+        }
+        let size =
+            image.manifest.blobs().map(|blob| blob.size).sum::<u64>() + image.manifest_bytes.len() as u64;
+        for reference in &image.names {
+            store.set_loaded_name_at(reference, &image.digest, image.variants.clone(), now_ms())?;
+            loaded.push(LoadedImage { reference: reference.tagged(), digest: image.digest, size });
+        }
+    }
+    Ok(loaded)
+}
+
+fn store_image(
+    store: &Store,
+    lease: &mut Lease,
+    files: &Files,
+    image: &Found,
+    progress: &mut dyn FnMut(u64),
+) -> Result<(), Error> {
+    for variant in image.others.iter().chain([image]) {
+        for (layer, name) in variant.manifest.layers.iter().zip(&variant.layer_files) {
+            let (file, size) = files.open_file(name, &format!("the manifest {}", variant.digest))?;
+            if size != layer.size {
+                let path = files.path.clone();
+                let file = name.clone();
+                return Err(Error::Size { path, file, announced: layer.size, found: size });
+            }
+            store.insert_blob(lease, "layer", &layer.digest, layer.size, &mut file.take(size), progress)?;
+        }
+        let documents = [
+            ("image config", variant.manifest.config.digest, &variant.config_bytes),
+            ("manifest", variant.digest, &variant.manifest_bytes),
+        ];
+        for (what, digest, bytes) in documents {
+            store.insert_blob(lease, what, &digest, bytes.len() as u64, &mut bytes.as_slice(), progress)?;
+        }
+    }
+    store.unpack(lease, &image.digest, ExistingLayer::Compare, progress)?;
+    Ok(())
+}
+
+/// Check a manifest and its config before layers are read.
+fn check(
+    files: &Files,
+    digest: &Digest,
+    manifest: &Manifest,
+    config: &ImageConfig,
+    architecture: &str,
+) -> Result<(), Error> {
+    let path = || files.path.clone();
+    let media_type = |what, descriptor: &Descriptor| Error::MediaType {
+        path: path(),
+        what,
+        digest: descriptor.digest,
+        media_type: descriptor.media_type.clone(),
+    };
+    if !is_config(&manifest.config.media_type) {
+        return Err(media_type("the image config", &manifest.config));
+    }
+    if let Some(layer) = manifest.layers.iter().find(|layer| !is_layer(&layer.media_type)) {
+        return Err(media_type("the layer", layer));
+    }
+    let layers = manifest.layers.len();
+    let diff_ids = config.rootfs.diff_ids.len();
+    if layers > MAX_LAYERS {
+        return Err(Error::ManyLayers { path: path(), manifest: *digest, layers, limit: MAX_LAYERS });
+    }
+    if layers != diff_ids {
+        return Err(Error::LayerCount { path: path(), manifest: *digest, layers, diff_ids });
+    }
+    let platform =
+        Platform { architecture: config.architecture.clone(), os: config.os.clone(), variant: None };
+    if platform::match_score(&platform, architecture).is_none() {
+        return Err(no_platform(files, format!("the image {digest}"), &[platform]));
+    }
+    Ok(())
+}
+
+fn no_platform(files: &Files, image: String, available: &[Platform]) -> Error {
+    let wanted = platform::this_machine();
+    let available = platform::describe_all(available.iter());
+    Error::NoPlatform { path: files.path.clone(), image, wanted, available }
+}

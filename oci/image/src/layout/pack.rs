@@ -1,0 +1,153 @@
+//! Writes an archive of an image that has only one file or directory.
+
+use std::{
+    fs::{self, File, Metadata},
+    io::{self, BufWriter, Read as _, Seek as _, SeekFrom, Write},
+    os::unix::fs::{FileExt as _, MetadataExt as _},
+    path::{Path, PathBuf},
+};
+
+use serde_json::json;
+use tar::{Builder, EntryType, Header};
+
+use super::files::blob_name;
+use crate::{
+    digest::{Digest, Hasher},
+    documents::{CONFIG, LAYER_TAR, MANIFEST},
+    processor::ARCHITECTURE,
+};
+
+const MAX_BYTES: u64 = 1 << 30;
+const MAX_FILES: usize = 100_000;
+const HEADER_BYTES: u64 = 512;
+
+/// A source path, its path in the image, and its metadata.
+type Entry = (PathBuf, PathBuf, Metadata);
+
+/// Writes an image that contains `source` at the path `target` into the empty file `archive`, and returns the
+/// image's digest. The digest is stable as long as the files and their modification times are.
+///
+/// In the image, all files are world-readable, and world-executable if their owner can execute them. Symbolic
+/// links below `source` are preserved.
+///
+/// # Errors
+/// Fails if a file cannot be read or written, if the source is too large, or if a source file is not
+/// world-readable.
+pub fn pack(source: &Path, target: &str, mut archive: &File) -> io::Result<Digest> {
+    let entries = list(source, target)?;
+    // Write the layer first, and fill in its header once its digest is known.
+    archive.seek(SeekFrom::Start(HEADER_BYTES))?;
+    let mut layer = Builder::new(Hashed(BufWriter::new(archive), Hasher::default()));
+    for entry in &entries {
+        append(&mut layer, entry).map_err(with_path_context(&entry.0))?;
+    }
+    let Hashed(mut written, hasher) = layer.into_inner()?;
+    written.flush()?;
+    let (digest, size) = hasher.finish();
+    let mut first = header(EntryType::Regular, size);
+    first.set_path(blob_name(&digest))?;
+    first.set_cksum();
+    archive.write_all_at(first.as_bytes(), 0)?;
+
+    let config = json!({
+        "architecture": ARCHITECTURE, "os": "linux", "rootfs": {"type": "layers", "diff_ids": [digest]},
+    });
+    let config = config.to_string();
+    let describe = |kind, text: &str| json!({"mediaType": kind, "digest": Digest::of(text.as_bytes()), "size": text.len()});
+    let manifest = json!({
+        "schemaVersion": 2, "mediaType": MANIFEST, "config": describe(CONFIG, &config),
+        "layers": [{"mediaType": LAYER_TAR, "digest": digest, "size": size}],
+    });
+    let manifest = manifest.to_string();
+    let index = json!({"schemaVersion": 2, "manifests": [describe(MANIFEST, &manifest)]}).to_string();
+    let mut rest = Builder::new(archive);
+    let blobs = [&config, &manifest].map(|text| (blob_name(&Digest::of(text.as_bytes())), text));
+    for (name, text) in blobs.into_iter().chain([("index.json".into(), &index)]) {
+        rest.append_data(&mut header(EntryType::Regular, text.len() as u64), name, text.as_bytes())?;
+    }
+    rest.finish()?;
+    Ok(Digest::of(manifest.as_bytes()))
+}
+
+/// Lists the files to pack in a deterministic order, skipping sockets, pipes and devices.
+fn list(source: &Path, target: &str) -> io::Result<Vec<Entry>> {
+    let top = fs::metadata(source).map_err(with_path_context(source))?;
+    if !top.is_dir() && !top.is_file() {
+        return Err(with_path_context(source)(io::Error::other("it is neither a file nor a directory")));
+    }
+    let mut all = vec![(source.to_owned(), PathBuf::from(target.trim_start_matches('/')), top)];
+    let mut done = 0;
+    let mut bytes = 0;
+    while let Some((path, name, meta)) = all.get(done).cloned() {
+        done += 1;
+        if meta.mode() & 0o004 == 0 {
+            let why = "only its owner or group may read it, and all users of the cell can read an image";
+            return Err(with_path_context(&path)(io::Error::other(why)));
+        }
+        bytes += if meta.is_file() { meta.len() } else { 0 };
+        if meta.is_dir() {
+            let inside = fs::read_dir(&path).and_then(|inside| inside.take(MAX_FILES).collect());
+            let mut inside: Vec<fs::DirEntry> = inside.map_err(with_path_context(&path))?;
+            inside.sort_by_key(fs::DirEntry::file_name);
+            for entry in inside {
+                let meta = entry.metadata().map_err(with_path_context(&entry.path()))?;
+                if meta.is_dir() || meta.is_file() || meta.is_symlink() {
+                    all.push((entry.path(), name.join(entry.file_name()), meta));
+                }
+            }
+        }
+        if bytes > MAX_BYTES || all.len() > MAX_FILES {
+            let why = format!("it has more than {} GiB or {MAX_FILES} files", MAX_BYTES >> 30);
+            return Err(io::Error::other(why));
+        }
+    }
+    Ok(all)
+}
+
+fn append(layer: &mut Builder<impl Write>, (path, name, meta): &Entry) -> io::Result<()> {
+    let mut header = match meta {
+        _ if meta.is_dir() => header(EntryType::Directory, 0),
+        _ if meta.is_symlink() => header(EntryType::Symlink, 0),
+        _ => header(EntryType::Regular, meta.len()),
+    };
+    if meta.is_dir() || meta.mode() & 0o100 != 0 {
+        header.set_mode(0o755);
+    }
+    if meta.is_symlink() {
+        layer.append_link(&mut header, name, fs::read_link(path)?)
+    } else if meta.is_dir() {
+        layer.append_data(&mut header, name, io::empty())
+    } else {
+        // Keep the modification time, which web servers use to tell browsers whether a file has changed.
+        header.set_mtime(meta.mtime().try_into().unwrap_or(0));
+        layer.append_data(&mut header, name, File::open(path)?.take(meta.len()))
+    }
+}
+
+fn header(kind: EntryType, size: u64) -> Header {
+    let mut header = Header::new_gnu();
+    header.set_entry_type(kind);
+    header.set_size(size);
+    header.set_mode(0o644);
+    header.set_uid(0);
+    header.set_gid(0);
+    header
+}
+
+fn with_path_context(path: &Path) -> impl FnOnce(io::Error) -> io::Error + '_ {
+    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+/// Hashes what it writes.
+struct Hashed<W>(W, Hasher);
+
+impl<W: Write> Write for Hashed<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write_all(bytes)?;
+        self.1.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}

@@ -1,0 +1,118 @@
+//! IP forwarding. covey enables it per link, on the links to its containers and on the *uplinks* where their
+//! packets arrive. A rule drops anything else that the uplinks would forward.
+//!
+//! covey never writes the machine-wide `ip_forward` setting. If it is set, someone else, such as Docker or
+//! the operator, wants forwarding, so covey does not drop or disable anything.
+
+use std::{collections::BTreeSet, fs, path::Path};
+
+use crate::{
+    error::Error,
+    nftables::{
+        elements::{Change, Data, Key, Set, key},
+        table::Table,
+    },
+};
+
+const LINKS: &str = "/proc/sys/net/ipv4/conf";
+
+/// Updates the set of uplinks in `change`. Returns the links to [`enable`] after the change is applied, so
+/// that no link forwards without the rule. `own` is the name prefix of this agent's links.
+pub(crate) fn plan(table: &mut Table, own: &str, change: &mut Change) -> Result<Vec<String>, Error> {
+    let names = if is_set_by_others() { Vec::new() } else { links()? };
+    let (mut containers, mut uplinks): (Vec<_>, Vec<_>) =
+        names.into_iter().partition(|name| is_to_container(name));
+    containers.retain(|name| name.starts_with(own));
+    let disabled: BTreeSet<Key> =
+        uplinks.iter().filter(|name| !sysctl_equals(&setting(name), "1")).map(|name| element(name)).collect();
+    // A link that forwards, and is in no agent's set, was enabled by somebody else.
+    let shared = uplinks_of_other_agents(table)?;
+    uplinks.retain(|name| {
+        let key = element(name);
+        disabled.contains(&key) || shared.contains(&key) || table.elements().contains(Set::Uplinks, &key)
+    });
+    let wanted = uplinks.iter().map(|name| (element(name), Data::default())).collect();
+    change.replace(table.elements(), Set::Uplinks, &[], &wanted);
+    Ok([uplinks, containers].concat())
+}
+
+/// Forward packets that arrive on this link.
+pub(crate) fn enable(link: &str) -> Result<(), Error> {
+    set_forwarding(link, "1")
+}
+
+/// Disables forwarding on the uplinks, unless others need it. Call this before removing the rules.
+pub(crate) fn disable(table: &mut Table) -> Result<(), Error> {
+    if !has_uplinks(table) || is_set_by_others() {
+        return Ok(());
+    }
+    let shared = uplinks_of_other_agents(table)?;
+    let is_own = |key: Key| table.elements().contains(Set::Uplinks, &key) && !shared.contains(&key);
+    links()?.iter().filter(|name| is_own(element(name))).try_for_each(|name| set_forwarding(name, "0"))
+}
+
+/// Whether this agent, or the one before it, has enabled forwarding on an uplink.
+pub(crate) fn has_uplinks(table: &Table) -> bool {
+    table.elements().of(Set::Uplinks, &[]).next().is_some()
+}
+
+/// Configures the node's end of a new link to a container.
+pub(crate) fn configure(link: &str) -> Result<(), Error> {
+    // The rules see only IPv4. With IPv6 a container could reach the node's services, and announce itself as its router.
+    let ipv6 = format!("net/ipv6/conf/{link}/disable_ipv6");
+    if Path::new("/proc/sys").join(&ipv6).exists() {
+        set(&ipv6, "1")?;
+    }
+    // Packets from the node's 127.0.0.1 to a published port leave by this link. The chain `guard` drops those in the other
+    // direction.
+    set(&format!("net/ipv4/conf/{link}/route_localnet"), "1")?;
+    enable(link)
+}
+
+fn is_set_by_others() -> bool {
+    sysctl_equals("net/ipv4/ip_forward", "1")
+}
+
+fn uplinks_of_other_agents(table: &mut Table) -> Result<BTreeSet<Key>, Error> {
+    let found =
+        table.neighbours(Set::Uplinks).map_err(Error::step("read the packet rules of other agents"))?;
+    Ok(found.all().map(|(_, key, _)| key).collect())
+}
+
+fn links() -> Result<Vec<String>, Error> {
+    let entries = fs::read_dir(LINKS).map_err(Error::step(format!("list {LINKS}")))?;
+    let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+    Ok(names.filter(|name| !["all", "default", "lo"].contains(&name.as_str())).collect())
+}
+
+/// Whether the link connects to a container of any agent on this machine.
+fn is_to_container(link: &str) -> bool {
+    link.len() == 15 && link.starts_with("cv") && link.get(10..11) == Some("x")
+}
+
+fn element(link: &str) -> Key {
+    key([link.as_bytes()])
+}
+
+fn setting(link: &str) -> String {
+    format!("net/ipv4/conf/{link}/forwarding")
+}
+
+/// Sets forwarding on a link. A link that has disappeared in the meantime is ignored.
+fn set_forwarding(link: &str, value: &str) -> Result<(), Error> {
+    set(&setting(link), value)
+        .or_else(|error| if Path::new(LINKS).join(link).exists() { Err(error) } else { Ok(()) })
+}
+
+/// Write a sysctl of the host, unless it has the value already.
+pub(crate) fn set(setting: &str, value: &str) -> Result<(), Error> {
+    if sysctl_equals(setting, value) {
+        return Ok(());
+    }
+    let path = format!("/proc/sys/{setting}");
+    fs::write(&path, value).map_err(Error::step(format!("set {path} to {value}")))
+}
+
+fn sysctl_equals(setting: &str, value: &str) -> bool {
+    fs::read_to_string(format!("/proc/sys/{setting}")).is_ok_and(|now| now.trim() == value)
+}

@@ -1,0 +1,7 @@
+//! The node's nftables table, which covey programs directly over netlink.
+
+pub(crate) mod elements;
+pub(crate) mod expressions;
+pub(crate) mod monitor;
+pub(crate) mod rules;
+pub(crate) mod table;

@@ -1,0 +1,307 @@
+//! A job, as its document describes it.
+
+pub mod backup;
+pub mod constraint;
+pub mod container;
+pub mod cron;
+pub mod document;
+pub mod domain;
+pub mod eligibility;
+pub mod expand;
+mod field;
+pub mod files;
+mod health;
+pub mod keys;
+pub mod monitoring;
+pub mod name;
+pub mod quantity;
+pub mod selector;
+pub mod signal;
+pub mod stack;
+pub mod timing;
+pub mod update;
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    string::String,
+    sync::Arc,
+    vec::Vec,
+};
+use core::str::FromStr;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use strum::{Display, IntoStaticStr};
+
+use self::{
+    container::Container,
+    update::{DEFAULT_MAX_UNAVAILABLE, Share, UpdatePolicy},
+};
+use crate::{ids::BadId, resources::Resources};
+
+pub use self::field::{DocumentError, PathSegment};
+pub use self::health::{Check, Health, Probe};
+
+/// The default for `retries`: how many times a failed batch task is restarted.
+pub(crate) const DEFAULT_BATCH_RETRIES: u32 = 3;
+/// The default for `settle`: how many milliseconds a service task without health checks must run to count as
+/// settled.
+pub(crate) const DEFAULT_SETTLE_MS: u64 = 3_000;
+
+/// The default for `update.watch`: how many milliseconds a task of a new version must stay ready before the
+/// update continues.
+pub(crate) const DEFAULT_WATCH_MS: u64 = 10_000;
+
+/// Priority bands as in Borg, lowest first. The two highest are called *prod*.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[derive(Default, Display, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
+pub enum Band {
+    Free,
+    #[default]
+    Batch,
+    Production,
+    Monitoring,
+}
+
+impl Band {
+    /// All bands, from lowest to highest priority.
+    pub const ALL: [Band; 4] = [Band::Free, Band::Batch, Band::Production, Band::Monitoring];
+
+    /// Whether this is the production or monitoring band.
+    pub fn is_prod(self) -> bool {
+        self >= Band::Production
+    }
+
+    /// The lowest priority of the band. A band has 100 priorities.
+    pub fn min_priority(self) -> u32 {
+        self as u32 * 100
+    }
+
+    /// Returns the default priority, which is in the middle of the band.
+    pub fn default_priority(self) -> u32 {
+        self.min_priority() + 50
+    }
+
+    /// Returns the band's name as written in job files.
+    pub fn as_str(self) -> &'static str {
+        self.into()
+    }
+}
+
+impl FromStr for Band {
+    type Err = BadId;
+    fn from_str(s: &str) -> Result<Self, BadId> {
+        let unknown = || BadId::new(s, "a band: free, batch, production or monitoring");
+        Band::ALL.into_iter().find(|b| b.as_str() == s).ok_or_else(unknown)
+    }
+}
+
+/// The kind of a job, which determines the life cycle of its tasks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[derive(Default, Display)]
+#[strum(serialize_all = "snake_case")]
+pub enum Kind {
+    /// Tasks run until they are stopped.
+    #[default]
+    Service,
+    /// Each task runs until it succeeds once.
+    Batch,
+    /// Each task is an alloc: it has no process, and holds resources for tasks of other jobs.
+    Alloc,
+    /// A service with one task on each suitable node. Nodes treat its tasks like ordinary service tasks.
+    System,
+}
+
+impl Kind {
+    /// Whether this is a service or a system job.
+    pub fn is_service(self) -> bool {
+        matches!(self, Kind::Service | Kind::System)
+    }
+}
+
+/// The operator of a `require` or `prefer`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Op {
+    Eq,
+    Ne,
+    In,
+    Lt,
+    Le,
+    Gt,
+    Ge,
+}
+
+/// `label OP value`, for instance `arch=x86_64`, `disk in (ssd,nvme)`, `kernel>=5.19`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Constraint {
+    pub label: String,
+    pub op: Op,
+    /// One value, or several for `in`.
+    pub values: Vec<String>,
+}
+
+/// What one index runs: the `[task]` table with its `[[override]]` applied.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Template {
+    pub image: String,
+    /// The command, or `None` to use the image's. `${VAR}` references are not expanded yet.
+    pub command: Option<Vec<String>>,
+    pub env: BTreeMap<String, String>,
+    pub limit: Resources,
+    pub ports: Vec<String>,
+    /// The numbers that clients use with the job's service address, by port name. Ports without a number are found by
+    /// their name (SRV).
+    pub service_ports: BTreeMap<String, u16>,
+    pub grace_ms: u64,
+    /// How long a service's task without health checks must run before it counts as settled.
+    pub settle_ms: u64,
+    /// Liveness check: the task is restarted when it fails.
+    pub health: Option<Health>,
+    /// Readiness check: while it fails, the task counts as not ready.
+    pub ready: Option<Health>,
+    /// Startup check: until it succeeds once, the other checks do not count.
+    pub startup: Option<Health>,
+    pub container: Container,
+    /// Whether the node may reserve less than the task's limit, based on measured usage. Setting this to
+    /// `false` needs a grant.
+    pub estimate: bool,
+    /// The contracts that the task provides, such as `orders/3`. `needs` lists the contracts that it requires
+    /// from other jobs.
+    pub provides: Vec<String>,
+    pub needs: Vec<String>,
+}
+
+/// A parsed job document. The document itself is what is stored and forwarded.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Job {
+    pub name: String,
+    pub kind: Kind,
+    pub band: Band,
+    pub priority: u32,
+    /// The number of tasks. For a system job, this is 0 in the document and the number of active nodes in a
+    /// `DesiredJob`.
+    pub count: u32,
+    /// For batch jobs, how many times a task is restarted after a failure before it counts as failed.
+    pub retries: u32,
+    pub timing: timing::Timing,
+    pub require: Vec<Constraint>,
+    /// Placement preferences with their weights, which add up to at most 1,000.
+    pub prefer: Vec<(Constraint, u32)>,
+    /// The node taints that the job tolerates. `*` tolerates all of them.
+    pub tolerate: Vec<String>,
+    /// For each label, the maximum number of tasks on nodes that share one value of that label.
+    pub max_per: BTreeMap<String, u32>,
+    /// The job's labels, which are used by selectors and do not affect tasks.
+    pub labels: BTreeMap<String, String>,
+    /// The labels to spread tasks across, starting with the label that has the fewest values. `node` stands
+    /// for the node itself. An empty list means `node`, plus `zone` and `rack` if the nodes have those
+    /// labels.
+    pub spread: Vec<String>,
+    pub task: Template,
+    /// How many tasks covey may take down at once, if the job overrides the default.
+    pub max_unavailable: Option<Share>,
+    pub update: UpdatePolicy,
+    /// The job's alert rules.
+    pub alerts: Vec<monitoring::Rule>,
+    /// Jobs of the same owner that this job waits for before it starts or is updated.
+    pub after: Vec<String>,
+    /// Complete templates of the indexes with an `[[override]]`. Indexes beyond the count apply when the job grows.
+    pub overrides: BTreeMap<u32, Arc<Template>>,
+    /// The name of an alloc set of the same owner: each task runs in the alloc with its index.
+    pub alloc: Option<String>,
+    /// Whether tasks may be moved to restore the job's spread.
+    pub rebalance: bool,
+    /// The lease duration, if the job is a strict singleton.
+    pub lease_ms: Option<u64>,
+    /// If set, a node stops the job's tasks when no placer has responded for this long.
+    pub stop_after_ms: Option<u64>,
+    pub backup: backup::BackupPolicy,
+    /// Additional lower-case names under which the tasks of its stack can reach the job.
+    pub aliases: Vec<String>,
+    /// The ports on every node that route to the job.
+    pub publish: Vec<stack::Published>,
+    /// The domain routes through which the internet reaches the job.
+    pub domain: Vec<domain::Route>,
+    /// Whether the job's ports accept clients from outside the cell. If unset,
+    /// [`ledger::JobRecord::is_closed`] decides.
+    pub public: Option<bool>,
+}
+
+/// No digest was recorded for an image of the job.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the image `{image}` has no digest; submit the job again to resolve it")]
+pub struct UnresolvedImage {
+    pub image: String,
+}
+
+impl Template {
+    /// Creates a template with the defaults of a job file.
+    fn new(image: String) -> Template {
+        Template {
+            image,
+            limit: Resources::new(100, 128 << 20),
+            grace_ms: 10_000,
+            settle_ms: DEFAULT_SETTLE_MS,
+            estimate: true,
+            ..Template::default()
+        }
+    }
+
+    /// Whether the template has any health check.
+    pub fn is_checked(&self) -> bool {
+        self.health.is_some() || self.ready.is_some() || self.startup.is_some()
+    }
+}
+
+impl Job {
+    /// Creates a service with one task and no image. Parsing starts from this value, so the ledger depends on
+    /// these defaults.
+    pub fn new(name: String, band: Band, limit: Resources) -> Job {
+        Job {
+            name,
+            band,
+            priority: band.default_priority(),
+            count: 1,
+            task: Template { limit, ..Template::new(String::new()) },
+            rebalance: true,
+            ..Job::default()
+        }
+    }
+
+    /// Returns how many of the job's tasks covey may take down at once, for any reason.
+    pub fn disruption_limit(&self) -> u32 {
+        self.max_unavailable.unwrap_or(DEFAULT_MAX_UNAVAILABLE).of(self.count)
+    }
+
+    /// The template of an index.
+    pub fn template(&self, index: u32) -> &Template {
+        self.overrides.get(&index).map_or(&self.task, |task| task)
+    }
+
+    /// Returns the template of each index with an override, followed by the default template.
+    pub fn templates(&self) -> impl Iterator<Item = &Template> {
+        self.overrides.values().map(|task| &**task).chain([&self.task])
+    }
+
+    /// Whether clients can use this port on the job's service address.
+    pub fn has_port(&self, number: u16) -> bool {
+        self.task.service_ports.values().any(|port| *port == number)
+    }
+
+    /// Whether the task of this index is latency-sensitive.
+    pub fn is_latency_sensitive(&self, index: u32) -> bool {
+        self.template(index).container.is_latency_sensitive(self.band)
+    }
+
+    /// The images of all indexes, including overrides beyond the count.
+    pub fn images(&self) -> BTreeSet<&str> {
+        let images = self
+            .templates()
+            .flat_map(|task| task.container.images().map(|(name, _)| name).chain([&*task.image]));
+        images.filter(|_| self.kind != Kind::Alloc).collect()
+    }
+}

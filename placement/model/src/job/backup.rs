@@ -1,0 +1,63 @@
+//! When and how the volumes of a job are backed up (docs/backups.md).
+
+use alloc::{
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::cron::Calendar;
+
+/// The keys of a job that a [`BackupPolicy`] is read from.
+pub(crate) const BACKUP_KEYS: [&str; 2] = ["backup", "before_backup"];
+/// The default for `keep`.
+pub const DEFAULT_KEPT_BACKUPS: u32 = 24;
+/// The maximum for `keep`.
+pub const MAX_KEPT_BACKUPS: u32 = 1_000;
+const DEFAULT_MAX_PAUSE_MS: u64 = 30_000;
+const MAX_SCHEDULE_BYTES: usize = 400;
+
+/// A job's backup settings, which are shared by all its versions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BackupPolicy {
+    /// The schedule. Without one, backups are only made on request.
+    pub schedule: Option<BackupSchedule>,
+    /// How many backups to keep for each index.
+    pub keep: u32,
+    /// The longest time for which a backup freezes a task.
+    pub max_pause_ms: u64,
+    /// A command to run in the task before each backup. Empty if there is none.
+    pub before: Vec<String>,
+}
+
+impl Default for BackupPolicy {
+    fn default() -> Self {
+        BackupPolicy {
+            schedule: None,
+            keep: DEFAULT_KEPT_BACKUPS,
+            max_pause_ms: DEFAULT_MAX_PAUSE_MS,
+            before: Vec::new(),
+        }
+    }
+}
+
+/// A schedule for backups or snapshots, in UTC. It has the same syntax as a batch job's `schedule`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(transparent)]
+pub struct BackupSchedule(pub String);
+
+impl BackupSchedule {
+    /// Parses the schedule.
+    ///
+    /// # Errors
+    /// Returns a message for the user if the schedule is invalid or never fires.
+    pub fn calendar(&self) -> Result<Calendar, String> {
+        if self.0.len() > MAX_SCHEDULE_BYTES {
+            return Err(format!("it is longer than {MAX_SCHEDULE_BYTES} bytes"));
+        }
+        let calendar = Calendar::new(self.0.parse()?, "UTC").filter(|calendar| calendar.next(0).is_some());
+        calendar.ok_or_else(|| "none of its months has that day".to_string())
+    }
+}

@@ -1,0 +1,278 @@
+//! Container settings other than image, command, environment and resource limits.
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    string::String,
+    sync::Arc,
+    vec::Vec,
+};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{files::Files, monitoring::Metrics, signal::Signal, stack::Condition};
+use crate::{ids::JobKey, volume::VolumeKey};
+
+/// The empty volume that marks the node of a task with `stay`.
+pub const STAY_VOLUME: &str = "host-paths";
+
+/// The settings of a container. `Container::default()` leaves them all unset.
+#[serde_with::skip_serializing_none]
+#[serde_with::apply(BTreeMap => #[serde(skip_serializing_if = "BTreeMap::is_empty")])]
+#[serde_with::apply(bool => #[serde(skip_serializing_if = "core::ops::Not::not")])]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Container {
+    /// `USER[:GROUP]`, by name or number. Defaults to the image's user.
+    pub user: Option<String>,
+    /// The absolute path of the working directory. Defaults to the image's.
+    pub workdir: Option<String>,
+    #[serde(skip_serializing_if = "Network::is_host")]
+    pub network: Network,
+    /// Whether to use the node's DNS servers, which do not resolve job names.
+    pub host_dns: bool,
+    /// Port numbers inside a private network, by port name. An unlisted port has the same number as on the
+    /// node.
+    pub container_ports: BTreeMap<String, u16>,
+    /// Maximum number of processes and threads.
+    pub pids: Option<u64>,
+    #[serde(skip_serializing_if = "Io::is_unlimited")]
+    pub io: Io,
+    /// The latency class. The default depends on the band.
+    pub class: Option<Class>,
+    /// A health signal that protects the task from lower bands. Only production jobs may have one.
+    pub signal: Option<Signal>,
+    /// Where the node scrapes the task's metrics.
+    pub metrics: Option<Arc<Metrics>>,
+    /// Maximum disk space for each of the stdout and stderr logs, in bytes.
+    pub log_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<Volume>,
+    #[serde(skip_serializing_if = "Files::is_empty")]
+    pub files: Files,
+    /// Processes beside the main one, in the order of the job file.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub processes: Vec<Process>,
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub privileges: Privileges,
+    /// The rights listed in the job's `identity`, or `None` if it has no identity.
+    pub identity: Option<BTreeSet<String>>,
+    /// The arguments for the command or the image's entry point. Defaults to the image's arguments, unless a
+    /// command is set.
+    pub args: Option<Vec<String>>,
+    /// The host name. Defaults to `JOB-INDEX`.
+    pub hostname: Option<String>,
+    /// Extra `/etc/hosts` entries. Each maps a name to an address, `self` or `node`.
+    pub hosts: BTreeMap<String, String>,
+    /// Sysctls for the container's own network, such as `net.core.somaxconn`.
+    pub sysctls: BTreeMap<String, String>,
+    /// The signal that stops the container. Defaults to the image's.
+    pub stop_signal: Option<String>,
+    /// Whether to run covey's init as the first process, which forwards signals and reaps orphans.
+    pub init: bool,
+    /// Whether the root file system is read-only.
+    pub read_only: bool,
+    /// If set, the task uses the named volumes of index 0 of this job, which has the same owner.
+    pub volumes_of: Option<String>,
+    /// The stack whose aliases the task can resolve.
+    pub stack: Option<String>,
+    /// Jobs of the same owner that the task waits for each time it starts.
+    pub depends_on: BTreeMap<String, Condition>,
+}
+
+impl Container {
+    /// The job and index to which the named volumes of this task belong.
+    pub fn volume_holder(&self, job: &JobKey, index: u32) -> (JobKey, u32) {
+        match &self.volumes_of {
+            Some(name) => (JobKey { owner: job.owner.clone(), name: name.clone() }, 0),
+            None => (job.base(), index),
+        }
+    }
+
+    /// Returns the holder of the task's named volumes as a `VolumeKey`.
+    pub fn volume_key(&self, job: &JobKey, index: u32) -> VolumeKey {
+        let (job, index) = self.volume_holder(job, index);
+        VolumeKey { job, index }
+    }
+
+    /// The named volumes that belong to the task's stack, and not only to its job.
+    pub fn stack_volumes(&self) -> impl Iterator<Item = &str> {
+        self.volumes.iter().filter_map(|volume| match &volume.source {
+            Source::Name(name) if volume.of_stack => Some(name.as_str()),
+            _ => None,
+        })
+    }
+
+    /// Returns the task's stack if any of its volumes belongs to the stack or is a host path with `stay`.
+    pub fn stack_of_volumes(&self) -> Option<&String> {
+        self.stack.as_ref().filter(|_| self.volumes.iter().any(|volume| volume.of_stack || volume.stay))
+    }
+
+    /// Whether the task has data without which it must not start.
+    pub fn waits_for_node(&self) -> bool {
+        self.kept_volumes().any(|name| !self.is_cache(name))
+    }
+
+    /// Whether the task mounts a volume of this name, and may start without its data.
+    pub fn is_cache(&self, name: &str) -> bool {
+        self.volumes.iter().any(|volume| {
+            volume.on_node_loss == OnNodeLoss::Empty
+                && matches!(&volume.source, Source::Name(own) if own == name)
+        })
+    }
+
+    /// Returns the images that are mounted as volumes, each with its digest.
+    pub fn images(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.volumes.iter().filter_map(|volume| match &volume.source {
+            Source::Image(image) => Some((image.as_str(), image.rsplit_once('@')?.1)),
+            _ => None,
+        })
+    }
+
+    /// Returns the names of the volumes that tie a task to its node. A host path with `stay` is represented
+    /// by the empty `STAY_VOLUME`.
+    pub fn kept_volumes(&self) -> impl Iterator<Item = &str> {
+        self.volumes.iter().filter_map(|volume| match &volume.source {
+            Source::Name(name) => Some(name.as_str()),
+            _ => volume.stay.then_some(STAY_VOLUME),
+        })
+    }
+
+    /// Whether a task in this band is latency-sensitive: production and monitoring are, unless their class is `batch`.
+    pub fn is_latency_sensitive(&self, band: super::Band) -> bool {
+        band.is_prod() && self.class != Some(Class::Batch)
+    }
+}
+
+/// Latency class. It only matters among production tasks, since all other bands yield to production anyway.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub enum Class {
+    /// Gets the CPU immediately. Production's default.
+    Latency,
+    /// Gets the CPU time that latency-sensitive tasks of its band leave.
+    Batch,
+}
+
+/// The network namespace of a task.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Network {
+    /// The node's network. The node assigns its ports.
+    #[default]
+    Host,
+    /// A private network, with the task's ports published on the node.
+    Private,
+    /// Only a loopback interface.
+    None,
+}
+
+impl Network {
+    pub fn is_host(&self) -> bool {
+        *self == Network::Host
+    }
+}
+
+/// Limits of block IO, for reads and for writes separately.
+#[serde_with::skip_serializing_none]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Io {
+    /// Operations per second.
+    pub iops: Option<u64>,
+    /// Bytes per second.
+    pub bandwidth: Option<u64>,
+}
+
+impl Io {
+    pub fn is_unlimited(&self) -> bool {
+        *self == Io::default()
+    }
+}
+
+/// A mount in the container.
+#[serde_with::apply(bool => #[serde(default, skip_serializing_if = "core::ops::Not::not")])]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Volume {
+    /// Mount point, an absolute path.
+    pub path: String,
+    #[serde(flatten)]
+    pub source: Source,
+    /// Whether the task may write to a host path. This needs a grant.
+    pub write: bool,
+    /// Whether a host path ties the task to the node where it first started, even while that node is gone.
+    pub stay: bool,
+    /// Whether a host path must be free of symbolic links.
+    pub no_links: bool,
+    /// Whether a named volume is mounted read-only.
+    pub read_only: bool,
+    /// What the task does when the node with a named volume is lost.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub on_node_loss: OnNodeLoss,
+    /// Whether a named volume belongs to the stack, so that all its jobs share one volume with this name.
+    pub of_stack: bool,
+}
+
+/// What a task does while the node with its volume is away.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum OnNodeLoss {
+    /// The task waits for the node to return.
+    #[default]
+    Wait,
+    /// The task starts on another node with an empty volume, provided that all its volumes allow this.
+    Empty,
+}
+
+/// What is mounted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Source {
+    /// A named volume: a directory on the node that belongs to (job, index) and outlives the task.
+    Name(String),
+    /// A tmpfs of this size in bytes, which counts towards the task's memory.
+    Tmpfs(u64),
+    /// A path on the node, mounted read-only unless `write` is set. This needs a grant.
+    Host(String),
+    /// A directory that is shared by all tasks in the alloc that use this name. It is deleted with the
+    /// alloc's copy.
+    Shared(String),
+    /// A read-only mount of what the last layer of an image (`NAME@sha256:…`) contains at the volume's path.
+    Image(String),
+}
+
+/// An additional process of a task.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Process {
+    pub name: String,
+    pub kind: ProcessKind,
+    pub command: Vec<String>,
+}
+
+/// When a process runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ProcessKind {
+    /// Before the main process, one after the other. Each must succeed.
+    Init,
+    /// Beside the main process. Restarted when it ends.
+    Side,
+    /// After the main process has ended, however it ended.
+    Final,
+}
+
+/// Privileges that containers do not have by default. Each needs a grant.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Privileges {
+    /// Capability names in upper case and without the `CAP_` prefix, such as `NET_ADMIN`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub capabilities: Vec<String>,
+    /// Device paths below `/dev`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub devices: Vec<String>,
+    /// Run without a user namespace: root in the container is root on the node.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub host_users: bool,
+}

@@ -1,0 +1,112 @@
+//! Checks that the keys of a task agree with each other.
+
+use alloc::{
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
+
+use crate::{
+    job::{
+        Health, Probe, Template,
+        container::Network,
+        expand,
+        field::{DocumentError, Table},
+        signal::Signal,
+        timing::RUN_VARIABLES,
+    },
+    text::nearest,
+};
+
+/// Variables that covey sets for every task, besides those of its ports.
+const COVEY_VARIABLES: &[&str] = &[
+    "COVEY_CELL",
+    "COVEY_OWNER",
+    "COVEY_JOB",
+    "COVEY_INDEX",
+    "COVEY_GENERATION",
+    "COVEY_NODE",
+    "COVEY_GRACE_MS",
+    super::singleton::TOKEN_VARIABLE,
+];
+
+/// Checks that the keys of a complete template are consistent. The base template is already consistent, so
+/// any conflict comes from a key in `table`, and the error points there.
+pub(super) fn check(table: &Table<'_>, task: &Template) -> Result<(), DocumentError> {
+    let checks = [("health", &task.health), ("ready", &task.ready), ("startup", &task.startup)];
+    for (key, check) in checks {
+        check_port(table, task, key, "checks", check.as_ref().and_then(Health::port))?;
+    }
+    check_port(table, task, "signal", "asks", task.container.signal.as_ref().and_then(Signal::port))?;
+    let network = task.container.network;
+    if let Some(f) = table.get("ports").or_else(|| table.get("network")) {
+        if network == Network::None && !task.ports.is_empty() {
+            return Err(f.error("needs a network", Some("network = \"none\" has no ports".to_string())));
+        }
+        let own = |(name, inside): (&String, &u16)| task.service_ports.get(name) != Some(inside);
+        if network == Network::Host && task.container.container_ports.iter().any(own) {
+            let hint = "only with network = \"private\" can a program listen on a number of its own; here it listens on \
+                        ${PORT_name}"
+                .to_string();
+            return Err(f.error("gives a port a number inside the container", Some(hint)));
+        }
+    }
+    let command = task.command.iter().flatten().map(|text| ("command", text));
+    let probes = checks.iter().flat_map(|(key, check)| match check.as_ref().map(|c| &c.probe) {
+        Some(Probe::Command { command }) => command.iter().map(|text| (*key, text)).collect(),
+        _ => Vec::new(),
+    });
+    let processes = task.container.processes.iter().flat_map(|p| &p.command).map(|text| ("process", text));
+    let args = task.container.args.iter().flatten().map(|text| ("args", text));
+    let command = command.chain(args).chain(probes).chain(processes);
+    for (key, text) in command.chain(task.env.values().map(|text| ("env", text))) {
+        let Some(f) = table.get(key).or_else(|| table.get("ports")) else { continue };
+        for variable in expand::variables(text).unwrap_or_default() {
+            if let Some(port) = variable.strip_prefix("PORT_").filter(|_| !is_set(variable, task)) {
+                let message = format_args!("uses ${{{variable}}}, but `{port}` is not among `ports`");
+                return Err(f.error(message, suggest_port(port, task)));
+            }
+            if variable.starts_with("COVEY_") && !is_set(variable, task) {
+                let message = format_args!("uses ${{{variable}}}, which covey does not set");
+                return Err(f.error(message, meant(variable, COVEY_VARIABLES)));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the task has the port that `key` refers to. `verb` describes what the key does with the port,
+/// for the error message.
+pub(super) fn check_port(
+    table: &Table<'_>,
+    task: &Template,
+    key: &str,
+    verb: &str,
+    port: Option<&str>,
+) -> Result<(), DocumentError> {
+    let missing = port.filter(|port| !task.ports.iter().any(|own| own == port));
+    let (Some(port), Some(f)) = (missing, table.get(key).or_else(|| table.get("ports"))) else {
+        return Ok(());
+    };
+    Err(f.error(
+        format_args!("{verb} the port `{port}`, which is not among `ports`"),
+        suggest_port(port, task),
+    ))
+}
+
+pub(super) fn suggest_port(port: &str, task: &Template) -> Option<String> {
+    meant(port, &task.ports.iter().map(String::as_str).collect::<Vec<_>>())
+}
+
+/// Whether covey sets or may set this variable for the task.
+pub(super) fn is_set(variable: &str, task: &Template) -> bool {
+    match variable.strip_prefix("PORT_") {
+        Some(port) => task.ports.iter().any(|name| name == port),
+        None => COVEY_VARIABLES.contains(&variable) || RUN_VARIABLES.contains(&variable),
+    }
+}
+
+pub(super) fn meant(word: &str, known: &[&str]) -> Option<String> {
+    let near = nearest(word, known).map(|near| format!("did you mean `{near}`?"));
+    near.or_else(|| (!known.is_empty()).then(|| format!("known are: {}", known.join(", "))))
+}

@@ -1,0 +1,250 @@
+//! Parses the keys of `[task]` that configure the container.
+
+use alloc::{
+    string::{String, ToString},
+    vec::Vec,
+};
+
+use super::{
+    DAY_MS, MAX_MEMORY, bytes, duration,
+    health::{path, port},
+    task::command,
+    unique,
+};
+use crate::job::{
+    container::{
+        Class, Container, Io, Network, OnNodeLoss, Privileges, Process, ProcessKind, Source, Volume,
+    },
+    field::{DocumentError, Field, Table},
+    keys::{IO, PRIVILEGES, PROCESS, SIGNAL, VOLUME},
+    name,
+    signal::{PressureResource, Signal, SignalSource},
+};
+
+const MAX_VOLUMES: usize = 32;
+const MAX_PROCESSES: usize = 16;
+const MAX_PIDS: u64 = 4 << 20;
+const MAX_IOPS: u64 = 10_000_000;
+const MIN_BANDWIDTH: u64 = 4096;
+const MIN_LOG: u64 = 64 << 10;
+const MAX_LOG: u64 = 1 << 40;
+
+/// The capabilities of Linux, up to 6.x.
+const CAPABILITIES: &str = "AUDIT_CONTROL AUDIT_READ AUDIT_WRITE BLOCK_SUSPEND BPF CHECKPOINT_RESTORE CHOWN DAC_OVERRIDE \
+    DAC_READ_SEARCH FOWNER FSETID IPC_LOCK IPC_OWNER KILL LEASE LINUX_IMMUTABLE MAC_ADMIN MAC_OVERRIDE MKNOD NET_ADMIN \
+    NET_BIND_SERVICE NET_BROADCAST NET_RAW PERFMON SETFCAP SETGID SETPCAP SETUID SYSLOG SYS_ADMIN SYS_BOOT SYS_CHROOT \
+    SYS_MODULE SYS_NICE SYS_PACCT SYS_PTRACE SYS_RAWIO SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG WAKE_ALARM";
+
+/// Applies the keys that are present to `container`.
+pub(super) fn read(table: &Table<'_>, container: &mut Container) -> Result<(), DocumentError> {
+    let networks = [("host", Network::Host), ("private", Network::Private), ("none", Network::None)];
+    let classes = [("latency", Class::Latency), ("batch", Class::Batch)];
+    table.read("user", &mut container.user, user)?;
+    table.read("workdir", &mut container.workdir, absolute)?;
+    table.read("network", &mut container.network, |f| f.one_of(&networks))?;
+    table.read("dns", &mut container.host_dns, |f| f.one_of(&[("cell", false), ("host", true)]))?;
+    table.read("pids", &mut container.pids, |f| f.integer(1..=MAX_PIDS))?;
+    table.read("io", &mut container.io, io)?;
+    table.read("class", &mut container.class, |f| f.one_of(&classes))?;
+    table.read("signal", &mut container.signal, signal)?;
+    table.read("logs", &mut container.log_bytes, |f| bytes(f, "64MiB", MIN_LOG..=MAX_LOG))?;
+    table.read("volumes", &mut container.volumes, volumes)?;
+    table.read("process", &mut container.processes, processes)?;
+    table.read("privileges", &mut container.privileges, privileges)
+}
+
+fn io(f: &Field<'_>) -> Result<Io, DocumentError> {
+    let table = f.table(&IO)?;
+    let mut io = Io::default();
+    table.read("iops", &mut io.iops, |f| f.integer(1..=MAX_IOPS))?;
+    table.read("bandwidth", &mut io.bandwidth, |f| bytes(f, "64MiB", MIN_BANDWIDTH..=MAX_MEMORY))?;
+    Ok(io)
+}
+
+const MAX_ABOVE: u64 = 1 << 53;
+
+fn signal(f: &Field<'_>) -> Result<Signal, DocumentError> {
+    let table = f.table(&SIGNAL)?;
+    let of = match (table.get("pressure"), table.get("http")) {
+        (Some(f), None) => {
+            let resources = [
+                ("cpu", PressureResource::Cpu),
+                ("memory", PressureResource::Memory),
+                ("io", PressureResource::Io),
+            ];
+            SignalSource::Pressure { pressure: f.one_of(&resources)? }
+        }
+        (None, Some(f)) => SignalSource::Metric {
+            http: path(&f)?,
+            port: port(&table)?,
+            metric: metric(&table.required("metric", "name the metric to read: metric = \"p99_ms\"")?)?,
+        },
+        _ => {
+            let hint = "pressure = \"cpu\", or http = \"/metrics\" with port and metric";
+            return Err(f.hinted("must have one of `pressure` and `http`", hint));
+        }
+    };
+    let most = if matches!(of, SignalSource::Pressure { .. }) { 99 } else { MAX_ABOVE };
+    let above = table.required("above", "give the threshold: above = 10")?.integer(0..=most)?;
+    let for_ms = table.get("for").map_or(Ok(3_000), |f| duration(&f, 1_000..=DAY_MS))?;
+    Ok(Signal { source: of, above, for_ms })
+}
+
+fn metric(f: &Field<'_>) -> Result<String, DocumentError> {
+    let text = f.text("a string")?;
+    let fits = |b: u8| b.is_ascii_alphanumeric() || b == b'_' || b == b':';
+    match (1..=200).contains(&text.len()) && text.bytes().all(fits) {
+        true => Ok(text.to_string()),
+        false => Err(f.error(format_args!("must be the name of a metric, not `{text}`"), None)),
+    }
+}
+
+fn user(f: &Field<'_>) -> Result<String, DocumentError> {
+    let text = f.scalar("a user such as \"app\" or \"1000:1000\"")?;
+    let part = |part: &str| {
+        !part.is_empty()
+            && part.len() <= 64
+            && part.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b))
+    };
+    let mut parts = text.split(':');
+    if parts.clone().count() <= 2 && parts.all(part) {
+        return Ok(text);
+    }
+    Err(f.error(format_args!("must be USER or USER:GROUP, not `{text}`"), None))
+}
+
+/// Parses an absolute path that does not contain `..`.
+pub(super) fn absolute(f: &Field<'_>) -> Result<String, DocumentError> {
+    let text = f.text("a string")?;
+    let clean = text.starts_with('/') && text.len() <= 4096 && !text.contains('\0');
+    if clean && text.split('/').all(|part| part != "..") {
+        return Ok(text.to_string());
+    }
+    Err(f.error(format_args!("must be an absolute path without `..`, not `{text}`"), None))
+}
+
+/// Whether every container mounts this path itself. Other paths below `/dev` are allowed, so that `/dev/shm`
+/// can be replaced by a larger one.
+pub(super) fn reserved(path: &str) -> bool {
+    let mut parts = path.split('/').filter(|part| !part.is_empty() && *part != ".");
+    match (parts.next(), parts.next()) {
+        (Some("proc" | "sys"), _) => true,
+        (Some("dev"), below) => matches!(below, None | Some("pts")),
+        _ => false,
+    }
+}
+
+fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
+    let mut out = Vec::new();
+    let mut paths = Vec::new();
+    let mut names = Vec::new();
+    for item in f.list("a list of tables such as [{ name = \"data\", path = \"/data\" }]", MAX_VOLUMES)? {
+        let table = item.table(&VOLUME)?;
+        let at = table.required("path", "say where it is mounted: path = \"/data\"")?;
+        let path = absolute(&at)?;
+        if path.split('/').all(|part| part.is_empty() || part == ".") {
+            return Err(at.error("cannot be the whole root", None));
+        }
+        if reserved(&path) {
+            let hint = "every container mounts these itself";
+            return Err(at.hinted(format_args!("cannot be `{path}`"), hint));
+        }
+        unique(&mut paths, &path, &at)?;
+        let source = match ["name", "tmpfs", "host", "shared", "image"].map(|key| table.get(key)) {
+            [Some(f), None, None, None, None] => {
+                let text = f.text("a string")?;
+                if !name::is_label(text) {
+                    let hint = "a lower-case letter, then lower-case letters, digits and -, at most 63";
+                    return Err(f.hinted(format_args!("cannot be `{text}`"), hint));
+                }
+                unique(&mut names, text, &f)?;
+                Source::Name(text.to_string())
+            }
+            [None, Some(f), None, None, None] => Source::Tmpfs(bytes(&f, "64MiB", 4096..=MAX_MEMORY)?),
+            [None, None, Some(f), None, None] => Source::Host(absolute(&f)?),
+            [None, None, None, Some(f), None] => Source::Shared(super::label(&f)?),
+            [None, None, None, None, Some(f)] => Source::Image(super::stack::image_with_digest(&f)?),
+            _ => {
+                let hint = "name = \"data\" stays with the task's index, tmpfs = \"64MiB\" is memory, host = \"/path\" is the node's";
+                let message = "needs one of `name`, `shared`, `tmpfs`, `host` and `image`";
+                return Err(item.hinted(message, hint));
+            }
+        };
+        let flag = |key: &str, fits: bool, hint: &str| match table.get(key) {
+            Some(f) if !fits => Err(f.key_error("is not for this kind of volume", hint)),
+            _ => Ok(table.flag(key)?.unwrap_or_default()),
+        };
+        let is_host = matches!(source, Source::Host(_));
+        let write = flag("write", is_host, "it is for `host`")?;
+        let stay = flag("stay", is_host, "it is for `host`")?;
+        let read_only = flag("read_only", matches!(source, Source::Name(_)), "it is for `name`")?;
+        let no_links = flag("no_links", is_host, "it is for `host`")?;
+        let of_stack = flag("of_stack", matches!(source, Source::Name(_)), "it is for `name`")?;
+        let on_node_loss = match table.get("on_node_loss") {
+            Some(f) if !matches!(source, Source::Name(_)) => {
+                let hint = "it is for a volume with a `name`, whose data stays on one node";
+                return Err(f.key_error("is not for this kind of volume", hint));
+            }
+            Some(f) => f.one_of(&[("wait", OnNodeLoss::Wait), ("empty", OnNodeLoss::Empty)])?,
+            None => OnNodeLoss::Wait,
+        };
+        out.push(Volume { path, source, write, stay, read_only, no_links, on_node_loss, of_stack });
+    }
+    Ok(out)
+}
+
+fn processes(f: &Field<'_>) -> Result<Vec<Process>, DocumentError> {
+    let mut out = Vec::new();
+    let mut names = Vec::new();
+    for item in f.list("a list of tables, [[task.process]]", MAX_PROCESSES)? {
+        let table = item.table(&PROCESS)?;
+        let called = table.required("name", "give the process a name")?;
+        let name = called.text("a string")?;
+        if !name::is_label(name) || name == "main" {
+            let hint = "a lower-case letter, then lower-case letters, digits and -; `main` is the task's own command";
+            return Err(called.hinted(format_args!("cannot be `{name}`"), hint));
+        }
+        unique(&mut names, name, &called)?;
+        let kind = table.required("kind", "say when it runs: init, side or final")?;
+        let kind = kind.one_of(&[
+            ("init", ProcessKind::Init),
+            ("side", ProcessKind::Side),
+            ("final", ProcessKind::Final),
+        ])?;
+        let words = table.required("command", "say what it runs: command = [\"/bin/prepare\"]")?;
+        out.push(Process { name: name.to_string(), kind, command: command(&words)? });
+    }
+    Ok(out)
+}
+
+fn privileges(f: &Field<'_>) -> Result<Privileges, DocumentError> {
+    let table = f.table(&PRIVILEGES)?;
+    let mut out = Privileges::default();
+    if let Some(f) = table.get("capabilities") {
+        for (text, item) in f.texts("a list such as [\"NET_ADMIN\"]", 64)? {
+            let name = text.strip_prefix("CAP_").unwrap_or(text);
+            if name.is_empty() || !name.bytes().all(|b| b.is_ascii_uppercase() || b == b'_') {
+                return Err(
+                    item.error(format_args!("must be a capability such as NET_ADMIN, not `{text}`"), None)
+                );
+            }
+            if !CAPABILITIES.split_whitespace().any(|known| known == name) {
+                return Err(
+                    item.error(format_args!("cannot be `{text}`: Linux has no such capability"), None)
+                );
+            }
+            unique(&mut out.capabilities, name, &item)?;
+        }
+    }
+    if let Some(f) = table.get("devices") {
+        for (text, item) in f.texts("a list such as [\"/dev/kvm\"]", 64)? {
+            let path = absolute(&item)?;
+            if !path.starts_with("/dev/") {
+                return Err(item.error(format_args!("must be below /dev, not `{text}`"), None));
+            }
+            unique(&mut out.devices, &path, &item)?;
+        }
+    }
+    table.read("host_users", &mut out.host_users, Field::flag)?;
+    Ok(out)
+}

@@ -1,0 +1,66 @@
+//! Parses health checks.
+
+use alloc::string::{String, ToString};
+
+use super::{DAY_MS, duration, task::command};
+use crate::job::{
+    Health, Probe,
+    field::{DocumentError, Field, Table},
+    keys::HEALTH,
+};
+
+pub(super) fn health(f: &Field<'_>) -> Result<Health, DocumentError> {
+    let table = f.table(&HEALTH)?;
+    let time = |key: &str, default, range| table.get(key).map_or(Ok(default), |f| duration(&f, range));
+    Ok(Health {
+        probe: probe(f, &table)?,
+        interval_ms: time("interval", 2_000, 100..=DAY_MS)?,
+        timeout_ms: time("timeout", 1_000, 1..=DAY_MS)?,
+        failures: table.get("failures").map_or(Ok(3), |f| f.integer_u32(1..=1000))?,
+        start_ms: time("start", 30_000, 0..=DAY_MS)?,
+    })
+}
+
+fn probe(f: &Field<'_>, table: &Table<'_>) -> Result<Probe, DocumentError> {
+    if table.get("http").is_none() {
+        table.refuse(&["host"], "is for checks with `http`", "remove it")?;
+    }
+    let host = table.get("host").as_ref().map(host).transpose()?;
+    match (table.get("http"), table.get("tcp"), table.get("command")) {
+        (Some(http), None, None) => Ok(Probe::Http { http: path(&http)?, port: port(table)?, host }),
+        (None, Some(tcp), None) => Ok(Probe::Tcp { tcp: tcp.text("a string")?.to_string() }),
+        (None, None, Some(words)) => Ok(Probe::Command { command: command(&words)? }),
+        (None, None, None) => {
+            table.required(
+                "http",
+                "say what to check: http = \"/healthz\", tcp = \"PORT\" or command = [\"…\"]",
+            )?;
+            Err(f.error("checks nothing", None))
+        }
+        _ => Err(f.error("may have one of `http`, `tcp` and `command`", None)),
+    }
+}
+
+/// Parses the `Host` header for an HTTP request.
+fn host(f: &Field<'_>) -> Result<String, DocumentError> {
+    let host = f.text("a string")?;
+    let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b"-._:[]".contains(&b);
+    if (1..=255).contains(&host.len()) && host.bytes().all(is_allowed) {
+        return Ok(host.to_string());
+    }
+    Err(f.error("must be a host name such as \"shop.example.com\", with or without a port", None))
+}
+
+/// Parses the name of the port for an HTTP request.
+pub(super) fn port(table: &Table<'_>) -> Result<String, DocumentError> {
+    Ok(table.required("port", "name one of the task's ports")?.text("a string")?.to_string())
+}
+
+/// Parses the path for an HTTP request.
+pub(super) fn path(f: &Field<'_>) -> Result<String, DocumentError> {
+    let path = f.text("a string")?;
+    if path.starts_with('/') && path.len() <= 1024 && path.bytes().all(|b| b.is_ascii_graphic()) {
+        return Ok(path.to_string());
+    }
+    Err(f.error(format_args!("must be a path such as \"/healthz\", not `{path}`"), None))
+}

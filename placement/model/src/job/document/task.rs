@@ -1,0 +1,195 @@
+//! Parses the `[task]` table and its overrides.
+
+use alloc::{
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
+
+use super::{
+    DAY_MS, MAX_ITEMS, MAX_MEMORY, bytes, consistency, container, duration, health::health, unique, within,
+};
+use crate::{
+    job::{
+        Template, expand,
+        field::{DocumentError, Field, Table},
+        name, quantity,
+    },
+    resources::{CPU, DISK, MEMORY, Resources},
+};
+
+const MAX_PORTS: usize = 32;
+const MAX_CONTRACTS: usize = 100;
+const MAX_CPU_MILLI: u64 = 10_000_000;
+/// A smaller value probably lacks its unit, as in `memory = 64`. No container can start with so little
+/// memory.
+const MIN_MEMORY: u64 = 512 << 10;
+const MIN_DISK: u64 = 1 << 20;
+const MAX_DISK: u64 = 1 << 50;
+const MAX_COUNTABLE: u64 = 1 << 32;
+
+/// Reads the `[task]` table, or applies an `[[override]]` to it: environments are merged, everything else is replaced.
+pub(super) fn template(table: &Table<'_>, base: Option<&Template>) -> Result<Template, DocumentError> {
+    let mut task = match base {
+        Some(base) => base.clone(),
+        None => Template::new(image(&table.required("image", "say what to run: image = \"hello:1\"")?)?),
+    };
+    table.read("image", &mut task.image, image)?;
+    table.read("command", &mut task.command, command)?;
+    if let Some(f) = table.get("env") {
+        task.env.extend(env(&f)?);
+    }
+    if let Some(f) = table.get("cpu") {
+        let milli = quantity::parse_cpu(&f.scalar("a number of cores")?).map_err(|bad| f.invalid(bad))?;
+        task.limit.set(CPU, within(&f, milli, 1..=MAX_CPU_MILLI, quantity::format_cpu)?);
+    }
+    if let Some(f) = table.get("memory") {
+        task.limit.set(MEMORY, bytes(&f, "64MiB", MIN_MEMORY..=MAX_MEMORY)?);
+    }
+    if let Some(f) = table.get("disk") {
+        task.limit.set(DISK, bytes(&f, "1GiB", MIN_DISK..=MAX_DISK)?);
+    }
+    if let Some(f) = table.get("resources") {
+        countable(&f, &mut task.limit)?;
+    }
+    if let Some(f) = table.get("ports") {
+        ports(&f, &mut task)?;
+    }
+    table.read("grace", &mut task.grace_ms, |f| duration(f, 0..=DAY_MS))?;
+    table.read("settle", &mut task.settle_ms, |f| duration(f, 0..=DAY_MS))?;
+    table.read("health", &mut task.health, health)?;
+    table.read("ready", &mut task.ready, health)?;
+    table.read("startup", &mut task.startup, health)?;
+    table.read("estimate", &mut task.estimate, Field::flag)?;
+    table.read("provides", &mut task.provides, read_contracts)?;
+    table.read("needs", &mut task.needs, read_contracts)?;
+    container::read(table, &mut task.container)?;
+    super::stack::read_task_keys(table, &mut task.container)?;
+    super::files::read(table, &mut task)?;
+    super::monitoring::metrics(table, &mut task)?;
+    consistency::check(table, &task)?;
+    Ok(task)
+}
+
+/// Reads a contract such as `"orders/3"`, or a list of them.
+fn read_contracts(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
+    let contract = |text: &str, f: &Field<'_>| {
+        let is_number =
+            |text: &str| !text.is_empty() && text.len() < 10 && text.bytes().all(|b| b.is_ascii_digit());
+        match text.split_once('/') {
+            Some((name, version)) if name::is_label(name) && is_number(version) => Ok(text.to_string()),
+            _ => {
+                let hint = "a name and the number of its version: \"orders/3\"";
+                Err(f.hinted(format_args!("must be a contract, not `{text}`"), hint))
+            }
+        }
+    };
+    let texts = f.text_or_texts("a contract such as \"orders/3\", or a list of them", MAX_CONTRACTS)?;
+    texts.into_iter().map(|(text, item)| contract(text, &item)).collect()
+}
+
+fn image(f: &Field<'_>) -> Result<String, DocumentError> {
+    let text = f.text("a string")?;
+    if (1..=512).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_graphic()) {
+        return Ok(text.to_string());
+    }
+    Err(f.hinted("must be the name of an image", "for instance \"hello:1\""))
+}
+
+pub(super) fn command(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
+    let texts = f.texts("a list of strings such as [\"/hello\", \"-v\"]", MAX_ITEMS)?;
+    if texts.first().is_none_or(|(program, _)| program.is_empty()) {
+        let hint = "leave `command` out to run the image's own";
+        return Err(f.hinted("names no program", hint));
+    }
+    texts.into_iter().map(|(text, item)| value(text, &item)).collect()
+}
+
+pub(super) fn arguments(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
+    let texts = f.texts("a list of strings such as [\"-v\"]", MAX_ITEMS)?;
+    texts.into_iter().map(|(text, item)| value(text, &item)).collect()
+}
+
+fn env(f: &Field<'_>) -> Result<Vec<(String, String)>, DocumentError> {
+    let mut out = Vec::new();
+    for (key, item) in f.entries("a table of strings", MAX_ITEMS)? {
+        if super::files::is_reserved_variable(key) {
+            let hint = "names that begin with COVEY_ or PORT_ are reserved";
+            return Err(item.hinted("is set by covey", hint));
+        }
+        if !name::is_variable(key) {
+            return Err(item
+                .key_error("is not the name of a variable", "it is empty, or contains `=` or a zero byte"));
+        }
+        out.push((key.to_string(), value(item.text("a string")?, &item)?));
+    }
+    Ok(out)
+}
+
+/// Checks that the text is valid as an argument or a variable value, and that its `${VAR}` references are
+/// well-formed.
+fn value(text: &str, f: &Field<'_>) -> Result<String, DocumentError> {
+    if text.contains('\0') {
+        return Err(f.error("holds a zero byte", None));
+    }
+    expand::variables(text).map_err(|bad| f.invalid(bad))?;
+    Ok(text.to_string())
+}
+
+/// Reads `NAME`, `NAME=NUMBER` and `NAME=NUMBER:INSIDE`.
+fn ports(f: &Field<'_>, task: &mut Template) -> Result<(), DocumentError> {
+    (task.ports, task.service_ports, task.container.container_ports) = Default::default();
+    for (text, item) in f.texts("a list of names such as [\"http\"]", MAX_PORTS)? {
+        let (name, numbers) = text.split_once('=').map_or((text, None), |(name, n)| (name, Some(n)));
+        if !name::is_port(name) {
+            let hint = "it becomes the variable PORT_name: a letter, then letters, digits and _";
+            return Err(item.hinted(format_args!("must be the name of a port, not `{name}`"), hint));
+        }
+        let number = |text: &str| {
+            text.parse::<u16>().ok().filter(|n| *n > 0).ok_or_else(|| {
+                let hint = "name=80, or name=80:3000 if the program listens on 3000 in a private network";
+                let message = format_args!("must have a number from 1 to 65535 after `=`, not `{text}`");
+                item.hinted(message, hint)
+            })
+        };
+        let (outside, inside) = match numbers.map(|n| n.split_once(':').unwrap_or((n, n))) {
+            Some((outside, inside)) => (Some(number(outside)?), Some(number(inside)?)),
+            None => (well_known_port(name), None),
+        };
+        unique(&mut task.ports, name, &item)?;
+        if let Some(number) = outside {
+            if let Some((other, _)) = task.service_ports.iter().find(|(_, taken)| **taken == number) {
+                let hint = format!("give one of them another number: {name}=NUMBER");
+                return Err(
+                    item.hinted(format_args!("has the number {number}, which `{other}` already uses"), hint)
+                );
+            }
+            task.service_ports.insert(name.to_string(), number);
+        }
+        task.container.container_ports.extend(inside.map(|inside| (name.to_string(), inside)));
+    }
+    Ok(())
+}
+
+/// Returns the port number that a name such as `http` implies.
+fn well_known_port(name: &str) -> Option<u16> {
+    match name {
+        "http" => Some(80),
+        "https" => Some(443),
+        _ => None,
+    }
+}
+
+/// Countable resources that nodes declare: `{ gpu = 1 }`.
+fn countable(f: &Field<'_>, limit: &mut Resources) -> Result<(), DocumentError> {
+    for (key, item) in f.entries("a table of whole numbers such as { gpu = 1 }", MAX_ITEMS)? {
+        if ["cpu", "memory", "disk", CPU, MEMORY, DISK].contains(&key) {
+            return Err(item.hinted("is not a countable resource", "use task.cpu, task.memory, task.disk"));
+        }
+        if !name::is_label(key) {
+            return Err(item.hinted("is not the name of a resource", "for instance gpu"));
+        }
+        limit.set(key, item.integer(0..=MAX_COUNTABLE)?);
+    }
+    Ok(())
+}

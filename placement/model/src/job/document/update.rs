@@ -1,0 +1,153 @@
+//! Parses `max_unavailable` and the table `update`.
+
+use alloc::{
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
+
+use super::{
+    DAY_MS, MAX_COUNT,
+    consistency::suggest_port,
+    duration,
+    health::{path, port},
+};
+use crate::job::{
+    Job,
+    field::{DocumentError, Field, Table},
+    keys::{GATE, UPDATE},
+    name, quantity,
+    selector::Selector,
+    update::{Gate, Share, Stage, UpdatePolicy},
+};
+
+const MAX_STAGES: usize = 100;
+const MAX_RETRIES: u32 = 100;
+const MAX_SELECTOR_BYTES: usize = 500;
+/// The longest `for` of a gate. A node must keep its samples for this long.
+pub(super) const MAX_GATE_FOR_MS: u64 = 3_600_000;
+const MAX_ABOVE: u64 = 1 << 53;
+
+/// Reads a number of tasks, or a percentage such as `"20%"`.
+pub(super) fn max_unavailable(f: &Field<'_>) -> Result<Share, DocumentError> {
+    if f.value.as_u64() == Some(0) || f.value.as_str() == Some("0%") {
+        let hint = "with 0, covey could never update the job or drain a node; the minimum is 1";
+        return Err(f.hinted("must not be 0", hint));
+    }
+    share(f)
+}
+
+fn share(f: &Field<'_>) -> Result<Share, DocumentError> {
+    let Some(text) = f.value.as_str() else { return f.integer_u32(1..=MAX_COUNT).map(Share::Tasks) };
+    let percent = text.strip_suffix('%').and_then(|number| number.parse().ok()).filter(|n| *n <= 100);
+    percent.map(Share::Percent).ok_or_else(|| {
+        f.error(format_args!("must be a number of tasks or a percentage such as \"10%\", not `{text}`"), None)
+    })
+}
+
+pub(super) fn update(f: &Field<'_>) -> Result<UpdatePolicy, DocumentError> {
+    let table = f.table(&UPDATE)?;
+    let mut policy = UpdatePolicy::default();
+    table.read("watch", &mut policy.watch_ms, |f| duration(f, 0..=DAY_MS))?;
+    table.read("deadline", &mut policy.deadline_ms, |f| duration(f, 1_000..=30 * DAY_MS))?;
+    if policy.deadline_ms <= policy.watch_ms
+        && let Some(f) = table.get("deadline").or_else(|| table.get("watch"))
+    {
+        let [deadline, watch] = [policy.deadline_ms, policy.watch_ms].map(quantity::format_duration);
+        let message = format_args!("leaves no time: the deadline is {deadline}, and `watch` takes {watch}");
+        return Err(f.hinted(message, "a longer `deadline`, or a shorter `watch`"));
+    }
+    table.read("stages", &mut policy.stages, stages)?;
+    table.read("retries", &mut policy.retries, |f| f.integer_u32(0..=MAX_RETRIES))?;
+    table.read("failures", &mut policy.failures, |f| f.integer_u32(0..=MAX_COUNT))?;
+    table.read("rollback", &mut policy.rollback, Field::flag)?;
+    table.read("start_first", &mut policy.start_first, Field::flag)?;
+    table.read("gate", &mut policy.gate, gate)?;
+    Ok(policy)
+}
+
+fn gate(f: &Field<'_>) -> Result<Gate, DocumentError> {
+    let table = f.table(&GATE)?;
+    let of = table.get("of").map(|f| selector(&f)).transpose()?;
+    let (above, percent) = read_threshold(&table, of.is_some())?;
+    Ok(Gate {
+        http: path(&table.required("http", "say where the task has its metrics: http = \"/metrics\"")?)?,
+        port: port(&table)?,
+        metric: selector(
+            &table.required("metric", "name the metric to watch: metric = 'errors_total{code=~\"5..\"}'")?,
+        )?,
+        of,
+        above,
+        percent,
+        for_ms: table.get("for").map_or(Ok(10_000), |f| duration(&f, 0..=MAX_GATE_FOR_MS))?,
+    })
+}
+
+/// Reads `above`: the limit in thousandths, and whether it is a percentage.
+pub(super) fn read_threshold(table: &Table<'_>, has_of: bool) -> Result<(u64, bool), DocumentError> {
+    let limit = table.required("above", "give the limit: above = \"5%\", or above = 10")?;
+    let text = limit.scalar("a number or a percentage such as \"5%\"")?;
+    let (number, percent) = text.strip_suffix('%').map_or((text.as_str(), false), |number| (number, true));
+    let above = quantity::decimal(number).filter(|above| *above <= MAX_ABOVE).ok_or_else(|| {
+        let message = format_args!("must be a number or a percentage, not `{text}`");
+        limit.hinted(message, "at most three decimals: 10, 0.5 or \"5%\"")
+    })?;
+    if percent && !has_of {
+        let hint = "for instance of = \"http_requests_total\"";
+        return Err(limit.hinted("is a percentage, but `of` does not say of what", hint));
+    }
+    Ok((above, percent))
+}
+
+pub(super) fn selector(f: &Field<'_>) -> Result<String, DocumentError> {
+    let text = f.text("a string")?;
+    if text.len() > MAX_SELECTOR_BYTES {
+        return Err(f.error(format_args!("has more than {MAX_SELECTOR_BYTES} bytes"), None));
+    }
+    match Selector::parse(text) {
+        Ok(_) => Ok(text.to_string()),
+        Err(why) => Err(f.hinted(why, "for instance 'http_requests_total{code=~\"5..\"}'")),
+    }
+}
+
+/// Checks that the job's tasks have the port that its gate names. This runs only at submission: the current
+/// `update` table is also combined with earlier versions, which must still parse even if they lack the port.
+pub(super) fn check_gate(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
+    let Some(Gate { port, .. }) = &job.update.gate else { return Ok(()) };
+    match (job.templates().find(|task| !task.ports.contains(port)), table.get("update")) {
+        (Some(task), Some(f)) => {
+            let message =
+                format_args!("has a gate for the port `{port}`, which is not among the task's `ports`");
+            Err(f.error(message, suggest_port(port, task)))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn stages(f: &Field<'_>) -> Result<Vec<Stage>, DocumentError> {
+    let items = f.list("a list such as [1, \"10m\", \"approve\"]", MAX_STAGES)?;
+    items.iter().map(stage).collect()
+}
+
+fn stage(f: &Field<'_>) -> Result<Stage, DocumentError> {
+    let Some(text) = f.value.as_str() else { return share(f).map(Stage::Tasks) };
+    let label = |text: &str, most| {
+        let (label, value) = text.split_once('=')?;
+        let valid = name::is_node_label(label) && name::is_node_label(value);
+        valid.then(|| Stage::Label { most, label: label.into(), value: value.into() })
+    };
+    let stage = match text {
+        "approve" => Some(Stage::Approve),
+        _ if text.ends_with('%') => Some(Stage::Tasks(share(f)?)),
+        _ if text.contains('=') => match text.split_once(" of ") {
+            Some((most, rest)) => most.parse().ok().filter(|n| *n > 0).and_then(|n| label(rest, Some(n))),
+            None => label(text, None),
+        },
+        _ => quantity::parse_duration(text).ok().filter(|ms| *ms <= 30 * DAY_MS).map(Stage::Wait),
+    };
+    stage.ok_or_else(|| {
+        let hint =
+            "a number of tasks, \"10%\", \"zone=a\", \"2 of zone=a\", a time such as \"10m\", or \"approve\"";
+        f.hinted(format!("is not a stage: `{text}`"), hint)
+    })
+}

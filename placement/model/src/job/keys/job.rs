@@ -1,0 +1,197 @@
+//! The top-level keys of a job file, and the keys of `[backup]`.
+
+use super::{Form, Keys, OVERRIDE, RULE, TASK, TEXTS, UPDATE, job_setting, key, required};
+
+pub static JOB: Keys = Keys {
+    known: &[
+        required(
+            "name",
+            Form::Text,
+            "A DNS label: lower-case letters, digits and `-`. Other tasks find the job by it.",
+        ),
+        key(
+            "kind",
+            Form::Choice(&["service", "batch", "system", "alloc"]),
+            "`service`: tasks run until they are stopped. `batch`: each runs until it succeeds. `system`: a service with one task on each node that fits. `alloc`: each holds resources for tasks of other jobs. Default `service`.",
+        ),
+        key(
+            "band",
+            Form::Choice(&["free", "batch", "production", "monitoring"]),
+            "Priority band. Tasks of lower bands make room for higher ones. Default `batch`.",
+        ),
+        key(
+            "priority",
+            Form::Whole,
+            "Within the band: free 0 to 99, batch 100 to 199, production 200 to 299, monitoring 300 to 399. Default: the middle.",
+        ),
+        job_setting("count", Form::Whole, "Number of tasks. Default 1, or what `covey scale` has set."),
+        key(
+            "retries",
+            Form::Whole,
+            "For batch jobs. How many times a task is retried before it counts as failed. Default 3.",
+        ),
+        key(
+            "deadline",
+            Form::Time,
+            "For batch jobs. The job fails unless it ends within this time of becoming eligible to start. Default: none.",
+        ),
+        key(
+            "schedule",
+            Form::Text,
+            "For batch jobs. When to start runs: `\"30 2 * * mon-fri\"` as in cron, `\"@daily\"`, or `\"@every 10m\"`.",
+        ),
+        key("timezone", Form::Text, "The schedule's time zone: `\"Europe/Berlin\"`. Default `UTC`."),
+        key(
+            "overlap",
+            Form::Choice(&["wait", "skip", "replace", "allow"]),
+            "What a scheduled run does if an earlier one has not ended. Default `wait`.",
+        ),
+        key(
+            "missed",
+            Form::Choice(&["last", "all", "skip"]),
+            "Which scheduled runs still start when they are more than a minute late. Default `last`.",
+        ),
+        key(
+            "keep_runs",
+            Form::Whole,
+            "How many ended runs of the schedule are kept. The last 5 failed runs stay longer. Default 20.",
+        ),
+        key(
+            "after_failure",
+            Form::Choice(&["wait", "fail", "start"]),
+            "For batch jobs. What this job does if a job in `after` fails. Default `wait`; with a schedule `fail`.",
+        ),
+        key(
+            "require",
+            TEXTS,
+            "Conditions on the labels of a node: `\"arch=x86_64\"`, `\"disk in (ssd,nvme)\"`, `\"kernel>=5.19\"`, `\"rack!=r1\"`.",
+        ),
+        key(
+            "prefer",
+            TEXTS,
+            "Preferred node labels, written as in `require`. `\"disk=ssd weight 3\"` counts three times.",
+        ),
+        key(
+            "tolerate",
+            TEXTS,
+            "The taints that the job tolerates: `[\"db\"]` for nodes with the label `taint=db`, `[\"*\"]` for all.",
+        ),
+        key(
+            "max_per",
+            Form::Map(&Form::Whole),
+            "Maximum number of tasks per value of a node label: `{ rack = 2 }`. `{ node = 1 }` puts them on distinct nodes.",
+        ),
+        job_setting(
+            "labels",
+            Form::Map(&Form::Text),
+            "Labels for selecting jobs, as in `covey jobs -l team=shop`. All users see them.",
+        ),
+        key(
+            "spread",
+            TEXTS,
+            "Labels over whose values the tasks are spread; `node` is the node itself. Default: `node`, `zone` and `rack`.",
+        ),
+        job_setting(
+            "max_unavailable",
+            Form::Amount,
+            "How many tasks covey may take down at a time, for updates, restarts and drains together: `2` or `\"20%\"`. Default `\"10%\"`, at least 1.",
+        ),
+        job_setting("update", Form::Table(&UPDATE), "How a new version is rolled out."),
+        job_setting("alert", Form::List(&Form::Table(&RULE)), "Rules that fire alerts about this job."),
+        job_setting(
+            "after",
+            TEXTS,
+            "Names of jobs of the same owner: this one starts, and is updated, once they are ready.",
+        ),
+        key(
+            "alloc",
+            Form::Text,
+            "The name of an alloc set of the same owner: each task runs in the alloc with its index.",
+        ),
+        job_setting(
+            "rebalance",
+            Form::Flag,
+            "`false`: its tasks are not moved to restore the spread after a node has returned, or away from a slow node. Default `true`.",
+        ),
+        key(
+            "singleton",
+            Form::Choice(&["strict"]),
+            "For services. An index starts only when its earlier copy has certainly ended, and gets `COVEY_FENCING_TOKEN`.",
+        ),
+        key(
+            "lease",
+            Form::Time,
+            "For strict singletons. A task is killed within this time if its node cannot reach the placer. Default `10s`.",
+        ),
+        key(
+            "stop_after",
+            Form::Time,
+            "A node stops the job's tasks after it has been unable to reach the placer for this long. Default: they keep running.",
+        ),
+        key(
+            "identity",
+            Form::FlagOrTexts,
+            "`true`: its tasks may submit and watch jobs in the name of its owner, as a plain user. A list also passes on some of the owner's rights: `[\"band.production\"]`. Default `false`.",
+        ),
+        job_setting(
+            "domain",
+            Form::Texts,
+            "Domains at which the job is served over HTTPS: `\"app.example.org\"`. With a path: `\"example.org/api\"`. With a port other than `http`: `\"example.org=web\"`.",
+        ),
+        job_setting(
+            "public",
+            Form::Flag,
+            "Opens the tasks' ports to everyone. Default `false`: only the cell's nodes and the networks in their `trusted`.",
+        ),
+        job_setting(
+            "backup",
+            Form::Table(&BACKUP),
+            "When the named volumes of each task are copied to the store.",
+        ),
+        job_setting(
+            "before_backup",
+            TEXTS,
+            "A command that runs in the task before each backup, and may write a dump into a volume. If the command fails, so does the backup.",
+        ),
+        key(
+            "stack",
+            Form::Text,
+            "A DNS label. `covey stack` manages an owner's jobs with the same `stack` together.",
+        ),
+        job_setting(
+            "aliases",
+            TEXTS,
+            "Extra names by which tasks in the same stack can reach the job: `[\"my_db\"]`.",
+        ),
+        job_setting(
+            "publish",
+            TEXTS,
+            "Ports on every node that forward to a port number in `task.ports`: `\"8080:80\"`, `\"127.0.0.1:5432:5432\"`, `\"53:53/udp\"`. Below 1024 they need the right `host.low_ports`.",
+        ),
+        key(
+            "depends_on",
+            Form::Map(&Form::Choice(&["started", "ready", "succeeded"])),
+            "Jobs of the same owner for which each start of a task waits: `{ db = \"ready\" }`. A node that cannot reach the placer waits 30 s at most.",
+        ),
+        required("task", Form::Table(&TASK), "What each task runs."),
+        key(
+            "override",
+            Form::List(&Form::Table(&OVERRIDE)),
+            "Overrides keys of `task` for specific indexes.",
+        ),
+    ],
+    elsewhere: (&TASK, "it belongs below [task]"),
+};
+
+pub(crate) static BACKUP: Keys = Keys {
+    known: &[
+        key(
+            "schedule",
+            Form::Text,
+            "When to back up, in UTC: `\"@hourly\"`, `\"30 2 * * *\"` or `\"@every 10m\"`. Default: only by command.",
+        ),
+        key("keep", Form::Whole, "How many backups to keep for each task. Default 24."),
+        key("max_pause", Form::Time, "A backup fails if it would freeze the task for longer. Default `30s`."),
+    ],
+    elsewhere: (&JOB, "it belongs above the first [table]"),
+};

@@ -1,0 +1,442 @@
+//! The reasons why a task cannot run, as values with human-readable explanations.
+
+mod amounts;
+
+use alloc::{
+    boxed::Box,
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
+use core::fmt;
+
+use derive_more::Display;
+
+use self::amounts::wanted_and_left;
+use crate::{
+    ids::Generation, image::Architecture, job::quantity::format_duration, node::ROLE,
+    volume::UnavailableVolume,
+};
+
+pub use self::amounts::{format_amount, resource_name, shortage_text};
+
+/// Previews truncate an obstacle's text to this length, because they contain one per task.
+pub const MAX_SHOWN_BYTES: usize = 400;
+
+/// An obstacle names at most this many nodes, and only counts the rest.
+pub const MAX_NAMED_NODES: usize = 20;
+
+/// A reason why a task is not running, and the nodes to which it applies. An empty list means all nodes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Obstacle {
+    pub reason: Infeasible,
+    /// Names of nodes, at most [`MAX_NAMED_NODES`].
+    pub nodes: Vec<String>,
+    /// The number of affected nodes that are not named.
+    pub more: usize,
+}
+
+/// Why a task cannot be placed or replaced.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Infeasible {
+    /// A problem with the job's document, image or state, described in a sentence.
+    Job(String),
+    /// The cell has no nodes.
+    NoNode,
+    /// The node does not have enough of a resource free. Amounts are in the resource's unit.
+    InsufficientResource {
+        resource: String,
+        wanted: u64,
+        free: u64,
+        capacity: u64,
+    },
+    /// The node has less of the resource than it reserves for production, and the task is not production.
+    ReservedForProd {
+        resource: String,
+        reserved: u64,
+    },
+    /// The node has too few free ports.
+    InsufficientPorts {
+        wanted: u64,
+        free: u64,
+    },
+    /// No node satisfies a constraint of `require`. `values` are the values that the nodes have.
+    NoMatchingNode {
+        constraint: String,
+        label: String,
+        values: Vec<String>,
+    },
+    /// The node does not satisfy a constraint of `require`.
+    UnmetConstraint {
+        constraint: String,
+        label: String,
+        value: Option<String>,
+    },
+    /// The nodes do not satisfy a constraint of `require`, and have too many different label values to list.
+    OtherValues {
+        constraint: String,
+    },
+    /// The task's image has no variant for the node's architecture.
+    NoVariant(Architecture),
+    /// The node has this taint, which the job does not tolerate.
+    Taint(String),
+    /// The nodes with the same value of this label have as many tasks of the job as `max_per` allows.
+    MaxPer {
+        label: String,
+        most: u32,
+    },
+    /// Lower-priority prod tasks hold the resources that the task needs, but prod never evicts prod.
+    ProdIsNotEvicted,
+    Gone,
+    /// The node has not reported to this placer yet.
+    NotReported,
+    /// The node has not reported to this placer yet, and this index may be running there (PROTOCOL 11).
+    MayRunThere,
+    /// The node has no session with the placer now.
+    Disconnected,
+    /// The node refused or abandoned the task, for the given reason.
+    Refused(String),
+    /// The task is running on the node but is unhealthy, for the given reason.
+    Unhealthy(String),
+    /// The task was offered to the node, which has not responded yet.
+    Offered,
+    /// An earlier copy of this index must end first.
+    StoppingCopy {
+        generation: Generation,
+    },
+    /// The task has completed, but the ledger has not recorded that yet.
+    RecordingCompletion,
+    /// The present stage of the job's update is for nodes with other labels.
+    OtherStage,
+    /// The task's copy was lost before the new version had passed on any node, so it starts with the old
+    /// version.
+    Untried,
+    /// The task waits for this job, which is not ready yet.
+    After {
+        job: String,
+    },
+    /// The task waits for a job that will not become ready. `why` is a clause such as `prep failed`.
+    AfterFailed {
+        why: String,
+    },
+    /// The task's alloc cannot accept it, or a task in this alloc may not be disrupted. The string explains
+    /// which.
+    Alloc(String),
+    /// The task's alloc, `SET/INDEX`, is being placed or moved.
+    AllocNotReady(String),
+    /// The task is a strict singleton, and its copy on the node may still hold the lease.
+    Lease {
+        lease_ms: u64,
+    },
+    /// The task is a strict singleton, and these nodes have not been heard from since a recovery.
+    Unheard,
+    /// `nodes` nodes were lost at once, so the brake limits replacements to `rate` tasks per second.
+    Brake {
+        nodes: u32,
+        rate: u32,
+    },
+    /// The cell is frozen, and this step waits for the thaw.
+    Frozen(FrozenStep),
+    /// The node is being drained.
+    Draining,
+    /// The node's machine is shutting down.
+    ShuttingDown,
+    /// The same index of an older job of this name has not ended yet.
+    OlderJob,
+    /// The task may only start on the node that has the data of this volume.
+    Volume {
+        volume: String,
+    },
+    /// The task waits until its data is available again.
+    VolumeUnavailable(Box<UnavailableVolume>),
+    /// This volume of the task's stack belongs to another job.
+    VolumeOfOtherService {
+        volume: String,
+        job: String,
+    },
+    /// The node has not renamed the volumes yet.
+    RenamingVolumes,
+    /// The current copy must stay up, because at most `limit` of the job's tasks may be down at once and
+    /// `index` already is.
+    DisruptionLimit {
+        index: u32,
+        limit: u32,
+    },
+    /// A drain is blocked by the disruption limit, because `index` is down and cannot be placed.
+    DrainWaitsForPlace {
+        index: u32,
+    },
+}
+
+/// What the placer does not do while the cell is frozen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Display)]
+pub enum FrozenStep {
+    #[display("it gets no node")]
+    Placement,
+    #[display("no task is preempted for it")]
+    Preemption,
+    #[display("its update waits")]
+    Update,
+    #[display("its restart waits")]
+    Restart,
+    #[display("it does not move to another node")]
+    Move,
+}
+
+impl Infeasible {
+    /// Whether the obstacle would remain even if all nodes were empty and connected.
+    pub fn is_permanent(&self) -> bool {
+        match self {
+            Infeasible::Job(_)
+            | Infeasible::AfterFailed { .. }
+            | Infeasible::NoMatchingNode { .. }
+            | Infeasible::NoVariant(_)
+            | Infeasible::Taint(_)
+            | Infeasible::UnmetConstraint { .. }
+            | Infeasible::OtherValues { .. } => true,
+            Infeasible::InsufficientResource { wanted, capacity, .. } => wanted > capacity,
+            _ => false,
+        }
+    }
+
+    /// Whether the obstacle is transient: it clears by itself soon, or when another task's obstacles do.
+    pub fn is_passing(&self) -> bool {
+        matches!(
+            self,
+            Infeasible::Offered
+                | Infeasible::StoppingCopy { .. }
+                | Infeasible::AllocNotReady(_)
+                | Infeasible::Brake { .. }
+                | Infeasible::Frozen(_)
+                | Infeasible::Lease { .. }
+                | Infeasible::RecordingCompletion
+                | Infeasible::Untried
+                | Infeasible::DisruptionLimit { .. }
+                | Infeasible::DrainWaitsForPlace { .. }
+        )
+    }
+}
+
+impl Obstacle {
+    /// Creates an obstacle that applies to all nodes.
+    pub fn everywhere(reason: Infeasible) -> Obstacle {
+        Obstacle { reason, nodes: Vec::new(), more: 0 }
+    }
+
+    /// Creates an obstacle that applies to one node.
+    pub fn on(reason: Infeasible, node: &str) -> Obstacle {
+        Obstacle::on_many(reason, [node], 1)
+    }
+
+    /// Creates an obstacle that applies to `count` nodes, and names the first few.
+    pub fn on_many<'n>(
+        reason: Infeasible,
+        names: impl IntoIterator<Item = &'n str>,
+        count: usize,
+    ) -> Obstacle {
+        let nodes: Vec<String> = names.into_iter().take(MAX_NAMED_NODES).map(String::from).collect();
+        Obstacle { reason, more: count.saturating_sub(nodes.len()), nodes }
+    }
+
+    /// Returns the human-readable explanation.
+    pub fn text(&self) -> String {
+        self.to_string()
+    }
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let nodes = self.names();
+        let many = self.nodes.len() > 1;
+        let (is, has) = if many { ("are", "have") } else { ("is", "has") };
+        match &self.reason {
+            Infeasible::Job(text) | Infeasible::Alloc(text) => f.write_str(text),
+            Infeasible::AllocNotReady(alloc) => write!(f, "it waits for its alloc {alloc}"),
+            Infeasible::Lease { lease_ms } => self.lease(f, *lease_ms),
+            Infeasible::Unheard => self.unheard(f),
+            Infeasible::NoVariant(of) => self.no_variant(f, *of),
+            Infeasible::Brake { nodes, rate } => write!(
+                f,
+                "the brake is on: {nodes} nodes were lost at once, so tasks start at {rate} a second"
+            ),
+            Infeasible::Frozen(step) => write!(f, "{step} while the cell is frozen"),
+            Infeasible::NoNode => f.write_str("the cell has no node"),
+            Infeasible::InsufficientResource { resource, wanted, free, capacity } => {
+                let (wanted, left) = wanted_and_left(resource, *wanted, *free, *capacity);
+                let name = resource_name(resource);
+                let most = if many { "at most " } else { "" };
+                write!(f, "{name}: needs {wanted}, {most}{left} free on {nodes}")
+            }
+            Infeasible::ReservedForProd { resource, reserved } => {
+                let name = resource_name(resource);
+                let reserved = format_amount(resource, *reserved);
+                write!(f, "{name}: less than {reserved} free on {nodes}, reserved for production")
+            }
+            Infeasible::InsufficientPorts { wanted, free } => {
+                write!(f, "ports: needs {wanted}, {free} free on {nodes}")
+            }
+            Infeasible::NoMatchingNode { constraint, label, values } => {
+                no_match(f, constraint, label, values)
+            }
+            Infeasible::UnmetConstraint { label, value: Some(_), .. } if label == ROLE => write!(
+                f,
+                "it needs a full node (for `require`, `backup`, `identity`, or as the proxy), not a worker like {nodes}"
+            ),
+            Infeasible::UnmetConstraint { constraint, label, value } => match value {
+                Some(value) => write!(f, "it requires {constraint}, but {label} is {value} on {nodes}"),
+                None => write!(f, "it requires {constraint}, but {nodes} {has} no label {label}"),
+            },
+            Infeasible::OtherValues { constraint } => {
+                write!(f, "it requires {constraint}, which is not true of {nodes}")
+            }
+            Infeasible::ProdIsNotEvicted => {
+                f.write_str("it would need to evict prod tasks, which covey never does")
+            }
+            Infeasible::Taint(taint) => {
+                write!(f, "{nodes} {has} the taint {taint}, which is not in `tolerate`")
+            }
+            Infeasible::MaxPer { label, most } => {
+                write!(f, "`max_per` {label} = {most} is reached on {nodes}")
+            }
+            Infeasible::Gone => write!(f, "{nodes} {is} gone"),
+            Infeasible::Draining => write!(f, "{nodes} {is} being drained"),
+            Infeasible::ShuttingDown => write!(f, "{nodes} {is} shutting down"),
+            Infeasible::After { job } => write!(f, "it starts after {job}, which is not ready yet"),
+            Infeasible::AfterFailed { why } => write!(f, "{why}, and this job starts after it"),
+            Infeasible::Untried => {
+                f.write_str("its copy was lost before the new version had passed: it gets the old one")
+            }
+            Infeasible::OtherStage => write!(f, "the update has not reached {nodes} yet"),
+            Infeasible::NotReported => write!(f, "{nodes} {has} not reported to the placer yet"),
+            Infeasible::MayRunThere => {
+                write!(f, "it may be running on {nodes}, which {has} not reported to the new placer yet")
+            }
+            Infeasible::Disconnected => write!(f, "{nodes} {has} no connection to the placer"),
+            Infeasible::Refused(why) | Infeasible::Unhealthy(why) => write!(f, "{nodes}: {why}"),
+            Infeasible::Offered => write!(f, "it was offered to {nodes}, which has not answered yet"),
+            Infeasible::StoppingCopy { generation } => {
+                write!(f, "its copy {generation} on {nodes} must end first")
+            }
+            Infeasible::Volume { volume } => write!(f, "the data of its volume {volume} is on {nodes}"),
+            Infeasible::VolumeUnavailable(volume) => write!(f, "{volume}"),
+            Infeasible::VolumeOfOtherService { volume, job } => write!(
+                f,
+                "the stack's volume {volume} belongs to {job}, on {nodes}: if that job still runs, stop it and run the Compose file again"
+            ),
+            Infeasible::RenamingVolumes => {
+                write!(f, "{nodes} {has} not finished renaming the task's volumes")
+            }
+            Infeasible::RecordingCompletion => f.write_str("its completion is being recorded"),
+            Infeasible::OlderJob => write!(f, "an older job of this name has not ended on {nodes} yet"),
+            Infeasible::DrainWaitsForPlace { index } => self.drain_waits(f, *index),
+            Infeasible::DisruptionLimit { index, limit } => self.disruption_limit(f, *index, *limit),
+        }
+    }
+}
+
+/// Helpers that format the longer explanations.
+impl Obstacle {
+    /// Lists the nodes as `n1`, `n1 and n2`, or `n1, n2, n3 and 97 more`.
+    fn names(&self) -> String {
+        match &self.nodes[..] {
+            [] => "any node".into(),
+            [one] => one.clone(),
+            [head @ .., last] if head.len() < 4 => format!("{} and {last}", head.join(", ")),
+            all => format!("{} and {} more", all[..3].join(", "), all.len() - 3 + self.more),
+        }
+    }
+
+    fn lease(&self, f: &mut fmt::Formatter<'_>, lease_ms: u64) -> fmt::Result {
+        let nodes = self.names();
+        let lease = format_duration(lease_ms);
+        write!(
+            f,
+            "it is a strict singleton and may still run on {nodes}: it starts when its lease of {lease} has ended"
+        )
+    }
+
+    fn no_variant(&self, f: &mut fmt::Formatter<'_>, of: Architecture) -> fmt::Result {
+        write!(f, "its image has no variant for {}, the architecture of {}", of.name(), self.names())
+    }
+
+    fn unheard(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "it is a strict singleton and may run on {}, which the recovery has not heard; if {} off: \
+             `covey recover --off {}`",
+            self.names(),
+            if self.nodes.len() > 1 { "they are" } else { "it is" },
+            self.nodes.join(",")
+        )
+    }
+
+    fn drain_waits(&self, f: &mut fmt::Formatter<'_>, index: u32) -> fmt::Result {
+        write!(
+            f,
+            "index {index} has no place, and no more tasks of the job may be down (`max_unavailable`); \
+             `covey drain {} --deadline 10m` stops it anyway",
+            self.names()
+        )
+    }
+
+    fn disruption_limit(&self, f: &mut fmt::Formatter<'_>, index: u32, limit: u32) -> fmt::Result {
+        write!(f, "its copy on {} is replaced after index {index} has settled: ", self.names())?;
+        match limit {
+            1 => f.write_str("one at a time"),
+            limit => write!(f, "{limit} at a time"),
+        }
+    }
+}
+
+/// Explains that no node satisfies a constraint. `values` are the values of `label` that the nodes do have.
+fn no_match(f: &mut fmt::Formatter<'_>, constraint: &str, label: &str, values: &[String]) -> fmt::Result {
+    match values {
+        _ if constraint.contains("!=") => write!(f, "no node satisfies {constraint}"),
+        [] => write!(f, "no node has {constraint}"),
+        _ => write!(f, "no node has {constraint}, only {label}={}", values.join(&format!(", {label}="))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::resources::{CPU, MEMORY};
+    use alloc::vec;
+
+    fn short(resource: &str, wanted: u64, free: u64, capacity: u64, nodes: &[&str]) -> String {
+        let reason = Infeasible::InsufficientResource { resource: resource.into(), wanted, free, capacity };
+        Obstacle::on_many(reason, nodes.iter().copied(), nodes.len()).text()
+    }
+
+    #[test]
+    fn in_the_users_units() {
+        const G: u64 = 1 << 30;
+        for (text, wanted) in [
+            (
+                short(MEMORY, 9 * G, 33 * G / 10, 4 * G, &["n1"]),
+                "memory: needs 9 GiB, 3.2 of 4 GiB free on n1",
+            ),
+            (short(MEMORY, G + 1, G, 4 * G, &["n1"]), "memory: needs 1.1 GiB, 1 of 4 GiB free on n1"),
+            (short(MEMORY, G, 0, 4 * G, &["n1"]), "memory: needs 1 GiB, 0 of 4 GiB free on n1"),
+            (short(MEMORY, G, 300 << 20, G, &["n1"]), "memory: needs 1 GiB, 300 MiB of 1 GiB free on n1"),
+            (
+                short(CPU, 2500, 250, 4000, &["n1", "n2"]),
+                "cpu: needs 2.5 cores, at most 0.25 of 4 cores free on n1 and n2",
+            ),
+            (short("gpu", 2, 0, 1, &["n1"]), "gpu: needs 2, 0 of 1 free on n1"),
+        ] {
+            assert_eq!(text, wanted);
+        }
+    }
+
+    #[test]
+    fn names_of_many_nodes() {
+        let names: Vec<String> = (1..=100).map(|i| format!("n{i}")).collect();
+        let text =
+            |n: usize| Obstacle::on_many(Infeasible::Gone, names[..n].iter().map(String::as_str), n).text();
+        assert_eq!(
+            [text(1), text(3), text(100)],
+            vec!["n1 is gone", "n1, n2 and n3 are gone", "n1, n2, n3 and 97 more are gone"][..]
+        );
+    }
+}

@@ -1,0 +1,109 @@
+//! The names of volumes, and the reasons why a task cannot reach one.
+
+use alloc::{format, string::String, vec::Vec};
+use core::fmt;
+
+use derive_more::Display;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{ids::JobKey, job::container::STAY_VOLUME};
+
+/// A volume for which a task waits.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub struct UnavailableVolume {
+    pub key: VolumeKey,
+    /// The name of one of the task's volumes.
+    pub name: String,
+    /// The name of the volume's node.
+    pub node: String,
+    pub cause: Unavailability,
+}
+
+/// Why a task cannot reach its volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Unavailability {
+    NodeGone,
+    NodeRemoved,
+    /// The node runs, but does not have the directory.
+    Missing,
+    /// The job was restored from a snapshot, and its volumes were not.
+    NotRestored,
+}
+
+/// One way to end the wait for a volume.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WayOut {
+    pub command: String,
+    /// What the command does, or when to use it.
+    pub text: String,
+}
+
+impl UnavailableVolume {
+    /// What a user can do, the safest way first.
+    pub fn ways_out(&self) -> Vec<WayOut> {
+        let UnavailableVolume { key, node, .. } = self;
+        let way = |command: String, text: String| WayOut { command, text };
+        let wait = match self.cause {
+            Unavailability::NodeGone => Some(way(
+                format!("covey events --about {node}"),
+                format!("wait for {node}, or start it again: the task then continues with its data"),
+            )),
+            Unavailability::Missing => Some(way(
+                "covey volume ls".into(),
+                format!("check that the disk with the volumes of {node} is mounted: the task then continues"),
+            )),
+            Unavailability::NodeRemoved | Unavailability::NotRestored => None,
+        };
+        let restore = way(
+            format!("covey volume restore {key}"),
+            "if there is a backup, restore it on another node, without what was written since".into(),
+        );
+        let start_empty = way(
+            format!("covey volume start-empty {key}"),
+            match self.cause {
+                Unavailability::NodeGone => {
+                    format!("start the task without its data, which {node} keeps under another name")
+                }
+                _ => "start the task without its data".into(),
+            },
+        );
+        let can_have_backup = self.name != STAY_VOLUME;
+        wait.into_iter().chain(can_have_backup.then_some(restore)).chain([start_empty]).collect()
+    }
+}
+
+impl fmt::Display for UnavailableVolume {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let node = &self.node;
+        match self.name.as_str() {
+            STAY_VOLUME => f.write_str("its data")?,
+            name => write!(f, "its volume {name}")?,
+        }
+        match self.cause {
+            Unavailability::NodeGone => write!(f, " is on {node}, which is gone"),
+            Unavailability::NodeRemoved => write!(f, " is on {node}, which was removed from the cell"),
+            Unavailability::Missing => write!(f, " is missing on {node}"),
+            Unavailability::NotRestored => f.write_str(" has not been restored"),
+        }
+    }
+}
+
+/// Identifies the named volumes of one task. They are always on the same node.
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, JsonSchema, Display,
+)]
+#[display("{job}/{index}")]
+pub struct VolumeKey {
+    pub job: JobKey,
+    pub index: u32,
+}
+
+impl VolumeKey {
+    /// The key of an index in a node's report, where `job` is `OWNER/NAME`.
+    pub fn reported(job: &str, index: u32) -> Option<VolumeKey> {
+        let (owner, name) = job.rsplit_once('/')?;
+        Some(VolumeKey { job: JobKey { owner: owner.into(), name: name.into() }, index })
+    }
+}

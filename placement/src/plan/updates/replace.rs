@@ -1,0 +1,226 @@
+//! Replaces outdated copies and restarts copies, within each job's disruption limit. A copy is not stopped
+//! unless its successor fits on some node. Copies that fail repeatedly move if another node has enough free
+//! capacity.
+
+use alloc::{format, sync::Arc, vec::Vec};
+use core::cmp::Reverse;
+
+use model::{
+    change::Change,
+    job::{Job, Kind},
+    obstacle::{Infeasible, Obstacle},
+};
+
+use super::start_first::{self, Start};
+use crate::{
+    plan::{
+        Plan, PlannedRestart, PlannedStop, allocs,
+        budgets::Budgets,
+        copies::Copy,
+        disruption::{DownCause, Purpose},
+        moves::{node_avoidance, shutdown},
+        request::Request,
+        settle::JobProgress,
+        strict,
+    },
+    search::{Nodes, Place},
+};
+
+pub(crate) fn replace(budgets: &mut Budgets<'_, '_>, nodes: &mut Nodes, plan: &mut Plan) {
+    // The highest priority chooses first (PROTOCOL 81). Otherwise a task could be stopped for a place that it
+    // then loses.
+    let mut order: Vec<usize> = (0..budgets.open.len()).collect();
+    order.sort_by_cached_key(|at| {
+        Reverse(budgets.open[*at].wanted.job.as_ref().map_or(0, |job| job.priority))
+    });
+    // Reserve places for the successors of copies that are already stopping. Otherwise other copies would
+    // count on those places, and be stopped with nowhere to go.
+    for at in &order {
+        let now = &mut budgets.open[*at];
+        for copy in core::mem::take(&mut now.stopping) {
+            // If the successor fits nowhere, there is nothing to reserve. A later plan reports the obstacles
+            // once the copy has ended.
+            let _ = reserve_for_successor(now, &copy, Target::HereFirst, nodes);
+        }
+    }
+    order.iter().for_each(|at| replace_allocs(budgets, *at, nodes, plan));
+    for at in &order {
+        let now = &mut budgets.open[*at];
+        shutdown::evacuate(now, nodes, plan);
+        // A replacement is a new generation, so it must wait until every node has reported (PROTOCOL 11).
+        let may_start = now.cell.knows_copies(now.wanted);
+        let may_leave = |copy: &&Copy<'_>| may_start && copy.is_connected();
+        let mut outdated = core::mem::take(&mut now.outdated);
+        let restart = core::mem::take(&mut now.restart);
+        // Copies past a drain deadline go first, so that they count against the limit for the others.
+        outdated.sort_by_key(|copy| !copy.node.is_overdue(now.cell.view.wall_ms));
+        for copy in outdated.iter().filter(may_leave) {
+            replace_copy(now, copy, nodes, plan);
+        }
+        // These copies are not healthy anyway, so the limit does not apply.
+        for copy in core::mem::take(&mut now.failing).iter().filter(may_leave) {
+            let key = copy.report.key;
+            let generation = copy.report.generation;
+            let if_down = true;
+            match reserve_for_successor(now, copy, Target::Elsewhere, nodes) {
+                Ok(_) => {
+                    let reason = node_avoidance::stop_reason(copy);
+                    plan.stops.push(PlannedStop { node: copy.id, key, generation, reason, if_down });
+                }
+                Err(obstacles) => {
+                    plan.blocked.insert(key, obstacles);
+                }
+            }
+        }
+        // A successor is a new generation; a restart in place is not.
+        let may_restart = may_start || !start_first::may_restart(now.wanted);
+        for copy in restart.iter().filter(|copy| may_restart && copy.is_connected()) {
+            restart_copy(now, copy, nodes, plan);
+        }
+    }
+}
+
+/// If the job at position `at` is an alloc set, replaces the outdated allocs whose tasks may all be disrupted
+/// (PROTOCOL 104).
+fn replace_allocs(budgets: &mut Budgets<'_, '_>, at: usize, nodes: &mut Nodes, plan: &mut Plan) {
+    let now = &mut budgets.open[at];
+    if now.outdated.first().is_none_or(|copy| copy.report.kind != Kind::Alloc)
+        || !now.cell.knows_copies(now.wanted)
+    {
+        return;
+    }
+    let mut outdated = core::mem::take(&mut now.outdated);
+    let wall_ms = now.cell.view.wall_ms;
+    outdated.sort_by_key(|copy| !copy.node.is_overdue(wall_ms));
+    for alloc in outdated.iter().filter(|copy| copy.is_connected()) {
+        if let Some(obstacle) = budgets.blocker_in(alloc).filter(|_| !alloc.node.is_overdue(wall_ms)) {
+            alloc.node.drain_deadline_ms.into_iter().for_each(|ms| plan.wake_at(ms));
+            plan.block(alloc.report.key, obstacle);
+            continue;
+        }
+        let stops = plan.stops.len();
+        replace_copy(&mut budgets.open[at], alloc, nodes, plan);
+        if plan.stops.len() > stops {
+            budgets.charge(alloc.node, alloc.report);
+        }
+    }
+}
+
+/// Replaces a copy that has an old version, or whose node is being drained.
+fn replace_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, plan: &mut Plan) {
+    let key = copy.report.key;
+    let generation = copy.report.generation;
+    let wanted = now.wanted;
+    if copy.node.is_overdue(now.cell.view.wall_ms) {
+        now.down.add(key.index, DownCause::Ordered);
+        let reason = format!("the deadline of the drain of {} has passed", copy.node.name);
+        return plan.stops.push(PlannedStop { node: copy.id, key, generation, reason, if_down: false });
+    }
+    plan.wake_ms = plan.wake_ms.into_iter().chain(copy.node.drain_deadline_ms).min();
+    let if_down = !copy.report.ready;
+    let limit = wanted.job.as_ref().map_or(1, Job::disruption_limit);
+    let purpose = if copy.is_drained() { Purpose::Move } else { Purpose::Update };
+    let blocker = now.down.blocker(key.index, purpose, limit);
+    if blocker.is_none() && start_beside(now, copy, nodes, plan) {
+        return;
+    }
+    let stuck = match blocker {
+        Some(index) => {
+            let pending = plan.pending.get(&wanted.task(index)).filter(|pending| !pending.unknown);
+            let has_no_place =
+                pending.is_some_and(|task| task.obstacles.iter().any(|why| !why.reason.is_passing()));
+            let reason = match copy.is_drained() && has_no_place {
+                true => Infeasible::DrainWaitsForPlace { index },
+                false => Infeasible::DisruptionLimit { index, limit },
+            };
+            Err(Arc::new(Vec::from([Obstacle::on(reason, &copy.node.name)])))
+        }
+        None => reserve_for_successor(now, copy, Target::HereFirst, nodes),
+    };
+    match stuck {
+        Ok(place) => {
+            plan.destinations.extend(copy.is_drained().then(|| (key, nodes.table.rows[place.row].id)));
+            now.down.add(key.index, DownCause::Ordered);
+            let reason = match copy.is_drained() {
+                true => format!("{} is being drained: it moves to another node", copy.node.name),
+                false => format!("replaced by version {}", wanted.version(key.index).number),
+            };
+            plan.stops.push(PlannedStop { node: copy.id, key, generation, reason, if_down });
+        }
+        Err(obstacles) => {
+            plan.blocked.insert(key, obstacles);
+            // The copy cannot leave the draining node, so a requested restart happens there.
+            let at = wanted.restart_at(key.index);
+            let sent = copy.node.sent_restarts.get(&key).is_some_and(|sent| *sent >= at);
+            let is_current = wanted.change(copy.report.version, key.index) == Change::None;
+            if blocker.is_none() && is_current && copy.report.restart_at < at && !sent {
+                now.down.add(key.index, DownCause::Ordered);
+                plan.restarts.push(PlannedRestart { node: copy.id, key, generation, at, if_down });
+            }
+        }
+    }
+}
+
+fn restart_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, plan: &mut Plan) {
+    let key = copy.report.key;
+    let generation = copy.report.generation;
+    let if_down = !copy.report.ready;
+    let limit = now.wanted.job.as_ref().map_or(1, Job::disruption_limit);
+    if now.down.blocker(key.index, Purpose::Move, limit).is_some()
+        || start_first::may_restart(now.wanted) && start_beside(now, copy, nodes, plan)
+    {
+        return;
+    }
+    now.down.add(key.index, DownCause::Ordered);
+    let at = now.wanted.restart_at(key.index);
+    plan.restarts.push(PlannedRestart { node: copy.id, key, generation, at, if_down });
+}
+
+/// Starts a successor beside the copy, if that is possible. Returns false if the copy has to stop first.
+fn start_beside(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, plan: &mut Plan) -> bool {
+    if strict::stops_first(now.cell, now.wanted, copy.report.key.index) {
+        return false;
+    }
+    match start_first::start(now.wanted, copy, &mut nodes.table, now.cell.view.now_ms) {
+        Start::StopFirst => return false,
+        Start::Beside(offer) => {
+            now.down.add(copy.report.key.index, DownCause::Ordered);
+            plan.offers.push(*offer);
+        }
+        Start::Later(obstacle) => plan.block(copy.report.key, obstacle),
+    }
+    true
+}
+
+/// Where the successor of a copy may run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Target {
+    /// On the copy's node, as if the copy had ended, or failing that on any other node.
+    HereFirst,
+    /// Neither on the copy's node nor on a node where a task of the job has failed.
+    Elsewhere,
+}
+
+/// Reserves resources for a copy's successor. Any victims are preempted only when the successor is offered.
+pub(crate) fn reserve_for_successor(
+    now: &mut JobProgress<'_>,
+    copy: &Copy<'_>,
+    to: Target,
+    nodes: &mut Nodes,
+) -> Result<Place, Arc<Vec<Obstacle>>> {
+    if let Some(node) = allocs::node_of_successor(now, copy) {
+        let node = node.map_err(|obstacle| Arc::new(Vec::from([obstacle])))?;
+        return Ok(Place { row: nodes.table.row_of(node).ok_or_else(Arc::default)?, victims: Vec::new() });
+    }
+    let here = nodes.table.row_of(copy.id).ok_or_else(Arc::default)?;
+    let mut request =
+        Request::new(now, copy.report.key.index, (to == Target::Elsewhere).then_some(here), nodes)?;
+    let released = nodes.table.release(here, copy.report);
+    let Some(place) = request.on_row(here, None, nodes).or_else(|| request.best(now, nodes)) else {
+        let obstacles = request.into_obstacles(nodes);
+        nodes.table.undo_release(here, &released);
+        return Err(obstacles);
+    };
+    request.take(&place, now, nodes);
+    Ok(place)
+}

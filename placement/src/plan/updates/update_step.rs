@@ -1,0 +1,428 @@
+//! Computes the next step of each open update from the job and its nodes' reports (docs/protocol.md,
+//! Updates).
+//!
+//! Failures are checked first, then the clock, then the stage. Each update proposes at most one ledger entry
+//! at a time, and its next step is computed once that entry is applied.
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    format,
+    string::ToString,
+    vec::Vec,
+};
+
+use ledger::{StuckTask, Update, UpdateCause, UpdateState, UpdateStep};
+use model::{
+    change::Change,
+    ids::NodeId,
+    job::{Job, Kind, timing::AfterFailure, update::Stage},
+    obstacle::{Infeasible, Obstacle},
+    task::{GateVerdict, State},
+};
+
+use super::{
+    earlier_limits::{has_earlier_limits, is_replaced},
+    lost_nodes::lost_nodes,
+    start_first,
+};
+use crate::{
+    intent::{DesiredJob, Verdict},
+    plan::{
+        Plan, PlannedStep,
+        copies::{Cell, Copy},
+        directory::Locations,
+        freeze,
+        settle::JobProgress,
+        system,
+    },
+};
+
+/// An update fails once this many nodes were lost soon after a task of the new version started on them. A
+/// single loss may be a coincidence.
+const MAX_LOST_NODES: u32 = 2;
+
+/// An open update, and all that its next step depends on.
+struct StepInput<'a> {
+    wanted: &'a DesiredJob,
+    job: &'a Job,
+    update: &'a Update,
+    seen: &'a [Seen<'a>],
+    cell: Cell<'a>,
+    plan: &'a Plan,
+}
+
+/// One index of a job, as its node reports it.
+struct Seen<'a> {
+    index: u32,
+    copy: Option<Copy<'a>>,
+    /// Whether the change needs a restart, or the job file sets stages for all changes. Other changes are
+    /// applied at once.
+    needs_stages: bool,
+    is_released: bool,
+    /// Whether the task runs its desired version and is ready.
+    is_ready: bool,
+    /// Whether the task was ready for the whole watch period and its gate, if any, is within the threshold.
+    is_watched: bool,
+}
+
+/// What to do next for a job.
+enum Next {
+    Step(UpdateStep),
+    /// Wait until this wall time, in milliseconds since 1970, unless a report changes something.
+    At(u64),
+    Nothing,
+}
+
+/// Whether the job may need a step although none of its tasks has changed.
+pub(crate) fn has_steps(wanted: &DesiredJob) -> bool {
+    let record = &wanted.record;
+    let is_unproven =
+        !wanted.passed && wanted.job.as_ref().is_ok_and(|job| job.kind.is_service() && job.count > 0);
+    !record.stopped
+        && (record.queued && !record.is_finished()
+            || record.open_update().is_some()
+            || is_unproven
+            || record.asked.is_some() && !record.is_finished()
+            || has_earlier_limits(wanted))
+}
+
+pub(crate) fn update_steps(
+    jobs: &[JobProgress<'_>],
+    node_changes: &system::Changes<'_>,
+    cell: Cell<'_>,
+    plan: &mut Plan,
+) {
+    for (wanted, nodes) in node_changes.values() {
+        propose(wanted, 0, wanted.record.nodes.seq + 1, UpdateStep::Nodes(nodes.clone()), cell, plan);
+    }
+    // Until all nodes have reported, tasks seem to be missing.
+    if !cell.all_reported() {
+        return;
+    }
+    let view = cell.view;
+    for &JobProgress { wanted, locations, .. } in jobs.iter().filter(|now| has_steps(now.wanted)) {
+        let (Ok(job), false) = (&wanted.job, node_changes.contains_key(&wanted.uid())) else { continue };
+        if let Some(at) = freeze::served(cell, wanted, locations) {
+            // These numbers cannot collide with a step of an update.
+            propose(wanted, at, u32::MAX, UpdateStep::Served { at }, cell, plan);
+            continue;
+        }
+        let update = wanted.record.open_update();
+        let queued = update.filter(|update| update.state == UpdateState::Queued);
+        if wanted.record.queued || queued.is_some() {
+            if waits_for(cell, wanted).is_none() {
+                let (id, seq) = queued.map_or((0, 0), |update| (update.id, update.seq));
+                propose(wanted, id, seq, UpdateStep::Begin, cell, plan);
+            }
+            continue;
+        }
+        if update.is_none() && has_earlier_limits(wanted) && is_replaced(view, wanted, locations) {
+            propose(wanted, 0, 0, UpdateStep::Replaced { version: wanted.record.version }, cell, plan);
+            continue;
+        }
+        if !job.kind.is_service() || update.is_none() && wanted.passed {
+            continue;
+        }
+        let look = |index| look(cell, wanted, locations, index);
+        let mut present = locations.keys().map(|(index, ..)| *index);
+        let (id, seq, next) = match update {
+            Some(update) => {
+                let mut seen: Vec<Seen<'_>> = wanted.indexes().map(look).collect();
+                skip_full_nodes(wanted, &mut seen, plan);
+                let input = StepInput { wanted, job, update, seen: &seen, cell, plan };
+                (update.id, update.seq, next_step(&input))
+            }
+            // Do not wait for the whole watch period, so that a user who changes a version soon after its
+            // start can still roll back to it.
+            None if present.any(|index| wanted.verdict(index) == Verdict::Wanted && look(index).is_ready) => {
+                let version = wanted.record.version;
+                (0, 0, Next::Step(UpdateStep::Passed { version }))
+            }
+            None => continue,
+        };
+        match next {
+            Next::Step(step) => propose(wanted, id, seq, step, cell, plan),
+            Next::At(ms) => plan.wake_at(ms),
+            Next::Nothing => {}
+        }
+    }
+}
+
+/// Excludes the nodes that have no room for the old version from a system job's update. If no node has room,
+/// one of them tries the new version.
+fn skip_full_nodes(wanted: &DesiredJob, seen: &mut Vec<Seen<'_>>, plan: &Plan) {
+    if wanted.is_system() && seen.iter().any(|task| task.copy.is_some() || task.is_released) {
+        seen.retain(|task| task.is_released || !system::has_no_place(wanted, task.index, plan));
+    }
+}
+
+fn propose(wanted: &DesiredJob, update: u64, seq: u32, step: UpdateStep, cell: Cell<'_>, plan: &mut Plan) {
+    if cell.intent.freeze.is_some() && wanted.record.step_waits_for_thaw(&step) {
+        return;
+    }
+    let uid = wanted.uid();
+    let view = cell.view;
+    let sent = view.sent_steps.get(&uid);
+    if sent.is_none_or(|sent| (sent.update, sent.seq) != (update, seq) || sent.again_ms <= view.now_ms) {
+        plan.steps.push(PlannedStep { uid, update, seq, step });
+    }
+}
+
+/// Returns what blocks a job with `after`: the first listed job that has failed, or else the first that is
+/// not ready.
+pub(crate) fn waits_for(cell: Cell<'_>, waiting: &DesiredJob) -> Option<Infeasible> {
+    let job = waiting.job.as_ref().ok()?;
+    let mut first = None;
+    for name in &job.after {
+        match cell.intent.awaited(waiting, name) {
+            Err(_) if job.timing.after_failure == AfterFailure::Start => {}
+            Err(why) => return Some(Infeasible::AfterFailed { why: why.to_string() }),
+            Ok(other) if first.is_some() || other.is_some_and(|other| is_ready(cell, other)) => {}
+            Ok(_) => first = Some(Infeasible::After { job: name.clone() }),
+        }
+    }
+    first
+}
+
+/// Whether a job named in an `after` is ready. A service must be fully running in its current version, and a
+/// batch job must have succeeded.
+fn is_ready(cell: Cell<'_>, other: &DesiredJob) -> bool {
+    let Ok(job) = &other.job else { return false };
+    if job.kind == Kind::Batch {
+        return other.record.all_succeeded();
+    }
+    let is_empty = other.indexes().next().is_none();
+    let settled =
+        !other.record.stopped && !other.record.queued && (is_empty || other.record.open_update().is_none());
+    let locations = cell.directory.locations(&other.key);
+    settled
+        && !(is_empty && other.is_system())
+        && other.indexes().all(|index| {
+            look(cell, other, locations, index).is_ready
+                && cell.newest(locations, other.task(index)).is_some_and(|copy| copy.serves())
+        })
+}
+
+fn look<'a>(cell: Cell<'a>, wanted: &DesiredJob, locations: &Locations, index: u32) -> Seen<'a> {
+    let newest = cell.newest(locations, wanted.task(index));
+    let is_lost =
+        |copy: &Copy<'_>| copy.report.machine_lost && wanted.knows_loss(copy.id, copy.report).is_some();
+    let copy = newest.filter(|copy| !copy.has_ended() && !copy.is_stopping() && !is_lost(copy));
+    let checked = wanted.template(index).is_some_and(|task| task.is_checked());
+    // A report can still contain a failed successor, so only a successor on trial counts.
+    let is_current = |copy: &Copy<'_>| {
+        wanted.change(copy.report.version, index) == Change::None && start_first::on_trial(copy).is_none()
+    };
+    let is_ready = copy.is_some_and(|copy| is_current(&copy) && copy.is_settled(checked));
+    let passes_gate =
+        |copy: &Copy<'_>| copy.report.gate.as_ref().is_none_or(|gate| gate.verdict == GateVerdict::Within);
+    let is_watched = |copy: &Copy<'_>| copy.report.watched && passes_gate(copy);
+    Seen {
+        index,
+        copy,
+        needs_stages: wanted.update_change(index).is_none_or(|change| match change {
+            Change::None | Change::Metadata => false,
+            Change::InPlace => wanted.names_stages(),
+            Change::Restart => true,
+        }),
+        is_released: wanted.record.open_update().is_none_or(|update| update.released.contains(&index)),
+        is_ready,
+        is_watched: is_ready && copy.is_some_and(|copy| is_watched(&copy)),
+    }
+}
+
+fn next_step(input: &StepInput<'_>) -> Next {
+    let StepInput { wanted, job, update, seen, cell, plan } = *input;
+    // A job that was scaled to 0 cannot test the new version, so its update waits until it has tasks again.
+    if update.state != UpdateState::Moving || seen.is_empty() {
+        return Next::Nothing;
+    }
+    let view = cell.view;
+    let give_up = |index: Option<u32>, reason: UpdateCause| {
+        Next::Step(match job.update.rollback {
+            true => UpdateStep::GoBack { reason, index },
+            false => UpdateStep::Halt { reason, index },
+        })
+    };
+    let failed = failed_tasks(input);
+    if failed.len() > job.update.failures as usize
+        && let Some((index, reason)) = failed.iter().next()
+    {
+        return give_up(Some(*index), reason.clone());
+    }
+    let lost = lost_nodes(wanted, update, cell);
+    if !lost.is_empty() {
+        return Next::Step(UpdateStep::LostNodes { nodes: lost });
+    }
+    if update.losses >= MAX_LOST_NODES {
+        let name = |id: &NodeId| view.nodes.get(id).map_or_else(|| format!("{id}"), |node| node.name.clone());
+        let nodes = update.lost_nodes.keys().map(name).collect();
+        return give_up(None, UpdateCause::NodesLost { nodes });
+    }
+    let stage = job.update.stages.get(update.stage as usize);
+    let ends_ms = match stage {
+        Some(Stage::Approve) => return Next::Nothing,
+        Some(Stage::Wait(ms)) => match update.progress_ms.saturating_add(*ms) {
+            ends_ms if view.wall_ms < ends_ms => return Next::At(ends_ms),
+            _ => return Next::Step(UpdateStep::NextStage),
+        },
+        Some(Stage::Tasks(_) | Stage::Label { .. }) | None => {
+            update.progress_ms.saturating_add(job.update.deadline_ms)
+        }
+    };
+    if let Some(step) = stage_step(input, &failed) {
+        return Next::Step(step);
+    }
+    if view.wall_ms < ends_ms {
+        return Next::At(ends_ms);
+    }
+    let open = seen.iter().find(|task| task.is_released && !task.is_watched);
+    let open = open.or_else(|| seen.iter().find(|task| task.copy.is_none()));
+    let task = open.map(|task| waiting_reason(wanted, task, plan));
+    let cause = UpdateCause::NoProgress { deadline_ms: job.update.deadline_ms, task };
+    give_up(open.map(|task| task.index), cause)
+}
+
+/// Advances within the current stage or to the next one. Returns `None` while the update is waiting for
+/// tasks.
+fn stage_step(input: &StepInput<'_>, failed: &BTreeMap<u32, UpdateCause>) -> Option<UpdateStep> {
+    let StepInput { wanted, job, update, seen, plan, .. } = *input;
+    // The job may tolerate some failed tasks. The update does not wait for them, and since they prove
+    // nothing, other tasks take their places in the stage.
+    let has_failed = |task: &Seen<'_>| failed.contains_key(&task.index);
+    let release = |indexes: BTreeSet<u32>| UpdateStep::Release { indexes, withdrawn: BTreeSet::new() };
+    let simple: BTreeSet<u32> =
+        seen.iter().filter(|task| !task.needs_stages && !task.is_released).map(|task| task.index).collect();
+    if !simple.is_empty() {
+        return Some(release(simple));
+    }
+    let stage = job.update.stages.get(update.stage as usize);
+    let on_label = |task: &&Seen<'_>| match stage {
+        Some(Stage::Label { label, value, .. }) => {
+            task.copy.is_some_and(|copy| copy.node.has_label(label, value))
+        }
+        _ => true,
+    };
+    let staged = || seen.iter().filter(|task| task.needs_stages);
+    let concerned: Vec<&Seen<'_>> = staged().filter(on_label).collect();
+    // Withdraw an index if no node with the stage's label has room for it, or if its copy was lost before the
+    // new version had passed. It comes back with the old version, and another index takes its place in the
+    // stage.
+    let outside = |task: &&Seen<'_>| {
+        let pending = plan.pending.get(&wanted.task(task.index));
+        let returns = |why: &Obstacle| matches!(why.reason, Infeasible::OtherStage | Infeasible::Untried);
+        task.is_released
+            && task.copy.is_none()
+            && pending.is_some_and(|pending| pending.obstacles.iter().any(returns))
+    };
+    let withdrawn: BTreeSet<u32> = staged().filter(outside).map(|task| task.index).collect();
+    if !withdrawn.is_empty() {
+        return Some(UpdateStep::Release { indexes: BTreeSet::new(), withdrawn });
+    }
+    if let (Some(stage @ Stage::Label { .. }), true) = (stage, concerned.is_empty()) {
+        // The stage's only task may be moving.
+        let moving = staged().any(|task| task.is_released && task.copy.is_none());
+        let name = wanted.key.name.clone();
+        let reason = UpdateCause::EmptyStage { name, stage: stage.to_string(), number: update.stage + 1 };
+        return (!moving).then_some(UpdateStep::Halt { reason, index: None });
+    }
+    let wanted_tasks = match stage {
+        Some(Stage::Tasks(share)) => share.of(job.count) as usize,
+        Some(Stage::Label { most: Some(most), .. }) => *most as usize,
+        _ => usize::MAX,
+    };
+    let released = || concerned.iter().filter(|task| task.is_released && !has_failed(task));
+    let is_first = update.stage == 0 && stage.is_some();
+    let tried = staged().any(|task| task.is_released && task.is_watched);
+    // In the first stage, a task without a copy starts with the old version, so it cannot test the new one.
+    // The stage stops waiting for it once another task has tested the new version.
+    let can_try =
+        |task: &Seen<'_>| task.copy.is_some() || !is_first || system::has_no_place(wanted, task.index, plan);
+    let left = concerned.iter().filter(|task| !task.is_released && (can_try(task) || !tried));
+    let left: Vec<&&Seen<'_>> = left.collect();
+    if released().count() >= wanted_tasks || left.is_empty() {
+        let mut released = staged().filter(|task| task.is_released);
+        let complete = released.all(|task| task.is_watched || has_failed(task));
+        // In-place changes must have been applied too.
+        let complete =
+            complete && (stage.is_some() || seen.iter().all(|task| task.is_ready || has_failed(task)));
+        let next = if stage.is_some() { UpdateStep::NextStage } else { UpdateStep::Finish };
+        return complete.then_some(next);
+    }
+    let limit = if is_first && !tried { 1 } else { job.disruption_limit() as usize };
+    let open = staged().filter(|task| task.is_released && !has_failed(task));
+    let open = open.filter(|task| if is_first { !task.is_watched } else { !task.is_ready }).count();
+    let more = limit.saturating_sub(open).min(wanted_tasks - released().count());
+    let mut next: Vec<&&Seen<'_>> = left.into_iter().filter(|task| can_try(task)).collect();
+    // Prefer tasks that are down anyway.
+    next.sort_by_key(|task| (is_up(task), task.index));
+    let indexes: BTreeSet<u32> = next.into_iter().take(more).map(|task| task.index).collect();
+    (!indexes.is_empty()).then(|| release(indexes))
+}
+
+fn is_up(task: &Seen<'_>) -> bool {
+    task.copy.is_some_and(|copy| copy.report.state == State::Running && copy.report.healthy != Some(false))
+}
+
+/// Returns the released indexes that have failed in the new version, with the reasons. Failures before the
+/// last requested restart are ignored.
+fn failed_tasks(
+    &StepInput { wanted, job, update, seen, cell, .. }: &StepInput<'_>,
+) -> BTreeMap<u32, UpdateCause> {
+    let failed = |task: &Seen<'_>| -> Option<UpdateCause> {
+        let key = wanted.task(task.index);
+        let name = &wanted.key.name;
+        let cause = |times: u32, why: &str| UpdateCause::TaskFailed {
+            name: name.clone(),
+            index: key.index,
+            times,
+            why: why.into(),
+        };
+        let restart_at = wanted.restart_at(task.index);
+        let retries = job.update.retries;
+        let is_new = |version, restarted| version == update.to && restarted >= restart_at;
+        // The task may have moved since.
+        let nodes = cell.directory.failures.get(key.uid).filter_map(|id| cell.view.nodes.get(&id));
+        let records = nodes.filter_map(|node| node.info.as_ref()).flat_map(|info| &info.failures);
+        let mut records = records.filter(|record| {
+            record.key == key && is_new(record.version, record.restart_at) && !record.reclaimed
+        });
+        if let Some(record) =
+            records.find(|record| record.everywhere || !record.external && record.count > retries)
+        {
+            return Some(cause(record.count, &record.reason));
+        }
+        let copy = task.copy?;
+        let refused = copy.node.needs_restart(key, update.to, restart_at);
+        if let Some(refused) = refused.filter(|refused| refused.failed) {
+            return Some(cause(1, &refused.why));
+        }
+        let report = copy.report;
+        if let Some(next) = report.successor.as_ref().filter(|next| is_new(next.version, next.restart_at))
+            && next.failures > retries
+        {
+            return Some(cause(next.failures, next.reason.as_deref().unwrap_or("it ended")));
+        }
+        if let Some(gate) = report.gate.as_ref().filter(|gate| gate.verdict == GateVerdict::Failed)
+            && is_new(report.version, report.restart_at)
+        {
+            return Some(cause(1, &gate.text));
+        }
+        let tries = report.failures;
+        (is_new(report.version, report.restart_at) && tries > retries)
+            .then(|| cause(tries, report.reason.as_deref().unwrap_or("it ended")))
+    };
+    seen.iter().filter(|task| task.is_released).filter_map(|task| Some((task.index, failed(task)?))).collect()
+}
+
+/// Describes what a task of the new version is waiting for.
+fn waiting_reason(wanted: &DesiredJob, task: &Seen<'_>, plan: &Plan) -> StuckTask {
+    let reason = plan.obstacles_of(wanted.task(task.index)).first().map(Obstacle::text);
+    let report = task.copy.map(|copy| copy.report);
+    let reason = reason.or_else(|| start_first::on_trial(task.copy.as_ref()?)?.reason.clone());
+    let reason = reason.or_else(|| report.and_then(|report| report.reason.clone()));
+    // A gate has no value until its task is ready.
+    let gate = report.and_then(|report| report.gate.as_ref()).filter(|_| task.is_ready);
+    let reason = reason.or_else(|| gate.map(|gate| gate.text.clone()));
+    StuckTask { name: wanted.key.name.clone(), index: task.index, reason }
+}

@@ -1,0 +1,9 @@
+//! Who may change the ledger, and by how much: users, tokens, rights and quota.
+
+pub(crate) mod bounds;
+pub mod grants;
+pub(crate) mod identity;
+pub(crate) mod principals;
+pub(crate) mod quota;
+pub(crate) mod removal;
+pub(crate) mod rights;

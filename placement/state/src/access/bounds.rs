@@ -1,0 +1,189 @@
+//! Bounds limit each owner's share of the ledger, which every node holds in memory. Like quotas, they reject
+//! only growth.
+
+use alloc::{format, string::String, sync::Arc};
+
+use model::{
+    error::Refusal,
+    ids::JobKey,
+    job::{document::memory_bytes, name, quantity::format_bytes},
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{Answer, JobRecord, Ledger, Rejection, refusal::excerpt};
+
+/// Maximum number of owners with custom bounds.
+const MAX_OWNERS: usize = 10_000;
+/// Maximum number of ended jobs per owner, including jobs retained for their volumes or for an `after`. Each
+/// occupies one of the cell's 65,534 service addresses.
+const MAX_KEPT_JOBS: u64 = 10_000;
+/// The bytes charged for a job or version, excluding its document. This and `INDEX_BYTES`, the charge for the
+/// state of one index, are constants so that all voters agree, whichever fields they know.
+pub(crate) const RECORD_BYTES: u64 = 512;
+const INDEX_BYTES: u64 = 128;
+
+/// How much of the ledger an owner has, or may have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Share {
+    /// Jobs that have not ended.
+    pub jobs: u64,
+    /// The total task count of the jobs that have not ended.
+    pub tasks: u64,
+    /// The size of the job documents, across all versions. An ended job is charged only for its summary,
+    /// because it shrinks to that when space is needed.
+    pub ledger_bytes: u64,
+}
+
+impl Share {
+    /// The bounds that apply unless an admin sets others.
+    const DEFAULT_BOUNDS: Share = Share { jobs: 1_000, tasks: 200_000, ledger_bytes: 64 << 20 };
+}
+
+/// A change to an owner's bounds. Absent fields keep their current value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct NewBounds {
+    pub jobs: Option<u64>,
+    pub tasks: Option<u64>,
+    pub ledger_bytes: Option<u64>,
+}
+
+impl JobRecord {
+    /// Estimates the job's size in the ledger, in bytes.
+    pub(crate) fn bytes(&self) -> u64 {
+        let origins = self.versions.iter().filter_map(|old| old.origin.as_ref());
+        let versions = self.versions.iter().map(|old| old.document.charged_bytes);
+        versions.chain([memory_bytes(&self.document)]).map(|bytes| RECORD_BYTES + bytes as u64).sum::<u64>()
+            + origins.map(|origin| origin.text_bytes() as u64).sum::<u64>()
+    }
+
+    /// Estimates the size of the job's per-index state, in bytes. While the job runs, the bound on tasks
+    /// limits this size.
+    pub(crate) fn index_bytes(&self) -> u64 {
+        let states = self.finished.len() + self.restarts.len() + self.stopped_indexes.len();
+        INDEX_BYTES * (states + self.nodes.list.len()) as u64
+    }
+}
+
+impl Ledger {
+    /// Returns an owner's jobs, including ended ones.
+    pub fn jobs_of<'a>(&'a self, owner: &'a str) -> impl Iterator<Item = (&'a JobKey, &'a Arc<JobRecord>)> {
+        let first = JobKey { owner: owner.into(), name: String::new() };
+        self.jobs.range(first..).take_while(move |(key, _)| key.owner == owner)
+    }
+
+    /// Returns the bounds that apply to an owner.
+    pub fn bounds_of(&self, owner: &str) -> Share {
+        self.bounds.get(owner).copied().unwrap_or(Share::DEFAULT_BOUNDS)
+    }
+
+    /// Returns an owner's current usage of the ledger.
+    pub fn share_of(&self, owner: &str) -> Share {
+        self.index().owner(owner).share(self.roster.len())
+    }
+
+    /// Refuses a share that has grown beyond its bounds.
+    pub(crate) fn check_bounds(&mut self, owner: &str, was: Share) -> Result<(), Rejection> {
+        let index = self.update_index().owner(owner);
+        let now = index.share(self.roster.len());
+        let most = self.bounds_of(owner);
+        let owner = excerpt(owner);
+        let reason = if now.jobs > was.jobs.max(most.jobs) {
+            BoundsReason::Jobs { owner, most: most.jobs.max(was.jobs) }
+        } else if now.tasks > was.tasks.max(most.tasks) {
+            BoundsReason::Tasks { owner, now: now.tasks, most: most.tasks }
+        } else if now.ledger_bytes > was.ledger_bytes.max(most.ledger_bytes) {
+            BoundsReason::LedgerBytes { owner, now: now.ledger_bytes, most: most.ledger_bytes }
+        } else if now.jobs > was.jobs
+            && now.jobs + index.ended.len() as u64 > most.jobs.saturating_add(MAX_KEPT_JOBS)
+        {
+            BoundsReason::EndedJobs { owner }
+        } else {
+            return Ok(());
+        };
+        Err(reason.into())
+    }
+
+    pub(crate) fn set_bounds(&mut self, owner: &str, new: NewBounds) -> Result<Answer, Rejection> {
+        check_owner(owner)?;
+        let old = self.bounds_of(owner);
+        let new = Share {
+            jobs: new.jobs.unwrap_or(old.jobs),
+            tasks: new.tasks.unwrap_or(old.tasks),
+            ledger_bytes: new.ledger_bytes.unwrap_or(old.ledger_bytes),
+        };
+        if new == Share::DEFAULT_BOUNDS {
+            self.bounds.remove(owner);
+        } else if self.bounds.len() < MAX_OWNERS || self.bounds.contains_key(owner) {
+            self.bounds.insert(owner.into(), new);
+        } else {
+            return Err(BoundsReason::TooManyOwners.into());
+        }
+        Ok(Answer::done(new != old))
+    }
+}
+
+/// Rejects an invalid owner name.
+pub(crate) fn check_owner(owner: &str) -> Result<(), Rejection> {
+    match name::is_label(owner) {
+        true => Ok(()),
+        false => Err(BoundsReason::BadOwner { owner: excerpt(owner) }.into()),
+    }
+}
+
+/// Adds to `hint` how an admin can raise the bound with `option`.
+fn over_bounds(owner: &str, message: &str, hint: &str, option: &str) -> Refusal {
+    let hint = format!("{hint}; an admin can allow more: covey quota bounds {owner} {option}");
+    Refusal::over_quota(message, &hint)
+}
+
+/// Why the ledger rejects a change because of an owner's bounds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum BoundsReason {
+    Jobs { owner: String, most: u64 },
+    Tasks { owner: String, now: u64, most: u64 },
+    LedgerBytes { owner: String, now: u64, most: u64 },
+    EndedJobs { owner: String },
+    TooManyOwners,
+    BadOwner { owner: String },
+}
+
+impl BoundsReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::Jobs { owner, most } => {
+                let message = format!("`{owner}` has {} jobs, which is the maximum", most);
+                over_bounds(owner, &message, "`covey stop JOB` ends one", "--jobs N")
+            }
+            Self::Tasks { owner, now, most } => {
+                let message =
+                    format!("the jobs of `{owner}` would have {} tasks; the maximum is {}", now, most);
+                over_bounds(owner, &message, "reduce a count with `covey scale`", "--tasks N")
+            }
+            Self::LedgerBytes { owner, now, most } => {
+                let now = now.div_ceil(1024);
+                let most = format_bytes(*most);
+                let message =
+                    format!("the jobs of `{owner}` would take {now}KiB of the ledger; the maximum is {most}");
+                over_bounds(
+                    owner,
+                    &message,
+                    "`covey stop JOB` and `covey rm JOB` free some space",
+                    "--ledger SIZE",
+                )
+            }
+            Self::EndedJobs { owner } => {
+                let message = format!("`{owner}` has more than {MAX_KEPT_JOBS} ended jobs");
+                over_bounds(owner, &message, "`covey rm JOB` deletes one", "--jobs N")
+            }
+            Self::TooManyOwners => {
+                Refusal::invalid(format_args!("at most {MAX_OWNERS} owners have bounds of their own"))
+            }
+            Self::BadOwner { owner } => {
+                Refusal::invalid(format_args!("`{}` cannot own jobs", owner.escape_debug()))
+            }
+        }
+    }
+}

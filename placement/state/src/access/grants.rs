@@ -1,0 +1,252 @@
+//! Rights beyond those of a role. An admin grants them by name.
+
+use alloc::{
+    collections::BTreeSet,
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
+
+use model::{
+    error::Refusal,
+    ids::Principal,
+    job::{
+        Band, Job,
+        container::{Container, Source},
+        name,
+    },
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{Answer, HostNetwork, Ledger, Rejection, Role, apply::store, refusal::excerpt};
+
+/// Maximum number of rights of a principal.
+pub const MAX_RIGHTS: usize = 200;
+
+/// Change and stop all jobs.
+pub(crate) const ADMIN_JOBS: &str = "admin.jobs";
+/// See the environment, commands, logs and versions of all jobs.
+pub const READ_JOBS: &str = "read.jobs";
+/// Prefix of the right to change the jobs of the named owner.
+pub const JOBS: &str = "jobs:";
+/// Prefix of the right to run tasks in the named prod band without a quota.
+const BAND: &str = "band.";
+/// Run containers without a user namespace: root in the container is root on the node.
+const HOST_USERS: &str = "kernel.host_users";
+/// Use a node's network, if the cell's settings restrict that, and forward any of its ports.
+pub const HOST_NETWORK: &str = "kernel.host_network";
+/// Reserve the full limits of tasks, whatever they use.
+const NO_ESTIMATE: &str = "estimate.off";
+/// Give tasks a `grace` above `MAX_GRACE_MS`. This is restricted because stopping tasks hold their resources
+/// without counting against a quota.
+const LONG_GRACE: &str = "grace.long";
+const MAX_GRACE_MS: u64 = 300_000;
+/// Prefix of the right to use a capability, named in lower case or as `*`.
+const CAPABILITY: &str = "kernel.cap.";
+/// Prefix of the right to use the device at a path.
+const DEVICE: &str = "kernel.device:";
+/// Prefix of the right to read everything below a host path.
+pub const HOST_PATH: &str = "host.path:";
+/// Prefix of the right to read and write everything below a host path.
+pub const HOST_WRITE: &str = "host.write:";
+/// Publish privileged ports, which are those below 1024.
+const LOW_PORTS: &str = "host.low_ports";
+
+/// Every right that can be granted, with its description. The help of `covey grant` and the documentation are
+/// generated from this table.
+pub const RIGHTS: [(&str, &str); 14] = [
+    ("jobs:OWNER", "change the jobs of OWNER, and see what they contain: a team has jobs in common"),
+    ("read.jobs", "see the environment, commands, logs and versions of all jobs"),
+    ("admin.jobs", "change and see all jobs"),
+    ("band.production", "run jobs in the band production without quota"),
+    ("band.monitoring", "run jobs in the band monitoring without quota"),
+    ("estimate.off", "reserve the full limits of tasks, whatever they use"),
+    ("grace.long", "let tasks take more than 5 minutes to stop"),
+    ("kernel.host_users", "run containers without a user namespace: root inside is root on the node"),
+    ("kernel.host_network", "use the network of nodes if the cell has host-network=granted"),
+    ("kernel.cap.NAME", "give containers a capability, such as kernel.cap.net_admin; kernel.cap.* for all"),
+    ("kernel.device:/dev/NAME", "use a device of the node"),
+    ("host.path:/PATH", "read what is below a path of the node"),
+    ("host.write:/PATH", "read and change what is below a path of the node, as root"),
+    ("host.low_ports", "publish ports below 1024"),
+];
+
+/// The syntax of all rights, for error messages.
+pub(crate) fn known_rights() -> String {
+    RIGHTS.map(|(right, _)| right).join(", ")
+}
+
+pub(crate) fn is_right(text: &str) -> bool {
+    let path = |path: &str| {
+        path.starts_with('/') && path.len() <= 1024 && path.split('/').all(|part| part != ".." && part != ".")
+    };
+    let word = |name: &str| {
+        !name.is_empty() && name.len() <= 64 && name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_')
+    };
+    let band = |name: &str| Band::ALL.iter().any(|band| band.is_prod() && band.as_str() == name);
+    [ADMIN_JOBS, READ_JOBS, HOST_NETWORK, HOST_USERS, NO_ESTIMATE, LONG_GRACE, LOW_PORTS].contains(&text)
+        || text.strip_prefix(JOBS).is_some_and(name::is_label)
+        || text.strip_prefix(BAND).is_some_and(band)
+        || text.strip_prefix(CAPABILITY).is_some_and(|name| name == "*" || word(name))
+        || text.strip_prefix(DEVICE).is_some_and(|dev| path(dev) && dev.starts_with("/dev/"))
+        || text.strip_prefix(HOST_PATH).is_some_and(path)
+        || text.strip_prefix(HOST_WRITE).is_some_and(path)
+}
+
+/// The rights that a job's tasks need.
+pub fn required_rights(job: &Job) -> BTreeSet<String> {
+    let mut needed: BTreeSet<String> =
+        job.templates().flat_map(|task| container_rights(&task.container)).collect();
+    if job.templates().any(|task| !task.estimate) {
+        needed.insert(NO_ESTIMATE.to_string());
+    }
+    if job.publish.iter().any(|published| published.port < 1024) {
+        needed.insert(LOW_PORTS.to_string());
+    }
+    if job.templates().any(|task| task.grace_ms > MAX_GRACE_MS) {
+        needed.insert(LONG_GRACE.to_string());
+    }
+    needed
+}
+
+pub(crate) fn container_rights(container: &Container) -> Vec<String> {
+    let privileges = &container.privileges;
+    let capabilities =
+        privileges.capabilities.iter().map(|c| format!("{CAPABILITY}{}", c.to_ascii_lowercase()));
+    let devices = privileges.devices.iter().map(|path| format!("{DEVICE}{path}"));
+    let binds = container.volumes.iter().filter_map(|volume| match &volume.source {
+        Source::Host(path) if volume.write => Some(format!("{HOST_WRITE}{path}")),
+        Source::Host(path) => Some(format!("{HOST_PATH}{path}")),
+        Source::Name(_) | Source::Shared(_) | Source::Tmpfs(_) | Source::Image(_) => None,
+    });
+    let users = privileges.host_users.then(|| HOST_USERS.to_string());
+    let sysctls = (!container.sysctls.is_empty()).then(|| format!("{CAPABILITY}net_admin"));
+    capabilities.chain(devices).chain(binds).chain(users).chain(sysctls).collect()
+}
+
+/// Whether one of `rights` includes the needed one.
+pub(crate) fn covered(rights: &BTreeSet<String>, needed: &str) -> bool {
+    rights.contains(needed)
+        || (needed.starts_with(CAPABILITY) && rights.contains("kernel.cap.*"))
+        || [(HOST_PATH, HOST_PATH), (HOST_PATH, HOST_WRITE), (HOST_WRITE, HOST_WRITE)].iter().any(
+            |(asked, given)| {
+                let mut above = rights.iter().filter_map(|right| right.strip_prefix(given));
+                needed.strip_prefix(asked).is_some_and(|path| above.any(|dir| below(path, dir)))
+            },
+        )
+}
+
+fn below(path: &str, dir: &str) -> bool {
+    let path = path.trim_end_matches('/');
+    let dir = dir.trim_end_matches('/');
+    path.strip_prefix(dir).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+impl Ledger {
+    /// Grants rights to a principal, and revokes others.
+    pub(crate) fn grant(
+        &mut self,
+        principal: &Principal,
+        give: &BTreeSet<String>,
+        take: &BTreeSet<String>,
+    ) -> Result<Answer, Rejection> {
+        if let Some(bad) = give.iter().find(|right| !is_right(right)) {
+            return Err(GrantReason::UnknownRight { bad: excerpt(bad) }.into());
+        }
+        let Some(record) = self.principals.get_mut(principal) else {
+            return Err(GrantReason::UnknownUser { name: excerpt(&principal.0) }.into());
+        };
+        let mut rights = record.grants.clone();
+        rights.retain(|right| !take.contains(right));
+        rights.extend(give.iter().cloned());
+        if rights.len() > MAX_RIGHTS {
+            return Err(GrantReason::TooManyRights.into());
+        }
+        Ok(store(&mut record.grants, rights))
+    }
+
+    /// Whether a principal has a right. Admins have every right.
+    pub fn has_right(&self, principal: &Principal, right: &str) -> bool {
+        if principal.is_task() {
+            return self.task_has_right(principal, right);
+        }
+        self.role(principal) == Some(Role::Admin)
+            || self.principals.get(principal).is_some_and(|record| covered(&record.grants, right))
+    }
+
+    /// The rights that the job's containers need, and the principal lacks.
+    pub(crate) fn missing_for_job(&self, principal: &Principal, owner: &str, job: &Job) -> Vec<String> {
+        let mut needed = required_rights(job);
+        let uses_nodes =
+            !job.publish.is_empty() || job.templates().any(|task| task.container.network.is_host());
+        if self.settings.host_network == HostNetwork::Granted && uses_nodes {
+            needed.insert(HOST_NETWORK.to_string());
+        }
+        let has_quota = self.quotas.get(owner).is_some_and(|bands| bands.contains_key(&job.band));
+        if job.band.is_prod() && !has_quota {
+            needed.insert(format!("{BAND}{}", job.band));
+        }
+        // Band rights follow the owner, so a team member may use the team's bands. A task inherits from its
+        // owner only the rights that its job lists.
+        let is_own = principal.owner() == owner;
+        let owner = Principal(owner.into());
+        let owner_may = |right: &String| !is_own && right.starts_with(BAND) && self.has_right(&owner, right);
+        needed.into_iter().filter(|right| !self.has_right(principal, right) && !owner_may(right)).collect()
+    }
+
+    /// Checks that the principal has every right that the job's containers need.
+    ///
+    /// # Errors
+    /// Returns `denied` with the missing rights and the command that grants them.
+    pub(crate) fn authorize_job(&self, principal: &Principal, owner: &str, job: &Job) -> Result<(), Refusal> {
+        if let Some(listed) = &job.task.container.identity {
+            self.authorize_identity(principal, owner, &job.name, listed)?;
+        }
+        let missing = self.missing_for_job(principal, owner, job);
+        if missing.is_empty() {
+            return Ok(());
+        }
+        if principal.is_task() {
+            return Err(self.task_lacks(principal, &format!("the job {}", job.name), &missing));
+        }
+        let who = &principal.0;
+        let rights = missing.join(" ");
+        let message = format_args!("`{who}` lacks rights that the job {} needs: {rights}", job.name);
+        let mut hint = format!("an admin can grant it: covey grant {who} {rights}");
+        if missing == [HOST_NETWORK] && job.publish.is_empty() {
+            hint.insert_str(0, "set network = \"private\" in [task], or ");
+        } else if missing.iter().all(|right| right.starts_with(BAND)) {
+            let quota = format!("covey quota set {owner} {} cpu=… memory=…", job.band);
+            hint = format!(
+                "an admin can set a quota: {quota}; or grant it without limits: covey grant {who} {rights}"
+            );
+        }
+        Err(Refusal::denied(message, &hint))
+    }
+}
+
+/// Why the ledger rejects a grant of rights.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum GrantReason {
+    UnknownRight { bad: String },
+    UnknownUser { name: String },
+    TooManyRights,
+}
+
+impl GrantReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::UnknownRight { bad } => {
+                let hint = format!("rights are {}", known_rights());
+                Refusal::invalid(format_args!("`{bad}` is not a right")).with_hint(&hint)
+            }
+            Self::UnknownUser { name } => {
+                let message = format_args!("this cell knows no user `{}`", name);
+                let hint = "users are known after their first login: `covey token --role user --name NAME`, then `covey login`";
+                Refusal::not_found(message, hint)
+            }
+            Self::TooManyRights => Refusal::invalid(format_args!("a user has at most {MAX_RIGHTS} rights")),
+        }
+    }
+}

@@ -1,0 +1,475 @@
+//! Access control: tokens, and the nodes and principals that used them.
+//!
+//! A token is a secret that a member generates. The ledger stores only its hash. A single entry checks the
+//! token, counts its use and records the new node or principal, so a join whose response was lost can be
+//! retried and counts once.
+
+use alloc::{
+    collections::BTreeSet,
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
+
+use model::{
+    error::Refusal,
+    ids::{NodeId, Principal},
+    job::name,
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use strum::Display;
+
+use crate::{
+    Access, Answer, Ledger, Rejection, UnknownFields,
+    apply::{CHANGED, Context, UNCHANGED},
+    refusal::excerpt,
+};
+
+/// Maximum number of stored tokens: usable ones, and used-up ones until they expire.
+const MAX_TOKENS: usize = 1000;
+/// Maximum number of uses of a token. The ledger records every use.
+const MAX_TOKEN_USES: u32 = 10_000;
+/// Maximum lifetime of a token: a year.
+pub const MAX_TOKEN_TTL_MS: u64 = 365 * 24 * 3_600_000;
+/// Maximum number of principals in a cell.
+const MAX_PRINCIPALS: usize = 10_000;
+/// Maximum number of logins per principal. Beyond it, the oldest login is revoked.
+const MAX_LOGINS: usize = 100;
+/// The principal of root on the local socket: an admin without a record.
+pub const ROOT: &str = "root";
+
+/// The role that a token gives to its user. The certificate contains it.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema, Display,
+)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub enum Role {
+    /// A node: a machine that runs an agent.
+    Node,
+    /// A node that is trusted less: it gets only what its own tasks need, and never votes.
+    Worker,
+    /// May change its own jobs.
+    User,
+    /// May change everything.
+    Admin,
+}
+
+impl Role {
+    /// Whether a token with this role lets a machine join, rather than a person log in.
+    pub(crate) fn is_for_nodes(self) -> bool {
+        matches!(self, Role::Node | Role::Worker)
+    }
+}
+
+/// A token, stored by the SHA-256 of its secret (64 hex digits).
+#[serde_with::skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TokenRecord {
+    pub role: Role,
+    /// The principal's name, for users and admins.
+    pub name: Option<String>,
+    /// How many nodes or principals may use it.
+    pub uses: u32,
+    /// The node ids or principal key hashes that have used the token. Each counts as one use, however often
+    /// it retries.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub used_by: BTreeSet<String>,
+    /// Wall time, milliseconds since 1970.
+    pub created_ms: u64,
+    pub expires_ms: u64,
+    /// The principal who created the token.
+    pub by: Option<Principal>,
+    /// Whether the token only grants access to metrics. Such a token has zero `uses`.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_for_metrics: bool,
+    /// Fields written by a later version of covey. Preserved.
+    #[serde(flatten)]
+    pub unknown_fields: UnknownFields,
+}
+
+impl TokenRecord {
+    fn is_used_up(&self) -> bool {
+        self.used_by.len() >= self.uses as usize
+    }
+}
+
+/// A user or an admin who has logged in.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PrincipalRecord {
+    pub role: Role,
+    /// Time of the first login, milliseconds since 1970.
+    pub created_ms: u64,
+    /// Who created the token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub by: Option<Principal>,
+    /// The keys with which the principal has logged in, oldest first. Requests with other keys are rejected.
+    /// If the list is empty and `restored` is not set, the login predates key tracking, and any certified key
+    /// is accepted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub logins: Vec<Login>,
+    /// Whether the record was restored from a snapshot, which omits logins. No key is accepted until the
+    /// principal logs in again.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub restored: bool,
+    /// Granted rights beyond those of the role: see `grants`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub grants: BTreeSet<String>,
+    /// Fields written by a later version of covey. Preserved.
+    #[serde(flatten)]
+    pub unknown_fields: UnknownFields,
+}
+
+impl PrincipalRecord {
+    /// Creates a record without logins or grants.
+    pub(crate) fn new(role: Role, created_ms: u64, by: Option<Principal>) -> PrincipalRecord {
+        let (logins, grants, unknown_fields) = Default::default();
+        PrincipalRecord { role, created_ms, by, logins, restored: false, grants, unknown_fields }
+    }
+}
+
+/// A login of a principal, on one machine.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Login {
+    /// The SHA-256 of the public key, in 64 hex digits.
+    pub key: String,
+    /// Milliseconds since 1970.
+    pub at_ms: u64,
+}
+
+/// The properties of a new token.
+pub(crate) struct NewToken<'a> {
+    pub(crate) hash: &'a str,
+    pub(crate) role: Role,
+    pub(crate) name: Option<&'a str>,
+    pub(crate) uses: u32,
+    pub(crate) ttl_ms: u64,
+}
+
+impl Ledger {
+    /// Creates a token. If there are too many, expired ones are deleted, then used-up ones.
+    pub(crate) fn token(&mut self, at: &Context<'_>, new: &NewToken<'_>) -> Result<Answer, Rejection> {
+        if !is_hash(new.hash) {
+            return Err(AccessReason::BadTokenHash.into());
+        }
+        match (new.role, new.name) {
+            (Role::Node | Role::Worker, None) => {}
+            (Role::Node | Role::Worker, Some(_)) => {
+                return Err(AccessReason::NodeTokenWithName.into());
+            }
+            (role, None) => {
+                return Err(AccessReason::TokenWithoutName { role }.into());
+            }
+            (role, Some(name)) => {
+                self.check_principal(name, role)?;
+                self.check_removed(name)?;
+            }
+        }
+        if !(1..=MAX_TOKEN_USES).contains(&new.uses) {
+            return Err(AccessReason::BadTokenUses { uses: new.uses }.into());
+        }
+        if !(1..=MAX_TOKEN_TTL_MS).contains(&new.ttl_ms) {
+            return Err(AccessReason::BadTokenLifetime.into());
+        }
+        let record = TokenRecord {
+            role: new.role,
+            name: new.name.map(Into::into),
+            uses: new.uses,
+            used_by: BTreeSet::new(),
+            created_ms: at.ms,
+            expires_ms: at.ms.saturating_add(new.ttl_ms),
+            by: at.by.cloned(),
+            is_for_metrics: false,
+            unknown_fields: UnknownFields::new(),
+        };
+        match self.tokens.get(new.hash) {
+            Some(known) if *known == record => return Ok(UNCHANGED),
+            Some(_) => {
+                return Err(AccessReason::TokenExists.into());
+            }
+            None => {}
+        }
+        self.tokens.retain(|_, token| token.expires_ms > at.ms);
+        if self.tokens.len() >= MAX_TOKENS {
+            self.tokens.retain(|_, token| token.is_for_metrics || !token.is_used_up());
+        }
+        if self.tokens.len() >= MAX_TOKENS {
+            return Err(AccessReason::TooManyTokens.into());
+        }
+        if let Some(name) = new.name {
+            self.removed_users.remove(&Principal(name.into()));
+        }
+        self.tokens.insert(new.hash.into(), record);
+        Ok(CHANGED)
+    }
+
+    /// Admits a node by its token. Without a valid token the caller learns only that the token is not valid.
+    pub fn join(
+        &mut self,
+        at: &Context<'_>,
+        node: NodeId,
+        name: &str,
+        addr: Option<&str>,
+        token_hash: &str,
+    ) -> Result<Answer, Rejection> {
+        let who = node.to_string();
+        let role = self.usable_token(at, token_hash, &who, false)?.role;
+        let known = self.roster.get(&node);
+        // A worker must not rename itself, because jobs can select nodes by name.
+        if let Some(known) = known.filter(|it| it.worker.is_some() && it.name != name) {
+            return Err(AccessReason::WorkerRenamed { name: known.name.clone() }.into());
+        }
+        // Otherwise, the disk of a full node that missed a rotation could rejoin with only a less trusted
+        // worker token.
+        if let Some(known) = known.filter(|it| role == Role::Worker && it.worker.is_none()) {
+            return Err(AccessReason::WorkerTokenForFullNode { name: known.name.clone() }.into());
+        }
+        // A worker remains a worker, whatever token it presents later.
+        let is_new_worker = role == Role::Worker && known.is_none();
+        let (admitted, mut changed) = self.add_member(at, node, name, addr)?;
+        if is_new_worker && let Some(member) = self.roster.get_mut(&node) {
+            member.set_worker(Some(Default::default()));
+        }
+        changed |= self.count_use(token_hash, who);
+        if let Some(member) = self.roster.get_mut(&node) {
+            member.token.get_or_insert_with(|| token_hash.into());
+        }
+        let access = Some(Access::Node { admitted, promise: self.activation });
+        Ok(Answer::Done { job: None, access, changed })
+    }
+
+    /// Logs in the holder of the key with this hash (64 hex digits) as the principal of the token.
+    pub(crate) fn login(
+        &mut self,
+        at: &Context<'_>,
+        key: &str,
+        token_hash: &str,
+    ) -> Result<Answer, Rejection> {
+        if !is_hash(key) {
+            return Err(AccessReason::BadKeyHash.into());
+        }
+        let token = self.usable_token(at, token_hash, key, true)?;
+        let role = token.role;
+        let by = token.by.clone();
+        let name = token.name.clone().unwrap_or_default();
+        self.check_principal(&name, role)?;
+        let principal = Principal(name);
+        let is_new = !self.principals.contains_key(&principal);
+        if is_new && self.principals.len() >= MAX_PRINCIPALS {
+            return Err(AccessReason::TooManyUsers.into());
+        }
+        let mut changed = self.count_use(token_hash, key.into()) || is_new;
+        let record =
+            self.principals.entry(principal.clone()).or_insert(PrincipalRecord::new(role, at.ms, by));
+        if !record.logins.iter().any(|login| login.key == key) {
+            record.logins.push(Login { key: key.into(), at_ms: at.ms });
+            let old = record.logins.len().saturating_sub(MAX_LOGINS);
+            record.logins.drain(..old);
+            changed = true;
+        }
+        Ok(Answer::Done { job: None, access: Some(Access::Principal { principal, role }), changed })
+    }
+
+    /// Returns the token if `who` may use it now or has used it before. If `login` is true, the token must be
+    /// for a principal rather than a node.
+    fn usable_token(
+        &self,
+        at: &Context<'_>,
+        hash: &str,
+        who: &str,
+        login: bool,
+    ) -> Result<&TokenRecord, Rejection> {
+        let Some(token) = self.tokens.get(hash) else {
+            return Err(AccessReason::UnknownToken { login }.into());
+        };
+        if token.is_for_metrics {
+            return Err(AccessReason::MetricsToken { login }.into());
+        }
+        match (login, token.role) {
+            (false, Role::Node | Role::Worker) | (true, Role::User | Role::Admin) => {}
+            (false, role) => {
+                return Err(AccessReason::LoginTokenForNode { role }.into());
+            }
+            (true, Role::Node | Role::Worker) => {
+                return Err(AccessReason::NodeTokenForLogin.into());
+            }
+        }
+        if token.used_by.contains(who) {
+            if !login {
+                return Ok(token);
+            }
+            // A client retries a login if the response was lost. The retry must not undo `user rm --login` or
+            // renew a certificate indefinitely.
+            if !self.has_login(&Principal(token.name.clone().unwrap_or_default()), who) {
+                return Err(AccessReason::LoginEnded.into());
+            }
+            if at.ms < token.expires_ms {
+                return Ok(token);
+            }
+        }
+        if token.expires_ms <= at.ms {
+            return Err(AccessReason::TokenExpired { login, ago_ms: at.ms - token.expires_ms }.into());
+        }
+        if token.is_used_up() {
+            return Err(AccessReason::TokenUsedUp { login, uses: token.uses }.into());
+        }
+        Ok(token)
+    }
+
+    /// Returns true if this is the first use by `who`.
+    fn count_use(&mut self, hash: &str, who: String) -> bool {
+        self.tokens.get_mut(hash).is_some_and(|token| token.used_by.insert(who))
+    }
+
+    /// Checks that a principal of this name and role exists or may be created.
+    pub(crate) fn check_principal(&self, name: &str, role: Role) -> Result<(), Rejection> {
+        if !name::is_label(name) {
+            return Err(AccessReason::BadUserName { name: excerpt(name) }.into());
+        }
+        if name == ROOT {
+            return Err(AccessReason::ReservedUserName.into());
+        }
+        match self.principals.get(&Principal(name.into())) {
+            Some(known) if known.role != role => {
+                Err(AccessReason::OtherRole { name: excerpt(name), role: known.role }.into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the holder of a key has logged in as this principal, and may still make requests.
+    pub fn has_login(&self, principal: &Principal, key: &str) -> bool {
+        let record = self.principals.get(principal);
+        record.is_some_and(|record| {
+            record.logins.is_empty() && !record.restored || record.logins.iter().any(|login| login.key == key)
+        })
+    }
+}
+
+fn is_hash(text: &str) -> bool {
+    text.len() == 64 && text.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b))
+}
+
+/// An age in seconds, shown in the largest suitable unit.
+fn ago(seconds: u64) -> String {
+    match seconds {
+        0 => "just now".into(),
+        1..60 => format!("{seconds} s ago"),
+        60..3600 => format!("{} min ago", seconds / 60),
+        3600..86_400 => format!("{} h ago", seconds / 3600),
+        _ => format!("{} days ago", seconds / 86_400),
+    }
+}
+
+/// Tells the user how to get a new token, for a login or for a node.
+fn new_token_hint(login: bool) -> &'static str {
+    if login {
+        "`covey token --role user --name NAME` on a member prints a new one"
+    } else {
+        "`covey token` on a member prints a new one"
+    }
+}
+
+/// Why the ledger rejects a token, a join or a login.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum AccessReason {
+    BadTokenHash,
+    NodeTokenWithName,
+    TokenWithoutName { role: Role },
+    BadTokenUses { uses: u32 },
+    BadTokenLifetime,
+    TokenExists,
+    TooManyTokens,
+    WorkerRenamed { name: String },
+    WorkerTokenForFullNode { name: String },
+    BadKeyHash,
+    TooManyUsers,
+    UnknownToken { login: bool },
+    MetricsToken { login: bool },
+    LoginTokenForNode { role: Role },
+    NodeTokenForLogin,
+    LoginEnded,
+    TokenExpired { login: bool, ago_ms: u64 },
+    TokenUsedUp { login: bool, uses: u32 },
+    BadUserName { name: String },
+    ReservedUserName,
+    OtherRole { name: String, role: Role },
+}
+
+impl AccessReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::BadTokenHash => {
+                Refusal::invalid("a token is stored as the SHA-256 of its secret, in 64 hex digits")
+            }
+            Self::NodeTokenWithName => {
+                let hint = "leave out --name: a node brings its own when it joins";
+                Refusal::invalid("a token for nodes has no name").with_hint(hint)
+            }
+            Self::TokenWithoutName { role } => {
+                let message = format_args!("a token of role {role} needs a name");
+                Refusal::invalid(message).with_hint("covey token --role … --name NAME")
+            }
+            Self::BadTokenUses { uses } => {
+                Refusal::invalid(format_args!("a token has 1 to {MAX_TOKEN_USES} uses, not {}", uses))
+            }
+            Self::BadTokenLifetime => Refusal::invalid("a token's lifetime must be from 1 ms to a year"),
+            Self::TokenExists => Refusal::conflict("this token already exists", "generate another secret"),
+            Self::TooManyTokens => {
+                let hint = "one token may have many uses: covey token --uses N";
+                let message = format_args!("{MAX_TOKENS} tokens are unused, which is the maximum");
+                Refusal::conflict(message, hint)
+            }
+            Self::WorkerRenamed { name } => {
+                let message = format_args!("this machine has joined as the worker `{}`", name);
+                Refusal::conflict(message, "a worker keeps its name: give it with --name")
+            }
+            Self::WorkerTokenForFullNode { name } => {
+                let message = format_args!("the token is for workers, and `{}` is a full node", name);
+                Refusal::denied(message, "create a token with `covey token`, without --role")
+            }
+            Self::BadKeyHash => {
+                Refusal::invalid("a login needs the SHA-256 of its public key, in 64 hex digits")
+            }
+            Self::TooManyUsers => Refusal::invalid(format_args!("a cell has at most {MAX_PRINCIPALS} users")),
+            Self::UnknownToken { login } => {
+                Refusal::denied("the cell does not know this token", new_token_hint(*login))
+            }
+            Self::MetricsToken { login } => {
+                Refusal::denied("the token may only read metrics", new_token_hint(*login))
+            }
+            Self::LoginTokenForNode { role } => {
+                let message = format_args!("the token is for `covey login` (role {role}), not for a node");
+                Refusal::denied(message, new_token_hint(false))
+            }
+            Self::NodeTokenForLogin => {
+                Refusal::denied("the token is for nodes, not for `covey login`", new_token_hint(true))
+            }
+            Self::LoginEnded => Refusal::denied("the login with this token was ended", new_token_hint(true)),
+            Self::TokenExpired { login, ago_ms } => {
+                let ago = ago(ago_ms / 1000);
+                Refusal::denied(format_args!("the token expired {ago}"), new_token_hint(*login))
+            }
+            Self::TokenUsedUp { login, uses } => {
+                let many = if *uses == 1 { "" } else { "s" };
+                let message = format_args!("the token is used up: it was for {} use{many}", uses);
+                Refusal::denied(message, new_token_hint(*login))
+            }
+            Self::BadUserName { name } => {
+                let message = format_args!("`{name}` cannot be the name of a user");
+                let hint = "a lower-case letter, then lower-case letters, digits or `-`, at most 63";
+                Refusal::invalid(message).with_hint(hint)
+            }
+            Self::ReservedUserName => {
+                let message = format_args!("`{ROOT}` is reserved for root on a node's own socket");
+                Refusal::conflict(message, "choose another name")
+            }
+            Self::OtherRole { name, role } => {
+                let message = format_args!("`{name}` has the role {} already", role);
+                Refusal::conflict(message, "choose another name for the other role")
+            }
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Revokes users, logins and tokens.
+
+use alloc::{
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
+
+use model::{
+    error::Refusal,
+    ids::{JobKey, NodeId, Principal},
+    job::Band,
+    volume::VolumeKey,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Answer, Ledger, Rejection,
+    apply::{CHANGED, UNCHANGED},
+    refusal::excerpt,
+};
+
+impl Ledger {
+    /// Revokes the login whose key hash starts with `id`. The last login cannot be revoked, because an empty
+    /// list would accept every key.
+    fn remove_login(&mut self, principal: &Principal, id: &str) -> Result<Answer, Rejection> {
+        let who = &principal.0;
+        let logins = &mut self.principals.get_mut(principal).ok_or_else(|| no_user(principal))?.logins;
+        let mut named = (0..logins.len()).filter(|at| !id.is_empty() && logins[*at].key.starts_with(id));
+        match (named.next(), named.next()) {
+            (Some(at), None) if logins.len() > 1 => {
+                logins.remove(at);
+                Ok(CHANGED)
+            }
+            (Some(_), None) => Err(RemovalReason::OnlyLogin { who: excerpt(who) }.into()),
+            (found, _) => {
+                Err(RemovalReason::NoSingleLogin { id: excerpt(id), is_ambiguous: found.is_some() }.into())
+            }
+        }
+    }
+
+    /// Revokes a user's access, or only one login. A removed user's record is deleted, but their name stays
+    /// reserved while they have jobs.
+    pub(crate) fn remove_user(
+        &mut self,
+        principal: &Principal,
+        login: Option<&str>,
+    ) -> Result<Answer, Rejection> {
+        if let Some(id) = login {
+            return self.remove_login(principal, id);
+        }
+        self.principals.remove(principal).ok_or_else(|| no_user(principal))?;
+        self.removed_users.insert(principal.clone());
+        // Otherwise anyone with one of the user's tokens could log in again.
+        self.tokens.retain(|_, token| token.name.as_ref() != Some(&principal.0));
+        Ok(CHANGED)
+    }
+
+    /// Rejects the name of a removed user who still owns something, because a new user would inherit it.
+    pub(crate) fn check_removed(&self, name: &str) -> Result<(), Rejection> {
+        if !self.removed_users.contains(&Principal(name.into())) {
+            return Ok(());
+        }
+        if self.has_live_jobs(name) {
+            return Err(RemovalReason::JobsStillRun { name: excerpt(name) }.into());
+        }
+        if let Some(remains) = self.remains(name) {
+            return Err(RemovalReason::NameTaken { name: excerpt(name), remains }.into());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn remove_token(&mut self, hash: &str) -> Result<Answer, Rejection> {
+        match self.tokens.remove(hash) {
+            Some(_) => Ok(CHANGED),
+            None if !self.nodes_of_token(hash).is_empty() => Ok(UNCHANGED),
+            None => Err(RemovalReason::NoToken.into()),
+        }
+    }
+
+    /// Returns the members that joined with a token, even if it has since expired or been removed.
+    pub fn nodes_of_token(&self, hash: &str) -> Vec<NodeId> {
+        let has_used = |node: &NodeId| {
+            self.tokens.get(hash).is_some_and(|token| token.used_by.contains(&node.to_string()))
+        };
+        let members = self
+            .roster
+            .iter()
+            .filter(|(node, member)| member.token.as_deref() == Some(hash) || has_used(node));
+        members.map(|(node, _)| *node).collect()
+    }
+
+    /// Returns something that an owner without running jobs still has.
+    fn remains(&self, owner: &str) -> Option<Remains> {
+        let job = self.jobs_of(owner).next().map(|(job, _)| Remains::Job(job.clone()));
+        let band = self.quotas.get(owner).and_then(|bands| bands.keys().next());
+        let secret = self.secrets.of(owner).next().map(|(key, _)| Remains::Secret(key));
+        let volume = self.volumes.of_owner(owner).next().map(|(key, _)| Remains::Volume(key.clone()));
+        job.or(band.copied().map(Remains::Quota)).or(secret).or(volume)
+    }
+}
+
+fn no_user(principal: &Principal) -> Rejection {
+    RemovalReason::NoUser { name: excerpt(&principal.0) }.into()
+}
+
+/// Something of a removed user that keeps their name from being reused.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Remains {
+    Job(JobKey),
+    Quota(Band),
+    Secret(JobKey),
+    Volume(VolumeKey),
+}
+
+/// Why the ledger rejects the removal of a user, a login or a token, or the name of a removed user.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum RemovalReason {
+    OnlyLogin { who: String },
+    NoSingleLogin { id: String, is_ambiguous: bool },
+    JobsStillRun { name: String },
+    NameTaken { name: String, remains: Remains },
+    NoToken,
+    NoUser { name: String },
+}
+
+impl RemovalReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::OnlyLogin { who } => {
+                let hint = format!("`covey user rm {who}` ends the access of the user");
+                Refusal::conflict(format_args!("this is the only login of `{who}`"), &hint)
+            }
+            Self::NoSingleLogin { id, is_ambiguous } => {
+                let number = if *is_ambiguous { "several logins begin" } else { "no login begins" };
+
+                let message = format_args!("{number} with `{}`", id.escape_debug());
+                Refusal::not_found(message, "`covey user ls` lists them")
+            }
+            Self::JobsStillRun { name } => {
+                let message = format_args!(
+                    "the user `{name}` was removed, and their jobs still run: the name is taken"
+                );
+                let hint = format!("`covey jobs` lists them; stop them first: covey stop {name}/JOB");
+                Refusal::conflict(message, &hint)
+            }
+            Self::NameTaken { name, remains } => {
+                let (what, command) = match remains {
+                    Remains::Job(job) => ("ended jobs", format!("covey rm {job}")),
+                    Remains::Quota(band) => ("a quota", format!("covey quota rm {name} {band}")),
+                    Remains::Secret(key) => ("secrets", format!("covey secret rm {key}")),
+                    Remains::Volume(key) => ("volumes", format!("covey volume rm {key}")),
+                };
+                let message =
+                    format_args!("the user `{name}` was removed, and still has {what}: the name is taken");
+                Refusal::conflict(message, &format!("choose another name, or first: {command}"))
+            }
+            Self::NoToken => Refusal::not_found(
+                "there is no such token",
+                "`covey token ls` lists all; expired ones are deleted",
+            ),
+            Self::NoUser { name } => {
+                let message = format_args!("this cell knows no user `{}`", name.escape_debug());
+                Refusal::not_found(message, "`covey user ls` lists all")
+            }
+        }
+    }
+}

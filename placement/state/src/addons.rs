@@ -1,0 +1,9 @@
+//! State that placement does not depend on: secrets, domains, alerts and backups.
+
+pub(crate) mod alerts;
+pub(crate) mod backups;
+pub(crate) mod domains;
+pub(crate) mod restore;
+pub(crate) mod sealed;
+pub(crate) mod secret_rollback;
+pub(crate) mod secrets;

@@ -1,0 +1,322 @@
+//! Domain ownership, ACME orders and certificates (PROTOCOL 170 to 174).
+//!
+//! The jobs alone determine who owns a domain. Certificates belong to the cell, and owners never see their
+//! keys.
+
+use alloc::{
+    collections::BTreeMap,
+    format,
+    string::{String, ToString},
+    sync::Arc,
+    vec::Vec,
+};
+
+use model::{error::Refusal, ids::JobKey, job::domain::Route, text::truncate};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::{
+    Answer, Ledger, ROOT, Rejection, Sealed,
+    apply::{CHANGED, Context},
+    refusal::excerpt,
+};
+
+/// Maximum number of routes in the cell. The proxy's configuration, including all certificates, must fit in
+/// one secret of 1 MiB.
+pub const MAX_CELL_ROUTES: usize = 100;
+/// Maximum number of routes per owner. Root is exempt.
+const MAX_OWNER_ROUTES: usize = 50;
+/// Maximum size of a PEM certificate chain. Chains from Let's Encrypt are 3 to 5 KiB.
+pub const MAX_CHAIN_BYTES: usize = 8 << 10;
+const MAX_FAILURE_BYTES: usize = 400;
+
+const DEFAULT_ACME: &str = "https://acme-v02.api.letsencrypt.org/directory";
+/// Pinned to the digest of the official image's index. docs/domains.md explains where the digest comes from
+/// and what a replacement image must provide.
+const DEFAULT_PROXY_IMAGE: &str =
+    "caddy:2.11.4-alpine@sha256:5f5c8640aae01df9654968d946d8f1a56c497f1dd5c5cda4cf95ab7c14d58648";
+
+/// The cell's settings for domains. In the ledger, `None` means the default. In a command, `None` means no
+/// change, and an empty string restores the default.
+#[serde_with::skip_serializing_none]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct DomainSettings {
+    /// The URL of the ACME server's directory.
+    pub acme: Option<String>,
+    /// The CA certificates, in PEM, that verify the ACME server itself. Defaults to the node's trust store.
+    pub acme_ca: Option<String>,
+    /// An image with Caddy 2.7 or newer.
+    pub proxy_image: Option<String>,
+}
+
+impl DomainSettings {
+    /// Returns the configured ACME directory URL, or the default.
+    pub fn acme(&self) -> &str {
+        self.acme.as_deref().unwrap_or(DEFAULT_ACME)
+    }
+
+    /// The image of a new proxy.
+    pub fn proxy_image(&self) -> &str {
+        self.proxy_image.as_deref().unwrap_or(DEFAULT_PROXY_IMAGE)
+    }
+
+    pub fn change(&mut self, new: &DomainSettings) -> Result<(), Rejection> {
+        let is_word = |text: &str| text.bytes().all(|b| b.is_ascii_graphic());
+        let set = |old: &mut Option<String>,
+                   new: &Option<String>,
+                   fits: &dyn Fn(&str) -> bool,
+                   reason: DomainReason| {
+            match new.as_deref() {
+                None => {}
+                Some("") => *old = None,
+                Some(text) if fits(text) => *old = new.clone(),
+                Some(_) => return Err(Rejection::from(reason)),
+            }
+            Ok(())
+        };
+        let is_url = |text: &str| text.starts_with("https://") && is_word(text);
+        set(&mut self.acme, &new.acme, &is_url, DomainReason::BadAcmeUrl)?;
+        let is_pem =
+            |text: &str| text.contains("-----BEGIN CERTIFICATE-----") && !text.contains("PRIVATE KEY");
+        set(&mut self.acme_ca, &new.acme_ca, &is_pem, DomainReason::BadAcmeAuthority)?;
+        set(&mut self.proxy_image, &new.proxy_image, &is_word, DomainReason::BadProxyImage)
+    }
+}
+
+/// The ledger's record of a domain.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DomainRecord {
+    /// The most recent order.
+    pub order: Order,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<Certificate>,
+}
+
+/// One attempt to obtain a certificate.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Order {
+    /// The domain's owner at the time of the order.
+    pub owner: String,
+    /// The directory of the ACME server.
+    pub server: String,
+    /// When the order began, in milliseconds since 1970.
+    pub began_ms: u64,
+    /// The number of consecutive orders at this server that produced no certificate, including this one.
+    /// Reset to 0 on success.
+    pub attempts: u32,
+    /// Absent if the order succeeded, is still open, or lost its placer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<OrderFailure>,
+}
+
+/// Why an order has failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OrderFailure {
+    pub text: String,
+    /// Whether the ACME server failed to get the cell's challenge response at this domain.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub leads_elsewhere: bool,
+}
+
+/// A domain's certificate.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Certificate {
+    /// The certificate and its intermediates, in PEM.
+    pub chain: String,
+    /// The private key, in PEM.
+    pub key: Sealed,
+    /// The directory URL of the issuing ACME server.
+    pub server: String,
+    /// The start of the validity period, in milliseconds since 1970.
+    pub from_ms: u64,
+    pub until_ms: u64,
+}
+
+/// A step that the placer takes to manage a domain's certificate.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DomainStep {
+    /// Begins an order. `after_ms` is the previous order's `began_ms`, or 0. If two orders name the same
+    /// predecessor, the second is rejected.
+    Order {
+        owner: String,
+        server: String,
+        after_ms: u64,
+    },
+    Issued(Certificate),
+    /// The order failed. The old certificate stays in use.
+    Failed(OrderFailure),
+    /// Deletes the record.
+    Forget,
+}
+
+/// A route of a job in the ledger.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JobRoute {
+    pub route: Route,
+    pub job: JobKey,
+    pub is_stopped: bool,
+    /// The port on the job's service address, or `None` if the job was rolled back to a version without that
+    /// port.
+    pub port: Option<u16>,
+    /// When the job was last changed or restarted, in milliseconds since 1970.
+    pub changed_ms: u64,
+}
+
+/// Reads the routes directly from the document, without parsing the whole job.
+fn routes_in(document: &Value) -> impl Iterator<Item = Route> {
+    let items =
+        document["domain"].as_array().map_or(core::slice::from_ref(&document["domain"]), Vec::as_slice);
+    items.iter().filter_map(|item| Route::parse(item.as_str()?).ok())
+}
+
+/// Whether the job has at least one route, which `domain = []` does not.
+pub(crate) fn has_routes(document: &Value) -> bool {
+    routes_in(document).next().is_some()
+}
+
+impl Ledger {
+    /// Returns the routes of all jobs, including stopped ones. If a recovery gave a domain to two owners, the
+    /// older job wins.
+    pub fn routes(&self) -> Vec<JobRoute> {
+        let index = self.index();
+        let mut jobs: Vec<_> =
+            index.with_domain.keys().filter_map(|key| Some((key, self.jobs.get(key)?))).collect();
+        jobs.sort_by_key(|(_, record)| record.uid);
+        let mut all: Vec<JobRoute> = Vec::new();
+        for (key, record) in jobs {
+            let job = record.job().ok();
+            for route in routes_in(&record.document) {
+                if all.iter().all(|other| other.route.name != route.name || other.job.owner == key.owner) {
+                    let port = job.as_ref().and_then(|job| record.port_of_route(job, &route));
+                    let is_stopped = record.stopped;
+                    let changed_ms = record.changed_ms;
+                    all.push(JobRoute { route, job: key.clone(), is_stopped, port, changed_ms });
+                }
+            }
+        }
+        all
+    }
+
+    /// Checks that these jobs' routes stay within the limits and do not conflict with other jobs.
+    pub(crate) fn check_domains(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Rejection> {
+        let mut new =
+            jobs.iter().flat_map(|&(key, document)| routes_in(document).map(move |it| (key, it))).peekable();
+        if new.peek().is_none() {
+            return Ok(());
+        }
+        let index = self.index();
+        let mut taken = Vec::new();
+        for key in index.with_domain.keys().filter(|key| jobs.iter().all(|&(own, _)| own != *key)) {
+            let Some(record) = self.jobs.get(key) else { continue };
+            taken.extend(routes_in(&record.document).map(|route| (key.clone(), route, record.stopped)));
+        }
+        for (key, route) in new {
+            for (other, theirs, is_stopped) in &taken {
+                if theirs.name == route.name && other.owner != key.owner {
+                    return Err(
+                        DomainReason::OtherOwner { name: route.name.clone(), other: other.clone() }.into()
+                    );
+                }
+                if theirs.is_same(&route) && !is_stopped {
+                    return Err(
+                        DomainReason::RouteTaken { route: route.to_string(), other: other.clone() }.into()
+                    );
+                }
+            }
+            let own = taken.iter().filter(|(other, ..)| other.owner == key.owner).count();
+            if taken.len() >= MAX_CELL_ROUTES || own >= MAX_OWNER_ROUTES && key.owner != ROOT {
+                return Err(DomainReason::TooManyRoutes { route: route.to_string() }.into());
+            }
+            taken.push((key.clone(), route, false));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn step_domain(
+        &mut self,
+        at: &Context<'_>,
+        name: &str,
+        step: &DomainStep,
+    ) -> Result<Answer, Rejection> {
+        let domains: &mut BTreeMap<String, DomainRecord> = Arc::make_mut(&mut self.domains);
+        let mut record = domains.get(name).cloned().unwrap_or_default();
+        let order = &mut record.order;
+        match step {
+            DomainStep::Order { after_ms, .. } if *after_ms != order.began_ms => {
+                return Err(DomainReason::NewerOrder { name: excerpt(name) }.into());
+            }
+            DomainStep::Order { owner, server, .. } => {
+                let attempts = if order.server == *server { order.attempts.saturating_add(1) } else { 1 };
+                let owner = owner.clone();
+                let server = server.clone();
+                *order = Order { owner, server, began_ms: at.ms, attempts, failure: None };
+            }
+            DomainStep::Issued(certificate) if certificate.chain.len() > MAX_CHAIN_BYTES => {
+                return Err(DomainReason::ChainTooLong.into());
+            }
+            DomainStep::Issued(certificate) => {
+                order.attempts = 0;
+                order.failure = None;
+                record.certificate = Some(certificate.clone());
+            }
+            DomainStep::Failed(OrderFailure { text, leads_elsewhere }) => {
+                let text = truncate(text.clone(), MAX_FAILURE_BYTES);
+                order.failure = Some(OrderFailure { text, leads_elsewhere: *leads_elsewhere });
+            }
+            DomainStep::Forget => {
+                domains.remove(name);
+                return Ok(CHANGED);
+            }
+        }
+        domains.insert(name.into(), record);
+        Ok(CHANGED)
+    }
+}
+
+/// Why the ledger rejects a domain, a certificate or their settings.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum DomainReason {
+    BadAcmeUrl,
+    BadAcmeAuthority,
+    BadProxyImage,
+    OtherOwner { name: String, other: JobKey },
+    RouteTaken { route: String, other: JobKey },
+    TooManyRoutes { route: String },
+    NewerOrder { name: String },
+    ChainTooLong,
+}
+
+impl DomainReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::BadAcmeUrl => Refusal::invalid("acme must be the URL of a directory: https://HOST/PATH"),
+            Self::BadAcmeAuthority => Refusal::invalid("acme-ca must have certificates as PEM, and no key"),
+            Self::BadProxyImage => Refusal::invalid("proxy-image must be the name of an image"),
+            Self::OtherOwner { name, other } => {
+                let message = format_args!("the domain {} belongs to `{}`", name, other.owner);
+                let hint = format!("it is free once no job of `{}` names it, as {other} does", other.owner);
+                Refusal::conflict(message, &hint)
+            }
+            Self::RouteTaken { route, other } => {
+                let hint = format!("give one of them a path, or stop that job: covey stop {other}");
+                Refusal::conflict(format_args!("{route} is already routed to the job {other}"), &hint)
+            }
+            Self::TooManyRoutes { route } => {
+                let message = format_args!(
+                    "there is no room for {route}: an owner has at most {MAX_OWNER_ROUTES} routes, and the cell {MAX_CELL_ROUTES}"
+                );
+                Refusal::over_quota(message, "stopped jobs count too: covey rm JOB")
+            }
+            Self::NewerOrder { name } => Refusal::invalid(format_args!("{name} has a newer order")),
+            Self::ChainTooLong => {
+                Refusal::invalid(format_args!("the chain has more than {MAX_CHAIN_BYTES} bytes"))
+            }
+        }
+    }
+}

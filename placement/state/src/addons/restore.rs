@@ -1,0 +1,231 @@
+//! Restores a snapshot in parts that each fit in one entry. The `plan` module creates the parts.
+//!
+//! The snapshot's jobs become new submissions. They were admitted before, so quotas and bounds are not
+//! checked again.
+
+mod key_changes;
+mod plan;
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    format,
+    string::String,
+    sync::Arc,
+    vec::Vec,
+};
+
+use model::{
+    error::Refusal,
+    ids::{JobKey, NodeId, Principal},
+    job::Band,
+    task::{Cause, Exit},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Answer, Completion, Expect, Holder, Lease, Ledger, Member, NewBounds, PrincipalRecord, Quota, Rejection,
+    Role, Settings, Share, Submission, SystemNodes,
+    access::bounds::check_owner,
+    apply::{CHANGED, Context},
+};
+
+pub use self::{
+    key_changes::{AppliedKeyChange, KEY_CHANGES, KeyChange, KeyChangeKind},
+    plan::RestorePlan,
+};
+
+/// One entry of a restore. It is applied atomically, in the order of its fields.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RestorePart {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cell: Option<RestoredCell>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stop: Vec<JobKey>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub jobs: Vec<RestoredJob>,
+}
+
+/// Everything that a restore sets apart from jobs. Users and owners who are not listed are left unchanged.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RestoredCell {
+    /// The backup store and the alert receivers are not restored, because their passwords are sealed to one
+    /// cell.
+    pub settings: Settings,
+    pub quotas: BTreeMap<String, BTreeMap<Band, Quota>>,
+    pub bounds: BTreeMap<String, Share>,
+    pub users: BTreeMap<Principal, RestoredUser>,
+    pub removed_users: BTreeSet<Principal>,
+    /// An upper bound for the fencing tokens issued before the snapshot, or `None` if this ledger already
+    /// continues that sequence.
+    pub last_fencing_token: Option<u64>,
+}
+
+/// A user without their logins.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoredUser {
+    pub role: Role,
+    pub grants: BTreeSet<String>,
+}
+
+/// A job to restore. The fields other than `submission` apply only if the job is created.
+#[serde_with::apply(bool => #[serde(default, skip_serializing_if = "model::is_default")])]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct RestoredJob {
+    pub submission: Submission,
+    /// Whether the job skips waiting for its `after`, because it had already started and one of those jobs
+    /// has ended.
+    pub released: bool,
+    /// Whether the job's schedule is paused.
+    pub paused: bool,
+    /// The number of the job's latest scheduled run.
+    #[serde(default, skip_serializing_if = "model::is_default")]
+    pub runs: u64,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stopped_indexes: Vec<u32>,
+    /// The indexes that had succeeded. They do not run again, because a success is final (PROTOCOL 24).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub succeeded: Vec<u32>,
+}
+
+impl Ledger {
+    /// Reduces the ledger to what users have requested, because a snapshot must not identify members
+    /// (PROTOCOL 267). Users keep their logins.
+    ///
+    /// The members in `numbers` are kept for `covey whatif`, under their new numbers and with the fields that
+    /// planning needs.
+    pub fn without_members(self, numbers: &BTreeMap<NodeId, NodeId>) -> Ledger {
+        let Ledger { cell, applied, level, settings, freeze, fencing_offset, clock_ms, mut jobs, .. } = self;
+        let Ledger { principals, removed_users, quotas, bounds, roster, leases, .. } = self;
+        for record in jobs.values_mut().map(Arc::make_mut) {
+            let nodes = &mut record.nodes.list;
+            nodes.iter_mut().for_each(|(node, _)| *node = numbers.get(node).copied().unwrap_or_default());
+            if numbers.is_empty() {
+                record.nodes = SystemNodes::default();
+            }
+            record.versions.iter_mut().for_each(|version| version.node = None);
+        }
+        let machine = |(id, number): (&NodeId, &NodeId)| {
+            Some((*number, Member { token: None, key_hash: None, addr: None, ..roster.get(id)?.clone() }))
+        };
+        let lease = |(_, lease): (_, &Lease)| {
+            let holder = Holder { node: *numbers.get(&lease.holder.node)?, ..lease.holder.clone() };
+            Some(Lease { holder, token: lease.token })
+        };
+        let roster = numbers.iter().filter_map(machine).collect();
+        let leases = leases.iter().filter_map(lease).collect::<Vec<_>>().into();
+        let cell =
+            Ledger { cell, applied, level, settings, freeze, fencing_offset, clock_ms, ..Ledger::default() };
+        Ledger { jobs, principals, removed_users, quotas, bounds, roster, leases, ..cell }
+    }
+
+    pub(crate) fn restore(&mut self, at: &Context<'_>, part: &RestorePart) -> Result<Answer, Rejection> {
+        let mut new = self.clone();
+        part.cell.iter().try_for_each(|cell| new.restore_cell(at, cell))?;
+        for job in &part.stop {
+            // Stopping fails only if the job has been deleted since the restore was planned.
+            let _ = new.stop(at, job, None);
+        }
+        let documents = part.jobs.iter().map(|job| (&job.submission.job, &job.submission.document));
+        new.check_against_others(&documents.collect::<Vec<_>>(), true)?;
+        for (part, job) in (0..).zip(&part.jobs) {
+            new.restore_job(&Context { part, ..*at }, job)
+                .map_err(|cause| RestoreReason::Job { job: job.submission.job.clone(), cause })?;
+            new.await_restored_volumes(at, &job.submission.job);
+        }
+        *self = new;
+        Ok(CHANGED)
+    }
+
+    fn restore_cell(&mut self, at: &Context<'_>, cell: &RestoredCell) -> Result<(), Rejection> {
+        let Settings { lost_after_ms, host_network, node_loss, domains, backups, alerts, .. } =
+            &cell.settings;
+        (self.settings.node_loss, self.settings.domains) = Default::default();
+        self.set(Some(*lost_after_ms), Some(*host_network), *node_loss, domains)?;
+        if let Some(schedule) = &backups.snapshots {
+            self.schedule_snapshots(Some(schedule))?;
+        }
+        for (owner, rules) in &alerts.rules {
+            check_owner(owner)?;
+            Arc::make_mut(&mut self.settings.alerts).rules.insert(owner.clone(), rules.clone());
+        }
+        for (owner, quotas) in &cell.quotas {
+            check_owner(owner)?;
+            self.quotas.insert(owner.clone(), quotas.clone());
+        }
+        for (owner, &Share { jobs, tasks, ledger_bytes }) in &cell.bounds {
+            self.set_bounds(
+                owner,
+                NewBounds { jobs: Some(jobs), tasks: Some(tasks), ledger_bytes: Some(ledger_bytes) },
+            )?;
+        }
+        cell.users.iter().try_for_each(|(name, user)| self.restore_user(at, name, user))?;
+        self.removed_users
+            .extend(cell.removed_users.iter().filter(|it| !self.principals.contains_key(it)).cloned());
+        cell.last_fencing_token.map_or(Ok(()), |token| self.continue_tokens_above(at, token))
+    }
+
+    /// Restores a user, unless this cell has removed them or given them a different role.
+    fn restore_user(
+        &mut self,
+        at: &Context<'_>,
+        name: &Principal,
+        user: &RestoredUser,
+    ) -> Result<(), Rejection> {
+        if self.removed_users.contains(name)
+            || self.principals.get(name).is_some_and(|it| it.role != user.role)
+        {
+            return Ok(());
+        }
+        self.check_principal(&name.0, user.role)?;
+        let record = self.principals.entry(name.clone()).or_insert_with(|| PrincipalRecord {
+            restored: true,
+            ..PrincipalRecord::new(user.role, at.ms, at.by.cloned())
+        });
+        record.grants.clear();
+        self.grant(name, &user.grants, &BTreeSet::new()).map(drop)
+    }
+
+    fn restore_job(&mut self, at: &Context<'_>, job: &RestoredJob) -> Result<(), Rejection> {
+        let Submission { job: key, document, images, expect, origin } = &job.submission;
+        check_owner(&key.owner)?;
+        self.submit(at, key, document, images, expect, true)?;
+        let Some(record) = self.job_mut(key) else { return Ok(()) };
+        record.set_origin(origin.as_ref());
+        if *expect != Expect::Absent {
+            return Ok(());
+        }
+        let uid = record.uid;
+        let count = record.count();
+        record.queued &= !job.released;
+        record.stopped_indexes.extend(job.stopped_indexes.iter().filter(|index| **index < count));
+        if let Some(schedule) = &mut record.schedule {
+            schedule.paused = job.paused;
+            schedule.runs = schedule.runs.max(job.runs);
+        }
+        for &index in &job.succeeded {
+            let exit = Exit { code: Some(0), signal: None, cause: Cause::Exited };
+            record.complete(&Completion { uid, index, exit, success: true, restart_at: 0 });
+        }
+        Ok(())
+    }
+}
+
+/// Why the ledger rejects a part of a snapshot.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum RestoreReason {
+    Job { job: JobKey, cause: Rejection },
+}
+
+impl RestoreReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::Job { job, cause } => {
+                let refusal = cause.refusal();
+                Refusal { message: format!("{}: {}", job, refusal.message), ..refusal }
+            }
+        }
+    }
+}

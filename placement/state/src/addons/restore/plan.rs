@@ -1,0 +1,178 @@
+//! Compares a snapshot with the present ledger.
+
+use alloc::{boxed::Box, vec::Vec};
+
+use model::{
+    error::Refusal,
+    ids::JobKey,
+    job::document::{memory_bytes, with_job_settings},
+};
+use serde_json::Value;
+
+use super::{AppliedKeyChange, KeyChange, RestorePart, RestoredCell, RestoredJob, RestoredUser};
+use crate::{BackupStep, Command, Expect, JobRecord, Ledger, Submission, jobs::submit_all::after};
+
+/// A part must fit in one request, which limits its number of jobs, their JSON size and their size in memory.
+const MAX_PART_JOBS: usize = 500;
+const MAX_PART_BYTES: usize = 1 << 20;
+const MAX_PART_MEMORY_BYTES: usize = 6 << 20;
+
+/// What a restore does.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct RestorePlan {
+    /// The jobs to start. A job whose kind changes is listed both here and in `stop`.
+    pub start: Vec<JobKey>,
+    pub change: Vec<JobKey>,
+    pub stop: Vec<JobKey>,
+    /// The number of jobs that already match the snapshot. `ended` counts the jobs that had ended and are
+    /// skipped.
+    pub unchanged: usize,
+    pub ended: usize,
+    /// The jobs in `start` that have named volumes.
+    pub with_volumes: Vec<JobKey>,
+    /// The removed keys and new defaults that affect at least one job of the snapshot.
+    pub key_changes: Vec<AppliedKeyChange>,
+    /// The entries to apply, in order. The first contains no jobs.
+    pub parts: Vec<RestorePart>,
+}
+
+impl RestorePlan {
+    /// Plans the restore of `saved` over `present`. Jobs that `saved` lacks are stopped unless `keep` is set.
+    /// `own` is a job that covey manages itself, and is skipped. `key_changes` lists the changes since the
+    /// version that wrote the snapshot.
+    ///
+    /// # Errors
+    /// Fails if the current ledger would reject one of the parts.
+    pub fn new(
+        saved: &Ledger,
+        present: &Ledger,
+        keep: bool,
+        own: &JobKey,
+        key_changes: &[KeyChange],
+    ) -> Result<RestorePlan, Refusal> {
+        let mut plan = RestorePlan::default();
+        let mut changed = Vec::new();
+        let mut started = Vec::new();
+        plan.key_changes =
+            key_changes.iter().map(|&change| AppliedKeyChange { change, jobs: Vec::new() }).collect();
+        // Scheduled runs are not restored, because their schedules create them.
+        let is_intent = |key: &JobKey, record: &JobRecord| record.run.is_none() && key != own;
+        for (key, record) in saved.jobs.iter().filter(|(key, record)| is_intent(key, record)) {
+            if record.is_ended() {
+                plan.ended += 1;
+                continue;
+            }
+            let mut job = restored(saved, key, record);
+            let now = present.jobs.get(key);
+            let Submission { document, images, expect, .. } = &mut job.submission;
+            for applied in &mut plan.key_changes {
+                if applied.change.apply(document) {
+                    applied.jobs.push(key.clone());
+                }
+            }
+            let counts = |now: &JobRecord| !now.is_ended() || now.is_finished() && now.all_succeeded();
+            if now.is_some_and(|now| counts(now) && now.is_made_of(document, images)) {
+                plan.unchanged += 1;
+                continue;
+            }
+            let live = now.filter(|now| !now.is_ended());
+            if let Some(now) = live.filter(|now| kind(&now.document) == kind(document)) {
+                *expect = Expect::Version { uid: now.uid, version: now.version, revision: now.revision };
+                plan.change.push(key.clone());
+                changed.push(job);
+                continue;
+            }
+            plan.stop.extend(live.map(|_| key.clone()));
+            let mut volumes = document["task"]["volumes"].as_array().into_iter().flatten();
+            plan.with_volumes.extend(volumes.any(|volume| volume.get("name").is_some()).then(|| key.clone()));
+            plan.start.push(key.clone());
+            started.push(job);
+        }
+        plan.key_changes.retain(|applied| !applied.jobs.is_empty());
+        let live =
+            present.jobs.iter().filter(|(key, record)| !keep && is_intent(key, record) && !record.is_ended());
+        plan.stop.extend(live.map(|(key, _)| key).filter(|key| !is_live(saved, key)).cloned());
+        // Stops and changes come first, because they release ports and domains.
+        plan.parts.push(RestorePart { cell: Some(cell(saved, present)), ..RestorePart::default() });
+        let stops = plan
+            .stop
+            .chunks(MAX_PART_JOBS)
+            .map(|stop| RestorePart { stop: stop.into(), ..RestorePart::default() });
+        plan.parts.extend(stops.chain(split(changed.into_iter().chain(started))));
+        let mut tried = present.clone();
+        for part in &plan.parts {
+            let command = Command::Backup(BackupStep::Restore(Box::new(part.clone())));
+            tried.try_command(tried.clock_ms, command)?;
+        }
+        Ok(plan)
+    }
+}
+
+fn is_live(ledger: &Ledger, job: &JobKey) -> bool {
+    ledger.jobs.get(job).is_some_and(|record| !record.is_ended())
+}
+
+/// What a job cannot change: its kind, and whether it has a schedule.
+fn kind(document: &Value) -> (&str, bool) {
+    (document["kind"].as_str().unwrap_or("service"), document.get("schedule").is_some())
+}
+
+/// Builds the submission that restores a job. If an update was open, this uses the version that had passed,
+/// because the new one may be broken.
+fn restored(saved: &Ledger, key: &JobKey, record: &JobRecord) -> RestoredJob {
+    let (document, images) = match record.rollback_target() {
+        Some(old) => (with_job_settings(&old.document.value(), &record.document), old.images.clone()),
+        None => (record.document.clone(), record.images.clone()),
+    };
+    let expect = Expect::Absent;
+    let origin = record.origin().cloned();
+    RestoredJob {
+        submission: Submission { job: key.clone(), document, images, expect, origin },
+        released: !record.queued && after(key, record).iter().any(|other| !is_live(saved, other)),
+        paused: record.schedule.as_ref().is_some_and(|schedule| schedule.paused),
+        runs: record.schedule.as_ref().map_or(0, |schedule| schedule.runs),
+        stopped_indexes: record.stopped_indexes.iter().copied().collect(),
+        succeeded: record.finished.values().filter(|done| done.success).map(|done| done.index).collect(),
+    }
+}
+
+fn cell(saved: &Ledger, present: &Ledger) -> RestoredCell {
+    let mut settings = saved.settings.clone();
+    settings.backups.store = None;
+    let is_same_cell = saved.cell.as_ref().map(|cell| &cell.id) == present.cell.as_ref().map(|cell| &cell.id);
+    let last = saved.last_fencing_token();
+    let users = saved.principals.iter();
+    RestoredCell {
+        settings,
+        quotas: saved.quotas.clone(),
+        bounds: saved.bounds.clone(),
+        users: users
+            .map(|(name, it)| (name.clone(), RestoredUser { role: it.role, grants: it.grants.clone() }))
+            .collect(),
+        removed_users: saved.removed_users.clone(),
+        last_fencing_token: (!is_same_cell || last > present.last_fencing_token()).then_some(last),
+    }
+}
+
+fn split(jobs: impl Iterator<Item = RestoredJob>) -> Vec<RestorePart> {
+    let mut parts = Vec::<RestorePart>::new();
+    let mut bytes = 0;
+    let mut memory = 0;
+    for job in jobs {
+        let length = serde_json::to_vec(&job).map_or(0, |json| json.len());
+        let indexes = job.succeeded.len() + job.stopped_indexes.len();
+        let size = memory_bytes(&job.submission.document) + indexes * 2 * size_of::<Value>();
+        bytes = bytes + length;
+        memory = memory + size;
+        let fits = bytes <= MAX_PART_BYTES && memory <= MAX_PART_MEMORY_BYTES;
+        match parts.last_mut().filter(|part| fits && part.jobs.len() < MAX_PART_JOBS) {
+            Some(part) => part.jobs.push(job),
+            None => {
+                parts.push(RestorePart { jobs: Vec::from([job]), ..RestorePart::default() });
+                bytes = length;
+                memory = size;
+            }
+        }
+    }
+    parts
+}

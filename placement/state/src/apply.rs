@@ -1,0 +1,205 @@
+//! Applies entries: dispatches the commands, and handles those that concern the cell itself.
+
+use alloc::{format, string::String, sync::Arc};
+
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::{Activation, CellId, NodeId, Principal},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{Answer, Cell, Command, Completion, Entry, Ledger, Rejection, jobs::summary::SHRINK_INTERVAL_MS};
+
+/// The context of a command.
+pub struct Context<'a> {
+    /// The entry's index.
+    pub(crate) index: u64,
+    /// The cell generation.
+    pub(crate) cell: u64,
+    /// The proposer's wall clock.
+    pub(crate) ms: u64,
+    pub(crate) by: Option<&'a Principal>,
+    /// The node that received the client's request.
+    pub(crate) node: Option<NodeId>,
+    /// Position of the job in the entry.
+    pub(crate) part: u32,
+}
+
+impl Ledger {
+    /// Applies the entry at `index` of the log. Every entry gets a response, so no entry can halt the state
+    /// machine. A retried request gets its original response, and an index that was already applied changes
+    /// nothing.
+    ///
+    /// Every voter must compute the same result, so new behaviour requires a higher ledger level (see the
+    /// `level` module).
+    pub fn apply(&mut self, index: u64, entry: &Entry) -> Answer {
+        let previous = entry.request.as_ref().and_then(|stamp| self.previous_answer(stamp)).cloned();
+        if index <= self.applied {
+            return previous.unwrap_or(UNCHANGED);
+        }
+        self.applied = index;
+        if let Some(answer) = previous {
+            return answer;
+        }
+        let level_before = self.level;
+        let clock_before_ms = self.clock_ms;
+        let removed_before = self.removed.len();
+        let answer = self.command(index, entry).unwrap_or_else(Answer::Refused);
+        debug_assert_eq!(self.applied, index, "no command changes the applied index");
+        debug_assert!(self.level >= level_before, "the ledger's level never goes down");
+        debug_assert!(self.clock_ms >= clock_before_ms, "the ledger's clock never goes back");
+        debug_assert!(self.removed.len() >= removed_before, "the removal of a node is final");
+        if let Some(stamp) = &entry.request {
+            self.remember(index, stamp, &answer);
+        }
+        answer
+    }
+
+    /// Applies a command as the next entry. Use this only on a scratch copy of the ledger.
+    pub fn try_command(&mut self, at_ms: u64, command: Command) -> Result<Answer, Rejection> {
+        self.applied += 1;
+        self.command(self.applied, &Entry::new(None, at_ms, command))
+    }
+
+    fn command(&mut self, index: u64, entry: &Entry) -> Result<Answer, Rejection> {
+        self.supports(entry)?;
+        self.check_sealed(&entry.command)?;
+        let by = entry.request.as_ref().map(|stamp| Principal(stamp.principal.name().into()));
+        let by = by.as_ref();
+        if let Command::CreateCell { cell, name, generation } = &entry.command {
+            return self.create_cell(cell, name, *generation);
+        }
+        let Some(cell) = &self.cell else {
+            return Err(CellReason::NotCreated.into());
+        };
+        let node = entry.request.as_ref().and_then(|stamp| stamp.node);
+        let at = Context { index, cell: cell.generation, ms: entry.at_ms, by, node, part: 0 };
+        let is_due = entry.at_ms / SHRINK_INTERVAL_MS > self.clock_ms / SHRINK_INTERVAL_MS;
+        self.clock_ms = self.clock_ms.max(entry.at_ms);
+        let jobs = entry.command.growing_jobs();
+        let before = self.freeze.is_some().then(|| self.jobs.clone());
+        let mut answer = self.within_quota(&jobs, |ledger| ledger.execute(&at, &entry.command));
+        if matches!(answer, Ok(Answer::Done { .. })) {
+            self.follow_versions_with_secrets(&at, &entry.command);
+        }
+        if let (Some(before), Ok(answer)) = (before, &mut answer) {
+            self.note_asked(&at, &entry.command, &before, answer);
+        }
+        // All jobs in an entry have the same owner.
+        match jobs.first() {
+            _ if is_due => self.shrink_all(),
+            Some(job) if answer.is_ok() => self.shrink_ended(&job.owner),
+            _ => {}
+        }
+        // Otherwise the index would keep the old records in memory.
+        self.update_index();
+        answer
+    }
+
+    fn create_cell(&mut self, id: &CellId, name: &str, generation: u64) -> Result<Answer, Rejection> {
+        let new = Cell { id: id.clone(), name: name.into(), generation };
+        match &self.cell {
+            Some(cell) if *cell == new => Ok(UNCHANGED),
+            Some(cell) => Err(CellReason::OtherCell { name: cell.name.clone() }.into()),
+            None => {
+                self.cell = Some(new);
+                Ok(CHANGED)
+            }
+        }
+    }
+
+    pub(crate) fn activate(&mut self, at: &Context<'_>, node: NodeId) -> Result<Answer, Rejection> {
+        if !self.roster.contains_key(&node) {
+            return Err(CellReason::PlacerNotInRoster { node }.into());
+        }
+        if self.is_worker(node) {
+            return Err(CellReason::PlacerIsWorker { node }.into());
+        }
+        self.activation = Activation { cell: at.cell, index: at.index };
+        self.placer = Some(node);
+        self.extend_deadlines(at.ms);
+        Ok(CHANGED)
+    }
+
+    pub(crate) fn complete(&mut self, at: &Context<'_>, done: &[Completion]) -> Answer {
+        let by_uid = self.update_index().by_uid.clone();
+        let mut changed = false;
+        for done in done {
+            // Tasks are identified by job uid (PROTOCOL 1). An unknown uid belongs to a job that was deleted
+            // or whose name was reused.
+            if let Some(job) = by_uid.get(&done.uid).and_then(|key| self.jobs.get_mut(key)).map(Arc::make_mut)
+                && job.complete(done)
+            {
+                changed = true;
+                if job.finished.len() >= job.count() as usize {
+                    // The age of an ended job is measured from its completion.
+                    job.changed_ms = at.ms;
+                }
+            }
+        }
+        Answer::done(changed)
+    }
+}
+
+impl Answer {
+    /// The response to an entry that is not about a single job.
+    pub(crate) const fn done(changed: bool) -> Answer {
+        Answer::Done { job: None, access: None, changed }
+    }
+}
+
+pub(crate) const CHANGED: Answer = Answer::done(true);
+pub(crate) const UNCHANGED: Answer = Answer::done(false);
+
+/// Replaces a part of the ledger and reports whether it changed. An equal value is left in place, because
+/// clones may share it.
+pub(crate) fn store<T: PartialEq>(place: &mut T, new: T) -> Answer {
+    if *place == new {
+        return UNCHANGED;
+    }
+    *place = new;
+    CHANGED
+}
+
+impl Rejection {
+    /// The only voter accepts no entries, because it has lost some that the node `name` still has.
+    pub fn lost_changes(name: String) -> Rejection {
+        CellReason::LostChanges { name }.into()
+    }
+}
+
+/// Why the ledger rejects an entry about the cell or its placer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum CellReason {
+    NotCreated,
+    OtherCell { name: String },
+    PlacerNotInRoster { node: NodeId },
+    PlacerIsWorker { node: NodeId },
+    LostChanges { name: String },
+}
+
+impl CellReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::NotCreated => Refusal::invalid("the cell does not exist yet"),
+            Self::OtherCell { name } => {
+                let hint = "use another data directory for another cell";
+                Refusal::conflict(format_args!("this is the cell {} already", name), hint)
+            }
+            Self::PlacerNotInRoster { node } => {
+                let message = format_args!("the node {node} is not in the roster: it cannot be the placer");
+                Refusal::new(ErrorCode::NotFound, message, None)
+            }
+            Self::PlacerIsWorker { node } => {
+                let message = format_args!("the node {node} is a worker: it cannot be the placer");
+                Refusal::new(ErrorCode::Denied, message, None)
+            }
+            Self::LostChanges { name } => {
+                let message =
+                    format_args!("the ledger of the only voter has lost changes that {name} still has");
+                Refusal::new(ErrorCode::Conflict, message, Some(&format!("run `covey recover` on {name}")))
+            }
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! The cell itself: its members and settings, and operations that involve all of its nodes.
+
+pub(crate) mod freeze;
+pub(crate) mod held_changes;
+pub(crate) mod recovery;
+pub(crate) mod roster;
+pub(crate) mod rotation;
+pub(crate) mod settings;
+pub(crate) mod upgrades;
+pub(crate) mod workers;

@@ -1,0 +1,208 @@
+//! The freeze, during which the placer does only what users explicitly request (docs/freeze.md, PROTOCOL
+//! 240).
+//!
+//! The ledger records these requests in each job, so that any placer can tell a new task from a lost one.
+
+use alloc::{collections::BTreeSet, sync::Arc, vec::Vec};
+
+use model::{
+    error::Refusal,
+    ids::{JobKey, Principal},
+    shared_map::SharedMap,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Answer, Command, JobRecord, Ledger, Rejection, UpdateState, UpdateStep, UpdateVerb,
+    apply::{CHANGED, Context, UNCHANGED, store},
+};
+
+/// The valid durations of a timed freeze: one second to one year.
+const LENGTH_RANGE_MS: core::ops::RangeInclusive<u64> = 1_000..=366 * 24 * 3_600_000;
+
+/// An active freeze. Times are milliseconds since 1970.
+#[serde_with::skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Freeze {
+    pub since_ms: u64,
+    /// When the placer ends the freeze. If absent, it lasts until `covey thaw`.
+    pub until_ms: Option<u64>,
+    pub by: Option<Principal>,
+}
+
+/// What users have requested for a job during the freeze. The record is removed once all the requested tasks
+/// are running.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Asked {
+    /// The ledger index of the latest request.
+    pub at: u64,
+    /// All indexes from this one on may be started, replaced and restarted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from: Option<u32>,
+    /// Individual indexes that may be started, replaced and restarted.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub indexes: BTreeSet<u32>,
+    /// Whether the job may start, and its update may proceed or roll back.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub update: bool,
+}
+
+impl Asked {
+    /// Whether a command has asked for this task.
+    pub fn covers(&self, index: u32) -> bool {
+        self.from.is_some_and(|from| from <= index) || self.indexes.contains(&index)
+    }
+
+    fn whole_job() -> Asked {
+        Asked { from: Some(0), update: true, ..Asked::default() }
+    }
+
+    /// Returns the tasks that a change to a job requests, or `None` if it starts no task.
+    fn by_change(old: Option<&JobRecord>, new: &JobRecord) -> Option<Asked> {
+        let Some(old) = old.filter(|old| (old.uid, old.version) == (new.uid, new.version)) else {
+            return Some(Asked::whole_job());
+        };
+        let restarted = new.restarts.iter().filter(|(index, at)| old.restart_at(**index) != **at);
+        let revived = old.stopped_indexes.difference(&new.stopped_indexes);
+        let indexes: BTreeSet<u32> = restarted.map(|(index, _)| index).chain(revived).copied().collect();
+        // The count of a system job follows its nodes.
+        let from = (new.count() > old.count() && !new.is_system()).then(|| old.count());
+        (from.is_some() || !indexes.is_empty()).then(|| Asked { from, indexes, ..Asked::default() })
+    }
+}
+
+impl JobRecord {
+    /// Whether the job may start, and its update may proceed, despite a freeze.
+    pub fn is_update_asked(&self) -> bool {
+        self.asked.as_ref().is_some_and(|asked| asked.update)
+    }
+
+    /// Whether the step must wait while the cell is frozen. Steps that only record a fact never wait.
+    pub fn step_waits_for_thaw(&self, step: &UpdateStep) -> bool {
+        let changes_tasks = match step {
+            UpdateStep::Passed { .. }
+            | UpdateStep::Replaced { .. }
+            | UpdateStep::Served { .. }
+            | UpdateStep::LostNodes { .. }
+            | UpdateStep::Nodes(_) => false,
+            UpdateStep::Release { indexes, .. } => !indexes.is_empty(),
+            UpdateStep::Begin
+            | UpdateStep::NextStage
+            | UpdateStep::Finish
+            | UpdateStep::GoBack { .. }
+            | UpdateStep::Halt { .. } => true,
+        };
+        changes_tasks && !self.is_update_asked()
+    }
+
+    /// Whether the job has an update that would proceed automatically if the cell were not frozen.
+    pub fn update_waits_for_thaw(&self) -> bool {
+        let state = self.open_update().map(|update| update.state);
+        matches!(state, Some(UpdateState::Moving | UpdateState::Queued))
+            && !self.is_update_asked()
+            && !self.stopped
+    }
+
+    /// Resets the deadline of an update that had to wait, so that the freeze does not count against it.
+    fn release_update(&mut self, now_ms: u64) {
+        let has_waited = self.update_waits_for_thaw();
+        if let Some(update) = self.update.as_mut().filter(|_| has_waited) {
+            update.progress_ms = now_ms;
+        }
+    }
+
+    fn ask(&mut self, at: &Context<'_>, more: Asked) {
+        if more.update {
+            self.release_update(at.ms);
+        }
+        let asked = self.asked.get_or_insert_default();
+        let from = asked.from.into_iter().chain(more.from).min();
+        asked.at = at.index;
+        asked.from = from;
+        asked.update = asked.update || more.update;
+        asked.indexes.extend(more.indexes);
+        asked.indexes.retain(|index| from.is_none_or(|from| *index < from));
+    }
+}
+
+impl Ledger {
+    /// Freezes the cell. If it is already frozen, only the end time changes.
+    pub(crate) fn begin_freeze(
+        &mut self,
+        at: &Context<'_>,
+        for_ms: Option<u64>,
+    ) -> Result<Answer, Rejection> {
+        if for_ms.is_some_and(|ms| !LENGTH_RANGE_MS.contains(&ms)) {
+            return Err(FreezeReason::BadLength.into());
+        }
+        let until_ms = for_ms.map(|ms| at.ms.saturating_add(ms));
+        let begun = self.freeze.clone().unwrap_or(Freeze { since_ms: at.ms, until_ms, by: at.by.cloned() });
+        Ok(store(&mut self.freeze, Some(Freeze { until_ms, ..begun })))
+    }
+
+    /// Ends the freeze. If `until_ms` is given, it must match the freeze's end time, because a user may have
+    /// extended the freeze since the placer checked.
+    pub(crate) fn thaw(&mut self, at: &Context<'_>, until_ms: Option<u64>) -> Answer {
+        if self.freeze.take_if(|freeze| until_ms.is_none() || freeze.until_ms == until_ms).is_none() {
+            return UNCHANGED;
+        }
+        self.thawed_ms = at.ms;
+        for (key, old) in &self.jobs.clone() {
+            if old.asked.is_some() || old.update_waits_for_thaw() {
+                let mut record = JobRecord::clone(old);
+                record.release_update(at.ms);
+                record.asked = None;
+                self.jobs.insert(key.clone(), Arc::new(record));
+            }
+        }
+        CHANGED
+    }
+
+    /// Records what a command requested during the freeze. `before` holds the jobs as they were before the
+    /// command.
+    pub(crate) fn note_asked(
+        &mut self,
+        at: &Context<'_>,
+        command: &Command,
+        before: &SharedMap<JobKey, Arc<JobRecord>>,
+        answer: &mut Answer,
+    ) {
+        let mut all = Vec::new();
+        for (key, old, new) in self.jobs.changes_since(before) {
+            let new = new.filter(|new| new.schedule.is_none() && !new.is_ended());
+            let asked = new.and_then(|new| Asked::by_change(old.map(|old| &**old), new));
+            all.extend(asked.map(|asked| (key.clone(), asked)));
+        }
+        if let Command::ControlUpdate { job, verb: UpdateVerb::Resume | UpdateVerb::Promote } = command
+            && self.jobs.get(job).is_some_and(|record| record.update_waits_for_thaw())
+            && let Answer::Done { changed, .. } = answer
+        {
+            *changed = true;
+            all.push((job.clone(), Asked::whole_job()));
+        }
+        for (key, asked) in all {
+            if let Some(record) = self.jobs.get_mut(&key) {
+                Arc::make_mut(record).ask(at, asked);
+            }
+        }
+    }
+}
+
+/// Why the ledger rejects a freeze.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum FreezeReason {
+    BadLength,
+}
+
+impl FreezeReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::BadLength => {
+                let hint = "without --for, it lasts until `covey thaw`";
+                Refusal::invalid("a freeze lasts from a second to a year").with_hint(hint)
+            }
+        }
+    }
+}

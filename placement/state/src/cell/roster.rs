@@ -1,0 +1,241 @@
+//! The roster: the members of the cell and their labels.
+
+use alloc::{collections::BTreeMap, format, string::String};
+
+use model::{error::Refusal, ids::NodeId, job::name};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Answer, Ledger, Rejection, UnknownFields, Worker,
+    apply::{CHANGED, Context, UNCHANGED, store},
+    refusal::excerpt,
+};
+
+/// Limits for the labels of a node: their number, and the length of a key or value in bytes.
+const MAX_LABELS: usize = 64;
+const MAX_LABEL_BYTES: usize = 253;
+const MAX_DRAIN_MS: u64 = 366 * 24 * 3_600_000;
+/// Hex digits of a signature on P-256, which has at most 72 bytes.
+const MAX_PROOF_BYTES: usize = 144;
+
+/// A node in the roster.
+#[serde_with::skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Member {
+    pub name: String,
+    /// The index of the entry that admitted the node, which determines its initial promise (PROTOCOL 8).
+    pub admitted: u64,
+    /// The hash of the token with which the node joined.
+    pub token: Option<String>,
+    /// The SHA-256 of the node's public key, in hex. A node id has only 64 bits, so a brute-force search
+    /// could find another key with the same id.
+    pub key_hash: Option<String>,
+    /// Labels set by operators. They override the labels that the agent detects.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// Last known address, `IP:PORT`.
+    pub addr: Option<String>,
+    /// Whether the node is draining: its tasks move to other nodes, and it gets no new ones.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub draining: bool,
+    /// Tasks that have not moved by this time are stopped. Milliseconds since 1970.
+    pub drain_deadline_ms: Option<u64>,
+    /// Whether the node is about to leave the cell or become a worker, and so must not vote.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub leaving: bool,
+    /// Set for a worker, and `None` for a full node.
+    pub worker: Option<Worker>,
+    /// Fields written by a later version of covey. Preserved.
+    #[serde(flatten)]
+    pub unknown_fields: UnknownFields,
+}
+
+impl Ledger {
+    /// Returns a node's name, or its id if it is not in the roster.
+    pub fn member_name(&self, node: NodeId) -> String {
+        self.roster.get(&node).map_or_else(|| format!("{node}"), |member| member.name.clone())
+    }
+
+    /// Admits a node. A member that returns with another name is renamed, but keeps the `admitted` index on
+    /// which its promise is based (PROTOCOL 8). Returns that index, and whether anything changed.
+    pub(crate) fn add_member(
+        &mut self,
+        at: &Context<'_>,
+        node: NodeId,
+        name: &str,
+        addr: Option<&str>,
+    ) -> Result<(u64, bool), Rejection> {
+        if !name::is_node(name) {
+            return Err(RosterReason::BadName { name: excerpt(name) }.into());
+        }
+        if let Some(addr) = addr {
+            check_address(addr)?;
+        }
+        if self.removed.contains(&node) {
+            return Err(RosterReason::Removed { node }.into());
+        }
+        // DNS names are case-insensitive, so `Web1` and `web1` are equal.
+        let same = |member: &Member| member.name.eq_ignore_ascii_case(name);
+        if let Some((other, member)) = self.roster.iter().find(|(id, member)| same(member) && **id != node) {
+            return Err(RosterReason::NameTaken { name: member.name.clone(), other: *other }.into());
+        }
+        let old = self.roster.get(&node);
+        let mut member = old.cloned().unwrap_or(Member { admitted: at.index, ..Member::default() });
+        member.name = name.into();
+        member.addr = addr.map(Into::into).or(member.addr);
+        let admitted = member.admitted;
+        let changed = old != Some(&member);
+        self.roster.insert(node, member);
+        Ok((admitted, changed))
+    }
+
+    pub(crate) fn address(
+        &mut self,
+        node: NodeId,
+        addr: &str,
+        key_hash: Option<&str>,
+    ) -> Result<Answer, Rejection> {
+        check_address(addr)?;
+        let member = self.roster.get_mut(&node).ok_or_else(|| no_node(node))?;
+        let key_hash = member.key_hash.as_deref().or(key_hash).map(Into::into);
+        let seen = Member { addr: Some(addr.into()), key_hash, ..member.clone() };
+        Ok(store(member, seen))
+    }
+
+    /// Removes a node for good. Its id, and so its key, is refused from now on. Its name becomes free.
+    pub fn remove(&mut self, node: NodeId, proof: Option<&str>) -> Result<Answer, Rejection> {
+        if self.removed.contains(&node) {
+            return Ok(UNCHANGED);
+        }
+        if self.placer == Some(node) {
+            return Err(RosterReason::IsPlacer { node }.into());
+        }
+        if self.roster.remove(&node).ok_or_else(|| no_node(node))?.worker.is_some() {
+            self.entrusted.insert(node, Default::default());
+        }
+        self.removed.insert(node);
+        self.forget_unused_volumes_on(node);
+        if let Some(proof) = proof.filter(|proof| proof.len() <= MAX_PROOF_BYTES) {
+            self.removals.insert(node, proof.into());
+        }
+        Ok(CHANGED)
+    }
+
+    /// Starts or ends a drain. With `leaves` the node also gives up its vote.
+    pub fn drain(&mut self, node: NodeId, on: bool, leaves: bool) -> Result<Answer, Rejection> {
+        let member = self.roster.get_mut(&node).ok_or_else(|| no_node(node))?;
+        let before = (member.draining, member.leaving);
+        member.draining = on;
+        member.leaving = on && leaves;
+        member.drain_deadline_ms.take_if(|_| !on);
+        Ok(Answer::done(before != (member.draining, member.leaving)))
+    }
+
+    /// Starts a drain if there is none, and sets its deadline.
+    pub(crate) fn drain_within(
+        &mut self,
+        at: &Context<'_>,
+        node: NodeId,
+        within_ms: u64,
+    ) -> Result<Answer, Rejection> {
+        if within_ms > MAX_DRAIN_MS {
+            return Err(RosterReason::DeadlineTooFar.into());
+        }
+        let member = self.roster.get_mut(&node).ok_or_else(|| no_node(node))?;
+        member.draining = true;
+        member.drain_deadline_ms = Some(at.ms.saturating_add(within_ms));
+        Ok(CHANGED)
+    }
+
+    /// Sets labels, and removes those without a value.
+    pub fn label(
+        &mut self,
+        node: NodeId,
+        labels: &BTreeMap<String, Option<String>>,
+    ) -> Result<Answer, Rejection> {
+        let member = self.roster.get_mut(&node).ok_or_else(|| no_node(node))?;
+        let fits = |text: &str| text.len() <= MAX_LABEL_BYTES && !text.chars().any(char::is_control);
+        for (key, value) in labels {
+            let bad_key = key.is_empty() || key.contains(|c: char| c.is_whitespace() || c == '=');
+            let is_role = key == model::node::ROLE && member.worker.is_some();
+            if bad_key || is_role || !fits(key) || !value.as_deref().is_none_or(fits) {
+                return Err(RosterReason::BadLabel { key: excerpt(key) }.into());
+            }
+        }
+        let mut new = member.labels.clone();
+        for (key, value) in labels {
+            match value {
+                Some(value) => drop(new.insert(key.clone(), value.clone())),
+                None => drop(new.remove(key)),
+            }
+        }
+        if new.len() > MAX_LABELS {
+            return Err(RosterReason::TooManyLabels.into());
+        }
+        Ok(store(&mut member.labels, new))
+    }
+}
+
+fn check_address(addr: &str) -> Result<(), Rejection> {
+    match addr.parse::<core::net::SocketAddr>() {
+        Ok(_) => Ok(()),
+        Err(_) => Err(RosterReason::BadAddress { addr: excerpt(addr) }.into()),
+    }
+}
+
+pub(crate) fn no_node(node: NodeId) -> Rejection {
+    RosterReason::NotFound { node }.into()
+}
+
+/// Why the ledger rejects a change of a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum RosterReason {
+    BadName { name: String },
+    Removed { node: NodeId },
+    NameTaken { name: String, other: NodeId },
+    IsPlacer { node: NodeId },
+    DeadlineTooFar,
+    BadLabel { key: String },
+    TooManyLabels,
+    BadAddress { addr: String },
+    NotFound { node: NodeId },
+}
+
+impl RosterReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::BadName { name } => {
+                let message = format_args!("`{name}` cannot be the name of a node");
+                let hint = "a letter, then letters, digits or `-`, at most 63: --name NAME";
+                Refusal::invalid(message).with_hint(hint)
+            }
+            Self::Removed { node } => {
+                let message = format_args!("the node {node} was removed from this cell");
+                let hint = "give its agent an empty data directory: then it joins as a new node";
+                Refusal::denied(message, hint)
+            }
+            Self::NameTaken { name, other } => {
+                let message = format_args!("the name `{}` belongs to the node {other}", name);
+                let hint = "choose another name with --name, or remove the old node with `covey node rm`";
+                Refusal::conflict(message, hint)
+            }
+            Self::IsPlacer { node } => {
+                let message = format_args!("the node {node} is the placer");
+                Refusal::conflict(message, "stop its agent, and another node takes over")
+            }
+            Self::DeadlineTooFar => {
+                Refusal::invalid("the deadline is more than a year away").with_hint("leave it out")
+            }
+            Self::BadLabel { key } => Refusal::invalid(format_args!("`{key}` cannot be set as a label")),
+            Self::TooManyLabels => Refusal::invalid(format_args!("a node has at most {MAX_LABELS} labels")),
+            Self::BadAddress { addr } => {
+                Refusal::invalid(format_args!("`{addr}` is not an address, IP:PORT"))
+            }
+            Self::NotFound { node } => {
+                let hint = "`covey nodes` lists the nodes";
+                Refusal::not_found(format_args!("there is no node {node} in the roster"), hint)
+            }
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Settings of the cell.
+
+use alloc::sync::Arc;
+
+use model::error::Refusal;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    AlertSettings, Answer, BackupSettings, DomainSettings, Ledger, Rejection, UnknownFields, apply::store,
+};
+
+/// The valid range of `lost_after_ms`. Shorter values would move tasks after every network glitch, and longer
+/// ones are probably typos.
+const LOST_AFTER_RANGE_MS: core::ops::RangeInclusive<u64> = 100..=24 * 3_600_000;
+/// With a shorter `recover_after_ms`, an election or an agent restart could trigger a recovery.
+const MIN_RECOVER_AFTER_MS: u64 = 5_000;
+
+/// The cell-wide settings that admins can change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Settings {
+    /// How long after a node was declared dead its tasks are placed elsewhere, in milliseconds (docs/design.md,
+    /// Failures).
+    pub lost_after_ms: u64,
+    /// Who may submit jobs that use the network of their nodes.
+    #[serde(skip_serializing_if = "model::is_default")]
+    pub host_network: HostNetwork,
+    #[serde(default, skip_serializing_if = "model::is_default")]
+    pub node_loss: NodeLossSettings,
+    #[serde(skip_serializing_if = "model::is_default")]
+    pub domains: DomainSettings,
+    #[serde(skip_serializing_if = "model::is_default")]
+    pub backups: BackupSettings,
+    #[serde(skip_serializing_if = "model::is_default")]
+    pub alerts: Arc<AlertSettings>,
+    /// Fields written by a later version of covey. Preserved.
+    #[serde(flatten)]
+    pub unknown_fields: UnknownFields,
+}
+
+/// How the placer reacts when nodes are lost and return. `None` means the default in the ledger, and no
+/// change in a command.
+#[serde_with::skip_serializing_none]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct NodeLossSettings {
+    /// The brake engages when this many nodes are lost within a minute.
+    pub brake_nodes: Option<u32>,
+    /// How many tasks per second are replaced while the brake is on.
+    pub brake_rate: Option<u32>,
+    /// How long a node must be back before spreads are restored.
+    pub rebalance_after_ms: Option<u64>,
+    /// How long a node waits without a quorum before it recovers the cell automatically. 0 means never.
+    pub recover_after_ms: Option<u64>,
+}
+
+impl NodeLossSettings {
+    /// Returns a copy with the defaults filled in.
+    pub fn with_defaults(&self) -> NodeLossSettings {
+        NodeLossSettings {
+            brake_nodes: Some(self.brake_nodes()),
+            brake_rate: Some(self.brake_rate()),
+            rebalance_after_ms: Some(self.rebalance_after_ms()),
+            recover_after_ms: self.recover_after_ms(),
+        }
+    }
+
+    /// The brake engages when this many nodes are lost within a minute.
+    pub fn brake_nodes(&self) -> u32 {
+        self.brake_nodes.unwrap_or(6)
+    }
+
+    /// How many tasks per second are replaced while the brake is on.
+    pub fn brake_rate(&self) -> u32 {
+        self.brake_rate.unwrap_or(20)
+    }
+
+    /// How long a node must be back before spreads are restored, in milliseconds.
+    pub fn rebalance_after_ms(&self) -> u64 {
+        self.rebalance_after_ms.unwrap_or(30_000)
+    }
+
+    /// How many milliseconds a node waits without a quorum before it recovers the cell, or `None` if
+    /// automatic recovery is off.
+    pub fn recover_after_ms(&self) -> Option<u64> {
+        self.recover_after_ms.filter(|ms| *ms > 0)
+    }
+}
+
+/// Who may use a node's network, which includes the services on its loopback address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Default)]
+#[serde(rename_all = "snake_case")]
+pub enum HostNetwork {
+    /// Every user.
+    #[default]
+    All,
+    /// Only users with the right `kernel.host_network`.
+    Granted,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Settings {
+            lost_after_ms: 1000,
+            host_network: HostNetwork::All,
+            node_loss: NodeLossSettings::default(),
+            domains: DomainSettings::default(),
+            backups: BackupSettings::default(),
+            alerts: Arc::default(),
+            unknown_fields: UnknownFields::new(),
+        }
+    }
+}
+
+impl Ledger {
+    /// Changes the settings that are given.
+    pub fn set(
+        &mut self,
+        lost_after_ms: Option<u64>,
+        host_network: Option<HostNetwork>,
+        node_loss: NodeLossSettings,
+        domains: &DomainSettings,
+    ) -> Result<Answer, Rejection> {
+        let mut new = self.settings.clone();
+        new.domains.change(domains)?;
+        if let Some(ms) = lost_after_ms {
+            if !LOST_AFTER_RANGE_MS.contains(&ms) {
+                return Err(SettingsReason::BadLostAfter { ms }.into());
+            }
+            new.lost_after_ms = ms;
+        }
+        new.host_network = host_network.unwrap_or(new.host_network);
+        if node_loss.brake_rate == Some(0) {
+            return Err(SettingsReason::BadBrakeRate.into());
+        }
+        if node_loss.brake_nodes.is_some_and(|nodes| nodes < 2) {
+            return Err(SettingsReason::BadBrakeNodes.into());
+        }
+        if node_loss.recover_after_ms().is_some_and(|ms| ms < MIN_RECOVER_AFTER_MS) {
+            return Err(SettingsReason::BadRecoverAfter.into());
+        }
+        new.node_loss = NodeLossSettings {
+            recover_after_ms: node_loss.recover_after_ms.or(new.node_loss.recover_after_ms),
+            brake_nodes: node_loss.brake_nodes.or(new.node_loss.brake_nodes),
+            brake_rate: node_loss.brake_rate.or(new.node_loss.brake_rate),
+            rebalance_after_ms: node_loss.rebalance_after_ms.or(new.node_loss.rebalance_after_ms),
+        };
+        Ok(store(&mut self.settings, new))
+    }
+}
+
+/// Why the ledger rejects a setting of the cell.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum SettingsReason {
+    BadLostAfter { ms: u64 },
+    BadBrakeRate,
+    BadBrakeNodes,
+    BadRecoverAfter,
+}
+
+impl SettingsReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::BadLostAfter { ms } => {
+                let message = format_args!("lost_after is from 100 ms to 24 h, not {ms} ms");
+                Refusal::invalid(message)
+            }
+            Self::BadBrakeRate => {
+                Refusal::invalid("brake-rate must be at least 1: the brake never stops replacements")
+            }
+            Self::BadBrakeNodes => Refusal::invalid("brake-nodes must be at least 2"),
+            Self::BadRecoverAfter => Refusal::invalid("recover-after must be at least 5 s, or `never`"),
+        }
+    }
+}

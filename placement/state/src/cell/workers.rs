@@ -1,0 +1,288 @@
+//! Workers: members that are trusted less (docs/workers.md). The ledger records which tasks are entrusted to each of them. That decides
+//! what a worker may read (`part`), and which of its reports count (PROTOCOL 271).
+
+mod part;
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    string::{String, ToString},
+    sync::Arc,
+    vec::Vec,
+};
+
+use model::{
+    error::Refusal,
+    ids::{Generation, JobKey, NodeId, TaskKey, Version},
+    job::Band,
+    node::{ROLE, WORKER},
+    resources::Resources,
+    task::TaskSpec,
+};
+use serde::{Deserialize, Serialize};
+
+use super::roster::no_node;
+use crate::{Answer, Ledger, Member, Rejection, apply::UNCHANGED};
+
+/// The number of ended runs whose logs a node keeps.
+const MAX_ENDED: usize = 200;
+/// Once more than this many jobs have volumes on a worker, the deleted jobs are forgotten.
+const MAX_JOBS_WITH_VOLUMES: usize = 1_000;
+/// Maximum number of resources in a worker's capacity.
+pub const MAX_WORKER_RESOURCES: usize = 32;
+
+/// A worker's roster entry. Both values come from its first report, until an admin changes them.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Worker {
+    /// The most capacity that the worker is credited with, or `None` before its first report.
+    pub capacity: Option<Resources>,
+    /// The worker's `arch` label.
+    pub arch: Option<String>,
+}
+
+/// What is, or was, entrusted to one worker.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Entrusted {
+    pub tasks: BTreeMap<TaskKey, Arc<EntrustedTask>>,
+    /// The tasks that were withdrawn last, each with its newest generation. The worker may still have their logs.
+    pub ended: VecDeque<(TaskKey, Generation)>,
+    /// The newest generation that may have used each task's volumes on the worker, by job (`OWNER/NAME`) and
+    /// index.
+    pub volumes: BTreeMap<String, BTreeMap<u32, Generation>>,
+}
+
+/// A task that was offered to a worker.
+#[serde_with::skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EntrustedTask {
+    pub job: JobKey,
+    /// The highest generation that the worker was offered.
+    pub generation: Generation,
+    pub version: Version,
+    /// The band and limit come from the last offer. The limit is empty for a task in an alloc.
+    pub band: Band,
+    pub limit: Resources,
+    pub grace_ms: u64,
+    /// The longest lease, if the task is a strict singleton.
+    pub lease_ms: Option<u64>,
+    /// The names of the owner's secrets that the task needs.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub secrets: BTreeSet<String>,
+    /// The images of the task and its volumes, as pairs of a name and the text of a `Pinned`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub images: BTreeSet<(String, String)>,
+    /// The job and index that own the task's named volumes.
+    pub volumes: Option<(JobKey, u32)>,
+}
+
+/// A change that concerns one worker.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WorkerStep {
+    /// A voter is about to become a worker, and must not vote any more.
+    GiveUpVote,
+    /// A full node becomes a worker, and keeps its tasks and volumes.
+    Demote { worker: Worker, entrusted: Entrusted },
+    /// A worker becomes a full node.
+    Promote,
+    /// The placer stores the values from the worker's first report.
+    Pin(Worker),
+    /// An admin changes these resources in the worker's capacity.
+    SetCapacity(Resources),
+    /// The placer is about to offer these tasks to the worker, or to update them.
+    Entrust(BTreeMap<TaskKey, EntrustedTask>),
+    /// These tasks have ended on the worker. A task stays entrusted if it has a newer generation.
+    Withdraw(Vec<(TaskKey, Generation)>),
+}
+
+impl EntrustedTask {
+    /// Returns what a worker must be entrusted with to be offered this index.
+    pub fn of(index: u32, (generation, version): (Generation, Version), spec: &TaskSpec) -> EntrustedTask {
+        let container = &spec.container;
+        let own = (!spec.digest.is_empty()).then(|| (spec.image.as_str(), spec.pinned().0));
+        let images = own.into_iter().chain(container.images());
+        let has_volumes = container.kept_volumes().next().is_some();
+        EntrustedTask {
+            job: spec.job.clone(),
+            generation,
+            version,
+            band: spec.band,
+            limit: if spec.alloc.is_some() { Resources::default() } else { spec.limit.clone() },
+            grace_ms: spec.grace_ms,
+            lease_ms: spec.lease_ms,
+            secrets: container.files.secret_names().into_iter().map(Into::into).collect(),
+            images: images.map(|(name, pinned)| (name.into(), pinned.into())).collect(),
+            volumes: has_volumes.then(|| container.volume_holder(&spec.job, index)),
+        }
+    }
+
+    /// Whether this record allows all that `other` needs.
+    pub fn covers(&self, other: &EntrustedTask) -> bool {
+        self.generation >= other.generation
+            && self.version >= other.version
+            && self.lease_ms >= other.lease_ms
+            && (self.band, &self.limit) == (other.band, &other.limit)
+            && self.secrets.is_superset(&other.secrets)
+            && self.images.is_superset(&other.images)
+    }
+}
+
+impl Entrusted {
+    /// Whether the worker has, or lately had, a copy of this task and generation.
+    pub fn has_had(&self, key: TaskKey, generation: Generation) -> bool {
+        self.tasks.get(&key).is_some_and(|task| task.generation >= generation)
+            || self.ended.iter().any(|(ended, newest)| *ended == key && *newest >= generation)
+    }
+
+    /// Adds or replaces a task, unless a newer generation is already entrusted.
+    pub fn add(&mut self, key: TaskKey, task: &EntrustedTask) {
+        if self.tasks.get(&key).is_some_and(|known| known.generation > task.generation) {
+            return;
+        }
+        if let Some((job, index)) = &task.volumes {
+            let newest = self.volumes.entry(job.to_string()).or_default().entry(*index).or_default();
+            *newest = task.generation.max(*newest);
+        }
+        self.tasks.insert(key, Arc::new(task.clone()));
+    }
+
+    fn withdraw(&mut self, key: TaskKey, generation: Generation) {
+        if self.tasks.get(&key).is_some_and(|task| task.generation == generation) {
+            self.tasks.remove(&key);
+            self.ended.push_back((key, generation));
+            self.ended.drain(..self.ended.len().saturating_sub(MAX_ENDED));
+        }
+    }
+}
+
+/// Parses `OWNER/NAME` into a job key.
+fn job_named(text: &str) -> Option<JobKey> {
+    text.split_once('/').map(|(owner, name)| JobKey { owner: owner.into(), name: name.into() })
+}
+
+impl Member {
+    /// Makes the member a worker, or a full node if `worker` is `None`. Also updates the role label that jobs
+    /// can select on.
+    pub(crate) fn set_worker(&mut self, worker: Option<Worker>) {
+        match worker {
+            Some(_) => self.labels.insert(ROLE.into(), WORKER.into()),
+            None => self.labels.remove(ROLE),
+        };
+        self.worker = worker;
+    }
+}
+
+impl Ledger {
+    /// Whether a node is a worker, or was one when it was removed. Returns false for an unknown node.
+    pub fn is_worker(&self, node: NodeId) -> bool {
+        let was_one = || self.removed.contains(&node) && self.entrusted.contains_key(&node);
+        self.roster.get(&node).map_or_else(was_one, |member| member.worker.is_some())
+    }
+
+    /// Returns the members that are not workers.
+    pub fn full_nodes(&self) -> impl Iterator<Item = (&NodeId, &Member)> + Clone {
+        self.roster.iter().filter(|(_, member)| member.worker.is_none())
+    }
+
+    /// Returns what is entrusted to a node, which is nothing unless it is a worker.
+    pub fn entrusted_to(&self, node: NodeId) -> Arc<Entrusted> {
+        self.entrusted.get(&node).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn step_worker(&mut self, node: NodeId, step: &WorkerStep) -> Result<Answer, Rejection> {
+        let old = self.roster.get(&node).ok_or_else(|| no_node(node))?.clone();
+        let mut member = old.clone();
+        let mut entrusted = self.entrusted_to(node);
+        match (step, &mut member.worker) {
+            (WorkerStep::GiveUpVote, None) => {
+                self.check_other_full_node(node)?;
+                member.leaving = true;
+            }
+            (WorkerStep::Demote { .. }, None) if self.placer == Some(node) => {
+                return Err(WorkerReason::IsPlacer { name: old.name }.into());
+            }
+            (WorkerStep::Demote { worker, entrusted: kept }, None) => {
+                self.check_other_full_node(node)?;
+                member.set_worker(Some(worker.clone()));
+                member.leaving = false;
+                entrusted = Arc::new(kept.clone());
+            }
+            (WorkerStep::Promote, Some(_)) => member.set_worker(None),
+            // A demotion was interrupted.
+            (WorkerStep::Promote, None) => member.leaving &= member.draining,
+            (WorkerStep::Pin(first), Some(worker)) if worker.capacity.is_none() => *worker = first.clone(),
+            (WorkerStep::SetCapacity(changes), Some(Worker { capacity: Some(capacity), .. })) => {
+                capacity.0.extend(changes.0.clone());
+                if capacity.0.len() > MAX_WORKER_RESOURCES {
+                    return Err(WorkerReason::TooManyResources.into());
+                }
+            }
+            (WorkerStep::SetCapacity(_), _) => {
+                return Err(WorkerReason::NoCapacity { name: old.name }.into());
+            }
+            (WorkerStep::Entrust(tasks), Some(_)) => {
+                let entrusted = Arc::make_mut(&mut entrusted);
+                tasks.iter().for_each(|(key, task)| entrusted.add(*key, task));
+                if entrusted.volumes.len() > MAX_JOBS_WITH_VOLUMES {
+                    entrusted
+                        .volumes
+                        .retain(|job, _| job_named(job).is_some_and(|job| self.jobs.contains_key(&job)));
+                }
+            }
+            (WorkerStep::Withdraw(tasks), Some(_)) => {
+                let entrusted = Arc::make_mut(&mut entrusted);
+                tasks.iter().for_each(|(key, generation)| entrusted.withdraw(*key, *generation));
+            }
+            _ => return Ok(UNCHANGED),
+        }
+        let is_same = member == old && entrusted == self.entrusted_to(node);
+        match member.worker {
+            Some(_) => self.entrusted.insert(node, entrusted),
+            None => self.entrusted.remove(&node),
+        };
+        if member != old {
+            self.roster.insert(node, member);
+        }
+        Ok(Answer::done(!is_same))
+    }
+
+    fn check_other_full_node(&self, node: NodeId) -> Result<(), Rejection> {
+        if self.full_nodes().any(|(id, member)| *id != node && !member.leaving) {
+            return Ok(());
+        }
+        Err(WorkerReason::LastFullNode.into())
+    }
+}
+
+/// Why the ledger rejects a change of a worker.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum WorkerReason {
+    IsPlacer { name: String },
+    TooManyResources,
+    NoCapacity { name: String },
+    LastFullNode,
+}
+
+impl WorkerReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::IsPlacer { name } => {
+                let message = format_args!("{} is the placer", name);
+                Refusal::conflict(message, "repeat the command")
+            }
+            Self::TooManyResources => {
+                Refusal::invalid(format_args!("a worker has at most {MAX_WORKER_RESOURCES} resources"))
+            }
+            Self::NoCapacity { name } => {
+                let message = format_args!("{} is not a worker, or has not reported its capacity yet", name);
+                Refusal::conflict(message, "set a full node's capacity on its agent: covey agent --capacity")
+            }
+            Self::LastFullNode => {
+                let hint = "first add a node with `covey token`, or run `covey node promote NODE`";
+                Refusal::conflict("the cell would be left without a full node", hint)
+            }
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Checks at submission that jobs fit into their alloc sets. The planner does not rely on it: a set may be stopped later.
+
+use alloc::{
+    collections::BTreeSet,
+    format,
+    string::{String, ToString},
+    sync::Arc,
+    vec::Vec,
+};
+
+use model::{
+    change::growth,
+    error::Refusal,
+    ids::JobKey,
+    job::{Band, Job, Kind},
+    obstacle::{format_amount, resource_name},
+    resources::Resources,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{JobRecord, Ledger, Rejection};
+
+/// Maximum number of active jobs in one alloc set.
+const MAX_JOBS_IN_SET: usize = 64;
+
+impl Ledger {
+    /// Checks the alloc sets affected by the new versions of these jobs. Each job is paired with its record
+    /// from before the entry.
+    pub(crate) fn check_allocs(&self, jobs: &[(&JobKey, Option<Arc<JobRecord>>)]) -> Result<(), Rejection> {
+        let mut sets = BTreeSet::new();
+        for (key, before) in jobs {
+            let Some(record) = self.jobs.get(*key) else { continue };
+            let before = before.as_ref().filter(|before| before.uid == record.uid);
+            if before.is_some_and(|before| before.version == record.version) {
+                continue;
+            }
+            if let Some(name) = record.document["alloc"].as_str() {
+                sets.insert(JobKey { owner: key.owner.clone(), name: name.into() });
+            } else if record.document["kind"] == "alloc" {
+                let band = |record: &JobRecord| record.job().ok().map(|job| job.band);
+                if before.is_some_and(|before| band(before) != band(record)) {
+                    return Err(AllocReason::BandChanged { key: (*key).clone() }.into());
+                }
+                if let Some(before) = before {
+                    self.check_shrinking(key, &before.job()?, &record.job()?)?;
+                }
+                sets.insert((*key).clone());
+            }
+        }
+        sets.iter().try_for_each(|set| self.check_set(set))
+    }
+
+    /// The alloc set for which the tasks of a job wait, if it exists.
+    pub(crate) fn alloc_set_of(&self, job: &JobKey) -> Option<JobKey> {
+        let name = self.jobs.get(job).filter(|record| !record.is_ended())?.document["alloc"].as_str()?;
+        let set = JobKey { owner: job.owner.clone(), name: name.into() };
+        (self.jobs.get(&set)?.document["kind"] == "alloc").then_some(set)
+    }
+
+    /// Refuses to shrink an alloc set that counts against a quota. An alloc keeps its old size while its
+    /// tasks need it or the new version fits nowhere. The ledger cannot tell how long that lasts, so it would
+    /// release quota that is still in use.
+    fn check_shrinking(&self, key: &JobKey, old: &Job, new: &Job) -> Result<(), Rejection> {
+        let Some(quota) = self.quotas.get(&key.owner).and_then(|bands| bands.get(&old.band)) else {
+            return Ok(());
+        };
+        let shrinks = |name: &&String| new.task.limit.get(name) < old.task.limit.get(name);
+        let Some(name) = quota.limits.0.keys().find(shrinks) else { return Ok(()) };
+        Err(AllocReason::ShrinksUnderQuota { key: key.clone(), name: name.clone() }.into())
+    }
+
+    fn check_set(&self, key: &JobKey) -> Result<(), Rejection> {
+        let parse = |record: &Arc<JobRecord>| (!record.is_ended()).then(|| record.job().ok())?;
+        let Some(set) = self.jobs.get(key).and_then(parse).filter(|set| set.kind == Kind::Alloc) else {
+            return Err(AllocReason::NoSet { key: key.clone() }.into());
+        };
+        let records = self.jobs_of(&key.owner).map(|(_, record)| record);
+        let inside = records.filter(|record| record.document["alloc"] == key.name.as_str());
+        let jobs: Vec<Job> = inside.filter_map(parse).take(MAX_JOBS_IN_SET + 1).collect();
+        if jobs.len() > MAX_JOBS_IN_SET {
+            return Err(AllocReason::TooManyJobs { key: key.clone() }.into());
+        }
+        if let Some(job) = jobs.iter().find(|job| job.band != set.band || job.priority > set.priority) {
+            return Err(AllocReason::OtherBand {
+                job: job.name.clone(),
+                band: job.band,
+                priority: job.priority,
+                set: set.name.clone(),
+                set_band: set.band,
+                set_priority: set.priority,
+            }
+            .into());
+        }
+        let needed = required_resources(&jobs);
+        let Some((resource, needed, held)) = set.task.limit.first_shortage(&needed) else { return Ok(()) };
+        // Deduplicate, because scheduled runs share their schedule's name.
+        let names: BTreeSet<&str> = jobs.iter().map(|job| job.name.as_str()).collect();
+        Err(AllocReason::TooSmall {
+            set: set.name.clone(),
+            resource: resource.to_string(),
+            held,
+            needed,
+            names: names.into_iter().map(String::from).collect(),
+        }
+        .into())
+    }
+}
+
+/// Returns the resources that an alloc needs: the largest task of each service, plus the single largest batch
+/// task, since batch tasks can run in turn.
+fn required_resources(jobs: &[Job]) -> Resources {
+    let mut sum = Resources::default();
+    let mut batch = Resources::default();
+    for job in jobs {
+        let mut service = Resources::default();
+        let largest = if job.kind == Kind::Batch { &mut batch } else { &mut service };
+        let mut tasks: Vec<_> = job.templates().map(|task| &task.limit).collect();
+        tasks.dedup();
+        tasks.into_iter().for_each(|limit| largest.add(&growth(largest, limit)));
+        sum.add(&service);
+    }
+    sum.add(&batch);
+    sum
+}
+
+/// Why the ledger rejects an alloc set or one of its jobs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum AllocReason {
+    BandChanged { key: JobKey },
+    ShrinksUnderQuota { key: JobKey, name: String },
+    NoSet { key: JobKey },
+    TooManyJobs { key: JobKey },
+    OtherBand { job: String, band: Band, priority: u32, set: String, set_band: Band, set_priority: u32 },
+    TooSmall { set: String, resource: String, held: u64, needed: u64, names: Vec<String> },
+}
+
+impl AllocReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::BandChanged { key } => {
+                let hint = format!("`covey stop {key}`, then run it again");
+                let message = format_args!("the band of the alloc set {key} cannot change");
+                Refusal::conflict(message, &hint)
+            }
+            Self::ShrinksUnderQuota { key, name } => {
+                let message = format!(
+                    "{}: the allocs of {key} count against a quota, so they cannot shrink while they run",
+                    resource_name(name)
+                );
+                Refusal::conflict(message, &format!("`covey stop {key}`, then run it again"))
+            }
+            Self::NoSet { key } => {
+                let hint = "run a job of this name with kind = \"alloc\" first, or both together: covey run FILE FILE";
+                Refusal::invalid(format_args!("there is no running alloc set {key}")).with_hint(hint)
+            }
+            Self::TooManyJobs { key } => {
+                Refusal::invalid(format_args!("the alloc set {key} can have at most {MAX_JOBS_IN_SET} jobs"))
+            }
+            Self::OtherBand { job, band, priority, set, set_band, set_priority } => {
+                let message = format_args!(
+                    "{} has band {} and priority {}, but its alloc set {} has band {} and priority {}",
+                    job, band, priority, set, set_band, set_priority
+                );
+                let hint = "a job needs the band of its alloc set, and at most its priority";
+                Refusal::invalid(message).with_hint(hint)
+            }
+            Self::TooSmall { set, resource, held, needed, names } => {
+                let names = names.join(", ");
+                let needed = format_amount(resource, *needed);
+                let held = format_amount(resource, *held);
+                let message = format!(
+                    "{}: an alloc of {} holds {held}, but its tasks ({names}) need {needed}",
+                    resource_name(resource),
+                    set
+                );
+                Refusal::invalid(message)
+                    .with_hint("raise the limit of the alloc set, or lower those of its jobs")
+            }
+        }
+    }
+}

@@ -1,0 +1,447 @@
+//! Commands that change jobs.
+
+use alloc::{
+    collections::BTreeMap,
+    format,
+    string::{String, ToString},
+    sync::Arc,
+    vec::Vec,
+};
+
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::{JobKey, Uid, Version},
+    job::{
+        DocumentError, Job,
+        document::{MAX_COUNT, set_count},
+    },
+};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{
+    submit_all::first_state,
+    update::{Update, UpdateState},
+};
+use crate::{
+    Answer, Expect, JobRecord, Ledger, Rejection, StoredDocument, UnknownFields, VersionRecord,
+    apply::Context,
+    refusal::{excerpt, format_version},
+};
+
+/// Maximum number of stored versions of a job, including the present one.
+const MAX_VERSIONS: usize = 20;
+
+impl Ledger {
+    /// Creates or changes a job. A change restarts stopped indexes and retries failed ones, but leaves
+    /// successful ones alone. The document is stored as submitted, unless it is equivalent to the current
+    /// one.
+    pub fn submit(
+        &mut self,
+        at: &Context<'_>,
+        key: &JobKey,
+        document: &Value,
+        images: &BTreeMap<String, String>,
+        expect: &Expect,
+        again: bool,
+    ) -> Result<Answer, Rejection> {
+        let images = check(key, document, images)?;
+        check_expected(expect, key, self.jobs.get(key).map(|r| &**r))?;
+        let schedule = self.next_schedule(at, key, document)?;
+        match self.job_mut(key).filter(|record| !record.is_ended()) {
+            None => {
+                let service_address = self.assign_service_address(key);
+                let record = JobRecord::new(at, document.clone(), images, service_address);
+                // For a scheduled job, each run waits for `after`, not the job itself.
+                let mut record =
+                    JobRecord { queued: record.queued && schedule.is_none(), schedule, ..record };
+                if record.is_system() {
+                    record.nodes = self.inherited_nodes(key);
+                }
+                let answer = record.answer(true);
+                self.jobs.insert(key.clone(), Arc::new(record));
+                Ok(answer)
+            }
+            Some(record) if kind(&record.document) != kind(document) => {
+                Err(JobReason::KindChanged { key: key.clone(), kind: kind(&record.document).to_string() }
+                    .into())
+            }
+            Some(record) => {
+                let answer = record.submit_again(at, key, document, images, again)?;
+                if matches!(answer, Answer::Done { changed: true, .. }) {
+                    record.schedule = schedule;
+                    record.stopped_indexes.clear();
+                    for index in record.failed() {
+                        record.restart(index, at.index);
+                    }
+                    // Resubmitting the old version is a rollback, so the rest of the group rolls back too.
+                    if let Some(Update { state: UpdateState::Back, group, .. }) = record.update {
+                        self.roll_back_group(group, at.ms, &key.name);
+                    }
+                }
+                Ok(answer)
+            }
+        }
+    }
+
+    /// Restores the record that a job had before a rejected change.
+    pub(crate) fn restore_record(&mut self, key: &JobKey, before: Option<Arc<JobRecord>>) {
+        match before {
+            Some(record) => self.jobs.insert(key.clone(), record),
+            None => self.jobs.remove(key),
+        };
+    }
+
+    /// Stops the job, or one index until it is restarted or the job is changed. Does nothing if it has ended.
+    pub(crate) fn stop(
+        &mut self,
+        at: &Context<'_>,
+        key: &JobKey,
+        index: Option<u32>,
+    ) -> Result<Answer, Rejection> {
+        let record = self.job_mut(key).ok_or_else(|| Rejection::no_job(key))?;
+        let changed = match index {
+            _ if record.is_ended() => false,
+            None => {
+                record.stopped = true;
+                true
+            }
+            Some(index) => {
+                record.check_has_tasks(key)?;
+                record.has(key, index)?;
+                // Another index takes its place in the stage, so this one comes back with the old version.
+                if let Some(update) = &mut record.update {
+                    update.released.remove(&index);
+                }
+                !record.finished.contains_key(&index) && record.stopped_indexes.insert(index)
+            }
+        };
+        if changed {
+            record.changed_ms = at.ms;
+        }
+        let answer = record.answer(changed);
+        if index.is_none() {
+            self.stop_runs(at, key);
+        }
+        Ok(answer)
+    }
+
+    /// Deletes a job that has ended. Copies that are still stopping then have an unknown uid, so the placer
+    /// continues to stop them.
+    pub(crate) fn delete(&mut self, key: &JobKey) -> Result<Answer, Rejection> {
+        let record = self.jobs.get(key).ok_or_else(|| Rejection::no_job(key))?;
+        if !record.is_ended() {
+            return Err(JobReason::NotEnded { key: key.clone() }.into());
+        }
+        let answer = record.answer(true);
+        self.jobs.remove(key);
+        for (run, _) in self.jobs.clone().range(key.runs()) {
+            self.jobs.remove(run);
+        }
+        Ok(answer)
+    }
+
+    /// Restarts one index or all of them, including stopped and failed ones. A success is final (PROTOCOL
+    /// 24), so a successful index is skipped, and a request for only that index is rejected.
+    pub fn restart(
+        &mut self,
+        at: &Context<'_>,
+        key: &JobKey,
+        index: Option<u32>,
+    ) -> Result<Answer, Rejection> {
+        let record = self.job_mut(key).ok_or_else(|| Rejection::no_job(key))?;
+        if record.stopped {
+            return Err(JobReason::RestartOfStopped { key: key.clone() }.into());
+        }
+        record.check_complete(key)?;
+        record.check_has_tasks(key)?;
+        if let Some(index) = index {
+            record.has(key, index)?;
+        }
+        let indexes: Vec<u32> = match index {
+            Some(index) if record.has_succeeded(index) => {
+                return Err(JobReason::IndexSucceeded { key: key.clone(), index }.into());
+            }
+            Some(index) => Vec::from([index]),
+            None => (0..record.count()).filter(|index| !record.has_succeeded(*index)).collect(),
+        };
+        if indexes.is_empty() && record.count() > 0 {
+            return Err(JobReason::AllSucceeded { key: key.clone() }.into());
+        }
+        if record.is_finished() {
+            record.begin(at);
+        }
+        for index in &indexes {
+            record.restart(*index, at.index);
+            record.changed_ms = at.ms;
+        }
+        Ok(record.answer(!indexes.is_empty()))
+    }
+
+    /// Changes the count in the job's document. A completed batch job may grow, and keeps its successes.
+    pub(crate) fn scale(
+        &mut self,
+        at: &Context<'_>,
+        key: &JobKey,
+        count: u32,
+        expect: &Expect,
+    ) -> Result<Answer, Rejection> {
+        if count > MAX_COUNT {
+            return Err(JobReason::BadCount { count }.into());
+        }
+        let record = self.jobs.get(key).map(|r| &**r);
+        check_expected(expect, key, record)?;
+        let record = self.job_mut(key).ok_or_else(|| Rejection::no_job(key))?;
+        if record.is_system() {
+            return Err(JobReason::ScaleOfSystemJob { key: key.clone() }.into());
+        }
+        if record.stopped {
+            return Err(JobReason::ScaleOfStopped { key: key.clone() }.into());
+        }
+        record.check_complete(key)?;
+        if record.count() == count {
+            return Ok(record.answer(false));
+        }
+        if count > record.count() && (record.is_finished() || record.count() == 0) {
+            record.begin(at);
+        }
+        // Scaling does not create a new version.
+        set_count(&mut record.document, count);
+        record.changed(at.ms);
+        record.forget_indexes_beyond_count();
+        Ok(record.answer(true))
+    }
+}
+
+/// Checks a submission and returns the digests that it needs.
+fn check(
+    key: &JobKey,
+    document: &Value,
+    images: &BTreeMap<String, String>,
+) -> Result<BTreeMap<String, String>, Rejection> {
+    let job = Job::from_document(document)?;
+    if job.name != key.name {
+        return Err(JobReason::OtherName { found: job.name.clone(), expected: excerpt(&key.name) }.into());
+    }
+    let resolved = |image: &str| match images.get(image) {
+        Some(digest) => Ok((image.into(), digest.clone())),
+        None => Err(JobReason::UnresolvedImage { image: excerpt(image) }.into()),
+    };
+    job.images().into_iter().map(resolved).collect()
+}
+
+/// Compare-and-set: checks that the job has not changed since the client read it.
+fn check_expected(expect: &Expect, key: &JobKey, record: Option<&JobRecord>) -> Result<(), Rejection> {
+    match (expect, record) {
+        (Expect::Any, _) | (Expect::Absent, None) => Ok(()),
+        (Expect::Absent, Some(record)) if record.is_ended() => Ok(()),
+        (Expect::Absent, Some(record)) => {
+            Err(JobReason::Exists { key: key.clone(), version: record.version.number }.into())
+        }
+        (Expect::Version { version, .. }, None) => {
+            Err(JobReason::DeletedSinceRead { key: key.clone(), read: version.number }.into())
+        }
+        (Expect::Version { uid, version, .. }, Some(record)) if record.uid != *uid => {
+            Err(JobReason::RecreatedSinceRead { key: key.clone(), read: *version, now: record.version }
+                .into())
+        }
+        (Expect::Version { version, .. }, Some(record)) if record.version != *version => {
+            Err(JobReason::OtherVersion { key: key.clone(), expected: *version, found: record.version }
+                .into())
+        }
+        (Expect::Version { revision: read @ 1.., .. }, Some(record)) if record.revision != *read => {
+            Err(JobReason::ChangedSinceRead { key: key.clone() }.into())
+        }
+        (Expect::Version { .. }, Some(_)) => Ok(()),
+    }
+}
+
+fn kind(document: &Value) -> &str {
+    document.get("kind").and_then(Value::as_str).unwrap_or("service")
+}
+
+impl JobRecord {
+    pub(crate) fn new(
+        at: &Context<'_>,
+        document: Value,
+        images: BTreeMap<String, String>,
+        service_address: Option<u16>,
+    ) -> Self {
+        let mut record = JobRecord {
+            uid: Uid { cell: at.cell, index: at.index, part: at.part },
+            // Compare-and-set does not check revision 0.
+            revision: 1,
+            queued: first_state(&document) == UpdateState::Queued,
+            created_ms: at.ms,
+            changed_ms: at.ms,
+            service_address,
+            ..JobRecord::default()
+        };
+        record.change(at, document, images);
+        record
+    }
+
+    /// Adds a new version, identified by the cell generation and the next number (PROTOCOL 4).
+    pub fn change(&mut self, at: &Context<'_>, document: Value, images: BTreeMap<String, String>) {
+        // After a rollback, the current version is not the newest.
+        let newest = self.versions.last().map_or(0, |newest| newest.version.number);
+        let number = self.version.number.max(newest).saturating_add(1);
+        self.version = Version { cell: at.cell, number };
+        self.changed_ms = at.ms;
+        self.versions.reserve_exact(1);
+        self.versions.push(VersionRecord {
+            version: self.version,
+            at_ms: at.ms,
+            by: at.by.cloned(),
+            node: at.node,
+            document: StoredDocument::new(&document),
+            images: images.clone(),
+            passed: false,
+            went_back: None,
+            origin: None,
+            unknown_fields: UnknownFields::new(),
+        });
+        let mut surplus = self.versions.len().saturating_sub(MAX_VERSIONS);
+        let needed = self.needed_versions();
+        self.versions.retain(|old| {
+            let stays = surplus == 0 || needed.contains(&old.version);
+            surplus -= usize::from(!stays);
+            stays
+        });
+        self.document = document;
+        self.images = images;
+    }
+
+    pub(crate) fn answer(&self, changed: bool) -> Answer {
+        Answer::Done { job: Some((self.uid, self.version)), access: None, changed }
+    }
+
+    fn has(&self, key: &JobKey, index: u32) -> Result<(), Rejection> {
+        let count = self.count();
+        if index < count {
+            return Ok(());
+        }
+        Err(JobReason::NoIndex { key: key.clone(), count, index }.into())
+    }
+}
+
+const CHANGED_MEANWHILE_HINT: &str = "somebody else changed it meanwhile: repeat the command";
+
+impl Rejection {
+    /// The job does not exist.
+    pub(crate) fn no_job(key: &JobKey) -> Rejection {
+        JobReason::NotFound { key: key.clone() }.into()
+    }
+}
+
+/// Quotes the parser. Agents validate a job before they propose it, so the ledger rarely stores this text.
+impl From<DocumentError> for Rejection {
+    fn from(error: DocumentError) -> Rejection {
+        JobReason::BadDocument { message: excerpt(&error.message), hint: error.hint.as_deref().map(excerpt) }
+            .into()
+    }
+}
+
+/// Why the ledger rejects a change of a job.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum JobReason {
+    NotFound { key: JobKey },
+    BadDocument { message: String, hint: Option<String> },
+    KindChanged { key: JobKey, kind: String },
+    NotEnded { key: JobKey },
+    RestartOfStopped { key: JobKey },
+    IndexSucceeded { key: JobKey, index: u32 },
+    AllSucceeded { key: JobKey },
+    BadCount { count: u32 },
+    ScaleOfSystemJob { key: JobKey },
+    ScaleOfStopped { key: JobKey },
+    OtherName { found: String, expected: String },
+    UnresolvedImage { image: String },
+    Exists { key: JobKey, version: u64 },
+    DeletedSinceRead { key: JobKey, read: u64 },
+    RecreatedSinceRead { key: JobKey, read: Version, now: Version },
+    OtherVersion { key: JobKey, expected: Version, found: Version },
+    ChangedSinceRead { key: JobKey },
+    NoIndex { key: JobKey, count: u32, index: u32 },
+}
+
+impl JobReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::NotFound { key } => Refusal::no_job(key),
+            Self::BadDocument { message, hint } => Refusal::new(ErrorCode::Invalid, message, hint.as_deref()),
+            Self::KindChanged { key, kind } => {
+                let message = format_args!("job {key} is of kind {}, which cannot change", kind);
+                let hint = format!("`covey stop {key}`, then run it again");
+                Refusal::conflict(message, &hint)
+            }
+            Self::NotEnded { key } => {
+                let hint = format!("stop it first: `covey stop {key}`");
+                Refusal::conflict(format_args!("job {key} has not ended"), &hint)
+            }
+            Self::RestartOfStopped { key } => {
+                let hint = "`covey run FILE` starts it again";
+                Refusal::conflict(format_args!("job {key} is stopped"), hint)
+            }
+            Self::IndexSucceeded { key, index } => {
+                let hint = "`covey run FILE` runs the job again once it has ended";
+                let message = format_args!("{key}/{index} has succeeded, which is final");
+                Refusal::conflict(message, hint)
+            }
+            Self::AllSucceeded { key } => {
+                let hint = "`covey run FILE` runs the job again once it has ended";
+                let message = format_args!("every index of {key} has succeeded, which is final");
+                Refusal::conflict(message, hint)
+            }
+            Self::BadCount { count } => {
+                Refusal::invalid(format_args!("count must be from 0 to {MAX_COUNT}, not {count}"))
+            }
+            Self::ScaleOfSystemJob { key } => {
+                let message = format_args!("{key} is a system job: it has one task on each node that fits");
+                Refusal::invalid(message).with_hint("`require` and `tolerate` select its nodes")
+            }
+            Self::ScaleOfStopped { key } => {
+                let hint = "`covey run FILE --count N` starts it again";
+                Refusal::conflict(format_args!("job {key} is stopped"), hint)
+            }
+            Self::OtherName { found, expected } => {
+                let message = format_args!("the document is for the job `{}`, not for `{}`", found, expected);
+                Refusal::invalid(message)
+            }
+            Self::UnresolvedImage { image } => {
+                Refusal::invalid(format_args!("the image `{image}` was not resolved to a digest"))
+            }
+            Self::Exists { key, version } => {
+                let message = format_args!("job {key} exists, at version {}", version);
+                Refusal::conflict(message, "repeat the command, without --create: then it changes the job")
+            }
+            Self::DeletedSinceRead { key, read } => {
+                let message = format_args!("job {key} was read at version {}, but was deleted since", read);
+                Refusal::conflict(message, CHANGED_MEANWHILE_HINT)
+            }
+            Self::RecreatedSinceRead { key, read, now } => {
+                let message = format_args!(
+                    "job {key} was read at version {}; since then it was created again and is at version {}",
+                    format_version(*read, *now),
+                    format_version(*now, *read)
+                );
+                Refusal::conflict(message, CHANGED_MEANWHILE_HINT)
+            }
+            Self::OtherVersion { key, expected, found } => {
+                let read = format_version(*expected, *found);
+                let now = format_version(*found, *expected);
+                let message = format_args!("job {key} was read at version {read}, but is at version {now}");
+                Refusal::conflict(message, CHANGED_MEANWHILE_HINT)
+            }
+            Self::ChangedSinceRead { key } => {
+                let message = format_args!("job {key} was changed since it was read");
+                Refusal::conflict(message, CHANGED_MEANWHILE_HINT)
+            }
+            Self::NoIndex { key, count, index } => {
+                let hint = "`covey tasks` lists the tasks";
+                Refusal::not_found(format_args!("job {key} has {count} indexes, no {index}"), hint)
+            }
+        }
+    }
+}

@@ -1,0 +1,288 @@
+//! Submits several jobs atomically. They start in the order that `after` defines, and jobs that `after`
+//! connects roll back together (docs/protocol.md, 70).
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    format,
+    string::{String, ToString},
+    sync::Arc,
+    vec::Vec,
+};
+
+use model::{error::Refusal, ids::JobKey, job::document::items};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::{
+    Answer, Expect, JobRecord, Ledger, Origin, Rejection, UpdateCause, UpdateState, apply::Context,
+    refusal::excerpt,
+};
+
+/// One of several jobs that are submitted together. The fields are those of `Command::Submit`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Submission {
+    pub job: JobKey,
+    pub document: Value,
+    pub images: BTreeMap<String, String>,
+    pub expect: Expect,
+    /// The configuration that the document was rendered from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Origin>,
+}
+
+impl Ledger {
+    /// Checks the domains, contracts and published ports of new documents against other jobs. `force` skips
+    /// the contracts.
+    pub(crate) fn check_against_others(
+        &self,
+        jobs: &[(&JobKey, &Value)],
+        force: bool,
+    ) -> Result<(), Rejection> {
+        self.check_domains(jobs)?;
+        if !force {
+            check_contracts(self, jobs)?;
+        }
+        self.check_published(jobs)
+    }
+
+    pub(crate) fn submit_all(
+        &mut self,
+        at: &Context<'_>,
+        jobs: &[Submission],
+        again: bool,
+    ) -> Result<Answer, Rejection> {
+        let names: BTreeSet<&JobKey> = jobs.iter().map(|submission| &submission.job).collect();
+        if names.len() < jobs.len() {
+            return Err(SubmissionReason::SameJobTwice.into());
+        }
+        let before = self.jobs.clone();
+        let address = self.last_service_address;
+        let mut changed = false;
+        for (part, Submission { job, document, images, expect, origin }) in (0..).zip(jobs) {
+            let at = &Context { part, ..*at };
+            // A migration that has succeeded must not run again just because the jobs submitted with it
+            // changed.
+            let done = self.jobs.get(job).is_some_and(|record| {
+                record.is_finished() && record.all_succeeded() && record.is_made_of(document, images)
+            });
+            if done {
+                continue;
+            }
+            match self.submit(at, job, document, images, expect, again) {
+                Ok(Answer::Done { changed: news, .. }) => changed |= news,
+                Ok(Answer::Refused(cause)) | Err(cause) => {
+                    self.jobs = before;
+                    self.last_service_address = address;
+                    return Err(SubmissionReason::Job { name: excerpt(&job.name), cause }.into());
+                }
+            }
+            if let Some(record) = self.jobs.get_mut(job) {
+                // Even an unchanged job now belongs to the file that describes it.
+                Arc::make_mut(record).set_origin(origin.as_ref());
+            }
+        }
+        self.join_updates(at, &names);
+        self.check_order(jobs.iter().map(|submission| &submission.job))
+            .inspect_err(|_| (self.jobs, self.last_service_address) = (before, address))?;
+        Ok(Answer::done(changed))
+    }
+
+    /// Groups the updates of jobs that `after` connects, so that they roll back together.
+    fn join_updates(&mut self, at: &Context<'_>, names: &BTreeSet<&JobKey>) {
+        let mut joined: BTreeSet<JobKey> = BTreeSet::new();
+        for job in names {
+            let others = self.jobs.get(*job).map(|record| after(job, record)).unwrap_or_default();
+            for other in others.into_iter().filter(|other| names.contains(other)) {
+                joined.extend([(*job).clone(), other]);
+            }
+        }
+        for job in joined {
+            if let Some(update) = self.job_mut(&job).and_then(|record| record.update.as_mut())
+                && update.id == at.index
+            {
+                update.group = at.index;
+            }
+        }
+    }
+
+    /// Checks that the jobs in each `after` exist and do not form a cycle. `jobs` must not contain
+    /// duplicates.
+    pub(crate) fn check_order<'a>(
+        &self,
+        jobs: impl IntoIterator<Item = &'a JobKey>,
+    ) -> Result<(), Rejection> {
+        // Number the jobs first, because the search may follow 100,000 edges for each of 1,000 jobs.
+        let mut keys: Vec<JobKey> = jobs.into_iter().cloned().collect();
+        let mut numbers: BTreeMap<JobKey, usize> = keys.iter().cloned().zip(0..).collect();
+        let count = keys.len();
+        let mut edges = Vec::<Vec<usize>>::new();
+        while let Some(key) = keys.get(edges.len()) {
+            let mut others = self.jobs.get(key).map(|record| after(key, record)).unwrap_or_default();
+            others.extend(self.alloc_set_of(key));
+            let number = |other| {
+                *numbers.entry(other).or_insert_with_key(|other| {
+                    keys.push(other.clone());
+                    keys.len() - 1
+                })
+            };
+            edges.push(others.into_iter().map(number).collect());
+        }
+        for (start, job) in keys.iter().enumerate().take(count) {
+            let mut seen = alloc::vec![false; keys.len()];
+            let mut next = Vec::from([start]);
+            while let Some(from) = next.pop() {
+                for &to in &edges[from] {
+                    let key = &keys[from];
+                    let other = &keys[to];
+                    if to == start {
+                        return Err(
+                            SubmissionReason::WaitsForItself { job: job.clone(), key: key.clone() }.into()
+                        );
+                    }
+                    if from == start && !self.jobs.contains_key(other) {
+                        return Err(SubmissionReason::UnknownPredecessor {
+                            job: job.clone(),
+                            other: other.clone(),
+                        }
+                        .into());
+                    }
+                    if !core::mem::replace(&mut seen[to], true) {
+                        next.push(to);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the group of the job's update, or 0 if there is no group or all its updates have ended.
+    pub(crate) fn open_group(&self, job: &JobKey) -> u64 {
+        let group =
+            self.jobs.get(job).and_then(|record| record.update.as_ref()).map_or(0, |update| update.group);
+        let mut open = self.jobs.values().filter_map(|record| record.open_update());
+        if open.any(|update| update.group == group) { group } else { 0 }
+    }
+
+    /// After `job` has rolled back, rolls back the other updates in its group. Does nothing if `group` is 0,
+    /// as it is once all of them have completed.
+    pub(crate) fn roll_back_group(&mut self, group: u64, now_ms: u64, job: &str) {
+        if group == 0 {
+            return;
+        }
+        let reason = UpdateCause::OtherJob { job: job.into() };
+        let mut complete = Vec::new();
+        for (key, record) in &self.jobs.clone() {
+            if record.update.as_ref().is_some_and(|update| update.group == group) && !record.is_ended() {
+                let mut next = JobRecord::clone(record);
+                next.roll_back_update(now_ms, &reason);
+                match record.open_update() {
+                    Some(_) => drop(self.jobs.insert(key.clone(), Arc::new(next))),
+                    None => complete.push((key.clone(), next)),
+                }
+            }
+        }
+        // A completed update no longer holds quota for its old version. If other jobs have taken that quota,
+        // these jobs keep their new versions.
+        if self.check_rollback(&complete.iter().map(|(key, next)| (key, next)).collect::<Vec<_>>()).is_ok() {
+            self.jobs.extend(complete.into_iter().map(|(key, next)| (key, Arc::new(next))));
+        }
+    }
+}
+
+/// Returns the jobs in this job's `after`, read directly from the document without parsing the rest.
+pub(crate) fn after(job: &JobKey, record: &JobRecord) -> Vec<JobKey> {
+    let key = |name: &str| JobKey { owner: job.owner.clone(), name: name.to_string() };
+    items(&record.document, "after").filter_map(Value::as_str).map(key).collect()
+}
+
+/// Rejects a submission that drops a contract which another job needs. The refusal names that job.
+fn check_contracts(ledger: &Ledger, jobs: &[(&JobKey, &Value)]) -> Result<(), Rejection> {
+    let mut index = None;
+    for &(job, document) in jobs {
+        let Some(now) = ledger.jobs.get(job).filter(|record| !record.is_ended()) else { continue };
+        let lost = &contracts(&now.document, "provides") - &contracts(document, "provides");
+        if lost.is_empty() {
+            continue;
+        }
+        let [providers, users] =
+            &*index.get_or_insert_with(|| ["provides", "needs"].map(|key| by_contract(ledger, key)));
+        // Only a job of the same owner can take over, because anyone can claim to provide a contract.
+        let replaces = |other: &&JobKey| *other != job && other.owner == job.owner;
+        let broken = lost
+            .iter()
+            .filter(|contract| !providers.get(*contract).is_some_and(|jobs| jobs.iter().any(replaces)))
+            .filter_map(|contract| {
+                Some((users.get(contract)?.iter().find(|other| **other != job)?, contract))
+            });
+        if let Some((other, contract)) = broken.min() {
+            return Err(SubmissionReason::BreaksContract {
+                other: (*other).clone(),
+                contract: excerpt(contract),
+            }
+            .into());
+        }
+    }
+    Ok(())
+}
+
+/// Groups the active jobs by the contracts that they list under `key`.
+fn by_contract<'a>(ledger: &'a Ledger, key: &str) -> BTreeMap<String, Vec<&'a JobKey>> {
+    let mut jobs: BTreeMap<String, Vec<&JobKey>> = BTreeMap::new();
+    for (job, record) in ledger.jobs.iter().filter(|(_, record)| !record.is_ended()) {
+        for contract in contracts(&record.document, key) {
+            jobs.entry(contract).or_default().push(job);
+        }
+    }
+    jobs
+}
+
+fn contracts(document: &Value, key: &str) -> BTreeSet<String> {
+    match document.get("task").and_then(|task| task.get(key)) {
+        Some(Value::String(one)) => [one.clone()].into(),
+        Some(Value::Array(all)) => all.iter().filter_map(Value::as_str).map(ToString::to_string).collect(),
+        _ => BTreeSet::new(),
+    }
+}
+
+/// Returns an update's initial state, which is `Queued` if it must wait for other jobs.
+pub(crate) fn first_state(document: &Value) -> UpdateState {
+    if items(document, "after").next().is_some() { UpdateState::Queued } else { UpdateState::Moving }
+}
+
+/// Why the ledger rejects jobs that are submitted together or depend on each other.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum SubmissionReason {
+    Job { name: String, cause: Rejection },
+    SameJobTwice,
+    WaitsForItself { job: JobKey, key: JobKey },
+    UnknownPredecessor { job: JobKey, other: JobKey },
+    BreaksContract { other: JobKey, contract: String },
+}
+
+impl SubmissionReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::Job { name, cause } => {
+                let refusal = cause.refusal();
+                Refusal { message: format!("{}: {}", name, refusal.message), ..refusal }
+            }
+            Self::SameJobTwice => Refusal::invalid("two of the documents are for the same job"),
+            Self::WaitsForItself { job, key } => {
+                let message = format_args!("job {job} would wait for itself: {key} is to start after it");
+                Refusal::invalid(message).with_hint("remove one of them from `after`")
+            }
+            Self::UnknownPredecessor { job, other } => {
+                let message = format_args!("job {job} is to start after {other}, which does not exist");
+                let hint = "submit both together: covey run FILE FILE";
+                Refusal::invalid(message).with_hint(hint)
+            }
+            Self::BreaksContract { other, contract } => {
+                let message =
+                    format_args!("job {other} needs {contract}, which no job would provide any more");
+                let hint = "provide both for a while: provides = [\"NAME/2\", \"NAME/3\"]; or `covey run FILE --force`";
+                Refusal::conflict(message, hint)
+            }
+        }
+    }
+}

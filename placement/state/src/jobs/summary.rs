@@ -1,0 +1,149 @@
+//! Ended jobs shrink to a summary of their result and their document's hash, which is enough for `after` and
+//! for detecting repeated submissions. Shrinking happens while entries are applied and uses their timestamps,
+//! so all voters compute the same result.
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    string::{String, ToString},
+    sync::Arc,
+};
+use core::cmp::Reverse;
+
+use model::{
+    error::Refusal,
+    ids::JobKey,
+    image::has_same_images,
+    job::{Job, document::is_equivalent},
+    text::hex,
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use super::index::Age;
+use crate::{JobRecord, Ledger, Rejection};
+
+/// How long an ended job keeps its full record, if its owner has room.
+const MAX_ENDED_AGE_MS: u64 = 7 * 24 * 3_600_000;
+/// How often the ages of all ended jobs are checked.
+pub(crate) const SHRINK_INTERVAL_MS: u64 = 3_600_000;
+/// Maximum number of ended jobs per owner that keep their full record. `MAX_ENDED_JOBS` also counts
+/// summaries. A single response must be able to list all jobs.
+const MAX_COMPLETE_JOBS: usize = 1_000;
+pub(crate) const MAX_ENDED_JOBS: usize = 5_000;
+
+/// What is left of an ended job. Its record has no versions, a document without tasks, and only the first index that failed.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Summary {
+    /// The SHA-256 of the last document and of the digests of its images, in hex.
+    pub hash: String,
+    /// The job's count, and how many of its indexes have succeeded and failed.
+    pub count: u32,
+    pub succeeded: u32,
+    pub failed: u32,
+}
+
+/// Hashes a document and the digests of its images. `images` may also contain other jobs' images, which are
+/// ignored.
+fn hash(document: &Value, images: &BTreeMap<String, String>) -> String {
+    let mut hash = Sha256::new_with_prefix(document.to_string());
+    if let Ok(job) = Job::from_document(document) {
+        job.images().into_iter().filter_map(|name| images.get(name)).for_each(|digest| hash.update(digest));
+    }
+    hex(&hash.finalize())
+}
+
+impl JobRecord {
+    /// Whether the job has, or had, this document with these images.
+    pub(crate) fn is_made_of(&self, document: &Value, images: &BTreeMap<String, String>) -> bool {
+        match &self.summary {
+            Some(summary) => summary.hash == hash(document, images),
+            None => has_same_images(images, &self.images) && is_equivalent(&self.document, document),
+        }
+    }
+
+    /// Rejects an operation that needs the job's document if only a summary is left.
+    pub(crate) fn check_complete(&self, key: &JobKey) -> Result<(), Rejection> {
+        let Some(_) = self.summary else { return Ok(()) };
+        Err(SummaryReason::OnlyResultKept { key: key.clone() }.into())
+    }
+
+    fn shrink(&mut self) {
+        let count = self.last_count();
+        let old = &self.document;
+        let summary = Summary {
+            hash: hash(old, &self.images),
+            count,
+            succeeded: self.finished.range(..count).filter(|(_, done)| done.success).count() as u32,
+            failed: self.failed().len() as u32,
+        };
+        // Keep a valid document, so that lists show the job as before.
+        let mut document = json!({"count": 0, "task": {"image": old["task"]["image"]}});
+        for key in ["name", "kind", "band", "priority", "labels", "stack", "domain"] {
+            if let Some(value) = old.get(key) {
+                document[key] = value.clone();
+            }
+        }
+        self.finished = self.first_failure().map(|done| (done.index, done.clone())).into_iter().collect();
+        self.document = document;
+        self.summary = Some(summary);
+        self.update = None;
+        self.queued = false;
+        (self.versions, self.images, self.restarts, self.stopped_indexes, self.nodes) = Default::default();
+    }
+}
+
+impl Ledger {
+    /// Shrinks the ended jobs of all owners.
+    pub(crate) fn shrink_all(&mut self) {
+        let owners: BTreeSet<String> = self.jobs.keys().map(|job| job.owner.clone()).collect();
+        owners.iter().for_each(|owner| self.shrink_ended(owner));
+    }
+
+    /// Shrinks an owner's ended jobs that are old or do not fit within their bounds. If there are too many,
+    /// deletes the oldest, unless domains or other jobs depend on them.
+    pub(crate) fn shrink_ended(&mut self, owner: &str) {
+        let index = self.update_index().owner(owner);
+        let key = |(_, name): &Age| JobKey { owner: owner.into(), name: name.clone() };
+        let mut room = self.bounds_of(owner).ledger_bytes.saturating_sub(index.share(0).ledger_bytes);
+        let first_summary = index.ended.iter().nth(MAX_COMPLETE_JOBS).map(|(age, ())| age);
+        for (age @ (Reverse((changed_ms, _)), _), bytes) in &index.complete {
+            let is_recent = self.clock_ms.saturating_sub(*changed_ms) < MAX_ENDED_AGE_MS;
+            match room.checked_sub(*bytes) {
+                Some(left) if is_recent && first_summary.is_none_or(|first| age < first) => room = left,
+                _ => self.job_mut(&key(age)).into_iter().for_each(JobRecord::shrink),
+            }
+        }
+        let awaited = self.update_index().awaited.clone();
+        // Spare the jobs that have only just become summaries.
+        for (age, ()) in
+            index.ended.iter().skip(MAX_ENDED_JOBS).filter(|(age, ())| !index.complete.contains_key(age))
+        {
+            let key = key(age);
+            let is_needed = |record: &Arc<JobRecord>| crate::addons::domains::has_routes(&record.document);
+            if !awaited.contains_key(&key) && !self.jobs.get(&key).is_some_and(is_needed) {
+                self.jobs.remove(&key);
+            }
+        }
+    }
+}
+
+/// Why the ledger rejects a change of a job that has shrunk to its summary.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum SummaryReason {
+    OnlyResultKept { key: JobKey },
+}
+
+impl SummaryReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::OnlyResultKept { key } => {
+                let message = format_args!("job {key} has ended, and only its result is kept");
+                Refusal::conflict(message, "`covey run FILE` starts it again")
+            }
+        }
+    }
+}

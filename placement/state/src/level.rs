@@ -1,0 +1,95 @@
+//! Ledger levels let a new version of covey add entries and rules while some voters still run the previous version.
+//!
+//! All voters must compute the same state from the same entries, so an entry that a voter does not know would stop that voter. Each
+//! version of covey knows all levels up to [`LEVEL`]. The ledger has a level too, which is at most the lowest level that its voters
+//! know. [`Command::RaiseLevel`] raises it at `covey upgrade --finish`, or a day after the last node was upgraded. It never goes down.
+//!
+//! Levels start at 1 with covey 2.0.0, and formats may change freely until that version is released. After the release:
+//! - To add a kind of entry, or a field that changes what an entry does, raise [`LEVEL`] and return it from [`Command::level`].
+//! - To add a job key, raise [`LEVEL`] and name it in the row of the key ([`model::job::keys::Key::since_level`]).
+//! - To change a rule, keep the old rule for ledgers of a lower level (`if self.level >= N`).
+//! - A field that other versions may ignore needs no level.
+
+use model::error::{ErrorCode, Refusal};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Answer, Command, Entry, Ledger, Rejection, RequestStamp,
+    apply::{CHANGED, UNCHANGED},
+};
+
+/// The newest level that this version knows.
+pub const LEVEL: u32 = 1;
+
+/// A level that no released binary knows. Tests of upgrades write it into the build stamp of a copy of the binary.
+pub const TEST_LEVEL: u32 = LEVEL + 1;
+
+/// Setting this label on a node needs [`TEST_LEVEL`]. It stands in for a feature of the next version.
+pub const TEST_LABEL: &str = "covey-test-level";
+
+/// The level of an empty ledger, and of an entry that names none.
+pub(crate) fn first() -> u32 {
+    1
+}
+
+pub(crate) fn is_first(level: &u32) -> bool {
+    *level == first()
+}
+
+/// The level of an entry. It is read before the rest of the entry, which may be of a kind that this version does not know.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct EntryLevel {
+    #[serde(default = "first")]
+    pub level: u32,
+}
+
+impl Entry {
+    /// Creates an entry at its command's level. `at_ms` is the proposer's wall clock, in milliseconds since
+    /// 1970.
+    pub fn new(request: Option<RequestStamp>, at_ms: u64, command: Command) -> Entry {
+        Entry { request, at_ms, level: command.level(), command }
+    }
+}
+
+impl Ledger {
+    /// Checks that all voters support the entry's level, so that it may be proposed.
+    ///
+    /// # Errors
+    /// Returns `unsupported` if the cell's upgrade must be finished first.
+    pub fn supports(&self, entry: &Entry) -> Result<(), Rejection> {
+        if entry.level <= self.level {
+            return Ok(());
+        }
+        Err(LevelReason::TooLow { needed: entry.level, present: self.level }.into())
+    }
+
+    pub(crate) fn raise_level(&mut self, level: u32) -> Answer {
+        if level <= self.level {
+            return UNCHANGED;
+        }
+        self.level = level;
+        CHANGED
+    }
+}
+
+/// Why the ledger rejects an entry because of its level.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum LevelReason {
+    TooLow { needed: u32, present: u32 },
+}
+
+impl LevelReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::TooLow { needed, present } => {
+                let message = format_args!(
+                    "this needs ledger level {}, and the cell has level {}: its upgrade is not finished",
+                    needed, present
+                );
+                let hint = "upgrade all nodes, then run: covey upgrade --finish";
+                Refusal::new(ErrorCode::Unsupported, message, Some(hint))
+            }
+        }
+    }
+}

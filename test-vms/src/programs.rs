@@ -1,0 +1,9 @@
+//! Real programs for scenarios and benchmarks: their images, and the code that drives them.
+
+pub mod browser;
+pub mod controller;
+pub mod domains;
+pub mod packages;
+pub mod servers;
+pub mod sql;
+pub mod webhook;
