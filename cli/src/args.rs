@@ -17,7 +17,7 @@ pub(crate) mod volumes;
 
 use std::{path::PathBuf, str::FromStr};
 
-use api::{JobName, jobs::selector::Selector};
+use api::{JobName, selector::Selector};
 use clap::{Arg, ArgAction, Args, Parser, Subcommand};
 
 use self::{

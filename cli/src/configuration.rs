@@ -26,6 +26,7 @@ use crate::{
     failure::Failure,
     jobfile::{self, DocumentOverride, Excerpt, JobFile, JobFileError},
     session::Session,
+    values::names::is_configuration,
 };
 
 /// The maximum number of call sites to show for an error.
@@ -36,10 +37,6 @@ pub(crate) struct Described {
     pub(crate) file: JobFile,
     /// The configuration that defines the job, or `None` for a plain job file.
     pub(crate) origin: Option<Origin>,
-}
-
-pub(crate) fn is_configuration(path: &str) -> bool {
-    Path::new(path).extension().is_some_and(|end| end == "star")
 }
 
 /// Loads the jobs from all files. `sets` act as overrides for job files, and as arguments for configurations.

@@ -4,7 +4,7 @@
 //! `transport::Transport`. `tls` and `token` provide certificates and join tokens, and `join` exchanges a
 //! token for a certificate. `client` sends requests, and `frame` and `parts` encode the messages on a stream.
 //!
-//! The crate uses the data types of `placement`, but must not know what a message causes its receiver to do.
+//! The crate uses the data types of `model`, but must not know what a message causes its receiver to do.
 
 pub mod client;
 pub mod driver;

@@ -301,7 +301,7 @@ impl Bundle {
         let text = fs::read_to_string(&path).map_err(|source| Error::Io { op: "read", path, source })?;
         let mut env = process.env().clone().unwrap_or_default();
         env.extend(text.split_terminator('\0').map(String::from));
-        process.set_env(Some(crate::spec::environment(&env)));
+        process.set_env(Some(environment(&env)));
         Ok(spec)
     }
     /// Read `state.json`; `None` when there is none.
@@ -422,3 +422,19 @@ pub(crate) mod tests;
 pub fn bundles_in(dir: &Path) -> impl Iterator<Item = Bundle> {
     fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| Bundle::at(entry.path()))
 }
+
+/// Adds the default `PATH` and removes duplicates. Each variable keeps its first position and its last value.
+pub(crate) fn environment(given: &[String]) -> Vec<String> {
+    let name = |entry: &str| entry.split('=').next().unwrap_or_default().to_string();
+    let mut env = vec![format!("PATH={DEFAULT_PATH}")];
+    for entry in given {
+        match env.iter_mut().find(|known| name(known) == name(entry)) {
+            Some(known) => known.clone_from(entry),
+            None => env.push(entry.clone()),
+        }
+    }
+    env
+}
+
+/// The search path for images that do not set `PATH`.
+pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";

@@ -1,8 +1,8 @@
-//! The container runtime of a single node: images, root file systems, cgroups, networks, logs and shims.
+//! The container runtime of a single node: root file systems, cgroups, logs and shims.
 //!
-//! For containers, start with [`bundle`], the directory that describes a run, and [`shim`], the process that
-//! runs it. `container::ForkServer` starts shims, `cgroup::Tree` manages the node's cgroups, and
-//! `network::Networks` manages its private networks. For images, start with the `Store` in [`content`].
+//! Start with [`bundle`], the directory that describes a run, and [`shim`], the process that runs it.
+//! [`container::ForkServer`] starts shims, and [`cgroup::Tree`] manages the node's cgroups. docs/design.md
+//! explains which parts of a container libcontainer sets up.
 //!
 //! All calls block. This crate must not know about cells, jobs or tokio.
 

@@ -1,21 +1,24 @@
 //! Builds a container's OCI runtime spec with safe defaults. The spec only depends on the host through
 //! [`HostFeatures`]. Start with [`build`].
 
-use std::collections::HashSet;
-use std::path::{Path, PathBuf};
-
-use oci_spec::OciSpecError;
-use oci_spec::runtime::{
-    Capability, LinuxBuilder, LinuxCapabilitiesBuilder, LinuxIdMappingBuilder, LinuxNamespace,
-    LinuxNamespaceBuilder, LinuxNamespaceType, Mount, MountBuilder, PosixRlimit, PosixRlimitBuilder,
-    PosixRlimitType, ProcessBuilder, RootBuilder, Spec, SpecBuilder, UserBuilder,
+use std::{
+    collections::HashSet,
+    path::{Path, PathBuf},
 };
 
-use crate::bundle::{Bind, IdMap, bind_source};
-use crate::seccomp;
+use oci_spec::{
+    OciSpecError,
+    runtime::{
+        Capability, LinuxBuilder, LinuxCapabilitiesBuilder, LinuxIdMappingBuilder, LinuxNamespace,
+        LinuxNamespaceBuilder, LinuxNamespaceType, Mount, MountBuilder, PosixRlimit, PosixRlimitBuilder,
+        PosixRlimitType, ProcessBuilder, RootBuilder, Spec, SpecBuilder, UserBuilder,
+    },
+};
 
-/// The search path for images that do not set `PATH`.
-pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+use crate::{
+    bundle::{Bind, IdMap, bind_source, environment},
+    seccomp,
+};
 
 /// Limit of open files (and sockets) in a container, if the host allows as many.
 const MAX_OPEN_FILES: u64 = 1_048_576;
@@ -211,19 +214,6 @@ pub fn build_without_seccomp(input: &SpecInput, host: &HostFeatures) -> Result<S
 pub(crate) fn take_namespace(spec: &mut Spec, which: fn(&LinuxNamespace) -> bool) -> Option<LinuxNamespace> {
     let namespaces = spec.linux_mut().as_mut()?.namespaces_mut().as_mut()?;
     namespaces.iter().position(which).map(|at| namespaces.remove(at))
-}
-
-/// Adds the default `PATH` and removes duplicates. Each variable keeps its first position and its last value.
-pub(crate) fn environment(given: &[String]) -> Vec<String> {
-    let name = |entry: &str| entry.split('=').next().unwrap_or_default().to_string();
-    let mut env = vec![format!("PATH={DEFAULT_PATH}")];
-    for entry in given {
-        match env.iter_mut().find(|known| name(known) == name(entry)) {
-            Some(known) => known.clone_from(entry),
-            None => env.push(entry.clone()),
-        }
-    }
-    env
 }
 
 fn nofile(host: &HostFeatures) -> Result<PosixRlimit, OciSpecError> {

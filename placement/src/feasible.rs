@@ -10,9 +10,8 @@ use model::{
     capacity::FreeCapacity,
     job::{
         Band, Job,
-        eligibility::{satisfies, untolerated},
+        eligibility::{TAINT, satisfies, untolerated},
     },
-    node::TAINT,
     obstacle::{Infeasible, MAX_NAMED_NODES, Obstacle},
 };
 

@@ -1,13 +1,12 @@
-//! The data model of a cell, the ledger's state machine, and every placement decision as a pure function.
+//! Decides where tasks run. Every decision is a pure function.
 //!
-//! Start with the data types in `ids`, `resources`, `job`, `task` and `node`. The `Planner` in `plan`
-//! compares the desired state (`Intent`) with the nodes' reports (`View`), and returns a `Plan` of what to
-//! start and stop. `Ledger` is the replicated record of what users have requested. `forecast`, `why` and
-//! `whatif` run the planner on a copy of the state.
+//! The [`plan::Planner`] compares the desired state ([`intent::Intent`]) with the nodes' reports
+//! ([`view::View`]), and returns a plan of what to start and stop. `search` finds the best node in a `table`
+//! of all nodes. [`forecast`], [`why`] and [`whatif`] run the planner on a copy of the state.
 //!
 //! This crate must not know about I/O, clocks, network messages or containers, and it neither logs nor draws
-//! random numbers. `no_std` enforces this. Time is passed as an argument and maps are ordered, so the same
-//! inputs give the same result on any machine.
+//! random numbers. `no_std` enforces this. Time is an argument and maps are ordered, so the same inputs give
+//! the same result on any machine.
 #![no_std]
 extern crate alloc;
 

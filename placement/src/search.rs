@@ -218,7 +218,7 @@ impl Search {
             };
             let start = table.blocks[block].rows.start;
             let (crowd, rows) = least(rows, |offset| Some(spread.within_block(start + offset)))?;
-            Some(Rank { tier, crowd, scored: class.cheapest(table, block, (tier, rows), mode) })
+            Some(Rank { tier, crowd, scored: class.cheapest(table, block, tier, rows, mode) })
         };
         match mode == Mode::Room && spread.changes_with_blocks() {
             true => Cached::get(&mut self.own, table, block, find),

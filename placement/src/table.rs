@@ -8,7 +8,7 @@ mod labels;
 mod peak;
 mod row_set;
 mod score;
-mod victims;
+pub(crate) mod victims;
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -19,8 +19,12 @@ use alloc::{
 use core::ops::Range;
 
 use model::{
-    capacity::is_reclaimable, ids::NodeId, job::Band, node::TAINT, obstacle::Infeasible,
-    resources::Resources, task::Report,
+    capacity::is_reclaimable,
+    ids::NodeId,
+    job::{Band, eligibility::TAINT},
+    obstacle::Infeasible,
+    resources::Resources,
+    task::Report,
 };
 
 use self::victims::{Holder, LEVELS};

@@ -94,7 +94,8 @@ pub fn why(cell: &Forecast, job: &JobKey, index: Option<u32>, asker: &str) -> Wh
 pub fn why_each(
     cell: &Forecast,
     job: &JobKey,
-    (indexes, whole): (impl IntoIterator<Item = u32>, bool),
+    indexes: impl IntoIterator<Item = u32>,
+    whole: bool,
     asker: &str,
     has_time: HasTime<'_>,
 ) -> Vec<Why> {

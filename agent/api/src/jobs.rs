@@ -3,4 +3,3 @@
 pub(crate) mod document;
 pub(crate) mod name;
 pub mod schema;
-pub mod selector;

@@ -1,4 +1,11 @@
-//! api
+//! The interface between clients and a cell.
+//!
+//! A client sends a [`Request`] with a [`Call`], and receives [`Reply`] frames. [`calls`] declares each call
+//! once: its fields and their limits, its response, the right that it needs, and which node handles it. The
+//! responses are in [`documents`], and they are what `--json` and the HTTP API show.
+//!
+//! This crate is plain data. It must not know how a request is sent or carried out, or what nodes say to each
+//! other.
 
 pub mod access;
 mod attach;
@@ -15,6 +22,7 @@ pub mod recovery;
 mod reply;
 pub mod rotation;
 pub mod secret;
+pub mod selector;
 pub mod upgrades;
 
 pub use self::{

@@ -6,12 +6,9 @@
 //! Start with [`event`], which defines a node's inputs (`Event`) and outputs (`Action`). [`node`] has
 //! `NodeCore`, the state machine of one node. [`place`] makes the decisions for the whole cell while this
 //! node is the placer. [`eviction`] chooses the tasks to evict when memory or disk space runs out.
-//! [`metrics`] and [`gate`] parse and evaluate the metrics that tasks expose.
+//! [`metrics`] parses and evaluates the metrics that tasks expose.
 //!
-//! A module may use only the modules before it in this list: `text`, `metrics`, `gate`, `scraped`,
-//! `exposition`, `record`, `event`, `log_retention`, `eviction`, `history`, `usage_summary`, `refusal`,
-//! `services`, `standby`, `node`, `place`, `api`, `alerts`, `recovery`, `domains`, `doctor`, `tolerance`,
-//! `upgrade`, `problems`, `summary`.
+//! [`cell`] decides which nodes vote, and [`explain`] builds the documents and diagnoses that users read.
 
 pub mod alerts;
 pub mod cell;

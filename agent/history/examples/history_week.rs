@@ -73,7 +73,7 @@ fn record(node: &mut Directory, end_s: u64) -> Result<()> {
         for (peer, known) in &mut keepers {
             while let Some(batch) = node.next_batch(known) {
                 let received = serde_json::from_slice(&serde_json::to_vec(&batch)?)?;
-                known.insert(batch.file, node.store((*peer, "peer"), received, &BTreeSet::new())?);
+                known.insert(batch.file, node.store(*peer, "peer", received, &BTreeSet::new())?);
             }
         }
         if now_s % 3_600 == 0 {

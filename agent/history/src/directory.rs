@@ -234,7 +234,8 @@ impl Directory {
     /// Fails if the batch is invalid or cannot be written.
     pub fn store(
         &mut self,
-        (node, name): (NodeId, &str),
+        node: NodeId,
+        name: &str,
         batch: Batch,
         alive: &BTreeSet<NodeId>,
     ) -> Result<Position> {

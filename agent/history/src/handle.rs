@@ -88,7 +88,9 @@ impl History {
         let pending = Arc::<AtomicUsize>::default();
         let (events, slots, due, expired) = Default::default();
         let writer = Writer { directory, events, slots, due, expired, pending: pending.clone(), wrote };
-        thread::Builder::new().name("history".into()).spawn(move || writer.run(&inbox))?;
+        thread::Builder::new()
+            .name("history".into())
+            .spawn(move || host::supervision::span("history").in_scope(|| writer.run(&inbox)))?;
         let queries = Arc::new(Semaphore::new(1));
         let senders = Arc::default();
         Ok((History { jobs, pending, queries, senders, written }, last))
@@ -140,7 +142,7 @@ impl History {
             let _turn = turn;
             work(directory)
         };
-        self.call(flush, work).await.unwrap_or(Err(Error::Refused("the agent is ending")))
+        self.call(flush, work).await.unwrap_or(Err(Error::Refused("the agent is shutting down")))
     }
 
     /// Returns the next page of a scan. The daily sums are brought up to date before their first page is
@@ -214,10 +216,10 @@ impl History {
         if !senders().insert(node) {
             return Err(Error::Refused("it stores one batch at a time"));
         }
-        let position = self.call(false, move |directory| directory.store((node, &name), batch, &alive)).await;
+        let position = self.call(false, move |directory| directory.store(node, &name, batch, &alive)).await;
         tokio::time::sleep(BATCH_INTERVAL).await;
         senders().remove(&node);
-        position.unwrap_or(Err(Error::Refused("the agent is ending")))
+        position.unwrap_or(Err(Error::Refused("the agent is shutting down")))
     }
 
     /// Deletes history if the disk is short of space.

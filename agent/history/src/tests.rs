@@ -74,7 +74,7 @@ fn copy(from: &mut Directory, node: u64, to: &mut Directory) {
     while let Some(batch) = from.next_batch(&known) {
         known.insert(
             batch.file,
-            to.store((NodeId(node), &format!("n{node}")), batch, &BTreeSet::new()).unwrap(),
+            to.store(NodeId(node), &format!("n{node}"), batch, &BTreeSet::new()).unwrap(),
         );
     }
 }

@@ -16,6 +16,7 @@ use tokio::{
     task::{self, JoinHandle},
     task_local,
 };
+use tracing::{Instrument as _, Span, info_span};
 
 /// For tests: the component of this name panics at its start.
 const PANIC_VARIABLE: &str = "COVEY_TEST_PANIC";
@@ -69,7 +70,12 @@ impl Supervisor {
 
 /// Runs `work` as the component `name`: its panic ends the agent.
 pub fn supervised<T>(name: &'static str, work: impl Future<Output = T>) -> impl Future<Output = T> {
-    COMPONENT.scope(Some(name), work)
+    COMPONENT.scope(Some(name), work.instrument(span(name)))
+}
+
+/// The span that marks the log lines of the component `name`. A component with its own thread enters it itself.
+pub fn span(name: &'static str) -> Span {
+    info_span!(parent: None, "loop", name)
 }
 
 /// Runs `job` without supervision, so that a panic does not end the agent. The caller must catch it.

@@ -11,53 +11,13 @@ use tokio::{
 };
 
 use crate::{
-    Fetched, Images, join_names,
+    Fetched, Images,
+    fetch_error::FetchError,
+    join_names,
     peer_requests::BlobLocations,
     shared_fetch::{FetchPhase, FetchProgress},
     transfer::update_progress,
 };
-
-/// Why an image was not fetched.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum FetchError {
-    #[error(
-        "image {image} is on no node that answers: {what} {digest} was requested{}; \
-         load it on any node: covey image load FILE --name {image}",
-        describe_queried_nodes(answered, unanswered)
-    )]
-    NotFound {
-        image: String,
-        what: &'static str,
-        digest: Digest,
-        answered: Vec<String>,
-        unanswered: Vec<String>,
-    },
-    #[error("{what} {digest} of image {image} cannot be fetched: {}", why.join("; "))]
-    AllSourcesFailed { image: String, what: &'static str, digest: Digest, why: Vec<String> },
-    #[error("image {image} cannot be stored: {why}")]
-    Store { image: String, why: String },
-    #[error("{digest} is not an image, and cannot run as {image}: {why}")]
-    NotAnImage { image: String, digest: Digest, why: String },
-    #[error("the fetch of image {image} was aborted")]
-    Aborted { image: String },
-}
-
-fn describe_queried_nodes(answered: &[String], unanswered: &[String]) -> String {
-    match (answered, unanswered) {
-        ([], []) => ", but this node sees no others".into(),
-        ([], unanswered) => format!("; {} did not answer", join_names(unanswered)),
-        (answered, []) => format!(" from {}", join_names(answered)),
-        (answered, unanswered) => {
-            format!(" from {}; {} did not answer", join_names(answered), join_names(unanswered))
-        }
-    }
-}
-
-impl FetchError {
-    pub(crate) fn is_permanent(&self) -> bool {
-        matches!(self, FetchError::NotAnImage { .. })
-    }
-}
 
 /// The maximum delay between two attempts, as a multiple of `Timing::retry_interval`.
 const MAX_RETRY_FACTOR: u32 = 32;

@@ -3,8 +3,12 @@
 //!
 //! Content from other nodes becomes visible only when its digest and size are verified (`oci_image::content`). It
 //! uses separate streams with a lower priority than all other traffic between two nodes.
+//!
+//! [`Images`] is the handle for all of this, and [`registry`] is the client for registries. This crate must
+//! not know about containers or the handlers of requests.
 
 mod fetch;
+mod fetch_error;
 mod login;
 mod names;
 mod peer_requests;
@@ -46,10 +50,10 @@ use tokio::{
 use crate::registry::Registries;
 
 pub use crate::{
-    fetch::FetchError,
-    names::{CellImage, CellImages},
+    fetch_error::FetchError,
+    names::{CellImage, CellImages, FILE_SCHEME},
     prune::{EndedRuns, GcPolicy, collect_garbage},
-    pull::{FILE_SCHEME, PullProgress, PulledImage},
+    pull::{PullProgress, PulledImage},
     replica_check::maintain_replicas,
     replicate::ReplicaProgress,
     serve::handle_request,

@@ -16,7 +16,6 @@ use wire::images::{ImageName, ImageRequest, ImageResponse};
 
 use crate::{
     Images, agent_ending, invalid, join_names,
-    pull::FILE_SCHEME,
     registry::Resolved,
     variants::{checked, pin_index, pin_named, pin_own},
 };
@@ -400,3 +399,6 @@ impl std::fmt::Display for QueriedNodes {
         }
     }
 }
+
+/// The prefix of an image that is made from a file.
+pub const FILE_SCHEME: &str = "file://";

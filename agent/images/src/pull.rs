@@ -17,13 +17,10 @@ use wire::images::ImageName;
 
 use crate::{
     FetchPhase, Fetched, Images, agent_ending, invalid,
-    names::{RUN_NAME_MS, user_image_name},
+    names::{FILE_SCHEME, RUN_NAME_MS, user_image_name},
     registry::Resolved,
     variants::{own_manifest, pin_index},
 };
-
-/// The prefix of an image that is made from a file.
-pub const FILE_SCHEME: &str = "file://";
 
 /// The progress of a pull: the current step, the bytes done, and the total bytes.
 pub type PullProgress = (String, u64, u64);

@@ -12,8 +12,7 @@ use oci_image::digest::Digest;
 use tokio::task::spawn_blocking;
 use wire::{
     images::{Credential, ImageRequest},
-    peer_request::{PeerRequest, PeerResponse},
-    worker::WorkerRequest,
+    peer_request::{PeerRequest, PeerResponse, worker::WorkerRequest},
 };
 
 use crate::{Images, handle_request};

@@ -1,4 +1,12 @@
-//! member
+//! What a machine needs to be a member of a cell. The other parts of the agent build on the handles in this
+//! crate.
+//!
+//! [`cell::Cell`] gives access to the other nodes, the ledger and the active placer.
+//! [`identity::IdentityHandle`] holds the node's keys, [`dir::DataDir`] is its data directory, and
+//! [`journal::Journal`] records the events that users see. [`node_handle`] and [`placer_handle`] reach the
+//! loops that own the two pure cores.
+//!
+//! This crate must not know how images are fetched, how tasks are run, or how clients' requests are handled.
 
 pub mod audit;
 pub mod cell;

@@ -27,10 +27,7 @@ use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
 };
-use wire::{
-    peer_request::{PeerRequest, PeerResponse},
-    worker::Passage,
-};
+use wire::peer_request::{PeerRequest, PeerResponse, worker::Passage};
 
 /// The timeout for a request that should get an immediate response.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -132,14 +132,26 @@ fn find(cell: &Cell, who: &IdentityHandle, key: &SecretKey) -> Result<Arc<Secret
     Ok(record)
 }
 
+/// A node's request for a secret that one of its tasks needs.
+pub struct SecretRequest<'a> {
+    pub node: NodeId,
+    pub task: TaskKey,
+    pub name: String,
+    /// The public key to which the value is sealed.
+    pub recipient: &'a str,
+    /// The version of the secret that the node already has.
+    pub have: u64,
+}
+
 /// Handles a node's request for a secret on the placer. The secret is sealed to the node's key, and is given
 /// out only for a task on that node (PROTOCOL 161).
 pub async fn answer(
-    (cell, who, placer): (&Cell, &IdentityHandle, &PlacerHandle),
-    (node, task): (NodeId, TaskKey),
-    name: String,
-    (recipient, have): (&str, u64),
+    cell: &Cell,
+    who: &IdentityHandle,
+    placer: &PlacerHandle,
+    request: SecretRequest<'_>,
 ) -> Result<PeerResponse, Refusal> {
+    let SecretRequest { node, task, name, recipient, have } = request;
     let is_worker = cell.peers.is_worker(node);
     let has_task = placer.read(move |core| {
         let view = core.view()?.1.nodes.get(&node)?;

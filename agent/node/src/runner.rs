@@ -36,9 +36,10 @@ use oci::{
 };
 use tokio::{
     sync::oneshot,
-    task::{AbortHandle, spawn_blocking},
+    task::{AbortHandle, JoinHandle, spawn_blocking},
     time::{sleep, timeout},
 };
+use tracing::{Instrument as _, info_span};
 
 use self::watch::{Watched, ended, main_begins};
 use crate::{
@@ -166,7 +167,7 @@ impl Runner {
                 let state = live.state.clone();
                 self.containers.resume_identity(run);
                 // An earlier agent has received the start announcement; the pidfd reports the end.
-                tokio::spawn(self.watched(run).adopted(bundle.clone(), live.shim_pidfd, state.is_some()));
+                spawn_for(run, self.watched(run).adopted(bundle.clone(), live.shim_pidfd, state.is_some()));
                 let Some(state) = state else { return Ok(FoundRun::Starting) };
                 locked(&self.inits).insert(run, state.init);
                 self.containers.follow_files(run, state.init);
@@ -174,7 +175,7 @@ impl Runner {
                 let mut ran_ms = clock::process_age_ms(state.init.start_time);
                 if bundle.config().is_ok_and(|config| config.init_processes) {
                     let Some(after) = supervisor::main_started_after(&state.init) else {
-                        tokio::spawn(main_begins(self.node.clone(), run, state.init));
+                        spawn_for(run, main_begins(self.node.clone(), run, state.init));
                         return Ok(FoundRun::Initializing { pid });
                     };
                     ran_ms = ran_ms.saturating_sub(u64::try_from(after.as_millis()).unwrap_or(u64::MAX));
@@ -211,7 +212,8 @@ impl Runner {
         // Forget the starts that can no longer be cancelled: they have dropped their receivers.
         self.starts.retain(|_, start| !start.is_closed());
         self.starts.insert(start.run, call_off);
-        tokio::spawn(self.watched(start.run).start(start, called_off));
+        let span = info_span!(parent: None, "run", id = %start.run, job = %start.spec.job);
+        tokio::spawn(self.watched(start.run).start(start, called_off).instrument(span));
     }
 
     /// Tells the shim of a strict singleton when to kill it.
@@ -244,7 +246,7 @@ impl Runner {
         let init = locked(&self.inits).get(&run).copied();
         match init {
             Some(init) if container::accepts_signal(&init, number) => tell(run, &init, number),
-            Some(init) => _ = tokio::spawn(signal_when_ready(run, init, number)),
+            Some(init) => _ = spawn_for(run, signal_when_ready(run, init, number)),
             None => {}
         }
         if signal == Signal::Kill {
@@ -271,7 +273,7 @@ impl Runner {
         locked(&self.inits).remove(&run);
         let containers = self.containers.clone();
         let node = self.node.clone();
-        tokio::spawn(async move {
+        spawn_for(run, async move {
             loop {
                 let containers = containers.clone();
                 match spawn_blocking(move || containers.remove(run, outcome)).await {
@@ -297,12 +299,15 @@ impl Runner {
         };
         let containers = self.containers.clone();
         let length = Duration::from_millis(health.timeout_ms);
-        let task = tokio::spawn(probe::watch(check, health, of, good, move |ok, text| {
-            if ok || !containers.pauses.was_frozen_within(run, length) {
-                node.tell(Event::Run { run, event: RunEvent::Health { check, ok, text } });
-            }
-            true
-        }));
+        let task = spawn_for(
+            run,
+            probe::watch(check, health, of, good, move |ok, text| {
+                if ok || !containers.pauses.was_frozen_within(run, length) {
+                    node.tell(Event::Run { run, event: RunEvent::Health { check, ok, text } });
+                }
+                true
+            }),
+        );
         if let Some(old) = self.probes.insert((run, check), task.abort_handle()) {
             old.abort();
         }
@@ -314,7 +319,7 @@ impl Runner {
         let addr = self.containers.reach(run);
         let inits = self.inits.clone();
         let pid = move || Some(locked(&inits).get(&run)?.pid);
-        let task = tokio::spawn(async move {
+        let task = spawn_for(run, async move {
             probe::until_open(addr, ports, needed, pid).await;
             node.tell(Event::Run { run, event: RunEvent::Listening });
         });
@@ -329,4 +334,9 @@ impl Runner {
         let probes = Check::ALL.into_iter().filter_map(|check| self.probes.remove(&(run, check)));
         self.awaited.remove(&run).into_iter().chain(probes).for_each(|task| task.abort());
     }
+}
+
+/// Starts a Tokio task whose log lines carry the id of the run.
+fn spawn_for(run: RunId, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    tokio::spawn(work.instrument(info_span!(parent: None, "run", id = %run)))
 }

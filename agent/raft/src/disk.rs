@@ -1,10 +1,10 @@
 //! The storage that the log and the state machine need, and its errors.
 
-use std::{future::Future, ops::Range, path::PathBuf, sync::Arc};
+use std::{future::Future, ops::Range, path::PathBuf, sync::Arc, time::Duration};
 
 use model::ids::NodeId;
 
-use crate::{commit_count::CommitCount, file::STALL_TIMEOUT};
+use crate::commit_count::CommitCount;
 
 /// What to do with a file that cannot be used.
 const REPLACE: &str = "move it away and start the agent again: the other voters then send their ledger. If the other nodes have no \
@@ -124,3 +124,7 @@ pub enum DiskError {
     #[error("the ledger {} is closed", path.display())]
     Closed { path: PathBuf },
 }
+
+/// The disk counts as stalled if a write takes this long. This is half the time that a change waits for a
+/// placer.
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(5);

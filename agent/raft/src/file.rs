@@ -27,6 +27,7 @@ use tokio::{
 use crate::{
     Disk, DiskChange, DiskError, MetaKey,
     commit_count::CommitCount,
+    disk::STALL_TIMEOUT,
     record::{FORMAT, FileHeader, written_by},
 };
 
@@ -46,10 +47,6 @@ const CURRENT: &str = "current";
 /// The size of redb's page cache. It is small because the kernel caches the file too, and most reads are of
 /// the newest entry.
 const CACHE_BYTES: usize = 512 << 10;
-
-/// The disk counts as stalled if a write takes this long. This is half the time that a change waits for a
-/// placer.
-pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `ledger.redb`. Clones share the file. It is closed when the last one is dropped, or by
 /// [`LedgerFile::close`].

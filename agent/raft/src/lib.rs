@@ -31,6 +31,7 @@ pub mod record;
 mod responses;
 mod rpc;
 mod state;
+mod status;
 mod supervisor;
 #[cfg(test)]
 mod tests;
@@ -49,14 +50,17 @@ pub use crate::copy::{CopyError, LedgerCopy};
 pub use crate::disk::{Disk, DiskChange, DiskError, MetaKey};
 pub use crate::file::LedgerFile;
 pub use crate::generation::Halted;
-pub use crate::handle::{LedgerHandle, ProposeError, Role};
 pub use crate::log::RaftLog;
 pub use crate::network::{RaftTransport, RpcFuture, SendRpc, VoterUnreachable};
-pub use crate::newer_copy::NewerCopy;
 pub use crate::responses::{ResponseTracker, track_responses};
 pub use crate::rpc::{MAX_RPC_BYTES, RaftCall, RaftCallError, RaftReply, handle_rpc};
+pub use crate::state::NewerCopy;
 pub use crate::state::{LedgerUpdate, LedgerView, MAX_UPDATE_ENTRIES, StateMachine};
 pub use crate::voter_change::{VoterChangeError, change_voters, voter_set};
+pub use crate::{
+    handle::LedgerHandle,
+    status::{ProposeError, Role},
+};
 
 /// openraft's type parameters for this ledger. Only the async runtime is left open: tokio here, a deterministic
 /// one in the simulation.

@@ -5,18 +5,7 @@
 use ledger::{CellGeneration, Rejection};
 use model::ids::NodeId;
 
-use crate::LedgerHandle;
-
-/// Where the copy of another node ends.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct NewerCopy {
-    pub node: NodeId,
-    pub generation: CellGeneration,
-    /// The index of the copy's last entry. `changed_ms` is the ledger's clock at that entry, in Unix
-    /// milliseconds.
-    pub applied: u64,
-    pub changed_ms: u64,
-}
+use crate::{LedgerHandle, state::NewerCopy};
 
 impl LedgerHandle {
     /// Compares a copy with this ledger. Returns true if it is the first one that has an entry which this ledger has lost.

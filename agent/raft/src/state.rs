@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
-use ledger::{Answer, Ledger};
+use ledger::{Answer, CellGeneration, Ledger};
 use model::ids::NodeId;
 use openraft::{
     EmptyNode, Entry, EntryPayload, ErrorSubject, ErrorVerb, LogId, OptionalSend, RaftSnapshotBuilder,
@@ -386,6 +386,17 @@ impl<C: LedgerTypeConfig, D: Disk> RaftSnapshotBuilder<C> for SnapshotBuilder<D>
         let (meta, stored) = built.map_err(|e| failed(ErrorSubject::Snapshot(None), ErrorVerb::Write, &e))?;
         Ok(openraft::Snapshot { meta, snapshot: Box::new(Cursor::new(stored)) })
     }
+}
+
+/// Where the copy of another node ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NewerCopy {
+    pub node: NodeId,
+    pub generation: CellGeneration,
+    /// The index of the copy's last entry. `changed_ms` is the ledger's clock at that entry, in Unix
+    /// milliseconds.
+    pub applied: u64,
+    pub changed_ms: u64,
 }
 
 #[cfg(test)]

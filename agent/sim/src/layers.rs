@@ -1,20 +1,27 @@
 //! Uses `cargo tree` to enforce the dependency rules in ARCHITECTURE.md.
 
+mod cycles;
+
 use std::{env, process::Command};
 
 /// Each crate, with the crates that it must not depend on, even transitively.
-const FORBIDDEN: [(&str, &[&str]); 12] = [
-    ("placement", &["wire", "tokio", "nix", "libc", "tracing"]),
+const FORBIDDEN: &[(&str, &[&str])] = &[
+    ("model", &["ledger", "tokio", "nix", "libc", "tracing"]),
+    ("placement", &["api", "tokio", "nix", "libc", "tracing"]),
+    ("api", &["wire", "tokio", "nix", "ring", "tracing"]),
     ("wire", &["gossip", "tokio", "nix", "ring", "tracing"]),
-    ("estimate", &["agent-core", "gossip", "tokio", "nix", "oci", "tracing"]),
-    ("agent-core", &["gossip", "host", "ledger", "tokio", "nix", "oci", "tracing"]),
-    ("ledger", &["agent-core", "gossip", "oci"]),
-    ("query", &["gossip", "history", "oci", "tokio"]),
-    ("names", &["placement", "wire", "gossip", "oci", "tokio", "tracing"]),
-    ("oci", &["placement", "wire", "gossip", "tokio"]),
-    ("web", &["gossip", "oci", "agent-core", "ledger"]),
-    ("render", &["wire", "gossip", "oci", "agent", "tokio"]),
-    ("compose", &["placement", "wire", "tokio", "nix"]),
+    ("estimate", &["agent-core", "gossip", "tokio", "nix", "oci-image", "tracing"]),
+    ("agent-core", &["gossip", "host", "raft", "tokio", "nix", "oci-image", "tracing"]),
+    ("raft", &["agent-core", "gossip", "oci-image"]),
+    ("query", &["gossip", "history", "oci-image", "tokio"]),
+    ("names", &["model", "oci-image", "tokio", "tracing"]),
+    ("oci-image", &["oci-network", "libcontainer"]),
+    ("oci-network", &["oci-image", "libcontainer"]),
+    ("oci", &["model", "tokio"]),
+    ("web", &["gossip", "oci-image", "agent-core", "raft"]),
+    ("render", &["ledger", "oci-image", "tokio"]),
+    ("compose", &["model", "tokio", "nix"]),
+    ("agent-node", &["web", "backup"]),
     // Only the CLI may contain the Starlark interpreter.
     ("agent", &["render", "starlark"]),
 ];
@@ -22,7 +29,7 @@ const FORBIDDEN: [(&str, &[&str]); 12] = [
 #[test]
 fn crates_depend_on_lower_layers_only() {
     let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    for (package, forbidden) in FORBIDDEN {
+    for &(package, forbidden) in FORBIDDEN {
         let tree = Command::new(&cargo)
             .args([
                 "tree",

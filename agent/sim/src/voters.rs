@@ -63,7 +63,8 @@ type Roster = Arc<Mutex<BTreeMap<NodeId, String>>>;
 async fn manage_voters(
     raft: Raft<SimTypeConfig>,
     id: NodeId,
-    (net, responses): (Net, ResponseTracker),
+    net: Net,
+    responses: ResponseTracker,
     roster: Roster,
     steps: Arc<Mutex<Steps>>,
 ) {
@@ -159,9 +160,10 @@ impl Scenario {
         for id in self.cell.live() {
             let (Some(group), Some(raft)) = (self.cell.group(id), self.cell.raft(id)) else { continue };
             if self.managed.insert(id, group) != Some(group) {
-                let eyes = (self.cell.net.clone(), self.cell.responses(id));
+                let net = self.cell.net.clone();
+                let responses = self.cell.responses(id);
                 let roster = self.roster.clone();
-                spawn_in(group, manage_voters(raft, id, eyes, roster, self.steps.clone()));
+                spawn_in(group, manage_voters(raft, id, net, responses, roster, self.steps.clone()));
             }
         }
     }

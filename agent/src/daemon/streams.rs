@@ -20,10 +20,9 @@ use tokio::sync::mpsc;
 use tracing::{Instrument, info_span};
 use wire::{
     join::JoinResponse,
-    peer_request::{PeerRequest, PeerResponse},
+    peer_request::{PeerRequest, PeerResponse, worker::WorkerRequest},
     recovery::RecoveryRequest,
     upgrades::UpgradeRequest,
-    worker::WorkerRequest,
 };
 
 use self::session_stream::SessionStream;

@@ -32,7 +32,7 @@ use host::{clock, sync::locked};
 use model::{
     error::{ErrorCode, Refusal},
     ids::{JobKey, NodeId},
-    job::container::STAY_VOLUME,
+    volume::STAY_VOLUME,
 };
 use tokio::{sync::watch, time::timeout};
 use wire::{

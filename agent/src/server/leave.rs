@@ -13,7 +13,7 @@ use model::{
 use raft::{LedgerHandle, Role};
 use ring::digest::{SHA256, digest};
 use tokio::time::{Instant, sleep};
-use wire::worker::WorkerRequest;
+use wire::peer_request::worker::WorkerRequest;
 
 use super::{Answered, Context, Out, Services, Stopped, change, sink::Sink};
 

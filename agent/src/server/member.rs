@@ -32,7 +32,7 @@ pub(super) async fn label(
         let message = "the label `arch` cannot be set: it decides which images the node can run";
         return Err(invalid(message).into());
     }
-    if labels.contains_key(model::node::ROLE) {
+    if labels.contains_key(model::job::eligibility::ROLE) {
         let message = "the label `node.role` cannot be set: `covey node demote` and `promote` change it";
         return Err(invalid(message).into());
     }

@@ -17,8 +17,8 @@ use model::{
     ids::NodeId,
 };
 use serde_json::json;
-use wire::{
-    peer_request::{PeerRequest, PeerResponse},
+use wire::peer_request::{
+    PeerRequest, PeerResponse,
     worker::{Passage, WorkerRequest},
 };
 

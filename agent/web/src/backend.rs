@@ -16,10 +16,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-use crate::{
-    keys::{Caller, Key, Keys, random},
-    metrics::MetricsPage,
-};
+use crate::keys::{Caller, Key, Keys, random};
 
 /// The prefix of request ids from the web page, so that events can show where a change came from.
 pub const PAGE_ID_PREFIX: &str = "page:";
@@ -181,4 +178,16 @@ impl Replies {
         }
         Ok(document)
     }
+}
+
+/// A page that Prometheus can request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MetricsPage {
+    /// The metrics of this node, in the text format.
+    Own,
+    /// The agents, as targets for HTTP service discovery.
+    Nodes,
+    /// The tasks, as targets for HTTP service discovery. They are listed separately so that the token is
+    /// never sent to a task.
+    Tasks,
 }

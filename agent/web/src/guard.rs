@@ -1,9 +1,11 @@
 //! Rejects cross-site requests and sets the security headers that protect the page.
 
+use std::env;
+
 use axum::http::{HeaderMap, HeaderValue, uri::Authority};
 use model::error::{ErrorCode, Refusal};
 
-use crate::{connection::Tls, page::BUILD};
+use crate::connection::Tls;
 
 /// The hash allows the inline script of `page/index.html`.
 const POLICY: &str = "default-src 'none'; \
@@ -73,3 +75,6 @@ pub(crate) fn protect(headers: &mut HeaderMap) {
         headers.entry(name).or_insert(HeaderValue::from_static(value));
     }
 }
+
+/// The version of covey, and a hash of the page's files.
+pub(crate) const BUILD: &str = env!("COVEY_BUILD");

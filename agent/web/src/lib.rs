@@ -28,10 +28,10 @@ pub use self::{
     backend::{Backend, PAGE_ID_PREFIX},
     connection::Tls,
     keys::{Caller, Keys, StoredKeys},
-    metrics::MetricsPage,
     server::Server,
     task::{CheckCredential, TaskClient, TaskMemory},
 };
+pub use crate::backend::MetricsPage;
 
 /// The wall clock, in milliseconds since 1970.
 fn now_ms() -> u64 {

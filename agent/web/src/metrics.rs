@@ -10,19 +10,12 @@ use axum::{
     routing::get,
 };
 
-use crate::{admission::Seat, backend::Backend, error::Error, guard::bearer};
-
-/// A page that Prometheus can request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum MetricsPage {
-    /// The metrics of this node, in the text format.
-    Own,
-    /// The agents, as targets for HTTP service discovery.
-    Nodes,
-    /// The tasks, as targets for HTTP service discovery. They are listed separately so that the token is
-    /// never sent to a task.
-    Tasks,
-}
+use crate::{
+    admission::Seat,
+    backend::{Backend, MetricsPage},
+    error::Error,
+    guard::bearer,
+};
 
 const PAGES: [(&str, MetricsPage, &str); 3] = [
     ("/metrics", MetricsPage::Own, "text/plain; version=0.0.4; charset=utf-8"),

@@ -10,10 +10,11 @@ use axum::{
 use flate2::{Compression, write::GzEncoder};
 use model::error::{ErrorCode, Refusal};
 
-use crate::{error::Error, guard::header};
+use crate::{
+    error::Error,
+    guard::{BUILD, header},
+};
 
-/// The version of covey, and a hash of the page's files.
-pub(crate) const BUILD: &str = env!("COVEY_BUILD");
 /// The name and contents of each file.
 const FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
 static COMPRESSED: [OnceLock<Option<Vec<u8>>>; FILES.len()] = [const { OnceLock::new() }; FILES.len()];

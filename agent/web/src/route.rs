@@ -27,7 +27,9 @@ macro_rules! route {
      ($($(#[doc = $about:literal])* $name:ident: $type:ty $(= $default:expr)?),* $(,)?) -> $answer:ty,
      |$context:pat_param| $plan:expr) => {
         $crate::route::Route::new(
-            (axum::http::Method::$method, $path, $summary),
+            axum::http::Method::$method,
+            $path,
+            $summary,
             vec![$($crate::route::Parameter::new::<$type>(
                 stringify!($name),
                 concat!($($about),*),
@@ -81,7 +83,9 @@ pub(crate) struct Route {
 
 impl Route {
     pub(crate) fn new(
-        (method, path, summary): (Method, &'static str, &'static str),
+        method: Method,
+        path: &'static str,
+        summary: &'static str,
         parameters: Vec<Parameter>,
         answer: SchemaOf,
         handler: Handler,

@@ -61,7 +61,7 @@ pub(crate) fn workload(snapshot: CellSnapshot) -> (Vec<Node>, Vec<Task>) {
     for mut node in reports.into_iter().map(|report| report.node) {
         node.labels.extend(ledger.roster.get(&node.id).into_iter().flat_map(|member| member.labels.clone()));
         // Drop the taint, because simulated tasks have no constraints and so cannot tolerate it.
-        node.labels.remove(model::node::TAINT);
+        node.labels.remove(model::job::eligibility::TAINT);
         nodes.push(Node { name: node.name, capacity: node.capacity, labels: node.labels });
     }
     nodes.sort_by(|a, b| a.name.cmp(&b.name));

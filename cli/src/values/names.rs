@@ -1,6 +1,6 @@
 //! Names of jobs, tasks, volumes and labels in arguments.
 
-use std::{fmt, str::FromStr};
+use std::{fmt, path::Path, str::FromStr};
 
 use api::JobName;
 use model::{
@@ -150,6 +150,10 @@ impl fmt::Display for Target {
             None => write!(f, "{}", self.job),
         }
     }
+}
+
+pub(crate) fn is_configuration(path: &str) -> bool {
+    Path::new(path).extension().is_some_and(|end| end == "star")
 }
 
 #[cfg(test)]

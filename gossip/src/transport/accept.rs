@@ -211,7 +211,7 @@ async fn serve_principal(transport: Transport, who: Principal, issuer: CellId, c
         tokio::select! {
             biased;
             () = login.follow() => authorities::turn_away(&connection),
-            () = requests(&transport, (who, hash), &connection) => {}
+            () = requests(&transport, who, hash, &connection) => {}
             () = drop_datagrams(&connection) => {}
         }
     };
@@ -228,7 +228,7 @@ fn time_left(connection: &Connection) -> Option<Duration> {
     until.duration_since(SystemTime::now()).ok()
 }
 
-async fn requests(transport: &Transport, (who, key): (Principal, String), connection: &Connection) {
+async fn requests(transport: &Transport, who: Principal, key: String, connection: &Connection) {
     let from = connection.remote_address();
     while let Ok((send, recv)) = connection.accept_bi().await {
         let transport = transport.clone();

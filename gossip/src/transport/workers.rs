@@ -10,7 +10,7 @@ use model::ids::NodeId;
 use quinn::Connection;
 use serde::{Serialize, de::IgnoredAny};
 use tokio::time::timeout;
-use wire::{PublicKey, worker::Passage};
+use wire::{PublicKey, peer_request::worker::Passage};
 
 use super::{Stream, StreamKind, Transport, accept};
 use crate::tls::{NODE_CERTIFICATE_LIFETIME, is_of_worker, key_of, validity};

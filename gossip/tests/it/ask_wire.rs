@@ -93,14 +93,14 @@ fn questions() -> Vec<PeerRequest> {
         PeerRequest::Monitoring(MonitoringRequest::TakeAlerts(Default::default())),
         PeerRequest::Secret { task: TASK, name: "pw".into(), recipient: "age1".into(), have: 7 },
         PeerRequest::EndOrphans,
-        PeerRequest::Worker(wire::worker::WorkerRequest::PullPart {
+        PeerRequest::Worker(wire::peer_request::worker::WorkerRequest::PullPart {
             after: 7,
             wait_ms: 100,
             generation: Default::default(),
         }),
-        PeerRequest::Worker(wire::worker::WorkerRequest::Credentials),
-        PeerRequest::Worker(wire::worker::WorkerRequest::Drain),
-        PeerRequest::Worker(wire::worker::WorkerRequest::Remove),
+        PeerRequest::Worker(wire::peer_request::worker::WorkerRequest::Credentials),
+        PeerRequest::Worker(wire::peer_request::worker::WorkerRequest::Drain),
+        PeerRequest::Worker(wire::peer_request::worker::WorkerRequest::Remove),
         PeerRequest::Upgrade(wire::upgrades::UpgradeRequest::Switch { id: 7 }),
         PeerRequest::Upgrade(wire::upgrades::UpgradeRequest::Binary { digest: "sha256:0f".into() }),
         PeerRequest::Upgrade(wire::upgrades::UpgradeRequest::KnownLevel),

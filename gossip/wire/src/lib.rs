@@ -1,12 +1,8 @@
-//! covey's wire protocol: the messages between clients and nodes, the messages between nodes (except Raft's
-//! and SWIM's), and the JSON documents that the agent and the CLI share.
+//! The messages between nodes, except those of Raft and SWIM.
 //!
-//! - A client sends a `Request` containing a `Call`, and receives `Reply` frames that carry `documents`.
-//! - The placer and an agent exchange `ToAgent` and `FromAgent` in a session.
-//! - Other requests between nodes are in `peer_request`.
-//!
-//! Messages are JSON with named fields, sent in frames (`gossip::frame`). Readers ignore unknown fields, and
-//! documents are forwarded unchanged. `PROTOCOL` identifies the encoding and its version.
+//! The placer and an agent exchange [`ToAgent`] and [`FromAgent`] in a session. All other requests are
+//! variants of [`peer_request::PeerRequest`]. Messages are JSON with named fields, and readers ignore unknown
+//! fields. A test generates a schema from these types, and rejects changes that would break older nodes.
 //!
 //! This crate is plain data. It must not know how a message is sent or authenticated.
 
@@ -30,7 +26,6 @@ pub mod sql;
 pub mod standby;
 pub mod upgrades;
 pub mod usage;
-pub mod worker;
 
 pub use self::{
     keys::{AuthorityKey, BadPublicKey, PublicKey},

@@ -1,6 +1,8 @@
 //! Requests between nodes. A `PeerRequest` stream carries one [`PeerRequest`] followed by one or more
 //! [`PeerResponse`]s. A `Request` stream carries one [`ForwardedRequest`] followed by `Reply` frames.
 
+pub mod worker;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::{
@@ -159,7 +161,7 @@ pub enum PeerRequest {
     },
     /// Stops orphaned containers on the node's host. The response is `Orphans`.
     EndOrphans,
-    Worker(crate::worker::WorkerRequest),
+    Worker(worker::WorkerRequest),
     Upgrade(crate::upgrades::UpgradeRequest),
     Image(ImageRequest),
     Backup(crate::backups::BackupRequest),

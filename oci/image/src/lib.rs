@@ -1,4 +1,10 @@
-//! image
+//! OCI images on the disk of one node.
+//!
+//! Start with [`content::Store`], which keeps verified blobs, names and unpacked layers. [`layout`] loads
+//! images from archives, [`layers`] safely unpacks untrusted layers, and [`binary`] builds an image from a
+//! single program.
+//!
+//! All calls block. This crate must not know about registries, containers, cells or tokio.
 
 pub mod binary;
 pub mod content;

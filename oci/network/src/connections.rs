@@ -13,7 +13,7 @@ use crate::{
     Networks, PublicPort,
     conntrack::{self, Connection},
     error::Error,
-    namespace,
+    links::namespace,
     netlink::Socket,
     services, sockets,
 };

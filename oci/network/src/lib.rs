@@ -15,6 +15,8 @@
 //!
 //! The kernel forwards packets using connection tracking. No proxy process is involved, so traffic keeps
 //! flowing while the agent is down.
+//!
+//! All calls block. This crate must not know about images, cells, jobs or tokio.
 
 mod access;
 mod closed;
@@ -25,7 +27,6 @@ mod error;
 pub mod files;
 mod forwarding;
 mod links;
-mod namespace;
 mod netlink;
 mod nftables;
 mod public;
@@ -54,11 +55,14 @@ use crate::{
 pub use crate::access::NodeAccess;
 pub use crate::closed::{ClosedPorts, TrustedNetwork};
 pub use crate::error::{Error, Feature};
-pub use crate::namespace::{Namespace, NamespacePool};
+pub use crate::links::namespace::{Namespace, NamespacePool};
 pub use crate::nftables::monitor::Monitor;
 pub use crate::public::PublicPort;
-pub use crate::services::{Resolver, Service, ServiceNetwork, ServicePort};
 pub use crate::subnet::{InvalidSubnet, Subnet};
+pub use crate::{
+    nftables::rules::{Resolver, ServiceNetwork},
+    services::{Service, ServicePort},
+};
 
 /// A port of the node that is forwarded to a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

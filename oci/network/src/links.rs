@@ -5,6 +5,8 @@
 //! Kubernetes enable: packets to a published port of another container are then lost, since the kernel treats the
 //! translated destination as bridged.)
 
+pub(crate) mod namespace;
+
 use std::{
     io,
     net::{IpAddr, Ipv4Addr},
@@ -22,9 +24,9 @@ use netlink_packet_route::{
     },
 };
 
+use self::namespace::Namespace;
 use crate::{
     error::{Error, Feature, tolerate},
-    namespace::Namespace,
     netlink::Socket,
     subnet::Subnet,
 };

@@ -14,37 +14,11 @@ use crate::{
     host_socket, links,
     nftables::{
         elements::{Change, Data, Elements, Key, Set, data, key, target},
+        rules::{MANY_SLOTS, MAX_EXACT_SLOTS, ServiceNetwork},
         table::Table,
     },
     subnet::Subnet,
 };
-
-/// Up to this number of endpoints, each has one slot.
-pub(crate) const MAX_EXACT_SLOTS: u32 = 16;
-/// The number of slots that are shared when there are more than `MAX_EXACT_SLOTS` endpoints.
-pub(crate) const MANY_SLOTS: u32 = 256;
-
-/// What all service addresses of a node have in common.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServiceNetwork {
-    /// All service addresses are in this range, such as 240.3.0.0/16. It must not overlap any route of the node.
-    pub range: Subnet,
-    /// The node's address in the cell. Connections to services have it as their source.
-    pub node: Ipv4Addr,
-    /// Where names are resolved.
-    pub resolver: Option<Resolver>,
-}
-
-/// The DNS responder. It listens on its own port, which leaves the node's port 53 free.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Resolver {
-    /// A part of 127.0.0.0/8, such as 127.77.0.0/16, that no other agent on this machine uses. Tasks on the
-    /// host network query port 53 at any of these addresses, while tasks on a private network query port 53
-    /// at their gateway.
-    pub addresses: Subnet,
-    /// The TCP and UDP port that the responder listens on.
-    pub port: u16,
-}
 
 /// One service address, and where connections to it go.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,36 +39,6 @@ pub struct ServicePort {
     pub endpoints: Vec<SocketAddrV4>,
     /// No endpoint is ready, but one soon will be: new connections are held for 5 seconds at most, not refused.
     pub waiting: bool,
-}
-
-impl ServiceNetwork {
-    /// Encodes these settings as elements of the `services` map, so that the next agent can read them back.
-    pub(crate) fn elements(&self) -> BTreeMap<Key, Data> {
-        let entry = |subnet: &Subnet, port| {
-            (
-                key([&subnet.base().octets(), &subnet.mask().octets()]),
-                data(SocketAddrV4::new(self.node, port)),
-            )
-        };
-        let resolver = self.resolver.as_ref().map(|resolver| entry(&resolver.addresses, resolver.port));
-        [entry(&self.range, 0)].into_iter().chain(resolver).collect()
-    }
-
-    /// Reads what [`ServiceNetwork::elements`] has written.
-    pub(crate) fn read(elements: &Elements) -> Option<ServiceNetwork> {
-        let mut services = None;
-        let mut resolver = None;
-        for (key, data) in elements.of(Set::Services, &[]) {
-            let mask = u32::from_be_bytes(*key.get(4..)?.first_chunk()?);
-            let subnet = Subnet::of(*target(key)?.ip(), mask.leading_ones() as u8);
-            let to = target(data)?;
-            match subnet.base().is_loopback() {
-                true => resolver = Some(Resolver { addresses: subnet, port: to.port() }),
-                false => services = Some((subnet, *to.ip())),
-            }
-        }
-        services.map(|(range, node)| ServiceNetwork { range, node, resolver })
-    }
 }
 
 /// Adds to `change` what is needed to route the service's address to its endpoints. `resolve` returns the

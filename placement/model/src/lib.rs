@@ -1,4 +1,11 @@
-//! model
+//! The vocabulary of a cell, which almost every other crate uses.
+//!
+//! Start with [`job::Job`], which is parsed from a job's document by the table in [`job::keys`]. A node
+//! receives a [`task::TaskSpec`] for each task, and sends back a [`task::Report`]. [`ids`] and [`resources`]
+//! have the basic types, [`obstacle`] says why a task cannot be placed, and [`error::Refusal`] is the error
+//! that clients receive.
+//!
+//! This crate must not know about the ledger, the planner, I/O or clocks. It is `no_std`.
 #![no_std]
 extern crate alloc;
 

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     capacity::FreeCapacity,
     ids::{Generation, NodeId, TaskKey, Version},
-    job::Band,
+    job::{Band, eligibility::ROLE},
     resources::{CPU, MEMORY, Resources},
 };
 
@@ -39,13 +39,6 @@ pub const DETECTED_LABELS: [&str; 16] = [
 
 /// The label with the `HOST:PORT` at which a node serves the HTTP API and the web UI.
 pub const HTTPS: &str = "net.https";
-
-/// The label that the ledger gives to workers, with the value [`WORKER`]. Full nodes do not have it.
-pub const ROLE: &str = "node.role";
-/// The value of the `ROLE` label on workers.
-pub const WORKER: &str = "worker";
-/// The label that dedicates a node: `taint=db`, or `taint=db+gpu` for several taints.
-pub const TAINT: &str = "taint";
 
 /// The kind of the finding that a node has become slow.
 pub const SLOW_NODE: &str = "slow_node";

@@ -14,7 +14,9 @@ use derive_more::Display;
 
 use self::amounts::wanted_and_left;
 use crate::{
-    ids::Generation, image::Architecture, job::quantity::format_duration, node::ROLE,
+    ids::Generation,
+    image::Architecture,
+    job::{eligibility::ROLE, quantity::format_duration},
     volume::UnavailableVolume,
 };
 

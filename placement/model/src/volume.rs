@@ -7,7 +7,7 @@ use derive_more::Display;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{ids::JobKey, job::container::STAY_VOLUME};
+use crate::ids::JobKey;
 
 /// A volume for which a task waits.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
@@ -107,3 +107,6 @@ impl VolumeKey {
         Some(VolumeKey { job: JobKey { owner: owner.into(), name: name.into() }, index })
     }
 }
+
+/// The empty volume that marks the node of a task with `stay`.
+pub const STAY_VOLUME: &str = "host-paths";

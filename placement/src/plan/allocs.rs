@@ -14,8 +14,10 @@ use core::{cmp::Reverse, ops::Range};
 use model::{
     change::growth,
     ids::{Generation, JobKey, NodeId},
-    job::{Job, Kind},
-    node::{ROLE, WORKER},
+    job::{
+        Job, Kind,
+        eligibility::{ROLE, WORKER},
+    },
     obstacle::{Infeasible, Obstacle, shortage_text},
     resources::Resources,
     task::{Report, State},

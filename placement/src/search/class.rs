@@ -5,7 +5,7 @@ use alloc::{string::String, sync::Arc, vec::Vec};
 use model::job::Constraint;
 
 use super::obstacles::KnownObstacles;
-use crate::table::{Demand, EvictionCost, Labels, RowSet, Scored, Scorer, Table, least};
+use crate::table::{Demand, EvictionCost, Labels, RowSet, Scored, Scorer, Table, least, victims::Preemptor};
 
 /// What the tasks of a class have in common.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -113,8 +113,8 @@ impl Tier {
 }
 
 impl Shape {
-    pub(super) fn preemptor(&self) -> (&Demand, u32) {
-        (&self.demand, self.priority)
+    pub(super) fn preemptor(&self) -> Preemptor<'_> {
+        Preemptor { demand: &self.demand, priority: self.priority }
     }
 }
 
@@ -181,7 +181,7 @@ impl Class {
             let top = best.map(|(tier, rows)| Top {
                 tier,
                 rows,
-                scored: self.cheapest(table, block, (tier, rows), mode),
+                scored: self.cheapest(table, block, tier, rows, mode),
             });
             Cached::set(&mut self.tops[mode as usize], table, block, top)
         })
@@ -221,13 +221,7 @@ impl Class {
 
     /// Returns the row with the best score. Rows that need preemption have no score, so the first of them
     /// wins.
-    pub(super) fn cheapest(
-        &self,
-        table: &Table,
-        block: usize,
-        (tier, rows): (Tier, u64),
-        mode: Mode,
-    ) -> Scored {
+    pub(super) fn cheapest(&self, table: &Table, block: usize, tier: Tier, rows: u64, mode: Mode) -> Scored {
         match mode {
             Mode::Room => self.scorer.cheapest(table, block, rows, tier.reclaims()),
             Mode::Preempt => {

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     feasible::Obstacles,
-    table::{Demand, Labels, PROD, RowSet, Table, bits, mask_of},
+    table::{Demand, Labels, PROD, RowSet, Table, bits, mask_of, victims::Preemptor},
 };
 
 /// How many label values a message lists when no node has the required one.
@@ -137,7 +137,7 @@ impl Class {
 
     /// Whether one of these rows is large enough, has no room, and runs prod tasks of a lower priority.
     fn is_behind_lower_prod(&self, table: &Table, rows: RowSet) -> bool {
-        let (demand, priority) = self.shape.preemptor();
+        let Preemptor { demand, priority } = self.shape.preemptor();
         rows.and(|block| self.usable(table, block)).rows(table).any(|row| {
             table.lowest_prod[row] < priority
                 && demand.asked().all(|(at, wanted)| table.columns[at].capacity[row] >= wanted)

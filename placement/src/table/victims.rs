@@ -56,6 +56,13 @@ impl Column {
     }
 }
 
+/// A task for which tasks of a lower priority may be stopped.
+#[derive(Clone, Copy)]
+pub(crate) struct Preemptor<'a> {
+    pub(crate) demand: &'a Demand,
+    pub(crate) priority: u32,
+}
+
 impl Table {
     pub(super) fn read_holders(&mut self, row: usize, node: &NodeView) {
         let copies =
@@ -136,7 +143,7 @@ impl Table {
         &self,
         block: usize,
         rows: u64,
-        (demand, priority): (&Demand, u32),
+        Preemptor { demand, priority }: Preemptor<'_>,
     ) -> Option<(EvictionCost, [u64; 2])> {
         let mut level = (priority > 0).then(|| level_below(priority))?;
         let possible = self.fitting_without(block, rows, demand, level);
@@ -159,7 +166,7 @@ impl Table {
         &self,
         block: usize,
         rows: u64,
-        preemptor: (&Demand, u32),
+        preemptor: Preemptor<'_>,
     ) -> Option<(EvictionCost, u64)> {
         let (bound, [cheapest, possible]) = self.eviction_bound(block, rows, preemptor)?;
         let start = self.blocks[block].rows.start;
@@ -180,7 +187,7 @@ impl Table {
     pub(crate) fn victims(
         &self,
         row: usize,
-        (demand, priority): (&Demand, u32),
+        Preemptor { demand, priority }: Preemptor<'_>,
     ) -> Option<(EvictionCost, impl Iterator<Item = Victim>)> {
         let mut short = Vec::new();
         for (at, wanted) in demand.asked() {

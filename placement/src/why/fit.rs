@@ -3,8 +3,7 @@
 use alloc::{string::String, vec::Vec};
 
 use model::{
-    job::Band,
-    node::TAINT,
+    job::{Band, eligibility::TAINT},
     open_enum::OpenEnum,
     preemption::may_preempt,
     resources::{CPU, MEMORY, Resources},

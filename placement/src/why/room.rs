@@ -8,9 +8,8 @@ use model::{
     ids::{NodeId, TaskKey, Uid},
     job::{
         Job,
-        eligibility::{satisfies, untolerated},
+        eligibility::{TAINT, satisfies, untolerated},
     },
-    node::TAINT,
     preemption::may_preempt,
     resources::Resources,
     task::Report,

@@ -3,7 +3,5 @@
 pub(crate) mod alerts;
 pub(crate) mod backups;
 pub(crate) mod domains;
-pub(crate) mod restore;
-pub(crate) mod sealed;
 pub(crate) mod secret_rollback;
 pub(crate) mod secrets;

@@ -3,7 +3,7 @@
 use model::ids::{Activation, Principal, RequestId, Uid, Version};
 use serde::{Deserialize, Serialize};
 
-use crate::{Rejection, Role};
+use crate::{Answer, Rejection, Role};
 
 /// The result of an entry.
 #[serde_with::skip_serializing_none]
@@ -40,4 +40,25 @@ pub struct AnsweredRequest {
     /// The index of the request's entry.
     pub index: u64,
     pub answer: Answer,
+}
+
+impl Answer {
+    /// The response to an entry that is not about a single job.
+    pub(crate) const fn done(changed: bool) -> Answer {
+        Answer::Done { job: None, access: None, changed }
+    }
+}
+
+pub(crate) const CHANGED: Answer = Answer::done(true);
+
+pub(crate) const UNCHANGED: Answer = Answer::done(false);
+
+/// Replaces a part of the ledger and reports whether it changed. An equal value is left in place, because
+/// clones may share it.
+pub(crate) fn store<T: PartialEq>(place: &mut T, new: T) -> Answer {
+    if *place == new {
+        return UNCHANGED;
+    }
+    *place = new;
+    CHANGED
 }

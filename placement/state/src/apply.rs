@@ -8,22 +8,12 @@ use model::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{Answer, Cell, Command, Completion, Entry, Ledger, Rejection, jobs::summary::SHRINK_INTERVAL_MS};
-
-/// The context of a command.
-pub struct Context<'a> {
-    /// The entry's index.
-    pub(crate) index: u64,
-    /// The cell generation.
-    pub(crate) cell: u64,
-    /// The proposer's wall clock.
-    pub(crate) ms: u64,
-    pub(crate) by: Option<&'a Principal>,
-    /// The node that received the client's request.
-    pub(crate) node: Option<NodeId>,
-    /// Position of the job in the entry.
-    pub(crate) part: u32,
-}
+use crate::{
+    Answer, Cell, Command, Completion, Entry, Ledger, Rejection,
+    answer::{CHANGED, UNCHANGED},
+    context::Context,
+    jobs::summary::SHRINK_INTERVAL_MS,
+};
 
 impl Ledger {
     /// Applies the entry at `index` of the log. Every entry gets a response, so no entry can halt the state
@@ -139,26 +129,6 @@ impl Ledger {
         }
         Answer::done(changed)
     }
-}
-
-impl Answer {
-    /// The response to an entry that is not about a single job.
-    pub(crate) const fn done(changed: bool) -> Answer {
-        Answer::Done { job: None, access: None, changed }
-    }
-}
-
-pub(crate) const CHANGED: Answer = Answer::done(true);
-pub(crate) const UNCHANGED: Answer = Answer::done(false);
-
-/// Replaces a part of the ledger and reports whether it changed. An equal value is left in place, because
-/// clones may share it.
-pub(crate) fn store<T: PartialEq>(place: &mut T, new: T) -> Answer {
-    if *place == new {
-        return UNCHANGED;
-    }
-    *place = new;
-    CHANGED
 }
 
 impl Rejection {

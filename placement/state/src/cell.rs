@@ -3,8 +3,10 @@
 pub(crate) mod freeze;
 pub(crate) mod held_changes;
 pub(crate) mod recovery;
+pub(crate) mod restore;
 pub(crate) mod roster;
 pub(crate) mod rotation;
+pub(crate) mod sealed;
 pub(crate) mod settings;
 pub(crate) mod upgrades;
 pub(crate) mod workers;

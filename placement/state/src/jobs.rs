@@ -10,6 +10,7 @@ pub(crate) mod published;
 pub(crate) mod record;
 pub(crate) mod schedule;
 pub(crate) mod service_address;
+pub(crate) mod share;
 pub(crate) mod stored_document;
 pub(crate) mod submit_all;
 pub(crate) mod summary;

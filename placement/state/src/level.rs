@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Answer, Command, Entry, Ledger, Rejection, RequestStamp,
-    apply::{CHANGED, UNCHANGED},
+    answer::{CHANGED, UNCHANGED},
 };
 
 /// The newest level that this version knows.

@@ -17,15 +17,16 @@ use alloc::{
 use model::{
     error::Refusal,
     ids::{Generation, JobKey, NodeId},
-    job::{container::STAY_VOLUME, name::is_label},
+    job::name::is_label,
     shared_map::SharedMap,
-    volume::VolumeKey,
+    volume::{STAY_VOLUME, VolumeKey},
 };
 use serde::{Deserialize, Serialize};
 
 use crate::{
     Answer, JobRecord, Ledger, Rejection,
-    apply::{CHANGED, Context, UNCHANGED},
+    answer::{CHANGED, UNCHANGED},
+    context::Context,
     pairs,
 };
 

@@ -151,7 +151,7 @@ fn a_fix_is_for_all_tasks_that_wait() {
 fn of_many_each_says_what_stands_in_its_way() {
     let mut world = World::new(&[("n1", 1000, 64)]);
     world.submit("me", "web", json!({"count": 5000, "task.memory": "32GiB"})).settle();
-    let all = why_each(&world.forecast(), &job("me", "web"), (0..5000, false), "me", &|| true);
+    let all = why_each(&world.forecast(), &job("me", "web"), 0..5000, false, "me", &|| true);
     assert_eq!(all.len(), 5000);
     assert_eq!(all[0], Why::default());
     assert!(!all[4999].fixes.is_empty());
@@ -162,7 +162,7 @@ fn of_many_each_says_what_stands_in_its_way() {
     assert_eq!(all[4999], all[2]);
     assert_eq!(all[4999].obstacles, world.why("me", "web", Some(4999)).obstacles);
     assert_eq!(
-        why_each(&world.forecast(), &job("me", "none"), ([0, 1], false), "me", &|| true),
+        why_each(&world.forecast(), &job("me", "none"), [0, 1], false, "me", &|| true),
         [Why::default(), Why::default()]
     );
 }
@@ -177,7 +177,7 @@ fn failing_tasks_do_not_hide_the_fixes_of_pending_ones() {
         let key = world.key("me", "web", index);
         world.node(1).tasks.get_mut(&key).unwrap().reason = Some(format!("exited with code {index}"));
     }
-    let all = why_each(&world.forecast(), &job("me", "web"), (0..8, true), "me", &|| true);
+    let all = why_each(&world.forecast(), &job("me", "web"), 0..8, true, "me", &|| true);
     let commands: Vec<&str> = all[7].fixes.iter().map(|fix| fix.command.as_str()).collect();
     assert_eq!(commands, ["covey set web task.memory=512MiB", "covey scale web 5"]);
 }

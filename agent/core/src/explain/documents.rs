@@ -197,7 +197,8 @@ pub fn whole_job(
     row: &JobSummary,
     record: &JobRecord,
     tasks: &[TaskRow],
-    (settled, update): (Option<&RolloutStatus>, Option<&JobUpdate>),
+    settled: Option<&RolloutStatus>,
+    update: Option<&JobUpdate>,
     coverage: Coverage,
 ) -> JobDetails {
     let mut preempted_by = BTreeMap::new();

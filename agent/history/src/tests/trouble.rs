@@ -63,7 +63,7 @@ fn the_history_gives_way_on_a_full_disk_and_goes_on_in_memory() {
     assert_eq!(seqs(&mut [&mut node]), Vec::from_iter(1..3_000), "copies go first");
     assert!(spare() >= 0 && has_warned(&mut node, "nearly full"));
     fill("b", 1_000_000).unwrap();
-    assert!(node.store((NodeId(2), "n2"), Batch::default(), &BTreeSet::new()).is_err());
+    assert!(node.store(NodeId(2), "n2", Batch::default(), &BTreeSet::new()).is_err());
     node.give_way();
     let left = seqs(&mut [&mut node]);
     assert!(
@@ -130,7 +130,7 @@ fn a_peer_that_floods_displaces_only_its_own_copies() {
     copy(&mut peer, 2, &mut node);
     let mut flood = |file, after, events| {
         let batch = Batch { file, after: Position { event: after, minute: 0 }, events, minutes: Vec::new() };
-        let stored = node.store((NodeId(3), "n3"), batch, &BTreeSet::new());
+        let stored = node.store(NodeId(3), "n3", batch, &BTreeSet::new());
         assert!(
             node.of(NodeId(3)).map(|(_, file)| file.bytes).sum::<u64>() <= 500_000 && node.files.len() <= 6
         );

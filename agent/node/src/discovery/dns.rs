@@ -156,9 +156,15 @@ impl Dns {
             let data = (is_due || must_store(&self.written, services)).then(|| self.data.clone());
             self.next_store.take_if(|_| data.is_some());
             let zone = self.zone(services, cell, range);
-            let places = (data, self.dir.clone());
             let stacks = self.stacks(services, cell);
-            let task = tokio::spawn(write(zone, stacks, services.clone(), self.tasks.clone(), places));
+            let task = tokio::spawn(write(
+                zone,
+                stacks,
+                services.clone(),
+                self.tasks.clone(),
+                data,
+                self.dir.clone(),
+            ));
             self.writing = Some(task);
             self.last_write = Instant::now();
             self.next_write = None;
@@ -260,7 +266,8 @@ async fn write(
     mut stacks: Stacks,
     services: LocalServices,
     tasks: TaskDns,
-    (data, dir): (Option<PathBuf>, PathBuf),
+    data: Option<PathBuf>,
+    dir: PathBuf,
 ) -> Result<LocalServices, String> {
     for (owner, stack, address) in &services.clients {
         let address = match address {

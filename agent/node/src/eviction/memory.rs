@@ -51,6 +51,7 @@ pub fn start(parts: Parts) {
     let mut changes = parts.tasks.clone();
     let journal = parts.journal.clone();
     let spawned = thread::Builder::new().name("memory evictor".into()).spawn(move || {
+        let _span = host::supervision::span("memory evictor").entered();
         raise_priority(0);
         threads("members").for_each(raise_priority);
         let Some(mut evictor) = MemoryEvictor::new(parts) else { return };

@@ -162,7 +162,7 @@ impl Scraper {
         let _turn = target.turns.acquire().await;
         let answer = target.get().await;
         let selected = self.parse(move || select(&answer?, &selector)).await;
-        selected.unwrap_or_else(|| Err("the agent is ending".into())).unwrap_or_else(failed)
+        selected.unwrap_or_else(|| Err("the agent is shutting down".into())).unwrap_or_else(failed)
     }
 
     /// Returns the values of the alert rules for this node's tasks.

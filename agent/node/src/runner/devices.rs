@@ -11,10 +11,7 @@ use ledger::{
     Ledger,
     access::grants::{HOST_PATH, HOST_WRITE},
 };
-use model::{
-    ids::Principal,
-    job::container::{STAY_VOLUME, Source},
-};
+use model::{ids::Principal, job::container::Source, volume::STAY_VOLUME};
 use oci::{
     bundle::{Bind, BindKind, BundleConfig},
     cgroup::Device,

@@ -114,7 +114,8 @@ impl Containers {
         env.insert(SOCKET_VARIABLE.into(), format!("{MOUNT_POINT}/socket"));
         env.insert(CREDENTIAL_VARIABLE.into(), format!("{MOUNT_POINT}/credential"));
         // Append to `PATH`, so that a `covey` in the image takes precedence.
-        let path = format!("{}:{BINARIES}", env.get("PATH").map_or(oci::spec::DEFAULT_PATH, String::as_str));
+        let path =
+            format!("{}:{BINARIES}", env.get("PATH").map_or(oci::bundle::DEFAULT_PATH, String::as_str));
         env.insert("PATH".into(), path);
         let source = self.files.directory(start.run).map_err(cannot_create)?.join("identity");
         Ok(vec![

@@ -26,10 +26,7 @@ use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep, timeout},
 };
-use wire::{
-    peer_request::{PeerRequest, PeerResponse},
-    worker::WorkerRequest,
-};
+use wire::peer_request::{PeerRequest, PeerResponse, worker::WorkerRequest};
 
 /// The longest that a pull may wait for new entries.
 const MAX_WAIT: Duration = Duration::from_secs(10);

@@ -11,7 +11,7 @@ use ledger::Ledger;
 use model::error::{ErrorCode, Refusal};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
-use wire::{peer_request::PeerRequest, worker::WorkerRequest};
+use wire::peer_request::{PeerRequest, worker::WorkerRequest};
 
 use crate::server::{
     Caller, Services,

@@ -14,7 +14,7 @@ use api::{
         volume::{Volumes, VolumesRemoved, VolumesRenamed},
         why::{Why, WhyJob},
     },
-    jobs::selector::Selector,
+    selector::Selector,
 };
 use ledger::UpdateVerb;
 use model::error::Refusal;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use api::jobs::selector::Selector;
+use api::selector::Selector;
 use clap::Args;
 
 use crate::values::names::Target;

@@ -3,7 +3,7 @@
 use api::{
     Call, JobName, calls,
     documents::change::{Changed, StoppedHere},
-    jobs::selector::Selector,
+    selector::Selector,
 };
 use model::error::ErrorCode;
 use serde_json::json;

@@ -10,8 +10,8 @@ use api::{
         job::{JobDetails, JobSummary},
         why::Why,
     },
-    jobs::selector::Selector,
     observe::{series::UsageSinceCall, sql::SqlCall, summary::JobOverview},
+    selector::Selector,
 };
 use model::job::document::hide_env;
 use query::examples::EXAMPLES;

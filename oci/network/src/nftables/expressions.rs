@@ -12,17 +12,22 @@ use crate::subnet::Subnet;
 pub(crate) type Rule = Vec<Expressions>;
 
 /// A field of packets: header (1: IP, 2: TCP or UDP), offset, length in bytes.
-type Field = (u32, u32, u32);
+#[derive(Clone, Copy)]
+pub(crate) struct Field {
+    base: u32,
+    offset: u32,
+    length: u32,
+}
 
-pub(crate) const SOURCE: Field = (1, 12, 4);
-pub(crate) const DESTINATION: Field = (1, 16, 4);
-pub(crate) const SOURCE_PORT: Field = (2, 0, 2);
-pub(crate) const DESTINATION_PORT: Field = (2, 2, 2);
-pub(crate) const SOURCE_V6: Field = (1, 8, 16);
-const ICMP_TYPE: Field = (2, 0, 1);
+pub(crate) const SOURCE: Field = Field { base: 1, offset: 12, length: 4 };
+pub(crate) const DESTINATION: Field = Field { base: 1, offset: 16, length: 4 };
+pub(crate) const SOURCE_PORT: Field = Field { base: 2, offset: 0, length: 2 };
+pub(crate) const DESTINATION_PORT: Field = Field { base: 2, offset: 2, length: 2 };
+pub(crate) const SOURCE_V6: Field = Field { base: 1, offset: 8, length: 16 };
+const ICMP_TYPE: Field = Field { base: 2, offset: 0, length: 1 };
 
 /// Load a field of the packet.
-fn load((base, offset, length): Field, to: Register) -> Expressions {
+fn load(Field { base, offset, length }: Field, to: Register) -> Expressions {
     Expressions::Payload(vec![
         Payload::DestinationRegister(to),
         Payload::Base(base),
@@ -244,7 +249,7 @@ pub(crate) fn port_in(set: &str, port: Field, address: Option<Field>) -> Rule {
 }
 
 /// Rewrites an address in this packet only and fixes its checksums, bypassing connection tracking.
-pub(crate) fn overwrite((base, offset, length): Field, address: std::net::Ipv4Addr) -> Rule {
+pub(crate) fn overwrite(Field { base, offset, length }: Field, address: std::net::Ipv4Addr) -> Rule {
     // Write from register 1, and update both the IP checksum at byte 10 and the TCP or UDP checksum.
     let write = [(5, 1), (2, base), (3, offset), (4, length), (6, 1), (7, 10), (8, 1)];
     vec![value(Register::Reg1, address.octets()), other("payload", &write)]

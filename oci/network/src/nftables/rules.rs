@@ -32,7 +32,11 @@
 //! The rules stay the same while containers and endpoints come and go; only elements of sets and maps change. So a
 //! change takes as long with ten thousand services as with one.
 
-use std::net::Ipv4Addr;
+use std::{
+    collections::BTreeMap,
+    hash::{Hash as _, Hasher as _},
+    net::{Ipv4Addr, SocketAddrV4},
+};
 
 use netlink_packet_netfilter::{
     NetfilterProtoFamily,
@@ -52,7 +56,7 @@ use super::{
 use crate::{
     access::NodeAccess,
     error::Feature,
-    services::{MANY_SLOTS, MAX_EXACT_SLOTS, ServiceNetwork},
+    nftables::elements::{Data, Elements, Key, data, key, target},
     subnet::Subnet,
 };
 
@@ -364,4 +368,62 @@ fn services_rules(
         (UNSERVED, joined([to_service(), jump(REFUSE)])),
         (UNSERVED_LOCAL, joined([to_service(), jump(REFUSE)])),
     ]);
+}
+
+/// Up to this number of endpoints, each has one slot.
+pub(crate) const MAX_EXACT_SLOTS: u32 = 16;
+
+/// The number of slots that are shared when there are more than `MAX_EXACT_SLOTS` endpoints.
+pub(crate) const MANY_SLOTS: u32 = 256;
+
+/// What all service addresses of a node have in common.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServiceNetwork {
+    /// All service addresses are in this range, such as 240.3.0.0/16. It must not overlap any route of the node.
+    pub range: Subnet,
+    /// The node's address in the cell. Connections to services have it as their source.
+    pub node: Ipv4Addr,
+    /// Where names are resolved.
+    pub resolver: Option<Resolver>,
+}
+
+impl ServiceNetwork {
+    /// Encodes these settings as elements of the `services` map, so that the next agent can read them back.
+    pub(crate) fn elements(&self) -> BTreeMap<Key, Data> {
+        let entry = |subnet: &Subnet, port| {
+            (
+                key([&subnet.base().octets(), &subnet.mask().octets()]),
+                data(SocketAddrV4::new(self.node, port)),
+            )
+        };
+        let resolver = self.resolver.as_ref().map(|resolver| entry(&resolver.addresses, resolver.port));
+        [entry(&self.range, 0)].into_iter().chain(resolver).collect()
+    }
+
+    /// Reads what [`ServiceNetwork::elements`] has written.
+    pub(crate) fn read(elements: &Elements) -> Option<ServiceNetwork> {
+        let mut services = None;
+        let mut resolver = None;
+        for (key, data) in elements.of(Set::Services, &[]) {
+            let mask = u32::from_be_bytes(*key.get(4..)?.first_chunk()?);
+            let subnet = Subnet::of(*target(key)?.ip(), mask.leading_ones() as u8);
+            let to = target(data)?;
+            match subnet.base().is_loopback() {
+                true => resolver = Some(Resolver { addresses: subnet, port: to.port() }),
+                false => services = Some((subnet, *to.ip())),
+            }
+        }
+        services.map(|(range, node)| ServiceNetwork { range, node, resolver })
+    }
+}
+
+/// The DNS responder. It listens on its own port, which leaves the node's port 53 free.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Resolver {
+    /// A part of 127.0.0.0/8, such as 127.77.0.0/16, that no other agent on this machine uses. Tasks on the
+    /// host network query port 53 at any of these addresses, while tasks on a private network query port 53
+    /// at their gateway.
+    pub addresses: Subnet,
+    /// The TCP and UDP port that the responder listens on.
+    pub port: u16,
 }

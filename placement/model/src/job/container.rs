@@ -11,10 +11,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{files::Files, monitoring::Metrics, signal::Signal, stack::Condition};
-use crate::{ids::JobKey, volume::VolumeKey};
-
-/// The empty volume that marks the node of a task with `stay`.
-pub const STAY_VOLUME: &str = "host-paths";
+use crate::{
+    ids::JobKey,
+    volume::{STAY_VOLUME, VolumeKey},
+};
 
 /// The settings of a container. `Container::default()` leaves them all unset.
 #[serde_with::skip_serializing_none]

@@ -6,7 +6,6 @@ use core::cmp::Ordering;
 use crate::{
     image::is_same_value,
     job::{Constraint, Job, Op},
-    node::{ROLE, TAINT, WORKER},
 };
 
 impl Job {
@@ -74,3 +73,12 @@ pub fn compare(a: &str, b: &str) -> Option<Ordering> {
     };
     Some(parts(a)?.cmp(&parts(b)?))
 }
+
+/// The label that the ledger gives to workers, with the value [`WORKER`]. Full nodes do not have it.
+pub const ROLE: &str = "node.role";
+
+/// The value of the `ROLE` label on workers.
+pub const WORKER: &str = "worker";
+
+/// The label that dedicates a node: `taint=db`, or `taint=db+gpu` for several taints.
+pub const TAINT: &str = "taint";

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use model::{
-    node::{ROLE, WORKER},
+    job::eligibility::{ROLE, WORKER},
     obstacle::{Infeasible, Obstacle},
 };
 

@@ -11,35 +11,19 @@ use model::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Answer, JobRecord, Ledger, Rejection, refusal::excerpt};
+use crate::{
+    Answer, JobRecord, Ledger, Rejection,
+    jobs::share::{RECORD_BYTES, Share},
+    wording::excerpt,
+};
 
 /// Maximum number of owners with custom bounds.
 const MAX_OWNERS: usize = 10_000;
 /// Maximum number of ended jobs per owner, including jobs retained for their volumes or for an `after`. Each
 /// occupies one of the cell's 65,534 service addresses.
 const MAX_KEPT_JOBS: u64 = 10_000;
-/// The bytes charged for a job or version, excluding its document. This and `INDEX_BYTES`, the charge for the
-/// state of one index, are constants so that all voters agree, whichever fields they know.
-pub(crate) const RECORD_BYTES: u64 = 512;
+
 const INDEX_BYTES: u64 = 128;
-
-/// How much of the ledger an owner has, or may have.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub struct Share {
-    /// Jobs that have not ended.
-    pub jobs: u64,
-    /// The total task count of the jobs that have not ended.
-    pub tasks: u64,
-    /// The size of the job documents, across all versions. An ended job is charged only for its summary,
-    /// because it shrinks to that when space is needed.
-    pub ledger_bytes: u64,
-}
-
-impl Share {
-    /// The bounds that apply unless an admin sets others.
-    const DEFAULT_BOUNDS: Share = Share { jobs: 1_000, tasks: 200_000, ledger_bytes: 64 << 20 };
-}
 
 /// A change to an owner's bounds. Absent fields keep their current value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]

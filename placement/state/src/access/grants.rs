@@ -16,9 +16,10 @@ use model::{
         name,
     },
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Answer, HostNetwork, Ledger, Rejection, Role, apply::store, refusal::excerpt};
+use crate::{Answer, HostNetwork, Ledger, Rejection, Role, answer::store, wording::excerpt};
 
 /// Maximum number of rights of a principal.
 pub const MAX_RIGHTS: usize = 200;
@@ -249,4 +250,15 @@ impl GrantReason {
             Self::TooManyRights => Refusal::invalid(format_args!("a user has at most {MAX_RIGHTS} rights")),
         }
     }
+}
+
+/// Who may use a node's network, which includes the services on its loopback address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Default)]
+#[serde(rename_all = "snake_case")]
+pub enum HostNetwork {
+    /// Every user.
+    #[default]
+    All,
+    /// Only users with the right `kernel.host_network`.
+    Granted,
 }

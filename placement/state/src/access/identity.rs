@@ -20,7 +20,7 @@ use model::{
 use serde_json::Value;
 
 use super::grants::{container_rights, covered, is_right, known_rights};
-use crate::{Command, JobRecord, Ledger, ROOT, Role, command::Right};
+use crate::{Command, JobRecord, Ledger, ROOT, Right, Role};
 
 /// covey's own jobs and secrets belong to root, and their names begin with this.
 const OWN_PREFIX: &str = "covey-";

@@ -22,8 +22,10 @@ use strum::Display;
 
 use crate::{
     Access, Answer, Ledger, Rejection, UnknownFields,
-    apply::{CHANGED, Context, UNCHANGED},
-    refusal::excerpt,
+    answer::{CHANGED, UNCHANGED},
+    context::Context,
+    role::Role,
+    wording::excerpt,
 };
 
 /// Maximum number of stored tokens: usable ones, and used-up ones until they expire.
@@ -38,30 +40,6 @@ const MAX_PRINCIPALS: usize = 10_000;
 const MAX_LOGINS: usize = 100;
 /// The principal of root on the local socket: an admin without a record.
 pub const ROOT: &str = "root";
-
-/// The role that a token gives to its user. The certificate contains it.
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema, Display,
-)]
-#[serde(rename_all = "snake_case")]
-#[strum(serialize_all = "snake_case")]
-pub enum Role {
-    /// A node: a machine that runs an agent.
-    Node,
-    /// A node that is trusted less: it gets only what its own tasks need, and never votes.
-    Worker,
-    /// May change its own jobs.
-    User,
-    /// May change everything.
-    Admin,
-}
-
-impl Role {
-    /// Whether a token with this role lets a machine join, rather than a person log in.
-    pub(crate) fn is_for_nodes(self) -> bool {
-        matches!(self, Role::Node | Role::Worker)
-    }
-}
 
 /// A token, stored by the SHA-256 of its secret (64 hex digits).
 #[serde_with::skip_serializing_none]

@@ -26,8 +26,9 @@ use serde::{Deserialize, Serialize};
 use super::bounds::check_owner;
 use crate::{
     Answer, JobRecord, Ledger, Rejection, UnknownFields,
-    apply::{CHANGED, Context, UNCHANGED},
-    refusal::excerpt,
+    answer::{CHANGED, UNCHANGED},
+    context::Context,
+    wording::excerpt,
 };
 
 /// Maximum number of owners with a quota.

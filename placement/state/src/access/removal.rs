@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Answer, Ledger, Rejection,
-    apply::{CHANGED, UNCHANGED},
-    refusal::excerpt,
+    answer::{CHANGED, UNCHANGED},
+    wording::excerpt,
 };
 
 impl Ledger {

@@ -12,12 +12,8 @@ use model::{
     job::{Band, Job},
 };
 
-use super::{
-    grants,
-    identity::check_job_of_task,
-    principals::{ROOT, Role},
-};
-use crate::{Command, Ledger, command::Right};
+use super::{grants, identity::check_job_of_task, principals::ROOT};
+use crate::{Command, Ledger, Right, role::Role};
 
 impl Ledger {
     /// The role of a principal. None if the cell does not know it.

@@ -24,8 +24,9 @@ use sha2::{Digest, Sha256};
 use crate::{
     Answer, Ledger, ROOT, Rejection, Role, Sealed,
     access::principals::NewToken,
-    apply::{CHANGED, Context, store},
-    refusal::excerpt,
+    answer::{CHANGED, store},
+    context::Context,
+    wording::excerpt,
 };
 
 pub use self::rules::{ActiveRule, RuleSource};

@@ -12,7 +12,7 @@ use model::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Answer, Ledger, Rejection, RestorePart, Sealed, apply::Context, refusal::excerpt};
+use crate::{Answer, Ledger, Rejection, Sealed, context::Context, wording::excerpt};
 
 /// The cell's backup settings.
 #[serde_with::skip_serializing_none]
@@ -38,42 +38,6 @@ pub struct SnapshotSchedule {
     pub schedule: BackupSchedule,
     /// How many snapshots to keep.
     pub keep: u32,
-}
-
-/// An admin's command to configure backups or restore a snapshot.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum BackupStep {
-    /// Sets the store, or removes it from the settings if `None`.
-    Store(Option<BackupStore>),
-    /// Sets the snapshot schedule, or disables it if `None`.
-    Snapshots(Option<SnapshotSchedule>),
-    Restore(Box<RestorePart>),
-}
-
-impl Ledger {
-    pub(crate) fn step_backup(&mut self, at: &Context<'_>, step: &BackupStep) -> Result<Answer, Rejection> {
-        let before = self.settings.backups.clone();
-        match step {
-            BackupStep::Store(store) => self.settings.backups.store.clone_from(store),
-            BackupStep::Snapshots(snapshots) => self.schedule_snapshots(snapshots.as_ref())?,
-            BackupStep::Restore(part) => return self.restore(at, part),
-        }
-        Ok(Answer::done(self.settings.backups != before))
-    }
-
-    pub(crate) fn schedule_snapshots(&mut self, new: Option<&SnapshotSchedule>) -> Result<(), Rejection> {
-        if let Some(SnapshotSchedule { schedule, keep }) = new {
-            schedule
-                .calendar()
-                .map_err(|why| BackupReason::BadSchedule { why: excerpt(&why.to_string()) })?;
-            if !(1..=MAX_KEPT_BACKUPS).contains(keep) {
-                return Err(BackupReason::BadKeep { keep: *keep }.into());
-            }
-        }
-        self.settings.backups.snapshots = new.cloned();
-        Ok(())
-    }
 }
 
 /// Why the ledger rejects a schedule of snapshots.

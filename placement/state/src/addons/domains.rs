@@ -17,9 +17,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    Answer, Ledger, ROOT, Rejection, Sealed,
-    apply::{CHANGED, Context},
-    refusal::excerpt,
+    Answer, Ledger, ROOT, Rejection, Sealed, answer::CHANGED, context::Context, jobs::record::routes_in,
+    wording::excerpt,
 };
 
 /// Maximum number of routes in the cell. The proxy's configuration, including all certificates, must fit in
@@ -165,18 +164,6 @@ pub struct JobRoute {
     pub port: Option<u16>,
     /// When the job was last changed or restarted, in milliseconds since 1970.
     pub changed_ms: u64,
-}
-
-/// Reads the routes directly from the document, without parsing the whole job.
-fn routes_in(document: &Value) -> impl Iterator<Item = Route> {
-    let items =
-        document["domain"].as_array().map_or(core::slice::from_ref(&document["domain"]), Vec::as_slice);
-    items.iter().filter_map(|item| Route::parse(item.as_str()?).ok())
-}
-
-/// Whether the job has at least one route, which `domain = []` does not.
-pub(crate) fn has_routes(document: &Value) -> bool {
-    routes_in(document).next().is_some()
 }
 
 impl Ledger {

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use model::ids::{JobKey, Uid, Version};
 use serde::{Deserialize, Serialize};
 
-use crate::{Command, Ledger, Sealed, SecretKey, SecretRecord, Submission, UpdateStep, apply::Context};
+use crate::{Command, Ledger, Sealed, SecretKey, SecretRecord, Submission, UpdateStep, context::Context};
 
 /// Maximum number of earlier values per secret.
 const MAX_EARLIER_VALUES: usize = 5;

@@ -21,10 +21,10 @@ use model::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::sealed::{Replace, replace_in_secret};
 use crate::{
-    Answer, EarlierValue, JobRecord, Ledger, Rejection,
-    apply::{CHANGED, Context, UNCHANGED},
+    Answer, EarlierValue, JobRecord, Ledger, Rejection, Sealed, SecretRecord,
+    answer::{CHANGED, UNCHANGED},
+    context::Context,
 };
 
 /// Maximum size of a secret's value, in bytes.
@@ -258,6 +258,21 @@ impl SecretReason {
                 let hint = format!("first remove it from that job, or: covey stop {job}");
                 Refusal::conflict(format_args!("the job {job} needs the secret {key}"), &hint)
             }
+        }
+    }
+}
+
+/// Returns the replacement of a value, if it has one.
+pub(crate) type Replace<'a> = &'a dyn Fn(&Sealed) -> Option<Sealed>;
+
+pub(crate) fn replace_in_secret(record: &mut Arc<SecretRecord>, replace: Replace<'_>) {
+    if record.all_sealed().all(|sealed| replace(sealed).is_none()) {
+        return;
+    }
+    let SecretRecord { sealed, earlier, .. } = Arc::make_mut(record);
+    for sealed in earlier.iter_mut().map(|value| &mut value.sealed).chain([sealed]) {
+        if let Some(new) = replace(sealed) {
+            *sealed = new;
         }
     }
 }

@@ -14,7 +14,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Answer, Command, JobRecord, Ledger, Rejection, UpdateState, UpdateStep, UpdateVerb,
-    apply::{CHANGED, Context, UNCHANGED, store},
+    answer::{CHANGED, UNCHANGED, store},
+    context::Context,
+    jobs::record::Asked,
 };
 
 /// The valid durations of a timed freeze: one second to one year.
@@ -28,48 +30,6 @@ pub struct Freeze {
     /// When the placer ends the freeze. If absent, it lasts until `covey thaw`.
     pub until_ms: Option<u64>,
     pub by: Option<Principal>,
-}
-
-/// What users have requested for a job during the freeze. The record is removed once all the requested tasks
-/// are running.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Asked {
-    /// The ledger index of the latest request.
-    pub at: u64,
-    /// All indexes from this one on may be started, replaced and restarted.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub from: Option<u32>,
-    /// Individual indexes that may be started, replaced and restarted.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub indexes: BTreeSet<u32>,
-    /// Whether the job may start, and its update may proceed or roll back.
-    #[serde(skip_serializing_if = "core::ops::Not::not")]
-    pub update: bool,
-}
-
-impl Asked {
-    /// Whether a command has asked for this task.
-    pub fn covers(&self, index: u32) -> bool {
-        self.from.is_some_and(|from| from <= index) || self.indexes.contains(&index)
-    }
-
-    fn whole_job() -> Asked {
-        Asked { from: Some(0), update: true, ..Asked::default() }
-    }
-
-    /// Returns the tasks that a change to a job requests, or `None` if it starts no task.
-    fn by_change(old: Option<&JobRecord>, new: &JobRecord) -> Option<Asked> {
-        let Some(old) = old.filter(|old| (old.uid, old.version) == (new.uid, new.version)) else {
-            return Some(Asked::whole_job());
-        };
-        let restarted = new.restarts.iter().filter(|(index, at)| old.restart_at(**index) != **at);
-        let revived = old.stopped_indexes.difference(&new.stopped_indexes);
-        let indexes: BTreeSet<u32> = restarted.map(|(index, _)| index).chain(revived).copied().collect();
-        // The count of a system job follows its nodes.
-        let from = (new.count() > old.count() && !new.is_system()).then(|| old.count());
-        (from.is_some() || !indexes.is_empty()).then(|| Asked { from, indexes, ..Asked::default() })
-    }
 }
 
 impl JobRecord {

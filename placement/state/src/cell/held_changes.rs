@@ -24,7 +24,7 @@ use sha2::{Digest, Sha256};
 use super::recovery::Recovery;
 use crate::{
     Completion, JobRecord, Ledger, Member, PrincipalRecord, Quota, Rejection, SecretKey, SecretRecord,
-    Settings, TokenRecord, apply::Context, jobs::summary::MAX_ENDED_JOBS, refusal::excerpt,
+    Settings, TokenRecord, context::Context, jobs::summary::MAX_ENDED_JOBS, wording::excerpt,
 };
 
 /// Maximum number of held changes. Nodes keep any others until there is room.

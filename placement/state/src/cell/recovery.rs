@@ -15,7 +15,7 @@ use model::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Answer, Held, Ledger, Rejection, apply::Context};
+use crate::{Answer, Held, Ledger, Rejection, context::Context};
 
 /// How many ledger indexes a recovery skips per generation number. Nodes remember the indexes of lost
 /// entries, even from a rival generation. For example, a restart is identified by its ledger index (PROTOCOL

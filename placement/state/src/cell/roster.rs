@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Answer, Ledger, Rejection, UnknownFields, Worker,
-    apply::{CHANGED, Context, UNCHANGED, store},
-    refusal::excerpt,
+    answer::{CHANGED, UNCHANGED, store},
+    context::Context,
+    wording::excerpt,
 };
 
 /// Limits for the labels of a node: their number, and the length of a key or value in bytes.
@@ -157,7 +158,7 @@ impl Ledger {
         let fits = |text: &str| text.len() <= MAX_LABEL_BYTES && !text.chars().any(char::is_control);
         for (key, value) in labels {
             let bad_key = key.is_empty() || key.contains(|c: char| c.is_whitespace() || c == '=');
-            let is_role = key == model::node::ROLE && member.worker.is_some();
+            let is_role = key == model::job::eligibility::ROLE && member.worker.is_some();
             if bad_key || is_role || !fits(key) || !value.as_deref().is_none_or(fits) {
                 return Err(RosterReason::BadLabel { key: excerpt(key) }.into());
             }

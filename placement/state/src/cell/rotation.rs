@@ -17,7 +17,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Answer, Command, Ledger, Rejection, Sealed,
-    apply::{CHANGED, Context, UNCHANGED, store},
+    answer::{CHANGED, UNCHANGED, store},
+    context::Context,
 };
 
 /// The valid range of `Rotation::grace_ms`. Connected users need a moment to get new certificates, and a

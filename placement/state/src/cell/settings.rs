@@ -7,7 +7,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AlertSettings, Answer, BackupSettings, DomainSettings, Ledger, Rejection, UnknownFields, apply::store,
+    AlertSettings, Answer, BackupSettings, DomainSettings, Ledger, Rejection, UnknownFields,
+    access::grants::HostNetwork, answer::store,
 };
 
 /// The valid range of `lost_after_ms`. Shorter values would move tasks after every network glitch, and longer
@@ -86,17 +87,6 @@ impl NodeLossSettings {
     pub fn recover_after_ms(&self) -> Option<u64> {
         self.recover_after_ms.filter(|ms| *ms > 0)
     }
-}
-
-/// Who may use a node's network, which includes the services on its loopback address.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Default)]
-#[serde(rename_all = "snake_case")]
-pub enum HostNetwork {
-    /// Every user.
-    #[default]
-    All,
-    /// Only users with the right `kernel.host_network`.
-    Granted,
 }
 
 impl Default for Settings {

@@ -15,8 +15,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Answer, Ledger, Rejection, UnknownFields,
-    apply::{CHANGED, Context, UNCHANGED},
-    refusal::excerpt,
+    answer::{CHANGED, UNCHANGED},
+    context::Context,
+    wording::excerpt,
 };
 
 const MAX_REASON_BYTES: usize = 600;

@@ -13,15 +13,17 @@ use alloc::{
 use model::{
     error::Refusal,
     ids::{Generation, JobKey, NodeId, TaskKey, Version},
-    job::Band,
-    node::{ROLE, WORKER},
+    job::{
+        Band,
+        eligibility::{ROLE, WORKER},
+    },
     resources::Resources,
     task::TaskSpec,
 };
 use serde::{Deserialize, Serialize};
 
 use super::roster::no_node;
-use crate::{Answer, Ledger, Member, Rejection, apply::UNCHANGED};
+use crate::{Answer, Ledger, Member, Rejection, answer::UNCHANGED};
 
 /// The number of ended runs whose logs a node keeps.
 const MAX_ENDED: usize = 200;

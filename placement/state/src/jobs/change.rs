@@ -25,8 +25,8 @@ use super::{
 };
 use crate::{
     Answer, Expect, JobRecord, Ledger, Rejection, StoredDocument, UnknownFields, VersionRecord,
-    apply::Context,
-    refusal::{excerpt, format_version},
+    context::Context,
+    wording::{excerpt, format_version},
 };
 
 /// Maximum number of stored versions of a job, including the present one.
@@ -444,4 +444,21 @@ impl JobReason {
             }
         }
     }
+}
+
+/// The expected present state, for compare-and-set.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Expect {
+    /// Any state.
+    Any,
+    /// There is no job of this name, or it has ended.
+    Absent,
+    /// The job has this uid and version. Unless `revision` is 0, the job's revision must match too.
+    Version {
+        uid: Uid,
+        version: Version,
+        #[serde(default, skip_serializing_if = "model::is_default")]
+        revision: u64,
+    },
 }

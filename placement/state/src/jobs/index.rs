@@ -14,7 +14,7 @@ use model::{
 };
 
 use super::submit_all::after;
-use crate::{JobRecord, Ledger, Share, access::bounds::RECORD_BYTES};
+use crate::{JobRecord, Ledger, Share, jobs::share::RECORD_BYTES};
 
 /// A cache inside a `Ledger`. All instances compare equal, so the cache never affects ledger equality.
 #[derive(Clone, Default)]
@@ -80,7 +80,7 @@ impl JobIndex {
         set(&mut self.by_uid, record.uid, key.clone(), sign);
         record.service_address.into_iter().for_each(|number| count_use(&mut self.addresses, number, sign));
         after(key, record).into_iter().for_each(|other| count_use(&mut self.awaited, other, sign));
-        if crate::addons::domains::has_routes(&record.document) {
+        if crate::jobs::record::has_routes(&record.document) {
             set(&mut self.with_domain, key.clone(), (), sign);
         }
         if record.document.get("alert").is_some() && !record.stopped && record.run.is_none() {

@@ -11,10 +11,7 @@ use model::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    Answer, Ledger, Rejection,
-    apply::{Context, UNCHANGED},
-};
+use crate::{Answer, Ledger, Rejection, answer::UNCHANGED, context::Context};
 
 /// A fencing token is the cell generation times this factor, plus an entry's index. Both parts stay legible
 /// in decimal.

@@ -36,7 +36,7 @@ impl Ledger {
         {
             taken.extend(published(&record.document).iter().map(|port| (port.key(), job)));
         }
-        let has_domain = jobs.values().any(|document| crate::addons::domains::has_routes(document));
+        let has_domain = jobs.values().any(|document| crate::jobs::record::has_routes(document));
         for (&job, document) in &jobs {
             for port in published(document) {
                 if let Some(other) = taken.insert(port.key(), job).filter(|other| *other != job) {

@@ -14,7 +14,7 @@ use alloc::{
 
 use model::{
     ids::{JobKey, NodeId, Principal, TaskKey, Uid, Version},
-    job::{Band, DocumentError, Job, document::MAX_COUNT},
+    job::{Band, DocumentError, Job, document::MAX_COUNT, domain::Route},
     resources::Resources,
     task::Exit,
 };
@@ -23,8 +23,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    Asked, BatchFailure, Ledger, Origin, ScheduleState, ScheduledRun, StoredDocument, Summary, SystemNodes,
-    UnknownFields, Update, UpdateCause,
+    Asked, BatchFailure, JobRecord, Ledger, Origin, ScheduleState, ScheduledRun, StoredDocument, Summary,
+    SystemNodes, UnknownFields, Update, UpdateCause,
 };
 
 /// A job, as the ledger stores it.
@@ -288,4 +288,58 @@ impl Ledger {
             record.desired_indexes().map(move |index| (TaskKey { uid: record.uid, index }, key, &**record))
         })
     }
+}
+
+/// Whether the job has at least one route, which `domain = []` does not.
+pub(crate) fn has_routes(document: &Value) -> bool {
+    routes_in(document).next().is_some()
+}
+
+/// What users have requested for a job during the freeze. The record is removed once all the requested tasks
+/// are running.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Asked {
+    /// The ledger index of the latest request.
+    pub at: u64,
+    /// All indexes from this one on may be started, replaced and restarted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from: Option<u32>,
+    /// Individual indexes that may be started, replaced and restarted.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub indexes: BTreeSet<u32>,
+    /// Whether the job may start, and its update may proceed or roll back.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub update: bool,
+}
+
+impl Asked {
+    /// Whether a command has asked for this task.
+    pub fn covers(&self, index: u32) -> bool {
+        self.from.is_some_and(|from| from <= index) || self.indexes.contains(&index)
+    }
+
+    fn whole_job() -> Asked {
+        Asked { from: Some(0), update: true, ..Asked::default() }
+    }
+
+    /// Returns the tasks that a change to a job requests, or `None` if it starts no task.
+    fn by_change(old: Option<&JobRecord>, new: &JobRecord) -> Option<Asked> {
+        let Some(old) = old.filter(|old| (old.uid, old.version) == (new.uid, new.version)) else {
+            return Some(Asked::whole_job());
+        };
+        let restarted = new.restarts.iter().filter(|(index, at)| old.restart_at(**index) != **at);
+        let revived = old.stopped_indexes.difference(&new.stopped_indexes);
+        let indexes: BTreeSet<u32> = restarted.map(|(index, _)| index).chain(revived).copied().collect();
+        // The count of a system job follows its nodes.
+        let from = (new.count() > old.count() && !new.is_system()).then(|| old.count());
+        (from.is_some() || !indexes.is_empty()).then(|| Asked { from, indexes, ..Asked::default() })
+    }
+}
+
+/// Reads the routes directly from the document, without parsing the whole job.
+pub(crate) fn routes_in(document: &Value) -> impl Iterator<Item = Route> {
+    let items =
+        document["domain"].as_array().map_or(core::slice::from_ref(&document["domain"]), Vec::as_slice);
+    items.iter().filter_map(|item| Route::parse(item.as_str()?).ok())
 }

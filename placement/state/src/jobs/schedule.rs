@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    Answer, Completion, JobRecord, Ledger, Rejection, UnknownFields, apply::Context, refusal::excerpt,
+    Answer, Completion, JobRecord, Ledger, Rejection, UnknownFields, context::Context, wording::excerpt,
 };
 
 const MAX_SKIPPED: usize = 5;

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    Answer, Expect, JobRecord, Ledger, Origin, Rejection, UpdateCause, UpdateState, apply::Context,
-    refusal::excerpt,
+    Answer, Expect, JobRecord, Ledger, Origin, Rejection, UpdateCause, UpdateState, context::Context,
+    wording::excerpt,
 };
 
 /// One of several jobs that are submitted together. The fields are those of `Command::Submit`.

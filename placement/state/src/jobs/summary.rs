@@ -122,7 +122,7 @@ impl Ledger {
             index.ended.iter().skip(MAX_ENDED_JOBS).filter(|(age, ())| !index.complete.contains_key(age))
         {
             let key = key(age);
-            let is_needed = |record: &Arc<JobRecord>| crate::addons::domains::has_routes(&record.document);
+            let is_needed = |record: &Arc<JobRecord>| crate::jobs::record::has_routes(&record.document);
             if !awaited.contains_key(&key) && !self.jobs.get(&key).is_some_and(is_needed) {
                 self.jobs.remove(&key);
             }

@@ -30,7 +30,8 @@ use serde_json::Value;
 use super::submit_all::first_state;
 use crate::{
     Answer, JobRecord, Ledger, NodeUse, Rejection, UnknownFields, VersionRecord,
-    apply::{CHANGED, Context, UNCHANGED},
+    answer::{CHANGED, UNCHANGED},
+    context::Context,
 };
 
 pub use self::cause::{StuckTask, UpdateCause};

@@ -234,7 +234,7 @@ fn documents_keep_their_form() {
     let update = update_status();
     let whole = |kind, settled: Option<&RolloutStatus>| {
         let update = Some(&update).filter(|_| kind == Kind::Service);
-        json!(whole_job(&job_row(kind), &record(), &tasks, (settled, update), covered.clone()))
+        json!(whole_job(&job_row(kind), &record(), &tasks, settled, update, covered.clone()))
     };
     let why = json!(why(&tasks[1], &reasons()));
     let documents = json!({

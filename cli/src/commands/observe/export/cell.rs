@@ -11,8 +11,7 @@ use std::{
 use api::observe::sql::ExportPart;
 use model::{
     error::ErrorCode,
-    job::Band,
-    node::TAINT,
+    job::{Band, eligibility::TAINT},
     resources::{CPU, DISK, MEMORY},
 };
 use query::export::Format;

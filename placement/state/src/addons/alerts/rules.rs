@@ -21,7 +21,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::AlertSettings;
-use crate::{Ledger, ROOT, Rejection, refusal::excerpt};
+use crate::{Ledger, ROOT, Rejection, wording::excerpt};
 
 const MAX_OWNER_RULES: usize = 100;
 /// Maximum number of rules across all owners. Root is exempt.

@@ -10,7 +10,7 @@ use model::{
 use serde::{Deserialize, Serialize};
 
 use super::{Update, UpdateCause, UpdateState};
-use crate::{Answer, JobRecord, Ledger, Rejection, apply::Context, jobs::submit_all::first_state};
+use crate::{Answer, JobRecord, Ledger, Rejection, context::Context, jobs::submit_all::first_state};
 
 /// A user's command for an update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, strum::Display)]

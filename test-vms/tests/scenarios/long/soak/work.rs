@@ -122,11 +122,11 @@ impl<'a> Work<'a> {
         });
         match (ended, is_broken) {
             (Some(true), false) => self.count("updates"),
-            (Some(false), true) => self.count("broken versions taken back"),
+            (Some(false), true) => self.count("broken versions rolled back"),
             (Some(true), true) => self.broken(&format!("the broken version {number} of {job} has stayed")),
             (Some(false), false) => {
-                println!("       the good version {number} of {job} was taken back");
-                self.count("good versions taken back");
+                println!("       the good version {number} of {job} was rolled back");
+                self.count("good versions rolled back");
             }
             (None, _) => {}
         }

@@ -4,13 +4,13 @@ use alloc::{collections::BTreeMap, string::String, sync::Arc, vec::Vec};
 
 use model::ids::CellId;
 
-use crate::{DomainRecord, Held, Item, Ledger, Sealed, SecretRecord, Settings};
+use crate::{
+    DomainRecord, Held, Item, Ledger, Sealed, SecretRecord, Settings,
+    addons::secrets::{Replace, replace_in_secret},
+};
 
 /// The last this many characters of an age file include its final tag, which is random.
 const ID_CHARS: usize = 64;
-
-/// Returns the replacement of a value, if it has one.
-pub(crate) type Replace<'a> = &'a dyn Fn(&Sealed) -> Option<Sealed>;
 
 impl Sealed {
     /// Returns an id that is unique to this ciphertext.
@@ -66,18 +66,6 @@ impl Ledger {
         let is_retired =
             |sealed: &Sealed| self.rotation.as_ref().is_some_and(|it| !it.accepts(&sealed.authority));
         replaced(held, &|sealed| is_retired(sealed).then(Sealed::lost)).unwrap_or_else(|| held.clone())
-    }
-}
-
-pub(crate) fn replace_in_secret(record: &mut Arc<SecretRecord>, replace: Replace<'_>) {
-    if record.all_sealed().all(|sealed| replace(sealed).is_none()) {
-        return;
-    }
-    let SecretRecord { sealed, earlier, .. } = Arc::make_mut(record);
-    for sealed in earlier.iter_mut().map(|value| &mut value.sealed).chain([sealed]) {
-        if let Some(new) = replace(sealed) {
-            *sealed = new;
-        }
     }
 }
 

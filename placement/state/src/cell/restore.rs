@@ -7,9 +7,10 @@ mod key_changes;
 mod plan;
 
 use alloc::{
+    boxed::Box,
     collections::{BTreeMap, BTreeSet},
     format,
-    string::String,
+    string::{String, ToString},
     sync::Arc,
     vec::Vec,
 };
@@ -17,16 +18,19 @@ use alloc::{
 use model::{
     error::Refusal,
     ids::{JobKey, NodeId, Principal},
-    job::Band,
+    job::{Band, backup::MAX_KEPT_BACKUPS},
     task::{Cause, Exit},
 };
 use serde::{Deserialize, Serialize};
 
 use crate::{
     Answer, Completion, Expect, Holder, Lease, Ledger, Member, NewBounds, PrincipalRecord, Quota, Rejection,
-    Role, Settings, Share, Submission, SystemNodes,
+    RestorePart, Role, Settings, Share, Submission, SystemNodes,
     access::bounds::check_owner,
-    apply::{CHANGED, Context},
+    addons::backups::{BackupReason, BackupStore, SnapshotSchedule},
+    answer::CHANGED,
+    context::Context,
+    wording::excerpt,
 };
 
 pub use self::{
@@ -227,5 +231,41 @@ impl RestoreReason {
                 Refusal { message: format!("{}: {}", job, refusal.message), ..refusal }
             }
         }
+    }
+}
+
+/// An admin's command to configure backups or restore a snapshot.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupStep {
+    /// Sets the store, or removes it from the settings if `None`.
+    Store(Option<BackupStore>),
+    /// Sets the snapshot schedule, or disables it if `None`.
+    Snapshots(Option<SnapshotSchedule>),
+    Restore(Box<RestorePart>),
+}
+
+impl Ledger {
+    pub(crate) fn step_backup(&mut self, at: &Context<'_>, step: &BackupStep) -> Result<Answer, Rejection> {
+        let before = self.settings.backups.clone();
+        match step {
+            BackupStep::Store(store) => self.settings.backups.store.clone_from(store),
+            BackupStep::Snapshots(snapshots) => self.schedule_snapshots(snapshots.as_ref())?,
+            BackupStep::Restore(part) => return self.restore(at, part),
+        }
+        Ok(Answer::done(self.settings.backups != before))
+    }
+
+    pub(crate) fn schedule_snapshots(&mut self, new: Option<&SnapshotSchedule>) -> Result<(), Rejection> {
+        if let Some(SnapshotSchedule { schedule, keep }) = new {
+            schedule
+                .calendar()
+                .map_err(|why| BackupReason::BadSchedule { why: excerpt(&why.to_string()) })?;
+            if !(1..=MAX_KEPT_BACKUPS).contains(keep) {
+                return Err(BackupReason::BadKeep { keep: *keep }.into());
+            }
+        }
+        self.settings.backups.snapshots = new.cloned();
+        Ok(())
     }
 }

@@ -1,0 +1,18 @@
+//! What a command knows about the entry that it arrived in.
+
+use model::ids::{NodeId, Principal};
+
+/// The context of a command.
+pub struct Context<'a> {
+    /// The entry's index.
+    pub(crate) index: u64,
+    /// The cell generation.
+    pub(crate) cell: u64,
+    /// The proposer's wall clock.
+    pub(crate) ms: u64,
+    pub(crate) by: Option<&'a Principal>,
+    /// The node that received the client's request.
+    pub(crate) node: Option<NodeId>,
+    /// Position of the job in the entry.
+    pub(crate) part: u32,
+}

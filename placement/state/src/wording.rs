@@ -1,0 +1,22 @@
+//! Helpers for the reasons of rejections and their messages.
+
+use alloc::{
+    format,
+    string::{String, ToString},
+};
+
+use model::{error::MAX_REFUSAL_BYTES, ids::Version, text::truncate};
+
+/// Copies as much of an unchecked input as a message can show. This bounds the size of stored reasons.
+pub(crate) fn excerpt(input: &str) -> String {
+    truncate(input.into(), MAX_REFUSAL_BYTES)
+}
+
+/// Shows a version in a message: its number, and its cell generation if that differs from the other version's.
+pub(crate) fn format_version(version: Version, beside: Version) -> String {
+    if version.cell == beside.cell {
+        version.number.to_string()
+    } else {
+        format!("{} of cell generation {}", version.number, version.cell)
+    }
+}
