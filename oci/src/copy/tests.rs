@@ -168,6 +168,7 @@ fn nothing_is_written_outside_the_destination() {
         [dir(), entry(E::Regular, "top/../../outside/x", "", "bad")].concat(),
         [dir(), entry(E::Symlink, "top/l", out, ""), entry(E::Regular, "top/l/x", "", "bad")].concat(),
         [dir(), entry(E::Symlink, "top/l", out, ""), entry(E::Directory, "top/l/d/", "", "")].concat(),
+        [entry(E::Symlink, "top", out, ""), entry(E::Regular, "top/x", "", "bad")].concat(),
         [dir(), entry(E::Link, "top/l", "../outside", "")].concat(),
         [dir(), entry(E::Regular, "other/x", "", "bad")].concat(),
     ];

@@ -127,8 +127,9 @@ impl Unpacking<'_> {
         };
         let mut path = place.at.clone();
         for (n, part) in below.iter().enumerate() {
-            // The destination itself may be a link that its owner created.
-            if n > 0 && fs::symlink_metadata(&path).is_ok_and(|meta| meta.is_symlink()) {
+            // A directory that the user has named may be a link. The archive's own top entry may not.
+            let is_from_archive = n > 0 || place.top.is_some();
+            if is_from_archive && fs::symlink_metadata(&path).is_ok_and(|meta| meta.is_symlink()) {
                 return Err(Error::ThroughSymlink(name.into()));
             }
             path.push(part);
