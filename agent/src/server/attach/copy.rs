@@ -11,12 +11,12 @@ use oci::{
     exec::{CommandIo, RunningCommand},
 };
 use serde_json::json;
-use tokio::{io::AsyncReadExt as _, task::JoinSet, time::timeout};
+use tokio::{io::AsyncReadExt as _, task::JoinSet};
 
 use super::{
     Here, Incoming,
     carry::{self, As, drain, feed},
-    exec::{HangUp, OUTPUT_TIMEOUT, connect},
+    exec::{HangUp, connect, finish_output},
 };
 use crate::server::{Answered, failed, invalid, sink::Sink};
 
@@ -98,7 +98,7 @@ async fn carry(
             let _ = (&mut stderr).take(MAX_RESULT_BYTES).read_to_end(&mut report).await;
         };
         let (status, ()) = tokio::join!(in_own_thread(move || end.wait()), reading);
-        let _ = timeout(OUTPUT_TIMEOUT, async { while draining.join_next().await.is_some() {} }).await;
+        finish_output(&mut draining, &say).await;
         let last = match (serde_json::from_slice::<CopyResult>(&report), status) {
             (Ok(CopyResult::Done(CopyStats { files, bytes, skipped })), _) => {
                 Part::End(json!(Copied { files, bytes, skipped }))

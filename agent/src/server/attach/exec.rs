@@ -8,7 +8,7 @@ use host::own_thread::in_own_thread;
 use model::error::Refusal;
 use oci::exec::{self, CommandIo, Exec, RunningCommand, WindowSize};
 use serde_json::json;
-use tokio::{net::unix::pipe, task::JoinSet, time::timeout};
+use tokio::{net::unix::pipe, sync::mpsc, task::JoinSet, time::timeout};
 
 use super::{
     Here, Incoming,
@@ -18,7 +18,8 @@ use crate::server::{Answered, Out, failed, sink::Sink};
 
 /// Timeout to read the remaining output after the command has ended. All processes that write it have ended
 /// by then.
-pub(super) const OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
+const OUTPUT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum length of a command in an event, in characters.
 const MAX_SHOWN_CHARS: usize = 500;
 
@@ -81,7 +82,7 @@ async fn attend(running: RunningCommand, read: Incoming<'_>, out: &mut Out) {
     };
     let ending = async {
         let status = in_own_thread(move || end.wait()).await;
-        let _ = timeout(OUTPUT_TIMEOUT, async { while draining.join_next().await.is_some() {} }).await;
+        finish_output(&mut draining, &say).await;
         let last = match status {
             Ok(Ok(status)) => Part::End(json!(ExecEnded { code: status.code, signal: status.signal })),
             Ok(Err(error)) => Part::Failed(failed(error)),
@@ -136,9 +137,33 @@ fn shown(command: &[String]) -> String {
     }
 }
 
+/// Waits until the remaining output of an ended command is queued for the client. The timeout does not run while the
+/// queue is full, because a slow client would otherwise lose the end of the output.
+pub(super) async fn finish_output(readers: &mut JoinSet<()>, queue: &mpsc::Sender<Part>) {
+    let mut waited = Duration::ZERO;
+    while !readers.is_empty() && waited < OUTPUT_TIMEOUT {
+        if timeout(OUTPUT_CHECK_INTERVAL, readers.join_next()).await.is_err() && queue.capacity() > 0 {
+            waited += OUTPUT_CHECK_INTERVAL;
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_slow_client_gets_the_end_of_the_output() {
+        let (queue, mut client) = mpsc::channel(1);
+        let mut readers = JoinSet::new();
+        readers.spawn(drain(&b"one"[..], Part::Out, queue.clone()));
+        readers.spawn(drain(&b"two"[..], Part::Err, queue.clone()));
+        let mut finished = std::pin::pin!(finish_output(&mut readers, &queue));
+        assert!(timeout(2 * OUTPUT_TIMEOUT, &mut finished).await.is_err());
+        assert!(client.recv().await.is_some());
+        finished.await;
+        assert!(client.try_recv().is_ok());
+    }
 
     #[test]
     fn an_event_shows_a_command_as_one_would_type_it() {
