@@ -137,6 +137,24 @@ fn a_held_value_of_a_lost_authority_does_not_replace_one_that_was_set_again() {
 }
 
 #[test]
+fn a_held_change_that_cannot_be_adopted_stays_held() {
+    let mut world = cell();
+    apply(&mut world.ledger, set("pw", "a", 1));
+    let mut old = world.ledger.clone();
+    apply(&mut old, remove("pw"));
+    world.ledger = world.ledger.recovered(&world.ledger, 2, NodeId(1), &BTreeSet::new(), 0);
+    world.submit("ann", "web", json!({"task": task(json!({"secrets": [{"name": "pw", "env": "PW"}]}))}));
+    let mut new = world.ledger;
+    for held in old.surplus(NodeId(2), &new).held {
+        apply(&mut new, Command::Recovery(RecoveryStep::Hold(held)));
+    }
+    let names = BTreeSet::from(["secret:ann/pw".to_string()]);
+    let adopt = RecoveryStep::Decide { names: names.clone(), adopt: true, jobs: BTreeSet::new() };
+    assert!(apply(&mut new, Command::Recovery(adopt)).contains("web"));
+    assert!(new.recoveries.held.keys().eq(&names));
+}
+
+#[test]
 fn the_path_of_a_file_is_bounded() {
     let read = |path: String| {
         let job = json!({"name": "web", "task": task(json!({"files": [{"path": path, "content": ""}]}))});

@@ -330,8 +330,8 @@ impl Ledger {
     }
 
     /// Adopts or drops a change, if it is held.
-    pub(crate) fn decide(&mut self, at: &Context<'_>, name: &str, adopt: bool) {
-        let Some(held) = self.recoveries.held.get(name).cloned() else { return };
+    pub(crate) fn decide(&mut self, at: &Context<'_>, name: &str, adopt: bool) -> Result<(), Rejection> {
+        let Some(held) = self.recoveries.held.get(name).cloned() else { return Ok(()) };
         let recoveries = Arc::make_mut(&mut self.recoveries);
         recoveries.held.remove(name);
         recoveries.decided.insert(held.decision());
@@ -339,15 +339,16 @@ impl Ledger {
             recoveries.known_jobs.extend(self.jobs.get(key).into_iter().chain([job]).map(|job| job.uid));
         }
         match (adopt, held.change, &held.item) {
-            (true, HeldChange::Removed, item) => self.adopt_removal(at, item),
-            (true, _, item) => self.adopt(at, item.clone()),
+            (true, HeldChange::Removed, item) => self.adopt_removal(at, item)?,
+            (true, _, item) => self.adopt(at, item.clone())?,
             (false, _, Item::Job(key, job)) => self.supersede(at, key, job),
             (false, ..) => {}
         }
+        Ok(())
     }
 
-    /// Adopts the removal of an item. Refusals are ignored, because the item may already be gone.
-    fn adopt_removal(&mut self, at: &Context<'_>, item: &Item) {
+    /// Rejections that only say that the item is already gone are ignored.
+    fn adopt_removal(&mut self, at: &Context<'_>, item: &Item) -> Result<(), Rejection> {
         match item {
             Item::Job(key, _) => drop((self.stop(at, key, None), self.delete(key))),
             Item::Node(id, _) => drop(self.remove(*id, None)),
@@ -355,11 +356,13 @@ impl Ledger {
             Item::Quota(owner, _) => drop(self.quotas.remove(owner)),
             Item::Token(hash, _) => drop(self.tokens.remove(hash)),
             Item::Settings(_) => {}
-            Item::Secret(key, _) => drop(self.remove_secret(key)),
+            Item::Secret(key, _) if self.secrets.get(key).is_none() => {}
+            Item::Secret(key, _) => drop(self.remove_secret(key)?),
         }
+        Ok(())
     }
 
-    fn adopt(&mut self, at: &Context<'_>, item: Item) {
+    fn adopt(&mut self, at: &Context<'_>, item: Item) -> Result<(), Rejection> {
         match item {
             Item::Job(key, job) => self.adopt_job(at, key, Arc::unwrap_or_clone(job)),
             Item::Node(id, member) => {
@@ -373,8 +376,9 @@ impl Ledger {
             Item::Quota(owner, bands) => drop(self.quotas.insert(owner, bands)),
             Item::Token(hash, token) => drop(self.tokens.insert(hash, token)),
             Item::Settings(settings) => self.settings = settings,
-            Item::Secret(key, new) => drop(self.set_secret(at, &key, &new.sealed, new.bytes, false)),
+            Item::Secret(key, new) => drop(self.set_secret(at, &key, &new.sealed, new.bytes, false)?),
         }
+        Ok(())
     }
 
     /// Adopts a job with its uid and version intact, so that its tasks keep running.

@@ -197,7 +197,10 @@ impl Ledger {
             RecoveryStep::Hold(held) => self.hold(held)?,
             RecoveryStep::Decide { names, adopt, jobs } => {
                 names.iter().try_for_each(|name| self.check_decision(name, *adopt))?;
-                names.iter().for_each(|name| self.decide(at, name, *adopt));
+                // Work on a copy, so that every change stays held if one of them cannot be adopted.
+                let mut next = self.clone();
+                names.iter().try_for_each(|name| next.decide(at, name, *adopt))?;
+                *self = next;
                 let Recoveries { decided, known_jobs, .. } = Arc::make_mut(&mut self.recoveries);
                 trim(decided);
                 trim(known_jobs);
