@@ -32,6 +32,7 @@ use model::{
     node::IndexVolumes,
 };
 use oci::bundle::BundleConfig;
+use oci_image::os::if_found;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
     sync::Notify,
@@ -103,7 +104,8 @@ impl Volumes {
         let _starts = self.starts.blocking_lock();
         let dir = self.index_dir(job, index);
         private_files::create_directory(&dir)?;
-        let _ = fs::remove_file(dir.join(moves::ARRIVED_FILE));
+        // While this marker exists, a cancelled move may discard the volumes. So no task may start before it is gone.
+        if_found(fs::remove_file(dir.join(moves::ARRIVED_FILE)))?;
         // A move or a restore may have given the volumes a generation that the placer's counter has not reached yet.
         let before = read_json::<LastUse>(&dir.join(LAST_USE_FILE));
         let generation = before.map_or(generation, |before| before.generation.max(generation));

@@ -189,8 +189,12 @@ impl Networks {
         if self.trusts_everybody() || wanted.ports.is_empty() && services.is_none() && !exists {
             // Remove any table left by an earlier agent. An agent without permission for packet rules cannot
             // have left one.
-            if let (true, Ok(table)) = (is_first, table) {
-                let _ = table.update(Layout::default(), &Change::default());
+            if let (true, Ok(table)) = (is_first, table)
+                && let Err(error) = table.update(Layout::default(), &Change::default())
+            {
+                tracing::debug!(
+                    "cannot remove the packet rules that an earlier agent may have left: {error}"
+                );
             }
             return Ok(());
         }

@@ -154,7 +154,7 @@ fn reclaim_to(dir: &Path, limit: u64) -> Result<(), Error> {
     // covers both cases.
     let _ = write(&dir.join("memory.reclaim"), &over().to_string());
     let still = over();
-    let _ = write(&high, "max");
+    write(&high, "max")?;
     if still > 0 {
         return Err(Error::MemoryTooSmall { limit, path, source: io::Error::from_raw_os_error(libc::EBUSY) });
     }
