@@ -12,6 +12,7 @@ extern crate alloc;
 
 pub mod feasible;
 pub mod forecast;
+pub mod image_volumes;
 pub mod intent;
 pub mod plan;
 mod search;

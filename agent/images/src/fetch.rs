@@ -13,7 +13,6 @@ use tokio::{
 use crate::{
     Fetched, Images,
     fetch_error::FetchError,
-    join_names,
     peer_requests::BlobLocations,
     shared_fetch::{FetchPhase, FetchProgress},
     transfer::update_progress,

@@ -12,7 +12,6 @@ use std::{
         mpsc,
     },
     thread,
-    time::Duration,
 };
 
 use host::{compact::compact, private_files, supervision::unsupervised};

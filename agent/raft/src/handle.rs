@@ -21,8 +21,8 @@ use tokio::{
 };
 
 use crate::{
-    Batch, CopyError, DiskError, Halted, LedgerCopy, LedgerFile, LedgerUpdate, LedgerView, RaftCallError,
-    SendRpc, TokioTypeConfig, VoterChangeError, VoterUnreachable, change_voters,
+    Batch, CopyError, Halted, LedgerCopy, LedgerFile, LedgerUpdate, LedgerView, RaftCallError, SendRpc,
+    TokioTypeConfig, VoterChangeError, VoterUnreachable, change_voters,
     core_call::call_core,
     generation, handle_rpc, no_transport,
     quorum_clock::QuorumClock,

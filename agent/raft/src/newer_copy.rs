@@ -2,8 +2,7 @@
 //! corrupted or restored from a backup (PROTOCOL 143). The voter then rejects new entries until the cell is
 //! recovered from that copy.
 
-use ledger::{CellGeneration, Rejection};
-use model::ids::NodeId;
+use ledger::Rejection;
 
 use crate::{LedgerHandle, state::NewerCopy};
 

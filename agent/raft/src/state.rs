@@ -17,7 +17,7 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use crate::{
-    Batch, Disk, DiskChange, DiskError, LedgerTypeConfig, NewerCopy,
+    Batch, Disk, DiskChange, DiskError, LedgerTypeConfig,
     log::{RaftLog, decode, failed},
     log_limit::LogBytes,
     record::{FORMAT, Snapshot, written_by},

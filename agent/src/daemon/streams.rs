@@ -9,6 +9,7 @@ use agent_control::upgrades::transfer;
 use agent_member::{
     cell::Acting,
     join, removed,
+    secrets::SecretRequest,
     session::{self, AgentEnd},
 };
 use agent_node::recording;
@@ -190,8 +191,8 @@ async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, services: 
             Ok(PeerResponse::KnownLevel(upgrades.known_since.now()))
         }
         PeerRequest::Secret { task, name, recipient, have } => {
-            let parts = (cell, identity, &services.placer);
-            agent_member::secrets::answer(parts, (from, task), name, (&recipient, have)).await
+            let request = SecretRequest { node: from, task, name, recipient: &recipient, have };
+            agent_member::secrets::answer(cell, identity, &services.placer, request).await
         }
         PeerRequest::StoreDailySums(sums) => recording::daily_sums::store(history, cell, from, sums).await,
         PeerRequest::StoreHistory(batch) => recording::store(history, cell, from, *batch).await,

@@ -90,8 +90,8 @@ impl Question {
         rows: &[TaskRow],
         is_whole_job: bool,
     ) -> Vec<Why> {
-        let asked = (rows.iter().map(|row| row.key.index), is_whole_job);
-        let whys = why::why_each(cell, job, asked, &self.stamp.principal.0, &time_limit());
+        let indexes = rows.iter().map(|row| row.key.index);
+        let whys = why::why_each(cell, job, indexes, is_whole_job, &self.stamp.principal.0, &time_limit());
         rows.iter().zip(&whys).map(|(row, why)| documents::why(row, why)).collect()
     }
 

@@ -147,8 +147,9 @@ pub(super) async fn remove(cx: &Context<'_>, node: &str, leaves: bool, force: bo
     drop(ledger);
     let proof = signer.and_then(|authority| authority.prove_removal(id).ok());
     let event = of_node("node_removed", &name, format!("{by} removed the node {name} ({id}) from the cell"));
-    let changed = cx.commit(Command::Remove { node: id, proof }, event).await?;
+    // Read first, because the removal forgets the volumes that no job needs.
     let volumes = cx.ledger().tasks_with_volumes_on(id);
+    let changed = cx.commit(Command::Remove { node: id, proof }, event).await?;
     Ok(Removed { id: Some(id), name, changed, had_key, volumes })
 }
 

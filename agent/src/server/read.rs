@@ -170,12 +170,13 @@ pub(super) fn whole_job(core: &PlacerCore, job: JobKey) -> Show<JobDetails> {
         let record = record(&seen.ledger, &job)?;
         // Only the placer knows the rollout status, because a merged response may lack tasks that run on
         // other nodes.
-        let state = (settled.as_ref().filter(|_| !seen.stale), update.as_ref());
+        let settled = settled.as_ref().filter(|_| !seen.stale);
         let details = documents::whole_job(
             &row.ok_or_else(|| status_unavailable(&job))?,
             record,
             &tasks,
-            state,
+            settled,
+            update.as_ref(),
             coverage,
         );
         Ok(JobDetails { schedule, ..details })

@@ -202,7 +202,6 @@ impl<'a> Service<'a> {
             [project.top, node].into_iter().filter_map(|node| node.get("x-covey")).collect();
         own.iter().try_for_each(|keys| self.override_keys(&mut Vec::new(), keys))?;
         self.finish_ports(project)?;
-        self.volumes_of_image(project);
         self.default_limits();
         self.names();
         Ok(self.job)

@@ -291,6 +291,9 @@ fn first_to_start(
     })
 }
 
+/// How the names of the volumes begin that an agent adds for the `VOLUME` entries of an image.
+const IMAGE_VOLUME_PREFIX: &str = "image-";
+
 /// The jobs that have the data of a group.
 #[derive(Default)]
 struct Holders {
@@ -314,7 +317,10 @@ fn holders(group: &Group, services: &[Service<'_>], project: &Project<'_>) -> Re
         let is_used = match members().find(|job| job.name == held.job) {
             // Its anonymous volumes count too: they would be left behind if the job used the volumes of another one.
             Some(job) => {
-                held.name == STAY_VOLUME || group.names.contains(&held.name) || mounts(job, &held.name)
+                held.name == STAY_VOLUME
+                    || held.name.starts_with(IMAGE_VOLUME_PREFIX)
+                    || group.names.contains(&held.name)
+                    || mounts(job, &held.name)
             }
             None => held.stack.is_some() && group.names.contains(&held.name),
         };
@@ -362,9 +368,9 @@ fn share_volumes(services: &mut [Service<'_>], project: &mut Project<'_>) -> Res
         if let [one, other, ..] = present.iter().chain(&dropped).collect::<Vec<_>>()[..] {
             if paths.is_empty() || has_volumes(one) && has_volumes(other) {
                 let error =
-                    at.says(format!("{one} and {other} are to share volumes, and both have data already"));
+                    at.says(format!("{one} and {other} would share volumes, but both have data already"));
                 return Err(
-                    error.hint("save one's data with `covey cp`, and delete it with `covey volume rm`")
+                    error.hint("save the data of one of them with `covey cp`, and delete its volumes with `covey volume rm`")
                 );
             }
             let error = at.says(format!(
@@ -380,7 +386,7 @@ fn share_volumes(services: &mut [Service<'_>], project: &mut Project<'_>) -> Res
         if let Some(job) = dropped.first() {
             if let Some(unused) = project.facts.volumes_of(&project.name).find(|held| held.job == *holder) {
                 let error = at.says(format!(
-                    "{holder} is to take over the volumes of {job}, but has volumes of its own"
+                    "{holder} would take over the volumes of {job}, but has volumes of its own"
                 ));
                 return Err(error
                     .hint(format!("if you do not need them: covey volume rm {holder}/0/{}", unused.name)));

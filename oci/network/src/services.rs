@@ -17,7 +17,6 @@ use crate::{
         rules::{MANY_SLOTS, MAX_EXACT_SLOTS, ServiceNetwork},
         table::Table,
     },
-    subnet::Subnet,
 };
 
 /// One service address, and where connections to it go.

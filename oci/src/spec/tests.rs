@@ -1,6 +1,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use super::*;
+use crate::bundle::DEFAULT_PATH;
 
 fn input() -> SpecInput {
     SpecInput {

@@ -3,7 +3,7 @@
 use model::ids::{Activation, Principal, RequestId, Uid, Version};
 use serde::{Deserialize, Serialize};
 
-use crate::{Answer, Rejection, Role};
+use crate::{Rejection, Role};
 
 /// The result of an entry.
 #[serde_with::skip_serializing_none]

@@ -28,7 +28,7 @@ mod wording;
 use alloc::{
     boxed::Box,
     collections::{BTreeMap, BTreeSet, VecDeque},
-    string::{String, ToString},
+    string::String,
     sync::Arc,
     vec::Vec,
 };

@@ -1,7 +1,5 @@
 //! The roles of principals.
 
-use alloc::string::ToString;
-
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strum::Display;

@@ -20,6 +20,7 @@ mod generated;
 #[path = "../golden/mod.rs"]
 mod golden;
 mod identity;
+mod image_volumes;
 mod kept_state;
 mod ledger;
 mod ledger_bounds;

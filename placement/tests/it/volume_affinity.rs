@@ -90,7 +90,13 @@ fn key(name: &str) -> VolumeKey {
 }
 
 /// Commits what the placer proposes when it sees this copy of a job's volumes.
-fn record(world: &mut World, name: &str, node: u64, volumes: &[&str], stack: Option<&str>) -> Answer {
+pub(crate) fn record(
+    world: &mut World,
+    name: &str,
+    node: u64,
+    volumes: &[&str],
+    stack: Option<&str>,
+) -> Answer {
     let names = volumes.iter().map(ToString::to_string).collect();
     let copy = VolumeCopy { node: NodeId(node), generation: world.generation(5), names };
     let revision = world.ledger.volumes.get(&key(name)).map(|record| record.revision);

@@ -99,11 +99,11 @@ fn volumes_of_its_own() {
 
     let other_volume = keeper.output(&["set", "keeper", r#"task.volumes=[{name="other",path="/data"}]"#]);
     let error = String::from_utf8_lossy(&other_volume.stderr);
-    assert!(error.contains("in the volume `data`, and would get an empty volume"), "{error}");
+    assert!(error.contains("in the volume `image-data`, and would get an empty volume"), "{error}");
     keeper.covey(&["set", "keeper", "task.env.NEW=yes", "task.volumes=[]", "update.watch=1s", "--wait"]);
     assert_eq!(keeper.exec(&found), "from the image\nstarted\nstarted\nstarted\n");
 
     keeper.stop();
     keeper.wait_until("the cache is deleted", |keeper| keeper.kept("anonymous").is_empty());
-    assert_eq!(keeper.kept("volumes/root/keeper/0/data").len(), 2);
+    assert_eq!(keeper.kept("volumes/root/keeper/0/image-data").len(), 2);
 }

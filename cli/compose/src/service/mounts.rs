@@ -1,9 +1,6 @@
 //! Converts `volumes` and `tmpfs`.
 
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
@@ -19,10 +16,6 @@ const FILL: &str = "/.covey/fill";
 const DEFAULT_TMPFS_BYTES: u64 = 256 << 20;
 /// Paths that exist on every node and that no task should modify.
 const ON_EVERY_NODE: [&str; 5] = ["/etc/localtime", "/etc/timezone", "/etc/machine-id", "/proc", "/sys"];
-/// An image's `VOLUME` under one of these paths holds no persistent data.
-const TRANSIENT: [&str; 8] = ["/tmp", "/run", "/dev", "/proc", "/sys", "/var/run", "/var/tmp", "/var/cache"];
-/// The maximum number of image volumes to add here. The agent adds any others when it receives the job.
-const MAX_IMAGE_VOLUMES: usize = 8;
 /// A missing path with one of these extensions is assumed to be a file.
 const FILE_ENDINGS: &str =
     "cfg cnf conf config crt env html ini json key log pem properties sh sql toml txt xml yaml yml";
@@ -133,32 +126,6 @@ impl Service<'_> {
         Ok(())
     }
 
-    /// Adds volumes for the image's `VOLUME` entries, which Compose preserves when it replaces a container.
-    /// The agent would add them too, but they are needed here to decide which service holds a group's shared
-    /// volumes.
-    pub(super) fn volumes_of_image(&mut self, project: &Project<'_>) {
-        let document = &self.job.document;
-        let at = self.job.place_of_image().clone();
-        if document["count"].as_u64() > Some(1) || document["kind"] == "batch" {
-            return;
-        }
-        let mounts = ["volumes", "files"].iter().filter_map(|key| document["task"][key].as_array()).flatten();
-        let mounts: Vec<&str> = mounts.filter_map(|mount| mount["path"].as_str()).chain(TRANSIENT).collect();
-        let is_open = |path: &&String| {
-            let is_plain = path.starts_with('/') && !path.contains("..") && !label(path).is_empty();
-            is_plain && !mounts.iter().any(|mount| Path::new(path).starts_with(mount))
-        };
-        let paths = project.facts.images.get(&self.job.image).into_iter().flat_map(|image| &image.volumes);
-        let paths: BTreeMap<String, &String> =
-            paths.filter(is_open).map(|path| (label(path), path)).collect();
-        for target in paths.into_values().take(MAX_IMAGE_VOLUMES) {
-            let mount = Mount { source: None, target, is_path: false, read_only: false, at: &at };
-            // This fails only if the file already has a volume of that name. The agent then adds the volume
-            // under another name.
-            let _ = self.anonymous(&mount, &format!("{target} of the image"));
-        }
-    }
-
     /// Mounts a volume named after `text`, and returns its name. `shown` describes the volume in remarks, and
     /// `volume` holds its other keys.
     fn volume(&mut self, mount: &Mount<'_>, text: &str, shown: &str, mut volume: Value) -> Result<String> {
@@ -175,7 +142,10 @@ impl Service<'_> {
         self.push(&["task", "volumes"], volume, mount.at);
         self.remark(
             mount.at,
-            format!("{shown} is the volume {name}, which stays on its node and keeps `{}` there", self.name),
+            format!(
+                "{shown} is stored in the volume `{name}` on one node, so `{}` stays on that node",
+                self.name
+            ),
         );
         Ok(name)
     }
@@ -269,7 +239,7 @@ impl Service<'_> {
                 volume["write"] = true.into();
             }
             format!(
-                "{path} is the node's own, and `{}` stays on the node of its first start; `x-covey: {{ require: [node=NAME] }}` chooses it",
+                "{path} is a path of the node, so `{}` stays on the node of its first start; `x-covey: {{ require: [node=NAME] }}` chooses it",
                 self.name
             )
         };

@@ -309,8 +309,7 @@ services:
   my_db: { image: exposes, healthcheck: { test: ok } }
   cache: { image: i }
 ";
-    let volumes = ["/var/lib/db", "/tmp/a", "/"].map(String::from).into();
-    let exposes = ImageFacts { ports: [5432].into(), volumes };
+    let exposes = ImageFacts { ports: [5432].into() };
     let facts = Facts {
         images: [("exposes".into(), exposes), ("i".into(), ImageFacts::default())].into(),
         ..Facts::default()
@@ -329,7 +328,6 @@ services:
         (&json!(["shop-migrate"]), &json!("batch"), &json!(2))
     );
     assert_eq!((&db["aliases"], &db["task"]["ports"]), (&json!(["my_db", "sql"]), &json!(["p5432=5432"])));
-    assert_eq!(db["task"]["volumes"], json!([{"name": "my-db-var-lib-db", "path": "/var/lib/db"}]));
     let note = "c.yaml:9: others depend on `cache`, but cannot connect to it: it has no port, nor has its image; add `expose: [PORT]` to it\n";
     assert_eq!(notes(&stack), note);
 }

@@ -127,7 +127,9 @@ fn about_dropped(names: &[String], stopped: bool) -> String {
     let names = names.join(", ");
     match (names.is_empty(), stopped) {
         (true, _) => String::new(),
-        (false, true) => format!("\nstopped {names}: the configuration does not describe them any more"),
+        (false, true) => {
+            format!("\nstopped {names}, which the configuration no longer describes; volumes are kept")
+        }
         (false, false) => {
             format!(
                 "\n{names}: of an earlier run of the configuration, and not in it any more; --prune stops them"

@@ -79,7 +79,7 @@ async fn stop_predecessors(
         let job = JobName { owner: owner.cloned(), name: name.clone() };
         if converted.running.contains(name) {
             if !prune {
-                let message = format!("{name} still runs, and has the data that {successor} is to take over");
+                let message = format!("{name} still runs, and has the data that {successor} would take over");
                 let hint = format!("add --prune, which stops {name}; its data is kept");
                 return Err(Failure::new(ErrorCode::Conflict, message, Some(&hint)));
             }

@@ -121,7 +121,8 @@ impl Removal {
 
     fn confirmed(items: Vec<Volumes>, yes: bool) -> Result<Removal, Failure> {
         if !items.is_empty() && !yes {
-            say!("{}", output::volumes(&List { items: items.clone(), ..List::default() }).trim_end());
+            let table = output::volumes(&List { items: items.clone(), ..List::default() });
+            say!("{}", anstream::adapter::strip_str(table.trim_end()));
             confirm(QUESTION)?;
         }
         Ok(Removal(items))

@@ -12,7 +12,7 @@ use crate::subnet::Subnet;
 pub(crate) type Rule = Vec<Expressions>;
 
 /// A field of packets: header (1: IP, 2: TCP or UDP), offset, length in bytes.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Field {
     base: u32,
     offset: u32,

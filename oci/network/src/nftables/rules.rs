@@ -34,7 +34,6 @@
 
 use std::{
     collections::BTreeMap,
-    hash::{Hash as _, Hasher as _},
     net::{Ipv4Addr, SocketAddrV4},
 };
 

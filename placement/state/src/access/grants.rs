@@ -19,7 +19,7 @@ use model::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Answer, HostNetwork, Ledger, Rejection, Role, answer::store, wording::excerpt};
+use crate::{Answer, Ledger, Rejection, Role, answer::store, wording::excerpt};
 
 /// Maximum number of rights of a principal.
 pub const MAX_RIGHTS: usize = 200;

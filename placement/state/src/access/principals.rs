@@ -16,9 +16,7 @@ use model::{
     ids::{NodeId, Principal},
     job::name,
 };
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strum::Display;
 
 use crate::{
     Access, Answer, Ledger, Rejection, UnknownFields,

@@ -1,9 +1,6 @@
 //! The cell's store for backups, and the schedule of its snapshots (docs/backups.md).
 
-use alloc::{
-    boxed::Box,
-    string::{String, ToString},
-};
+use alloc::string::String;
 
 use model::{
     error::Refusal,
@@ -12,7 +9,7 @@ use model::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Answer, Ledger, Rejection, Sealed, context::Context, wording::excerpt};
+use crate::Sealed;
 
 /// The cell's backup settings.
 #[serde_with::skip_serializing_none]

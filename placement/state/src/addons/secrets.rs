@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    Answer, EarlierValue, JobRecord, Ledger, Rejection, Sealed, SecretRecord,
+    Answer, EarlierValue, JobRecord, Ledger, Rejection,
     answer::{CHANGED, UNCHANGED},
     context::Context,
 };

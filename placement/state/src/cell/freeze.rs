@@ -3,7 +3,7 @@
 //!
 //! The ledger records these requests in each job, so that any placer can tell a new task from a lost one.
 
-use alloc::{collections::BTreeSet, sync::Arc, vec::Vec};
+use alloc::{sync::Arc, vec::Vec};
 
 use model::{
     error::Refusal,

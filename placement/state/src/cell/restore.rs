@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Answer, Completion, Expect, Holder, Lease, Ledger, Member, NewBounds, PrincipalRecord, Quota, Rejection,
-    RestorePart, Role, Settings, Share, Submission, SystemNodes,
+    Role, Settings, Share, Submission, SystemNodes,
     access::bounds::check_owner,
     addons::backups::{BackupReason, BackupStore, SnapshotSchedule},
     answer::CHANGED,

@@ -5,7 +5,7 @@ use alloc::{collections::BTreeMap, string::String, sync::Arc, vec::Vec};
 use model::ids::CellId;
 
 use crate::{
-    DomainRecord, Held, Item, Ledger, Sealed, SecretRecord, Settings,
+    DomainRecord, Held, Item, Ledger, Sealed, Settings,
     addons::secrets::{Replace, replace_in_secret},
 };
 

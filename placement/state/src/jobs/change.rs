@@ -24,7 +24,7 @@ use super::{
     update::{Update, UpdateState},
 };
 use crate::{
-    Answer, Expect, JobRecord, Ledger, Rejection, StoredDocument, UnknownFields, VersionRecord,
+    Answer, JobRecord, Ledger, Rejection, StoredDocument, UnknownFields, VersionRecord,
     context::Context,
     wording::{excerpt, format_version},
 };

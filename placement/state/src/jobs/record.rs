@@ -23,8 +23,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    Asked, BatchFailure, JobRecord, Ledger, Origin, ScheduleState, ScheduledRun, StoredDocument, Summary,
-    SystemNodes, UnknownFields, Update, UpdateCause,
+    BatchFailure, Ledger, Origin, ScheduleState, ScheduledRun, StoredDocument, Summary, SystemNodes,
+    UnknownFields, Update, UpdateCause,
 };
 
 /// A job, as the ledger stores it.
@@ -319,12 +319,12 @@ impl Asked {
         self.from.is_some_and(|from| from <= index) || self.indexes.contains(&index)
     }
 
-    fn whole_job() -> Asked {
+    pub(crate) fn whole_job() -> Asked {
         Asked { from: Some(0), update: true, ..Asked::default() }
     }
 
     /// Returns the tasks that a change to a job requests, or `None` if it starts no task.
-    fn by_change(old: Option<&JobRecord>, new: &JobRecord) -> Option<Asked> {
+    pub(crate) fn by_change(old: Option<&JobRecord>, new: &JobRecord) -> Option<Asked> {
         let Some(old) = old.filter(|old| (old.uid, old.version) == (new.uid, new.version)) else {
             return Some(Asked::whole_job());
         };

@@ -13,13 +13,18 @@ use alloc::{
 
 use serde_json::{Value, json};
 
-use crate::job::{Job, Kind, Template, container::Source, name::is_label};
+use crate::job::{
+    Job, Kind, Template,
+    container::{OnNodeLoss, Source},
+};
 
 /// By convention, nothing below these directories has to be kept.
 const TRANSIENT_DIRECTORIES: [&str; 8] =
     ["/tmp", "/run", "/dev", "/proc", "/sys", "/var/run", "/var/tmp", "/var/cache"];
+/// Marks the volumes that covey has added.
+const NAME_PREFIX: &str = "image-";
 /// How much of the end of a long path is used in the name of its volume.
-const MAX_NAME_SUFFIX_BYTES: usize = 60;
+const MAX_NAME_SUFFIX_BYTES: usize = 50;
 
 /// A path that an image of the job declares as a volume.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +43,8 @@ pub enum Storage {
     Added,
     /// Into the job's own volume of this name.
     Named(String),
+    /// Into a tmpfs, a cache or a path of the node that the job mounts there.
+    Elsewhere,
     /// Into a directory that is deleted with the task, because the job is a batch job.
     Temporary,
     /// Nowhere: tasks in an alloc cannot have named volumes.
@@ -46,23 +53,27 @@ pub enum Storage {
     ImpossibleWhenShared,
 }
 
-/// Adds the missing volumes to `document`, from which `job` was parsed. `declared` has the `VOLUME` entries of each image.
-///
-/// The result omits transient paths, and paths at which the job mounts something other than a named volume.
-pub fn add(
-    document: &mut Value,
-    job: &Job,
-    declared: &BTreeMap<String, Vec<String>>,
-) -> BTreeSet<ImageVolume> {
+/// What decides which volumes a job gets.
+#[derive(Debug, Default)]
+pub struct Known {
+    /// The `VOLUME` entries of each image.
+    pub declared: BTreeMap<String, Vec<String>>,
+    /// The names of the volumes that were added earlier and hold data, by path. They stay mounted, even if the new image
+    /// does not declare them.
+    pub earlier: BTreeMap<String, String>,
+}
+
+/// Adds the missing volumes to `document`, from which `job` was parsed. The result omits transient paths.
+pub fn add(document: &mut Value, job: &Job, known: &Known) -> BTreeSet<ImageVolume> {
     let inherited = mounts_of(&document["task"]).unwrap_or_default();
-    let mut all = of_template(job, &job.task, declared);
+    let mut all = of_template(job, &job.task, known);
     let added_to_task = new_mounts(&all);
     if !added_to_task.is_empty() {
         document["task"]["volumes"] = [inherited.clone(), added_to_task.clone()].concat().into();
     }
     for table in document.get_mut("override").and_then(Value::as_array_mut).into_iter().flatten() {
         let index = table["index"][0].as_u64().and_then(|index| u32::try_from(index).ok());
-        let volumes = of_template(job, job.template(index.unwrap_or_default()), declared);
+        let volumes = of_template(job, job.template(index.unwrap_or_default()), known);
         let added = new_mounts(&volumes);
         match mounts_of(table) {
             None if added == added_to_task => {}
@@ -73,12 +84,21 @@ pub fn add(
     all
 }
 
-/// The named volume that a task mounts at the path of an [`ImageVolume`].
-pub fn name_at<'a>(task: &'a Template, path: &str) -> Option<&'a str> {
-    task.container.volumes.iter().find_map(|volume| match &volume.source {
-        Source::Name(name) if normalize(&volume.path).as_deref() == Some(path) => Some(name.as_str()),
+/// The names of the named volumes that a job mounts, by path. Caches are left out.
+pub fn mounted(job: &Job) -> BTreeMap<String, String> {
+    let tasks = job.overrides.values().map(|task| &**task).chain([&job.task]);
+    let volumes = tasks.flat_map(|task| &task.container.volumes);
+    let kept = volumes.filter(|volume| volume.on_node_loss == OnNodeLoss::Wait);
+    let named = kept.filter_map(|volume| match &volume.source {
+        Source::Name(name) => Some((normalize(&volume.path)?, name.clone())),
         _ => None,
-    })
+    });
+    named.collect()
+}
+
+/// Whether a volume of this name is one that covey adds.
+pub fn is_added(name: &str) -> bool {
+    name.starts_with(NAME_PREFIX)
 }
 
 fn mounts_of(table: &Value) -> Option<Vec<Value>> {
@@ -90,21 +110,17 @@ fn new_mounts(volumes: &BTreeSet<ImageVolume>) -> Vec<Value> {
     added.map(|volume| json!({"name": volume.name, "path": volume.path})).collect()
 }
 
-fn of_template(
-    job: &Job,
-    task: &Template,
-    declared: &BTreeMap<String, Vec<String>>,
-) -> BTreeSet<ImageVolume> {
+fn of_template(job: &Job, task: &Template, known: &Known) -> BTreeSet<ImageVolume> {
     let container = &task.container;
-    let entries = declared.get(&task.image).into_iter().flatten();
+    let entries = known.declared.get(&task.image).into_iter().flatten().chain(known.earlier.keys());
     let paths: BTreeSet<String> = entries.filter_map(|entry| normalize(entry)).collect();
     let mut volumes = BTreeSet::<ImageVolume>::new();
     for path in paths.into_iter().filter(|path| !is_transient(path)) {
         let own = container.volumes.iter().find(|volume| normalize(&volume.path).as_ref() == Some(&path));
         let has_several_tasks = job.count > 1 || job.kind == Kind::System;
         let storage = match own.map(|volume| &volume.source) {
-            Some(Source::Name(name)) => Storage::Named(name.clone()),
-            Some(_) => continue,
+            Some(Source::Name(name)) if !container.is_cache(name) => Storage::Named(name.clone()),
+            Some(_) => Storage::Elsewhere,
             None if job.kind == Kind::Batch => Storage::Temporary,
             None if job.alloc.is_some() => Storage::ImpossibleInAlloc,
             None if container.volumes_of.is_some() && has_several_tasks => Storage::ImpossibleWhenShared,
@@ -115,35 +131,27 @@ fn of_template(
             others.any(|volume| volume.source == Source::Name(name.clone()))
                 || volumes.iter().any(|volume| volume.name == *name)
         };
-        let mut name = volume_name(&format!("{}{path}", name_prefix(job, task)));
-        let stem = name.clone();
+        let stem = known.earlier.get(&path).cloned().unwrap_or_else(|| volume_name(job, task, &path));
+        let mut name = stem.clone();
         let mut number = 1;
         while is_taken(&name) {
             number += 1;
-            name = volume_name(&format!("{stem}-{number}"));
+            name = format!("{stem}-{number}");
         }
         volumes.insert(ImageVolume { path, name, storage });
     }
     volumes
 }
 
-/// Jobs that may share volumes need distinct names. In a stack, the name is the one that the Compose converter gives to
-/// the volume of a single replica, so that a service finds its data after it has been scaled.
-fn name_prefix<'a>(job: &'a Job, task: &Template) -> &'a str {
-    match (&task.container.stack, &task.container.volumes_of) {
-        (Some(stack), _) => job.name.strip_prefix(stack.as_str()).unwrap_or(&job.name),
-        (None, Some(_)) => &job.name,
-        (None, None) => "",
-    }
-}
-
-fn volume_name(text: &str) -> String {
+/// The name depends only on the path, so that a renamed job finds its data. A job that uses the volumes of another job
+/// also needs its own name in it.
+fn volume_name(job: &Job, task: &Template, path: &str) -> String {
+    let is_guest = task.container.volumes_of.as_ref().is_some_and(|holder| *holder != job.name);
+    let text = if is_guest { format!("{}{path}", job.name) } else { path.into() };
     let words = text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
-    let name = words.collect::<Vec<_>>().join("-").to_ascii_lowercase();
-    if is_label(&name) {
-        return name;
-    }
-    volume_name(&format!("v-{}", &name[name.len().saturating_sub(MAX_NAME_SUFFIX_BYTES)..]))
+    let words = words.collect::<Vec<_>>().join("-").to_ascii_lowercase();
+    let end = words[words.len().saturating_sub(MAX_NAME_SUFFIX_BYTES)..].trim_start_matches('-');
+    format!("{NAME_PREFIX}{}", if end.is_empty() { "volume" } else { end })
 }
 
 /// Returns `None` for a path at which nothing can be mounted.
@@ -171,10 +179,11 @@ mod tests {
         let mut document = json!({"name": "shop-db", "task": {"image": "db:1"}});
         merge(&mut document, patch);
         let declared = BTreeMap::from([("db:1".into(), paths.iter().map(|&path| path.into()).collect())]);
+        let known = Known { declared, ..Known::default() };
         let job = Job::from_submission(&document).unwrap();
-        let volumes = add(&mut document, &job, &declared);
+        let volumes = add(&mut document, &job, &known);
         let mut again = document.clone();
-        add(&mut again, &Job::from_submission(&document).unwrap(), &declared);
+        add(&mut again, &Job::from_submission(&document).unwrap(), &known);
         assert_eq!(again, document);
         (document, volumes.into_iter().map(|volume| volume.storage).collect())
     }
@@ -184,21 +193,24 @@ mod tests {
         let paths = ["/var//lib/db/", "/tmp", "/run/db", "/runs", "/", "/a/../b", "/1", "/é"];
         let (document, _) = completed(json!({"count": 3}), &paths);
         let expected = json!([
-            {"name": "v-1", "path": "/1"},
-            {"name": "runs", "path": "/runs"},
-            {"name": "var-lib-db", "path": "/var/lib/db"},
-            {"name": "v", "path": "/é"},
+            {"name": "image-1", "path": "/1"},
+            {"name": "image-runs", "path": "/runs"},
+            {"name": "image-var-lib-db", "path": "/var/lib/db"},
+            {"name": "image-volume", "path": "/é"},
         ]);
         assert_eq!(document["task"]["volumes"], expected);
     }
 
     #[test]
     fn only_a_mount_at_the_same_path_replaces_the_volume() {
-        let own = json!([{"name": "data", "path": "/lib/"}, {"tmpfs": "1MiB", "path": "/scratch"}]);
+        let own = json!([{"name": "image-data", "path": "/lib/"}, {"tmpfs": "1MiB", "path": "/scratch"}]);
         let (document, storage) =
             completed(json!({"task": {"volumes": own}}), &["/data", "/lib", "/lib/db", "/scratch"]);
-        assert_eq!(storage, [Storage::Added, Storage::Named("data".into()), Storage::Added]);
-        assert_eq!(document["task"]["volumes"][2], json!({"name": "data-2", "path": "/data"}));
+        assert_eq!(
+            storage,
+            [Storage::Added, Storage::Named("image-data".into()), Storage::Added, Storage::Elsewhere]
+        );
+        assert_eq!(document["task"]["volumes"][2], json!({"name": "image-data-2", "path": "/data"}));
     }
 
     #[test]
@@ -210,9 +222,9 @@ mod tests {
     }
 
     #[test]
-    fn in_a_stack_the_volume_is_named_after_the_service() {
-        let (document, _) = completed(json!({"stack": "shop", "count": 2}), &["/data"]);
-        assert_eq!(document["task"]["volumes"][0]["name"], "db-data");
+    fn among_the_volumes_of_another_job_the_name_includes_the_job() {
+        let (document, _) = completed(json!({"task": {"volumes_of": "shop-app"}}), &["/data"]);
+        assert_eq!(document["task"]["volumes"][0]["name"], "image-shop-db-data");
     }
 
     #[test]

@@ -1,0 +1,202 @@
+//! Makes sure that no change of a job loses or hides the data in a volume that its image declares.
+//!
+//! The user has never written such a volume down, so they cannot be expected to carry it through their edits.
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    format,
+    string::String,
+    vec::Vec,
+};
+
+use ledger::Ledger;
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::JobKey,
+    job::{
+        Job,
+        document::image_volumes::{self, ImageVolume, Known, Storage, is_added, mounted},
+    },
+};
+use serde_json::Value;
+
+/// A job that is about to be stored in the ledger.
+pub struct SubmittedJob<'a> {
+    pub ledger: &'a Ledger,
+    pub key: &'a JobKey,
+    pub job: &'a Job,
+    /// The names of all jobs in the same request.
+    pub together: &'a BTreeSet<String>,
+}
+
+/// The job whose data a submitted job should find.
+struct Earlier {
+    name: String,
+    has_ended: bool,
+    /// The job to which its volumes belong.
+    holder: JobKey,
+    /// The names of its volumes that hold data, by path.
+    volumes: BTreeMap<String, String>,
+}
+
+impl SubmittedJob<'_> {
+    /// Adds the volumes of the job's images to its document, and returns notes for the user. `declared` has the `VOLUME`
+    /// entries of each image.
+    ///
+    /// # Errors
+    /// The job cannot keep the data of such a volume, or would start without data that it has now.
+    pub fn add_volumes(
+        &self,
+        document: &mut Value,
+        declared: BTreeMap<String, Vec<String>>,
+    ) -> Result<Vec<String>, Refusal> {
+        let earlier = self.earlier(self.key).or_else(|| self.before_rename());
+        let mut added = earlier.as_ref().map(|earlier| earlier.volumes.clone()).unwrap_or_default();
+        added.retain(|_, name| is_added(name));
+        let mut notes = Vec::new();
+        for volume in image_volumes::add(document, self.job, &Known { declared, earlier: added }) {
+            notes.extend(self.review(&volume, earlier.as_ref())?);
+        }
+        Ok(notes)
+    }
+
+    fn has_data(&self, holder: &JobKey, name: &str) -> bool {
+        self.ledger.volumes.of_job(holder).any(|(_, record)| record.copy.names.contains(name))
+    }
+
+    /// The job whose volumes the submitted job will use. After a service has been renamed, they keep their old name until
+    /// the placer hands them over.
+    fn holder(&self) -> JobKey {
+        let container = &self.job.task.container;
+        let named = container.volume_key(self.key, 0).job;
+        if container.stack.is_none() || self.ledger.volumes.of_job(&named).next().is_some() {
+            return named;
+        }
+        let handed_over = self.ledger.volumes.of_owner(&self.key.owner).find(|(_, record)| {
+            record.stack == container.stack
+                && container.stack_volumes().any(|name| record.copy.names.contains(name))
+        });
+        handed_over.map_or(named, |(key, _)| key.job.clone())
+    }
+
+    fn earlier(&self, key: &JobKey) -> Option<Earlier> {
+        let record = self.ledger.jobs.get(key)?;
+        let job = record.job().ok()?;
+        let holder = job.task.container.volume_key(key, 0).job;
+        let mut volumes = mounted(&job);
+        volumes.retain(|_, name| self.has_data(&holder, name) || self.has_data(&self.holder(), name));
+        Some(Earlier { name: job.name, has_ended: record.is_ended(), holder, volumes })
+    }
+
+    /// A new service of a stack counts as renamed if a service with the same image has just disappeared from the file.
+    fn before_rename(&self) -> Option<Earlier> {
+        let stack = self.job.task.container.stack.as_ref()?;
+        let dropped = self.ledger.jobs_of(&self.key.owner).filter(|(key, record)| {
+            record.document["stack"] == **stack
+                && !self.together.contains(&key.name)
+                && record.document["task"]["image"].as_str().map(repository)
+                    == Some(repository(&self.job.task.image))
+        });
+        dropped.filter_map(|(key, _)| self.earlier(key)).find_map(|mut earlier| {
+            earlier.volumes.retain(|_, name| is_added(name));
+            (!earlier.volumes.is_empty()).then_some(earlier)
+        })
+    }
+
+    /// Checks that the job will reach the volume in which `earlier` keeps the data of the same path.
+    fn check_reachable(&self, volume: &ImageVolume, earlier: &Earlier) -> Result<(), Refusal> {
+        let ImageVolume { path, name, .. } = volume;
+        let job = &self.key.name;
+        let old = &earlier.name;
+        let holder = &earlier.holder.name;
+        let is_renamed = old != job;
+        let is_reachable = earlier.holder == self.holder() || !self.has_data(&earlier.holder, name);
+        // The placer hands volumes over only after their holder has ended. It does not wait for a job that merely shares them.
+        let is_contended = is_renamed && old != holder && !earlier.has_ended;
+        let hint = if is_reachable && !is_contended {
+            return Ok(());
+        } else if is_reachable {
+            format!("stop the old service first, and {job} takes the data over: covey stop {old}")
+        } else if is_renamed && old == holder {
+            format!(
+                "to keep the data: covey stop {old} && covey volume rename {old}/0 {job}/0; \
+                 to start without it: covey stop {old} && covey rm {old}"
+            )
+        } else {
+            format!(
+                "keep sharing volumes as before; or save the data with `covey cp`, stop the job, \
+                 and run `covey volume rm {holder}/0/{name}`"
+            )
+        };
+        let message = format_args!("{job} would start without the data that {old} has in {path}");
+        Err(Refusal::new(ErrorCode::Invalid, message, Some(&hint)))
+    }
+
+    /// Rejects a volume whose data would be lost or hidden. Otherwise returns what the user should know about it.
+    fn review(&self, volume: &ImageVolume, earlier: Option<&Earlier>) -> Result<Option<String>, Refusal> {
+        let ImageVolume { path, name, storage } = volume;
+        let job = &self.key.name;
+        let declares = format!("the image of {job} declares the volume {path}");
+        let holder = self.holder();
+        let before = earlier.and_then(|earlier| earlier.volumes.get(path));
+        if let Some(earlier) = earlier
+            && before == Some(name)
+            && matches!(storage, Storage::Added | Storage::Named(_))
+        {
+            self.check_reachable(volume, earlier)?;
+        }
+        match storage {
+            Storage::Added => match before {
+                Some(before) if before == name => Ok(None),
+                Some(before) => Err(hidden_data(&holder, path, before)),
+                None => Ok(Some(format!(
+                    "{declares}, so each task keeps that data in the volume `{name}` and stays on its node; \
+                 if you do not need the data, mount a tmpfs there"
+                ))),
+            },
+            Storage::Named(own) if self.has_data(&holder, name) && !self.has_data(&holder, own) => {
+                Err(hidden_data(&holder, path, name))
+            }
+            Storage::Named(_) => Ok(None),
+            Storage::Elsewhere => Ok(before.map(|before| {
+                format!(
+                    "{job} will no longer see its data in {path}, which stays in the unused volume `{before}`"
+                )
+            })),
+            Storage::Temporary => Ok(Some(format!(
+                "{declares}, which a batch task keeps only until it ends; to keep the data, mount a named volume there"
+            ))),
+            Storage::ImpossibleInAlloc => Err(Refusal::new(
+                ErrorCode::Invalid,
+                format_args!("{declares}, but a task in an alloc cannot keep data"),
+                Some(
+                    "remove `alloc`; if you do not need the data, mount a `shared` volume or a tmpfs at that path",
+                ),
+            )),
+            Storage::ImpossibleWhenShared => Err(Refusal::new(
+                ErrorCode::Invalid,
+                format_args!("{declares}, but its tasks share their volumes and cannot each have their own"),
+                Some(
+                    "mount a named volume at that path to share it too, or a tmpfs if you do not need the data",
+                ),
+            )),
+        }
+    }
+}
+
+fn hidden_data(holder: &JobKey, path: &str, name: &str) -> Refusal {
+    let job = &holder.name;
+    let message = format!(
+        "{job} keeps the data of {path} in the volume `{name}`, and would get an empty volume instead"
+    );
+    let hint = format!(
+        "mount the volume `{name}` at that path; to start empty, run `covey volume start-empty {job}/0` while the job is stopped"
+    );
+    Refusal::new(ErrorCode::Invalid, message, Some(&hint))
+}
+
+/// An image's name without its tag and digest.
+fn repository(image: &str) -> &str {
+    let name = image.split('@').next().unwrap_or(image);
+    name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(repository, _)| repository)
+}
