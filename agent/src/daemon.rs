@@ -17,6 +17,7 @@ pub mod wait;
 
 use std::{env, fs, path::PathBuf, pin::Pin, sync::atomic::Ordering};
 
+use agent_control::upgrades;
 use host::supervision::Supervisor;
 use model::node::NodeInfo;
 use nix::sys::stat::{Mode, umask};
@@ -75,7 +76,7 @@ async fn run_until_end(config: Config, ready: Box<dyn FnOnce(Ready) + '_>) -> Re
     umask(Mode::S_IWGRP | Mode::S_IWOTH);
     memory::prepare();
     let test_level = env::var(TEST_LEVEL).ok().and_then(|level| level.parse().ok());
-    raft::assume_level(test_level.unwrap_or_else(agent_control::upgrades::stamped_level));
+    raft::assume_level(test_level.unwrap_or_else(upgrades::stamped_level));
     if let Some(members) = env::var(TEST_LARGE_CELL).ok().and_then(|members| members.parse().ok()) {
         agent_member::standby::assume_large_from(members);
     }
@@ -85,21 +86,21 @@ async fn run_until_end(config: Config, ready: Box<dyn FnOnce(Ready) + '_>) -> Re
     let agent = assemble(&config, &mut opened)?;
     let (ends, mut asked_to_end) = unbounded_channel();
     let (running, report) = agent.start(opened, &config, &supervisor, ends);
-    let mut next_binary = running.services.upgrades.next.subscribe();
+    let mut next_binary = running.upgrades.next.subscribe();
     ready(report);
     let end = tokio::select! {
         // A signal carries no data; only its arrival matters.
         _ = terminate.recv() => End::Told,
         // Only the arrival of the signal matters.
         _ = interrupt.recv() => End::Told,
-        () = running.services.left.notified() => End::Left,
+        () = running.left.notified() => End::Left,
         Some(end) = asked_to_end.recv() => end,
         address = new_address => End::NewAddress(address),
         Ok(path) = next_binary.wait_for(Option::is_some) => path.clone().map_or(End::Told, End::Upgrade),
         Some(why) = failures.recv() => End::Fault(why),
     };
     if let End::Told = end {
-        running.services.containers.is_agent_ending.store(true, Ordering::Relaxed);
+        running.containers.is_agent_ending.store(true, Ordering::Relaxed);
     }
     running.requests.abort();
     // A stale socket file is harmless, because the next agent replaces it.

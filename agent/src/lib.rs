@@ -1,24 +1,23 @@
 //! The agent, which is the daemon that runs on each node.
 //!
-//! The decisions are made in `agent_core`. This crate is the shell around it: it turns input from the
-//! network, the disk and containers into events, and executes the actions that the core returns. It receives
-//! structured requests, and knows nothing about what a user typed.
+//! Start reading at [`daemon`]. From a [`config::Config`], it opens the data directory, assembles the components,
+//! starts them, and shuts them down. It also runs the loops that tie the components together: the placer's loop,
+//! membership, and the dispatch of incoming streams.
 //!
-//! Start reading at [`daemon`], which starts all components from a `config::Config`. The components share
-//! these handles:
+//! The components are in other crates, each with a `start` function for its own loops:
 //!
-//! - `cell::Cell`: the other nodes, the ledger and the active placer.
-//! - `node_handle::NodeHandle`: the loop that owns the node's core.
-//! - `placer_handle::PlacerHandle`: the loop that owns the placer's core.
-//! - `identity::IdentityHandle`: the node's keys and certificates.
-//! - `images::Images`: the images on this node and in the cell.
-//! - `journal::Journal`: the events that users see.
+//! - [`agent_member`]: this node's identity, peers, journal and audit log.
+//! - [`agent_images`]: the images on this node and in the cell.
+//! - [`agent_node`]: containers, volumes, measurements and eviction.
+//! - [`agent_control`]: upgrades, rotation, recovery, backups, alerts and domains.
+//! - [`agent_server`]: the requests of clients.
+//!
+//! This crate has no request handlers and makes no scheduling decisions; those are in [`agent_core`].
 
 pub mod config;
 pub mod daemon;
-mod https;
 mod memory;
-pub mod server;
 
+pub use agent_control::backups::cell_snapshot::is_unchanged_snapshot;
 pub use agent_core::domains::proxy::key as proxy_job;
-pub use server::snapshot::{is_unchanged_snapshot, more_on_snapshot, whatif_on_snapshot};
+pub use agent_server::explain::offline::{more_on_snapshot, whatif_on_snapshot};

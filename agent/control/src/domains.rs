@@ -61,7 +61,7 @@ pub struct Keeper {
 
 impl Keeper {
     /// Keeps the proxy's job and configuration up to date for the lifetime of the agent.
-    pub async fn keep_proxy(mut self) {
+    pub async fn maintain_proxy(mut self) {
         let mut last = Domains::default();
         let mut failures = 0_u32;
         loop {
@@ -75,7 +75,7 @@ impl Keeper {
     }
 
     /// Orders certificates, one at a time, as long as the agent runs.
-    pub async fn keep_certificates(mut self) {
+    pub async fn renew_certificates(mut self) {
         let mut last = Domains::default();
         loop {
             last = self.changed(&last, CHECK_INTERVAL).await;
@@ -185,7 +185,7 @@ impl Keeper {
         let (DomainStep::Order { .. }, Some(job)) = (&step, job) else {
             return self.propose(Command::Domain(name.into(), step)).await;
         };
-        // `keep_proxy` creates the account key.
+        // `maintain_proxy` creates the account key.
         let Some(account) = self.account()? else { return Ok(()) };
         self.propose(Command::Domain(name.into(), step)).await?;
         let ordered =

@@ -166,7 +166,7 @@ async fn answer(from: NodeId, kind: StreamKind, mut stream: Stream, cell: Cell, 
         }
         _ => match stream.read().await {
             Ok(Some(PeerRequest::PullLedger { after, wait_ms, level, generation, .. })) => {
-                ledger_copy::answer(stream, &cell, (generation, after), wait_ms, level).await
+                ledger_copy::answer(stream, &cell, generation, after, wait_ms, level).await
             }
             Ok(Some(PeerRequest::KeepReport(report))) => cell.kept_reports.keep(from, report, stream).await,
             _ => {}

@@ -20,6 +20,7 @@ mod replica_check;
 mod replicate;
 mod serve;
 mod shared_fetch;
+pub mod start;
 mod transfer;
 mod variants;
 mod workers;
@@ -58,6 +59,7 @@ pub use crate::{
     replicate::ReplicaProgress,
     serve::handle_request,
     shared_fetch::{FetchPhase, Fetched},
+    start::start,
     variants::own_manifest,
     workers::handle_for_worker,
 };

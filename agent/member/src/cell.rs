@@ -300,4 +300,9 @@ impl Cell {
     pub fn name(&self, node: NodeId) -> String {
         self.state().member_name(node)
     }
+
+    /// This node's name in the roster.
+    pub fn own_name(&self) -> String {
+        self.name(self.me())
+    }
 }

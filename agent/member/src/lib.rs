@@ -12,6 +12,7 @@ pub mod audit;
 pub mod cell;
 pub mod certificates;
 pub mod dir;
+pub mod handles;
 pub mod identity;
 pub mod join;
 pub mod journal;
@@ -24,4 +25,7 @@ pub mod session;
 pub mod settings;
 pub mod silent_machine;
 pub mod standby;
+pub mod start;
 pub mod store;
+
+pub use crate::start::start;

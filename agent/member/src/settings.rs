@@ -3,6 +3,7 @@
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::PathBuf,
+    time::Duration,
 };
 
 /// The default path of the local socket.
@@ -16,6 +17,9 @@ pub const TASK_PORTS: std::ops::RangeInclusive<u16> = 20_000..=31_999;
 
 /// The default listen address: all addresses of the machine.
 pub const LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), PORT);
+
+/// Timeout for a change, including all retries with other placers.
+pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The `http` table of the configuration file.
 #[derive(Debug, Clone, Default, serde::Deserialize)]

@@ -23,4 +23,7 @@ pub mod orphans;
 pub mod recording;
 pub mod retained_files;
 pub mod runner;
+pub mod start;
 pub mod volumes;
+
+pub use crate::start::{Parts, start};

@@ -2,15 +2,21 @@
 
 use std::{collections::BTreeMap, mem::take, net::SocketAddr, sync::Arc};
 
-use agent_control::upgrades::{self, Upgrades};
+use agent_control::{
+    Control,
+    survey::Surveyor,
+    upgrades::{self, Upgrades},
+};
 use agent_core::{
     event::{Action, FoundRun, RunId},
     node::{NodeCore, resources::history::History},
+    services::LocalServices,
 };
 use agent_images::{Images, Timing, registry::Registries};
 use agent_member::{
     audit::Audit,
     dir::{io_error, quarantine},
+    handles::Handles,
     identity::{Identity, IdentityHandle},
     removed,
     settings::TASK_PORTS,
@@ -22,11 +28,13 @@ use agent_node::{
     logs::RetainedLogs,
     machine::{self, labels},
     measure,
+    metrics::task_metrics::Scraper,
     network::{firewall::Firewall, task_dns::TaskDns},
     retained_files::RetainedFiles,
     runner::{Containers, Runner, Storage, TaskFiles},
     volumes::{Volumes, anonymous::AnonymousVolumes},
 };
+use agent_server::{Common, Server, https};
 use host::{clock, private_files};
 use model::{ids::NodeId, node::NodeInfo, resources::Resources};
 use oci::{cgroup::Tree, container::ForkServer, quota::Quotas};
@@ -38,11 +46,7 @@ use tokio::sync::{
 };
 
 use super::{AgentError, Ready, open::Opened, placer::PlacerLoop};
-use crate::{
-    config::Config,
-    https,
-    server::{Intake, Services},
-};
+use crate::config::Config;
 
 /// The components of an agent, built from an `Opened` and ready to start.
 pub(super) struct Agent {
@@ -53,13 +57,22 @@ pub(super) struct Agent {
     /// The first actions of the node's core.
     pub(super) first: Vec<Action>,
     pub(super) placer: PlacerLoop,
-    pub(super) services: Arc<Services>,
+    pub(super) handles: Handles,
+    pub(super) containers: Arc<Containers>,
+    pub(super) scraper: Arc<Scraper>,
+    /// The endpoints of all jobs, as this node knows them.
+    pub(super) local_services: watch::Receiver<LocalServices>,
+    pub(super) audit: Audit,
+    pub(super) control: Control,
+    pub(super) server: Arc<Server>,
+    /// Notified when this node has left the cell. The agent then stops and ends all remaining containers.
+    pub(super) left: Arc<Notify>,
     pub(super) report: Ready,
 }
 
 pub(super) fn assemble(config: &Config, opened: &mut Opened) -> Result<Agent, AgentError> {
     let Opened { dir, identity, tree, content, node, addr, cell, journal, warnings, .. } = opened;
-    let (https, https_port) = https::open(&config.http, dir, (&identity.name, addr.ip()))?.unzip();
+    let (https, https_port) = https::open(&config.http, dir, &identity.name, addr.ip())?.unzip();
     let mut info = info(config, identity, tree, *addr);
     info.labels.extend(https.as_ref().map(|site| (model::node::HTTPS.to_owned(), site.address.clone())));
     warnings.extend(machine::capacity_warnings(&info.capacity, &config.capacity));
@@ -70,8 +83,8 @@ pub(super) fn assemble(config: &Config, opened: &mut Opened) -> Result<Agent, Ag
     let who = IdentityHandle::new(dir, identity.clone())?;
     let files = TaskFiles::new(cell.clone(), who.clone(), journal.clone(), &info);
     let (publish, published) = watch::channel(Default::default());
-    let parts = (images, files, Firewall::new(cell.clone(), published.clone()));
-    let containers = containers(config, opened, parts)?;
+    let firewall = Firewall::new(cell.clone(), published.clone());
+    let containers = containers(config, opened, images, files, firewall)?;
     info.volumes = containers.storage.volumes.list();
     info.failures = take(&mut opened.state.failures);
 
@@ -85,38 +98,61 @@ pub(super) fn assemble(config: &Config, opened: &mut Opened) -> Result<Agent, Ag
     let exe = (!config.dev).then(|| config.exe.clone());
     let upgrades = Arc::new(Upgrades::new(dir.path(), exe, cell.clone(), journal.clone(), epoch));
     warnings.extend(quarantine::warnings(dir.path()));
-    let services = Arc::new(Services {
+    let audit = Audit::new(dir.join("audit.redb"), identity.node, &identity.name, config.audit);
+    let handles = Handles {
+        cell: cell.clone(),
+        journal: journal.clone(),
+        identity: who,
         node: node.clone(),
         placer: placer_handle,
-        local_services: published,
-        cell: cell.clone(),
-        addr: *addr,
-        audit: Audit::new(dir.join("audit.redb"), identity.node, &identity.name, config.audit),
-        identity: who,
-        journal: journal.clone(),
-        https,
-        intake: Intake::default(),
-        queries: Default::default(),
-        statements: Default::default(),
-        computations: Default::default(),
-        survey: Default::default(),
-        scraper: Default::default(),
-        hand_over: Default::default(),
-        recovery: Default::default(),
+    };
+    let scraper = Arc::new(Scraper::default());
+    let surveyor = Arc::new(Surveyor::new(&handles, containers.clone()));
+    let common = Common::new(&handles, surveyor.clone());
+    let parts = agent_control::Parts {
+        containers: containers.clone(),
+        surveyor,
+        scraper: scraper.clone(),
         upgrades,
-        backups: Default::default(),
-        worker_events: Default::default(),
-        examined: Default::default(),
-        storage: containers.storage.clone(),
-        containers,
-        left: Arc::new(Notify::new()),
-    });
+        calls: Box::new(common.clone()),
+        local_services: published.clone(),
+        addr: *addr,
+    };
+    let control = Control::new(&handles, parts);
+    let left = Arc::new(Notify::new());
+    let parts = agent_server::Parts {
+        common,
+        control: control.clone(),
+        audit: audit.clone(),
+        https,
+        containers: containers.clone(),
+        scraper: scraper.clone(),
+        local_services: published.clone(),
+        addr: *addr,
+        left: left.clone(),
+    };
+    let server = Arc::new(Server::new(&handles, parts));
     let (withdraw, withdrawals) = unbounded_channel();
     let node = NodeLoop::new(core, store.clone(), runner, journal.clone(), publish, withdraw);
     let cell = identity.cell_name.clone();
     let warnings = take(warnings);
     let report = Ready { node: info, cell, socket: config.socket.clone(), warnings };
-    Ok(Agent { https_port, node, withdrawals, first, placer, services, report })
+    Ok(Agent {
+        https_port,
+        node,
+        withdrawals,
+        first,
+        placer,
+        handles,
+        containers,
+        scraper,
+        local_services: published,
+        audit,
+        control,
+        server,
+        left,
+        report,
+    })
 }
 
 /// Restores the node's core from the previous agent's stored state and the runs that were found. Returns the
@@ -191,7 +227,9 @@ fn node_access(config: &Config) -> NodeAccess {
 fn containers(
     config: &Config,
     Opened { dir, identity, cell, tree, store, warnings, .. }: &mut Opened,
-    (images, files, firewall): (Images, TaskFiles, Firewall),
+    images: Images,
+    files: TaskFiles,
+    firewall: Firewall,
 ) -> Result<Arc<Containers>, AgentError> {
     let bundles = dir.join("bundles");
     let logs = dir.join("logs");

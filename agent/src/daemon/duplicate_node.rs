@@ -64,7 +64,7 @@ pub(super) struct EpochFile(PathBuf);
 
 impl EpochFile {
     /// Returns `None` for a throw-away cell, which is never restarted.
-    pub(super) fn of(config: &Config, identity: &Identity) -> Option<EpochFile> {
+    pub(super) fn new(config: &Config, identity: &Identity) -> Option<EpochFile> {
         let run = config.socket.parent().unwrap_or(Path::new("."));
         (!config.dev).then(|| EpochFile(run.join(format!("{}.epoch", identity.node))))
     }

@@ -8,19 +8,23 @@ use std::{
     time::Duration,
 };
 
+use agent_control::upgrades::{self, Upgrades};
 use agent_member::{
     dir::{DataDir, DirError, io_error},
+    handles::Handles,
     journal::Journal,
 };
-use agent_node::{discovery, measure, orphans::record, recording::history_file, volumes::Volumes};
+use agent_node::{
+    discovery, measure, orphans::record, recording::history_file, runner::Containers, volumes::Volumes,
+};
 use gossip::driver::Driver;
 use tokio::{
+    sync::Notify,
     task::{AbortHandle, spawn_blocking},
     time::timeout,
 };
 
 use super::{AgentError, duplicate_node};
-use crate::server::Services;
 
 /// Time from SIGTERM to SIGKILL for the containers of a throw-away cell.
 const DEV_GRACE_PERIOD: Duration = Duration::from_secs(2);
@@ -57,7 +61,11 @@ pub(super) struct Running {
     /// The task that serves the local socket.
     pub(super) requests: AbortHandle,
     pub(super) driver: Driver,
-    pub(super) services: Arc<Services>,
+    pub(super) handles: Handles,
+    pub(super) containers: Arc<Containers>,
+    pub(super) upgrades: Arc<Upgrades>,
+    /// Notified when this node has left the cell. The agent then stops and ends all remaining containers.
+    pub(super) left: Arc<Notify>,
     /// A throw-away cell: no later agent manages its containers.
     pub(super) dev: bool,
 }
@@ -87,8 +95,17 @@ impl End {
 
 impl Running {
     pub(super) async fn end(self, end: End) -> Result<(), AgentError> {
-        let Running { dir, record: _locked, discovery: service_discovery, driver, services, dev, .. } = self;
-        let Services { node, cell, journal, containers, .. } = &*services;
+        let Running {
+            dir,
+            record: _locked,
+            discovery: service_discovery,
+            driver,
+            handles,
+            containers,
+            dev,
+            ..
+        } = self;
+        let Handles { node, cell, journal, .. } = &handles;
         let me = cell.me();
         let store = &containers.store;
         let ledger = &cell.ledger;
@@ -141,20 +158,12 @@ impl Running {
             End::Upgrade(path) => {
                 // The new agent would not reap this child.
                 containers.server.stop();
-                Err(AgentError::Io {
-                    what: "run",
-                    source: agent_control::upgrades::execute(&path, true),
-                    path,
-                })
+                Err(AgentError::Io { what: "run", source: upgrades::execute(&path, true), path })
             }
             End::NewRole | End::NewAddress(_) => {
                 let path = containers.exe.clone();
                 containers.server.stop();
-                Err(AgentError::Io {
-                    what: "run",
-                    source: agent_control::upgrades::execute(&path, false),
-                    path,
-                })
+                Err(AgentError::Io { what: "run", source: upgrades::execute(&path, false), path })
             }
             End::Left => Ok(forget_cell(&dir)?),
             // The cell does not know the containers that ran here, and starts their tasks elsewhere. The next

@@ -10,10 +10,9 @@ use agent_member::{
     store::StoreError,
 };
 use agent_node::runner::ScanError;
+use agent_server::{https::HttpsError, listeners::socket::ServerError};
 use gossip::{driver, token::BadToken};
 use raft::{DiskError, ProposeError};
-
-use crate::server::ServerError;
 
 /// Why an agent could not start or had to exit.
 #[derive(Debug, thiserror::Error)]
@@ -52,7 +51,7 @@ pub enum AgentError {
     #[error(transparent)]
     Server(#[from] ServerError),
     #[error(transparent)]
-    Https(#[from] crate::https::HttpsError),
+    Https(#[from] HttpsError),
     #[error("cannot {what} {path}: {source}")]
     Io { what: &'static str, path: PathBuf, source: io::Error },
     #[error(transparent)]

@@ -21,6 +21,7 @@ use agent_member::{
     store::{Store, StoredState},
 };
 use agent_node::{machine::limits, measure, recording};
+use agent_server::listeners::socket;
 use gossip::{
     driver::{self, Driver, Settings},
     token::Token,
@@ -39,12 +40,12 @@ use tokio::{
 };
 
 use super::{
-    AgentError, duplicate_node,
+    AgentError, duplicate_node, end,
     error::is_ledger_damage,
-    membership::{member_events, raft_transport},
+    membership::{member_events, raft_transport, role},
     own_ports,
 };
-use crate::{config::Config, server};
+use crate::config::Config;
 
 /// Selects a program for the `hello:1` image other than the agent's own binary. `make test` sets it, because
 /// copying the large unoptimised binary into each agent's image would take a third of the test time.
@@ -91,7 +92,7 @@ pub(super) async fn open(config: &Config) -> Result<Opened, AgentError> {
     if opened.is_err() && is_new && config.join.is_empty() {
         // Otherwise the next start would continue the cell that this one began to create, even if it should join
         // another one.
-        super::end::forget_cell(&DataDir::open(&config.data)?)?;
+        end::forget_cell(&DataDir::open(&config.data)?)?;
     }
     opened
 }
@@ -105,8 +106,8 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
     }
     let identity = enter(config, &dir).await?;
     duplicate_node::refuse(&dir, &identity).await?;
-    let is_worker = super::membership::role::tidy(&dir, &identity)?;
-    let listener = server::listen(&config.socket).await?;
+    let is_worker = role::tidy(&dir, &identity)?;
+    let listener = socket::listen(&config.socket).await?;
     let (tree, problems) = Tree::open_below(&identity.node.to_string(), config.cgroup.as_deref());
     warnings.extend(problems.iter().map(|w| format!("{}: {} ({})", w.problem, w.effect, w.hint)));
     warnings.extend(measure::warnings());
@@ -178,7 +179,7 @@ fn open_store(
     node: NodeHandle,
     warnings: &mut Vec<String>,
 ) -> Result<(Store, StoredState), AgentError> {
-    let epoch = duplicate_node::EpochFile::of(config, identity);
+    let epoch = duplicate_node::EpochFile::new(config, identity);
     let known = epoch.as_ref().map_or(0, duplicate_node::EpochFile::known);
     let path = dir.join("agent.redb");
     let open = || {

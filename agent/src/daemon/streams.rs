@@ -5,14 +5,30 @@ pub(crate) mod session_stream;
 
 use std::sync::Arc;
 
-use agent_control::upgrades::transfer;
+use agent_control::{
+    backups::{self, Backups},
+    recovery::{self, Recovery},
+    upgrades::{Upgrades, transfer},
+};
+use agent_images::Images;
 use agent_member::{
-    cell::Acting,
-    join, removed,
+    audit::Audit,
+    cell::{Acting, Cell},
+    identity::IdentityHandle,
+    join,
+    journal::Journal,
+    node_handle::NodeHandle,
+    placer_handle::PlacerHandle,
+    removed,
     secrets::SecretRequest,
     session::{self, AgentEnd},
 };
 use agent_node::recording;
+use agent_server::{
+    Server, dispatch,
+    nodes::workers::{self, Workers},
+    request::{audit, on_worker},
+};
 use api::Reply;
 use gossip::transport::{Event, Refused, Stream, StreamKind};
 use model::{error::Refusal, ids::NodeId};
@@ -28,24 +44,43 @@ use wire::{
 
 use self::session_stream::SessionStream;
 use super::membership::{ledger_copy, member_events, raft_transport};
-use crate::server::{self, Services, worker};
+
+/// The components that handle incoming streams.
+pub(super) struct Streams {
+    pub(super) cell: Cell,
+    pub(super) journal: Journal,
+    pub(super) identity: IdentityHandle,
+    pub(super) node: NodeHandle,
+    pub(super) placer: PlacerHandle,
+    pub(super) audit: Audit,
+    pub(super) images: Images,
+    pub(super) upgrades: Arc<Upgrades>,
+    pub(super) backups: Arc<Backups>,
+    pub(super) recovery: Arc<Recovery>,
+    pub(super) workers: Workers,
+    pub(super) server: Arc<Server>,
+}
 
 /// Serves streams until the transport is closed.
-pub(super) async fn serve(mut arrived: mpsc::Receiver<Event>, services: Arc<Services>) {
+pub(super) async fn serve(mut arrived: mpsc::Receiver<Event>, streams: Arc<Streams>) {
     while let Some(event) = arrived.recv().await {
-        let services = services.clone();
+        let streams = streams.clone();
         match event {
-            Event::Stream { from, kind, stream } => drop(tokio::spawn(answer(from, kind, stream, services))),
-            Event::Request { stream, .. } if services.cell.peers.is_worker_here() => {
-                tokio::spawn(async move { worker::send_on(&services, stream, Reply::Error).await });
+            Event::Stream { from, kind, stream } => drop(tokio::spawn(answer(from, kind, stream, streams))),
+            Event::Request { stream, .. } if streams.cell.peers.is_worker_here() => {
+                tokio::spawn(async move {
+                    on_worker::redirect(&streams.cell, &streams.identity, stream, Reply::Error).await
+                });
             }
-            Event::Joining { stream, .. } if services.cell.peers.is_worker_here() => {
-                tokio::spawn(async move { worker::send_on(&services, stream, JoinResponse::Refused).await });
+            Event::Joining { stream, .. } if streams.cell.peers.is_worker_here() => {
+                tokio::spawn(async move {
+                    on_worker::redirect(&streams.cell, &streams.identity, stream, JoinResponse::Refused).await
+                });
             }
             Event::Request { from, key, stream } => {
                 tokio::spawn(async move {
                     let name = from.0.clone();
-                    if let Err(error) = server::remote(stream, from, key, &services).await {
+                    if let Err(error) = dispatch::serve_remote(stream, from, key, &streams.server).await {
                         // The client has disconnected, so it cannot receive the error.
                         tracing::debug!("request from {name} failed: {error}");
                     }
@@ -53,26 +88,26 @@ pub(super) async fn serve(mut arrived: mpsc::Receiver<Event>, services: Arc<Serv
             }
             Event::OldLogin { from, key, answer } => {
                 tokio::spawn(async move {
-                    let renewed = join::logins::renew(&services.cell, &services.identity, from, key).await;
+                    let renewed = join::logins::renew(&streams.cell, &streams.identity, from, key).await;
                     renewed.map(|renewed| answer.send(renewed))
                 });
             }
             Event::Joining { from, stream, binding } => {
                 tokio::spawn(async move {
-                    let cell = &services.cell;
-                    let held = &services.identity;
+                    let cell = &streams.cell;
+                    let held = &streams.identity;
                     let record =
-                        |wanted: &_, answer: &_| server::record_join(&services.audit, from, wanted, answer);
+                        |wanted: &_, answer: &_| audit::record_join(&streams.audit, from, wanted, answer);
                     if let Err(error) = join::handle_join(cell, held, stream, binding, record).await {
                         tracing::debug!("join request from {from} failed: {error}");
                     }
                 });
             }
             Event::Removed { proof } => {
-                removed::learn(&services.identity, &services.node, &services.journal, &proof);
+                removed::learn(&streams.identity, &streams.node, &streams.journal, &proof);
             }
             Event::Refused { from, why: Refused::DuplicateNode } => {
-                member_events::record_duplicate_node(&services.cell, &services.journal, from)
+                member_events::record_duplicate_node(&streams.cell, &streams.journal, from)
             }
             Event::Refused { from, why } => tracing::debug!("{from} was turned away: {why}"),
             // Handled by the gossip driver.
@@ -81,25 +116,27 @@ pub(super) async fn serve(mut arrived: mpsc::Receiver<Event>, services: Arc<Serv
     }
 }
 
-async fn answer(from: NodeId, kind: StreamKind, stream: Stream, services: Arc<Services>) {
-    let cell = &services.cell;
+async fn answer(from: NodeId, kind: StreamKind, stream: Stream, streams: Arc<Streams>) {
+    let cell = &streams.cell;
     if !cell.is_admitted(from) {
-        services.recovery.met_stranger(from);
+        streams.recovery.met_stranger(from);
     }
     if !cell.await_member(from).await {
         return tracing::debug!(
             "node {from} has a certificate, but is not in the roster: its stream is dropped"
         );
     }
-    if worker::check(&services, from, kind.passage(), || format!("a stream of the kind {kind:?}")).is_err() {
+    if workers::check(&streams.workers, from, kind.passage(), || format!("a stream of the kind {kind:?}"))
+        .is_err()
+    {
         return;
     }
     match kind {
         StreamKind::Raft => raft_transport::answer(stream, &cell.ledger).await,
-        StreamKind::Session => serve_session(from, stream, &services).await,
-        StreamKind::PeerRequest => serve_peer_request(from, stream, &services).await,
+        StreamKind::Session => serve_session(from, stream, &streams).await,
+        StreamKind::PeerRequest => serve_peer_request(from, stream, &streams).await,
         StreamKind::Request => {
-            if let Err(error) = server::answer_forwarded(stream, from, &services).await {
+            if let Err(error) = dispatch::peers::answer_forwarded(stream, from, &streams.server).await {
                 // The node that forwarded the request has disconnected, or its client has.
                 tracing::debug!("request forwarded by node {from} failed: {error}");
             }
@@ -110,7 +147,7 @@ async fn answer(from: NodeId, kind: StreamKind, stream: Stream, services: Arc<Se
 }
 
 /// Serves the session that another node opens as the placer.
-async fn serve_session(from: NodeId, stream: Stream, services: &Services) {
+async fn serve_session(from: NodeId, stream: Stream, streams: &Streams) {
     let tell = |end| match end {
         AgentEnd::Hello { hello, .. } if hello.placer != from => {
             tracing::warn!("node {from} calls itself the placer {}: its session is refused", hello.placer);
@@ -118,52 +155,53 @@ async fn serve_session(from: NodeId, stream: Stream, services: &Services) {
         AgentEnd::Hello { hello, fresh, out } => {
             // Record the placer before the promise is written, so that a node with a hung disk can still
             // forward requests.
-            services.cell.record_placer(Acting { node: hello.placer, activation: hello.activation });
-            services.node.session(AgentEnd::Hello { hello, fresh, out });
+            streams.cell.record_placer(Acting { node: hello.placer, activation: hello.activation });
+            streams.node.session(AgentEnd::Hello { hello, fresh, out });
         }
         AgentEnd::Order(message) if message.needs_entry > 0 => {
-            let node = services.node.clone();
-            let applied = services.cell.ledger.applied_index();
+            let node = streams.node.clone();
+            let applied = streams.cell.ledger.applied_index();
             late_commands::deliver(message, applied, move |message| node.session(AgentEnd::Order(message)));
         }
-        other => services.node.session(other),
+        other => streams.node.session(other),
     };
-    if let Err(error) = session::agent_end(SessionStream::new(stream), &services.cell.own_report, tell).await
-    {
+    if let Err(error) = session::agent_end(SessionStream::new(stream), &streams.cell.own_report, tell).await {
         tracing::debug!("the session of the placer {from} ended: {error}");
     }
 }
 
-async fn serve_peer_request(from: NodeId, mut stream: Stream, services: &Services) {
+async fn serve_peer_request(from: NodeId, mut stream: Stream, streams: &Streams) {
     let request = match stream.read::<PeerRequest>().await {
         Ok(Some(request)) => request,
         Ok(None) => return,
         Err(error) => return tracing::debug!("cannot read a request from node {from}: {error}"),
     };
-    if let Err(refusal) = worker::check(services, from, request.passage(), || worker::name_of(&request)) {
+    if let Err(refusal) =
+        workers::check(&streams.workers, from, request.passage(), || workers::name_of(&request))
+    {
         return tell(stream, PeerResponse::Refused(refusal)).await;
     }
     let span = info_span!("peer_request", %from, call = <&str>::from(&request));
-    dispatch(from, request, stream, services).instrument(span).await
+    dispatch(from, request, stream, streams).instrument(span).await
 }
 
-async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, services: &Services) {
-    let Services { cell, identity, upgrades, .. } = services;
-    let images = &services.storage.images;
-    let history = services.journal.history();
+async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, streams: &Streams) {
+    let Streams { cell, identity, upgrades, .. } = streams;
+    let images = &streams.images;
+    let history = streams.journal.history();
     let answer = match request {
         // These write to the stream themselves.
         PeerRequest::Worker(WorkerRequest::PullPart { after, wait_ms, generation }) => {
             return ledger_copy::answer_part(stream, cell, from, generation, after, wait_ms).await;
         }
         PeerRequest::PullLedger { after, wait_ms, level, generation, changed_ms } => {
-            services.recovery.saw(cell, from, generation);
+            streams.recovery.saw(cell, from, generation);
             let copy =
                 changed_ms.map(|changed_ms| NewerCopy { node: from, generation, applied: after, changed_ms });
-            if let Err(refusal) = check_copy(services, copy) {
+            if let Err(refusal) = check_copy(streams, copy) {
                 return tell(stream, PeerResponse::Refused(refusal)).await;
             }
-            return ledger_copy::answer(stream, cell, (generation, after), wait_ms, level).await;
+            return ledger_copy::answer(stream, cell, generation, after, wait_ms, level).await;
         }
         PeerRequest::Recovery(RecoveryRequest::Ledger) => {
             return ledger_copy::answer_whole(stream, cell, from).await;
@@ -182,24 +220,24 @@ async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, services: 
         PeerRequest::Upgrade(UpgradeRequest::Binary { digest }) => {
             return transfer::send(&upgrades.binaries, &digest, stream).await;
         }
-        PeerRequest::Backup(request) => return server::backups::serve(services, from, request, stream).await,
+        PeerRequest::Backup(request) => return backups::serve(&streams.backups, from, request, stream).await,
         // The remaining requests get a single response message.
-        PeerRequest::Worker(request) => worker::answer(services, from, request).await,
-        PeerRequest::Recovery(request) => server::recover::answer(services, from, request).await,
+        PeerRequest::Worker(request) => workers::answer(&streams.workers, from, request).await,
+        PeerRequest::Recovery(request) => recovery::answer(&streams.recovery, from, request).await,
         PeerRequest::Upgrade(UpgradeRequest::Switch { id }) => Ok(PeerResponse::Switch(upgrades.switch(id))),
         PeerRequest::Upgrade(UpgradeRequest::KnownLevel) => {
             Ok(PeerResponse::KnownLevel(upgrades.known_since.now()))
         }
         PeerRequest::Secret { task, name, recipient, have } => {
             let request = SecretRequest { node: from, task, name, recipient: &recipient, have };
-            agent_member::secrets::answer(cell, identity, &services.placer, request).await
+            agent_member::secrets::answer(cell, identity, &streams.placer, request).await
         }
         PeerRequest::StoreDailySums(sums) => recording::daily_sums::store(history, cell, from, sums).await,
         PeerRequest::StoreHistory(batch) => recording::store(history, cell, from, *batch).await,
         request => {
             let answer = match join::asked(cell, identity, from, &request).await {
                 Some(answer) => Some(Ok(answer)),
-                None => server::answer_peer_request(&request, services).await,
+                None => dispatch::peers::answer_peer_request(&request, &streams.server).await,
             };
             // The stream is dropped, so the other node receives an error.
             let Some(answer) = answer else {
@@ -213,12 +251,12 @@ async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, services: 
 
 /// Rejects a pull if this node's ledger has lost entries. Such a ledger must not extend or replace a copy
 /// that still has them (PROTOCOL 143).
-fn check_copy(services: &Services, copy: Option<NewerCopy>) -> Result<(), Refusal> {
-    let is_news = copy.is_some_and(|copy| services.cell.ledger.compare_copy(copy));
-    services.cell.ledger.check_complete().map_err(Refusal::from).inspect_err(|refusal| {
+fn check_copy(streams: &Streams, copy: Option<NewerCopy>) -> Result<(), Refusal> {
+    let is_news = copy.is_some_and(|copy| streams.cell.ledger.compare_copy(copy));
+    streams.cell.ledger.check_complete().map_err(Refusal::from).inspect_err(|refusal| {
         if is_news {
             tracing::error!("{refusal}");
-            services.journal.node("ledger_behind", refusal.to_string());
+            streams.journal.node("ledger_behind", refusal.to_string());
         }
     })
 }

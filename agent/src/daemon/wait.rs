@@ -6,10 +6,10 @@
 use std::{env, fs, path::Path, process};
 
 use agent_member::dir::{self, quarantine};
+use agent_server::listeners::{not_started, socket};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{AgentError, error::Lasting};
-use crate::server;
 
 /// Whether an agent with this data directory should wait rather than exit after a failure with this cause.
 ///
@@ -31,14 +31,14 @@ pub async fn wait(data: &Path, socket: &Path, why: String) -> Result<(), AgentEr
     let mut interrupt = signal(SignalKind::interrupt()).map_err(AgentError::Signals)?;
     // `covey init` finds the agent through this lock.
     let _lock = dir::lock_private(data).ok();
-    let listener = server::listen(socket).await?;
+    let listener = socket::listen(socket).await?;
     tracing::error!("the agent cannot start, and waits; containers keep running: {why}");
     tokio::select! {
         // A signal carries no data; only its arrival matters.
         _ = terminate.recv() => {}
         // Only the arrival of the signal matters.
         _ = interrupt.recv() => {}
-        () = server::not_started::serve(listener, why) => {}
+        () = not_started::serve(listener, why) => {}
     }
     // A stale socket file is harmless, because the next agent replaces it.
     let _ = fs::remove_file(socket);

@@ -34,7 +34,7 @@ const BINARY_MODE: u32 = 0o555;
 pub struct Binaries(PathBuf);
 
 impl Binaries {
-    pub(crate) fn of(data: &Path) -> Binaries {
+    pub(crate) fn new(data: &Path) -> Binaries {
         Binaries(data.join(BINARIES))
     }
 
@@ -171,7 +171,7 @@ mod tests {
     #[tokio::test]
     async fn only_the_bytes_of_the_digest_are_stored_and_few_are_kept() {
         let data = tempfile::tempdir().unwrap();
-        let binaries = Binaries::of(data.path());
+        let binaries = Binaries::new(data.path());
         let file = |version: u8| {
             let stamp = format!("covey build stamp: 2.{version}.0 0001");
             [&b"\x7fELF"[..], &[0; 14], &[62, 0], stamp.as_bytes(), &[0; 64]].concat()

@@ -24,7 +24,7 @@ const TRIAL_TIMEOUT_S: u32 = 60;
 pub fn hand_over(data: &Path) -> Result<(), DirError> {
     // The agent reports an unusable directory later.
     let Ok(data) = data.canonicalize() else { return Ok(()) };
-    let binaries = Binaries::of(&data);
+    let binaries = Binaries::new(&data);
     let is_installed = env::current_exe().is_ok_and(|exe| !binaries.holds(&exe));
     if !is_installed || !geteuid().is_root() || !binaries.has_choice() {
         return Ok(());

@@ -52,7 +52,7 @@ pub struct Upgrades {
 impl Upgrades {
     /// Loads the upgrade state from disk, blocking. `exe` is the running binary, if the agent can restart.
     pub fn new(data: &Path, exe: Option<PathBuf>, cell: Cell, journal: Journal, epoch: u64) -> Upgrades {
-        let binaries = Binaries::of(data);
+        let binaries = Binaries::new(data);
         let choice = binaries.choice().unwrap_or_default();
         let trial = choice.trial.filter(|trial| binaries.path(&trial.binary.digest).ok() == exe);
         let failed = choice.failed.map(|(id, why)| (id, Switch::Failed(why)));

@@ -233,7 +233,8 @@ pub(crate) async fn answer_part(
 pub async fn answer(
     mut stream: Stream,
     cell: &Cell,
-    (generation, after): (CellGeneration, u64),
+    generation: CellGeneration,
+    after: u64,
     wait_ms: u64,
     level: u32,
 ) {

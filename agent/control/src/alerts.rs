@@ -1,0 +1,58 @@
+//! Alerts: `evaluate` fires and resolves them, and `deliver` sends them. No event or error contains a
+//! receiver's URL.
+
+mod deliver;
+mod evaluate;
+
+use std::sync::Arc;
+
+use agent_member::{
+    cell::Cell, handles::Handles, identity::IdentityHandle, journal::Journal, placer_handle::PlacerHandle,
+};
+use agent_node::metrics::task_metrics::Scraper;
+use model::error::Refusal;
+use wire::monitoring::{MonitoringRequest, MonitoringResponse};
+
+use self::evaluate::HandOver;
+use crate::survey::Surveyor;
+
+pub(crate) use self::evaluate::run;
+
+/// What this node needs to evaluate alert rules and deliver alerts.
+pub struct Alerts {
+    cell: Cell,
+    journal: Journal,
+    identity: IdentityHandle,
+    placer: PlacerHandle,
+    surveyor: Arc<Surveyor>,
+    scraper: Arc<Scraper>,
+    hand_over: HandOver,
+}
+
+impl Alerts {
+    pub(crate) fn new(handles: &Handles, surveyor: Arc<Surveyor>, scraper: Arc<Scraper>) -> Self {
+        Alerts {
+            cell: handles.cell.clone(),
+            journal: handles.journal.clone(),
+            identity: handles.identity.clone(),
+            placer: handles.placer.clone(),
+            hand_over: Default::default(),
+            surveyor,
+            scraper,
+        }
+    }
+}
+
+/// Handles a monitoring request from another node.
+pub async fn answer(alerts: &Alerts, request: MonitoringRequest) -> Result<MonitoringResponse, Refusal> {
+    Ok(match request {
+        MonitoringRequest::Metrics { task, select } => {
+            MonitoringResponse::Metrics(Box::new(alerts.scraper.of_task(task, select).await))
+        }
+        MonitoringRequest::Figures => MonitoringResponse::Figures(alerts.scraper.figures().await),
+        MonitoringRequest::TakeAlerts(firing) => {
+            alerts.hand_over.take(firing)?;
+            MonitoringResponse::Taken
+        }
+    })
+}

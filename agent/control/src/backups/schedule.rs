@@ -1,0 +1,254 @@
+//! Starts the backups of this node's volumes when they are due and, on the placer, the cell's snapshots. Also
+//! tracks their status for `covey doctor`.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use agent_node::volumes::Volumes;
+use host::{clock, sync::locked};
+use ledger::Ledger;
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::JobKey,
+    job::cron::Calendar,
+    volume::VolumeKey,
+};
+use serde::{Deserialize, Serialize};
+use tokio::{task::spawn_blocking, time::sleep};
+use wire::backups::{MissedBackup, Step};
+
+use super::{Backups, moving, process, snapshots, step, volumes::holders};
+use crate::errors::blocking;
+
+/// The minimum interval between two checks of the schedules.
+const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The retry delay after a failure, unless the next scheduled time comes sooner.
+const RETRY_INTERVAL_MS: u64 = 300_000;
+/// A backup that has not finished this long after its scheduled time is reported as late.
+const MAX_DELAY_MS: u64 = 3_600_000;
+const MAX_REPORTED: usize = 100;
+
+/// What is backed up: the volumes of an index, or the cell if `None`.
+type Target = Option<(JobKey, u32)>;
+
+/// The status of one schedule. Times are in milliseconds since the Unix epoch.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct Status {
+    /// All scheduled times up to this one have been handled.
+    since_ms: u64,
+    last_ms: Option<u64>,
+    /// When and why the last attempt has failed.
+    failure: Option<(u64, String)>,
+    is_late: bool,
+}
+
+impl Status {
+    /// Updates the status for the current time, and returns when the next attempt is due.
+    fn advance(&mut self, calendar: &Calendar, now_ms: u64) -> u64 {
+        let next = |after_ms: u64| calendar.next(after_ms).unwrap_or(u64::MAX);
+        // The clock may have been set back.
+        self.since_ms = self.since_ms.min(now_ms);
+        self.is_late = now_ms.saturating_sub(next(self.since_ms)) > MAX_DELAY_MS;
+        match &mut self.failure {
+            Some((failed_ms, _)) => {
+                *failed_ms = now_ms.min(*failed_ms);
+                next(*failed_ms).min(*failed_ms + RETRY_INTERVAL_MS)
+            }
+            None => next(self.since_ms),
+        }
+    }
+}
+
+/// The statuses of all schedules on this node.
+#[derive(Default)]
+pub(crate) struct Statuses {
+    all: Mutex<BTreeMap<Target, Status>>,
+    running: Mutex<BTreeSet<Target>>,
+}
+
+impl Statuses {
+    /// Records a successful backup, whether it was scheduled or started by a command.
+    pub(super) fn succeeded(&self, target: &Target) {
+        let now_ms = clock::now().wall_ms;
+        self.change(target, |status| {
+            *status = Status { since_ms: now_ms, last_ms: Some(now_ms), ..Status::default() }
+        });
+    }
+
+    fn change(&self, target: &Target, change: impl FnOnce(&mut Status)) {
+        locked(&self.all).get_mut(target).map(change).unwrap_or_default();
+    }
+
+    pub(crate) fn missed(&self) -> Vec<MissedBackup> {
+        let all = locked(&self.all);
+        let missed = all.iter().filter(|(_, status)| status.is_late || status.failure.is_some());
+        let report = |(task, status): (&Target, &Status)| MissedBackup {
+            task: task.clone(),
+            failure: status.failure.clone().map(|(_, why)| why),
+            last_ms: status.last_ms,
+        };
+        missed.take(MAX_REPORTED).map(report).collect()
+    }
+
+    /// Replaces the set of schedules with `wanted`. Returns the targets to start now, and the earliest due
+    /// time.
+    fn advance(&self, wanted: &BTreeMap<Target, Calendar>, now_ms: u64) -> (Vec<Target>, u64) {
+        let mut all = locked(&self.all);
+        let mut running = locked(&self.running);
+        all.retain(|target, _| wanted.contains_key(target));
+        let mut due = Vec::new();
+        let mut next_ms = u64::MAX;
+        for (target, calendar) in wanted {
+            let status =
+                all.entry(target.clone()).or_insert_with(|| Status { since_ms: now_ms, ..Status::default() });
+            let at_ms = status.advance(calendar, now_ms);
+            next_ms = next_ms.min(at_ms);
+            due.extend((at_ms <= now_ms && running.insert(target.clone())).then(|| target.clone()));
+        }
+        (due, next_ms)
+    }
+}
+
+/// Runs the scheduler for the lifetime of the agent. Without a store, it only waits for ledger changes.
+pub(crate) async fn run(backups: Arc<Backups>) {
+    let volumes = &backups.volumes;
+    let tree = backups.containers.tree.clone();
+    let disk = volumes.clone();
+    let stored = spawn_blocking(move || {
+        process::end_leftovers(&tree);
+        disk.delete_work()
+            .unwrap_or_else(|why| tracing::warn!("cannot delete the copies of interrupted backups: {why}"));
+        disk.read_backup_state()
+    });
+    let mut stored: Vec<(Target, Status)> = stored.await.ok().flatten().unwrap_or_default();
+    locked(&backups.statuses.all).extend(stored.clone());
+    moving::resume_interrupted(&backups).await;
+    backups.ready.send_replace(Arc::downgrade(&backups));
+    let mut applied = backups.cell.ledger.applied_index();
+    loop {
+        applied.mark_unchanged();
+        let ledger = backups.cell.state();
+        let disk = volumes.clone();
+        if ledger.settings.backups.store.is_none() {
+            // Keep the statuses while the ledger copy is still empty, as it is after startup.
+            locked(&backups.statuses.all).retain(|_, _| ledger.cell.is_none());
+            drop(ledger);
+            // This fails only when the agent shuts down, and the sleep prevents a busy loop.
+            let _ = applied.changed().await;
+            sleep(MIN_CHECK_INTERVAL).await;
+            continue;
+        }
+        let is_placer = backups.cell.placer() == Some(backups.cell.me());
+        let wanted = spawn_blocking(move || schedules(&ledger, &disk, is_placer)).await.unwrap_or_default();
+        let now_ms = clock::now().wall_ms;
+        let (due, next_ms) = backups.statuses.advance(&wanted, now_ms);
+        due.into_iter().for_each(|target| drop(tokio::spawn(attempt(backups.clone(), target))));
+        let now: Vec<_> = locked(&backups.statuses.all).clone().into_iter().collect();
+        if now != stored {
+            let disk = volumes.clone();
+            let new = now.clone();
+            stored = now;
+            let written = blocking(move || disk.write_backup_state(&new)).await;
+            written.unwrap_or_else(|why| tracing::warn!("cannot write the state of backups: {why}"));
+        }
+        sleep(
+            Duration::from_millis(next_ms.saturating_sub(now_ms))
+                .clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL),
+        )
+        .await;
+    }
+}
+
+fn schedules(ledger: &Ledger, volumes: &Volumes, is_placer: bool) -> BTreeMap<Target, Calendar> {
+    let record = |job: &JobKey| {
+        ledger.jobs.get(job).filter(|it| !it.is_ended() && it.document.get("backup").is_some())
+    };
+    let of_index = |(job, index): (JobKey, u32)| {
+        let schedule = record(&job).filter(|record| index < record.count())?.job().ok()?.backup.schedule?;
+        Some((Some((job, index)), schedule))
+    };
+    let of_cell =
+        ledger.settings.backups.snapshots.clone().filter(|_| is_placer).map(|it| (None, it.schedule));
+    let all = volumes.indexes(|job| record(job).is_some()).into_iter().filter_map(of_index).chain(of_cell);
+    all.filter_map(|(target, schedule)| Some((target, schedule.calendar().ok()?))).collect()
+}
+
+async fn attempt(backups: Arc<Backups>, target: Target) {
+    let made = match &target {
+        Some((job, index)) => back_up(&backups, &VolumeKey { job: job.clone(), index: *index }).await,
+        None => match backups.claim(backup::FIRST_REPOSITORY) {
+            Ok(claim) => snapshots::save_claimed(&backups, claim, None).await.map(|_| true),
+            // A command is saving a snapshot right now, which is not a failure of the schedule.
+            Err(_) => Ok(true),
+        },
+    };
+    let statuses = &backups.statuses;
+    let now_ms = clock::now().wall_ms;
+    match made {
+        Ok(true) => {}
+        Ok(false) => {
+            statuses.change(&target, |status| *status = Status { since_ms: now_ms, ..Status::default() })
+        }
+        Err(why) => {
+            // All users can read the status, but these errors may name files in a volume or quote a task's
+            // output.
+            let is_private = why.code == ErrorCode::Failed && target.is_some();
+            let why = if is_private { "the volumes could not be copied".into() } else { why.message };
+            statuses.change(&target, |status| status.failure = Some((now_ms, why)));
+        }
+    }
+    locked(&statuses.running).remove(&target);
+}
+
+/// Runs a scheduled backup. Skips it and returns false if this node's volumes are not the newest, because
+/// their backup would look newer than the correct one.
+async fn back_up(backups: &Backups, index: &VolumeKey) -> Result<bool, Refusal> {
+    let is_newest = match holders(backups, index).await {
+        Ok(all) => all.last().is_some_and(|newest| newest.node == backups.cell.me()),
+        Err(_) if step::is_in_use(backups, index).await? => true,
+        Err(why) => return Err(why),
+    };
+    // If a command has claimed the same volumes, this attempt is skipped and does not count as a failure.
+    if is_newest && let Ok(claim) = backups.claim(&step::repository(index)) {
+        step::run_claimed(backups, claim, index.clone(), Step::Save, None).await?;
+    }
+    Ok(is_newest)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use model::job::backup::BackupSchedule;
+
+    use super::*;
+
+    #[test]
+    fn a_backup_is_started_once_retried_after_a_failure_and_reported_when_it_is_late() {
+        const HOUR: u64 = 3_600_000;
+        let statuses = Statuses::default();
+        let wanted = [(None, BackupSchedule("@daily".into()).calendar().unwrap())].into();
+        assert_eq!(statuses.advance(&wanted, HOUR), (vec![], 24 * HOUR));
+        assert_eq!((statuses.advance(&wanted, 24 * HOUR).0, statuses.missed()), (vec![None], vec![]));
+        // The store is slow.
+        assert_eq!(statuses.advance(&wanted, 26 * HOUR).0, []);
+        assert_eq!(statuses.missed(), [MissedBackup { task: None, failure: None, last_ms: None }]);
+        statuses.change(&None, |status| status.failure = Some((44 * HOUR, "full".into())));
+        locked(&statuses.running).clear();
+        assert_eq!(statuses.advance(&wanted, 44 * HOUR), (vec![], 44 * HOUR + RETRY_INTERVAL_MS));
+        assert_eq!(statuses.advance(&wanted, 45 * HOUR).0, [None]);
+        assert_eq!(statuses.missed()[0].failure.as_deref(), Some("full"));
+        statuses.succeeded(&None);
+        assert_eq!(statuses.missed(), []);
+        // The file `.backups`.
+        let golden = r#"[[null,{"since_ms":1,"last_ms":2,"failure":[3,"full"],"is_late":true}]]"#;
+        assert_eq!(
+            serde_json::to_string(&serde_json::from_str::<Vec<(Target, Status)>>(golden).unwrap()).unwrap(),
+            golden
+        );
+    }
+}

@@ -1,0 +1,287 @@
+//! The steps that this node performs on the volumes of an index.
+
+use std::{io::ErrorKind, path::Path, sync::Arc};
+
+use agent_member::journal::of_job;
+use agent_node::{health::probe, machine, volumes::relative_path};
+use api::{EventRecord, backups::FilesRequest};
+use backup::{Outcome, Request, Restore, Save, Work};
+use host::private_files;
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::{Generation, Principal, TaskKey},
+    job::backup::BackupPolicy,
+    obstacle::format_amount,
+    resources::DISK,
+    volume::VolumeKey,
+};
+use oci::container::delete_tree;
+use wire::backups::{BackupResponse, Step};
+
+use super::{Backups, Cancel, Claim, contents, detached, document, process, store, unexpected};
+use crate::errors::{blocking, failed};
+
+/// The timeout for the `before_backup` command.
+const COMMAND_TIMEOUT_MS: u64 = 3_600_000;
+
+/// The path of an index's repository in the store.
+pub fn repository(VolumeKey { job, index }: &VolumeKey) -> String {
+    format!("volumes/{}", relative_path(job, *index))
+}
+
+/// Performs one step on this node. `by` is `None` for a scheduled backup.
+pub(super) async fn run(
+    backups: &Backups,
+    index: VolumeKey,
+    step: Step,
+    by: Option<Principal>,
+) -> Result<BackupResponse, Refusal> {
+    if let Step::CheckRoom { bytes } = step {
+        check_room(backups, bytes).await?;
+    }
+    if let Step::Discard { generation } = step {
+        return discard(backups, index, generation).await.map(BackupResponse::InUse);
+    }
+    if matches!(step, Step::Look | Step::CheckRoom { .. }) {
+        return is_in_use(backups, &index).await.map(BackupResponse::InUse);
+    }
+    let claim = backups.claim(&repository(&index))?;
+    run_claimed(backups, claim, index, step, by).await
+}
+
+/// Runs a step that uses the index's repository, which the caller has claimed.
+pub(super) async fn run_claimed(
+    backups: &Backups,
+    claim: Claim,
+    index: VolumeKey,
+    step: Step,
+    by: Option<Principal>,
+) -> Result<BackupResponse, Refusal> {
+    detached(backups, |backups, cancel| async move {
+        let _claim = claim;
+        let local = LocalStep { backups, index, by, cancel };
+        if let Step::Files(request) = step {
+            return local.files(request).await;
+        }
+        let work = local.backups.volumes.work_dir(&repository(&local.index));
+        let done = local.step(&step, &work).await;
+        // The error is logged, and leftovers are deleted at the agent's next start.
+        let _ = blocking(move || delete_tree(&work)).await.inspect_err(|why| tracing::warn!("{why}"));
+        local.record(&step, &done);
+        done
+    })
+    .await
+}
+
+/// Deletes the copy of a failed move. Returns true instead if a task has used the copy, or is about to.
+async fn discard(backups: &Backups, volume_key: VolumeKey, generation: Generation) -> Result<bool, Refusal> {
+    let volumes = backups.volumes.clone();
+    let quiet = volumes.block_starts().await;
+    if is_in_use(backups, &volume_key).await? {
+        return Ok(true);
+    }
+    let VolumeKey { job, index } = volume_key;
+    blocking(move || {
+        // Move the guard into this thread, which continues even if the request is cancelled.
+        let _quiet = quiet;
+        volumes.discard_moved(&job, index, generation)
+    })
+    .await
+}
+
+/// Refuses volumes that would make this node evict tasks for disk space.
+async fn check_room(backups: &Backups, bytes: u64) -> Result<(), Refusal> {
+    let volumes = backups.volumes.work_dir("");
+    let disk = blocking(move || Ok(volumes.ancestors().find_map(machine::disk))).await?;
+    let Some(room) = disk.map(|disk| disk.free.saturating_sub(disk.min_free())).filter(|room| *room < bytes)
+    else {
+        return Ok(());
+    };
+    let name = backups.cell.own_name();
+    let [bytes, room] = [bytes, room].map(|it| format_amount(DISK, it));
+    let message = format_args!("the volumes have {bytes}, and the disk of {name} has room for {room}");
+    Err(Refusal::conflict(message, "free some space there, or name another node"))
+}
+
+/// Whether a task here uses the volumes, from its acceptance until its container is removed.
+pub(super) async fn is_in_use(
+    backups: &Backups,
+    VolumeKey { job, index }: &VolumeKey,
+) -> Result<bool, Refusal> {
+    let owner = job.clone();
+    let index = *index;
+    let user = backups.node.read(move |core| core.uses_volume(&owner, index, None)).await;
+    let volumes = backups.volumes.clone();
+    let bundles = backups.containers.bundles.clone();
+    let job = job.clone();
+    let is_mounted = move || Ok(volumes.are_mounted(&job, index, None, &bundles));
+    Ok(user.ok_or_else(|| failed("the agent is shutting down"))?.is_some() || blocking(is_mounted).await?)
+}
+
+/// The refusal of a restore because a task on the node named `node` uses the volumes.
+pub(super) fn in_use(VolumeKey { job, index }: &VolumeKey, node: &str) -> Refusal {
+    let hint =
+        format!("covey stop {job}/{index} ends the task; after the restore: covey restart {job}/{index}");
+    Refusal::conflict(format_args!("a task on {node} uses the volumes of {job}/{index}"), &hint)
+}
+
+/// The refusal of a restore that would overwrite existing volumes.
+pub(super) fn already_exists(VolumeKey { job, index }: &VolumeKey, node: &str) -> Refusal {
+    let hint = "--replace discards their data; `covey volume backup` saves it first";
+    Refusal::conflict(format_args!("{job}/{index} has volumes on {node}"), hint)
+}
+
+/// Creates an empty directory, deleting any previous contents.
+pub(super) async fn empty_dir(dir: &Path) -> Result<(), Refusal> {
+    let dir = dir.to_owned();
+    blocking(move || delete_tree(&dir).and_then(|()| private_files::create_directory(&dir))).await
+}
+
+struct LocalStep {
+    backups: Arc<Backups>,
+    index: VolumeKey,
+    by: Option<Principal>,
+    cancel: Cancel,
+}
+
+impl LocalStep {
+    async fn step(&self, step: &Step, work: &Path) -> Result<BackupResponse, Refusal> {
+        let Outcome { backups, warning } = match step {
+            Step::Look | Step::CheckRoom { .. } | Step::Discard { .. } | Step::Files(_) => {
+                return is_in_use(&self.backups, &self.index).await.map(BackupResponse::InUse);
+            }
+            Step::Save => self.save(work).await?,
+            Step::Restore { backup, generation, replace } => {
+                self.check_replaceable(*replace).await?;
+                let into = work.join("new");
+                let outcome = self.fetch(Restore { backup: backup.clone(), into: into.clone() }).await?;
+                self.replace(&into, *generation, *replace).await?;
+                outcome
+            }
+        };
+        Ok(BackupResponse::Copied {
+            backup: document(backups.into_iter().next().ok_or_else(unexpected)?),
+            warning,
+        })
+    }
+
+    async fn files(&self, request: FilesRequest) -> Result<BackupResponse, Refusal> {
+        let volumes = self.backups.volumes.clone();
+        let VolumeKey { job, index } = self.index.clone();
+        let done = blocking(move || {
+            Ok(match request {
+                FilesRequest::List { volume, path } => volumes.list_files(&job, index, &volume, &path),
+                FilesRequest::Delete { volume, paths } => volumes.delete_files(&job, index, &volume, &paths),
+            })
+        });
+        done.await?.map(BackupResponse::Files).map_err(|why| match why.kind() {
+            ErrorKind::NotFound => Refusal::new(ErrorCode::NotFound, why, None),
+            ErrorKind::InvalidInput | ErrorKind::NotADirectory => Refusal::new(ErrorCode::Invalid, why, None),
+            _ => failed(format_args!("on {}: {why}", self.backups.cell.own_name())),
+        })
+    }
+
+    async fn origin(&self) -> Result<Option<String>, Refusal> {
+        let volumes = self.backups.volumes.clone();
+        let VolumeKey { job, index } = self.index.clone();
+        let me = self.backups.cell.me();
+        blocking(move || Ok(volumes.origin(&job, index, me))).await
+    }
+
+    async fn process(&self, store: backup::Store, work: Work) -> Result<Outcome, Refusal> {
+        let turns = if self.by.is_some() { &self.backups.commands } else { &self.backups.scheduled };
+        let request = Request { store, repository: repository(&self.index), work };
+        process::run(&self.backups, turns, request, &self.cancel).await
+    }
+
+    async fn save(&self, work: &Path) -> Result<Outcome, Refusal> {
+        let backups = &*self.backups;
+        let VolumeKey { job, index } = &self.index;
+        let host = backups.cell.own_name();
+        let nothing =
+            || Refusal::new(ErrorCode::NotFound, format!("{job}/{index} has no volumes on {host}"), None);
+        let origin = self.origin().await?.ok_or_else(nothing)?;
+        let store = store::open(backups).await?;
+        let record = backups.cell.state().jobs.get(job).cloned();
+        let policy = record.as_ref().and_then(|record| record.job().ok()).map(|job| job.backup);
+        // If the job was deleted, we do not know how many backups to keep.
+        let keep = policy.as_ref().map(|policy| policy.keep);
+        let BackupPolicy { before, max_pause_ms, .. } = policy.unwrap_or_default();
+        if let Some(record) = record.filter(|_| !before.is_empty()) {
+            self.cancel.or(self.run_before(TaskKey { uid: record.uid, index: *index }, before)).await??;
+        }
+        empty_dir(work).await?;
+        let source = backups.volumes.index_dir(job, *index);
+        let left_out = contents::left_out(backups, &self.index);
+        let save = Save { source, stage: work.into(), host, origin, keep, max_pause_ms, left_out };
+        self.process(store, Work::Save(save)).await
+    }
+
+    /// Runs `before_backup`, if the task runs.
+    async fn run_before(&self, task: TaskKey, command: Vec<String>) -> Result<(), Refusal> {
+        let Backups { node, containers, .. } = &*self.backups;
+        let Some((run, _)) = node.read(move |core| core.running_container(task)).await.flatten() else {
+            return Ok(());
+        };
+        let bundle = containers.bundle(run);
+        let ran = probe::run_command(containers.exe.clone(), bundle, command, COMMAND_TIMEOUT_MS).await;
+        ran.map_err(|why| failed(format_args!("before_backup has failed: {why}")))
+    }
+
+    async fn fetch(&self, restore: Restore) -> Result<Outcome, Refusal> {
+        let store = store::open(&self.backups).await?;
+        empty_dir(&restore.into).await?;
+        self.process(store, Work::Restore(restore)).await
+    }
+
+    async fn check_replaceable(&self, replace: bool) -> Result<(), Refusal> {
+        if is_in_use(&self.backups, &self.index).await? {
+            return Err(in_use(&self.index, &self.backups.cell.own_name()));
+        }
+        if !replace && self.origin().await?.is_some() {
+            Err(already_exists(&self.index, &self.backups.cell.own_name()))
+        } else {
+            Ok(())
+        }
+    }
+
+    async fn replace(&self, new: &Path, generation: Generation, replace: bool) -> Result<(), Refusal> {
+        let volumes = self.backups.volumes.clone();
+        let VolumeKey { job, index } = self.index.clone();
+        let new = new.to_owned();
+        let _quiet = volumes.block_starts().await;
+        self.check_replaceable(replace).await?;
+        blocking(move || volumes.replace(&job, index, &new, generation).map(|()| volumes.request_report()))
+            .await
+    }
+
+    fn record(&self, step: &Step, done: &Result<BackupResponse, Refusal>) {
+        let VolumeKey { job, index } = &self.index;
+        let mut event = match (step, done) {
+            (Step::Save, Ok(BackupResponse::Copied { backup, warning })) => {
+                self.backups.statuses.succeeded(&Some((job.clone(), *index)));
+                let mut text = format!("backup {:.8} of {} was made", backup.id, backup.names.join(", "));
+                text.extend(backup.pause_ms.map(|ms| format!(", with a pause of {ms} ms")));
+                if !backup.left_out.is_empty() {
+                    text += &format!("; it leaves out {}", backup.left_out.join(", "));
+                }
+                text.extend(warning.iter().map(|warning| format!("; {warning}")));
+                let mut event = of_job("backed_up", job, text);
+                event.detail.extend([
+                    ("bytes".into(), backup.bytes.into()),
+                    ("pause_ms".into(), backup.pause_ms.into()),
+                ]);
+                event
+            }
+            (Step::Save, Err(why)) => of_job("backup_failed", job, format!("no backup was made: {why}")),
+            (Step::Restore { .. }, Ok(BackupResponse::Copied { backup, .. })) => of_job(
+                "volume_restored",
+                job,
+                format!("its volumes have the state of {} (backup {:.8})", backup.time, backup.id),
+            ),
+            _ => return,
+        };
+        event.by = self.by.as_ref().map(|by| by.name().into());
+        self.backups.journal.add(EventRecord { index: Some(*index), ..event });
+    }
+}

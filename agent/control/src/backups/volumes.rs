@@ -1,0 +1,263 @@
+//! `covey volume backup`, `restore`, `files` and `rm-files`, on the node that receives the request.
+
+use std::time::Duration;
+
+use agent_member::settings::CHANGE_TIMEOUT;
+use api::{
+    backups::FilesRequest,
+    documents::{backup::VolumesCopied, volume::VolumeFiles},
+};
+use ledger::Ledger;
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::{Generation, NodeId, Principal},
+    job::Job,
+    volume::VolumeKey,
+};
+use placement::{view::NodeStatus, volume_affinity::KnownVolumes};
+use tokio::time::{Instant, sleep};
+use wire::backups::{BackupRequest, BackupResponse, Holder, Step};
+
+use super::{Backups, ask, step, unexpected};
+use crate::{errors::no_quorum, roster::find_node};
+
+/// How long the placer may take to learn of a change of volumes.
+pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the placer may take to learn of volumes that a task has just created.
+const NEW_VOLUME_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a stop may take beyond the task's grace period.
+pub(super) const STOP_MARGIN: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Polls `holds` until it returns true. Returns false if `patience` runs out first.
+pub(super) async fn poll_until<F>(patience: Duration, holds: impl Fn() -> F) -> Result<bool, Refusal>
+where
+    F: Future<Output = Result<bool, Refusal>>,
+{
+    let deadline = Instant::now() + patience;
+    while !holds().await? {
+        if Instant::now() >= deadline {
+            return Ok(false);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(true)
+}
+
+/// Lists the nodes that hold the volumes of an index. Runs on the placer.
+pub(super) async fn holders_here(backups: &Backups, key: VolumeKey) -> Result<BackupResponse, Refusal> {
+    let holders = backups.placer.read(move |core| {
+        let (intent, view) = core.view().filter(|(_, view)| !view.gathering)?;
+        let known = KnownVolumes::new(&key, &intent.volumes, view, view.nodes.keys().copied());
+        let is_away = |node| view.nodes.get(node).is_some_and(|node| node.status != NodeStatus::Live);
+        // The placer may never have seen the report of a node that is away.
+        let recorded = intent.volumes.get(&key).map(|record| &record.copy).filter(|copy| {
+            is_away(&copy.node) && known.reported.iter().all(|reported| reported.node != copy.node)
+        });
+        let copies = known.reported.iter().chain(recorded);
+        Some(copies.map(|copy| Holder { generation: copy.generation, node: copy.node }).collect::<Vec<_>>())
+    });
+    let mut holders = holders.await.flatten().ok_or_else(no_placer)?;
+    holders.sort();
+    Ok(BackupResponse::Holders(holders))
+}
+
+fn no_placer() -> Refusal {
+    no_quorum("no placer answers, and only it knows which node has the newest volumes".into())
+}
+
+/// Returns the nodes that have volumes of the index, including nodes that are gone, with the newest data
+/// last. Waits for a placer for as long as a change would.
+pub(super) async fn holders(
+    backups: &Backups,
+    VolumeKey { job, index }: &VolumeKey,
+) -> Result<Vec<Holder>, Refusal> {
+    let deadline = Instant::now() + CHANGE_TIMEOUT;
+    loop {
+        let answer = match backups.cell.placer() {
+            Some(placer) => {
+                ask(backups, placer, BackupRequest::Holders { job: job.clone(), index: *index }).await
+            }
+            None => Err(no_placer()),
+        };
+        match answer {
+            Ok(BackupResponse::Holders(holders)) => return Ok(holders),
+            Ok(_) => return Err(unexpected()),
+            Err(refusal) if Instant::now() >= deadline => return Err(refusal),
+            Err(_) => sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// Returns the index that owns a task's volumes. With `volumes_of`, this is not the task's own index.
+pub(super) fn volume_holder(ledger: &Ledger, VolumeKey { job: key, index }: VolumeKey) -> VolumeKey {
+    match ledger.jobs.get(&key).and_then(|record| record.job().ok()) {
+        Some(job) => job.template(index).container.volume_key(&key, index),
+        None => VolumeKey { job: key, index },
+    }
+}
+
+/// The node with the newest volumes.
+pub(super) async fn current_holder(backups: &Backups, volume_key: &VolumeKey) -> Result<NodeId, Refusal> {
+    poll_until(NEW_VOLUME_TIMEOUT, || async { Ok(!holders(backups, volume_key).await?.is_empty()) }).await?;
+    let VolumeKey { job, index } = volume_key;
+    match holders(backups, volume_key).await?.last() {
+        Some(holder) if backups.cell.peers.is_alive(holder.node) => Ok(holder.node),
+        Some(holder) => {
+            let message = format!(
+                "the volumes of {job}/{index} are on {}, which is gone",
+                backups.cell.name(holder.node)
+            );
+            Err(Refusal::new(
+                ErrorCode::Unreachable,
+                message,
+                Some("`covey volume restore` puts their last backup on another node"),
+            ))
+        }
+        None => {
+            let hint = Some("covey volume ls lists all volumes");
+            Err(Refusal::new(
+                ErrorCode::NotFound,
+                format_args!("{job}/{index} has no volumes on any node"),
+                hint,
+            ))
+        }
+    }
+}
+
+/// Runs a step that copies data on `node`.
+async fn copy(
+    backups: &Backups,
+    by: &Principal,
+    volume_key: &VolumeKey,
+    node: NodeId,
+    step: Step,
+) -> Result<VolumesCopied, Refusal> {
+    let VolumeKey { job, index } = volume_key.clone();
+    let request = BackupRequest::Step { job: job.clone(), index, step, by: Some(by.clone()) };
+    let BackupResponse::Copied { backup, warning } = ask(backups, node, request).await? else {
+        return Err(unexpected());
+    };
+    let node = backups.cell.name(node);
+    Ok(VolumesCopied { owner: job.owner, job: job.name, index, node, backup, stopped_ms: None, warning })
+}
+
+/// Runs a step that copies nothing on `node`. Returns whether a task there uses the volumes.
+pub(super) async fn query_in_use(
+    backups: &Backups,
+    volume_key: &VolumeKey,
+    node: NodeId,
+    step: Step,
+) -> Result<bool, Refusal> {
+    let request =
+        BackupRequest::Step { job: volume_key.job.clone(), index: volume_key.index, step, by: None };
+    Ok(ask(backups, node, request).await? != BackupResponse::InUse(false))
+}
+
+/// Waits until no task on the node uses the volumes. Fails at once if the task using them has not been
+/// stopped.
+async fn wait_unused(backups: &Backups, volume_key: &VolumeKey, node: NodeId) -> Result<(), Refusal> {
+    let record = backups.cell.state().jobs.get(&volume_key.job).cloned();
+    let grace = |job: Job| Duration::from_millis(job.template(volume_key.index).grace_ms);
+    let patience = match record {
+        Some(record) if record.desired_indexes().any(|index| index == volume_key.index) => Duration::ZERO,
+        record => record.and_then(|record| record.job().ok()).map(grace).unwrap_or_default() + STOP_MARGIN,
+    };
+    match poll_until(patience, || async { Ok(!query_in_use(backups, volume_key, node, Step::Look).await?) })
+        .await?
+    {
+        true => Ok(()),
+        false => Err(step::in_use(volume_key, &backups.cell.name(node))),
+    }
+}
+
+/// Returns the generation just above those of all existing copies. If a task later starts with an older copy,
+/// that copy reaches this generation too, and so remains the current one.
+pub(super) async fn next_generation(
+    backups: &Backups,
+    volume_key: &VolumeKey,
+) -> Result<Generation, Refusal> {
+    let reported = holders(backups, volume_key).await?.pop().map(|holder| holder.generation);
+    backups.cell.catch_up().await;
+
+    let recorded = backups.cell.state().volumes.get(volume_key).map(|record| record.copy.generation);
+    let newest = reported.max(recorded).unwrap_or_default();
+    Ok(Generation { seq: newest.seq.saturating_add(1), ..newest })
+}
+
+/// Restores a backup on a node, and makes that node the index's home.
+async fn restore_on_node(
+    backups: &Backups,
+    by: &Principal,
+    volume_key: &VolumeKey,
+    node: NodeId,
+    backup: Option<String>,
+    replace: bool,
+) -> Result<VolumesCopied, Refusal> {
+    let generation = next_generation(backups, volume_key).await?;
+    let mut copied =
+        copy(backups, by, volume_key, node, Step::Restore { backup, generation, replace }).await?;
+    let is_known = |holder: &Holder| holder.node == node && holder.generation >= generation;
+    let reported = poll_until(REPORT_TIMEOUT, || async {
+        Ok(holders(backups, volume_key).await.is_ok_and(|all| all.iter().any(is_known)))
+    });
+    if !reported.await? {
+        copied.warning = Some(
+            "the placer does not know of them yet; start the task when `covey volume ls` shows them".into(),
+        );
+    }
+    Ok(copied)
+}
+
+/// Lists or deletes files on the node with the newest volumes.
+pub async fn files(
+    backups: &Backups,
+    by: &Principal,
+    volume_key: &VolumeKey,
+    request: FilesRequest,
+) -> Result<VolumeFiles, Refusal> {
+    let volume_key = volume_holder(&backups.cell.state(), volume_key.clone());
+    let node = current_holder(backups, &volume_key).await?;
+    let by = Some(by.clone());
+    let request = BackupRequest::Step {
+        job: volume_key.job.clone(),
+        index: volume_key.index,
+        step: Step::Files(request),
+        by,
+    };
+    match ask(backups, node, request).await? {
+        BackupResponse::Files(files) => Ok(VolumeFiles { node: backups.cell.name(node), ..files }),
+        _ => Err(unexpected()),
+    }
+}
+
+/// Backs up the volumes on the node that has their newest copy.
+pub async fn save(
+    backups: &Backups,
+    by: &Principal,
+    volume_key: &VolumeKey,
+) -> Result<VolumesCopied, Refusal> {
+    copy(backups, by, volume_key, current_holder(backups, volume_key).await?, Step::Save).await
+}
+
+/// Restores a backup on the node `on`. The default is the live node with the newest volumes, or else this node.
+pub async fn restore(
+    backups: &Backups,
+    by: &Principal,
+    volume_key: &VolumeKey,
+    backup: Option<String>,
+    on: Option<String>,
+    replace: bool,
+) -> Result<VolumesCopied, Refusal> {
+    let on = on.map(|name| find_node(&backups.cell.state(), &name)).transpose()?;
+    let holders = holders(backups, volume_key).await?.into_iter().map(|holder| holder.node);
+    let alive: Vec<NodeId> = holders.filter(|node| backups.cell.peers.is_alive(*node)).collect();
+    for node in &alive {
+        wait_unused(backups, volume_key, *node).await?;
+    }
+    if let (Some(node), false) = (alive.last(), replace) {
+        return Err(step::already_exists(volume_key, &backups.cell.name(*node)));
+    }
+    let node = on.or(alive.last().copied()).unwrap_or(backups.cell.me());
+    restore_on_node(backups, by, volume_key, node, backup, replace).await
+}

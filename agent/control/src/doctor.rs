@@ -1,0 +1,388 @@
+//! `covey doctor`: each node examines itself and its connections to other nodes. The node that received the
+//! request merges the findings.
+
+pub(crate) mod self_check;
+pub mod tolerance;
+
+use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
+
+use agent_core::{
+    domains::Domains,
+    explain::{
+        doctor::{self as core, CellFacts, diagnose, workers::WITHOUT_FULL_NODE},
+        documents,
+    },
+    services::LocalServices,
+};
+use agent_member::{
+    cell::Cell,
+    dir::read_json,
+    handles::Handles,
+    identity::{Identity, IdentityHandle},
+    journal::Journal,
+    node_handle::NodeHandle,
+    peers::Peers,
+    placer_handle::PlacerHandle,
+};
+use agent_node::{discovery::health, machine::has_io_weights, orphans, runner::Containers};
+use api::documents::{
+    Coverage,
+    doctor::{self as document, Connection, Doctor, ExaminedNode, Finding, Warning},
+};
+use host::clock;
+use model::ids::NodeId;
+use nix::sys::statvfs::statvfs;
+use placement::view::NodeStatus;
+use raft::Role;
+use tokio::{
+    sync::watch,
+    task::{JoinSet, spawn_blocking},
+    time::Instant,
+};
+use wire::{
+    diagnosis::{BlockingFirewall, DiskState, NodeDiagnosis, Reachability},
+    peer_request::{PeerRequest, PeerResponse},
+};
+
+use crate::{
+    backups::Backups,
+    recovery::{self, Recovery},
+    upgrades,
+};
+
+/// Timeout for a ping to a live node.
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
+/// The ping timeout for a node that the membership considers dead. It is shorter because a response is
+/// unlikely.
+const DEAD_NODE_PING_TIMEOUT: Duration = Duration::from_millis(700);
+/// Timeout for a node's findings. It includes that node's own pings.
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(4);
+/// Maximum number of nodes that each node pings. In a larger cell, each node pings the nodes that follow it
+/// in the order of ids, so that every node is pinged equally often.
+pub(crate) const MAX_PINGED_NODES: usize = 32;
+/// Maximum number of jobs with held tasks that are named.
+const MAX_HELD_JOBS: usize = 1_000;
+/// Maximum number of unavailable volumes that are named. `covey why` counts all of them.
+const MAX_UNAVAILABLE_VOLUMES: usize = 10;
+
+/// Examines this node, for `covey doctor` and for the periodic self-check.
+pub struct Examiner {
+    pub cell: Cell,
+    journal: Journal,
+    identity: IdentityHandle,
+    node: NodeHandle,
+    placer: PlacerHandle,
+    containers: Arc<Containers>,
+    /// The endpoints of all jobs, as this node knows them.
+    pub local_services: watch::Receiver<LocalServices>,
+    backups: Arc<Backups>,
+    recovery: Arc<Recovery>,
+    /// This node's last diagnosis. Sending `None` triggers an immediate self-check.
+    examined: watch::Sender<Option<NodeDiagnosis>>,
+}
+
+impl Examiner {
+    pub(crate) fn new(
+        handles: &Handles,
+        containers: Arc<Containers>,
+        local_services: watch::Receiver<LocalServices>,
+        backups: Arc<Backups>,
+        recovery: Arc<Recovery>,
+    ) -> Self {
+        Examiner {
+            cell: handles.cell.clone(),
+            journal: handles.journal.clone(),
+            identity: handles.identity.clone(),
+            node: handles.node.clone(),
+            placer: handles.placer.clone(),
+            examined: Default::default(),
+            containers,
+            local_services,
+            backups,
+            recovery,
+        }
+    }
+
+    /// Triggers an immediate self-check.
+    pub fn request_self_check(&self) {
+        self.examined.send_replace(None);
+    }
+}
+
+/// The findings of all nodes, as a `Doctor` document.
+pub async fn examine_cell(examiner: &Examiner) -> Doctor {
+    let cell = &examiner.cell;
+    let ledger = cell.state();
+    let mut asked = JoinSet::new();
+    // Other nodes do not respond to a removed node or to a worker.
+    let removed = examiner.identity.identity().removed.is_some();
+    let is_alone = removed || cell.peers.is_worker_here();
+    for node in ledger.roster.keys().copied().filter(|node| *node != cell.me() && !is_alone) {
+        let peers = cell.peers.clone();
+        asked.spawn(async move {
+            let patience = if peers.is_alive(node) { DIAGNOSIS_TIMEOUT } else { DEAD_NODE_PING_TIMEOUT };
+            (node, peers.ask_within(node, &PeerRequest::Diagnose, patience).await)
+        });
+    }
+    let list = examiner.local_services.borrow().list.clone();
+    let mut facts = CellFacts {
+        this_node: cell.me(),
+        ledger_level: ledger.level,
+        upgrade: ledger.upgrade.clone(),
+        promised: ledger.promised(),
+        roster: ledger.roster.iter().map(|(id, member)| (*id, member.name.clone())).collect(),
+        voters: cell.ledger.voters(),
+        drained: ledger.roster.iter().filter(|(_, member)| member.draining).map(|(id, _)| *id).collect(),
+        unheard: ledger.unheard(),
+        held: ledger.recoveries.held.clone(),
+        missed_rotation: ledger.missed_rotation(),
+        domains: Domains::of(&ledger, &list, examiner.identity.identity().cell),
+        about_ledger: core::ledger_findings(&ledger, clock::now().wall_ms),
+        workers: ledger.roster.keys().copied().filter(|node| ledger.is_worker(*node)).collect(),
+        about_workers: core::workers::misplaced(&ledger),
+        ..CellFacts::default()
+    };
+    if cell.peers.is_worker_here() && !removed {
+        facts.workers.insert(cell.me());
+        facts.about_workers = vec![core::workers::on_worker(
+            &examiner.identity.identity().name,
+            !cell.full_nodes_alive().is_empty(),
+            reconnect_hint(cell),
+        )];
+    }
+    if is_alone {
+        facts.roster = [(cell.me(), examiner.identity.identity().name)].into();
+        facts.voters.clear();
+    }
+    let (own, tolerance) =
+        tokio::join!(examine(examiner), tolerance::assess(&examiner.cell, &examiner.identity));
+    facts.examined.insert(cell.me(), own);
+    while let Some(answer) = asked.join_next().await {
+        match answer {
+            Ok((node, Ok(PeerResponse::Diagnosis(examined)))) => drop(facts.examined.insert(node, *examined)),
+            Ok((node, Ok(_))) => {
+                drop(facts.unresponsive.insert(node, "it sent an unexpected response".to_owned()))
+            }
+            Ok((node, Err(error))) => drop(facts.unresponsive.insert(node, error.without_node_name())),
+            Err(error) => tracing::warn!("a part of the examination was interrupted: {error}"),
+        }
+    }
+    let unresponsive =
+        |why: &dyn Fn(&NodeId) -> bool| facts.unresponsive.keys().copied().filter(why).collect();
+    facts.clock_conflicts = unresponsive(&|node| cell.peers.has_clock_conflict(*node));
+    facts.other_cells = unresponsive(&|node| cell.peers.transport().has_met_other_cell(*node));
+    facts.other_authorities = unresponsive(&|node| cell.peers.transport().has_other_authority(*node));
+    facts.trust_command = cell.has_new_authority().then(|| recovery::trust_command(&examiner.recovery));
+    facts.alive = cell.peers.alive();
+    facts.now_ms = clock::now().wall_ms;
+    Doctor { tolerance, ..document(&facts) }
+}
+
+/// Examines this node and its connections to other nodes.
+pub async fn examine(examiner: &Examiner) -> NodeDiagnosis {
+    let peers = next_nodes(&examiner.cell).into_iter().take(MAX_PINGED_NODES).collect();
+    let diagnosis = examine_with(examiner, peers, None).await;
+    examiner.examined.send_replace(Some(diagnosis.clone()));
+    diagnosis
+}
+
+/// Returns the other members in ring order, starting after this node.
+pub(crate) fn next_nodes(cell: &Cell) -> Vec<NodeId> {
+    let me = cell.me();
+    let ledger = cell.state();
+    let next = ledger.roster.range(me..).chain(ledger.roster.range(..me));
+    next.map(|(id, _)| *id).filter(|id| *id != me).collect()
+}
+
+/// Examines this node and its connections to `peers`. If `firewalls` holds an earlier result, the firewalls
+/// are not checked again.
+pub(crate) async fn examine_with(
+    examiner: &Examiner,
+    peers: BTreeSet<NodeId>,
+    firewalls: Option<Vec<BlockingFirewall>>,
+) -> NodeDiagnosis {
+    let cell = &examiner.cell;
+    let me = cell.me();
+    let ledger = cell.state();
+    let mut reaching: JoinSet<_> =
+        peers.into_iter().map(|node| measure_reachability(cell.peers.clone(), node)).collect();
+    let alive = cell.peers.alive();
+    let silent = examiner.placer.read(move |core| {
+        let quiet = |(id, node): (&NodeId, &placement::view::NodeView)| {
+            (node.status != NodeStatus::Live && alive.contains(id)).then_some(*id)
+        };
+        core.view().map(|(_, view)| view.nodes.iter().filter_map(quiet).collect::<Vec<_>>())
+    });
+    let silent = silent.await.flatten();
+    let brake = examiner.placer.read(|core| core.brake()).await.flatten();
+    let unavailable_volumes = examiner
+        .placer
+        .read(|core| core.unavailable_volumes().into_iter().take(MAX_UNAVAILABLE_VOLUMES).cloned().collect());
+    let unavailable_volumes = unavailable_volumes.await.unwrap_or_default();
+    let held_jobs =
+        recovery::held_jobs(&examiner.cell, &examiner.placer).await.into_keys().take(MAX_HELD_JOBS).collect();
+    let orphans = orphans::list(examiner.containers.tree.clone()).await;
+    let mut peers: Vec<Reachability> = Vec::new();
+    while let Some(reached) = reaching.join_next().await {
+        peers.extend(reached.ok());
+    }
+    peers.sort_by_key(|reach| reach.node);
+    let oom_killed = examiner.node.read(|core| core.oom_killed()).await.unwrap_or_default();
+    let min_free_disk = examiner.node.read(|core| core.min_free_disk()).await.flatten();
+    let slow = examiner.node.read(|core| core.slow_part(clock::now().mono_ms)).await.flatten();
+    let certificate = examiner.containers.bundles.parent().and_then(certificate_validity);
+    let problem = examiner.containers.dns.problem();
+    let discovery = spawn_blocking(move || health::diagnose(problem, firewalls)).await.ok();
+    NodeDiagnosis {
+        node: me,
+        name: examiner.identity.identity().name,
+        version: upgrades::version().to_owned(),
+        ledger_level: raft::known_level(),
+        capacity: examiner.node.read(|core| core.node_info().capacity.clone()).await.unwrap_or_default(),
+        applied: ledger.applied,
+        voter: cell.ledger.voters().contains(&me),
+        is_placer: silent.is_some(),
+        ledger_failed: *cell.ledger.role().borrow() == Role::Broken,
+        newer_copy: cell.ledger.newer_copy().map(|copy| copy.node),
+        duplicate: cell.has_duplicate_node(),
+        disk: disk(examiner),
+        min_free_disk,
+        slow,
+        certificate_begins_ms: certificate.map(|(from, _)| from),
+        certificate_ends_ms: certificate.map(|(_, until)| until),
+        not_reporting: silent.unwrap_or_default(),
+        brake,
+        unavailable_volumes,
+        held_jobs,
+        warnings: examiner.journal.warnings(),
+        oom_killed,
+        missed_backups: examiner.backups.statuses.missed(),
+        peers,
+        removed: examiner.identity.identity().removed.is_some(),
+        orphans,
+        services: discovery,
+    }
+}
+
+/// Measures the round-trip time and the clock offset of another node.
+async fn measure_reachability(peers: Peers, node: NodeId) -> Reachability {
+    let patience = if peers.is_alive(node) { PING_TIMEOUT } else { DEAD_NODE_PING_TIMEOUT };
+    let sent = clock::now().wall_ms;
+    let before = Instant::now();
+    let answer = peers.ask_within(node, &PeerRequest::Ping, patience).await;
+    let took = before.elapsed();
+    let unreached = |why: String| Reachability { node, error: Some(why), ..Reachability::default() };
+    match answer {
+        Ok(PeerResponse::Pong { wall_ms, applied }) => {
+            let half = u64::try_from(took.as_millis() / 2).unwrap_or(0);
+            let ahead = i128::from(wall_ms) - i128::from(sent.saturating_add(half));
+            Reachability {
+                node,
+                rtt_us: u64::try_from(took.as_micros()).ok(),
+                clock_offset_ms: i64::try_from(ahead).ok(),
+                applied,
+                error: None,
+            }
+        }
+        Ok(_) => unreached("it sent an unexpected response".to_owned()),
+        Err(error) => unreached(error.without_node_name()),
+    }
+}
+
+fn disk(examiner: &Examiner) -> Option<DiskState> {
+    let path = &examiner.containers.bundles;
+    let stat = statvfs(path).ok()?;
+    let unit = stat.fragment_size();
+    Some(DiskState {
+        free_bytes: stat.blocks_available() * unit,
+        size_bytes: stat.blocks() * unit,
+        weighed: has_io_weights(&examiner.containers.tree, path),
+    })
+}
+
+/// The validity of the certificate on disk, which is the newest one, in milliseconds since 1970.
+fn certificate_validity(data: &Path) -> Option<(u64, u64)> {
+    let identity: Identity = read_json(&data.join(agent_member::dir::IDENTITY), "an identity").ok()??;
+    let (from, until) = identity.credentials().ok()?.validity().ok()?;
+    Some((clock::wall_ms(from), clock::wall_ms(until)))
+}
+
+fn document(facts: &CellFacts) -> Doctor {
+    let findings: Vec<Finding> = diagnose(facts).into_iter().map(finding).collect();
+    let name = |node: &NodeId| facts.roster.get(node).cloned().unwrap_or_else(|| node.to_string());
+    let pair = |from: &NodeDiagnosis, reach: &Reachability| Connection {
+        from: from.name.clone(),
+        to: name(&reach.node),
+        rtt_us: reach.rtt_us,
+        why: reach.error.clone(),
+    };
+    let examined = facts.examined.values();
+    let pairs = examined.flat_map(|from| from.peers.iter().map(move |reach| pair(from, reach)));
+    let coverage = Coverage {
+        stale: !facts.examined.values().any(|node| node.is_placer),
+        missing: facts.unresponsive.keys().map(name).collect(),
+        ..Coverage::default()
+    };
+    Doctor {
+        ledger_level: facts.ledger_level,
+        healthy: !findings.iter().any(|finding| finding.severity.is(document::Severity::Wrong)),
+        tolerance: None,
+        nodes: nodes(facts),
+        pairs: pairs.collect(),
+        list: documents::list(facts.now_ms, coverage, findings),
+    }
+}
+
+fn finding(found: core::Finding) -> Finding {
+    let severity = match found.severity {
+        core::Severity::Problem => document::Severity::Wrong,
+        core::Severity::Note => document::Severity::Note,
+        core::Severity::Hint => document::Severity::Hint,
+    };
+    let core::Finding { kind, nodes, text, means, hint, .. } = found;
+    Finding { severity: severity.into(), kind: kind.to_owned(), nodes, text, means, hint }
+}
+
+/// All members of the cell, by name.
+fn nodes(facts: &CellFacts) -> Vec<ExaminedNode> {
+    let newest = facts.newest_ledger_index();
+    let voting = facts.all_voters();
+    let clocks = facts.clock_offsets_ms();
+    let warning = |warned: &wire::diagnosis::NodeWarning| Warning {
+        text: warned.text.clone(),
+        time: clock::rfc3339(warned.at_ms),
+    };
+    let disk = |disk: DiskState| document::Disk {
+        free_bytes: disk.free_bytes,
+        size_bytes: disk.size_bytes,
+        io_weights: disk.weighed,
+    };
+    let node = |(id, name): (&NodeId, &String)| {
+        let node = facts.examined.get(id);
+        ExaminedNode {
+            id: *id,
+            name: name.clone(),
+            answers: node.is_some(),
+            alive: facts.alive.contains(id),
+            voter: voting.contains(id),
+            worker: facts.workers.contains(id),
+            placer: node.is_some_and(|node| node.is_placer),
+            version: node.map(|node| node.version.clone()),
+            ledger_level: node.map(|node| node.ledger_level),
+            applied: node.map(|node| node.applied),
+            behind: node.map(|node| newest.saturating_sub(node.applied)),
+            clock_ahead_ms: clocks.get(id).copied(),
+            disk: node.and_then(|node| node.disk).map(disk),
+            warnings: node.map(|node| node.warnings.iter().map(warning).collect()),
+            certificate_ends: node.and_then(|node| node.certificate_ends_ms).map(clock::rfc3339),
+        }
+    };
+    let mut nodes: Vec<ExaminedNode> = facts.roster.iter().map(node).collect();
+    nodes.sort_by(|one, other| one.name.cmp(&other.name));
+    nodes
+}
+
+/// Returns the hint to show on a worker that cannot see any full node.
+pub fn reconnect_hint(cell: &Cell) -> &'static str {
+    if cell.is_left_behind() { agent_member::join::MISSED_HINT } else { WITHOUT_FULL_NODE }
+}

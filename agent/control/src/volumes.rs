@@ -1,0 +1,91 @@
+//! Finds and deletes volumes on this node, for `covey volume rm` and at the end of a move.
+
+use std::sync::Arc;
+
+use agent_member::{cell::Cell, handles::Handles, node_handle::NodeHandle};
+use agent_node::{runner::Containers, volumes::Volumes};
+use model::{
+    error::{ErrorCode, Refusal},
+    volume::VolumeKey,
+};
+use serde_json::json;
+use tokio::task::spawn_blocking;
+use wire::peer_request::{VolumeList, VolumeSelector};
+
+use crate::errors::{failed, invalid};
+
+/// This node's volumes, and the components that know whether a task uses them.
+pub struct LocalVolumes {
+    pub cell: Cell,
+    node: NodeHandle,
+    containers: Arc<Containers>,
+    volumes: Volumes,
+}
+
+impl LocalVolumes {
+    /// Creates a handle to the volumes that `containers` mount.
+    pub fn new(handles: &Handles, containers: Arc<Containers>) -> Self {
+        LocalVolumes {
+            cell: handles.cell.clone(),
+            node: handles.node.clone(),
+            volumes: containers.storage.volumes.clone(),
+            containers,
+        }
+    }
+}
+
+/// Finds the volumes on this node. With `remove`, removes them and returns the removed ones.
+pub async fn find_or_remove_local(
+    local_volumes: &LocalVolumes,
+    of: &VolumeSelector,
+    remove: bool,
+) -> Result<VolumeList, Refusal> {
+    // Prevents a task from starting to use the volumes between the check and the removal.
+    let quiet = local_volumes.volumes.block_starts().await;
+    let VolumeSelector { job, index, name } = of.clone();
+    let owner = job.clone();
+    let wanted = name.clone();
+    let user = local_volumes.node.read(move |core| core.uses_volume(&owner, index, wanted.as_deref())).await;
+    let user = user.ok_or_else(|| invalid("the agent is ending"))?;
+    let volumes = local_volumes.volumes.clone();
+    let bundles = local_volumes.containers.bundles.clone();
+    let done = spawn_blocking(move || {
+        // This thread holds the guard, because it keeps running if the request is cancelled.
+        let _quiet = quiet;
+        let name = name.as_deref();
+        let found = volumes.find(&job, index, name);
+        let mounted = !found.names.is_empty() && volumes.are_mounted(&job, index, name, &bundles);
+        match remove && user.is_none() && !mounted {
+            true => volumes.remove(&job, index, name).map(|found| (found, user, mounted)),
+            false => Ok((found, user, mounted)),
+        }
+    });
+    let done = done.await.map_err(|_| invalid("the removal was interrupted"))?;
+    let node = local_volumes.cell.own_name();
+    let (found, user, mounted) = done.map_err(|error| failed(format!("on {node}: {error}")))?;
+    if !found.names.is_empty() && (mounted || user.is_some()) {
+        let (task, how) = match user {
+            Some((task, state)) => (task, format!("it is {}", json!(state).as_str().unwrap_or_default())),
+            None => (
+                VolumeKey { job: of.job.clone(), index: of.index },
+                "its container has not gone yet".to_string(),
+            ),
+        };
+        let them = if of.name.is_some() { "it" } else { "them" };
+        let message = format!("{task} uses {them} on {node} ({how})");
+        let hint = format!("stop the task first: covey stop {task}");
+        return Err(Refusal { code: ErrorCode::VolumeInUse, message, hint: Some(hint) });
+    }
+    if remove {
+        local_volumes.volumes.request_report();
+    }
+    Ok(found)
+}
+
+/// Replaces the code that nodes use among themselves for a volume in use with the code that the API documents.
+pub fn for_client(refusal: Refusal) -> Refusal {
+    match refusal.code {
+        ErrorCode::VolumeInUse => Refusal { code: ErrorCode::Conflict, ..refusal },
+        _ => refusal,
+    }
+}

@@ -1,0 +1,20 @@
+//! The handles from which the components of an agent are built.
+
+use crate::{
+    cell::Cell, identity::IdentityHandle, journal::Journal, node_handle::NodeHandle,
+    placer_handle::PlacerHandle,
+};
+
+/// Passed to constructors and `start` functions, which clone the handles that they need.
+pub struct Handles {
+    /// The other nodes, the ledger and the active placer.
+    pub cell: Cell,
+    /// The events that users see.
+    pub journal: Journal,
+    /// The node's keys and certificates.
+    pub identity: IdentityHandle,
+    /// The loop that owns the node's core.
+    pub node: NodeHandle,
+    /// The loop that owns the placer's core.
+    pub placer: PlacerHandle,
+}

@@ -1,0 +1,98 @@
+//! `covey quota`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use agent_member::journal::of_cell;
+use api::documents::cell::{Bounds, Quota, QuotaChange};
+use host::clock;
+use ledger::{Command, Ledger, NewBounds, NewQuota, access::grants};
+use model::{error::Refusal, ids::Principal, job::Band, resources::Resources};
+use serde_json::json;
+
+use crate::request::{connection::Decided, context::Context, forward::ForwardError};
+
+/// Lists all quotas with their current usage.
+pub(crate) fn list(ledger: &Ledger) -> Vec<Quota> {
+    let of_owner = |(owner, bands): (&String, &BTreeMap<Band, ledger::Quota>)| {
+        let used = ledger.demand(owner);
+        let quota = |(band, quota): (&Band, &ledger::Quota)| Quota {
+            owner: owner.clone(),
+            band: (*band).into(),
+            limits: quota.limits.clone(),
+            used: used.get(band).cloned().unwrap_or_default(),
+            until: quota.until_ms.map(clock::rfc3339),
+            forced: quota.forced,
+        };
+        bands.iter().map(quota).collect::<Vec<_>>()
+    };
+    ledger.quotas.iter().flat_map(of_owner).collect()
+}
+
+/// Lists the bounds of every owner who has jobs or custom bounds.
+pub(crate) fn all_bounds(ledger: &Ledger) -> Vec<Bounds> {
+    let owners: BTreeSet<&String> =
+        ledger.jobs.keys().map(|job| &job.owner).chain(ledger.bounds.keys()).collect();
+    owners.into_iter().map(|owner| bounds(ledger, owner)).collect()
+}
+
+fn bounds(ledger: &Ledger, owner: &str) -> Bounds {
+    Bounds { owner: owner.into(), limits: ledger.bounds_of(owner), used: ledger.share_of(owner) }
+}
+
+pub(crate) async fn set_bounds(cx: &Context<'_>, owner: &str, new: NewBounds) -> Decided<Bounds> {
+    check_owner(&cx.ledger(), owner)?;
+    cx.propose(Command::SetBounds { owner: owner.into(), bounds: new }).await?;
+    Ok(bounds(&cx.ledger(), owner))
+}
+
+/// Returns whether `name` is a team: it is not a user, but it owns jobs or some user may submit jobs for it.
+pub(crate) fn is_team(ledger: &Ledger, name: &str) -> bool {
+    let right = format!("{}{name}", grants::JOBS);
+    ledger.role(&Principal(name.into())).is_none()
+        && (ledger.jobs_of(name).next().is_some()
+            || ledger.principals.values().any(|user| user.grants.contains(&right)))
+}
+
+/// Rejects an owner name that the cell does not know. Otherwise a typo would silently leave the intended
+/// owner without limits.
+fn check_owner(ledger: &Ledger, owner: &str) -> Result<(), Refusal> {
+    let team = format!("{}{owner}", grants::JOBS);
+    let is_known = ledger.role(&Principal(owner.into())).is_some()
+        || is_team(ledger, owner)
+        || ledger.quotas.contains_key(owner)
+        || ledger.bounds.contains_key(owner)
+        || ledger.tokens.values().any(|token| token.name.as_deref() == Some(owner));
+    if is_known {
+        return Ok(());
+    }
+    let hint = format!(
+        "create a user with `covey token --role user --name {owner}`, or a team with `covey grant USER {team}`"
+    );
+    Err(Refusal::not_found(format_args!("this cell knows no user or team `{owner}`"), &hint))
+}
+
+pub(crate) async fn set(
+    cx: &Context<'_>,
+    owner: &str,
+    band: Band,
+    limits: Resources,
+    until_ms: Option<u64>,
+    force: bool,
+) -> Decided<QuotaChange> {
+    check_owner(&cx.ledger(), owner)?;
+    let seen = cx.placer.read(|core| core.view().map(|(_, view)| view.capacity())).await;
+    let Some(capacity) = seen.flatten() else {
+        return Err(ForwardError::Broken("no active placer knows the cell's capacity".into()));
+    };
+    let text = format!("{} set the {band} quota of {owner} to {}", cx.by(), json!(limits));
+    let quota = NewQuota { limits, until_ms, force, capacity };
+    let command = Command::SetQuota { owner: owner.into(), band, quota };
+    let changed = cx.commit(command, of_cell("quota_set", text)).await?;
+    Ok(QuotaChange { owner: owner.into(), band: band.into(), changed })
+}
+
+pub(crate) async fn remove(cx: &Context<'_>, owner: &str, band: Band) -> Decided<QuotaChange> {
+    let (_, changed) = cx.propose(Command::RemoveQuota { owner: owner.into(), band }).await?;
+    cx.record(of_cell("quota_set", format!("{} removed the {band} quota of {owner}", cx.by())));
+    Ok(QuotaChange { owner: owner.into(), band: band.into(), changed })
+}

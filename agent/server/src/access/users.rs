@@ -1,0 +1,63 @@
+//! `covey user` and `covey grant`.
+
+use std::collections::BTreeSet;
+
+use agent_member::journal::of_cell;
+use api::documents::cell::{Removed, Rights, User};
+use host::clock;
+use ledger::{Command, Ledger, PrincipalRecord};
+use model::{error::Refusal, ids::Principal};
+
+use crate::request::{audit, connection::Decided, context::Context};
+
+/// The principals that have logged in, with their rights.
+pub(crate) fn list_users(ledger: &Ledger) -> Vec<User> {
+    let user = |(name, record): (&Principal, &PrincipalRecord)| User {
+        name: name.0.clone(),
+        rights: Some(rights(record)),
+        changed: None,
+    };
+    ledger.principals.iter().map(user).collect()
+}
+
+fn rights(record: &PrincipalRecord) -> Rights {
+    let created = clock::rfc3339(record.created_ms);
+    let logins = record.logins.iter().map(|login| audit::short_hash(&login.key)).collect();
+    Rights { role: record.role.into(), grants: record.grants.clone(), created, logins }
+}
+
+/// `covey grant NAME RIGHT…`.
+pub(crate) async fn grant(
+    cx: &Context<'_>,
+    whom: &Principal,
+    give: &BTreeSet<String>,
+    take: &BTreeSet<String>,
+) -> Decided<User> {
+    let command = Command::Grant { principal: whom.clone(), give: give.clone(), take: take.clone() };
+    let given = give.iter().map(|right| format!("+{right}"));
+    let signed: Vec<String> = given.chain(take.iter().map(|right| format!("-{right}"))).collect();
+    let text = format!("{} changed the rights of {}: {}", cx.by(), whom.0, signed.join(" "));
+    let changed = cx.commit(command, of_cell("granted", text)).await?;
+    let ledger = cx.ledger();
+    let rights = ledger.principals.get(whom).map(rights);
+    Ok(User { name: whom.0.clone(), rights, changed: Some(changed) })
+}
+
+/// Revokes a user's access, or just one of their logins.
+pub(crate) async fn remove_user(
+    cx: &Context<'_>,
+    whom: &Principal,
+    login: Option<String>,
+) -> Decided<Removed> {
+    if *whom == cx.stamp.principal && login.is_none() {
+        let message = format!("`{}` cannot remove their own account", whom.0);
+        let hint =
+            "another admin can remove a user, and so can root on any node, which always stays an admin";
+        return Err(Refusal::conflict(message, hint).into());
+    }
+    let what = login.as_ref().map_or("the user".to_string(), |login| format!("the login {login} of"));
+    let command = Command::RemoveUser { principal: whom.clone(), login };
+    let (_, changed) = cx.propose(command).await?;
+    cx.record(of_cell("user_removed", format!("{} removed {what} {}", cx.by(), whom.0)));
+    Ok(Removed { name: whom.0.clone(), changed, nodes: Vec::new() })
+}

@@ -1,0 +1,183 @@
+//! Requests about backups and snapshots. [`agent_control::backups`] does the work, and runs the schedule.
+//!
+//! Most handlers let the ledger catch up first: the store may just have been set, or the task stopped,
+//! through another node.
+
+mod download;
+mod settings;
+
+use agent_control::backups::{
+    Backups, WORKING_INTERVAL, cell_snapshot::Extra, list, snapshots, step, volumes,
+};
+use api::{JobName, calls, documents::backup::SnapshotPart};
+use ledger::BackupStep;
+use model::{error::Refusal, volume::VolumeKey};
+
+use crate::request::{
+    change::{self, ChangeHandler},
+    connection::{Answered, Decided, Out, Stopped},
+    context::Context,
+    encoded::Encoded,
+    handler::{Client, DirectHandler, Responded, StreamHandler},
+    sink::Sink,
+};
+
+/// Waits for the ledger to catch up, and returns the task whose volumes the call names.
+pub(crate) async fn volume_key(cx: &Context<'_>, job: &JobName, index: u32) -> VolumeKey {
+    cx.cell.catch_up().await;
+    VolumeKey { job: cx.key(job).base(), index }
+}
+
+impl DirectHandler for calls::ListBackups {
+    type State = Backups;
+
+    async fn respond(self, cx: &Context<'_>, backups: &Backups, client: Client<'_>) -> Responded<Self> {
+        let task = volume_key(cx, &self.job, self.index).await;
+        with_progress(client.out, list(backups, step::repository(&task))).await
+    }
+}
+
+impl DirectHandler for calls::BackUpVolumes {
+    type State = Backups;
+
+    async fn respond(self, cx: &Context<'_>, backups: &Backups, client: Client<'_>) -> Responded<Self> {
+        let task = volume_key(cx, &self.job, self.index).await;
+        with_progress(client.out, volumes::save(backups, &cx.stamp.principal, &task)).await
+    }
+}
+
+impl DirectHandler for calls::RestoreVolumes {
+    type State = Backups;
+
+    async fn respond(self, cx: &Context<'_>, backups: &Backups, client: Client<'_>) -> Responded<Self> {
+        let task = volume_key(cx, &self.job, self.index).await;
+        with_progress(
+            client.out,
+            volumes::restore(backups, &cx.stamp.principal, &task, self.backup, self.on, self.replace),
+        )
+        .await
+    }
+}
+
+impl StreamHandler<SnapshotPart> for calls::SaveSnapshot {
+    type State = ();
+
+    async fn stream(
+        self,
+        cx: &Context<'_>,
+        _: &(),
+        out: &mut Sink<'_, Self::Response, SnapshotPart>,
+    ) -> Answered {
+        download::save(cx, Extra::Machines, out).await
+    }
+}
+
+impl StreamHandler<SnapshotPart> for calls::SaveSnapshotWithSecrets {
+    type State = Backups;
+
+    async fn stream(
+        self,
+        cx: &Context<'_>,
+        backups: &Backups,
+        out: &mut Sink<'_, Self::Response, SnapshotPart>,
+    ) -> Answered {
+        let secrets = snapshots::secrets(backups, &cx.stamp.principal, self.recipient, self.key).await?;
+        download::save(cx, Extra::Secrets(secrets), out).await
+    }
+}
+
+impl DirectHandler for calls::StoreSnapshot {
+    type State = Backups;
+
+    async fn respond(self, cx: &Context<'_>, backups: &Backups, client: Client<'_>) -> Responded<Self> {
+        cx.cell.catch_up().await;
+        with_progress(client.out, snapshots::save(backups, Some(cx.stamp.principal.clone()))).await
+    }
+}
+
+impl DirectHandler for calls::ListSnapshots {
+    type State = Backups;
+
+    async fn respond(self, cx: &Context<'_>, backups: &Backups, client: Client<'_>) -> Responded<Self> {
+        cx.cell.catch_up().await;
+        with_progress(client.out, list(backups, backup::FIRST_REPOSITORY.into())).await
+    }
+}
+
+impl StreamHandler<SnapshotPart> for calls::FetchSnapshot {
+    type State = Backups;
+
+    async fn stream(
+        self,
+        cx: &Context<'_>,
+        backups: &Backups,
+        out: &mut Sink<'_, Self::Response, SnapshotPart>,
+    ) -> Answered {
+        cx.cell.catch_up().await;
+        let text = with_progress(out.frames, snapshots::fetch(backups, self.id)).await?;
+        download::send(&text, out).await
+    }
+}
+
+impl ChangeHandler for calls::RestoreSnapshot {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let _sealing = cx.identity.sealing().read().await;
+        settings::restore(cx, &self.part).await
+    }
+}
+
+impl ChangeHandler for calls::ScheduleSnapshots {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let _sealing = cx.identity.sealing().read().await;
+        settings::schedule_snapshots(cx, self.schedule.as_ref()).await
+    }
+}
+
+impl DirectHandler for calls::ShowStore {
+    type State = ();
+
+    async fn respond(self, cx: &Context<'_>, _: &(), _: Client<'_>) -> Responded<Self> {
+        cx.cell.catch_up().await;
+        Ok(settings::describe(cx.cell, false))
+    }
+}
+
+impl ChangeHandler for calls::SetStore {
+    type State = Backups;
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let _sealing = cx.identity.sealing().read().await;
+        settings::set(cx, &self.store).await
+    }
+
+    async fn receive(
+        self,
+        cx: Context<'_>,
+        backups: &Backups,
+        out: &mut Out,
+    ) -> Result<Encoded<Self::Response>, Stopped> {
+        settings::try_new(&cx, backups, &self.store, out).await?;
+        Ok(change::submit(cx, self).await?)
+    }
+}
+
+impl ChangeHandler for calls::RemoveStore {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let _sealing = cx.identity.sealing().read().await;
+        settings::change(cx, BackupStep::Store(None), "removed the store of backups").await
+    }
+}
+
+/// Waits for `work` while sending progress messages to the client.
+pub(crate) async fn with_progress<T>(
+    out: &mut Out,
+    work: impl Future<Output = Result<T, Refusal>>,
+) -> Result<T, Stopped> {
+    Ok(out.during("copying", WORKING_INTERVAL, Box::pin(work)).await??)
+}

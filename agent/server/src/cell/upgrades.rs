@@ -1,0 +1,157 @@
+//! Handles the requests of `covey upgrade`.
+
+use agent_control::{
+    errors::invalid,
+    upgrades::{Upgrades, roll::members},
+};
+use agent_core::upgrades::{Node, finished_level, plan, short_leases};
+use agent_member::{cell::Cell, journal::of_cell};
+use api::{
+    documents::cell::upgrades::{Upgrade, UpgradeState, UpgradedNode, UpgradedNodeState, Uploaded},
+    upgrades::UpgradeCall,
+};
+use host::clock;
+use ledger::{Command, Ledger, Release, Turn, UpgradeState as Stored, UpgradeStep};
+use model::error::Refusal;
+
+use crate::request::{
+    connection::{Decided, Incoming, Out, Stopped},
+    context::Context,
+    forward::ForwardError,
+    gather,
+};
+
+/// Stores an uploaded binary. No node runs it until its digest is recorded in the ledger.
+pub(crate) async fn upload(
+    cell: &Cell,
+    upgrades: &Upgrades,
+    digest: &str,
+    bytes: u64,
+    mut read: Incoming<'_>,
+    out: &mut Out,
+) -> Result<Uploaded, Stopped> {
+    out.request_upload().await?;
+    upgrades.receive(&mut read, digest, bytes).await.map_err(invalid)?;
+    Ok(Uploaded { node: cell.me() })
+}
+
+/// Plans, starts, aborts or finishes an upgrade. Runs on the placer.
+pub(crate) async fn decide(cx: &Context<'_>, call: &UpgradeCall) -> Decided<Upgrade> {
+    gather::catch_up(cx.cell, cx.placer).await;
+    let nodes = members(cx.cell, cx.placer).await;
+    let is_running = cx.ledger().running_upgrade().is_some();
+    let nodes = nodes.filter(|nodes| is_running || nodes.iter().all(Node::is_live_or_gone));
+    let nodes =
+        nodes.ok_or_else(|| ForwardError::Broken("it does not know yet which nodes are alive".into()))?;
+    let ledger = cx.ledger();
+    let (command, kind, text) = match call {
+        // Repeating the command attaches to the running upgrade.
+        UpgradeCall::Plan(release) if ledger.running_upgrade().is_some() => {
+            ledger.check_release(release).map_err(Refusal::from)?;
+            return Ok(status(&ledger));
+        }
+        UpgradeCall::Plan(release) => {
+            return Ok(planned(&ledger, &nodes, release, &plan(&ledger, &nodes, release)?));
+        }
+        UpgradeCall::Start { release, source } => {
+            // Skip planning for a retried request, which may arrive while a node is restarting.
+            if ledger.running_upgrade().is_none() {
+                plan(&ledger, &nodes, release)?;
+            }
+            let step = UpgradeStep::Start { release: release.clone(), source: *source };
+            (
+                Command::Upgrade(step),
+                "upgrade_started",
+                format!("upgrades the cell to covey {}", release.version),
+            )
+        }
+        UpgradeCall::Abort if ledger.upgrade.is_none() => return Ok(status(&ledger)),
+        UpgradeCall::Abort => {
+            (Command::Upgrade(UpgradeStep::Abort), "upgrade_aborted", "aborted the upgrade".into())
+        }
+        UpgradeCall::Finish => {
+            let level = finished_level(&ledger, &nodes)?;
+            let text = format!("finished the upgrade: the ledger has level {level} now");
+            (Command::RaiseLevel { level }, "ledger_level", text)
+        }
+    };
+    drop(ledger);
+    let event = of_cell(kind, format!("{} {text}", cx.by()));
+    let changed = cx.commit(command, event).await?;
+    Ok(Upgrade { changed, ..status(&cx.ledger()) })
+}
+
+/// Returns the status of the latest upgrade.
+pub(crate) fn status(ledger: &Ledger) -> Upgrade {
+    let Some(upgrade) = &ledger.upgrade else {
+        return Upgrade {
+            state: UpgradeState::None.into(),
+            ledger_level: ledger.level,
+            ..Upgrade::default()
+        };
+    };
+    let node = |(id, member): (_, &ledger::Member)| {
+        let state = match (upgrade.state, upgrade.turn.nodes.contains(id)) {
+            _ if upgrade.done.contains(id) => UpgradedNodeState::Done,
+            (Stored::Running, true) => UpgradedNodeState::Switching,
+            (Stored::Running, false) => UpgradedNodeState::Waiting,
+            (_, true) => UpgradedNodeState::Stopped,
+            (_, false) => UpgradedNodeState::Skipped,
+        };
+        UpgradedNode { name: member.name.clone(), state: state.into(), ..UpgradedNode::default() }
+    };
+    let mut nodes: Vec<UpgradedNode> = ledger.roster.iter().map(node).collect();
+    nodes.sort_by(|one, other| one.name.cmp(&other.name));
+    let state = match upgrade.state {
+        Stored::Running => UpgradeState::Running,
+        Stored::Done => UpgradeState::Done,
+        Stored::Failed => UpgradeState::Failed,
+        Stored::Aborted => UpgradeState::Aborted,
+    };
+    Upgrade {
+        id: upgrade.id,
+        by: upgrade.by.as_ref().map(|by| by.0.clone()),
+        started: Some(clock::rfc3339(upgrade.started_ms)),
+        reason: upgrade.reason.as_ref().map(ToString::to_string),
+        ..upgrade_document(ledger, &upgrade.release, state, nodes)
+    }
+}
+
+fn planned(ledger: &Ledger, nodes: &[Node], release: &Release, turns: &[Turn]) -> Upgrade {
+    let numbers = (1..).zip(turns).flat_map(|(number, turn)| turn.nodes.iter().map(move |id| (*id, number)));
+    let numbers: std::collections::BTreeMap<_, u32> = numbers.collect();
+    let node = |node: &Node| {
+        let turn = numbers.get(&node.id).copied();
+        UpgradedNode {
+            name: node.name.clone(),
+            state: turn.map_or(UpgradedNodeState::Skipped, |_| UpgradedNodeState::Waiting).into(),
+            turn,
+            role: node.placer.then_some("placer").or(node.voter.then_some("voter")).map(str::to_owned),
+            rack: Some(node.rack.clone()).filter(|rack| !rack.is_empty()),
+            version: Some(node.version.clone()).filter(|version| !version.is_empty()),
+        }
+    };
+    let mut nodes: Vec<UpgradedNode> = nodes.iter().map(node).collect();
+    nodes.sort_by_cached_key(|node| (node.turn.unwrap_or(u32::MAX), node.name.clone()));
+    Upgrade {
+        warnings: Vec::from_iter(short_leases(ledger)),
+        ..upgrade_document(ledger, release, UpgradeState::Planned, nodes)
+    }
+}
+
+fn upgrade_document(
+    ledger: &Ledger,
+    release: &Release,
+    state: UpgradeState,
+    nodes: Vec<UpgradedNode>,
+) -> Upgrade {
+    Upgrade {
+        state: state.into(),
+        version: Some(release.version.clone()),
+        digests: release.binaries.iter().map(|binary| binary.digest.clone()).collect(),
+        nodes,
+        ledger_level: ledger.level,
+        version_level: Some(release.level),
+        ..Upgrade::default()
+    }
+}

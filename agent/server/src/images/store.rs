@@ -1,0 +1,269 @@
+//! Loads, pulls, resolves and removes the cell's images.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::PathBuf,
+    str::FromStr,
+    time::Duration,
+};
+
+use agent_control::{errors::invalid, turns::PerPrincipal};
+use agent_core::explain::documents;
+use agent_images::{Images, own_manifest};
+use agent_member::{cell::Cell, journal::Journal};
+use api::documents::{
+    Coverage, List,
+    image::{Image, ImagePorts, ImageRemoved, ImagesPruned},
+};
+use host::clock;
+use ledger::Role;
+use model::{error::Refusal, ids::NodeId, image::Pinned, job::Job};
+use oci_image::{digest::Digest, layout::Upload, reference::Reference};
+use tokio::{
+    io::AsyncReadExt as _,
+    sync::{OwnedSemaphorePermit, mpsc},
+    time::{sleep, timeout},
+};
+use wire::images::ImageName;
+
+use crate::request::{
+    connection::{Incoming, Out, Stopped},
+    context::Context,
+};
+
+/// The maximum interval between progress messages. A client that hears nothing for too long treats this node
+/// as dead.
+const MAX_PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
+/// A client that uploads an archive must send this many bytes within each `UPLOAD_CHUNK_TIMEOUT`.
+const UPLOAD_CHUNK_BYTES: u64 = 256 << 10;
+const UPLOAD_CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Receives the images that clients upload.
+pub(crate) struct Uploads {
+    images: Images,
+    /// Each user may load one archive at a time, because that takes a thread and far more memory than the request.
+    loads: PerPrincipal<1>,
+}
+
+impl Uploads {
+    pub(crate) fn new(images: Images) -> Self {
+        Uploads { loads: Default::default(), images }
+    }
+}
+
+/// `covey image load`: reads the archive on this node, then replicates the image to other nodes. Sends the
+/// progress of both steps.
+pub(crate) async fn load(
+    journal: &Journal,
+    images: &Images,
+    path: String,
+    name: Option<String>,
+    out: &mut Out,
+) -> Result<List<Image>, Stopped> {
+    let path = PathBuf::from(path);
+    if !path.is_absolute() {
+        return Err(
+            invalid(format!("cannot load {}: the node needs an absolute path", path.display())).into()
+        );
+    }
+    let name = name.as_deref().map(Reference::from_str).transpose().map_err(invalid)?;
+    let what = format!("loading {}", path.display());
+    load_file(journal, images, path, name, None, what, out).await
+}
+
+/// Receives an archive from the client, and loads it.
+pub(crate) async fn upload(
+    cx: &Context<'_>,
+    uploads: &Uploads,
+    name: &str,
+    bytes: u64,
+    read: Incoming<'_>,
+    out: &mut Out,
+) -> Result<List<Image>, Stopped> {
+    let images = &uploads.images;
+    let reference = images.name_of_upload(name, namespace(cx))?;
+    let failed = |why: io::Error| invalid(format!("cannot receive the image {name}: {why}"));
+    let mut archive = Upload::new(images.store(), bytes).map_err(failed)?;
+    out.request_upload().await?;
+    while archive.missing() > 0 {
+        let mut chunk = vec![0; archive.missing().min(UPLOAD_CHUNK_BYTES) as usize];
+        let received = timeout(UPLOAD_CHUNK_TIMEOUT, read.read_exact(&mut chunk)).await;
+        received.unwrap_or_else(|late| Err(late.into())).map_err(failed)?;
+        let written = tokio::task::spawn_blocking(move || archive.write(&chunk).map(|()| archive)).await;
+        archive = written.unwrap_or_else(|ended| Err(ended.into())).map_err(failed)?;
+    }
+    let what = format!("loading {name}");
+    let turn = uploads.loads.semaphore(&cx.stamp.principal).acquire_owned();
+    let turn = out.during(&what, MAX_PROGRESS_INTERVAL, turn).await?.ok();
+    load_file(cx.journal, &uploads.images, archive.path().into(), Some(reference), turn, what, out).await
+}
+
+/// Loads an archive and replicates its images. `turn` is held until loading finishes, even if the client
+/// disconnects. `what` is the progress text.
+async fn load_file(
+    journal: &Journal,
+    images: &Images,
+    path: PathBuf,
+    name: Option<Reference>,
+    turn: Option<OwnedSemaphorePermit>,
+    what: String,
+    out: &mut Out,
+) -> Result<List<Image>, Stopped> {
+    let store = images.store().clone();
+    let (tell, mut told) = mpsc::channel(1);
+    let work = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        // A progress report is dropped if the previous one was not sent yet, so that loading never waits for
+        // the client.
+        oci_image::layout::load(&store, &path, name.as_ref(), &mut |done, total| {
+            // A later report supersedes a dropped one.
+            let _ = tell.try_send((done, total));
+        })
+    });
+    while let Some((done, total)) = told.recv().await {
+        out.progress(&what, done, total).await?;
+    }
+    let loaded = work.await.map_err(|_| invalid("loading the image was interrupted"))?;
+    let mut items = Vec::new();
+    for image in loaded.map_err(invalid)? {
+        journal.node("image_loaded", format!("loaded {} ({})", image.reference, image.digest));
+        let name = images.named_image(&image.reference).map_err(invalid)?;
+        let name =
+            name.ok_or_else(|| invalid(format!("{} was removed while it was loaded", image.reference)))?;
+        items.push(replicate(images, name, out).await?);
+    }
+    Ok(documents::list(clock::now().wall_ms, Coverage::default(), items))
+}
+
+/// Returns the user to whom this client's image names are private, or `None` for an admin, whose names apply
+/// to everyone.
+fn namespace<'a>(cx: &'a Context<'_>) -> Option<&'a str> {
+    (cx.ledger().role(&cx.stamp.principal) != Some(Role::Admin)).then_some(cx.stamp.principal.owner())
+}
+
+/// `covey image pull`: fetches the image from the registry, taking from other nodes any blobs that they have,
+/// and then replicates it.
+pub(crate) async fn pull(
+    cx: &Context<'_>,
+    images: &Images,
+    reference: String,
+    out: &mut Out,
+) -> Result<List<Image>, Stopped> {
+    let (tell, mut told) = mpsc::channel(1);
+    let mut pulling = std::pin::pin!(images.pull_image(&reference, namespace(cx), tell));
+    let mut last = (format!("pulling {reference}"), 0, 0);
+    let pulled = loop {
+        tokio::select! {
+            pulled = &mut pulling => break pulled?,
+            Some(moved) = told.recv() => last = moved,
+            () = sleep(MAX_PROGRESS_INTERVAL) => {}
+        }
+        let (what, done, total) = &last;
+        out.progress(what, *done, *total).await?;
+    };
+    let image = match pulled.name {
+        Some(name) => replicate(images, name, out).await?,
+        None => Image {
+            reference: reference.clone(),
+            digest: pulled.digest.to_string(),
+            nodes: vec![images.node_name(cx.cell.me())],
+            ..Image::default()
+        },
+    };
+    let pulled_bytes = Some(pulled.fetched.bytes);
+    let from = Some(pulled.fetched.sources);
+    let items = vec![Image { pulled_bytes, from, ..image }];
+    Ok(documents::list(clock::now().wall_ms, Coverage::default(), items))
+}
+
+/// Replicates the image to other nodes, and sends the progress.
+async fn replicate(images: &Images, name: ImageName, out: &mut Out) -> Result<Image, Stopped> {
+    let reference = name.reference.clone();
+    let (tell, mut told) = mpsc::channel(1);
+    let mut spreading = std::pin::pin!(images.replicate(name, tell));
+    let mut steps = BTreeMap::<NodeId, (u64, u64)>::new();
+    loop {
+        tokio::select! {
+            kept = &mut spreading => return Ok(kept),
+            Some((node, done, total)) = told.recv() => {
+                steps.insert(node, (done, total));
+                let nodes: Vec<String> = steps.keys().map(|node| images.node_name(*node)).collect();
+                let what = format!("copying {reference} to {}", nodes.join(" and "));
+                let (done, total) = steps.values().fold((0, 0), |sum, step| (sum.0 + step.0, sum.1 + step.1));
+                out.progress(&what, done, total).await?;
+            }
+        }
+    }
+}
+
+/// `covey image ls`: lists the images of all nodes.
+pub(crate) async fn list(images: &Images) -> Result<List<Image>, Refusal> {
+    let all = images.list().await?;
+    let items = all.names.into_iter().map(|row| {
+        let nodes: BTreeSet<String> = row.nodes.iter().map(|node| images.node_name(*node)).collect();
+        row.name.document(nodes.into_iter().collect())
+    });
+    // No placer is involved, so the coverage lists only the nodes that did not respond.
+    Ok(documents::list(clock::now().wall_ms, Coverage::without(all.unanswered), items.collect()))
+}
+
+/// Resolves each of a job's image names to the manifests that the job is pinned to (PROTOCOL 200).
+pub(crate) async fn pin(
+    cx: &Context<'_>,
+    images: &Images,
+    job: &Job,
+) -> Result<BTreeMap<String, String>, Refusal> {
+    let mut pinned = BTreeMap::new();
+    for name in job.images() {
+        let named = |why: Refusal| Refusal {
+            message: format!("image `{name}` of job {}: {}", job.name, why.message),
+            ..why
+        };
+        let image = images.resolve_for(name, namespace(cx)).await.map_err(named)?;
+        pinned.insert(name.to_owned(), image);
+    }
+    Ok(pinned)
+}
+
+/// Reads the configuration of an image, from other nodes or the registry if this node does not have it.
+pub(crate) async fn config(
+    images: &Images,
+    name: &str,
+    pinned: Pinned<'_>,
+) -> Result<oci_image::content::Image, Refusal> {
+    // Any variant will do, but this node is most likely to have its own.
+    let first = || Digest::from_str(pinned.first_manifest()).map_err(|e| invalid(format!("{name}: {e}")));
+    let manifest = own_manifest(name, pinned).or_else(|_| first())?;
+    images.describe_promptly(name, manifest).await
+}
+
+/// The ports that an image exposes.
+pub(crate) async fn ports(cx: &Context<'_>, images: &Images, name: &str) -> Result<ImagePorts, Refusal> {
+    // Reject `file://` references: resolving one would build an image, which needs a right. Such an image
+    // exposes no ports anyway.
+    Reference::from_str(name).map_err(invalid)?;
+    let pinned = images.resolve_for(name, namespace(cx)).await?;
+    let digest = Pinned(&pinned).digest();
+    let image = config(images, name, Pinned(&pinned)).await?;
+    let ports = image.exposed_ports.iter().filter_map(|port| port.split('/').next()?.parse().ok());
+    let volumes = image.volumes.iter().cloned().collect();
+    Ok(ImagePorts { digest: digest.to_string(), ports: ports.collect(), volumes })
+}
+
+/// `covey image rm`: removes the name on all nodes. The content is removed too, unless another name, a task
+/// or a job uses it.
+pub(crate) async fn remove(cell: &Cell, images: &Images, reference: String) -> Result<ImageRemoved, Refusal> {
+    // A job that uses the image may have just been stopped through another node.
+    cell.catch_up().await;
+    images.remove(&reference).await
+}
+
+/// `covey image prune`: removes the images that no job uses, on all nodes.
+pub(crate) async fn prune(images: &Images, unused_ms: u64, loaded: bool) -> ImagesPruned {
+    let (all, missing) = images.prune(unused_ms, loaded).await;
+    let freed_bytes: u64 = all.iter().map(|pruned| pruned.freed_bytes).sum();
+    let images: BTreeSet<String> = all.iter().flat_map(|pruned| pruned.images.iter().cloned()).collect();
+    let list = documents::list(clock::now().wall_ms, Coverage::without(missing), all);
+    ImagesPruned { list, changed: freed_bytes > 0 || !images.is_empty(), freed_bytes, images }
+}

@@ -1,0 +1,271 @@
+//! Requests that list, submit, change and watch jobs.
+
+mod digests;
+pub(crate) mod forecast;
+mod image_volumes;
+mod lifecycle;
+pub(crate) mod locate;
+pub(crate) mod submit;
+mod watch;
+
+use agent_core::explain::documents;
+use agent_images::Images;
+use api::{
+    calls,
+    documents::{
+        change::{Submitted, SubmittedAll},
+        job::JobDetails,
+    },
+};
+use ledger::Command;
+use model::error::Refusal;
+
+use self::{forecast::Question, submit::NewJobs};
+use crate::{
+    images::registries,
+    request::{
+        authorization,
+        change::{self, ChangeHandler},
+        connection::{Answered, Decided, Out, Stopped},
+        context::{self, Context},
+        encoded::Encoded,
+        gather,
+        handler::StreamHandler,
+        read::{self, Query, ReadHandler, list, record, status_unavailable},
+        sink::Sink,
+    },
+};
+
+impl ReadHandler for calls::ListJobs {
+    type State = ();
+
+    fn query(self, _: &Context<'_>) -> Query<Self::Response> {
+        Query::from_state(|core| {
+            let jobs = core.jobs();
+            Box::new(move |seen, coverage| Ok(list(seen, coverage, jobs)))
+        })
+    }
+}
+
+impl ReadHandler for calls::FindJobs {
+    type State = ();
+
+    fn query(self, _: &Context<'_>) -> Query<Self::Response> {
+        Query::from_survey(move |view| Ok(view.survey.find_jobs(view.core, &self.filter)))
+    }
+}
+
+impl ReadHandler for calls::ShowJob {
+    type State = ();
+
+    fn query(self, cx: &Context<'_>) -> Query<Self::Response> {
+        let job = cx.key(&self.job);
+        Query::from_state(|core| read::whole_job(core, job))
+    }
+
+    async fn receive(self, cx: Context<'_>, _: &()) -> Result<Encoded<Self::Response>, Refusal> {
+        let owner = cx.key(&self.job).owner;
+        let job = gather::read(&cx, self).await?;
+        authorization::visible_job(&cx.ledger(), &cx.stamp.principal, &owner, job)
+    }
+}
+
+impl ReadHandler for calls::SummarizeJob {
+    type State = ();
+
+    fn query(self, cx: &Context<'_>) -> Query<Self::Response> {
+        let job = cx.key(&self.job);
+        Query::from_survey(move |view| {
+            record(&view.seen.ledger, &job)?;
+            view.survey
+                .job(view.core, view.seen, &job, self.index, view.may_read)
+                .ok_or_else(|| status_unavailable(&job))
+        })
+    }
+}
+
+impl ReadHandler for calls::ListVersions {
+    type State = ();
+
+    fn query(self, cx: &Context<'_>) -> Query<Self::Response> {
+        let job = cx.key(&self.job);
+        Query::from_ledger(move |seen, coverage| {
+            let versions = documents::history(record(&seen.ledger, &job)?, &seen.ledger.roster);
+            Ok(list(seen, coverage, versions))
+        })
+    }
+}
+
+impl ReadHandler for calls::DiffJobs {
+    type State = Images;
+
+    fn query(self, cx: &Context<'_>) -> Query<Self::Response> {
+        let question = Question::new(cx);
+        Query::computed(move |cell, _, _| question.diff(&self, cell))
+    }
+
+    async fn receive(
+        mut self,
+        mut cx: Context<'_>,
+        images: &Images,
+    ) -> Result<Encoded<Self::Response>, Refusal> {
+        let jobs = NewJobs {
+            documents: self.documents.iter_mut().collect(),
+            owner: self.owner.as_ref(),
+            keep_images: self.keep_images,
+        };
+        jobs.prepare(&mut cx, images).await?;
+        gather::read(&cx, self).await
+    }
+}
+
+impl StreamHandler<JobDetails> for calls::Watch {
+    type State = ();
+
+    async fn stream(
+        self,
+        cx: &Context<'_>,
+        _: &(),
+        out: &mut Sink<'_, Self::Response, JobDetails>,
+    ) -> Answered {
+        watch::watch(cx, &cx.key(&self.job), out).await
+    }
+
+    async fn as_placer(self, cx: &Context<'_>, out: &mut Sink<'_, Self::Response, JobDetails>) -> Answered {
+        let mut watching = watch::Watching::new(cx, &cx.key(&self.job));
+        loop {
+            let document = watching.next(cx.surveyor).await?;
+            let settled = watch::settled(&document);
+            out.relay(document).await?;
+            if settled {
+                return Ok(());
+            }
+        }
+    }
+}
+
+impl ChangeHandler for calls::Run {
+    type State = Images;
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        submit::run(cx, self).await
+    }
+
+    async fn receive(
+        mut self,
+        mut cx: Context<'_>,
+        images: &Images,
+        _: &mut Out,
+    ) -> Result<Encoded<Self::Response>, Stopped> {
+        if self.keep_images {
+            // `prepare` checks only the names that it resolves, but nodes may pull the others too.
+            registries::check_job(&cx, images, &self.document).await?;
+        }
+        let jobs = NewJobs {
+            documents: vec![&mut self.document],
+            owner: self.owner.as_ref(),
+            keep_images: self.keep_images,
+        };
+        let notes = jobs.prepare(&mut cx, images).await?;
+        let response = change::submit(cx, self).await?;
+        if notes.is_empty() {
+            return Ok(response);
+        }
+        Ok(response.map(|submitted| Submitted { notes, ..submitted })?)
+    }
+}
+
+impl ChangeHandler for calls::RunAll {
+    type State = Images;
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let owner = context::owner_of(&cx.stamp, self.owner.as_ref())?;
+        submit::run_all(cx, &self.jobs, owner, self.again, self.force).await
+    }
+
+    async fn receive(
+        mut self,
+        mut cx: Context<'_>,
+        images: &Images,
+        _: &mut Out,
+    ) -> Result<Encoded<Self::Response>, Stopped> {
+        let jobs = NewJobs {
+            documents: self.jobs.iter_mut().map(|job| &mut job.document).collect(),
+            owner: self.owner.as_ref(),
+            keep_images: false,
+        };
+        let notes = jobs.prepare(&mut cx, images).await?;
+        let response = change::submit(cx, self).await?;
+        if notes.is_empty() {
+            return Ok(response);
+        }
+        Ok(response.map(|submitted| SubmittedAll { notes, ..submitted })?)
+    }
+}
+
+impl ChangeHandler for calls::Stop {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let job = cx.key(&self.job);
+        let command = Command::Stop { job: job.clone(), index: self.index };
+        lifecycle::commit_change(
+            cx,
+            command,
+            job,
+            "stopped",
+            &lifecycle::describe_action("stopped", self.index),
+        )
+        .await
+    }
+}
+
+impl ChangeHandler for calls::Restart {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let job = cx.key(&self.job);
+        let command = Command::Restart { job: job.clone(), index: self.index };
+        lifecycle::commit_change(
+            cx,
+            command,
+            job,
+            "restarted",
+            &lifecycle::describe_action("restarted", self.index),
+        )
+        .await
+    }
+}
+
+impl ChangeHandler for calls::Scale {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        lifecycle::scale(cx, cx.key(&self.job), self.count, self.read).await
+    }
+}
+
+impl ChangeHandler for calls::DeleteJob {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let job = cx.key(&self.job);
+        lifecycle::commit_change(cx, Command::Delete { job: job.clone() }, job, "deleted", "deleted it").await
+    }
+}
+
+impl ChangeHandler for calls::Trigger {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        lifecycle::trigger(cx, cx.key(&self.job)).await
+    }
+}
+
+impl ChangeHandler for calls::ControlUpdate {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        lifecycle::update(cx, cx.key(&self.job), self.verb).await
+    }
+}

@@ -1,0 +1,202 @@
+//! Validates new jobs and new versions of jobs, and submits them to the ledger.
+
+use std::sync::Arc;
+
+use agent_control::errors::invalid;
+use agent_images::Images;
+use agent_member::journal::of_job;
+use api::{
+    JobDocument, ReadVersion,
+    calls::{self, RunJob},
+    documents::change::{Submitted, SubmittedAll},
+};
+use ledger::{Command, Expect, JobRecord, Ledger, Origin, Submission};
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::JobKey,
+    image::Pinned,
+    job::document::MAX_JOB_TASKS,
+};
+use serde_json::json;
+
+use super::{
+    digests::{self, digests_of},
+    image_volumes,
+};
+use crate::{
+    alerts,
+    images::registries,
+    request::{
+        connection::Decided,
+        context::{Context, owner_of},
+    },
+};
+
+pub(crate) fn check_count(count: u32) -> Result<(), Refusal> {
+    if count <= MAX_JOB_TASKS {
+        return Ok(());
+    }
+    let message = format_args!("the count is {count}, and a job can have at most {MAX_JOB_TASKS} tasks");
+    Err(Refusal::new(ErrorCode::Invalid, message, Some("split the work into several jobs")))
+}
+
+/// The jobs that a call submits, or asks about.
+pub(crate) struct NewJobs<'a> {
+    pub(crate) documents: Vec<&'a mut JobDocument>,
+    pub(crate) owner: Option<&'a String>,
+    /// The jobs keep the digests of their current versions, so no name is resolved.
+    pub(crate) keep_images: bool,
+}
+
+impl NewJobs<'_> {
+    /// Resolves the jobs' images and adds the volumes that those declare, on the node that receives the call. Returns notes for
+    /// the user.
+    pub(crate) async fn prepare(self, cx: &mut Context<'_>, images: &Images) -> Result<Vec<String>, Refusal> {
+        if !self.keep_images {
+            for document in &self.documents {
+                registries::check_job(cx, images, document).await?;
+            }
+            cx.forwarded.images = Some(digests::pin_all(cx, images, &self.documents).await?);
+        }
+        image_volumes::add_image_volumes(cx, images, self.documents, self.owner).await
+    }
+}
+
+pub(crate) async fn run(cx: &Context<'_>, call: &calls::Run) -> Decided<Submitted> {
+    let job = call.document.job()?;
+    check_count(job.count)?;
+    alerts::check_rules(&job.alerts)?;
+    let key = JobKey { owner: owner_of(&cx.stamp, call.owner.as_ref())?, name: job.name.clone() };
+    let ledger = cx.ledger();
+    let there = ledger.jobs.get(&key).filter(|r| !r.stopped);
+    let images = match ledger.jobs.get(&key) {
+        Some(record) if call.keep_images => record.images.clone(),
+        _ => cx.forwarded.images.clone().unwrap_or_default(),
+    };
+    let was = there.map(|r| (r.uid, r.version));
+    let by = cx.stamp.principal.name();
+    // Only `SubmitAll` stores an origin, but it does not rerun a finished job.
+    let kept = ledger.jobs.get(&key).filter(|record| call.keep_origin && !record.is_finished());
+    let job = key.clone();
+    let document = call.document.json().clone();
+    let expect = call.read.filter(|_| !call.create).map_or(Expect::Absent, as_read);
+    let calls::Run { again, force, .. } = *call;
+    let command = match kept.and_then(|record| record.origin().cloned()) {
+        None => Command::Submit { job, document, images, expect, again, force },
+        origin => Command::SubmitAll {
+            jobs: vec![Submission { job, document, images, expect, origin }],
+            again,
+            force,
+        },
+    };
+    drop(ledger);
+    let remark = cx.remark();
+    let (done, changed) = cx.propose(command).await?;
+    let done = done.or_else(|| cx.ledger().jobs.get(&key).map(|now| (now.uid, now.version)));
+    let Some((uid, version)) = done else {
+        return Err(invalid(format!("the ledger did not return the current version of {key}")).into());
+    };
+    let was = was.filter(|(old, _)| *old == uid).map(|(_, version)| version.number);
+    if changed {
+        let text = match was {
+            Some(was) if was == version.number => format!("{by} changed its settings"),
+            Some(was) => format!("{by} changed it from version {was} to {}", version.number),
+            None => format!("{by} created it"),
+        };
+        record_submission(cx, &key, &call.document, text + &remark);
+    }
+    let JobKey { owner, name } = key;
+    Ok(Submitted { name, owner, uid: Some(uid), version: version.number, was, changed, notes: Vec::new() })
+}
+
+/// Records what was submitted. The environment and the command are left out: they may contain passwords.
+fn record_submission(cx: &Context<'_>, key: &JobKey, document: &JobDocument, text: String) {
+    let mut event = of_job("submitted", key, text);
+    if let Some(record) = cx.ledger().jobs.get(key)
+        && let Ok(job) = document.job()
+    {
+        let detail = [
+            ("version", json!(record.version.number)),
+            ("kind", json!(job.kind)),
+            ("count", json!(job.count)),
+            ("band", json!(job.band)),
+            ("priority", json!(job.priority)),
+            ("image", json!(job.task.image)),
+            ("digest", json!(record.images.get(&job.task.image).map(|it| Pinned(it).digest()))),
+            ("limit", json!(job.task.limit)),
+        ];
+        event.detail.extend(detail.map(|(name, value)| (name.to_string(), value)));
+    }
+    cx.record(event);
+}
+
+/// Submits several jobs in one entry.
+pub(crate) async fn run_all(
+    cx: &Context<'_>,
+    jobs: &[RunJob],
+    owner: String,
+    again: bool,
+    force: bool,
+) -> Decided<SubmittedAll> {
+    let images = cx.forwarded.images.clone().unwrap_or_default();
+    let submission = |RunJob { document, read, origin }: &RunJob| -> Result<Submission, Refusal> {
+        let job = document.job()?;
+        check_count(job.count)?;
+        alerts::check_rules(&job.alerts)?;
+        let expect = read.map_or(Expect::Absent, as_read);
+        let document = document.json().clone();
+        let images = digests_of(&job, &images);
+        let origin = origin.clone();
+        let job = JobKey { owner: owner.clone(), name: job.name.clone() };
+        Ok(Submission { job, document, images, expect, origin })
+    };
+    let documents = jobs.iter().map(|job| &job.document).collect::<Vec<_>>();
+    let jobs = jobs.iter().map(submission).collect::<Result<Vec<_>, Refusal>>()?;
+    let before = cx.ledger();
+    let command = Command::SubmitAll { jobs: jobs.clone(), again, force };
+    cx.propose(command).await?;
+    let now = cx.ledger();
+    let submitted = |job: &JobKey, document: &JobDocument| {
+        let record = now.jobs.get(job);
+        let was = before.jobs.get(job).filter(|was| record.is_some_and(|now| now.uid == was.uid));
+        let version = record.map_or(0, |now| now.version.number);
+        let changed = was.map(|was| was.revision) != record.map(|now| now.revision);
+        if changed {
+            let by = cx.stamp.principal.name();
+            let others = if jobs.len() > 1 { " together with other jobs" } else { "" };
+            let text = format!("{by} submitted version {version}{others}");
+            record_submission(cx, job, document, text);
+        }
+        Submitted {
+            name: job.name.clone(),
+            owner: job.owner.clone(),
+            uid: record.map(|now| now.uid),
+            version,
+            was: was.map(|was| was.version.number),
+            changed,
+            notes: Vec::new(),
+        }
+    };
+    let submitted = jobs.iter().zip(documents).map(|(new, document)| submitted(&new.job, document)).collect();
+    Ok(SubmittedAll { jobs: submitted, dropped: dropped(&now, &jobs), notes: Vec::new() })
+}
+
+/// The jobs that earlier runs of the same configurations have submitted, and this one has not.
+fn dropped(ledger: &Ledger, jobs: &[Submission]) -> Vec<String> {
+    let mut origins: Vec<&Origin> = jobs.iter().filter_map(|job| job.origin.as_ref()).collect();
+    origins.dedup();
+    let Some(first) = jobs.first().filter(|_| !origins.is_empty()) else { return Vec::new() };
+    let is_dropped = |(job, record): &(&JobKey, &Arc<JobRecord>)| {
+        let is_from = |origin: &Origin| origins.iter().any(|new| new.is_same_set(origin));
+        !record.is_ended() && !jobs.iter().any(|new| new.job == **job) && record.origin().is_some_and(is_from)
+    };
+    ledger.jobs_of(&first.job.owner).filter(is_dropped).map(|(job, _)| job.name.clone()).collect()
+}
+
+/// Expects the job to be unchanged since the client read it.
+pub(super) fn as_read(ReadVersion { uid, version, revision }: ReadVersion) -> Expect {
+    Expect::Version { uid, version, revision }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,85 @@
+//! The agent as the backend of the HTTP API. HTTP requests take the same path as those from the command line.
+
+use std::{io::Cursor, os::fd::AsRawFd, sync::Arc};
+
+use agent_control::errors::invalid;
+use api::{Reply, Request};
+use futures_util::{
+    StreamExt,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
+use gossip::frame;
+use model::error::{ErrorCode, Refusal};
+use nix::sys::socket::{MsgFlags, recv};
+use serde_json::json;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt, Interest, duplex, split},
+    net::UnixStream,
+};
+use web::{Backend, Caller, MetricsPage};
+
+use super::strangers::MAX_REFUSED_BYTES;
+use crate::{dispatch::serve_call, https::Port, observe::metrics, request::connection::Out, state::Server};
+
+/// The size of the per-request buffer between the agent and the HTTP server.
+const BUFFER_BYTES: usize = 64 << 10;
+
+pub(crate) struct Agent(pub(crate) Arc<Server>);
+
+impl Backend for Agent {
+    fn call(&self, caller: &Caller, request: Request) -> BoxStream<'static, Reply> {
+        let encoded = match frame::encode(&request) {
+            Ok(encoded) => Cursor::new(encoded),
+            Err(why) => return stream::iter([Reply::Error(invalid(why))]).boxed(),
+        };
+        let server = self.0.clone();
+        let (replies, ours) = duplex(BUFFER_BYTES);
+        let from = caller.clone();
+        let (read, write) = split(ours);
+        tokio::spawn(async move {
+            serve_call(Some(request.call), &mut encoded.chain(read), Out::new(write), from, &server).await
+        });
+        stream::unfold(replies, |mut replies| async {
+            Some((frame::read(&mut replies).await.ok()??, replies))
+        })
+        .boxed()
+    }
+
+    fn metrics(
+        &self,
+        page: MetricsPage,
+        token: Option<String>,
+    ) -> BoxFuture<'static, Result<String, Refusal>> {
+        Box::pin(metrics::page(self.0.exporter.clone(), page, token))
+    }
+}
+
+/// Serves the node's HTTPS port; does not return.
+pub(crate) async fn serve_https(Port { listener, tls }: Port, server: Arc<Server>) {
+    let keys = server.https.as_ref().map(|site| site.keys.clone()).unwrap_or_default();
+    web::Server::listen(listener, Some(tls), Arc::new(Agent(server)), keys).await;
+}
+
+/// Peeks at the first byte on the local socket to detect HTTP. A frame starts with 0, and an HTTP request
+/// with a capital letter.
+pub(crate) async fn is_http(stream: &UnixStream) -> bool {
+    let mut first = [0];
+    let peek = || Ok(recv(stream.as_raw_fd(), &mut first, MsgFlags::MSG_PEEK)?);
+    stream.async_io(Interest::READABLE, peek).await.is_ok() && first[0].is_ascii_uppercase()
+}
+
+/// Sends an HTTP error without parsing the request: 403 for `denied`, and 503 otherwise.
+pub(crate) async fn refuse(stream: UnixStream, error: Refusal) -> std::io::Result<()> {
+    let status = if error.code == ErrorCode::Denied { "403 Forbidden" } else { "503 Service Unavailable" };
+    refuse_with(stream, status, error).await
+}
+
+/// Sends an HTTP error with the given status, without parsing the request.
+pub(crate) async fn refuse_with(mut stream: UnixStream, status: &str, error: Refusal) -> std::io::Result<()> {
+    // Discard any pending input, because closing with unread data would reset the connection.
+    let _ = stream.try_read(&mut vec![0; MAX_REFUSED_BYTES as usize]);
+    let body = json!({"error": error}).to_string();
+    let head = format!("HTTP/1.1 {status}\r\ncontent-type: application/json\r\nconnection: close");
+    stream.write_all(format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).as_bytes()).await
+}

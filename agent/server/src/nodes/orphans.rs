@@ -1,0 +1,47 @@
+//! `covey node prune`: ends orphaned containers on a node's host.
+
+use std::time::Duration;
+
+use agent_control::roster::find_node;
+use agent_member::peers::AskError;
+use agent_node::orphans;
+use api::documents::node::Pruned;
+use model::error::{ErrorCode, Refusal};
+use wire::{
+    diagnosis::Orphan,
+    peer_request::{PeerRequest, PeerResponse},
+};
+
+use super::Nodes;
+
+/// Timeout to end all orphaned containers. Those of different nodes are ended one after the other.
+const PRUNE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Ends the orphaned containers on the host of `node`, which defaults to the node that received the request.
+pub(crate) async fn prune(nodes: &Nodes, node: Option<&str>) -> Result<Pruned, Refusal> {
+    let cell = &nodes.cell;
+    let ledger = nodes.cell.state();
+    let id = node.map_or(Ok(cell.me()), |name| find_node(&ledger, name))?;
+    let items = if id == cell.me() {
+        prune_local(nodes).await?
+    } else {
+        match cell.peers.ask_within(id, &PeerRequest::EndOrphans, PRUNE_TIMEOUT).await {
+            Ok(PeerResponse::Orphans(ended)) => ended,
+            Ok(_) => return Err(unreachable(&cell.name(id), "it sent an unexpected response")),
+            Err(AskError::Refused { refusal, .. }) => return Err(refusal),
+            Err(error) => return Err(unreachable(&cell.name(id), &error.without_node_name())),
+        }
+    };
+    Ok(Pruned { id, name: cell.name(id), changed: !items.is_empty(), items })
+}
+
+fn unreachable(name: &str, why: &str) -> Refusal {
+    let hint = "repeat the command, or run it on the node itself";
+    Refusal::new(ErrorCode::Unreachable, format!("{name} was asked to end them, and {why}"), Some(hint))
+}
+
+/// Ends the orphaned containers on this host.
+pub(crate) async fn prune_local(nodes: &Nodes) -> Result<Vec<Orphan>, Refusal> {
+    let ended = orphans::end(nodes.tree.clone(), &nodes.journal, |_| true).await;
+    ended.map_err(|why| Refusal::new(ErrorCode::Failed, why, Some("`covey doctor` shows what is left")))
+}

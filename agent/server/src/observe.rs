@@ -1,0 +1,104 @@
+//! Requests for events, usage, metrics and SQL.
+
+pub(crate) mod cell_history;
+mod events;
+pub(crate) mod metrics;
+pub(crate) mod sql;
+
+use agent_node::metrics::task_metrics::Scraper;
+use api::{EventRecord, calls, observe::sql::ExportPart};
+
+use self::{cell_history::Queries, sql::Statements};
+use crate::request::{
+    connection::{Answered, Out},
+    context::Context,
+    gather,
+    handler::{Client, DirectHandler, Responded, StreamHandler},
+    sink::Sink,
+};
+
+impl StreamHandler<EventRecord> for calls::ListEvents {
+    type State = Queries;
+
+    async fn stream(
+        self,
+        cx: &Context<'_>,
+        queries: &Queries,
+        out: &mut Sink<'_, Self::Response, EventRecord>,
+    ) -> Answered {
+        events::stream_cell(cx, queries, self.filter, out).await
+    }
+
+    async fn as_node(self, cx: &Context<'_>, _: &Queries, out: &mut Out) -> Answered {
+        events::stream_local(cx, self.filter, out).await
+    }
+}
+
+impl DirectHandler for calls::ShowUsage {
+    type State = ();
+
+    async fn respond(self, cx: &Context<'_>, _: &(), _: Client<'_>) -> Responded<Self> {
+        Ok(gather::usage(cx.surveyor).await?.usage(self.by))
+    }
+}
+
+impl DirectHandler for calls::ShowSeries {
+    type State = Queries;
+
+    async fn respond(self, cx: &Context<'_>, queries: &Queries, _: Client<'_>) -> Responded<Self> {
+        Ok(cell_history::series(cx, queries, self.query).await?)
+    }
+}
+
+impl DirectHandler for calls::ShowPastUsage {
+    type State = Queries;
+
+    async fn respond(self, cx: &Context<'_>, queries: &Queries, _: Client<'_>) -> Responded<Self> {
+        Ok(cell_history::usage_since(cx, queries, self.query).await?)
+    }
+}
+
+impl DirectHandler for calls::Sql {
+    type State = Statements;
+
+    async fn respond(self, cx: &Context<'_>, statements: &Statements, client: Client<'_>) -> Responded<Self> {
+        sql::sql(cx, statements, self.statement, client.out).await
+    }
+}
+
+impl DirectHandler for calls::ListTables {
+    type State = ();
+
+    async fn respond(self, _: &Context<'_>, _: &(), _: Client<'_>) -> Responded<Self> {
+        Ok(query::catalog())
+    }
+}
+
+impl StreamHandler<ExportPart> for calls::Export {
+    type State = Statements;
+
+    async fn stream(
+        self,
+        cx: &Context<'_>,
+        statements: &Statements,
+        out: &mut Sink<'_, Self::Response, ExportPart>,
+    ) -> Answered {
+        sql::export(cx, statements, self.statement, out).await
+    }
+}
+
+impl DirectHandler for calls::ShowTop {
+    type State = ();
+
+    async fn respond(self, cx: &Context<'_>, _: &(), _: Client<'_>) -> Responded<Self> {
+        Ok(gather::usage(cx.surveyor).await?.top())
+    }
+}
+
+impl DirectHandler for calls::ShowMetrics {
+    type State = Scraper;
+
+    async fn respond(self, cx: &Context<'_>, scraper: &Scraper, _: Client<'_>) -> Responded<Self> {
+        Ok(metrics::task_metrics(cx, scraper, cx.key(&self.job), self.index, self.select).await?)
+    }
+}

@@ -1,0 +1,17 @@
+//! What all requests have in common: limits, authorization, auditing, the handler traits, forwarding and
+//! output. These modules know no feature's state.
+
+pub mod audit;
+pub(crate) mod authorization;
+pub(crate) mod change;
+pub(crate) mod connection;
+pub(crate) mod context;
+pub(crate) mod encoded;
+pub(crate) mod forward;
+mod from_survey;
+pub(crate) mod gather;
+pub(crate) mod handler;
+pub(crate) mod limits;
+pub mod on_worker;
+pub(crate) mod read;
+pub(crate) mod sink;

@@ -1,0 +1,26 @@
+//! Starts the listeners.
+
+use std::sync::Arc;
+
+use host::supervision::Supervisor;
+use tokio::{net::UnixListener, task::AbortHandle};
+
+use crate::{
+    https::Port,
+    listeners::{http, socket, task_socket},
+    state::Server,
+};
+
+/// Starts accepting clients. Aborting the returned handle closes the local socket.
+pub fn start(
+    supervisor: &Supervisor,
+    server: Arc<Server>,
+    listener: UnixListener,
+    https_port: Option<Port>,
+) -> AbortHandle {
+    if let Some(port) = https_port {
+        supervisor.spawn("https", http::serve_https(port, server.clone()));
+    }
+    supervisor.spawn("sockets of tasks", task_socket::serve_tasks(server.clone()));
+    supervisor.spawn("requests", socket::serve(listener, server)).abort_handle()
+}
