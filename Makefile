@@ -111,7 +111,7 @@ test-cgroup-v2: build test-programs
 SCENARIO ?= agent_killed all_off_and_on linearizable node_crashed placer_crashed split
 test-vm: build test-programs
 	@COVEY=$(COVEY) COVEY_LAB_VM=1 $(NEXTEST) --test it --profile long \
-	  --run-ignored all -E 'package(test-vms)' $(SCENARIO:%=scenarios::%::)
+	  --run-ignored all -E 'package(test-vms) & test(/^scenarios::/)' $(SCENARIO:%=::%::)
 
 # See docs/testing.md. PART=readme or PART=week runs one of its parts.
 HOSTS ?= vms

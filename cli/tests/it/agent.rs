@@ -13,9 +13,10 @@ use std::{
     time::Duration,
 };
 
-use crate::support::{self, command, kill};
 use nix::sys::signal::{self, Signal};
 use serde_json::Value;
+
+use crate::support::{self, command, kill};
 
 /// An agent on `dir/data`.
 fn agent(dir: &Path) -> Command {
@@ -79,7 +80,7 @@ fn an_agent_adopts_running_containers_and_does_not_start_without_its_ledger() {
 
     let ledger = dir.join("data/ledger.redb");
     fs::rename(&ledger, dir.join("copy.redb")).unwrap();
-    let waits = crate::unreadable::waiting(&mut self::agent(dir));
+    let waits = crate::nodes::unreadable::waiting(&mut self::agent(dir));
     let error = json(dir, &["jobs", "--json"]);
     end(waits, Signal::SIGTERM);
     let message = error["error"]["message"].as_str().unwrap();

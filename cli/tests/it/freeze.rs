@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::{support::node::Node, whatif::assert_says};
+use crate::{observe::whatif::assert_says, support::node::Node};
 
 const WEB: &str = "name = 'web'\n[task]\nimage = 'file:///bin/busybox'\ncommand = ['/busybox', 'sleep', '999']\n\
                    grace = '100ms'\nsettle = '100ms'\n";

@@ -1,5 +1,9 @@
 //! Updates in stages: the ledger's list of released indexes, and the steps by which the placer extends it.
 
+pub(crate) mod groups;
+pub(crate) mod protection;
+pub(crate) mod start_first;
+
 use ledger::{Answer, Command, Entry, RequestStamp, UpdateState, UpdateStep, UpdateVerb};
 use model::{
     error::Refusal,

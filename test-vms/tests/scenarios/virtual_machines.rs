@@ -1,7 +1,9 @@
 use std::collections::BTreeMap;
 
-use crate::scenarios::fixture::{Cell, Task};
-use crate::scenarios::names::{in_task, look_up, private_job};
+use crate::scenarios::{
+    fixture::{Cell, Task},
+    network::names::{in_task, look_up, private_job},
+};
 
 /// Two virtual machines with their own kernels and cgroup v2 only. Jobs are found by their names. One machine loses power,
 /// then both simultaneously, with all unsynced data: acknowledged jobs must survive.

@@ -9,7 +9,7 @@ use placement::view::NodeStatus;
 use serde_json::{Value, json};
 
 use crate::{
-    ledger::{Run, key},
+    state::scripts::{Run, key},
     world::{World, three},
 };
 

@@ -3,7 +3,7 @@
 use ledger::{Answer, Command, Entry, Expect, Ledger, Submission};
 use serde_json::json;
 
-use crate::ledger::{Run, key};
+use crate::state::scripts::{Run, key};
 
 /// Whether the job is closed afterwards, and its version. None: it was refused.
 fn submit(ledger: &mut Ledger, name: &str, public: Option<bool>) -> Option<(bool, u64)> {

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::{
     formats::frozen,
-    ledger::{Run, key},
+    state::scripts::{Run, key},
 };
 
 fn document(name: &str, domain: Value) -> Value {

@@ -7,7 +7,7 @@ use test_vms::{
 
 use crate::scenarios::{
     fixture::{Cell, Task},
-    names::in_task,
+    network::names::in_task,
 };
 
 const SHOP: &str = r#"

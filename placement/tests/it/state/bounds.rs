@@ -7,7 +7,7 @@ use model::{
 };
 use serde_json::{Map, Value, json};
 
-use crate::ledger::{Run, key};
+use crate::state::scripts::{Run, key};
 
 #[test]
 fn versions_and_requests_are_bounded() {

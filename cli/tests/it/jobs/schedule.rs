@@ -1,6 +1,6 @@
 //! Schedules and deadlines, with a real agent and real containers. Needs root.
 
-use crate::{support::node::Node, whatif::assert_says};
+use crate::{observe::whatif::assert_says, support::node::Node};
 
 fn job(name: &str, keys: &str, script: &str) -> String {
     format!(

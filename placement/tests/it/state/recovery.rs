@@ -9,7 +9,7 @@ use model::{
 };
 use placement::intent::{Intent, Verdict};
 
-use crate::{formats::frozen, ledger::Run};
+use crate::{formats::frozen, state::scripts::Run};
 
 const CELL: &str =
     "found home; admit 1 n1; admit 2 n2; admit 3 n3; label 3 rack=c; submit ann/web; submit ann/db";

@@ -8,9 +8,9 @@ use crate::scenarios::fixture::{Cell, Task};
 fn tasks_of_an_alloc_stay_together() {
     let cell = Cell::new("allocs", 2);
     let all = cell.hosts().unwrap();
-    let slots = cell.file("slots.toml", include_str!("../../../examples/sidecar/slots.toml"));
-    let web = cell.file("web.toml", include_str!("../../../examples/sidecar/web.toml"));
-    let shipper = cell.file("shipper.toml", include_str!("../../../examples/sidecar/shipper.toml"));
+    let slots = cell.file("slots.toml", include_str!("../../../../examples/sidecar/slots.toml"));
+    let web = cell.file("web.toml", include_str!("../../../../examples/sidecar/web.toml"));
+    let shipper = cell.file("shipper.toml", include_str!("../../../../examples/sidecar/shipper.toml"));
     cell.covey("h1", &["run", &shipper, &slots, &web, "--wait"]).unwrap();
     let both = |on: &[String]| ["web", "shipper"].map(|job| cell.wait_running("h1", job, 1, on)[&0].clone());
     let [web, shipper] = both(&all);

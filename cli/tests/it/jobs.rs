@@ -1,0 +1,9 @@
+//! Tests of the commands that run and change jobs.
+
+pub(crate) mod compose;
+pub(crate) mod failed_updates;
+pub(crate) mod gate;
+pub(crate) mod once;
+pub(crate) mod schedule;
+pub(crate) mod selectors;
+pub(crate) mod stop;

@@ -1,0 +1,11 @@
+//! Tests of how a single node manages its machine.
+
+pub(crate) mod architectures;
+pub(crate) mod dev;
+pub(crate) mod devices;
+pub(crate) mod disk;
+pub(crate) mod eviction;
+pub(crate) mod limits;
+pub(crate) mod node_network;
+pub(crate) mod power;
+pub(crate) mod unreadable;

@@ -1,0 +1,7 @@
+//! Tests of the commands that show the state and history of a cell.
+
+pub(crate) mod monitoring;
+pub(crate) mod problems;
+pub(crate) mod sql;
+pub(crate) mod usage;
+pub(crate) mod whatif;

@@ -1,0 +1,6 @@
+//! Tests of forecasts, `why` and `whatif`.
+
+pub(crate) mod forecast;
+pub(crate) mod whatif;
+pub(crate) mod why;
+pub(crate) mod why_brute_force;

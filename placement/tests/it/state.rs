@@ -1,0 +1,16 @@
+//! Tests of the ledger's state machine.
+
+pub(crate) mod bounds;
+pub(crate) mod domains;
+pub(crate) mod identity;
+pub(crate) mod index;
+pub(crate) mod monitoring;
+pub(crate) mod owners;
+pub(crate) mod properties;
+pub(crate) mod quota;
+pub(crate) mod recovery;
+pub(crate) mod restore;
+pub(crate) mod rotation;
+pub(crate) mod schedules;
+pub(crate) mod scripts;
+pub(crate) mod secrets;

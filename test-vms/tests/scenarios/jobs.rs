@@ -1,0 +1,10 @@
+//! Scenarios about the kinds of jobs and their updates.
+
+pub(crate) mod allocs;
+pub(crate) mod compose;
+pub(crate) mod controller;
+pub(crate) mod freeze;
+pub(crate) mod job_lifecycle;
+pub(crate) mod strict;
+pub(crate) mod system_job;
+pub(crate) mod updates;
