@@ -241,7 +241,7 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Cell(args) => cell::describe(args).into(),
         Verb::Freeze(_) => "freeze the cell".into(),
         Verb::Thaw => "end the freeze".into(),
-        Verb::Ui(args) if args.end => "end the keys of the HTTP API".into(),
+        Verb::Ui(args) if args.end => "revoke the HTTP API keys".into(),
         Verb::Ui(_) => "open the page and the HTTP API".into(),
         Verb::Doctor => "check the cell".into(),
         Verb::Advise(args) => advise::describe(args),

@@ -145,7 +145,7 @@ impl Failure {
 
     pub(crate) fn invalid_answer(place: &str, what: impl Display) -> Self {
         let message =
-            format!("{place} sent an answer that this version of covey does not understand: {what}");
+            format!("{place} sent a response that this version of covey does not understand: {what}");
         let hint = "compare the versions of client and agent: `covey --version`, `covey nodes`";
         Failure::new(ErrorCode::Protocol, message, Some(hint))
     }

@@ -36,7 +36,7 @@ pub enum ClientError {
     Reach(#[from] JoinError),
     #[error("the agent's reply was interrupted: {0}")]
     Frame(#[from] FrameError),
-    #[error("the agent closed the connection without an answer")]
+    #[error("the agent closed the connection without a response")]
     Closed,
     #[error(transparent)]
     Refused(#[from] Refusal),

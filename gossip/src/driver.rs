@@ -69,7 +69,7 @@ pub enum MembershipEvent {
 pub enum StartError {
     #[error(transparent)]
     Bind(#[from] BindError),
-    #[error("cannot start the thread for membership: {0}")]
+    #[error("cannot start the membership thread: {0}")]
     Thread(io::Error),
 }
 

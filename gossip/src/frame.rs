@@ -15,7 +15,7 @@ pub enum FrameError {
     Broken(#[source] std::io::Error),
     #[error("a message of {0} bytes is too long")]
     TooLong(usize),
-    #[error("an invalid message: {0}")]
+    #[error("invalid message: {0}")]
     Malformed(#[source] serde_json::Error),
 }
 

@@ -44,7 +44,7 @@ pub enum RequestJoinError {
     Silent { to: SocketAddr },
     #[error("{to} did not answer: {source}")]
     Frame { to: SocketAddr, source: FrameError },
-    #[error("{to} closed the connection without an answer")]
+    #[error("{to} closed the connection without a response")]
     Closed { to: SocketAddr },
     #[error(transparent)]
     Key(#[from] TlsError),

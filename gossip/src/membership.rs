@@ -85,7 +85,7 @@ pub enum Output {
 /// Why a message was dropped.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidMessage {
-    #[error("an invalid membership message of {0} bytes from {1}: {2}")]
+    #[error("invalid membership message of {0} bytes from {1}: {2}")]
     Datagram(usize, NodeId, String),
     #[error("a membership message from {from} claims to be from {claimed}")]
     Forged { from: NodeId, claimed: NodeId },

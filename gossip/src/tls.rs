@@ -52,7 +52,7 @@ pub enum TlsError {
     OtherAuthority,
     #[error(transparent)]
     Subject(#[from] BadSubject),
-    #[error("TLS refuses {what}: {source}")]
+    #[error("TLS rejected {what}: {source}")]
     Tls { what: &'static str, source: rustls::Error },
 }
 

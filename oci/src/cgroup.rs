@@ -95,9 +95,9 @@ pub enum Error {
         /// Bytes in use.
         used: u64,
     },
-    /// Processes do not end after SIGKILL: they hang in the kernel, for example on a lost disk or network file
+    /// Processes are still running after SIGKILL: they hang in the kernel, for example on a lost disk or network file
     /// system.
-    #[error("processes in cgroup {path} do not end after SIGKILL: {pids:?}")]
+    #[error("processes in cgroup {path} are still running after SIGKILL: {pids:?}")]
     Unkillable {
         /// The directory.
         path: PathBuf,

@@ -157,7 +157,7 @@ mod tests {
         }
         let files = |dir: &Path| fs::read_dir(dir).map_or(0, Iterator::count);
         std::thread::scope(|scope| {
-            // It may fail, since its entries change.
+            // The deletion may fail, because the directory's entries change concurrently.
             let deletion = scope.spawn(|| drop(delete(&volume)));
             while !deletion.is_finished() && inside.iter().all(|dir| files(dir) == FILES) {}
             for dir in &inside {

@@ -1,5 +1,5 @@
-//! Tests of the runtime: images in a store, and real containers.
-//! They are one program, because each further one would be linked with the whole crate again.
+//! Tests of the runtime: images in a store, and real containers. They share one binary, because each
+//! additional binary would link the whole crate again.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod container;

@@ -1,6 +1,7 @@
-//! Measures the planner on generated cells, for the benchmarks `placement` and `packing`. Prints one figure a line: its name and its value.
+//! Measures the planner on generated cells, for the benchmarks `placement` and `packing`. Prints one metric
+//! per line, as a name and a value.
 //!
-//! `planner speed SEED` or `planner packing SEED`.
+//! Usage: `planner speed SEED` or `planner packing SEED`.
 #![allow(clippy::unwrap_used)]
 
 #[path = "../tests/generated/mod.rs"]
@@ -37,7 +38,7 @@ fn main() {
     from_empty("distinct", 1, random);
 }
 
-/// The next plan, and its milliseconds.
+/// Returns the next plan and the time it took to compute, in milliseconds.
 fn timed(cell: &mut Cell) -> (Plan, f64) {
     let start = Instant::now();
     let plan = cell.plan();

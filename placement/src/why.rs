@@ -227,7 +227,7 @@ fn job_obstacle(wanted: &DesiredJob) -> Option<Infeasible> {
         _ if wanted.record.stopped => "the job was stopped".into(),
         Err(text) => format!("its document cannot be read: {text}"),
         Ok(job) if job.count > 0 => return None,
-        Ok(_) if wanted.is_system() => "no node fits the present version of the job".into(),
+        Ok(_) if wanted.is_system() => "no node fits the current version of the job".into(),
         Ok(_) => "the job has a count of 0".into(),
     }))
 }

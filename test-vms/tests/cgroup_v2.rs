@@ -125,7 +125,7 @@ fn bands_and_a_limited_container_on_pure_cgroup_v2() {
 /// Starts an agent in a virtual machine and runs these scripts. Returns the sections of their output.
 fn run_in_machine(scripts: &[&str]) -> BTreeMap<String, String> {
     let script = [&[BEGIN], scripts].concat().concat();
-    // A task with ports does not start unless they can be closed.
+    // A task with ports only starts if its ports can be closed, which needs these modules.
     let vm =
         ["nf_tables", "nft_ct", "nft_fib_inet", "nft_reject_inet"].into_iter().fold(Vm::new(), Vm::module);
     let vm = vm.file(binary::covey().unwrap(), "/usr/bin/covey").module("bfq").script(&script);

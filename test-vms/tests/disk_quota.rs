@@ -8,7 +8,7 @@ use std::time::Duration;
 use test_vms::binary;
 use test_vms::vm::Vm;
 
-/// Only for a test that hangs: emulation can be very slow.
+/// This only guards against a hanging test, because emulation can be very slow.
 const TIMEOUT: Duration = Duration::from_secs(840);
 
 const SCRIPT: &str = r#"
@@ -59,7 +59,7 @@ fn the_file_system_enforces_the_limit_of_a_writable_layer() {
     let mut mke2fs = Command::new("mke2fs");
     mke2fs.args(["-q", "-t", "ext4", "-O", "quota,project", "-E", "quotatype=prjquota"]);
     assert!(mke2fs.arg(&image).arg("512M").status().unwrap().success());
-    // A task with ports does not start unless they can be closed.
+    // A task with ports only starts if its ports can be closed, which needs these modules.
     let vm =
         ["nf_tables", "nft_ct", "nft_fib_inet", "nft_reject_inet"].into_iter().fold(Vm::new(), Vm::module);
     let vm = vm.file(binary::covey().unwrap(), "/usr/bin/covey").disk(&image).module("quota_v2");

@@ -1,5 +1,5 @@
-//! Tests that run the `covey` binary: on lab hosts, in virtual machines, and with stock images.
-//! They are one program, because each further one would be linked with the whole crate again.
+//! Tests that run the `covey` binary on lab hosts, in virtual machines and with stock images. They share one
+//! test binary, because each additional one would link the whole crate again.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod bench_cleanup;

@@ -24,7 +24,7 @@ pub(crate) fn map<T: Sync, R: Send>(
     };
     let parts: Vec<Result<Vec<(usize, R)>>> = thread::scope(|scope| {
         let workers: Vec<_> = (0..threads.min(items.len())).map(|_| scope.spawn(worker)).collect();
-        let panicked = |_| Err(Error::local("a thread has failed"));
+        let panicked = |_| Err(Error::local("a worker thread failed"));
         workers.into_iter().map(|worker| worker.join().unwrap_or_else(panicked)).collect()
     });
     let mut all: Vec<_> = parts.into_iter().collect::<Result<Vec<_>>>()?.into_iter().flatten().collect();

@@ -20,6 +20,6 @@ pub(crate) fn check(dir: &Path, bytes: u64) -> Result<()> {
     }
     let [needed, free, reserve] = [bytes, free, reserve].map(|bytes| bytes.div_ceil(1 << 20));
     Err(Error::local(format_args!(
-        "the node's disk has no room for {needed} MiB more: {free} MiB are free, and {reserve} MiB are reserved"
+        "not enough disk space on the node: {needed} MiB needed, {free} MiB free, {reserve} MiB reserved"
     )))
 }

@@ -1,4 +1,5 @@
-//! Backups into a directory. They need root, and the last one the unified hierarchy of cgroups.
+//! Tests of backups to a directory. They need root, and the last test also needs the unified cgroup
+//! hierarchy.
 #![allow(clippy::unwrap_used)]
 
 use std::{
@@ -21,7 +22,7 @@ use rustic_core::{
 use super::*;
 use crate::{repository::expired, save::Thresholds, scan::Source};
 
-/// Calls a function at the last moment before each pause, and at the first after it.
+/// Calls a function immediately before and immediately after each pause.
 struct At<F>(F);
 
 impl<F: FnMut(Moment) -> Vec<PathBuf>> Writers for At<F> {
@@ -35,7 +36,7 @@ struct Site {
     repo: Repo,
 }
 
-/// All stamps are trusted. With the second, files go to the store directly.
+/// Thresholds that trust all timestamps. `DIRECT` also sends files straight to the store.
 const TRUSTING: Thresholds = Thresholds { min_age: Duration::ZERO, ..save::USUAL };
 const DIRECT: Thresholds = Thresholds { min_age: Duration::ZERO, cold_age: Duration::ZERO, few_bytes: 0 };
 
@@ -104,7 +105,7 @@ impl Site {
         restore::restore(&self.repo, &Restore { backup: None, into: self.path(into) })
     }
 
-    /// All that a backup keeps of a volume.
+    /// Describes everything that a backup preserves of a volume.
     fn state(&self, dir: &str) -> String {
         let list = "find . ! -type c -printf '%p %y %m %U %G %l %T@\\n' | sort; find . -type f -printf '%p %n\\n' -exec cksum {} + | sort";
         self.shell(&format!("cd ../../{dir}/data; {list}; getfattr -Rhd . | sort"))

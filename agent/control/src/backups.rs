@@ -209,7 +209,7 @@ async fn ask(backups: &Backups, node: NodeId, request: BackupRequest) -> Result<
         AskError::Refused { refusal, .. } => refusal,
         error => {
             let message =
-                format!("{} cannot be asked: {}", backups.cell.name(node), error.without_node_name());
+                format!("cannot query {}: {}", backups.cell.name(node), error.without_node_name());
             Refusal::new(
                 ErrorCode::Unreachable,
                 message,
@@ -283,7 +283,7 @@ async fn ask_authority(backups: &Backups, request: BackupRequest) -> Result<Back
     let cell = &backups.cell;
     let me = backups.identity.authority_key().is_ok_and(|key| key.is_some()).then(|| cell.me());
     let voters = cell.ledger.voters().into_iter().filter(|voter| cell.peers.is_alive(*voter));
-    let mut answer = Err(no_quorum("no voter answers, and only voters can open what is sealed".into()));
+    let mut answer = Err(no_quorum("no voter responds, and only voters can decrypt secrets".into()));
     for node in me.into_iter().chain(cell.placer()).chain(voters) {
         answer = ask(backups, node, request.clone()).await;
         if answer.is_ok() {

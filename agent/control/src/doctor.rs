@@ -164,7 +164,7 @@ pub async fn examine_cell(examiner: &Examiner) -> Doctor {
                 drop(facts.unresponsive.insert(node, "it sent an unexpected response".to_owned()))
             }
             Ok((node, Err(error))) => drop(facts.unresponsive.insert(node, error.without_node_name())),
-            Err(error) => tracing::warn!("a part of the examination was interrupted: {error}"),
+            Err(error) => tracing::warn!("one of the checks was interrupted: {error}"),
         }
     }
     let unresponsive =

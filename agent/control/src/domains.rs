@@ -149,7 +149,7 @@ impl Keeper {
                     |why: Refusal| Refusal { message: format!("image `{image}`: {}", why.message), ..why };
                 let pinned = self.images.resolve(image).await.map_err(named)?;
                 let digest = model::image::Pinned(&pinned).digest();
-                let text = format!("covey submitted the proxy of domains, with {image} as {digest}");
+                let text = format!("covey submitted the domain proxy, with {image} as {digest}");
                 let expect = domains.proxy.as_ref().map_or(Expect::Absent, |it| Expect::Version {
                     uid: it.uid,
                     version: it.version,

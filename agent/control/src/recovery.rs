@@ -129,7 +129,7 @@ pub async fn recover(recovery: &Recovery, call: &RecoverCall, by: &str) -> Resul
     let off = nodes_off(&copy, &survey, &call.off)?;
     authority::check_not_replaced(cell, |node| survey.contains_key(node) || off.contains(node))?;
     let Some((number, owner)) = next_number(&survey, &copy).filter(|_| copy.roster.contains_key(&me)) else {
-        let message = "no node that answers has a copy of the ledger in which this node is a member";
+        let message = "no reachable node has a copy of the ledger that lists this node as a member";
         return Err(Refusal::conflict(message, "run `covey recover` on an older node"));
     };
     let unheard =

@@ -46,7 +46,7 @@ pub async fn find_or_remove_local(
     let owner = job.clone();
     let wanted = name.clone();
     let user = local_volumes.node.read(move |core| core.uses_volume(&owner, index, wanted.as_deref())).await;
-    let user = user.ok_or_else(|| invalid("the agent is ending"))?;
+    let user = user.ok_or_else(|| invalid("the agent is shutting down"))?;
     let volumes = local_volumes.volumes.clone();
     let bundles = local_volumes.containers.bundles.clone();
     let done = spawn_blocking(move || {
@@ -68,7 +68,7 @@ pub async fn find_or_remove_local(
             Some((task, state)) => (task, format!("it is {}", json!(state).as_str().unwrap_or_default())),
             None => (
                 VolumeKey { job: of.job.clone(), index: of.index },
-                "its container has not gone yet".to_string(),
+                "its container has not been removed yet".to_string(),
             ),
         };
         let them = if of.name.is_some() { "it" } else { "them" };

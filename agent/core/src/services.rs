@@ -215,7 +215,7 @@ mod tests {
     #[test]
     #[ignore = "slow: run by make long"]
     fn a_list_of_any_size_is_sent_in_messages_that_are_small_enough() {
-        /// Of a frame (`gossip`).
+        /// The maximum size of a `gossip` frame.
         const MAX_BYTES: usize = 8 << 20;
         let ports: BTreeMap<_, _> = (0..3_200).map(|n| (format!("p{n:062}"), None)).collect();
         let wide = (0..40).map(|n| Service { ports: ports.clone(), ..service(format!("job{n}"), 0) });

@@ -194,7 +194,8 @@ mod tests {
     const MIB: f64 = 1048576.0;
     const WISH: AdviceOptions = AdviceOptions { max_risk: 0.01, min_history_ms: HOUR };
 
-    /// A job watched for some hours: what its CPU is of the time, and the peaks of memory, one after the other.
+    /// Builds the profile of a job observed for `hours`, from its distribution of CPU usage and its
+    /// successive memory peaks.
     fn watched(hours: u64, cpu: &[(f64, f64)], peaks_mib: &[f64]) -> JobProfile {
         let mut profile = JobProfile::default();
         let start = NOW - hours * HOUR;
@@ -210,7 +211,7 @@ mod tests {
         profile
     }
 
-    /// What is said, in a line.
+    /// Returns the advice as one line.
     fn said(profile: &JobProfile, limit_milli: u64, limit_mib: u64, wish: AdviceOptions) -> String {
         let limit = Resources::new(limit_milli, limit_mib << 20);
         let advice = advise(profile, &limit, wish, NOW);

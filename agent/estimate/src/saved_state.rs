@@ -96,7 +96,7 @@ mod tests {
         // The machine slept for a week; then the clock stood still, or was behind.
         assert_eq!(time.advance(5_010_000 + 7 * 86_400_000), began + 10_000 + MAX_STEP_MS);
         assert_eq!(time.advance(3), began + 10_000 + MAX_STEP_MS);
-        // The machine was started again: its clock begins anew, and time goes on.
+        // After a reboot, the machine's clock starts over, but the saved time continues.
         let kept = SavedState::new(time, 7, EstimatorState::default());
         let (mut later, _) = kept.into_parts(7);
         assert_eq!(later.advance(100), time.at_ms);

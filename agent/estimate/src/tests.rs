@@ -32,7 +32,7 @@ impl Node {
         self.estimator.set_tasks(self.now_ms, &present.collect::<Vec<_>>());
     }
 
-    /// Lets time pass. `usage`: the usage of a task, by its place, at a time.
+    /// Advances the time. `usage` returns a task's usage, given its position in `tasks` and the time.
     fn run(&mut self, tasks: &[&str], every_ms: u64, for_ms: u64, usage: impl Fn(usize, u64) -> Amounts) {
         let ids: Vec<Arc<str>> = tasks.iter().map(|task| (*task).into()).collect();
         let end = self.now_ms + for_ms;
@@ -122,7 +122,7 @@ fn the_peak_of_many_tasks_is_less_than_the_sum_of_their_reservations() {
     let tasks: Vec<String> = (0..20).map(|index| format!("web/{index}")).collect();
     let tasks: Vec<&str> = tasks.iter().map(String::as_str).collect();
     let mut node = Node::new();
-    // Each has its peak at another time.
+    // Each task peaks at a different time.
     let usage = |at: usize, now: u64| {
         let dice =
             (at as u64 + 31 * (now / (5 * MINUTE))).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(29);

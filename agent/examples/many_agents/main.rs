@@ -97,7 +97,7 @@ async fn run(count: usize, dir: &std::path::Path) {
     tenth.spawn(async { std::thread::sleep(Duration::MAX) });
     let lost = nodes.into_iter().skip(9).step_by(10).map(|node| node.id).collect();
     phase("loss", lose(&voters, &alive, lost, tasks + 2)).await;
-    // Runtimes cannot be dropped within one.
+    // A runtime cannot be dropped inside another runtime.
     std::mem::forget(voters);
 }
 

@@ -38,10 +38,10 @@ use wire::{
 
 use crate::{Members, NODE_CORES, models::NodeModel};
 
-/// Of the reports of usage, and the longest wait of a pull.
+/// The interval between usage reports, which is also the maximum wait of a pull.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// What all nodes together have done.
+/// Counters summed over all nodes.
 pub(crate) struct Counts {
     /// How often a voter has become the leader.
     pub(crate) elections: AtomicUsize,
@@ -71,7 +71,7 @@ pub(crate) fn thread() -> Handle {
     handle
 }
 
-/// Returns when it is connected to all voters.
+/// Starts a node, and waits until it is connected to all voters.
 pub(crate) async fn start(me: Credentials, number: u32, voters: watch::Receiver<Members>) -> Peer {
     let id = me.subject.node;
     let ip = Ipv4Addr::from_bits(0x7f01_0001 + number);
@@ -111,7 +111,7 @@ pub(crate) async fn start(me: Credentials, number: u32, voters: watch::Receiver<
     peer
 }
 
-/// As the thread of membership does.
+/// Disconnects from dead members, as the membership thread does.
 async fn disconnect_dead(peers: Peers) {
     let mut members = peers.watch();
     let before = peers.members();
@@ -169,14 +169,14 @@ async fn pull(peers: Peers, sources: watch::Sender<CopySources>, node: Node, pha
     }
 }
 
-/// Stands for the core of a node.
+/// A stand-in for the core of a node.
 #[derive(Clone)]
 pub(crate) struct Node(Arc<Mutex<NodeState>>);
 
 struct NodeState {
     model: NodeModel,
     placer: Option<NodeId>,
-    /// With the number of the next report.
+    /// The current session, with the number of the next report.
     session: Option<(SessionId, UnboundedSender<ToPlacer>, u64)>,
 }
 

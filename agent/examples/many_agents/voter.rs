@@ -51,7 +51,7 @@ pub(crate) struct Voter {
 }
 
 impl Voter {
-    /// `nodes`: the other nodes that are alive. Of the voters it learns by membership.
+    /// Starts a voter. `nodes` lists the other live nodes; the voters are discovered through membership.
     pub(crate) async fn start(
         me: Credentials,
         seeds: Vec<SocketAddr>,
@@ -191,7 +191,7 @@ pub(crate) async fn commit(voters: &[Voter], command: Command) {
     }
 }
 
-/// Reads the view of the placer. None: there is none.
+/// Reads the placer's view. Returns `None` if there is no placer.
 pub(crate) async fn read<T: Send + 'static>(
     voters: &[Voter],
     look: impl FnOnce(&View) -> T + Send + 'static,

@@ -79,7 +79,7 @@ fn copy(from: &mut Directory, node: u64, to: &mut Directory) {
     }
 }
 
-/// The answer of some nodes, completed from their copies.
+/// Queries these nodes, and completes the response from their copies.
 fn ask(nodes: &mut [&mut Directory], query: &Query) -> Answer {
     let mut all = Answer::default();
     nodes.iter_mut().for_each(|node| crate::answer::merge(&mut all, node.read(query, None), query));

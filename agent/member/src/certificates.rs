@@ -241,7 +241,7 @@ mod tests {
         let due = |now| due(from, renew, until, now);
         assert_eq!(due(at(11)), Due::In(Duration::from_secs(3 * 24 * 3600)));
         assert_eq!((due(renew), due(at(16))), (Due::Renewal, Due::Renewal));
-        // The node was off for long, or its clock differs much from that of the issuer.
+        // The node was off for a long time, or its clock is far from the issuer's.
         assert_eq!((due(until), due(at(400)), due(at(9))), (Due::Return, Due::Return, Due::Return));
     }
 }

@@ -197,7 +197,7 @@ async fn try_address(
 ) -> Result<(SocketAddr, JoinResponse), Failed> {
     let resolved = tokio::net::lookup_host(address).await;
     let resolved = resolved.map_err(|e| Failed::Now(format!("cannot resolve {address} (HOST:PORT): {e}")))?;
-    let mut failed = Failed::Now(format!("{address} has no address"));
+    let mut failed = Failed::Now(format!("{address} does not resolve to an IP address"));
     for to in resolved {
         match request_join(to, cell, key, whom.clone()).await {
             Ok(joined) => return Ok((to, joined)),

@@ -112,7 +112,7 @@ pub fn one_line(value: &[u8]) -> &[u8] {
 pub fn as_variable(name: &str, value: &[u8]) -> Result<Vec<u8>, &'static str> {
     let pair = [name.as_bytes(), b"=", one_line(value)].concat();
     if pair.contains(&0) || pair.len() > MAX_ARGUMENT_BYTES || str::from_utf8(&pair).is_err() {
-        return Err("it is not text, or has 128 KiB or more");
+        return Err("it is not text, or is 128 KiB or larger");
     }
     Ok(pair)
 }
@@ -223,7 +223,7 @@ mod tests {
         assert!(decrypt(&derive(&other).unwrap(), &text).is_err());
     }
 
-    /// Stored secrets depend on it.
+    /// Stored secrets depend on this key derivation.
     #[test]
     fn the_key_is_derived_as_before() {
         let key = "-----BEGIN PRIVATE KEY-----\nY292ZXk=\n-----END PRIVATE KEY-----\n".into();

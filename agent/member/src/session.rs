@@ -38,7 +38,7 @@ pub enum SessionError {
     Closed,
     #[error("the node has promised a newer placer (activation {0})")]
     Promised(u64),
-    #[error("the node's first report does not fit its standby report; the next session gets a full report")]
+    #[error("the node's first report does not match its standby report; the next session gets a full report")]
     Difference,
 }
 

@@ -190,6 +190,6 @@ impl Store {
         let (reply, result) = oneshot::channel();
         // If sending fails, `reply` is dropped and the error is reported below.
         let _ = self.jobs.send(job(reply));
-        result.await.unwrap_or_else(|_| Err("the store has ended".to_string()))
+        result.await.unwrap_or_else(|_| Err("the store has shut down".to_string()))
     }
 }

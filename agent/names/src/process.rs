@@ -92,7 +92,7 @@ impl Responder {
         if !output.status.success() || !output.stderr.is_empty() {
             return Err(StartError::Failed(String::from_utf8_lossy(&output.stderr).trim().to_string()));
         }
-        Responder::find(&dir).ok_or_else(|| StartError::Failed("it ended at once".into()))
+        Responder::find(&dir).ok_or_else(|| StartError::Failed("it exited immediately".into()))
     }
 
     /// The running responder of the directory.
@@ -239,7 +239,7 @@ fn take_over(file: &mut File) -> io::Result<Sockets> {
     }
     let running = State::read(file)?;
     if !running.is_responder() {
-        return Err(io::Error::other("another process locks the state file"));
+        return Err(io::Error::other("another process has locked the state file"));
     }
     let sockets = Sockets::take(running.pid, running.sockets);
     // The old responder may have exited already. The lock shows whether it has.

@@ -91,7 +91,7 @@ impl Sources {
             self.declared.iter().filter(|device| !self.is_present(&device.path))
         {
             warnings.push(format!(
-                "the {resource} {path} is missing, or is not a device: it counts once it is there"
+                "the {resource} {path} is missing, or is not a device: it will be counted when it appears"
             ));
         }
         let detected = [self.cdi(warnings), self.nvidia(), self.dri()].into_iter().flatten();

@@ -190,7 +190,7 @@ impl Discovery {
     async fn update(&mut self, services: LocalServices) {
         let needed =
             !services.clients.is_empty() || services.list.iter().any(|service| service.address.is_some());
-        let what = "names of jobs do not work on this node";
+        let what = "job names do not work on this node";
         if !needed && self.range.is_none() {
             self.retry = None;
             return self.journal.withdraw(what);
@@ -206,7 +206,7 @@ impl Discovery {
             self.dns.set_state(DnsState::Off(problem));
             self.retry = Some(Instant::now() + RETRY_INTERVAL);
         } else if had_failed {
-            self.journal.node("names_restored", "names of jobs work again on this node".to_string());
+            self.journal.node("names_restored", "job names work again on this node".to_string());
         }
     }
 
@@ -382,7 +382,7 @@ fn restore_rules(containers: &Containers, journal: &Journal) {
         let restored = containers.networks.restore();
         journal.warn_while("the packet rules of services are missing", restored.as_ref().err());
         if let Ok(true) = restored {
-            let text = "another program had removed covey's packet rules (nftables); they are back";
+            let text = "another program had removed covey's packet rules (nftables); they have been restored";
             journal.node("rules_restored", text.to_string());
         }
     }

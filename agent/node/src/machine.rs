@@ -35,7 +35,7 @@ pub fn capacity_warnings(capacity: &Resources, limit: &Resources) -> Vec<String>
         let set = format_amount(name, *amount);
         let has = format_amount(name, capacity.get(name));
         let name = resource_name(name);
-        format!("--capacity says {name}={set}, but this machine has only {has}; the lower amount counts")
+        format!("--capacity says {name}={set}, but this machine has only {has}; using the lower amount")
     };
     limit.0.iter().filter(|(name, amount)| **amount > capacity.get(name)).map(warning).collect()
 }

@@ -176,7 +176,7 @@ pub async fn end(
                 journal.node("orphans_ended", format!("{done} {orphan}"));
                 gone.push(orphan);
             }
-            Err(why) => failed.push(format!("cannot end {}: {why}", orphan)),
+            Err(why) => failed.push(format!("cannot stop {}: {why}", orphan)),
         }
     }
     if failed.is_empty() { Ok(gone) } else { Err(failed.join("; ")) }

@@ -187,7 +187,7 @@ impl Runner {
             Ok(None) => Ok(FoundRun::Ended(ended(bundle))),
             // A damaged document affects only its own run; the agent still starts.
             Err(container::Error::Bundle(error)) => {
-                tracing::warn!("the bundle of {run} cannot be read, it counts as lost: {error}");
+                tracing::warn!("cannot read the bundle of {run}, so the run is considered lost: {error}");
                 Ok(FoundRun::Ended(ContainerExit::without_record(clock::now().wall_ms)))
             }
             Err(source) => Err(ScanError::Look { run, source: Box::new(source) }),

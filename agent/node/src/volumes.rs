@@ -318,7 +318,7 @@ mod tests {
         assert_eq!((all["a.b/db"].len(), held.generation), (1, generation));
         assert_eq!(held.names, BTreeSet::from(["data".to_string()]));
         assert!(held.bytes >= 10_000, "{held:?}");
-        // A later release reads it.
+        // Later releases must be able to read this format.
         let golden = r#"{"generation":[1,7,3]}"#;
         assert_eq!(fs::read_to_string(dir.path().join("volumes/a%2eb/db/12/.used")).unwrap(), golden);
     }

@@ -120,7 +120,7 @@ fn refusal(error: Error, start: &Start) -> Refusal {
         (Some(rusqlite::ErrorCode::OutOfMemory), _) => out_of_memory(start.memory_bytes),
         (Some(rusqlite::ErrorCode::TooBig), _) => Refusal::new(
             ErrorCode::TooLarge,
-            format!("a value has more than {} KiB", MAX_VALUE_BYTES >> 10),
+            format!("a value is larger than {} KiB", MAX_VALUE_BYTES >> 10),
             None,
         ),
         (Some(rusqlite::ErrorCode::AuthorizationForStatementDenied), _) | (_, Error::InvalidQuery) => {

@@ -1,4 +1,4 @@
-//! The engine against plain SQLite with the same rows, and the formats.
+//! Compares the engine with plain SQLite on the same rows, and tests the formats.
 #![allow(clippy::unwrap_used)]
 
 use std::{
@@ -50,7 +50,7 @@ fn push(page: &mut PageWriter, values: &[Sql]) {
     page.push(&cells);
 }
 
-/// Three files have the rows. Of `daily`, a fourth has older versions of all.
+/// Spreads the rows over three files. For `daily`, a fourth file holds older versions of all rows.
 fn pages(scan: &Scan) -> Vec<(u16, Page)> {
     let table = Table::of(scan).unwrap();
     let of =

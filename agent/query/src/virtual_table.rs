@@ -168,7 +168,7 @@ impl Pages {
     fn next(&self) -> Result<Option<Rows>> {
         let Some((file, page)) = self.agent.next_page(self.number) else { return Ok(None) };
         let rows = Rows::from_page(page, &self.kinds, (!self.has_unique_ids).then_some(file));
-        rows.map(Some).ok_or_else(|| failure("a node has sent rows that are not valid"))
+        rows.map(Some).ok_or_else(|| failure("a node sent invalid rows"))
     }
 }
 
@@ -399,7 +399,7 @@ unsafe impl VTabCursor for Cursor<'_> {
 
     fn column(&self, context: &mut Context, column: c_int) -> Result<()> {
         let place = self.plan.places.get(column as usize).copied().flatten().filter(|_| !self.eof());
-        let place = place.ok_or_else(|| failure("SQLite reads a value that it has not asked for"))?;
+        let place = place.ok_or_else(|| failure("SQLite read a value that it did not request"))?;
         context.set_result(self.rows.value(self.row(), place))
     }
 

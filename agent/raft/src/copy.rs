@@ -74,7 +74,7 @@ impl LedgerCopy {
     /// `copy.damaged`, and a new one is created: other nodes have the same entries.
     pub(crate) fn open(path: &Path, view: Arc<LedgerView>) -> Result<LedgerCopy, CopyError> {
         let make_again = |why: String| {
-            tracing::warn!("the copy of the ledger is damaged, and is made again: {why}");
+            tracing::warn!("the copy of the ledger is damaged, and will be rebuilt: {why}");
             // If the rename fails, opening the file again reports the corruption.
             let _ = fs::rename(path, path.with_extension("damaged"));
             open_file(path)
@@ -317,7 +317,7 @@ mod tests {
         let path = temp.path().join("copy.redb");
         let view = Arc::<LedgerView>::default();
         LedgerCopy::open(&path, view.clone()).unwrap().append(1, &entries(0..2)).unwrap();
-        // Meanwhile it voted, and applied more.
+        // In the meantime, the node was a voter and applied more entries.
         let voted = Arc::<LedgerView>::default();
         voted.set_copy({
             let mut ledger = Ledger::default();

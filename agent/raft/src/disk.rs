@@ -76,7 +76,7 @@ pub enum DiskError {
     InUse { path: PathBuf },
 
     #[error(
-        "{} is not a ledger of covey ({why}); {REPLACE}. If the cell has no other node, put the file back from a backup",
+        "{} is not a covey ledger ({why}); {REPLACE}. If the cell has no other node, put the file back from a backup",
         path.display()
     )]
     NotALedger { path: PathBuf, why: String },

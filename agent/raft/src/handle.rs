@@ -152,7 +152,7 @@ impl LedgerHandle {
             return Err(stall.into());
         }
         let mut answers = self.send(encode(entry)?, false).await?;
-        answers.pop().ok_or_else(|| ProposeError::core("the state machine gave no answer"))
+        answers.pop().ok_or_else(|| ProposeError::core("the state machine did not respond"))
     }
 
     async fn send(&self, batch: Batch, initialize: bool) -> Result<Vec<Answer>, ProposeError> {

@@ -141,7 +141,7 @@ fn malformed<E: std::error::Error>(e: RaftCallError) -> RpcError<E> {
 
 /// A reply that does not fit the call.
 fn unexpected_reply<E: std::error::Error>(reply: &RaftReply) -> RpcError<E> {
-    malformed(RaftCallError::Malformed { why: format!("{reply:?} does not answer the call") })
+    malformed(RaftCallError::Malformed { why: format!("unexpected reply to the call: {reply:?}") })
 }
 
 impl<C: LedgerTypeConfig> RaftNetworkFactory<C> for RaftTransport {

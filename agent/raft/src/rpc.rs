@@ -104,7 +104,7 @@ pub enum RaftCallError {
     Malformed { why: String },
     #[error("the voter belongs to another cell generation")]
     OtherGeneration,
-    #[error("the ledger stopped: {why}; it restarts")]
+    #[error("the ledger stopped: {why}; it is restarting")]
     Core { why: String },
     #[error("the ledger is shut down")]
     Closed,

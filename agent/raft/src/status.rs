@@ -36,7 +36,7 @@ pub enum ProposeError {
     Disk(#[from] DiskError),
     /// The Raft core stopped, but not because of the disk. As with `Disk`, repeat the entry with the same
     /// request id.
-    #[error("the ledger stopped: {why}; it restarts")]
+    #[error("the ledger stopped: {why}; it is restarting")]
     Core { why: String },
     #[error("an entry of {size} bytes is too large for the ledger, the limit is {MAX_ENTRY_BYTES}")]
     TooLarge { size: usize },

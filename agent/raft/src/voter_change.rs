@@ -38,7 +38,7 @@ pub enum VoterChangeError {
     #[error("{step}: not done within {} s", CHANGE_TIMEOUT.as_secs())]
     Timeout { step: VoterStep },
     /// The change may still be committed.
-    #[error("the ledger stopped: {why}; it restarts")]
+    #[error("the ledger stopped: {why}; it is restarting")]
     Core { why: String },
     #[error("the ledger is shut down")]
     Closed,
@@ -111,7 +111,7 @@ fn change(now: &VoterSet, step: VoterStep) -> Result<ChangeMembers<NodeId, Empty
     let half_done = !now.old_voters.is_empty();
     Ok(match step {
         VoterStep::Finish if half_done => ChangeMembers::ReplaceAllVoters(now.voters.clone()),
-        VoterStep::Finish => return Err(impossible("no change of voters is incomplete")),
+        VoterStep::Finish => return Err(impossible("no voter change is in progress")),
         _ if half_done => return Err(impossible("a change of voters is incomplete")),
         VoterStep::AddLearner(id) if now.voters.contains(&id) => return Err(impossible("it is a voter")),
         VoterStep::AddLearner(id) => ChangeMembers::AddNodes([(id, EmptyNode {})].into()),

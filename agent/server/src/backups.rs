@@ -170,7 +170,7 @@ impl ChangeHandler for calls::RemoveStore {
 
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
         let _sealing = cx.identity.sealing().read().await;
-        settings::change(cx, BackupStep::Store(None), "removed the store of backups").await
+        settings::change(cx, BackupStep::Store(None), "removed the backup store").await
     }
 }
 

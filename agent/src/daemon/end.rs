@@ -76,9 +76,9 @@ impl End {
             End::Told if is_shutting_down => "stopped for the shutdown of the machine",
             End::Told => "stopped on request; containers keep running",
             End::Upgrade(_) => "stopped for an upgrade; containers keep running",
-            End::NewRole => "restarts with its new role; containers keep running",
+            End::NewRole => "restarting with its new role; containers keep running",
             End::NewAddress(address) => {
-                &format!("restarts with the machine's new address {address}; containers keep running")
+                &format!("restarting with the machine's new address {address}; containers keep running")
             }
             End::Left => "this node has left the cell",
             End::DuplicateNode(_) => {

@@ -109,7 +109,7 @@ pub(super) async fn serve(mut arrived: mpsc::Receiver<Event>, streams: Arc<Strea
             Event::Refused { from, why: Refused::DuplicateNode } => {
                 member_events::record_duplicate_node(&streams.cell, &streams.journal, from)
             }
-            Event::Refused { from, why } => tracing::debug!("{from} was turned away: {why}"),
+            Event::Refused { from, why } => tracing::debug!("{from} was rejected: {why}"),
             // Handled by the gossip driver.
             Event::Datagram { .. } => {}
         }
@@ -150,7 +150,7 @@ async fn answer(from: NodeId, kind: StreamKind, stream: Stream, streams: Arc<Str
 async fn serve_session(from: NodeId, stream: Stream, streams: &Streams) {
     let tell = |end| match end {
         AgentEnd::Hello { hello, .. } if hello.placer != from => {
-            tracing::warn!("node {from} calls itself the placer {}: its session is refused", hello.placer);
+            tracing::warn!("node {from} claims to be the placer {}: its session is refused", hello.placer);
         }
         AgentEnd::Hello { hello, fresh, out } => {
             // Record the placer before the promise is written, so that a node with a hung disk can still

@@ -108,7 +108,7 @@ async fn a_fetch_continues_when_another_node_gets_the_image() {
 }
 
 impl Node {
-    /// Waits until the store is as empty as a new one.
+    /// Waits until the store is empty.
     pub(crate) async fn is_empty(&self) {
         let until = tokio::time::Instant::now() + TIMEOUT;
         while !self.content().is_empty() {

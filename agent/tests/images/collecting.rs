@@ -21,7 +21,7 @@ fn age(node: &Node, image: &Digest) {
     File::options().write(true).open(path).unwrap().set_modified(long_ago).unwrap();
 }
 
-/// Stores an image as one that a registry has.
+/// Stores an image as if it had been pulled from a registry.
 fn as_if_pulled(node: &Node, name: &str, seed: u64) -> Digest {
     let digest = load(node, name, seed, &[100_000]);
     node.images.store().set_name_at(&name.parse().unwrap(), &digest, None, u64::MAX).unwrap();
@@ -104,7 +104,7 @@ async fn old_unused_images_are_collected() {
     age(&nodes[0], &load(&nodes[0], "loaded:1", 3, &[100_000]));
     as_if_pulled(&nodes[0], "new:1", 2);
     age(&nodes[0], &old);
-    // Never reached, so only the age counts.
+    // The disk threshold is never reached, so only the age counts.
     let policy = GcPolicy {
         max_unused_age: TEN,
         max_ended_age: TEN,
@@ -136,7 +136,7 @@ async fn disk_pressure_removes_old_images_and_keeps_recent_and_loaded_ones() {
     age(&nodes[0], &load(&nodes[0], "loaded:1", 3, &[100_000]));
     as_if_pulled(&nodes[0], "new:1", 2);
     age(&nodes[0], &old);
-    // Always reached.
+    // The disk threshold is always reached.
     let policy = GcPolicy {
         max_unused_age: TEN,
         max_ended_age: TEN,

@@ -128,7 +128,7 @@ async fn a_lost_copy_is_replaced() {
     assert_eq!(digests.len(), 1);
 }
 
-/// A name that was given to another image means the new one on all nodes, also on those that were not told.
+/// A reassigned name refers to the new image on all nodes, including those that were not notified.
 #[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_newer_image_replaces_the_name_on_all_nodes() {

@@ -19,19 +19,20 @@ use tokio::{
 /// Blobs above this size are layers.
 const MIN_LAYER_BYTES: usize = 64 << 10;
 
-/// How the registry answers.
+/// How the registry responds.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Answers {
     Well,
     /// This status for every request.
     Status(u16, &'static str),
-    /// No answer.
+    /// Never responds.
     Not,
-    /// This status for every request, with an endless body.
+    /// Responds to every request with this status and an endless body.
     Endless(u16),
-    /// So many layers have one wrong byte.
+    /// Corrupts one byte in this many layers.
     Wrong(u32),
-    /// So many layers are cut after this number of bytes. The last value: whether range requests are supported.
+    /// Truncates layers. The fields are the bytes to send, the number of layers to truncate, and whether
+    /// range requests are supported.
     Cut(usize, u32, bool),
     /// Half of a layer; the rest follows after `Fake::go`.
     Held,
@@ -59,7 +60,7 @@ pub(crate) struct Fake {
     /// The `Range` headers of all requests for layers.
     layers: Arc<Mutex<Vec<String>>>,
     go: Arc<watch::Sender<bool>>,
-    /// Bytes sent in endless answers.
+    /// The bytes sent in endless responses.
     sent: Arc<AtomicUsize>,
 }
 
@@ -93,7 +94,7 @@ impl Fake {
         self.go.send_replace(true);
     }
 
-    /// Bytes of endless answers that were read or are in socket buffers.
+    /// Returns how many bytes of endless responses were read or are in socket buffers.
     pub(crate) fn sent(&self) -> usize {
         self.sent.load(Relaxed)
     }

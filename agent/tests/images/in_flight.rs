@@ -117,7 +117,7 @@ async fn one_node_continues_a_pull_that_has_ended() {
         scene.fake.answers(Answers::Well);
         match is_lost {
             true => scene.nodes[0].cell.peers.transport().close().await,
-            // Its task was stopped.
+            // The first node's task was stopped.
             false => drop(first),
         }
         scene.done(1, &mut second).await;
@@ -127,7 +127,7 @@ async fn one_node_continues_a_pull_that_has_ended() {
     }
 }
 
-/// Only the first connection to the registry is held back, and it stays so.
+/// Only the first connection to the registry stalls, and it never resumes.
 #[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_slower_than_the_registry_is_left() {
@@ -161,7 +161,7 @@ async fn a_node_is_not_left_if_the_registry_is_no_faster() {
     assert!(offsets.iter().all(|from| *from == 0), "{offsets:?}");
 }
 
-/// The disk of the node that pulls changes a byte, which that node does not notice.
+/// The pulling node's disk silently corrupts a byte.
 #[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_bytes_that_are_passed_on_are_replaced_from_the_registry() {

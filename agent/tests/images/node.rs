@@ -51,11 +51,11 @@ pub(crate) enum Sends {
     Well,
     /// One byte is wrong.
     Wrong,
-    /// So many bytes, then the stream ends.
+    /// Sends this many bytes, then ends the stream.
     Short(usize),
-    /// So many bytes, then nothing.
+    /// Sends this many bytes, then stalls.
     Stuck(usize),
-    /// So many bytes, then the node disappears.
+    /// Sends this many bytes, then the node disappears.
     Gone(usize),
 }
 
@@ -78,13 +78,13 @@ pub(crate) async fn cell(names: &[&str]) -> Vec<Node> {
     cell_timed(names, timing()).await
 }
 
-/// As `cell`, with these timeouts.
+/// Starts nodes that know each other, with these timeouts.
 pub(crate) async fn cell_timed(names: &[&str], timing: Timing) -> Vec<Node> {
     let registries = registry::Settings { response_timeout: TIMEOUT, ..registry::Settings::named_only() };
     start_cell(names, registries, timing).await
 }
 
-/// As `cell`, with these registry settings.
+/// Starts nodes that know each other, with these registry settings.
 pub(crate) async fn cell_with(names: &[&str], registries: registry::Settings) -> Vec<Node> {
     start_cell(names, registries, timing()).await
 }

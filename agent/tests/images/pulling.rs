@@ -178,7 +178,7 @@ async fn a_token_comes_from_the_service_that_the_registry_names() {
     assert_eq!(pull(&nodes[0], &other).await.map(|_| ()).unwrap_err().code, ErrorCode::Denied);
 }
 
-/// Users can name any registry, also a malicious one.
+/// Users can name any registry, even a malicious one.
 #[testing::needs(root)]
 #[tokio::test(flavor = "multi_thread")]
 async fn endless_answers_are_read_up_to_a_limit() {
@@ -238,7 +238,7 @@ async fn a_name_that_a_user_pulls_counts_for_him_alone() {
     let (_fake, name, his, nodes) = one_image(&["h1", "h2"]).await;
     let shared = load(&nodes[1], &name, 2, &[1_000]);
     let pulled = nodes[0].images.pull_image(&name, Some("ann"), mpsc::channel(1).0).await.unwrap();
-    // Nor does it help him that a task of his fetches it.
+    // The user gains nothing by having one of their tasks fetch the image either.
     nodes[0].images.name_pulled_image(&name, Pinned(&his.to_string()), &pulled.fetched).await;
     for node in &nodes {
         for (user, image) in [(Some("ann"), his), (Some("bob"), shared), (None, shared)] {

@@ -42,7 +42,7 @@ impl Drop for Registry {
 }
 
 impl Registry {
-    /// With TLS and credentials, or with neither.
+    /// Starts a registry, which requires TLS and credentials if `guarded` is set.
     async fn start(guarded: bool) -> Registry {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name).to_str().unwrap().to_string();
@@ -145,7 +145,7 @@ async fn an_image_of_a_registry_without_tls() {
     let pulled = here[0].images.pull_image(&name, None, tell).await.unwrap();
     assert_eq!(pulled.digest, image);
     assert!(here[0].whole(&image));
-    // Also by its digest.
+    // The image is also available by its digest.
     let elsewhere = cell(&["h1"]).await;
     let by_digest = format!("{}/team/web@{image}", registry.host);
     assert_eq!(elsewhere[0].images.resolve(&by_digest).await.unwrap(), image.to_string());

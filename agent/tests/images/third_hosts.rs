@@ -22,7 +22,7 @@ const NOT_FOUND: Answer = (404, String::new(), String::new());
 
 struct Host {
     address: String,
-    /// Of each request: the path, and whether it had an authorization.
+    /// The path of each request, and whether it had an `Authorization` header.
     asked: Arc<Mutex<Vec<(String, bool)>>>,
 }
 
@@ -74,7 +74,7 @@ fn challenge(text: &str) -> Answer {
     (401, format!("WWW-Authenticate: {text}\r\n"), String::new())
 }
 
-/// Logs in to a registry that answers requests for a manifest so, and pulls from it.
+/// Logs in to a registry that handles manifest requests with `manifest`, and pulls from it.
 async fn pull(manifest: impl Fn(Option<&str>) -> Answer + Send + 'static) -> Refusal {
     let registry = Host::start(None, move |path, authorization| match path {
         "/v2/" => (200, String::new(), String::new()),
@@ -87,7 +87,8 @@ async fn pull(manifest: impl Fn(Option<&str>) -> Answer + Send + 'static) -> Ref
     nodes[0].images.pull_image(&name, None, mpsc::channel(1).0).await.map(drop).unwrap_err()
 }
 
-/// The registry wants the token `good` of this service. Then it says that it has no such image.
+/// Pulls from a registry that requires the token `good` from this service, and then reports that it has no
+/// such image.
 async fn pull_with_token_of(service: String) -> Refusal {
     pull(move |authorization| match authorization {
         Some("Bearer good") => NOT_FOUND,
@@ -101,7 +102,7 @@ async fn pull_with_token_of(service: String) -> Refusal {
 async fn a_token_may_have_either_name_or_both_but_not_any_length() {
     let answers: [(Value, &str); 5] = [
         (json!({"token": "good"}), "has no"),
-        // As Docker Hub answers.
+        // Docker Hub responds in this format.
         (json!({"token": "good", "access_token": "good", "expires_in": 300}), "has no"),
         (json!({"token": "", "access_token": "good"}), "has no"),
         (json!({}), "its token cannot be decoded"),

@@ -87,7 +87,8 @@ async fn propose(ledger: &LedgerHandle, command: Command) {
     ledger.propose(&Entry::new(None, 1_700_000_000_000, command)).await.unwrap();
 }
 
-/// A founder that leads, and a member whose certificate was made so long ago. They see each other.
+/// Starts a founder, which is the leader, and a member whose certificate was issued `age` ago. They see each
+/// other.
 async fn two(age: Duration) -> (Node, Node) {
     let temp = tempfile::tempdir().unwrap();
     let dir = DataDir::open(temp.path()).unwrap();
@@ -132,7 +133,7 @@ async fn an_old_certificate_is_renewed_by_a_voter() {
     let (one, two) = two(NODE_CERTIFICATE_LIFETIME * 3 / 4).await;
     certificates::renew_if_due(&two.cell, &two.held).await.unwrap();
     assert!(two.until() > SystemTime::now() + NODE_CERTIFICATE_LIFETIME / 2);
-    // Whoever holds the authority needs nobody.
+    // A node that holds the authority renews its own certificate.
     let old = Key::from_pem(&one.held.identity().key).unwrap();
     let old = one.held.authority().unwrap().issue(
         old.public(),
@@ -154,12 +155,12 @@ async fn after_weeks_off_a_node_finds_back_by_itself() {
     };
     let refused = two.cell.peers.ask(one.peer.id, &question).await.unwrap_err().to_string();
     assert!(refused.contains("xpired"), "{refused}");
-    // It has seen nobody since: what it has is where members were.
+    // The node has seen no member since, and has only their last known addresses.
     two.seen.send_replace(BTreeMap::new());
     certificates::renew_if_due(&two.cell, &two.held).await.unwrap();
     assert!(two.until() > SystemTime::now() + NODE_CERTIFICATE_LIFETIME / 2);
     two.sees(&one);
-    // In use from then on, both ways.
+    // The new certificate is now used in both directions.
     assert!(matches!(two.cell.peers.ask(one.peer.id, &question).await, Ok(PeerResponse::Renewed { .. })));
     let key = Authority::create("home").unwrap();
     let other = PeerRequest::StoreAuthority(Box::new(key));
@@ -178,7 +179,7 @@ async fn nobody_gets_anothers_certificate_and_the_removed_none() {
         .await
         .unwrap_err();
     assert!(refused.to_string().contains("asks for a certificate of"), "{refused}");
-    // Whoever does not vote says so.
+    // A node that is not a voter says so in its response.
     let mine = PeerRequest::Renew {
         public_key: Key::from_pem(&one.held.identity().key).unwrap().public().clone(),
         authority: None,
@@ -209,7 +210,7 @@ async fn the_authority_is_handed_to_who_will_vote_and_no_other_is_taken() {
         certificates::hand_authority(&one.cell, &one.held, two.peer.id).await.unwrap();
     }
     assert_eq!(two.held.authority().unwrap().cell(), one.held.authority().unwrap().cell());
-    // Another cell's would make it issue what nobody accepts.
+    // With another cell's authority, the node would issue certificates that nobody accepts.
     let other = PeerRequest::StoreAuthority(Box::new(Authority::create("home").unwrap()));
     let refused = one.cell.peers.ask(two.peer.id, &other).await.unwrap_err();
     assert!(refused.to_string().contains("not the authority of this node's cell"), "{refused}");

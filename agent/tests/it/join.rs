@@ -1,4 +1,5 @@
-//! Newcomers and a cell of one, over loopback and on real files: who gets in, and what the others are told.
+//! Nodes join a single-node cell, over loopback and with real files. Tests which are admitted, and which
+//! errors the others get.
 
 use std::{
     net::SocketAddr,
@@ -79,7 +80,7 @@ impl Founder {
         Founder { _temp: temp, held, ledger, addr, _transport: transport }
     }
 
-    /// A token of a role with so many uses.
+    /// Creates a token for a role that can be used `uses` times.
     async fn token(&self, role: Role, name: Option<&str>, uses: u32) -> Token {
         let mut secret = [0; 16];
         ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut secret).unwrap();
@@ -119,13 +120,13 @@ async fn a_token_lets_a_node_in() {
     assert_eq!(node.admitted, Some(state.activation));
     assert_eq!((node.cell_name.as_str(), &node.cell), ("home", &founder.held.identity().cell));
     assert_eq!(node.members, [founder.addr, "10.0.0.9:7411".parse().unwrap()]);
-    // It shows who it is, and has no part in the authority.
+    // The node can prove its identity, but does not hold the authority.
     assert_eq!(node.credentials().unwrap().subject.node, node.node);
     assert_eq!(Identity::open(&dir, None, Some("home")).unwrap(), node);
     assert!(node.authority(&dir).unwrap().is_none());
 }
 
-/// The ledger has let it in, and the answer was lost; or its disk was full.
+/// The ledger admitted the node, but the response was lost or the node's disk was full.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_join_that_was_cut_short_is_repeated_as_the_same_node() {
     let founder = Founder::new().await;
@@ -165,7 +166,7 @@ async fn whoever_may_not_in_is_told_why_and_leaves_no_trace() {
     says(refused(&user, "n2", None).await, &["for `covey login`"]);
     let foreign = Token::new(Founder::new().await.held.identity().cell, [1; 16]);
     says(refused(&foreign, "n2", None).await, &["of another cell", "same cell"]);
-    // None of this has used up the good one; then it is.
+    // None of these attempts has consumed the valid token. A successful join does.
     enter(&dir, &founder.at(), &good, "n2").await.unwrap();
     let (_temp, other) = self::dir();
     let error = enter(&other, &founder.at(), &good, "n3").await.unwrap_err().to_string();
@@ -197,7 +198,7 @@ async fn an_address_that_is_not_there_is_passed_over() {
     enter(&dir, &at, &token, "n2").await.unwrap();
 }
 
-/// The cell that is founded but has no majority: the newcomer waits, says so, and gets in once there is one.
+/// While the cell has no quorum, a joining node waits and reports why. It is admitted once there is a quorum.
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_majority_a_newcomer_waits() {
     let founder = Founder::new().await;
@@ -234,7 +235,7 @@ async fn a_member_whose_certificate_expired_comes_back() {
     let whom = JoinCredentials::Node { secret: again.secret().into(), name: "n2".into(), cell: None };
     let joined = request_join(founder.addr, &again.cell, &key, whom).await.unwrap();
     assert!(matches!(joined, JoinResponse::Node(ref new) if Some(new.promise) == node.admitted));
-    // Removed is removed: by no way.
+    // A removed node cannot return by any means.
     founder.propose(Command::Remove { node: node.node, proof: None }).await;
     let error = join::come_back(&held.identity(), &founder.at()).await.unwrap_err();
     let JoinError::Removed { proof } = error else { panic!("{error}") };
@@ -255,7 +256,8 @@ async fn only_nodes_of_the_roster_are_renewed_and_by_the_name_they_have_there() 
     assert!(renew(stranger.public()).is_ok());
 }
 
-/// Two keys with one id take too long to find. So the member with the stranger's id gets the hash of another key.
+/// Finding two keys with the same id would take too long, so the member with the stranger's id gets the hash
+/// of another key.
 #[tokio::test(flavor = "multi_thread")]
 async fn another_key_with_the_id_of_a_member_gets_no_certificate() {
     let founder = Founder::new().await;
@@ -307,7 +309,7 @@ async fn a_token_makes_a_user() {
     );
 }
 
-/// For the limit of attempts: an address may knock ten times at once.
+/// The rate limit allows each address a burst of ten attempts.
 #[tokio::test(flavor = "multi_thread")]
 async fn who_knocks_too_often_waits_and_gets_in() {
     let founder = Founder::new().await;

@@ -1,5 +1,5 @@
-//! Tests of the node's shells: ledger, voters, joining, certificates, images.
-//! One program: each more would be compiled and linked with all of the crate again.
+//! Tests of the node's shells: ledger, voters, joining, certificates and images. They share one binary,
+//! because each extra binary would be compiled and linked with the whole crate again.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod certificates;

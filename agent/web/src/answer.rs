@@ -76,7 +76,7 @@ async fn log(mut replies: Replies) -> Result<Value, Refusal> {
         };
         bytes += part.text.len() + size_of::<LogPart>();
         if bytes > MAX_LOG_BYTES {
-            let message = format!("the log has more than {} MiB", MAX_LOG_BYTES >> 20);
+            let message = format!("the log is larger than {} MiB", MAX_LOG_BYTES >> 20);
             return Err(Refusal::new(
                 ErrorCode::TooLarge,
                 message,

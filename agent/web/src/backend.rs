@@ -139,7 +139,7 @@ impl Client {
             false => calls.clone().acquire_owned().await.ok(),
         };
         let _turn =
-            turn.ok_or_else(|| busy(format!("you follow {MAX_FOLLOWED} streams here, the maximum")))?;
+            turn.ok_or_else(|| busy(format!("you are already following {MAX_FOLLOWED} streams here, the maximum")))?;
         let prefix = if self.is_page() { PAGE_ID_PREFIX } else { "" };
         let id = RequestId(format!("{prefix}{}", id.map_or_else(random, Ok)?));
         let stream = backend.call(caller, Request { protocol: PROTOCOL.into(), principal: None, id, call });

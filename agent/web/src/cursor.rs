@@ -145,7 +145,7 @@ mod tests {
 
     use super::*;
 
-    /// What a reader gets of these records after `id`, and the last id.
+    /// Returns the records that a reader receives after `id`, and the last id.
     fn read<'a>(records: &[(&'a str, u64, u64)], id: Option<&str>) -> (Vec<(&'a str, u64, u64)>, String) {
         let mut call = Call::from(calls::ReadAudit { filter: Default::default(), follow: true });
         let mut cursor = Cursor::resume(&mut call, id).unwrap();

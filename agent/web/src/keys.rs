@@ -83,7 +83,7 @@ impl Keys {
         if options.ttl_ms > MAX_TTL_MS {
             return Err(Refusal::new(
                 ErrorCode::Invalid,
-                "a key lasts 90 days at most",
+                "a key can be valid for at most 90 days",
                 Some("give a shorter --ttl"),
             ));
         }
@@ -93,7 +93,7 @@ impl Keys {
         self.change(|keys| {
             if keys.values().filter(|key| key.caller.user == caller.user).count() >= MAX_KEYS_PER_USER {
                 let message = format!("you have {MAX_KEYS_PER_USER} keys here, the maximum");
-                return Err(Refusal::new(ErrorCode::OverQuota, message, Some("`covey ui --end` ends them")));
+                return Err(Refusal::new(ErrorCode::OverQuota, message, Some("`covey ui --end` revokes them")));
             }
             keys.insert(hash(&secret), Key { caller, options, is_code, expires_ms });
             Ok(secret)
@@ -129,7 +129,7 @@ impl Keys {
     pub(crate) fn find(&self, secret: &str) -> Result<Key, Refusal> {
         let found = self.stored.borrow().0.get(&hash(secret)).cloned();
         let found = found.filter(|key| !key.is_code && key.expires_ms > now_ms());
-        found.ok_or_else(|| unauthenticated("the key is not known here, was ended, or has expired"))
+        found.ok_or_else(|| unauthenticated("the key is not known here, was revoked, or has expired"))
     }
 
     /// Waits until the key expires or is revoked.

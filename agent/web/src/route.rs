@@ -188,7 +188,7 @@ impl Route {
         if client.is_page() && (show_env || !self.is_for_page) {
             let what = if show_env { "show_env".into() } else { format!("{} {}", self.method, self.path) };
             let hint = "use the command line, or a key from `covey ui --key`";
-            return Err(Refusal::denied(format!("a key of the page may not use {what}"), hint));
+            return Err(Refusal::denied(format!("a web UI key may not use {what}"), hint));
         }
         if show_env && client.is_read_only() {
             let hint = "use the command line, or a key that is not read-only";

@@ -187,7 +187,7 @@ async fn read(headers: &HeaderMap, body: Body, most: usize) -> Result<axum::body
     let too_large = |_| {
         Refusal::new(
             ErrorCode::TooLarge,
-            format!("the body is incomplete, or has more than {most} bytes"),
+            format!("the body is incomplete, or is larger than {most} bytes"),
             None,
         )
     };

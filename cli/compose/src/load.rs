@@ -114,7 +114,7 @@ impl Loader<'_> {
         );
         self.variables.fill(&mut file)?;
         if services(&mut file).len() > MAX_SERVICES {
-            return Err(place.says(format!("a file may have {MAX_SERVICES} services")));
+            return Err(place.says(format!("a file may have at most {MAX_SERVICES} services")));
         }
         services(&mut file).iter_mut().for_each(|(_, service)| normalize(service));
         Ok(file)
@@ -149,7 +149,7 @@ impl Loader<'_> {
         if self.included.contains(&path) || self.included.len() >= MAX_FILES {
             return Err(item
                 .at
-                .says(format!("{} is included twice, or more than {MAX_FILES} files are", path.display())));
+                .says(format!("{} is included twice, or more than {MAX_FILES} files are included", path.display())));
         }
         self.included.push(path.clone());
         let base = directory(&path);

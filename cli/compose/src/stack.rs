@@ -116,9 +116,9 @@ fn active_services<'a>(input: &Input, project: &mut Project<'a>) -> Result<Vec<(
         }
     }
     match active.len() {
-        0 => all.at.refuse("no service is to run", "--profile NAME selects those with a profile"),
+        0 => all.at.refuse("there are no services to run", "--profile NAME selects those with a profile"),
         1..=MAX_SERVICES => Ok(active),
-        _ => Err(all.at.says(format!("a stack may have {MAX_SERVICES} services"))),
+        _ => Err(all.at.says(format!("a stack may have at most {MAX_SERVICES} services"))),
     }
 }
 
@@ -159,7 +159,7 @@ fn check_names(services: &mut [Service<'_>], project: &mut Project<'_>) -> Resul
         service.aliases.retain(|alias, at| {
             let first = *aliases.entry(alias.clone()).or_insert(name);
             if first != name {
-                project.note(at, format!("the name {alias} means `{first}`, and not `{name}` too"));
+                project.note(at, format!("the name {alias} resolves only to `{first}`, not to `{name}`"));
             }
             first == name
         });

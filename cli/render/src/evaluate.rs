@@ -94,7 +94,7 @@ impl<'h> Context<'h> {
         }
         let facts = self.host.cell().map_err(|why| Problem {
             hint: Some("the name and labels can also come from a file: --cell-facts FILE".into()),
-            ..problem(format!("cannot ask the cell: {why}"), None)
+            ..problem(format!("cannot query the cell: {why}"), None)
         })?;
         Ok(self.cell.get_or_init(|| facts))
     }

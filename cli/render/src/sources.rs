@@ -75,7 +75,7 @@ impl Sources {
         let read = File::open(real).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes));
         read.map_err(|error| error.to_string())?;
         if bytes.len() as u64 > MAX_FILE_BYTES {
-            return Err(format!("it has more than {} KiB", MAX_FILE_BYTES >> 10));
+            return Err(format!("it is larger than {} KiB", MAX_FILE_BYTES >> 10));
         }
         let text = String::from_utf8(bytes).map_err(|_| "it is not valid UTF-8".to_owned())?;
         let source = Source { name, text };

@@ -121,11 +121,11 @@ fn save(path: &Path, bytes: Vec<u8>, out: &Output) -> Result<(), Failure> {
     let receivers = snapshot.ledger.settings.alerts.receivers.len();
     if receivers > 0 && snapshot.secrets.is_none() {
         text += &format!(
-            "\nreceivers of alerts that are left out: {receivers}; --password-file or --key seals them into it"
+            "\nalert receivers omitted: {receivers}; --password-file or --key seals them into it"
         );
     }
     if !missing.is_empty() {
-        text += &format!("\nwithout an answer, and so counted as gone: {}", printable(&missing.join(", ")));
+        text += &format!("\nnodes that did not respond and are counted as gone: {}", printable(&missing.join(", ")));
     }
     let secrets = snapshot.secrets.map_or(0, |it| it.count);
     let omitted = snapshot.omitted_secrets;

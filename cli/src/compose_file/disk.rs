@@ -59,7 +59,7 @@ impl compose::Disk for RealDisk {
         let mut bytes = Vec::new();
         match File::open(path)?.take(MAX_SIZE + 1).read_to_end(&mut bytes)? as u64 {
             0..=MAX_SIZE => Ok(bytes),
-            _ => Err(io::Error::other(format!("it has more than {} MiB", MAX_SIZE >> 20))),
+            _ => Err(io::Error::other(format!("it is larger than {} MiB", MAX_SIZE >> 20))),
         }
     }
 

@@ -89,7 +89,7 @@ fn read<T>(
     for (line, number) in lines.zip(2..).filter(|(line, _)| !line.trim().is_empty()) {
         let made = row(line, &columns).and_then(|(name, amounts, others)| match names.insert(name) {
             true if !name.is_empty() => make(name.to_owned(), amounts, others),
-            _ => Err(invalid_field("name", name, "given, and not used before")),
+            _ => Err(invalid_field("name", name, "non-empty and unique")),
         });
         match made {
             Ok(one) => all.push(one),
@@ -119,7 +119,7 @@ fn header<'a>(line: &'a str, required: &[&str]) -> Result<Vec<&'a str>, String> 
         columns[..*at].contains(column) || matches!(column.strip_prefix("res:"), Some("" | CPU | MEMORY))
     };
     match columns.iter().enumerate().find(is_bad) {
-        Some((_, column)) => Err(format!("the column `{column:.40}` of the header needs a name of its own")),
+        Some((_, column)) => Err(format!("the column `{column:.40}` of the header needs a unique name")),
         None => Ok(columns),
     }
 }

@@ -69,7 +69,7 @@ fn table(map: &Map<String, Value>, keys: Option<&Keys>) -> Result<toml::Table, S
 
 fn item(value: &Value, keys: Option<&Keys>) -> Result<toml::Value, String> {
     Ok(match value {
-        Value::Null => return Err("it has a value that is null".to_owned()),
+        Value::Null => return Err("it contains a null value".to_owned()),
         Value::Bool(is) => toml::Value::Boolean(*is),
         Value::Number(number) => match (number.as_i64(), number.as_f64()) {
             (Some(whole), _) => toml::Value::Integer(whole),
@@ -99,7 +99,7 @@ fn syntax(text: &str, why: &toml::de::Error) -> TextError {
     } else if line.trim_start().split(['=', '#']).next().is_some_and(|key| key.contains(':')) {
         error(&message, "write key = value, not key: value")
     } else if message.starts_with("invalid basic string, expected `\"`") {
-        error("the closing quote is missing", "put text of several lines between \"\"\" and \"\"\"")
+        error("the closing quote is missing", "put multi-line text between \"\"\" and \"\"\"")
     } else if message.starts_with("invalid basic string, expected non-double-quote") {
         error("a string must not contain this character", "write it as \\u and four hex digits")
     } else {

@@ -146,7 +146,7 @@ pub(crate) fn restore_plan(
         lines.push(format!("{verb}: {}", if jobs.is_empty() { "no job".into() } else { named(jobs) }));
     }
     lines.push(format!(
-        "jobs that stay as they are: {}; ended jobs that are left out: {}",
+        "unchanged jobs: {}; ended jobs omitted: {}",
         plan.unchanged, plan.ended
     ));
     let users = snapshot.ledger.principals.len();
@@ -155,12 +155,12 @@ pub(crate) fn restore_plan(
         "sets the cell's settings (and users: {users}, owners with quotas: {quotas}, secrets: {secrets})"
     ));
     lines.extend((omitted > 0).then(|| {
-        format!("note: secrets that are left out: {omitted}; tasks wait for those that the cell lacks")
+        format!("note: secrets omitted: {omitted}; tasks wait for those that the cell lacks")
     }));
     let saved = snapshot.ledger.settings.alerts.receivers.keys();
     let (set, left_out): (Vec<_>, Vec<_>) = saved.partition(|name| receivers.contains(&name.as_str()));
     for (names, what) in
-        [(set, "sets the receivers of alerts"), (left_out, "note: receivers of alerts that are left out")]
+        [(set, "sets the alert receivers"), (left_out, "note: alert receivers omitted")]
     {
         let names: Vec<String> = names.into_iter().map(text).collect();
         lines.extend((!names.is_empty()).then(|| format!("{what}: {}", names.join(", "))));

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::*;
 
-/// As a command reads it.
+/// Deserializes a document as a command would.
 fn read<T: DeserializeOwned>(document: Value) -> T {
     serde_json::from_value(document).unwrap()
 }
@@ -108,7 +108,7 @@ fn usage_by_band() -> Value {
     )
 }
 
-/// Without measurements.
+/// Removes the measurements from a share.
 fn unmeasured(mut share: Value) -> Value {
     share["usage"] = json!({"cpu_milli": null, "memory_bytes": null});
     share
@@ -173,7 +173,7 @@ fn advised() -> Value {
     list
 }
 
-/// One job has no measurements, the other none of its memory yet.
+/// One job has no measurements, and the other has no memory measurements yet.
 fn advised_early() -> Value {
     let of = |limit: u64, risk: Value| json!({"limit": limit, "advised": limit, "used": 0, "risk_now": risk, "risk": risk, "set": null});
     let item = |job: &str, word: &str, measured_s: u64, cpu: Value| {

@@ -90,7 +90,7 @@ pub(crate) fn describe_exit(exit: Option<&Exit>) -> Option<String> {
         Cause::Stopped => "stopped on request",
         Cause::Unhealthy => "its health checks failed",
         Cause::OomLimit => "memory limit reached",
-        Cause::Reclaimed => "evicted, the node needed its resources for other tasks",
+        Cause::Reclaimed => "evicted because the node needed its resources for other tasks",
         Cause::OomHost => "the machine ran out of memory",
         Cause::Preempted => "preempted by a task of higher priority",
         Cause::Disk => "disk limit reached",

@@ -1,4 +1,4 @@
-//! Many people on one cell: quota, the audit log, and the end of credentials. Needs root.
+//! Tests of a multi-user cell: quotas, the audit log, and credentials that stop being valid. Needs root.
 
 use std::{
     env, fs,
@@ -49,7 +49,7 @@ pub(crate) fn done(mut command: Command) -> String {
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
 }
 
-/// A user who has logged in, by the directory of his contexts.
+/// A logged-in user, represented by the directory of their contexts.
 pub(crate) struct User(pub(crate) PathBuf);
 
 impl User {
@@ -80,7 +80,7 @@ pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     }
 }
 
-/// `ROUNDS=200` repeats it so often.
+/// Set `ROUNDS=200` to repeat the test 200 times.
 #[testing::needs(root, tools)]
 #[test]
 fn of_five_submissions_through_five_nodes_exactly_three_fit_the_quota() {

@@ -208,7 +208,7 @@ async fn each_identity_may_use_exactly_its_verbs_and_the_audit_log_has_it() {
     for (name, credentials) in users.into_iter().chain([("root", None)]) {
         let mut expected = BTreeSet::new();
         for (number, (verb, call)) in calls().into_iter().enumerate() {
-            // What a client claims to be does not count.
+            // The identity that a client claims is ignored.
             let principal = Some(Principal("root".into()));
             let id = RequestId(number.to_string());
             let request = Request { protocol: PROTOCOL.into(), principal, id, call };

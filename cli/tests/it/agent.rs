@@ -135,7 +135,7 @@ fn the_next_agent_knows_which_tasks_are_ready() {
     assert!(run.status.success(), "{run:?}");
     let before = json(dir, &["task", "web/0", "--json"]);
     assert_eq!(before["healthy"], true);
-    // A query makes the history write the events that wait.
+    // A query makes the history flush its pending events.
     json(dir, &["events", "--json"]);
     end(agent, Signal::SIGKILL);
     // A stopped process answers no checks, so the state that is shown after the start comes from the previous agent.

@@ -1,4 +1,5 @@
-//! Backups of volumes and snapshots of the cell, with real containers, restic, and moto as a server of S3. Needs root.
+//! Tests of volume backups and cell snapshots, with real containers, restic, and moto as the S3 server. Needs
+//! root.
 
 use std::{
     env, fs,
@@ -22,7 +23,7 @@ use crate::{
     support::{self, command, node::Node},
 };
 
-/// It counts in two files, first in `a`.
+/// A task that writes a counter to two files, `a` first.
 const COUNTER: &str = r#"
 [task]
 image = "file:///bin/busybox"
@@ -64,7 +65,7 @@ fn finding(node: &Node, kind: &str) -> Option<String> {
     doctor["items"].as_array().unwrap().iter().find(|it| it["kind"] == kind).map(|it| it["text"].to_string())
 }
 
-/// A server of S3 with the bucket `backups`.
+/// An S3 server with the bucket `backups`.
 struct Moto(Child, String);
 
 impl Moto {
@@ -277,7 +278,7 @@ fn a_task_is_thawed_whoever_dies_in_its_pause() {
     let store = tempfile::tempdir().unwrap();
     node.run_job(&format!("name = 'db'{}", COUNTER.replace("; done", "; /busybox sleep 9999; done")));
     set_directory(&node, store.path(), &password);
-    // They make the pause long enough to be seen.
+    // These files make the pause long enough to observe.
     (0..5000).for_each(|file| {
         fs::write(node.dir.path().join(format!("data/volumes/root/db/0/log/{file}")), "").unwrap()
     });
@@ -290,7 +291,7 @@ fn a_task_is_thawed_whoever_dies_in_its_pause() {
     for (kills_process, kills_agent) in [(true, false), (false, true), (true, true)] {
         let (process, mut backup) = catch_in_pause(&node, &is_frozen);
         if kills_agent {
-            // So that it does not thaw the task first.
+            // Stop the agent so that it does not thaw the task first.
             support::kill(&node.agent, Signal::SIGSTOP);
             backup.kill().unwrap();
         }
@@ -417,9 +418,9 @@ fn a_snapshot_is_restored_into_another_cell_and_a_bad_one_is_refused() {
     );
     // The whole URL is the same.
     assert_eq!(document(&new, &format!("alert set {}", alerts.display()))["changed"], false);
-    // Her right to read has come back with her name.
+    // The user's read permission was restored with their name.
     done(login(&new).command(&["history", "root/one"]));
-    // The same again changes no task.
+    // Repeating the restore changes no task.
     let pid = new.task("one/0")["pid"].clone();
     assert_eq!(document(&new, &format!("{restore} --yes"))["unchanged"], 2);
     assert_eq!(new.task("one/0")["pid"], pid);

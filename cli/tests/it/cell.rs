@@ -24,7 +24,7 @@ impl<'a> Node<'a> {
         Node::start_version(dir, name, "127.0.0.1:0", args, token, 1)
     }
 
-    /// The same with a version that knows this ledger level.
+    /// Starts the node's agent as a version that supports this ledger level.
     pub(crate) fn start_version(
         dir: &'a Path,
         name: &'static str,
@@ -144,7 +144,7 @@ fn two_nodes_form_a_cell_a_user_logs_in_and_one_node_leaves() {
     let jobs = ann(&["jobs", "--json"]);
     assert!(jobs.status.success(), "{}", text(&jobs));
 
-    // It comes back and ignores its join options. Then it leaves the cell.
+    // n2 comes back and ignores its join options. Then it leaves the cell.
     let n2 = Node::start(dir, "n2", &["--join", "127.0.0.1:9"], "used up");
     n2.together(&["n1", "n2"]);
     n1.together(&["n1", "n2"]);
@@ -213,7 +213,7 @@ fn the_ledger_has_the_level_that_all_voters_know_while_a_cell_is_upgraded() {
         "{refused}"
     );
 
-    // A day later the leader raises it by itself.
+    // A day later, the leader raises the level automatically.
     for name in names {
         let address = nodes[0].together(&names);
         nodes.remove(0).end(Signal::SIGTERM);

@@ -1,4 +1,4 @@
-//! The HTTP API of real agents: by the socket, by `covey ui`, and by TLS. Needs root.
+//! Tests the HTTP API of real agents over the socket, through `covey ui`, and over TLS. Needs root.
 
 use std::{
     env, fs,

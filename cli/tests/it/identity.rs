@@ -26,7 +26,7 @@ fn submit(node: &Node, owner: &str, job: &str) -> String {
     text(&node.covey(&["run", file.to_str().unwrap(), "--owner", owner, "--wait", "--timeout", "60s"]))
 }
 
-/// Starts a job that sleeps. `keys` are of the job, `more` of its task.
+/// Starts a job that sleeps. `keys` holds extra job keys, and `more` holds extra task keys.
 fn start(node: &Node, owner: &str, name: &str, keys: &str, more: &str) {
     let said = submit(node, owner, &format!("name = '{name}'\n{keys}\n{SLEEPS}{more}"));
     assert!(said.starts_with("Some(0)"), "{said}");
@@ -68,7 +68,7 @@ impl Door {
         stream
     }
 
-    /// The status line and the rest of the answer.
+    /// Returns the status line and the rest of the response.
     fn ask(&self, credential: &str, route: &str) -> String {
         let mut answer = String::new();
         let _ = self.send(credential, route).read_to_string(&mut answer);
@@ -174,7 +174,7 @@ fn an_identity_survives_the_agent_is_renewed_and_ends_with_the_run() {
     until("the next agent answers", || door.ask(&first, "GET /v1/jobs").contains("200 OK"));
     until("`covey` works", || inside(&node, "ctl/0", "covey jobs").starts_with("Some(0)"));
 
-    // A stream that was carried out of the task ends with it.
+    // A stream that was passed outside the task is closed when the task ends.
     let mut carried = door.follow("-/other");
     let pid = node.task("ctl/0")["pid"].clone();
     let is_new = |old: &Value, task: &Value| task["state"] == "running" && task["pid"] != *old;

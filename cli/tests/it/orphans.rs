@@ -108,7 +108,8 @@ fn network(node: &str) -> [bool; 2] {
     ]
 }
 
-/// Names work while their agent is dead, also without containers. When its data directory is gone, nobody needs them.
+/// Names keep resolving while the agent is down, even without containers. Once its data directory is gone,
+/// they are no longer needed.
 #[testing::needs(root, tools)]
 #[test]
 fn packet_rules_are_removed_when_their_data_directory_is_gone() {

@@ -1,4 +1,4 @@
-//! A registry with one image, which it gives only for its password.
+//! A password-protected registry with one image.
 
 use std::{
     collections::BTreeMap,
@@ -32,7 +32,7 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    /// Starts one, and logs the cell of `node` in to it.
+    /// Starts a registry, and logs the cell of `node` in to it.
     pub(crate) fn start(dir: &Path, node: &Node<'_>, password: &str) -> Registry {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let host = listener.local_addr().unwrap().to_string();
@@ -95,7 +95,7 @@ impl Registry {
         Registry { image: format!("{host}/app:1"), layer, has_sent_layer, has_moved }
     }
 
-    /// From now on the tag has another digest.
+    /// Points the tag at another digest.
     pub(crate) fn move_tag(&self) {
         self.has_moved.store(true, Ordering::Relaxed);
     }

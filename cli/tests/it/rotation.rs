@@ -39,7 +39,7 @@ fn finish(node: &Node<'_>) -> Value {
     ended
 }
 
-/// Sets a secret. Returns whether that has changed its value, for which the placer opens the old one.
+/// Sets a secret, and returns whether its value changed. The placer must decrypt the old value to find out.
 fn set_secret(node: &Node<'_>, dir: &Path, name: &str, value: &[u8]) -> bool {
     fs::write(dir.join("value"), value).unwrap();
     let mut command = node.command(&["secret", "set", name, "--json"]);
@@ -172,7 +172,7 @@ fn the_next_placer_finishes_a_rotation_in_each_stage() {
     let second = placer(&nodes[first]);
     nodes.remove(second).end(Signal::SIGKILL);
     assert_eq!(finish(&nodes[0])["missed"], json!([]));
-    // It had switched, so it needs no token.
+    // The node had already switched to the new authority, so it needs no token.
     nodes.insert(second, restart(dir, NAMES[second]));
     nodes[second].together(&NAMES);
     assert!(!set_secret(&nodes[second], dir, "pw", b"value"));
@@ -182,7 +182,7 @@ fn the_next_placer_finishes_a_rotation_in_each_stage() {
     });
 }
 
-/// Of two nodes one votes, and both have the keys.
+/// Only one of the two nodes is a voter, but both have the keys.
 #[testing::needs(root, tools)]
 #[test]
 fn a_cell_of_two_is_recovered_during_a_rotation_and_after_it() {
@@ -201,7 +201,7 @@ fn a_cell_of_two_is_recovered_during_a_rotation_and_after_it() {
         first.together(&NAMES[..2]).contains(':') && status(&first)["stage"] == "done"
     });
 
-    // And after it.
+    // Recover the cell again after the rotation.
     until("n1 has the new key alone", || {
         dir.join("n1/authority.json").exists() && !dir.join("n1/rotation.json").exists()
     });

@@ -43,7 +43,7 @@ fn shell(node: &Node, script: &str) -> String {
     text(node.covey(&["exec", "app/0", "--", "/busybox", "sh", "-c", script]))
 }
 
-/// Waits until the task has got so many signals, and returns it.
+/// Waits until the task has received `count` signals, and returns the task.
 fn after_signals(node: &Node, count: usize) -> Value {
     let wanted = format!("up\n{}", "hup\n".repeat(count));
     node.until("app/0", |task| task["state"] == "running" && text(node.covey(&["logs", "app/0"])) == wanted)
@@ -78,7 +78,7 @@ fn a_task_waits_for_its_secrets_gets_new_values_and_none_is_on_disk_or_in_an_ans
     assert_eq!(after_signals(&node, 1)["pid"], first["pid"]);
     assert!(shell(&node, show).starts_with("hunter2-pw2 400 7"));
 
-    // The next agent goes on, and repeats no signal.
+    // The restarted agent continues without repeating any signal.
     node.until("app/0", |_| node.events("app").contains("sent SIGHUP"));
     node.agent.kill().and_then(|()| node.agent.wait()).unwrap();
     let mut agent = command(node.dir.path(), &["agent", "--listen", "127.0.0.1:0", "--data"]);
@@ -100,7 +100,7 @@ fn a_task_waits_for_its_secrets_gets_new_values_and_none_is_on_disk_or_in_an_ans
         (&json!("pw"), &json!(3), &json!(["app"]))
     );
 
-    // In base64 it begins with `aHVudGVy`.
+    // In base64, the secret begins with `aHVudGVy`.
     for verb in ["secret ls", "job app --show-env", "task app/0", "history app", "events", "audit"] {
         let said = text(node.covey(&verb.split(' ').chain(["--json"]).collect::<Vec<_>>()));
         assert!(said.starts_with('{') && !said.contains("hunter2") && !said.contains("aHVudGVy"), "{said}");

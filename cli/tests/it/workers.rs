@@ -19,7 +19,7 @@ use crate::{
     registry::Registry,
 };
 
-/// All that the worker must never have begins with this.
+/// The prefix of all data that must never reach the worker.
 const FOREIGN: &str = "CANARY-foreign";
 const ON_WORKER: &str = "require = ['node.role=worker']";
 const OFF_WORKERS: &str = "require = ['node.role!=worker']";
@@ -28,7 +28,7 @@ fn ok(node: &Node<'_>, words: &str) -> String {
     done(node.command(&words.split(' ').collect::<Vec<_>>()))
 }
 
-/// Null if the command fails, as it does while an agent restarts.
+/// Returns a command's JSON output, or null if it fails, as it does while an agent restarts.
 fn document(node: &Node<'_>, words: &str) -> Value {
     let output = node.covey(&words.split(' ').chain(["--json"]).collect::<Vec<_>>());
     serde_json::from_slice(&output.stdout).unwrap_or_default()
@@ -102,7 +102,7 @@ fn memory_has(data: &Path, mark: &str) -> bool {
         let start = range.next().unwrap();
         let end = range.next().unwrap();
         memory.seek(SeekFrom::Start(start)).unwrap();
-        // It may have been unmapped since.
+        // The region may have been unmapped in the meantime.
         let _ = std::io::copy(&mut (&mut memory).take(end - start), &mut dump);
     }
     !files_with(dump.path(), mark).is_empty()
@@ -131,7 +131,7 @@ fn root_on_a_worker_gets_nothing_of_other_tasks() {
     assert!(seen["worker"] == true && seen["voter"] == false && seen["labels"]["public"].is_null(), "{seen}");
     assert!(ok(n1, "nodes").lines().any(|line| line.starts_with("w1") && line.contains(" worker ")));
 
-    // Its own tasks have all that they need.
+    // The worker's own tasks get everything that they need.
     run(n1, &job(n1, dir, "mine", "file:///bin/busybox", "CANARY-own", ON_WORKER));
     run(
         n1,
@@ -173,7 +173,7 @@ fn root_on_a_worker_gets_nothing_of_other_tasks() {
     }
     assert_eq!(document(&w1, "tasks")["items"].as_array().unwrap().len(), 2);
 
-    // The search finds what is there.
+    // Check that the search does find the data where it exists.
     let full = dir.join("n1");
     let data = dir.join("w1");
     assert!(files_with(&full, FOREIGN).contains("registries.json") && memory_has(&full, FOREIGN));
@@ -238,7 +238,7 @@ fn the_placer_is_demoted_and_promoted_while_its_task_runs() {
     ok(n2, "node capacity n1 cpu=1");
     until("the capacity counts", || row(n2, "n1")["capacity"]["cpu_milli"] == 1000);
 
-    // A task with an identity could speak for its owner.
+    // A task with an identity could act on behalf of its owner.
     let agent =
         job(n2, dir, "agent", "file:///bin/busybox", FOREIGN, "identity = true\nrequire = ['node=n1']");
     ok(n2, &format!("run {agent}"));
@@ -292,7 +292,7 @@ fn a_worker_that_was_off_follows_new_roles_and_is_told_how_to_return_after_a_rot
         w2.end(Signal::SIGKILL);
     };
     kill(w2, &n1);
-    // Certificates count in seconds.
+    // Certificate timestamps have a resolution of one second.
     std::thread::sleep(std::time::Duration::from_secs(1));
     ok(&n1, "node promote w1");
     until("w1 is a full node", || dir.join("w1/authority.json").exists());

@@ -131,7 +131,7 @@ impl Drop for Node {
     }
 }
 
-/// Sends a request to `hello`. The answer may be incomplete, since some requests kill it.
+/// Sends a request to `hello`. The response may be incomplete, because some requests kill the server.
 pub(crate) fn get(task: &Value, path: &str) -> String {
     let port = u16::try_from(task["ports"]["http"].as_u64().unwrap()).unwrap();
     let began = Instant::now();

@@ -1,4 +1,4 @@
-//! `covey logs` and `covey events`, whose answers have many replies.
+//! Tests of `covey logs` and `covey events`, whose responses consist of many replies.
 
 use api::{
     Call, LogPosition, LogStream, Reply,

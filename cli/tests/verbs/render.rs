@@ -48,7 +48,7 @@ fn it_prints_job_files() {
     assert_eq!(json!([read.document]), wanted);
 }
 
-/// Whatever a file does, covey says where, and goes on.
+/// Whatever a file does, covey survives and reports the location of the error.
 #[test]
 fn no_file_can_harm_who_renders_it() {
     let cases = [
@@ -113,7 +113,7 @@ fn the_examples_can_be_rendered() {
     assert_eq!(files.count(), 11, "a new example needs a line here");
 }
 
-/// The controller reads the tasks and asks for as many as their load needs. Here another program plays covey.
+/// The controller reads the tasks and scales the job to their load. A script stands in for covey.
 #[test]
 fn the_controller_of_the_examples_scales_a_job() {
     let fake = folder(&[("cell.json", "")]);

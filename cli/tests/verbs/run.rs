@@ -263,7 +263,7 @@ fn an_image_that_is_interrupted_prints_one_document() {
     let mut is_stopped = false;
     let fake = FakeAgent::new(move |_, call| match call {
         Call::Tasks(TasksCall::Logs(_)) if is_stopped => vec![out("r0", 4, "two\n"), end()],
-        // Without an end the command asks again.
+        // If the response is not terminated, the command repeats its request.
         Call::Tasks(TasksCall::Logs(_)) => {
             let _ = asked.send(());
             vec![out("r0", 0, "one\n")]

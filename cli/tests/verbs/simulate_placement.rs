@@ -5,7 +5,7 @@ use super::fake_agent::{FakeAgent, Finished};
 const NODES: &str = "name,cpu_milli,memory_mib,res:gpu,rack\ngpu,4000,4096,1,r1\nplain,4000,4096,0,r2\n";
 const TASKS: &str = "name,cpu_milli,memory_mib,band,priority,res:gpu\n";
 
-/// Returns the plan, too.
+/// Runs the simulation, and returns its result and the plan.
 fn simulate(nodes: &str, tasks: &str, more: &[&str]) -> (Finished, String) {
     let fake = FakeAgent::new(|_, _| panic!("asked"));
     let nodes = fake.file("nodes.csv", nodes);

@@ -91,7 +91,7 @@ fn a_service_is_settled_when_all_tasks_run() {
     let done = fake.covey(&["run", "--wait", &fake.file("web.toml", WEB)]);
     assert_eq!(done.code, Some(0), "{done:?}");
     assert_eq!(done.out, "created web v1\nweb is settled: 2 tasks running\n");
-    // Only the state that lasted.
+    // Only the state that lasted is printed.
     let line = "web: 0 of 2 running, 1 pending, 1 starting | web/0 starting: unpacking hello:1\n";
     assert_eq!(done.err, line);
 }

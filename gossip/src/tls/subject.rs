@@ -52,7 +52,7 @@ pub enum BadSubject {
         "the authority is {found}, not {wanted} as the token says: the address or the token is of another cell, or the token is from before `covey cell rotate`"
     )]
     OtherAuthority { found: String, wanted: String },
-    #[error("the node did not show its cell's authority")]
+    #[error("the node did not present its cell's authority")]
     NoAuthority,
 }
 

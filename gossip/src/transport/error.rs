@@ -77,7 +77,7 @@ pub enum BindError {
     Port { addr: SocketAddr, source: io::Error },
     #[error(transparent)]
     Tls(#[from] TlsError),
-    #[error("QUIC cannot use this TLS")]
+    #[error("QUIC cannot use this TLS configuration")]
     Quic(#[from] NoInitialCipherSuite),
 }
 
@@ -89,7 +89,7 @@ pub enum JoinError {
     #[error(transparent)]
     Connect(#[from] ConnectError),
     #[error(
-        "{0} is a worker, and no full node that it knows answers. Start one; if all are lost, restore a snapshot in a new cell \
+        "{0} is a worker, and none of its known full nodes responds. Start one; if all are lost, restore a snapshot in a new cell \
          (docs/workers.md)"
     )]
     Worker(SocketAddr),

@@ -132,7 +132,7 @@ mod tests {
         if let Admission::Begin(permit) = admission { Some(permit) } else { None }
     }
 
-    /// The positions of the permits whose places others have got.
+    /// Returns the positions of the permits that were displaced by others.
     fn lost(permits: &mut [Permit]) -> Vec<usize> {
         (0..permits.len()).filter(|at| permits[*at].try_recv() == Err(TryRecvError::Closed)).collect()
     }

@@ -24,7 +24,7 @@ impl Cell {
         self.credentials(&Key::generate().unwrap(), name, SystemTime::now())
     }
 
-    /// With a certificate issued at `now`.
+    /// Creates credentials with a certificate issued at `now`.
     pub(crate) fn credentials(&self, key: &Key, name: &str, now: SystemTime) -> Credentials {
         let certificate = self.authority.issue(key.public(), name, now).unwrap();
         Credentials::new(&key.pem(), &certificate, &self.certificate).unwrap()

@@ -126,7 +126,7 @@ async fn a_member_is_silent_only_when_its_transport_has_stopped() {
     let peer = *n1.members.borrow().values().next().unwrap();
     assert!(!n1.transport.is_silent(peer, TIMEOUT).await);
     drop(n2);
-    // A busy machine makes the answer `false`.
+    // On a busy machine, `is_silent` may return `false`.
     let silent = async { while !n1.transport.is_silent(peer, Duration::from_millis(100)).await {} };
     tokio::time::timeout(TIMEOUT, silent).await.unwrap();
 }
@@ -151,7 +151,7 @@ async fn a_copy_that_begins_later_hears_that_it_is_one() {
     let first = addr(&n1);
     let mut n2 = host.start(&cell, vec![first]);
     sees(&mut n1, 1).await;
-    // Its epoch is greater, so the others accept it as the node.
+    // The duplicate has a higher epoch, so the others accept it as the node.
     let mut copy = host.start(&cell, vec![first]);
     let told = async {
         loop {

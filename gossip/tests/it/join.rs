@@ -46,7 +46,7 @@ impl Member {
         Member { addr: transport.local_addr().unwrap(), asked, ended, _transport: transport }
     }
 
-    /// Nothing was forwarded.
+    /// Asserts that no request was forwarded.
     fn kept_it(&mut self) {
         assert!(self.asked.try_recv().is_err());
     }

@@ -316,20 +316,20 @@ fn a_worker_cannot_give_another_member_an_address() {
             _ => None,
         })
     };
-    // The answer to an announcement lists the members.
+    // The response to an announcement lists the members.
     let announcement = sent_to(worker, node.handle(Input::Announce(vec![worker.addr]), ms(2))).unwrap();
     let feed = sent_to(me, liar.handle(Input::Datagram { from: me.id, bytes: announcement }, ms(3))).unwrap();
     node.handle(Input::WorkerDatagram { from: worker.id, bytes: feed.clone() }, ms(4));
     let out = node.handle(Input::WorkerState(alive(&[forged, new])), ms(5));
     assert_eq!(node.members().copied().collect::<BTreeSet<_>>(), [voter, worker].into());
 
-    // A member that it names counts once that has answered.
+    // A member named by the worker counts only after it has responded.
     let probe = Input::Datagram { from: me.id, bytes: sent_to(new, out).unwrap() };
     let answer = sent_to(me, Membership::new(new, 3, ms(0)).handle(probe, ms(6))).unwrap();
     assert!(
         node.handle(Input::WorkerDatagram { from: new.id, bytes: answer }, ms(7)).contains(&Output::Up(new))
     );
-    // A full node is believed.
+    // A full node is trusted.
     assert!(
         node.handle(Input::Datagram { from: worker.id, bytes: feed }, ms(8)).contains(&Output::Up(forged))
     );

@@ -261,7 +261,7 @@ async fn a_request_of_a_principal_may_be_dropped() {
 async fn first_packets(of: &ClientCredentials, number: usize) -> Vec<Vec<u8>> {
     let trap = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let to = trap.local_addr().unwrap();
-    // By the connection id that the client has chosen (RFC 9000, section 17.2).
+    // The packets are keyed by the connection id that the client chose (RFC 9000, section 17.2).
     let mut packets = BTreeMap::new();
     while packets.len() < number {
         let mut packet = vec![0; 2_048];
@@ -293,7 +293,7 @@ async fn forged_packets_do_not_keep_a_user_from_connecting() {
     loop {
         match node.next().await {
             Event::Request { from, .. } => return assert_eq!(from, Principal("ann".into())),
-            // Of a sender that has not answered.
+            // This event is about a sender that never responded.
             Event::Refused { .. } => {}
             _ => panic!("another event"),
         }

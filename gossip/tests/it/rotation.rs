@@ -61,7 +61,7 @@ async fn both_authorities_are_accepted_and_then_only_members_keep_their_connecti
     assert!(node.open(to_thief, StreamKind::Request).await.is_err());
 }
 
-/// Else his connection would count as one of the new authority, and stay open.
+/// Otherwise, the attacker's connection would be attributed to the new authority and stay open.
 #[tokio::test]
 async fn the_old_authority_cannot_write_the_names_of_the_new_one() {
     let stolen = Authority::create("covey").unwrap();

@@ -1,4 +1,4 @@
-//! Verdicts are fast, and not hasty (PROTOCOL 130 to 132). In virtual time.
+//! Tests in virtual time that failures are detected quickly, but not prematurely (PROTOCOL 130 to 132).
 
 use crate::{
     membership::{formed, seeds},

@@ -54,7 +54,7 @@ async fn datagrams_and_streams_flow_both_ways_on_one_connection() {
     let cell = Cell::new("covey");
     let mut a = Node::new(&cell.node("n1"));
     let mut b = Node::new(&cell.node("n2"));
-    // By address alone, as a node does that has just started.
+    // Send by address alone, like a node that has just started.
     a.transport.datagram(Peer::unknown_at(b.peer().addr), Bytes::from_static(b"hello"));
     match b.next().await {
         Event::Datagram { from, bytes } => assert_eq!((from, &bytes[..]), (a.id, &b"hello"[..])),
@@ -108,7 +108,7 @@ async fn another_cell_is_refused() {
     assert!(error.contains("certificate"), "{error}");
     assert!(matches!(b.next().await, Event::Refused { why: Refused::Handshake(_), .. }));
     assert!(a.transport.has_other_authority(b.id) && !a.transport.has_met_other_cell(b.id), "{error}");
-    // A machine that was installed again has another key.
+    // A reinstalled machine has a different key.
     let former = Peer { addr: b.peer().addr, ..Node::new(&ours.node("n5")).peer() };
     a.transport.open(former, StreamKind::Request).await.unwrap_err();
     assert!(a.transport.has_met_other_cell(former.id) && !a.transport.has_other_authority(former.id));
@@ -137,7 +137,7 @@ async fn a_stranger_may_join_and_nothing_else() {
     stream.write(&"welcome").await.unwrap();
     stream.finish().await;
     assert_eq!(stranger.read::<String>().await.unwrap().as_deref(), Some("welcome"));
-    // Another cell than that of the token.
+    // The cell does not match the token.
     let error = transport::join(addr, &Cell::new("covey").id()).await.unwrap_err().to_string();
     assert!(error.contains("of another cell"), "{error}");
     assert!(matches!(a.next().await, Event::Refused { why: Refused::Handshake(_), .. }));
@@ -166,7 +166,7 @@ async fn a_stranger_can_send_little_more_than_a_request_and_is_not_kept_after_it
     let mut a = Node::new(&cell.node("n1"));
     let connection = raw(a.peer().addr, &cell, b"covey-join/1").await;
     let (mut send, _recv) = connection.open_bi().await.unwrap();
-    // It takes as much as the node's window allows.
+    // The write accepts only as much as the node's receive window allows.
     assert_eq!(send.write(&vec![StreamKind::Join as u8; 1 << 20]).await.unwrap(), 32 << 10);
     let Event::Joining { mut stream, .. } = a.next().await else { panic!("no join") };
     stream.outgoing.finish().unwrap();

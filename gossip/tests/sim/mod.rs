@@ -23,7 +23,7 @@ pub(crate) fn ms(n: u64) -> Duration {
 /// Faults of the network.
 #[derive(Clone, Copy)]
 pub(crate) struct Net {
-    /// Per thousand datagrams.
+    /// The number of datagrams lost per thousand.
     pub(crate) lost: u64,
     pub(crate) twice: u64,
     /// Maximum one-way latency.

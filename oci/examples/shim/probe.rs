@@ -1,5 +1,5 @@
-//! What the tests try from inside a container: each argument is one attempt, answered by a line `NAME ok` or `NAME
-//! ERRNO`.
+//! Operations that the tests attempt inside a container. Each argument names one, and produces a line `NAME
+//! ok` or `NAME ERRNO`.
 
 use std::io::Error;
 

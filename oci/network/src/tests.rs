@@ -1,4 +1,4 @@
-//! Real links, rules and connections, in a network namespace that stands for the host.
+//! Tests with real links, rules and connections, in a network namespace that stands in for the host.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 #[cfg(test)]
@@ -143,7 +143,7 @@ fn only_published_ports_are_reachable() {
         assert!(says(gateway, 9999).is_err());
     });
 
-    // The same over UDP.
+    // Repeat the check over UDP.
     let udp = within(b, || UdpSocket::bind("0.0.0.0:80").unwrap());
     let client = UdpSocket::bind("127.0.0.1:0").unwrap();
     client.connect("127.0.0.1:20001").unwrap();
@@ -271,7 +271,7 @@ fn a_killed_agents_successor_goes_on_and_cleans_up() {
 #[test]
 fn two_agents_on_one_machine_do_not_conflict() {
     host();
-    // Their ids lead to the same default subnet.
+    // Both node ids map to the same default subnet.
     let one = Networks::new(NODE, None);
     let two = Networks::new(NODE + (1 << 32) + (1 << 11), None);
     let mut a = Namespace::create().unwrap();

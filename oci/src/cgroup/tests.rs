@@ -45,7 +45,7 @@ fn inside_a_container_only_a_part_is_mounted() {
     let mounts = "35 32 0:31 /docker/1 /sys/fs/cgroup/memory\\040here ro - cgroup cgroup rw,memory\n\
                   36 32 0:32 /docker/2 /sys/fs/cgroup/pids ro - cgroup cgroup rw,pids\n";
     let own = "4:memory:/docker/1/sub\n3:pids:/docker/1\n";
-    // Not pids: this process is outside of the mounted part.
+    // The pids hierarchy is omitted, because this process is outside its mounted part.
     let expected = [row("memory", "/sys/fs/cgroup/memory here", "/sys/fs/cgroup/memory here/sub")];
     assert_eq!(found(mounts, own), expected);
     assert_eq!(found("garbage - \n - x\n", "x\n::\n"), []);

@@ -108,14 +108,15 @@ fn a_destination_is_written_through_where_cp_does_so() {
     assert_eq!(fs::read_link(path("link")).unwrap(), Path::new("dir/file"));
     assert_eq!(fs::read_to_string(path("dir/file")).unwrap(), "new text");
 
-    // In a directory that was named, the archive says which file it is: a link there is replaced, except in a container.
+    // If the destination is a directory, the archive chooses the file name, so a link with that name is
+    // replaced, except in a container.
     symlink("file", path("dir/new")).unwrap();
     fs::write(path("dir/file"), "old").unwrap();
     into(&bytes, &path("dir")).unwrap();
     assert_eq!(fs::read_to_string(path("dir/file")).unwrap(), "old");
     assert!(!path("dir/new").is_symlink());
 
-    // A device stays what it is.
+    // A special file is not replaced.
     let pipe = path("pipe");
     nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
     let reader = std::thread::spawn({
@@ -149,7 +150,7 @@ fn nothing_is_written_outside_the_destination() {
         header.set_entry_type(kind);
         header.set_size(text.len() as u64);
         header.set_mode(0o755);
-        // Not by the crate's setters, which refuse such names.
+        // Bypass the crate's setters, which reject such names.
         let gnu = header.as_gnu_mut().unwrap();
         gnu.name[..name.len()].copy_from_slice(name.as_bytes());
         gnu.linkname[..link.len()].copy_from_slice(link.as_bytes());

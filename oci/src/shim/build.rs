@@ -217,7 +217,7 @@ fn create(prepared: Prepared, shared: Shared, log_cap: u64) -> Result<Built, Fai
     drop(report_end);
     let init = match built {
         Ok(container) => {
-            container.pid().ok_or("libcontainer named no process").step("build the container")?.as_raw()
+            container.pid().ok_or("libcontainer returned no pid").step("build the container")?.as_raw()
         }
         Err(error) => {
             return Err(

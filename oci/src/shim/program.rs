@@ -97,7 +97,7 @@ pub(super) fn become_program(args: &[String]) -> Result<std::convert::Infallible
     let name =
         name.ok_or_else(|| fail("there is no command".into(), "give the job a command: the image has none"))?;
     let c_string =
-        |text: &[u8]| CString::new(text).map_err(|_| fail("an argument holds a NUL byte".into(), ""));
+        |text: &[u8]| CString::new(text).map_err(|_| fail("an argument contains a NUL byte".into(), ""));
     let argv = args.iter().map(|arg| c_string(arg.as_bytes())).collect::<Result<Vec<_>, _>>()?;
 
     let path_var = std::env::var_os("PATH").unwrap_or_default();

@@ -125,7 +125,7 @@ fn lock(bundle: &Bundle) -> Result<File, Failure> {
     let mut lock: libc::flock = unsafe { std::mem::zeroed() };
     lock.l_type = libc::F_WRLCK as libc::c_short;
     fcntl(file.as_raw_fd(), FcntlArg::F_SETLK(&lock))
-        .map_err(|e| failed(format!("lock the bundle {shown}"), e, "another shim runs it"))?;
+        .map_err(|e| failed(format!("lock the bundle {shown}"), e, "another shim is running it"))?;
     Ok(file)
 }
 

@@ -24,7 +24,7 @@ fn host() -> HostFeatures {
     HostFeatures { sys_resource: true, cgroup2: true, nofile: 1_048_576 }
 }
 
-/// Without the seccomp profile, which is long and has its own tests.
+/// Formats the spec without the seccomp profile, which is long and has its own tests.
 fn shown(mut spec: Spec) -> String {
     spec.linux_mut().as_mut().unwrap().set_seccomp(None);
     // Sets are serialised in random order.

@@ -72,7 +72,7 @@ fn direct_writes_are_held_to_the_limit_and_to_a_new_one() {
         io: IoLimits { iops, bandwidth, disk: Some(disk.number()) },
         ..Limits::default()
     };
-    // Started without a limit, as most runs.
+    // The run starts without a limit, as most runs do.
     let free = io(None, None);
     let run = tree.placement_with_devices(Band::Batch, "run");
     run.create().unwrap();

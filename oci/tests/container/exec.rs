@@ -178,7 +178,7 @@ fn a_terminal_has_a_size_echoes_and_sends_signals() {
     exec::resize(&master, WindowSize { rows: 10, columns: 20 }).unwrap();
     File::from(master.try_clone().unwrap()).write_all(b"hello\n").unwrap();
     wait_for("hello\r\ngot hello\r\n");
-    // As by Ctrl-C.
+    // Simulate Ctrl-C.
     File::from(master).write_all(&[3]).unwrap();
     wait_for("caught");
     assert_eq!(Some(end.wait().unwrap()), status(5));

@@ -217,7 +217,7 @@ fn on_cgroup_v1_a_container_sees_its_own_limits() {
     assert_eq!(before, shown());
 }
 
-/// As on a full disk.
+/// This fallback happens on a full disk, for example.
 #[testing::needs(root, tools)]
 #[test]
 fn a_container_does_not_start_if_overlayfs_falls_back_to_read_only() {

@@ -71,7 +71,7 @@ fn asleep(process: &Process) {
 #[test]
 fn an_init_that_waits_for_a_signal_gets_it_without_a_handler() {
     let world = World::new();
-    // As tini, covey's supervisor and systemd do.
+    // This is how tini, covey's supervisor and systemd wait for signals.
     for how in ["sigtimedwait", "signalfd"] {
         let running = world.program(how, &["probe", how, "15"]).start();
         let init = running.state().init;

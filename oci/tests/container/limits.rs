@@ -41,7 +41,7 @@ fn a_memory_hog_is_killed_for_its_limit_and_the_record_says_so() {
     let running = world.program("hog", &["probe", "memory", "1000"]).start();
     let end = running.wait();
     assert_eq!((end.signal, end.oom), (Some(libc::SIGKILL), true));
-    // The same through a shell, whose child was killed.
+    // Exceed the memory limit again, this time in the child of a shell.
     let (end, _) = world.run("shell", "probe memory 1000; exit $?").finish();
     assert_shell_ran_out_of_memory(&end);
 }
@@ -269,7 +269,7 @@ fn an_oom_kill_for_a_cgroup_above_is_not_blamed_on_the_run() {
 struct Swap(String);
 
 impl Swap {
-    /// `None`: swap is not permitted here.
+    /// Enables a swap file in `dir`. Returns `None` if swap is not permitted here.
     fn on(dir: &Path) -> Option<Swap> {
         let file = dir.join("swap");
         File::create(&file).unwrap().set_len(64 << 20).unwrap();

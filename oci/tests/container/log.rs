@@ -11,7 +11,7 @@ use crate::container::world::World;
 const LINE: &str = "0123456789abcde\n";
 
 fn used(dir: &std::path::Path) -> u64 {
-    // It does not exist before the first byte.
+    // The directory does not exist until the first byte is written.
     let segments = std::fs::read_dir(dir).into_iter().flatten();
     segments.flatten().filter_map(|e| e.metadata().ok()).map(|m| m.len()).sum()
 }

@@ -23,7 +23,7 @@ fn in_namespace(run: &mut Run<'_>, namespace: &Namespace) {
     run.input.network = Some(namespace.path());
 }
 
-/// Connect to a port once there is a listener, and read the answer.
+/// Connects to a port once it has a listener, and reads the response.
 fn hear(port: u16) -> String {
     let deadline = Instant::now() + Duration::from_secs(30);
     let to = SocketAddr::from((Ipv4Addr::LOCALHOST, port));

@@ -33,7 +33,7 @@ fn inits_then_the_main_one_with_its_sides_then_finals() {
     );
     all.init = named("one", "echo one > /tmp/order");
     all.init.extend(named("two", "echo two >> /tmp/order"));
-    // It has ended and is restarted.
+    // The side process exits once and is restarted.
     all.side =
         named("helper", "[ -e /tmp/once ] && touch /tmp/again && exec sleep 1000; touch /tmp/once; exit 3");
     all.last = named("tidy", "cat /tmp/order; echo $GREETING; kill -0 $(cat /tmp/left) && echo left");

@@ -103,7 +103,7 @@ fn a_waiting_shim_has_next_to_no_memory_of_its_own() {
     let world = World::new();
     let running = world.program("small", &["sleep", "1000"]).start();
     let shim = running.state().shim.pid;
-    // Once it has executed the waiter.
+    // Wait until the shim has executed the waiter.
     while read(format!("/proc/{shim}/comm")) != "covey-shim\n" {
         std::thread::yield_now();
     }

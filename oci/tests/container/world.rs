@@ -179,7 +179,7 @@ impl Run<'_> {
         running
     }
 
-    /// In an existing bundle.
+    /// Starts the run in an existing bundle.
     pub fn start_in(self, bundle: Bundle) -> Running {
         let running = self.spawn_in(bundle);
         running.state();
@@ -217,7 +217,7 @@ impl Running {
         LiveRun::find(&self.bundle).unwrap()
     }
 
-    /// Wait for the shim's end.
+    /// Waits for the shim to exit.
     pub fn gone(&self) {
         while let Some(live) = self.live() {
             ended(&live.shim_pidfd);
@@ -245,7 +245,7 @@ impl Running {
     }
 }
 
-/// Wait for the end of a process.
+/// Waits for a process to exit.
 pub fn ended(process: &OwnedFd) {
     let mut fds = [PollFd::new(process.as_fd(), PollFlags::POLLIN)];
     assert_eq!(poll(&mut fds, PollTimeout::from(30_000u16)), Ok(1), "it lives on");

@@ -42,7 +42,7 @@ fn an_image_goes_from_store_to_store() {
     copy(&from.store, &to.store, &loaded.digest, 100);
     assert_eq!(to.store.image(&loaded.digest).unwrap(), from.store.image(&loaded.digest).unwrap());
     to.store.ensure_unpacked(&loaded.digest).unwrap();
-    // Without a name and without a lease: garbage.
+    // An image with neither a name nor a lease is garbage.
     to.store.collect(&[]).unwrap();
     assert_eq!(to.store.missing_blobs(&loaded.digest).unwrap(), [manifest]);
 }
@@ -91,7 +91,8 @@ fn an_older_name_does_not_replace_a_newer_one() {
     assert_eq!((named().digest, named().set_ms), (b.digest, set_ms + 1));
 }
 
-/// An interrupted blob is continued, also by another store on the same directory; a wrong one is not.
+/// An interrupted transfer is resumed, even by another store on the same directory, unless its content is
+/// wrong.
 #[testing::needs(root)]
 #[test]
 fn an_interrupted_large_blob_is_continued() {
@@ -117,7 +118,7 @@ fn an_interrupted_large_blob_is_continued() {
     assert_eq!(incoming.received(), 0, "nothing of what was wrong is left");
     incoming.write(&wanted[..half]).unwrap();
     drop(incoming);
-    // Neither in use nor old: only deleted when all are.
+    // The partial blob is unused but recent, so only a collection of all partial blobs deletes it.
     assert_eq!(again.collect_partial(false).unwrap(), 0);
     let mut incoming = again.receive_blob(&part, size).unwrap();
     assert_eq!(again.collect_partial(true).unwrap(), 0, "it is coming in");

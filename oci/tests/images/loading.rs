@@ -201,7 +201,7 @@ fn a_small_archive_cannot_multiply_the_work() {
     let world = World::new();
     let mut files = Files::default();
     let mut top = sound("x:1").add_to(&mut files);
-    // A million ways to one manifest.
+    // Nested indexes create a million paths to one manifest.
     for _ in 0..4 {
         let index = json!({"schemaVersion": 2, "manifests": vec![top; 32]}).to_string();
         top = files.blob("application/vnd.oci.image.index.v1+json", index.as_bytes());
@@ -384,7 +384,7 @@ fn wrong_descriptions_are_named() {
         error.contains("the image x:1 is not for this machine") && error.ends_with("there is linux/s390x"),
         "{error}"
     );
-    // A layer with another content than the config says.
+    // A layer whose content does not match the config.
     let mut image = sound("x:1");
     image.layers[1].0 = Tar::default().bytes();
     let error = say(&image, &|_| {});

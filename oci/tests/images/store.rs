@@ -123,7 +123,7 @@ fn an_unreadable_record_is_named_and_stops_nothing_else() {
         "{message}"
     );
     assert_eq!(world.store.lookup(&reference("web:1")).unwrap().unwrap().digest, loaded.digest);
-    // The needs of the damaged manifest are unknown, so nothing may be deleted.
+    // It is unknown which blobs the damaged manifest refers to, so nothing may be deleted.
     let before = world.content();
     assert!(matches!(world.store.collect(&[]), Err(Error::NameRecord { .. })));
     assert_eq!(world.content(), before);

@@ -128,7 +128,7 @@ impl Question<'_> {
         }
         let (commands, lines): (Vec<Command>, Vec<String>) = self.commands(job, remedies).into_iter().unzip();
         if !commands.iter().all(|command| self.is_allowed(command)) {
-            texts.push("you lack the right, an admin can do it".into());
+            texts.push("you lack the right, but an admin can do it".into());
         }
         let cost = remedies.iter().map(|remedy| remedy.cost(job)).sum();
         Fix { command: lines.join(" && "), text: texts.join("; "), cost }

@@ -29,7 +29,7 @@ impl Random {
         all[self.below(all.len() as u64) as usize].clone()
     }
 
-    /// Above 0, at most 1.
+    /// Returns a random number greater than 0 and at most 1.
     fn share(&mut self) -> f64 {
         (1 + self.below(1 << 30)) as f64 / f64::from(1 << 30)
     }
@@ -65,7 +65,7 @@ pub(crate) fn nodes(count: usize, random: &mut Random) -> Vec<Node> {
     (0..count).map(node).collect()
 }
 
-/// A job of one task, with amounts of its own, and its owner.
+/// Generates a single-task job with random limits, and its owner.
 pub(crate) fn job(name: String, random: &mut Random) -> (String, Job) {
     let band = random.pick(&[Band::Free, Band::Batch, Band::Production, Band::Production]);
     let mut job = Job::new(name, band, random.limit());
@@ -76,7 +76,7 @@ pub(crate) fn job(name: String, random: &mut Random) -> (String, Job) {
     (format!("user{}", random.below(OWNERS)), job)
 }
 
-/// Jobs with so many tasks in all, of which none has more than `largest`.
+/// Generates jobs with `tasks` tasks in total and at most `largest` tasks each.
 pub(crate) fn jobs(tasks: u32, largest: u32, random: &mut Random) -> Vec<(String, Job)> {
     let mut jobs = Vec::new();
     let mut left = tasks;

@@ -1,4 +1,4 @@
-//! Texts with the expected answers below each line of input. `UPDATE=1` rewrites the answers.
+//! Golden files with the expected output below each line of input. `UPDATE=1` rewrites the output.
 
 #![allow(dead_code, reason = "each test uses its half")]
 

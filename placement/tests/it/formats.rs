@@ -211,7 +211,7 @@ fn a_snapshot_of_the_ledger() {
     with_later_fields(&written, &inner, &ledger);
     let kept = ["", "/roster/00000000000000a1", "/jobs/0/1", "/jobs/0/1/versions/0", "/jobs/0/1/document"];
     keeps_later_fields::<Ledger>(&written, &kept);
-    // They are preserved when the record changes, too.
+    // Unknown fields are also preserved when the record changes.
     let mut later = written;
     for pointer in ["/roster/00000000000000a1", "/jobs/0/1"] {
         later.pointer_mut(pointer).unwrap()["later"] = json!(7);

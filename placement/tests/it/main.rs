@@ -1,4 +1,5 @@
-//! Integration tests. One program, since each further one would compile and link the whole crate again.
+//! Integration tests. They share one binary, because each additional binary would compile and link the whole
+//! crate again.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod explain;

@@ -31,7 +31,7 @@ pub(crate) fn record(world: &World) -> &ledger::JobRecord {
     &world.ledger.jobs[&job("me", "web")]
 }
 
-/// All running tasks have been ready for the whole watch.
+/// Marks all running tasks as having been ready for the whole watch period.
 pub(crate) fn watch(world: &mut World) {
     for node in world.view.nodes.values_mut() {
         node.tasks
@@ -122,7 +122,7 @@ fn a_version_that_fails_goes_back_and_does_not_begin_again_by_itself() {
     assert!(refusal.message.contains("which was rolled back: web/0 failed 3 times"), "{refusal:?}");
     assert!(submit(&mut world, with("2"), true).unwrap());
     assert_eq!(record(&world).version.number, 3);
-    // The old document again is the same as an abort.
+    // Resubmitting the old document aborts the update.
     assert!(submit(&mut world, with("1"), false).unwrap());
     assert_eq!((update(&world).0, record(&world).version.number), (UpdateState::Back, 1));
 }
@@ -311,7 +311,7 @@ fn an_update_keeps_what_other_jobs_need() {
     assert!(submit(&mut world, web(json!(["orders/2", "orders/3"])), false).unwrap());
 }
 
-/// The task fails so often in its present version.
+/// Makes the task fail `failures` times in its current version.
 fn fail(world: &mut World, index: u32, failures: u32) {
     let key = world.key("me", "web", index);
     let copy = world.view.nodes.values_mut().find_map(|node| node.tasks.get_mut(&key)).unwrap();

@@ -35,7 +35,7 @@ fn an_index_goes_back_to_its_volume() {
     let mine = plan.offers.iter().find(|o| o.spec.job == job("me", "db")).unwrap();
     assert_eq!((mine.node.0, mine.remark.as_deref()), (2, None));
     world.settle();
-    // The same for a new version, although other nodes are equally good.
+    // A new version also stays with the volume, although other nodes are equally good.
     world
         .submit("me", "db", json!({"task.cpu": 3, "task.volumes": [{"name": "data", "path": "/data"}]}))
         .settle();
@@ -79,7 +79,7 @@ fn a_drain_does_not_take_an_index_from_its_volume() {
     let fixes: Vec<&str> = why.fixes.iter().map(|fix| fix.command.as_str()).collect();
     assert_eq!(fixes, ["covey undrain n2"]);
 
-    // A restart that is requested happens where it is.
+    // A requested restart happens on the task's current node.
     world.entry(Command::Restart { job: job("me", "db"), index: Some(0) });
     let plan = world.plan();
     assert_eq!((plan.restarts.len(), plan.stops.len()), (1, 0), "{plan:?}");
@@ -114,7 +114,7 @@ fn waits(world: &World) -> Vec<String> {
     pending(&plan, world.key("me", "db", 0))
 }
 
-/// As a placer sees a node that has been down since before its election.
+/// Makes a node look as if it has been down since before the placer's election.
 fn never_heard(world: &mut World, node: u64) {
     world.node(node).status = NodeStatus::Gone;
     world.node(node).info = None;

@@ -2,7 +2,7 @@ use std::fs;
 
 use crate::scenarios::fixture::{Cell, Task, names};
 
-/// It appends its node's name to a file at each start, and a line when it is stopped.
+/// A job that appends its node's name to a file at each start, and another line when it is stopped.
 const JOB: &str = r#"name = "db"
 [task]
 image = "file:///bin/busybox"
@@ -19,7 +19,7 @@ fn a_volume_moves_and_outlives_its_node() {
     let password = cell.file("password", "correct horse");
     let store = cell.file("store", "");
     fs::remove_file(&store).and_then(|()| fs::create_dir(&store)).unwrap();
-    // The node without a vote has to ask for the store's password.
+    // The non-voting node has to request the store's password.
     let nodes = cell.nodes("h1").unwrap();
     let far = nodes.iter().find(|node| node["voter"] == false).unwrap()["name"].as_str().unwrap();
     let rest = cell.others(&[far]);
@@ -41,7 +41,7 @@ fn a_volume_moves_and_outlives_its_node() {
     assert!(cell.refused(via, &["volume", "move", "db/0", far]).contains("does not tolerate"));
     covey(&format!("label {far} taint-"));
 
-    // What the task writes while it stops moves too.
+    // Data that the task writes while stopping is moved too.
     covey(&format!("volume move db/0 {far}"));
     wait_log(far, &format!("{first} end {far}"));
     // The image was ready there before the task was stopped.

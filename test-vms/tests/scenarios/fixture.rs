@@ -16,7 +16,7 @@ use test_vms::lab::{self, Lab, LabConfig, voters_of};
 
 /// Far longer than any operation here takes on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(90);
-/// The same for virtual machines, which are at least ten times slower.
+/// The timeout for virtual machines, which are at least ten times slower.
 const VM_TIMEOUT: Duration = Duration::from_secs(240);
 /// Poll interval for conditions without a notification. Most polls start a `covey` process.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -48,7 +48,7 @@ impl Cell {
         }
     }
 
-    /// The same with a memory limit for each host, in bytes.
+    /// Creates a cell with a memory limit for each host, in bytes.
     pub(crate) fn with_memory(story: &str, hosts: u32, memory: u64) -> Self {
         let small = |name: &str, hosts, binary| {
             let mut config = LabConfig::new(name, hosts, binary);
@@ -58,7 +58,7 @@ impl Cell {
         Self::create(small, story, hosts, TIMEOUT)
     }
 
-    /// The same with this configuration file for all agents.
+    /// Creates a cell whose agents all use `text` as their configuration file.
     pub(crate) fn with_config(story: &str, hosts: u32, text: &str) -> Self {
         // Agents read it only at their start, so the hosts of such a cell cannot boot again.
         let file = tempfile::NamedTempFile::new().unwrap();
@@ -71,7 +71,7 @@ impl Cell {
         Self::create(kind, story, hosts, TIMEOUT)
     }
 
-    /// The same with hosts that are namespaces, and with any changes to the lab's configuration.
+    /// Creates a cell whose hosts are namespaces. `adjust` can change the lab's configuration.
     pub(crate) fn with_lab(story: &str, hosts: u32, adjust: impl Fn(&mut LabConfig)) -> Self {
         let adjusted = |name: &str, hosts, binary| {
             let mut config = LabConfig::new(name, hosts, binary);
@@ -81,7 +81,7 @@ impl Cell {
         Self::create(adjusted, story, hosts, TIMEOUT)
     }
 
-    /// The same with virtual machines.
+    /// Creates a cell whose hosts are virtual machines.
     pub(crate) fn with_vms(story: &str, hosts: u32) -> Self {
         Self::create(LabConfig::with_vms, story, hosts, VM_TIMEOUT)
     }
@@ -427,7 +427,7 @@ impl Drop for Cell {
         match down {
             Ok(_) => {}
             Err(why) if panicking() => eprintln!("{why}"),
-            // Otherwise nobody would notice.
+            // Fail the test, or the leftover lab would go unnoticed.
             Err(why) => panic!("cannot remove the lab: {why}"),
         }
     }

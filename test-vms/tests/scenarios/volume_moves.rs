@@ -5,8 +5,8 @@ use std::{
 
 use crate::scenarios::fixture::{Cell, names};
 
-/// It appends its node's name to a file at each start, and `end` at each stop. While `/data/hold` exists, its stop does not finish, so a
-/// test can inject a fault in the middle of a move.
+/// A job that appends its node's name to a file at each start, and `end` at each stop. Stopping blocks while
+/// `/data/hold` exists, so a test can inject a fault in the middle of a move.
 const DB: &str = r#"name = "db"
 [task]
 image = "file:///bin/busybox"

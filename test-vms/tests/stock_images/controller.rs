@@ -30,7 +30,7 @@ fn both_controllers_run_twenty_workers_once_and_remove_them() {
             (&format!("root/{task}").into(), &20.into())
         );
 
-        // As if it was killed just before its end.
+        // Simulate a controller that was killed just before it finished.
         let finished = format!("labels.finished={name}");
         node.json(&["rm", name]).unwrap();
         node.json(&["run", &file, "--set", &finished, "--wait", "--timeout", "3m"]).unwrap();

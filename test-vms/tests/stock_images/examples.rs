@@ -15,7 +15,7 @@ use test_vms::{
 
 use crate::stock_images::servers::python_image;
 
-/// Logs in to the database and counts in the cache, for each request.
+/// An application that logs in to the database and increments a counter in the cache on each request.
 const APP: &str = r#"
 import http.server, os, socket, struct
 def ask(host, port, data):
@@ -57,7 +57,8 @@ fn the_web_application_runs() {
     assert!(answer.contains("database: R cache: :1"), "{answer}");
 }
 
-/// Runs the Compose file of an example, with its port published on the loopback. Returns where.
+/// Runs the Compose file of an example, with its port published on the loopback interface. Returns the
+/// published address.
 fn run_stack(node: &Node, example: &str, images: &[ImageLayout]) -> SocketAddr {
     for image in images {
         node.json(&["image", "load", &image.path().display().to_string(), "--name", &image.name]).unwrap();
@@ -70,7 +71,7 @@ fn run_stack(node: &Node, example: &str, images: &[ImageLayout]) -> SocketAddr {
     free
 }
 
-/// Repeats a request until the answer contains `wanted`.
+/// Retries a request until the response contains `wanted`.
 fn wait_for(at: SocketAddr, path: &str, wanted: &str) {
     let until = Instant::now() + Duration::from_secs(60);
     loop {

@@ -1,5 +1,5 @@
-//! The customers of the team: they send requests, and write rows to the database. Like browsers, they try the next address if
-//! one gives no connection, and repeat nothing else.
+//! The team's customers, who send requests and write rows to the database. Like browsers, they try the next
+//! address if they cannot connect, but retry nothing else.
 
 use std::{
     collections::BTreeSet,
@@ -23,11 +23,11 @@ use crate::team::Team;
 
 pub(crate) const DOMAIN: &str = "shop.example.org";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// In a virtual machine, the proxy repeats a request to a dead node after many seconds.
+/// In a virtual machine, the proxy takes many seconds to retry a request that it sent to a dead node.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// One request after the other, until [`Load::stop`].
+/// Sends requests sequentially until [`Load::stop`] is called.
 pub(crate) struct Load {
     end: Arc<AtomicBool>,
     answered: Arc<AtomicU64>,
@@ -36,7 +36,7 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// `send` gets the addresses, each time with another one first. Returns after the first answer.
+    /// Starts calling `send` with the addresses, rotated for each call. Returns after the first response.
     pub(crate) fn start(
         team: &Team,
         hosts: &[&str],
@@ -72,7 +72,7 @@ impl Load {
         team.wait("the clients get answers", || self.answered.load(Ordering::Relaxed) >= wanted);
     }
 
-    /// Waits for some more answers. Returns the failures.
+    /// Waits for a few more responses, then stops the load and returns the failures.
     pub(crate) fn stop(self, team: &Team, what: &str) -> Vec<io::Error> {
         self.wait_answers(team, 5);
         self.end.store(true, Ordering::Relaxed);
@@ -164,7 +164,7 @@ fn sql(addresses: &[SocketAddr], statement: &str) -> io::Result<Vec<String>> {
             }
         }
     }
-    // The commit is done, also if the farewell fails.
+    // The commit has succeeded even if the Terminate message cannot be sent.
     let _ = stream.write_all(b"X\0\0\0\x04");
     Ok(rows)
 }

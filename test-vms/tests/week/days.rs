@@ -37,7 +37,7 @@ task = { image = "hello:1", command = ["/hello", "--exit-after", "100"], network
 
 struct Week<'a> {
     team: &'a Team,
-    /// The nodes in use, to which the domain leads. The first one gets the admin's commands.
+    /// The nodes in use, which the domain points to. The admin's commands run on the first one.
     nodes: Vec<&'static str>,
     images: [ImageLayout; 2],
     pebble: Pebble,
@@ -125,8 +125,8 @@ impl Week<'_> {
         self.team.items(self.nodes[0], verb)
     }
 
-    /// Does `work` while customers use the shop. No committed row may be lost, and at most one request for each machine that loses
-    /// its power: the one that was open. Writes may fail.
+    /// Runs `work` while customers use the shop. No committed row may be lost. Each machine that loses power
+    /// may drop only the one request in flight. Writes may fail.
     #[track_caller]
     fn under_load(&mut self, crashes: usize, work: impl FnOnce(&mut Self)) {
         let team = self.team;

@@ -35,9 +35,9 @@ type Timed = (String, Duration);
 /// A lab whose first host stands for the internet: it has the clients and the ACME server.
 pub(crate) struct Team {
     pub(crate) lab: Lab,
-    /// The directory of all commands. All hosts share it.
+    /// The working directory of all commands, shared by all hosts.
     files: TempDir,
-    /// With it, the hosts are virtual machines.
+    /// The package to install. If it is set, the hosts are virtual machines.
     package: Option<PathBuf>,
     /// Each step with its commands and their times.
     steps: RefCell<Vec<(&'static str, Vec<Timed>)>>,
@@ -102,7 +102,7 @@ impl Team {
         address(&self.lab, host, port).unwrap()
     }
 
-    /// The path on the hosts of a file of this machine.
+    /// Translates a path on this machine to the path at which the hosts see the file.
     pub(crate) fn path(&self, path: &Path) -> String {
         format!("{}{}", if self.package.is_some() { "/machine" } else { "" }, path.display())
     }
@@ -111,12 +111,13 @@ impl Team {
         fs::write(self.files.path().join(name), text).unwrap();
     }
 
-    /// Gives a file of this machine a name in the directory of the commands.
+    /// Links a file of this machine into the commands' working directory.
     pub(crate) fn link(&self, name: &str, to: &Path) {
         std::os::unix::fs::symlink(self.path(to), self.files.path().join(name)).unwrap();
     }
 
-    /// The stdout of a shell command, or all its output if it fails. `ann@h2` is that user, with his own logins.
+    /// Runs a shell command and returns its stdout, or all its output if it fails. The prompt `ann@h2` runs
+    /// it on h2 as ann, with that user's own logins.
     pub(crate) fn shell(&self, prompt: &str, command: &str) -> Result<String, String> {
         let (user, host) = prompt.split_once('@').unwrap_or(("root", prompt));
         let script = format!(
@@ -153,7 +154,8 @@ impl Team {
         assert!(said.contains(reason), "{command}: expected `{reason}`: {said}");
     }
 
-    /// The items of a list, or none if the command fails. It is a check, and no command of the story.
+    /// Returns the items of a list, or none if the command fails. This is a check and does not count as a
+    /// command of the story.
     pub(crate) fn items(&self, prompt: &str, verb: &str) -> Vec<Value> {
         let said = self.shell(prompt, &format!("covey {verb} --json")).unwrap_or_default();
         let list: Value = serde_json::from_str(&said).unwrap_or_default();
@@ -177,7 +179,7 @@ impl Team {
         }
     }
 
-    /// The same where people wait too: the time counts as part of the step.
+    /// Waits for a condition that users would also wait for, so the time counts as part of the step.
     #[track_caller]
     pub(crate) fn until(&self, what: &str, holds: impl FnMut() -> bool) {
         let begun = Instant::now();
@@ -203,7 +205,7 @@ impl Team {
         self.clock.replace(clock.map(str::to_owned));
     }
 
-    /// Installs the package; without virtual machines the binary.
+    /// Installs the package on a virtual machine, or the binary on any other host.
     pub(crate) fn install(&self, host: &str) {
         match self.package {
             Some(_) => drop(self.run(host, "apt install --yes ./covey.deb")),
@@ -245,7 +247,7 @@ impl Team {
         self.until(&format!("{OLDER_VERSION} runs on {host}"), || !self.items(host, "nodes").is_empty());
     }
 
-    /// Ends that agent, and deletes its unit and its binary.
+    /// Stops the manually installed agent, and deletes its unit and binary.
     pub(crate) fn remove_previous(&self, host: &str) {
         if self.package.is_some() {
             self.run(host, "systemctl disable --now covey");

@@ -30,7 +30,7 @@ fn fields_that_are_absent_or_unknown_do_no_harm() {
     assert_eq!((one.document.job.as_str(), one.coverage.missing), ("web", vec!["n2".to_owned()]));
 }
 
-/// What is flattened stands beside the other fields.
+/// Flattened fields appear at the same level as the other fields.
 #[test]
 fn documents_are_flat() {
     let keys = |document: Value| document.as_object().unwrap().keys().cloned().collect::<Vec<_>>();

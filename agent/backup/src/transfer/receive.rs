@@ -77,7 +77,7 @@ impl Receiver {
 
     /// Applies one pass, and flushes it to the disk. Returns `None` if the stream ends before the pass does.
     pub(super) fn pass(&mut self, input: &mut dyn BufRead) -> Result<Option<Flushed>> {
-        let unreadable = |why| Error::local(format_args!("cannot read what the other node has sent: {why}"));
+        let unreadable = |why| Error::local(format_args!("cannot read data from the other node: {why}"));
         while let Some(record) = Record::read(input).map_err(unreadable)? {
             match record {
                 Record::End(flushed) => return self.flush().map(|()| Some(flushed)),
@@ -165,7 +165,7 @@ impl Receiver {
     }
 
     fn file(&self) -> io::Result<&File> {
-        self.open_file.as_ref().ok_or_else(|| io::Error::other("the other node has not named the file"))
+        self.open_file.as_ref().ok_or_else(|| io::Error::other("the other node did not send a file name first"))
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {

@@ -24,7 +24,7 @@ struct Pair {
 }
 
 impl Pair {
-    /// `min_age`: the sender trusts the times of files that are at least so old.
+    /// Creates a pair whose sender trusts the timestamps of files that are at least `min_age` old.
     fn new(min_age: Duration) -> Pair {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir_all(dir.path().join("source/data")).unwrap();

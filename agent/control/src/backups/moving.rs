@@ -95,7 +95,7 @@ pub async fn request(
         _ = transfer::wait_until_gone(&backups.cell, source) => {
             let source = backups.cell.name(source);
             let hint = format!("no data is lost; {source} finishes or cancels the move when it is back, and starts the task again");
-            return Err(Refusal::new(ErrorCode::Unreachable, format!("{source} has failed during the move"), Some(&hint)));
+            return Err(Refusal::new(ErrorCode::Unreachable, format!("{source} failed during the move"), Some(&hint)));
         }
     };
     match response {
@@ -214,7 +214,7 @@ async fn copy_rest(
         let begun = Instant::now();
         let summary = transfer.pass(Pass::Last).await?;
         tracing::info!(
-            "the last pass of a move has sent {} bytes in {:?}",
+            "the last pass of a move sent {} bytes in {:?}",
             summary.sent_bytes,
             begun.elapsed()
         );

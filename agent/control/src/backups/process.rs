@@ -101,11 +101,11 @@ pub(super) async fn run(
     let (fault, text) = match outcome? {
         Ok(Ok(Some(Ok(outcome)))) => return Ok(outcome),
         Ok(Ok(Some(Err(error)))) => (error.fault, error.text),
-        Ok(Ok(None)) => (Fault::Local, format!("the copy process has ended: {}", status.map_err(failed)?)),
+        Ok(Ok(None)) => (Fault::Local, format!("the copy process exited: {}", status.map_err(failed)?)),
         Ok(Err(refusal)) => (Fault::Local, refusal.message),
         Err(_) => (
             Fault::Store,
-            format!("the store {url} is too slow: {} minutes were not enough", most.as_secs() / 60),
+            format!("the store {url} is too slow: timed out after {} minutes", most.as_secs() / 60),
         ),
     };
     let (code, hint) = match fault {
@@ -242,7 +242,7 @@ fn writers(bundles: &Path, dir: &Path) -> io::Result<Vec<(RunId, Placement)>> {
         let Ok(config) = Bundle::at(entry?.path()).config() else { continue };
         if config.binds.iter().any(|bind| bind.source.starts_with(dir)) {
             found.push((
-                config.run.parse().map_err(|_| io::Error::other("a run has a wrong name"))?,
+                config.run.parse().map_err(|_| io::Error::other("a run has an invalid name"))?,
                 config.cgroup,
             ));
         }

@@ -99,7 +99,7 @@ async fn check_room(backups: &Backups, bytes: u64) -> Result<(), Refusal> {
     };
     let name = backups.cell.own_name();
     let [bytes, room] = [bytes, room].map(|it| format_amount(DISK, it));
-    let message = format_args!("the volumes have {bytes}, and the disk of {name} has room for {room}");
+    let message = format_args!("the volumes need {bytes}, but the disk of {name} has room for {room}");
     Err(Refusal::conflict(message, "free some space there, or name another node"))
 }
 
@@ -277,7 +277,7 @@ impl LocalStep {
             (Step::Restore { .. }, Ok(BackupResponse::Copied { backup, .. })) => of_job(
                 "volume_restored",
                 job,
-                format!("its volumes have the state of {} (backup {:.8})", backup.time, backup.id),
+                format!("its volumes were restored to their state at {} (backup {:.8})", backup.time, backup.id),
             ),
             _ => return,
         };

@@ -63,7 +63,7 @@ pub(super) async fn holders_here(backups: &Backups, key: VolumeKey) -> Result<Ba
 }
 
 fn no_placer() -> Refusal {
-    no_quorum("no placer answers, and only it knows which node has the newest volumes".into())
+    no_quorum("no placer responds, and only the placer knows which node has the newest volumes".into())
 }
 
 /// Returns the nodes that have volumes of the index, including nodes that are gone, with the newest data

@@ -109,7 +109,7 @@ async fn problem_of_challenge(order: &mut Order) -> Option<Problem> {
 fn check(chain: &str, key: &KeyPair) -> Result<Issued, Cause> {
     if chain.len() > MAX_CHAIN_BYTES {
         return Err(
-            format!("the certificate and its intermediates have more than {MAX_CHAIN_BYTES} bytes").into()
+            format!("the certificate chain is too large (limit {MAX_CHAIN_BYTES} bytes)").into()
         );
     }
     let certificates = CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<Vec<_>, _>>()?;

@@ -75,5 +75,5 @@ pub async fn stored_runs(
 pub async fn read_blocking<T: Send + 'static>(
     read: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
 ) -> Result<T, Refusal> {
-    spawn_blocking(read).await.map_err(|_| invalid("the reading of logs was interrupted"))?
+    spawn_blocking(read).await.map_err(|_| invalid("reading the logs was interrupted"))?
 }

@@ -57,7 +57,7 @@ pub enum BinaryError {
         "is not a Linux program. Name the binary itself; `dpkg-deb -x covey.deb DIR` takes it out of a package"
     )]
     NotElf,
-    #[error("is for a processor on which covey does not run (ELF machine {0})")]
+    #[error("is built for an unsupported architecture (ELF machine {0})")]
     Processor(u16),
     #[error("is not a binary of covey")]
     NoStamp,

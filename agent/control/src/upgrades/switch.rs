@@ -177,7 +177,7 @@ impl Upgrades {
         // This cannot fail, because `cell` owns the sender.
         let _ = cell.acting().wait_for(Option::is_some).await;
         while let Err(why) = on_disk(binaries, |it| it.change_choice(Choice::keep)).await {
-            journal.warn(format!("the new binary cannot be kept: {why}"));
+            journal.warn(format!("cannot save the new binary: {why}"));
             sleep(RETRY_INTERVAL).await;
         }
         alarm::cancel();

@@ -52,7 +52,7 @@ impl World {
         }
     }
 
-    /// One round. Returns what the webhook gets: status and id.
+    /// Runs one round. Returns the status and id of each alert that the webhook receives.
     fn round(&mut self, seconds: u64, seen: Vec<Observation>) -> Vec<(String, String)> {
         self.tracker.update("c", seen, self.is_complete, seconds * 1000);
         let mut due = self.tracker.due("ops", &self.receivers["ops"], false);
@@ -67,7 +67,7 @@ impl World {
             .collect()
     }
 
-    /// The same with one sign about one job. Returns the status.
+    /// Runs one round with at most one sign about one job, and returns the alert's status.
     fn sees(&mut self, seconds: u64, sign: Option<Sign>) -> String {
         let all = sign.map(|sign| seen(job("ann", "web"), sign));
         let id = seen(job("ann", "web"), Sign::Problem).key.id("c");
@@ -132,7 +132,7 @@ fn without_a_placer_alerts_fire_and_the_next_placer_resolves_them() {
 #[test]
 fn a_receiver_that_is_down_for_a_day_costs_bounded_memory_and_then_gets_the_latest() {
     let mut world = World { is_down: true, ..World::new() };
-    // Each minute other jobs are in trouble.
+    // Different jobs have problems each minute.
     for minute in 0..70 {
         let jobs = (0..20).map(|n| job(&format!("o{n}"), &format!("j{minute}")));
         let now: Vec<_> = jobs.map(|job| seen(job, Sign::Above { held_ms: 60_000 })).collect();
@@ -191,7 +191,7 @@ fn problems_that_covey_why_joins_have_an_alert_for_each_job_and_node() {
 
 #[test]
 fn rules_may_name_exactly_the_kinds_of_problems() {
-    // serde lists them when it meets an unknown one.
+    // serde's error for an unknown variant lists all variants.
     let error = serde_json::from_str::<ProblemKind>("\"?\"").unwrap_err().to_string();
     assert_eq!(error.split('`').skip(3).step_by(2).collect::<Vec<_>>(), PROBLEM_KINDS);
 }

@@ -24,7 +24,7 @@ fn route(job: &str, text: &str) -> JobRoute {
     JobRoute { route: Route::parse(text).unwrap(), job, is_stopped: false, port: Some(80), changed_ms: 0 }
 }
 
-/// With a ready proxy on one node.
+/// Creates domains with these routes and a ready proxy on one node.
 fn with(routes: Vec<JobRoute>) -> Domains {
     let mut domains =
         Domains { routes, authority: Some(CellId("c".into())), ready_proxies: 1, ..Domains::default() };
@@ -45,13 +45,14 @@ fn apply(domains: &mut Domains, name: &str, step: DomainStep, now: u64) {
 
 fn issued(domains: &Domains, now: u64) -> DomainStep {
     let key = Sealed { authority: CellId("c".into()), text: "k".repeat(250) };
-    // Lines of 64 characters, whose ends JSON escapes.
+    // The lines have 64 characters, and JSON escapes each line break.
     let chain = format!("{}\n", "c".repeat(64)).repeat(MAX_CHAIN_BYTES / 65);
     let server = domains.settings.acme().into();
     DomainStep::Issued(Certificate { chain, key, server, from_ms: now, until_ms: now + 90 * DAY })
 }
 
-/// Acts each minute of this time, with a server that issues or refuses. Returns the minutes of the orders.
+/// Steps through a period minute by minute, with a server that issues or refuses certificates. Returns the
+/// minutes in which orders were placed.
 fn run(domains: &mut Domains, from: u64, length: u64, issues: bool) -> Vec<u64> {
     let mut minutes = Vec::new();
     for now in (from..from + length).step_by(MINUTE as usize) {
@@ -128,7 +129,7 @@ fn a_key_that_is_lost_is_replaced_and_an_unused_one_forgotten() {
     let mut domains = with(vec![route("web", "a.org")]);
     run(&mut domains, START, MINUTE, true);
     assert!(orders::next(&Domains { authority: None, ..domains.clone() }, START + DAY).is_some());
-    // Until a rotation has sealed it again, the key is one of the old authority.
+    // The key stays sealed to the old authority until the rotation reseals it.
     let rotation = serde_json::json!({"id": 1, "started_ms": 0, "stage": "switch", "stage_ms": 0, "grace_ms": 0, "old": "c"});
     let authority = Some(CellId("new".into()));
     let rotation = serde_json::from_value(rotation).unwrap();

@@ -133,7 +133,7 @@ mod tests {
     fn a_disk_that_fills_fast_is_detected_early() {
         let mut pressure = DiskPressure::default();
         pressure.decide(0, disk(3000));
-        // A GiB a second: 1976 MiB are two seconds.
+        // At 1 GiB per second, 1976 MiB last two seconds.
         let step = pressure.decide(1_000, disk(1976));
         assert_eq!((step.shortage, step.next_check_ms), (None, PRESSURE_INTERVAL_MS));
         let step = pressure.decide(2_000, disk(952));

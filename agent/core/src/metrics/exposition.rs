@@ -109,8 +109,8 @@ pub fn page(
     let of_voter = |count: usize| own.voter.then(|| (node.clone(), count as f64));
     page.add("cell_voters", "Number of voters. Reported only by voters.", of_voter(cell.voters));
     page.add("cell_voters_alive", "Voters that this node sees alive.", of_voter(cell.alive_voters));
-    page.add_resources("node", "capacity", "What tasks may use.", &[(node.clone(), &own.node.capacity)]);
-    page.add_resources("node", "usage", "What all tasks use.", &[(node.clone(), &own.usage)]);
+    page.add_resources("node", "capacity", "Resources available to tasks.", &[(node.clone(), &own.node.capacity)]);
+    page.add_resources("node", "usage", "Total usage of all tasks.", &[(node.clone(), &own.usage)]);
     let peak: Vec<_> = own.allocations.predicted.iter().map(|it| (node.clone(), &it.peak)).collect();
     page.add_resources("node", "predicted", "The predicted peak of all tasks.", &peak);
     bands(&mut page, &node, own);
@@ -169,9 +169,9 @@ fn tasks(page: &mut Page, node: &Labels, own: &NodeSnapshot) {
         let amounts: Vec<_> = tasks.iter().map(|(labels, task)| (labels.clone(), of(task))).collect();
         page.add_resources("task", what, help, &amounts);
     };
-    add_amounts("usage", "What the task uses.", |task| &task.usage);
-    add_amounts("reservation", "What the task is expected to need.", |task| &task.reservation);
-    add_amounts("limit", "What the task may use.", |task| &task.limit);
+    add_amounts("usage", "Current usage of the task.", |task| &task.usage);
+    add_amounts("reservation", "Predicted resource needs of the task.", |task| &task.reservation);
+    add_amounts("limit", "Resource limit of the task.", |task| &task.limit);
     let pressure: Vec<_> =
         tasks.iter().filter_map(|(labels, task)| Some((labels.clone(), task.pressure?))).collect();
     page.add_pressure("task", &pressure);
@@ -204,7 +204,7 @@ fn add_cell_metrics(page: &mut Page, ledger: &Ledger, summary: &CellSummary, pro
     let failing = ledger.alerts.failures.len();
     for (name, help, value) in [
         ("cell_alerts_firing", "Alerts that fire.", firing as f64),
-        ("cell_receivers_failing", "Receivers of alerts whose last request has failed.", failing as f64),
+        ("cell_receivers_failing", "Alert receivers whose last request failed.", failing as f64),
         ("cell_open_updates", "Updates that have not ended.", summary.open_updates.into()),
     ] {
         page.add(name, help, [(Labels::new(), value)]);

@@ -43,8 +43,8 @@ impl NodeCore {
                 return self.refuse(copy, refused);
             }
         };
-        debug_assert!(generation.placer() >= self.promise, "a node accepts no offer of a superseded placer");
-        debug_assert!(!self.is_shutting_down(), "a node that shuts down accepts no task");
+        debug_assert!(generation.placer() >= self.promise, "a node must not accept an offer from a superseded placer");
+        debug_assert!(!self.is_shutting_down(), "a node that is shutting down must not accept a task");
         let mut task = Task::new(TaskRecord {
             key,
             generation,

@@ -117,7 +117,8 @@ mod tests {
             since_ms: 30,
         };
         assert_eq!((candidates[&ONE].since_ms, &candidates[&TWO]), (10, &two));
-        // Who does not answer the leader is dead since then, or since membership says so.
+        // A node that does not respond to the leader counts as dead from when it fell silent, or from when
+        // membership declared it dead.
         let silent = |since_ms: u64, called_ms: u64| {
             let silence = Some(Unresponsive { since_ms, called_ms });
             let all = liveness.voter_candidates(racks, |_| false, |_| false, |_| silence);
@@ -125,12 +126,12 @@ mod tests {
         };
         assert_eq!(silent(25, 40), [(false, 25), (false, 25)]);
         assert_eq!(silent(35, 40), [(false, 35), (false, 30)]);
-        // Who has come back since was called for the last time before.
+        // The last call to this node was made before it came back.
         assert_eq!(silent(2, 9), [(true, 10), (false, 2)]);
-        // Who has not been here yet is not dead.
+        // A node that has never been seen is not dead.
         assert_eq!(liveness.update([ONE, TWO, NodeId(3)], &one, 45), []);
         assert_eq!(liveness.member_events().len(), 2);
-        // Who is removed and comes again is new.
+        // A node that is removed and rejoins counts as new.
         assert_eq!(liveness.update([ONE], &both, 50), []);
         assert_eq!(liveness.update([ONE, TWO], &both, 60), [PlacerEvent::MemberAlive(TWO)]);
     }

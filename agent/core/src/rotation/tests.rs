@@ -11,7 +11,7 @@ struct Cell {
     ledger: Ledger,
     nodes: BTreeMap<NodeId, Authorities>,
     seen: Seen,
-    /// Nodes that are alive and do nothing.
+    /// Nodes that are alive but make no progress.
     stuck: BTreeSet<NodeId>,
 }
 
@@ -106,7 +106,7 @@ impl Cell {
         self.seen.now_ms += 1_000;
     }
 
-    /// Each node that works accepts the connections of each other one.
+    /// Returns whether all working nodes accept each other's connections.
     fn is_connected(&self) -> bool {
         let alive = || self.seen.alive.iter().map(|node| &self.nodes[node]);
         alive().all(|from| {

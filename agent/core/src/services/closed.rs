@@ -23,7 +23,8 @@ mod tests {
 
     #[test]
     fn a_port_is_closed_from_its_start_until_nothing_is_behind_it() {
-        // Whether its job is closed (None: it has no task), the task starts, it was closed, it is redirected; the result.
+        // The columns are: the job is closed (`None` if there is no task), the task is starting, the port was
+        // closed, the port is redirected, and the expected result.
         for case @ (job, starts, was_closed, is_redirected, is_closed) in [
             (Some(true), true, false, false, false),
             (Some(true), true, true, false, true),

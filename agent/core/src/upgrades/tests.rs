@@ -33,7 +33,7 @@ fn ledger(level: u32) -> Ledger {
     Ledger { level, ..Ledger::default() }
 }
 
-/// The turns; a `!` marks the long watch.
+/// Formats the turns of the upgrade. A `!` marks the long watch.
 fn order(text: &str, archs: &[&str]) -> String {
     let nodes = cell(text);
     let show = |turn: &Turn| {

@@ -1,4 +1,4 @@
-//! What a user can make a node hold has a bound.
+//! Tests that the state a user can make a node hold is bounded.
 
 use agent_core::{
     event::{Action, Event, Fault, RunEvent, StoreChange},

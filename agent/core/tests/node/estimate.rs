@@ -42,7 +42,7 @@ fn estimates(learned: Option<SavedState>) -> Option<EstimatorConfig> {
 impl Node {
     fn new(learned: Option<SavedState>, mono_ms: u64) -> Node {
         let mut config = agent_core::node::NodeConfig { estimator: estimates(learned), ..config() };
-        // Five limits, and what is kept free for prod.
+        // The capacity is five task limits plus the headroom for prod.
         config.node.capacity = Resources::new(1000, 5 * LIMIT[1] + 64 * MIB);
         let session = SessionId { placer: 1, agent: 1 };
         let mut node = Node {
@@ -165,7 +165,7 @@ fn a_quiet_node_says_next_to_nothing() {
     for index in 0..4 {
         node.offer("web", index, Band::Production, true);
     }
-    // It flickers, and bursts now and then.
+    // The usage fluctuates, with occasional bursts.
     let usage = |at: usize, now: u64| {
         let dice = (now / 2_000 + 7 * at as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 56;
         Resources::new(20 + dice % 7, 40 * MIB + dice * 4096)

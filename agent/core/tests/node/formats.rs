@@ -81,7 +81,7 @@ fn record_golden() {
     golden("record.json", &record);
 }
 
-/// What is stored of a task while a successor runs beside it, after another one has failed.
+/// The stored record of a task whose successor runs beside it, after an earlier successor has failed.
 #[test]
 fn record_with_successor_golden() {
     let mut record = record();
@@ -154,7 +154,7 @@ fn a_run_gets_its_identity_in_variables() {
         ("COVEY_GENERATION", "1.3.4"),
         ("COVEY_GRACE_MS", "10000"),
         ("COVEY_INDEX", "2"),
-        // Its own value for this one does not count.
+        // The task's own value for this variable is ignored.
         ("COVEY_JOB", "web"),
         ("COVEY_NODE", "n1"),
         ("COVEY_OWNER", "ann"),

@@ -1,4 +1,4 @@
-//! Tests of the node's state machine: scripts with golden answers (README.md), and a random driver.
+//! Tests of the node's state machine: scripts with golden output (see README.md), and a random driver.
 
 mod bounds;
 mod estimate;

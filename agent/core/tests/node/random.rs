@@ -34,7 +34,7 @@ fn random() {
     assert!(failed.is_empty(), "seed {failed:?} failed: SEED=n plays one");
 }
 
-/// What the seeds have reached. Without this, a driver that does nothing would pass.
+/// Checks which situations the seeds cover. Without this test, a driver that does nothing would pass.
 #[test]
 fn random_reaches_everything() {
     let mut kinds = std::collections::BTreeMap::new();

@@ -1,4 +1,5 @@
-//! Runs the scripts `*.txt` of this directory; README.md describes them. `UPDATE=1` rewrites the answers.
+//! Runs the `*.txt` scripts in this directory, which README.md describes. `UPDATE=1` rewrites the expected
+//! output.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -54,7 +55,7 @@ fn scripts() {
     assert!(wrong.is_empty(), "{wrong}(UPDATE=1 rewrites the answers)");
 }
 
-/// The script with its answers.
+/// Runs a script, and returns it with its output filled in.
 fn play(script: &str) -> String {
     let mut stage = Stage::new();
     let mut out = String::new();
@@ -211,7 +212,7 @@ impl Stage {
         self.now.wall_ms += ms;
     }
 
-    /// What was not stored is lost.
+    /// Starts a new agent. Any state that was not stored is lost.
     fn start_agent(&mut self, found: &[&str]) -> Vec<Action> {
         self.stores.clear();
         self.config.epoch += 1;
@@ -234,7 +235,7 @@ impl Stage {
                 (run.parse().unwrap(), found)
             })
             .collect();
-        // As the store would give them back.
+        // Round-trip the records through JSON, as the store would.
         let written = serde_json::to_string(&self.records.values().collect::<Vec<_>>()).unwrap();
         let (core, actions) =
             NodeCore::restore(self.config.clone(), serde_json::from_str(&written).unwrap(), found, self.now);
@@ -308,7 +309,7 @@ impl Stage {
             "beat" => Event::Command(ToAgent::new(*self.sessions.last().unwrap(), PlacerCommand::Heartbeat)),
             "shutdown" => Event::Shutdown,
             "node-removed" => Event::NodeRemoved,
-            // `gate RUN THOUSANDTHS`, or why there is no figure.
+            // `gate RUN THOUSANDTHS`, or the reason why the metric has no value.
             "gate" => {
                 let figure = words[2].parse().map_err(|_| rest(2));
                 Event::GateRead { run: words[1].parse().unwrap(), figure }
@@ -319,7 +320,7 @@ impl Stage {
                 let usage = Resources::new(words[2].parse().unwrap(), memory);
                 Event::UsageMeasured([(words[1].parse().unwrap(), usage)].into())
             }
-            // `evict RUN hard|soft WHY`; `crowd`: the same for disk
+            // `evict RUN hard|soft WHY`. `crowd` takes the same arguments and evicts for disk space.
             "evict" | "crowd" => {
                 let run = words[1].parse().unwrap();
                 let immediate = words[2] == "hard";
@@ -328,13 +329,13 @@ impl Stage {
             }
             "disk" => Event::DiskPressure((words[1] == "short").then_some(200 << 20)),
             "free" => Event::FreeMemory { bytes: words[1].parse().unwrap() },
-            // `old offer …`: on the session before the present one.
+            // `old offer …` sends the command on the previous session.
             "old" => self.order(&words[1..], self.sessions[self.sessions.len() - 2], line),
             _ => self.order(words, *self.sessions.last().expect("a session"), line),
         }
     }
 
-    /// None: the words are not about a run.
+    /// Parses a run event. Returns `None` if the words are not about a run.
     fn run_event(&mut self, words: &[&str]) -> Option<RunEvent> {
         let rest = |n: usize| words.get(n..).unwrap_or_default().join(" ");
         Some(match words[0] {

@@ -182,7 +182,7 @@ fn amounts(resources: &Resources) -> String {
     each.join(", ")
 }
 
-/// A task as it stands.
+/// Formats the current state of a task.
 pub(crate) fn task(task: &Report) -> String {
     let mut text = format!("{} {} {}", task.key, task.generation, state(task));
     if let Some(pid) = task.pid {
@@ -203,7 +203,7 @@ pub(crate) fn task(task: &Report) -> String {
     if let Some(healthy) = task.healthy {
         text += if healthy { " healthy" } else { " unhealthy" };
     }
-    // Of itself it is so if it runs and is healthy.
+    // A running, healthy task is normally ready, so only exceptions are shown.
     if task.state == State::Running && task.ready != (task.healthy != Some(false)) {
         text += if task.ready { " ready" } else { " not ready" };
     }
@@ -217,7 +217,7 @@ pub(crate) fn task(task: &Report) -> String {
         let how = how.map(|h| h + ", ").unwrap_or_default();
         text += &format!(" exit({how}{})", cause.as_str().unwrap());
     }
-    // A restart that is no failure.
+    // Not every restart is a failure.
     if task.kind == Kind::Service && task.failures != task.restarts {
         text += &format!(" failures {}", task.failures);
     }

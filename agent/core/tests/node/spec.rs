@@ -48,7 +48,7 @@ pub(crate) fn offered(words: &[&str]) -> TaskSpec {
     let mut spec = TaskSpec { watch_ms: 0, ..spec("web", Kind::Service) };
     for word in words {
         match word.split_once('=') {
-            // Of the offer, not of the task.
+            // These words describe the offer, not the task.
             None if matches!(*word, "remark" | "alternatives") => {}
             Some(("beside" | "version" | "victims", _)) => {}
             None if *word == "batch" => spec.kind = Kind::Batch,

@@ -284,7 +284,7 @@ impl Cell {
         if let Some(session) = told.opened {
             let node = self.nodes.get_mut(&id).unwrap();
             if node.greeting.take() != Some(session.placer) {
-                // The stream on which this answer comes is closed already.
+                // The stream that carries this response is already closed.
                 node.reports.clear();
                 return self.on_node(id, |_, _| Some(agent_core::event::Event::SessionClosed(session)));
             }
@@ -350,7 +350,7 @@ impl Cell {
         self.heed(id, told);
     }
 
-    /// A cut, seen or not; or its end.
+    /// Cuts a node off, which may or may not be noticed, or reconnects it.
     fn membership(&mut self, id: NodeId) {
         let cut = !self.nodes[&id].cut;
         self.nodes.get_mut(&id).unwrap().cut = cut;

@@ -20,7 +20,7 @@ use wire::{
 
 use crate::place::models::NodeModel;
 
-/// A cell of so many nodes and the entries of `more`, in which node 1 has just been activated.
+/// A cell with `nodes` nodes and the entries of `more`, in which node 1 has just been activated.
 fn activated(nodes: usize, more: Option<Command>) -> PlacerEvent {
     let create = Command::CreateCell { cell: CellId("c".into()), name: "c".into(), generation: 1 };
     let admit = (1..=nodes as u64).map(|id| Command::Admit { node: NodeId(id), name: format!("n{id}") });

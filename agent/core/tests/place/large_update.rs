@@ -43,7 +43,7 @@ struct Cell {
     wake: Option<u64>,
     /// Events that the placer has handled. It makes at least one plan for most of them.
     events: u32,
-    /// Orders to nodes.
+    /// The number of commands sent to nodes.
     orders: u32,
 }
 
@@ -141,7 +141,7 @@ impl Cell {
         self.orders += 1;
     }
 
-    /// The next 100 ms. Returns whether the placer did something in them.
+    /// Advances by 100 ms. Returns whether the placer acted in that time.
     fn step(&mut self) -> bool {
         let orders = self.orders;
         self.now += STEP_MS;

@@ -1,4 +1,5 @@
-//! Tests of the placer's state machine: scripts with golden answers (README.md), and a random cell of real node cores.
+//! Tests of the placer's state machine: scripts with golden output (see README.md), and a random cell of real
+//! node cores.
 
 mod cell;
 mod large_fail_over;

@@ -14,9 +14,9 @@ use wire::{AgentReport, Delta, Offer, OfferRefusal, UpdateRefusal};
 pub(crate) struct NodeModel {
     pub(crate) info: NodeInfo,
     pub(crate) tasks: BTreeMap<TaskKey, Report>,
-    /// Offers without an answer.
+    /// Offers that the node has not responded to.
     pub(crate) offers: BTreeMap<TaskKey, Offer>,
-    /// Updates in place without an answer.
+    /// Updates in place that the node has not responded to.
     pub(crate) amends: BTreeMap<TaskKey, Offer>,
     /// Resources under pressure, with the amount that is kept for prod.
     pub(crate) short: Resources,
@@ -82,7 +82,7 @@ impl NodeModel {
         }
     }
 
-    /// Accepts the offer without an answer; `accepted` returns the answer too.
+    /// Accepts the offer without responding. `accepted` also returns the response.
     pub(crate) fn take(&mut self, key: TaskKey) -> Option<Offer> {
         let offer = self.offers.remove(&key)?;
         let spec = &offer.spec;
@@ -102,7 +102,7 @@ impl NodeModel {
         Some(AgentReport::Refused { key, generation: offer.generation, refused, delta: self.delta(&[]) })
     }
 
-    /// For a lease of 10 s.
+    /// Builds a request for a lease of 10 s.
     pub(crate) fn asks_for_lease(&self, key: TaskKey, asked_ms: u64) -> Option<AgentReport> {
         let Report { generation, state, .. } = *self.tasks.get(&key)?;
         let is_renewal = state != State::Starting;
@@ -133,7 +133,7 @@ impl NodeModel {
         });
     }
 
-    /// The answer to an update in place: done, needs a restart, or not possible now.
+    /// The response to an update in place: done, needs a restart, or not possible now.
     pub(crate) fn changed(&mut self, key: TaskKey, how: &str) -> Option<AgentReport> {
         let Offer { generation, version, spec, .. } = self.amends.remove(&key)?;
         let why = match how {
@@ -150,7 +150,7 @@ impl NodeModel {
         Some(AgentReport::UpdateRefused { key, generation, version, why, delta: self.delta(&[key]) })
     }
 
-    /// `running healthy`, `failed 3`, `succeeded`, `gone`.
+    /// Sets a task's state from words such as `running healthy`, `failed 3`, `succeeded` or `gone`.
     pub(crate) fn becomes(&mut self, key: TaskKey, words: &[&str]) {
         let state = match words[0] {
             "gone" => {

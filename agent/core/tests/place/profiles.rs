@@ -179,7 +179,7 @@ fn node(id: NodeId) -> Node {
     Node { core: NodeCore::new(config), runs: Vec::new(), alive: true }
 }
 
-/// Within a fourth: the margin of a new task is still missing.
+/// Compares with a tolerance of 25 %, because the margin of a new task is still missing.
 fn near(now: [u64; 2], settled: [u64; 2]) -> bool {
     (0..2).all(|at| now[at].abs_diff(settled[at]) * 4 <= settled[at])
 }

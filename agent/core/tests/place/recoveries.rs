@@ -16,7 +16,7 @@ const NODES: u64 = 5;
 struct Node {
     ledger: Ledger,
     side: usize,
-    /// What it has not reported yet.
+    /// The surplus that the node has not reported yet.
     surplus: Surplus,
 }
 
@@ -71,7 +71,7 @@ impl Cell {
             let generation = node.ledger.cell_generation();
             let applied = node.ledger.applied;
             let is_placer = self.leads(*id);
-            // What it has granted, it still knows.
+            // A node remembers the numbers that it has granted.
             let granted = self.numbers.iter().rev().find(|number| (**number - 2) % NODES + 1 == id.0);
             let highest_number = generation.number.max(granted.copied().unwrap_or(0));
             (*id, Standing { generation, applied, highest_number, is_placer, ..Standing::default() })

@@ -1,4 +1,5 @@
-//! Runs the scripts `*.txt` of this directory; README.md describes them. `UPDATE=1` rewrites the answers.
+//! Runs the `*.txt` scripts in this directory, which README.md describes. `UPDATE=1` rewrites the expected
+//! output.
 
 mod show;
 
@@ -98,7 +99,7 @@ impl Script {
         }
     }
 
-    /// None: the line names something that does not exist.
+    /// Runs one line of a script. Returns `None` if it names something that does not exist.
     fn line(&mut self, line: &str) -> Option<()> {
         let words: Vec<&str> = line.split_whitespace().collect();
         let name = words.get(1).copied().unwrap_or_default().to_string();

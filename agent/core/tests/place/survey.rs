@@ -190,7 +190,7 @@ fn problems_of_jobs_are_sorted_and_have_the_command_that_helps() {
             .contains("database")
     );
 
-    // Old failures are no problems any more.
+    // Old failures no longer count as problems.
     cell.pass(25 * 3_600_000);
     assert_eq!(cell.problems().len(), expected.len() - 2);
 }

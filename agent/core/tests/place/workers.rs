@@ -26,7 +26,7 @@ struct Cell {
     number: u64,
     now_ms: u64,
     proposed: Vec<Command>,
-    /// To the worker.
+    /// The commands sent to the worker.
     sent: Vec<PlacerCommand>,
     is_closed: bool,
 }

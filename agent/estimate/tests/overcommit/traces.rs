@@ -33,7 +33,7 @@ impl Rng {
         z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
         z ^ (z >> 31)
     }
-    /// From 0 up to 1.
+    /// Returns a random number between 0 and 1.
     fn unit(&mut self) -> f64 {
         (self.next() >> 11) as f64 / (1u64 << 53) as f64
     }
@@ -56,7 +56,7 @@ struct Job {
     memory_limit: f64,
     /// Mean use of CPU, as a share of the limit.
     level: f64,
-    /// Height of the day's wave, as a share of the level; and its phase, in days.
+    /// The amplitude of the daily cycle, as a fraction of the level. Its `phase` is in days.
     wave: f64,
     phase: f64,
     /// Deviation of the noise, as a share of the level.
@@ -69,9 +69,9 @@ struct Job {
     burst: (f64, f64, f64),
     /// Chance of a burst of memory.
     memory_burst: (f64, f64, f64),
-    /// When the whole job changes its level, and to how much of it.
+    /// The times at which the whole job changes its level, each with a factor.
     steps: Vec<(u64, f64)>,
-    /// Mean life in samples; 0: as long as the trace.
+    /// The mean lifetime in samples. 0 means the whole trace.
     life: f64,
 }
 

@@ -116,7 +116,7 @@ fn each_row_counts_once_and_the_most_complete_copy_is_read() {
     }
 }
 
-/// Every 25th node does not answer, among them the first that is asked in each group of the root.
+/// Every 25th node does not respond, including the first node queried in each of the root's groups.
 #[tokio::test]
 async fn no_node_of_2000_merges_more_than_a_few_answers() {
     type Merged = Arc<Mutex<BTreeMap<NodeId, usize>>>;

@@ -19,7 +19,7 @@ fn has_warned(node: &mut Directory, text: &str) -> bool {
 fn a_damaged_file_is_replaced_and_its_copy_answers() {
     let damages: [fn(&fs::File) -> std::io::Result<()>; 3] = [
         |file| file.write_all_at(&[7; 100], 0),
-        // Only a query notices this one.
+        // Only a query detects this damage.
         |file| file.write_all_at(&[7; 40_000], 100_000),
         |file| file.set_len(0),
     ];
@@ -90,7 +90,7 @@ fn the_history_gives_way_on_a_full_disk_and_goes_on_in_memory() {
 fn a_clock_that_jumps_deletes_nothing_and_stops_no_copy() {
     let temp = tempfile::tempdir().unwrap();
     let [mut node, mut keeper] = [1, 2].map(|node| open(temp.path(), node));
-    // A year ahead, right again, and back to a minute that was recorded.
+    // The clock jumps a year ahead, is corrected, and then goes back to a minute that was already recorded.
     for (seq, from, seconds) in [(1, 0, 60), (2, 365 * DAY, 120), (3, 60, 180), (4, 60, 180)] {
         let event = EventRecord { seq, ..event(from) };
         node.record(&[event], &slots(from, from + 60, |_| vec![task(0, 100)]));

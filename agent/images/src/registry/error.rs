@@ -38,13 +38,13 @@ pub enum RegistryError {
     Denied { registry: String, image: String, user: Option<String> },
     #[error("registry {registry} has no {image}")]
     NotFound { registry: String, image: String },
-    #[error("registry {registry} refuses for now (too many requests): try again later, or log in to it")]
+    #[error("registry {registry} is rate limiting (too many requests): try again later, or log in to it")]
     RateLimited { registry: String },
     #[error("registry {registry} failed: {why}")]
     Failed { registry: String, why: String },
     #[error("image {image} cannot run here: {why}")]
     UnusableImage { image: String, why: String },
-    #[error("the name {image} has no registry, and this node's configuration has no default one")]
+    #[error("the name {image} has no registry, and this node has no default registry configured")]
     NoRegistry { image: String },
     #[error("registry {registry}: {why}")]
     Credentials { registry: String, why: String },

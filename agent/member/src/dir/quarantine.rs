@@ -17,7 +17,7 @@ const REPLACED: &str = "its second copy has replaced it, and nothing is lost; ch
 /// The files that may be quarantined, and what their loss means.
 const EFFECTS: [(&str, &str); 14] = [
     ("agent.redb", "the node's tasks were placed again"),
-    ("audit.redb", "this node's part of the audit log begins anew; other nodes have copies"),
+    ("audit.redb", "this node's part of the audit log starts over; other nodes have copies"),
     ("authority.replaced", REPLACED),
     ("identity.replaced", REPLACED),
     ("format", "it was written again, and nothing is lost"),

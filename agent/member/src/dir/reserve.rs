@@ -49,7 +49,7 @@ pub async fn refill_periodically(dir: PathBuf) {
     loop {
         let here = dir.clone();
         match spawn_blocking(move || refill(&here)).await {
-            Ok(Err(error)) => tracing::debug!("the reserve in {} was not built up: {error}", dir.display()),
+            Ok(Err(error)) => tracing::debug!("cannot refill the disk reserve in {}: {error}", dir.display()),
             // The runtime is shutting down.
             Err(_) => return,
             Ok(Ok(())) => {}

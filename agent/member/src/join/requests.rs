@@ -66,7 +66,7 @@ pub async fn asked(
         }
         PeerRequest::Renew { public_key, authority: wanted } => {
             match wanted.as_ref().map_or(authority, |it| held.authority_of(it)) {
-                None => Err(temporary_refusal(format_args!("{} does not vote", cell.name(cell.me())))),
+                None => Err(temporary_refusal(format_args!("{} is not a voter", cell.name(cell.me())))),
                 Some(authority) => renew(&cell.state(), &authority, public_key, now).map(renewed),
             }
         }

@@ -93,7 +93,7 @@ pub fn seal_part<'a>(
 pub fn parse_recipient(text: &str) -> Result<Recipient, Refusal> {
     let hint = "`age-keygen -o key.txt` makes a key, and prints its public part: age1…";
     text.parse()
-        .map_err(|_| Refusal::new(ErrorCode::Invalid, "the key is not a public key of age", Some(hint)))
+        .map_err(|_| Refusal::new(ErrorCode::Invalid, "the key is not an age public key", Some(hint)))
 }
 
 /// Decrypts the secrets of a snapshot. Blocks.

@@ -38,7 +38,8 @@ fn question(name: &str, kind: Rtype) -> Vec<u8> {
     builder.finish()
 }
 
-/// The answer in short: the code unless it is NOERROR, the records as text, `soa` for a negative answer.
+/// Summarizes a response: the code unless it is NOERROR, the records as text, and `soa` for a negative
+/// response.
 fn shown(bytes: &[u8]) -> String {
     let message = Message::from_slice(bytes).unwrap();
     let header = message.header();
@@ -79,14 +80,14 @@ fn ask(name: &str, kind: Rtype) -> String {
 #[test]
 fn questions_have_these_answers() {
     let cases = [
-        // The job of the one who asks.
+        // A job of the client's owner.
         ("web", Rtype::A, "A 240.9.0.1"),
         ("WEB.", Rtype::A, "A 240.9.0.1"),
         ("web", Rtype::AAAA, "soa ."),
         ("web", Rtype::ANY, "A 240.9.0.1"),
         ("web", Rtype::TXT, "soa ."),
         ("db", Rtype::A, "world, else NXDOMAIN, soa ."),
-        // Complete names. A job without a ready task has an address too.
+        // Fully qualified names. A job has an address even without a ready task.
         ("web.ann.prod.covey.internal", Rtype::A, "A 240.9.0.1"),
         ("db.bob.prod.covey.internal", Rtype::A, "A 240.9.0.2"),
         ("db.bob.prod.covey.internal", Rtype::AAAA, "soa prod.covey.internal."),
@@ -98,7 +99,7 @@ fn questions_have_these_answers() {
         ("1.web.ann.prod.covey.internal", Rtype::A, "A 10.77.0.2"),
         ("1.web.ann.prod.covey.internal", Rtype::AAAA, "soa prod.covey.internal."),
         ("2.web.ann.prod.covey.internal", Rtype::A, "NXDOMAIN, soa prod.covey.internal."),
-        // The world first.
+        // These names are tried upstream first.
         ("db.bob", Rtype::A, "world, else A 240.9.0.2"),
         ("db.bob", Rtype::AAAA, "world, else soa ."),
         ("1.web", Rtype::A, "world, else A 10.77.0.2"),
@@ -124,7 +125,7 @@ fn questions_have_these_answers() {
         ("_gopher._tcp.web.ann.prod.covey.internal", Rtype::SRV, "soa prod.covey.internal."),
         ("_tcp.web.ann.prod.covey.internal", Rtype::A, "soa prod.covey.internal."),
         ("db.bob.prod.covey.internal", Rtype::SRV, "soa prod.covey.internal."),
-        // Addresses.
+        // Reverse lookups.
         ("2.0.9.240.in-addr.arpa", Rtype::PTR, "PTR db.bob.prod.covey.internal."),
         ("9.0.9.240.in-addr.arpa", Rtype::PTR, "world"),
         (
@@ -218,7 +219,7 @@ fn other_messages_are_refused_or_ignored() {
 }
 
 proptest! {
-    /// A question of which some bytes were changed: never a panic, and never an answer above the limit.
+    /// A query with corrupted bytes never causes a panic or an oversized response.
     #[test]
     fn hostile_messages_do_no_harm(
         changes in prop::collection::vec((0usize..80, any::<u8>()), 0..12),

@@ -43,7 +43,7 @@ fn glibc_finds_all_names() {
             "{name}"
         );
     }
-    // Over TCP both questions are in one segment.
+    // Over TCP, both queries arrive in one segment.
     let (_, text) = world.as_task(ANN, "RES_OPTIONS=use-vc getent ahosts www.example.com");
     assert!(text.starts_with("192.0.2.1 "), "{text}");
 }

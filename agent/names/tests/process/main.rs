@@ -1,4 +1,4 @@
-//! The responder as a process, asked as tasks do. Needs root.
+//! Runs the responder as a process, and queries it as tasks do. Needs root.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod clients;
@@ -40,7 +40,8 @@ fn each_owner_has_its_own_names_and_all_have_those_of_the_world() {
     for (server, name, expected) in cases {
         assert_eq!(ask(server, name), expected, "{name} asked of {server}");
     }
-    // The host's file is read again. A dead server is passed over, and the cell's names do not need any.
+    // The host's `resolv.conf` is reloaded. A dead server is skipped, and the cell's names resolve without
+    // any server.
     let conf = world.dir.path().join("resolv.conf");
     fs::write(&conf, "nameserver 127.0.0.9\nnameserver 127.0.0.53\n").unwrap();
     assert_eq!(ask(ANN, "www.example.com"), "192.0.2.1");
@@ -70,7 +71,7 @@ fn a_connection_may_have_several_questions() {
     answers.sort();
     let answers: Vec<&str> = answers.iter().map(|(_, answer)| answer.as_str()).collect();
     assert_eq!(answers, ["240.9.0.1", "192.0.2.1", "NXDOMAIN", "240.9.0.1"]);
-    // One byte at a time, and many connections that say nothing.
+    // Send one byte at a time, while many other connections are idle.
     let silent: Vec<TcpStream> = (0..100).map(|_| TcpStream::connect((BOB, 53)).unwrap()).collect();
     let mut stream = TcpStream::connect((ANN, 53)).unwrap();
     for byte in framed(&question(1, "db", Rtype::A)) {
@@ -90,7 +91,7 @@ fn questions_without_an_answer_keep_nobody_else_waiting() {
         flood.send(&question(id, "silent.example", Rtype::A)).unwrap();
         flood.send(&[0xff; 40]).unwrap();
     }
-    // The kernel may have dropped a question among so many: clients repeat it.
+    // The kernel may drop a query under this load, so retry as clients do.
     let ask = |name| (0..5).map(|_| ask(ANN, name)).find(|answer| answer.contains('.')).unwrap();
     assert_eq!(ask("db"), "240.9.0.1");
     assert_eq!(ask("www.example.com"), "192.0.2.1");
@@ -211,7 +212,7 @@ fn thousands_of_jobs_need_little_memory() {
         let task = job.tasks[0].clone();
         job.tasks = (0..5).map(|index| names::TaskEntry { index, ..task.clone() }).collect();
     }
-    // Several times: what a former zone needed must not stay.
+    // Reload several times to check that the memory of earlier zones is freed.
     for _ in 0..3 {
         many.write(world.dir.path()).unwrap();
         let begun = Instant::now();

@@ -23,10 +23,10 @@ use domain::{
 use names::{JobEntry, Responder, TaskEntry, Zone};
 use nix::sched::{CloneFlags, unshare};
 
-/// Whom a task of `ann` asks, and one of `bob`.
+/// The name server addresses for the tasks of `ann` and of `bob`.
 pub const ANN: Ipv4Addr = Ipv4Addr::new(127, 77, 0, 1);
 pub const BOB: Ipv4Addr = Ipv4Addr::new(127, 77, 0, 2);
-/// Whom a private task asks.
+/// The name server address for private tasks.
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 128, 16, 1);
 /// The host's resolver.
 const HOST_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
@@ -61,7 +61,7 @@ impl World {
         world
     }
 
-    /// As the agent does whenever the port has changed.
+    /// Redirects port 53 to the responder, as the agent does whenever the responder's port changes.
     pub fn lead_port_53(&self) {
         let port = self.responder.port();
         let lead = |address: &str| {
@@ -132,7 +132,7 @@ pub fn question(id: u16, name: &str, kind: Rtype) -> Vec<u8> {
     builder.finish()
 }
 
-/// The answer in short: the data of its records, or the code.
+/// Summarizes a response as the data of its records, or as its code.
 pub fn shown(answer: &[u8]) -> String {
     let message = Message::from_slice(answer).unwrap();
     let records = message.answer().unwrap().limit_to::<AllRecordData<_, _>>();
@@ -140,7 +140,7 @@ pub fn shown(answer: &[u8]) -> String {
     if records.is_empty() { message.header().rcode().to_string() } else { records.join(" ") }
 }
 
-/// Ask over UDP, port 53. The socket gets answers from the address that was asked only.
+/// Sends a query to UDP port 53. The socket accepts responses only from the queried address.
 pub fn ask(server: Ipv4Addr, name: &str) -> String {
     let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
     socket.connect((server, 53)).unwrap();
@@ -165,7 +165,8 @@ pub fn read_framed(stream: &mut TcpStream) -> Vec<u8> {
     message
 }
 
-/// The host's resolver: knows `www.example.com` and `web.dev`, says nothing about `silent.example`.
+/// Runs the host's resolver, which knows `www.example.com` and `web.dev`, and never responds for
+/// `silent.example`.
 fn serve_the_world() {
     let udp = UdpSocket::bind((HOST_RESOLVER, 53)).unwrap();
     let tcp = TcpListener::bind((HOST_RESOLVER, 53)).unwrap();
@@ -204,7 +205,7 @@ fn of_the_world(message: &[u8]) -> Option<Vec<u8>> {
     Some(answer.finish())
 }
 
-/// kB of memory that only this process has.
+/// Returns the private memory of a process, in kB.
 pub fn private_memory(pid: i32) -> u64 {
     let text = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap();
     let line = text.lines().find_map(|line| line.strip_prefix("Private_Dirty:")).unwrap();

@@ -4,7 +4,7 @@ use std::os::unix::fs::symlink;
 
 use super::*;
 
-/// A machine with two GPUs of NVIDIA and one of AMD, and with further files.
+/// A machine with two NVIDIA GPUs, one AMD GPU, and the extra files in `more`.
 fn machine(more: &[(&str, &str)]) -> (tempfile::TempDir, Sources) {
     let dir = tempfile::tempdir().unwrap();
     let sources = Sources { root: dir.path().into(), declared: Vec::new(), manual: BTreeSet::new() };

@@ -146,7 +146,7 @@ impl Command {
             let mut left = MAX_COMMAND_BYTES;
             let expanded = |word: &String| -> Result<String, String> {
                 let word = expand(word, &env).map_err(|e| e.to_string())?;
-                let too_long = || format!("its command has more than {} KiB", MAX_COMMAND_BYTES >> 10);
+                let too_long = || format!("its command is larger than {} KiB", MAX_COMMAND_BYTES >> 10);
                 left = left.checked_sub(word.len()).ok_or_else(too_long)?;
                 Ok(word)
             };
@@ -183,7 +183,7 @@ impl Command {
             Some(status) => match (status.code, status.signal) {
                 (Some(code), _) => (code == 0, format!("`{shown}` exited with code {code}{said}")),
                 (None, signal) => {
-                    (false, format!("`{shown}` was ended by signal {}{said}", signal.unwrap_or_default()))
+                    (false, format!("`{shown}` was killed by signal {}{said}", signal.unwrap_or_default()))
                 }
             },
         }

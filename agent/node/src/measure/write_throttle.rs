@@ -189,7 +189,7 @@ mod tests {
         assert!(bucket.holds(1_000_000, 1_000, 0.1));
         assert!(bucket.holds(0, 1_000, 2.9));
         assert!(!bucket.holds(0, 1_000, 0.1));
-        // An unused rate is not saved.
+        // Unused allowance does not accumulate.
         assert!(!bucket.holds(0, 1_000, 100.0));
         assert!(bucket.holds(2_001, 1_000, 1.0));
     }

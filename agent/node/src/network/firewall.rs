@@ -47,7 +47,7 @@ impl Firewall {
         let mut services = self.services.clone();
         let known = services.wait_for(|now| ports.iter().all(|port| now.ports.contains_key(port)));
         let is_known = timeout(DECISION_TIMEOUT, known).await.is_ok_and(|known| known.is_ok());
-        is_known.then_some(()).ok_or_else(|| "the node does not list them among those of its tasks".into())
+        is_known.then_some(()).ok_or_else(|| "the node does not list them among its tasks' ports".into())
     }
 
     /// Closes the ports of a run that starts, unless its job is public. Blocks.

@@ -24,7 +24,7 @@ fn place() -> (TempDir, PathBuf) {
     (dir, path)
 }
 
-/// A ledger with `jobs` jobs, closed.
+/// Creates a ledger with `jobs` jobs, and closes it.
 async fn filled(path: &Path, jobs: usize) {
     let ledger = LedgerHandle::open(path, NODE).await.unwrap();
     ledger.initialize(first()).await.unwrap();
@@ -303,7 +303,7 @@ async fn the_log_is_limited_in_bytes_however_few_entries_it_has() {
     let (_dir, path) = place();
     let ledger = LedgerHandle::open(&path, NODE).await.unwrap();
     ledger.initialize(first()).await.unwrap();
-    // It is refused, so the ledger stays small. Far fewer entries than openraft waits for.
+    // The job is rejected, so the ledger stays small. There are far fewer entries than openraft waits for.
     let large = submit("large", 1 << 20);
     let interval = crate::log_limit::MIN_SNAPSHOT_INTERVAL_BYTES >> 20;
     for _ in 0..2 * interval + 2 {

@@ -49,13 +49,13 @@ pub(crate) async fn set(cx: &Context<'_>, new: &NewStore) -> Decided<Store> {
     let same = stored(cx.cell).ok().filter(|_| unseal(cx.cell, cx.identity).is_ok_and(|old| old == *new));
     let sealed = secrets::seal(cx.identity, &serde_json::to_vec(new).map_err(failed)?)?;
     let store = same.unwrap_or(BackupStore { url: new.url.clone(), sealed });
-    change(cx, BackupStep::Store(Some(store)), &format!("set the store of backups to {}", new.url)).await
+    change(cx, BackupStep::Store(Some(store)), &format!("set the backup store to {}", new.url)).await
 }
 
 pub(crate) async fn schedule_snapshots(cx: &Context<'_>, new: Option<&SnapshotSchedule>) -> Decided<Store> {
     new.iter().try_for_each(|_| stored(cx.cell).map(drop))?;
     let text = new.map_or("never", |new| &new.schedule.0);
-    change(cx, BackupStep::Snapshots(new.cloned()), &format!("set the schedule of snapshots to {text}")).await
+    change(cx, BackupStep::Snapshots(new.cloned()), &format!("set the snapshot schedule to {text}")).await
 }
 
 pub(crate) async fn restore(cx: &Context<'_>, part: &RestorePart) -> Decided<PartRestored> {

@@ -61,7 +61,7 @@ impl Watching {
     /// Returns the next document that differs from the last one.
     pub(crate) async fn next(&mut self, surveyor: &Surveyor) -> Result<Encoded<JobDetails>, ForwardError> {
         loop {
-            let ending = |_| ForwardError::Refused(invalid("the agent is ending"));
+            let ending = |_| ForwardError::Refused(invalid("the agent is shutting down"));
             self.changed.changed().await.map_err(ending)?;
             if Instant::now() < self.pause_end {
                 // A timeout only means that the pause is over.

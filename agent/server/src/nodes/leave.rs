@@ -156,7 +156,7 @@ pub(crate) async fn hand_over(cell: &Cell, node: NodeId) -> Result<(), Refusal> 
             });
         }
         if begun.elapsed() >= HANDOVER_TIMEOUT {
-            let message = "no other node has taken over this one's part in the ledger";
+            let message = "no other node has taken over this node's role in the ledger";
             let hint =
                 "`covey doctor` says what is in the way; the node is drained, and `covey undrain` ends that";
             return Err(Refusal::new(ErrorCode::NoQuorum, message, Some(hint)));

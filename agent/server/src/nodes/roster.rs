@@ -68,7 +68,7 @@ pub(crate) async fn label(
 pub(crate) fn check_labels(labels: &BTreeMap<String, Option<String>>) -> Result<(), Refusal> {
     let parts = labels.iter().flat_map(|(key, value)| [Some(key.as_str()), value.as_deref()]);
     parts.flatten().find(|part| !is_node_label(part)).map_or(Ok(()), |bad| {
-        Err(invalid(format!("`{bad}` cannot be in a label: it is made of letters, digits and . _ - / : +")))
+        Err(invalid(format!("`{bad}` is not allowed in a label: use letters, digits and . _ - / : +")))
     })
 }
 

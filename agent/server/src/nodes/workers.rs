@@ -100,7 +100,7 @@ pub fn check(
             format!("the worker {name} was refused {}", what()),
         ));
     }
-    Err(Refusal::new(ErrorCode::Worker, format_args!("{name} is a worker, and may not ask that"), None))
+    Err(Refusal::new(ErrorCode::Worker, format_args!("{name} is a worker, and may not make this request"), None))
 }
 
 /// Describes the kind of a request, without its content.

@@ -76,7 +76,7 @@ impl Turns {
         };
         timeout(TURN_TIMEOUT, turn).await.ok().flatten().ok_or_else(|| {
             let message =
-                format!("this node runs a statement of yours already, or {MAX_STATEMENTS} of other users");
+                format!("this node is already running one of your statements, or {MAX_STATEMENTS} from other users");
             Refusal::new(
                 ErrorCode::Busy,
                 message,
@@ -95,7 +95,7 @@ fn limit(call: &SqlCall, default: Duration) -> Result<Duration, Refusal> {
 }
 
 fn out_of_time(limit: Duration) -> Refusal {
-    let message = format!("the statement has not ended within {} s", limit.as_secs_f32());
+    let message = format!("the statement did not finish within {} s", limit.as_secs_f32());
     let longer = if limit < MAX_TIMEOUT { "; or give a longer --timeout" } else { "" };
     Refusal::new(ErrorCode::Timeout, message, Some(&format!("{LESS_HINT}{longer}")))
 }

@@ -67,7 +67,7 @@ impl ForwardedResponse {
             }
             Ok(Some(Reply::Error(refusal))) => Err(refusal.into()),
             Ok(Some(reply)) => Ok(Some(reply)),
-            Ok(None) => Err(ForwardError::Broken("it closed the stream before it had answered".into())),
+            Ok(None) => Err(ForwardError::Broken("it closed the stream before responding".into())),
             Err(error) => Err(ForwardError::Broken(error.to_string())),
         }
     }
@@ -237,7 +237,7 @@ fn minority(
     let mut missing: Vec<String> = missing.into_iter().map(name).collect();
     missing.sort();
     let message = format!(
-        "this side of the cell has no majority: {} of {} voters can be reached from here, not {}. Tasks go on, but changes need a majority",
+        "this side of the cell has no majority: {} of {} voters can be reached from here, not {}. Tasks keep running, but changes need a majority",
         here.len(),
         voters.len(),
         missing.join(", ")

@@ -34,7 +34,7 @@ fn refusal(cell: &Cell, identity: &IdentityHandle) -> Refusal {
     let name = identity.identity().name;
     let Some(address) = full_nodes(cell).into_iter().next() else {
         let message = format_args!(
-            "{name} is a worker, and no full node is alive: its tasks go on, but nothing can be asked or changed"
+            "{name} is a worker, and no full node is alive: its tasks keep running, but queries and changes are unavailable"
         );
         return Refusal::new(ErrorCode::Worker, message, Some(reconnect_hint(cell)));
     };
@@ -42,7 +42,7 @@ fn refusal(cell: &Cell, identity: &IdentityHandle) -> Refusal {
         format!("run the command on a full node, or log in: covey login --node {address} --token TOKEN");
     Refusal::new(
         ErrorCode::Worker,
-        format_args!("{name} is a worker: it answers only about itself, and its root is no admin"),
+        format_args!("{name} is a worker: it answers only about itself, and its root user is not an admin"),
         Some(&hint),
     )
 }

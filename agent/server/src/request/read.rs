@@ -204,7 +204,7 @@ pub(crate) fn no_such_task(ledger: &Ledger, job: &JobKey, index: u32) -> Refusal
     }
     let why = match record.stopped {
         true => "the job is stopped",
-        false if record.is_system() => "no node that fits has this index",
+        false if record.is_system() => "no eligible node has this index",
         false => &format!("it has {}", task_count(record.count())),
     };
     let hint = format!("`covey tasks {job}` lists its tasks");

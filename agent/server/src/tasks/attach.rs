@@ -175,7 +175,7 @@ async fn begin(
         // Check the running container itself, because the ledgers consulted so far may not know its version.
         let copy = local.run.copy();
         let container = local.tasks.node.read(move |core| core.container_settings(copy)).await.flatten();
-        let gone = || Refusal::new(ErrorCode::NotFound, format_args!("{job} does not run any more"), None);
+        let gone = || Refusal::new(ErrorCode::NotFound, format_args!("{job} is no longer running"), None);
         cell.state().authorize_container(&stamp.principal, job, &container.ok_or_else(gone)?)?;
     }
     call.attach(local, read, &mut Sink::new(out, None)).await
@@ -307,7 +307,7 @@ async fn relay(cx: &Context<'_>, node: NodeId, read: Incoming<'_>, out: &mut Out
     match frame::read::<Reply>(&mut incoming).await {
         Ok(Some(response @ Reply::Item(_))) => out.send(&response).await?,
         Ok(Some(Reply::Error(refusal))) => return Err(refusal.into()),
-        Ok(_) => return Err(unreachable("it closed the stream before it had answered".into()).into()),
+        Ok(_) => return Err(unreachable("it closed the stream before responding".into()).into()),
         Err(error) => return Err(unreachable(error.to_string()).into()),
     }
     let mut parts = Parts::new(incoming);

@@ -69,7 +69,7 @@ impl<'a> Removal<'a> {
         on: Option<&str>,
     ) -> Result<Removal<'a>, Refusal> {
         if cx.cell.placer().is_none() {
-            return Err(no_quorum("no placer answers, so the deletion could not be recorded".into()));
+            return Err(no_quorum("no placer is responding, so the deletion could not be recorded".into()));
         }
         cx.cell.catch_up().await;
         let ledger = cx.ledger();

@@ -42,7 +42,7 @@ fn example(schema: &Value) -> Value {
     }
 }
 
-/// serde lists them when it meets an unknown one.
+/// Returns an enum's variants, which serde lists in its error for an unknown variant.
 fn variants<T: DeserializeOwned>() -> Vec<String> {
     let error = serde_json::from_str::<T>(r#""?""#).err().unwrap().to_string();
     let names: Vec<String> = error.split('`').skip(3).step_by(2).map(String::from).collect();

@@ -66,7 +66,7 @@ impl Backend for Script {
 pub(crate) struct Site {
     pub(crate) script: Arc<Script>,
     pub(crate) keys: Arc<Keys>,
-    /// What requests are sent with.
+    /// The API key sent with each request.
     pub(crate) key: String,
     pub(crate) address: SocketAddr,
 }
@@ -85,7 +85,8 @@ impl Site {
         Site { key: keys.create(ann(), options).unwrap(), script, keys, address }
     }
 
-    /// `head`: the method and the path, and more lines for headers that override the usual ones.
+    /// Sends a request. `head` holds the method and path, followed by any header lines that override the
+    /// defaults.
     pub(crate) async fn send(&self, head: &str, body: &str) -> Answer {
         let head = format!(
             "{head}\nHost: localhost:1\nAuthorization: Bearer {}\nContent-Type: application/json\n",

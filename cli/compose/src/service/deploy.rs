@@ -74,7 +74,7 @@ impl Service<'_> {
         self.set(&["task", "resources", "gpu"], count, &node.at);
         self.remark_that_it(
             &node.at,
-            &format!("gets {count} of a node's GPUs for itself, which covey chooses"),
+            &format!("gets exclusive use of {count} of a node's GPUs, chosen by covey"),
         );
         Ok(())
     }

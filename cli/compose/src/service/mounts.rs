@@ -86,7 +86,7 @@ impl Service<'_> {
     pub(super) fn mount(&mut self, item: &Node, project: &mut Project<'_>) -> Result {
         let mount = Mount::read(item)?;
         if let Some(part) = item.get("volume").and_then(|options| options.get("subpath")) {
-            return part.at.refuse("covey cannot mount a part of a volume", "use a volume of its own");
+            return part.at.refuse("covey cannot mount a part of a volume", "use a separate volume");
         }
         match item.text_of("type")? {
             None => {
@@ -178,7 +178,7 @@ impl Service<'_> {
                 }
                 _ => {
                     let hint = "mount it on the nodes, and name that absolute path in the service";
-                    options.at.refuse("covey has no drivers for volumes", hint)
+                    options.at.refuse("covey does not support volume drivers", hint)
                 }
             };
         }
@@ -186,7 +186,7 @@ impl Service<'_> {
         {
             let note = external
                 .at
-                .says(format!("`external`: the volume {name} is the stack's own here, and begins empty"));
+                .says(format!("`external`: the volume {name} belongs to this stack here, and starts empty"));
             project.notes.push(note.hint("`covey cp` fills it"));
         }
         project.note_unknown_keys("volumes", definition, &["driver", "external"])?;
@@ -232,7 +232,7 @@ impl Service<'_> {
         }
         let mut volume = json!({"host": path, "path": mount.target});
         let text = if ON_EVERY_NODE.iter().any(|usual| Path::new(&path).starts_with(usual)) {
-            format!("{path} is that of the task's node, read-only")
+            format!("{path} is mounted read-only from the task's node")
         } else {
             volume["stay"] = true.into();
             if !mount.read_only {
@@ -266,7 +266,7 @@ impl Service<'_> {
             };
             self.send(entries, at);
             let read_only = if mount.read_only { "" } else { ", and the task cannot change it" };
-            self.remark(at, format!("{source} is sent anew with each `covey run`{read_only}"));
+            self.remark(at, format!("{source} is sent again with each `covey run`{read_only}"));
             return Ok(());
         }
         let base = project.top.at.resolve(".");
@@ -296,7 +296,7 @@ impl Service<'_> {
         if let Some(outer) = written.iter().find(|other| *other != path && path.starts_with(other)) {
             project.note(
                 at,
-                format!("{source} is a volume of its own here, and no part of {}", outer.display()),
+                format!("{source} is a separate volume here, not part of {}", outer.display()),
             );
         }
         Ok(())

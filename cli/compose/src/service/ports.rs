@@ -84,7 +84,7 @@ impl Service<'_> {
         // If a host range maps to a single container port, its first port is enough, because it routes to all
         // tasks.
         if outside.len() != inside.len() && inside.len() != 1 {
-            return Err(at.says("the two ranges of ports differ in their length"));
+            return Err(at.says("the two port ranges differ in length"));
         }
         for (outside, inside) in outside.zip(inside) {
             let is_it = |port: &Published| {
@@ -133,13 +133,13 @@ impl Service<'_> {
     pub(super) fn extra_hosts(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
         for (name, value) in node.entries()? {
             if let Some(first) = self.job.document["task"]["hosts"][name].as_str() {
-                project.note(&value.at, format!("a name has one address: {name} stays {first}"));
+                project.note(&value.at, format!("a name can have only one address: {name} stays {first}"));
                 continue;
             }
             let address = match value.text()? {
                 "host-gateway" => {
                     let text = format!(
-                        "{name} is the task's node, of whose own ports it reaches only those that the agent opens"
+                        "{name} is the task's node; the task can reach only the host ports that the agent opens"
                     );
                     project.note(&value.at, text);
                     "node"
@@ -178,7 +178,7 @@ impl Service<'_> {
         if let Some(port) = more.get(room) {
             project.note(
                 at,
-                format!("a job has at most {MAX_PORTS} ports: the image's from {port} on are left out"),
+                format!("a job has at most {MAX_PORTS} ports: the image's ports from {port} on are omitted"),
             );
         }
         self.ports.extend(more.into_iter().take(room));
@@ -215,8 +215,8 @@ impl Service<'_> {
             project.note(at, format!("`{}` is public: everybody can connect to its ports", self.name));
         } else {
             let note =
-                at.says(format!("{port} answers only the cell, like the other ports of `{}`", self.name));
-            project.notes.push(note.hint(format!("give it a number outside: \"{port}:{port}\"")));
+                at.says(format!("{port} is reachable only within the cell, like the other ports of `{}`", self.name));
+            project.notes.push(note.hint(format!("give it a published port: \"{port}:{port}\"")));
         }
     }
 

@@ -7,7 +7,7 @@ use crate::{
 
 /// Keys that can be ignored without breaking the container, each with what covey does instead.
 const NO_EFFECT: [(&str, &str); 11] = [
-    ("dns dns_search dns_opt", "names outside the cell are answered by the node's resolver"),
+    ("dns dns_search dns_opt", "names outside the cell are resolved by the node's resolver"),
     ("cap_drop", "a task has Docker's usual capabilities, in a user namespace"),
     ("security_opt", "every task has no-new-privileges and covey's seccomp filter"),
     ("ulimits", "a task may open as many files as its node allows"),

@@ -1,4 +1,4 @@
-//! Compose files in, documents and messages out.
+//! Tests the conversion of Compose files into documents and messages.
 #![allow(clippy::unwrap_used)]
 
 mod paths;
@@ -9,7 +9,7 @@ use std::{io, path::Path};
 use compose::{Build, Disk, Facts, ImageFacts, Input, Stack, convert};
 use serde_json::{Value, json};
 
-/// Paths and texts.
+/// The path and content of each file.
 struct Files<'a>(&'a [(&'a str, &'a str)]);
 
 impl Disk for Files<'_> {

@@ -61,7 +61,7 @@ pub(crate) fn endpoint(node: Option<&str>, socket: impl FnOnce() -> Endpoint) ->
         let message =
             format!("the login of `{who}` in the context {name} expired at {until}, by this machine's clock");
         let hint = format!(
-            "jobs and rights stay: `covey login` again, with a token from `covey token --role {role} --name {who}`"
+            "your jobs and rights are kept: run `covey login` again, with a token from `covey token --role {role} --name {who}`"
         );
         return Err(model::error::Refusal::new(ErrorCode::Denied, message, Some(&hint)).into());
     }
@@ -139,7 +139,7 @@ async fn join_with_retry(node: &str, token: &Token, key: &Key) -> Result<NewPrin
             }
             Ok(JoinResponse::Refused(refusal)) => refusal.message,
             Ok(_) => {
-                let what = "it does not answer a login";
+                let what = "it does not respond to the login request";
                 return Err(Failure::invalid_answer(&format!("the node at {node}"), what));
             }
             Err(why) => why,

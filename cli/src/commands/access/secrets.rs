@@ -30,7 +30,7 @@ pub(crate) async fn set(
 ) -> Result<SecretChanged, Failure> {
     if value.len() > MAX_SECRET_BYTES {
         let message =
-            format!("the value has more than {} MiB, the most for a secret", MAX_SECRET_BYTES >> 20);
+            format!("the value is larger than {} MiB, the limit for a secret", MAX_SECRET_BYTES >> 20);
         let hint = "encrypt the data, put it into an image or a volume, and make its key the secret";
         return Err(Failure::new(ErrorCode::Invalid, message, Some(hint)));
     }

@@ -164,14 +164,14 @@ fn check_complete(upgrade: &Upgrade) -> Result<(), Failure> {
     let (message, hint) = match &upgrade.reason {
         Some(why) => (
             printable(why).into_owned(),
-            "that node's agent log has more; `covey upgrade --status` shows all nodes",
+            "that node's agent log has details; `covey upgrade --status` shows all nodes",
         ),
         None if upgrade.state.is(UpgradeState::Aborted) => {
             ("it was aborted".into(), "see `covey upgrade --status`")
         }
         None if left.is_empty() => return Ok(()),
         None => (
-            format!("these nodes were away or cannot run the binary: {left}; all others are upgraded"),
+            format!("these nodes were unreachable or cannot run the binary: {left}; all others are upgraded"),
             "repeat the command when they are back; upgraded nodes do not restart again",
         ),
     };

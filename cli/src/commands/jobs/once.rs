@@ -39,11 +39,11 @@ const MAX_IMAGE_NAME: usize = 40;
 /// Runs the task and exits with its exit code.
 pub(crate) async fn once(args: args::Run, session: &Session) -> Result<(), Failure> {
     if args.create || args.wait || args.count.is_some() {
-        let message = "--create, --wait and --count are for job files, not for an image that runs once";
+        let message = "--create, --wait and --count apply to job files, not to an image that runs once";
         return Err(Failure::Arguments(message.into()));
     }
     if args.prune || args.compose.is_set() {
-        let message = "--prune, --stack, --profile and --env-file are not for an image that runs once";
+        let message = "--prune, --stack, --profile and --env-file do not apply to an image that runs once";
         return Err(Failure::Arguments(message.into()));
     }
     let [source] = args.sources.as_slice() else {
@@ -86,7 +86,7 @@ pub(crate) async fn once(args: args::Run, session: &Session) -> Result<(), Failu
     };
     if let Err(why) = remove(&task, session).await {
         let name = &task.job;
-        say!("covey: the job {name} is left: {why}\n  hint: `covey stop {name}`, then `covey rm {name}`");
+        say!("covey: the job {name} was not removed: {why}\n  hint: `covey stop {name}`, then `covey rm {name}`");
     }
     ended
 }

@@ -132,7 +132,7 @@ fn about_dropped(names: &[String], stopped: bool) -> String {
         }
         (false, false) => {
             format!(
-                "\n{names}: of an earlier run of the configuration, and not in it any more; --prune stops them"
+                "\n{names}: left over from an earlier run and no longer in the configuration; --prune stops them"
             )
         }
     }

@@ -66,9 +66,9 @@ async fn role(node: String, change: WorkerChange, session: &Session) -> Result<(
                 let most = done.capacity.as_ref().map(amounts).unwrap_or_default();
                 format!("{name} is limited to {most}")
             }
-            (WorkerChange::Promote, true) => format!("{name} is a full node now"),
-            (WorkerChange::Promote, false) => format!("{name} is a full node already"),
-            (WorkerChange::Demote, false) => format!("{name} is a worker already"),
+            (WorkerChange::Promote, true) => format!("{name} is now a full node"),
+            (WorkerChange::Promote, false) => format!("{name} is already a full node"),
+            (WorkerChange::Demote, false) => format!("{name} is already a worker"),
             (WorkerChange::Demote, true) => format!(
                 "{name} is a worker now, and deletes what it had as a full node\n\
                  if it may have kept the cell's authority, replace that: covey cell rotate"

@@ -34,7 +34,7 @@ pub(crate) fn secret_changed(done: &SecretChanged) -> String {
     match done.version {
         None => format!("deleted the secret {name}"),
         Some(version) if !done.changed => {
-            format!("the secret {name} has this value already, as version {version}")
+            format!("the secret {name} already has this value, as version {version}")
         }
         Some(1) => format!("created the secret {name}"),
         Some(version) => format!("changed the secret {name} to version {version}"),

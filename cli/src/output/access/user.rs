@@ -39,11 +39,11 @@ fn rights(user: &User) -> String {
 }
 
 pub(crate) fn user_removed(user: &Removed) -> String {
-    format!("{} has no access any more; jobs of this owner go on", text(&user.name))
+    format!("{} no longer has access; their jobs keep running", text(&user.name))
 }
 
 pub(crate) fn login_removed(user: &Removed) -> String {
-    format!("this login of {} has no access any more", text(&user.name))
+    format!("this login of {} no longer has access", text(&user.name))
 }
 
 pub(crate) fn tokens(list: &List<KnownToken>) -> String {

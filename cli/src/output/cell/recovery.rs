@@ -51,7 +51,7 @@ pub(crate) fn recovered(done: &Recovered) -> String {
     }
     if !done.lost_secrets.is_empty() {
         all.push_str(
-            "Only the old authority could read these secrets. Tasks that run keep them; set each again:\n",
+            "Only the old authority could read these secrets. Running tasks keep them; set each again:\n",
         );
         all.extend(
             done.lost_secrets.iter().map(|name| format!("  covey secret set {} < FILE\n", text(name))),

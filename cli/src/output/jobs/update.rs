@@ -47,7 +47,7 @@ fn job_diff(job: &JobDiff) -> String {
     if same < job.tasks.len() {
         text.push_str(&table.render(""));
     } else if same > 0 && job.from != job.to {
-        text.push_str("its tasks go on as they are, on their nodes\n");
+        text.push_str("its tasks keep running unchanged on their nodes\n");
     }
     if same > 0 && same < job.tasks.len() {
         text.push_str(&format!("{same} unchanged\n"));

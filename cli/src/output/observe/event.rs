@@ -11,7 +11,7 @@ const HISTORY_LINES: usize = 20;
 pub(crate) fn events(list: &List<EventRecord>) -> String {
     let lines: String = list.items.iter().map(|event| event_line(event) + "\n").collect();
     let note = match list.items.len() {
-        0 => "no event matches, of those that you may read\n",
+        0 => "no matching events are visible to you\n",
         count if count >= MAX_LISTED_EVENTS as usize => {
             "note: these are the latest events; --until TIME shows earlier ones\n"
         }

@@ -21,7 +21,7 @@ pub(crate) fn whatif(Single { coverage, document: answer }: &Single<WhatIf>) -> 
     let mut out = String::new();
     if answer.loses_quorum {
         out += &paragraph(
-            "the cell would lose the majority of its voters: tasks on other nodes go on, but what follows happens only once a \
+            "the cell would lose the majority of its voters: tasks on other nodes keep running, but what follows happens only once a \
              majority is back",
         );
     }

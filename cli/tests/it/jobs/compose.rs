@@ -79,7 +79,7 @@ fn a_user_sends_what_he_builds_and_large_files() {
     );
     assert!(run().contains("is unchanged"));
 
-    // The name of his image is his alone.
+    // The image's name is private to its owner.
     let other = node.run("name = 'other'\n[task]\nimage = 'shop-web:latest'\ncommand = ['/busybox']");
     assert!(text(&other).contains("no node has an image named shop-web:latest"), "{other:?}");
 
@@ -166,7 +166,7 @@ fn a_version_that_publishes_a_closed_port_is_taken_back() {
     let said = run("15480:80", "5s");
     assert!(said.contains("rolled back"), "{said}");
     assert!(get(&json!({"ports": {"http": 15480}}), "/").starts_with("HTTP/1.1 200"));
-    // The old version has never published this one.
+    // The old version never published this port.
     run("15481:81", "5s");
     let said = text(&node.covey(&["why"]));
     assert!(said.contains("port 15481 does not answer"), "{said}");

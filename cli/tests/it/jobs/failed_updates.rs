@@ -14,7 +14,7 @@ fn says(node: &Node, args: &[&str]) -> String {
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
 }
 
-/// Runs a shell script with further keys of the job and of its task, and waits.
+/// Runs a shell script as a job with extra job and task keys, and waits.
 fn run(node: &Node, job: &str, script: &str, task: &str) -> String {
     let file = node.dir.path().join("job.toml");
     let settle = if script == SERVES { "0s" } else { "1m" };

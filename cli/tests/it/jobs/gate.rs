@@ -42,7 +42,7 @@ fn updated(node: &Node, args: &str) -> String {
 fn a_version_that_answers_with_errors_is_taken_back_and_a_good_one_is_not_asked_for_ever() {
     let node = Node::start("cpu=4,memory=512MiB");
     node.run_job(&format!("{JOB}\"--tick=1000\"]\n"));
-    // Only then there is a version to go back to.
+    // Wait until there is a version to roll back to.
     let began = Instant::now();
     while !String::from_utf8_lossy(&node.covey(&["history", "web", "--json"]).stdout)
         .contains("\"passed\":true")

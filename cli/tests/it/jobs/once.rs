@@ -34,7 +34,7 @@ fn an_image_runs_once_and_leaves_nothing() {
     assert_eq!((code, out.as_str(), err.as_str()), (3, "hi you\n", "oh\n"));
     let (code, _, err) = run(&["--", "/busybox", "sh", "-c", "kill -9 $$"]);
     assert!((0..=255).contains(&code), "{err}");
-    // What cannot run is an error of covey's.
+    // A command that cannot start is reported as covey's own error.
     let (code, _, err) = run(&["--", "/none"]);
     assert!(code == 125 && err.contains("no such file /none"), "{code} {err}");
     let (code, _, err) = run(&["--set", "task.memory=900GiB", "--", "/busybox"]);

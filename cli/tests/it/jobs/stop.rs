@@ -13,7 +13,7 @@ fn a_task_of_several_processes_gets_sigterm_at_once_and_ends_in_order() {
         );
         format!("command = [\"/busybox\", \"sh\", \"-c\", \"{script}\"]\n")
     };
-    // The test fails long before this.
+    // The test times out long before this grace period ends.
     let mut job = format!(
         "name = \"all\"\n[task]\nimage = \"file:///bin/busybox\"\ngrace = \"10m\"\n{}",
         waits("main")

@@ -1,4 +1,4 @@
-//! Devices in real containers. Device files of the test stand for GPUs.
+//! Tests of devices in real containers. The test creates device files that stand in for GPUs.
 
 use std::{fs, path::Path, process::Child};
 

@@ -181,7 +181,7 @@ fn files_in_the_volume_of_a_stopped_task_can_be_deleted_on_a_full_disk() {
     node.run_job(&format!("{}volumes = [{{ name = 'data', path = '/data' }}]\n", job("db", "batch")));
     assert!(node.covey(&["stop", "db"]).status.success());
     let dump = dir_of(&node).join("volumes/root/db/0/data/dump");
-    // It fails when the disk is full, and keeps what it has allocated.
+    // `fallocate` fails when the disk is full, but keeps what it has allocated.
     Command::new("fallocate").args(["-l", "4GiB"]).arg(&dump).output().unwrap();
     assert!(disk.has().0 < MIB);
 

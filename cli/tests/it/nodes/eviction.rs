@@ -60,7 +60,7 @@ fn evicted(node: &Node, task: &str) -> Value {
     node.until(task, |task| task["exit"]["cause"] == "reclaimed")
 }
 
-/// First free, then batch, never production.
+/// Free tasks are evicted first, then batch tasks. Production is never evicted.
 #[testing::needs(root, tools)]
 #[test]
 fn memory_pressure_evicts_free_then_batch_and_never_production() {

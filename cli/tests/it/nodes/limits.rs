@@ -147,7 +147,7 @@ fn a_task_is_killed_at_its_memory_limit_but_never_by_a_lower_limit() {
     node.until("web/0", |task| task["exit"]["cause"] == "oom.limit");
 }
 
-/// It is below its own limit, but its band has no memory left.
+/// The task is below its own limit, but its band has no memory left.
 #[testing::needs(root, tools)]
 #[test]
 fn a_lack_of_memory_on_the_node_is_distinguished_from_the_tasks_own_limit() {

@@ -34,7 +34,7 @@ fn after_a_power_cut_the_event_says_that_the_machine_was_off() {
         let pid = i32::try_from(state[process]["pid"].as_i64().unwrap()).unwrap();
         signal::kill(Pid::from_raw(pid), Signal::SIGKILL).unwrap();
     }
-    // Only those of this run: other nodes on this machine may have runs of the same name.
+    // Select only this run's cgroups, because other nodes on this machine may have runs with the same name.
     let config: Value = serde_json::from_slice(&fs::read(bundle.join("bundle.json")).unwrap()).unwrap();
     let trees = config["cgroup"]["trees"].as_object().unwrap().values();
     let run = bundle.file_name().unwrap();

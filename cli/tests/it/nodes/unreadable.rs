@@ -125,7 +125,7 @@ fn an_agent_that_cannot_go_on_waits_and_tells_each_command_why() {
         node.until("web/0", |task| task["pid"] == pid);
     }
 
-    // A person gets the error of a wrong configuration, and systemd no agent to start again and again.
+    // With an invalid configuration, a person sees the error, and systemd does not get into a restart loop.
     stop(&mut node);
     fs::write(dir.join("agent.toml"), "poison").unwrap();
     let mut wrong = agent(&dir);
@@ -139,7 +139,7 @@ fn an_agent_that_cannot_go_on_waits_and_tells_each_command_why() {
     assert!(text(&node.covey(&["doctor"])).contains("agent.toml"));
     stop(&mut node);
 
-    // The audit log begins anew.
+    // A damaged audit log starts over.
     fs::write(data.join("audit.redb"), "poison".repeat(1000)).unwrap();
     node.agent = start(&dir);
     done(command(&dir, &["scale", "web", "0"]));

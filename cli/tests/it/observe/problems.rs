@@ -39,7 +39,8 @@ fn problems_hide_output_from_other_users_and_need_no_placer() {
     let text = done(eve.command(&["why"]));
     assert!(text.contains("broken: root/mailer") && !text.contains(LINE), "{text}");
 
-    // n2 has no vote: it learns of the job by its copy of the ledger, which follows later than the task.
+    // n2 is not a voter. It learns of the job from its copy of the ledger, which is updated after the task
+    // arrives.
     until("n2 has the whole ledger", || {
         let report = n1.command(&["doctor", "--json"]).output().unwrap().stdout;
         let report: Value = serde_json::from_slice(&report).unwrap();

@@ -113,7 +113,7 @@ fn usage_by_band_matches_the_cgroups() {
     let rows = |name: &str| top[name].as_array().unwrap().len();
     assert_eq!((rows("nodes"), rows("bands"), rows("tasks")), (1, 4, 3));
 
-    // It needs more than its limit, so the pressure of its band rises.
+    // The task needs more CPU than its limit, so the pressure of its band rises.
     get(&node.task("etl/0"), "/burn?cpu=4&seconds=300");
     let began = Instant::now();
     loop {

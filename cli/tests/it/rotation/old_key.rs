@@ -1,4 +1,4 @@
-//! What the old key is worth after a rotation, and a node that still trusts it.
+//! Tests what the old key can do after a rotation, and what happens to a node that still trusts it.
 
 use std::{
     fs,
@@ -44,7 +44,8 @@ fn steal(dir: &Path) -> IdentityHandle {
     IdentityHandle::new(&copy, Identity::read(&copy).unwrap().unwrap()).unwrap()
 }
 
-/// Whether the stolen key opens the URL of the receiver, as the ledger's file has it for this authority.
+/// Returns whether the stolen key decrypts the receiver's URL, as stored in the ledger file for this
+/// authority.
 fn opens_url(dir: &Path, authority: &CellId, stolen: &IdentityHandle) -> bool {
     let file = String::from_utf8_lossy(&fs::read(dir.join("n1/ledger.redb")).unwrap()).into_owned();
     let (_, rest) = file.split_once(&format!(r#""authority":"{}","text":""#, authority.0)).unwrap();
@@ -52,7 +53,7 @@ fn opens_url(dir: &Path, authority: &CellId, stolen: &IdentityHandle) -> bool {
     agent_member::secrets::open(stolen, &Sealed { authority: stolen.identity().cell, text }).is_ok()
 }
 
-/// Asks for a rotation as the admin `ops`, with a certificate of the old authority. Returns why it has failed.
+/// Requests a rotation as the admin `ops`, with a certificate from the old authority. Returns the error.
 async fn rotate_as_admin(old: &Authority, at: SocketAddr) -> String {
     let key = Key::generate().unwrap();
     let certificate = old.issue_principal(key.public(), &Principal("ops".into()), SystemTime::now()).unwrap();
@@ -99,7 +100,8 @@ async fn the_old_key_alone_is_worth_nothing_afterwards() {
     let new = CellId(authority_of(&admin).as_str().unwrap().into());
     assert_ne!(new, *old.cell());
 
-    // The open connection is closed, and no other one is accepted. So he cannot send a removal or a ledger either.
+    // The open connection is closed and new ones are rejected, so the thief cannot send a removal or a ledger
+    // either.
     assert!(until_refused(&thief, peer).await);
     assert!(rotate_as_admin(&old, at).await.contains("certificate"));
     assert!(!opens_url(dir, &new, &stolen));
@@ -112,7 +114,7 @@ async fn the_old_key_alone_is_worth_nothing_afterwards() {
         let answer = request_join(at, &new, &key, whom).await.unwrap();
         assert!(matches!(&answer, JoinResponse::Refused(why) if why.code == ErrorCode::Denied), "{answer:?}");
     }
-    // Neither a user nor a holder of a new token believes him.
+    // Neither a user nor the holder of a new token trusts the thief.
     let token = done(node.command(&["token"])).parse().unwrap();
     let victim = DataDir::open(&dir.join("victim")).unwrap();
     let joined = agent_member::join::join(
@@ -134,7 +136,8 @@ async fn the_old_key_alone_is_worth_nothing_afterwards() {
     }
 }
 
-/// The close of a connection is on its way. It would stay open for ever if it were used like this.
+/// Retries until the connection is closed, which takes a moment. The retries keep it from timing out on its
+/// own.
 async fn until_refused(thief: &Transport, peer: Peer) -> bool {
     let refused = async {
         while thief.open(peer, StreamKind::PeerRequest).await.is_ok() {
@@ -144,7 +147,7 @@ async fn until_refused(thief: &Transport, peer: Peer) -> bool {
     tokio::time::timeout(Duration::from_secs(60), refused).await.is_ok()
 }
 
-/// It is a voter, and its certificate has expired.
+/// The node is a voter, and its certificate has expired.
 #[testing::needs(root, tools)]
 #[test]
 fn a_node_that_was_off_for_a_week_and_two_rotations_needs_a_token() {

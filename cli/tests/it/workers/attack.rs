@@ -18,7 +18,7 @@ use wire::{
 use super::{FOREIGN, document, ok, row};
 use crate::{access::until, cell::Node, support::node::TIMEOUT};
 
-/// A public key of age.
+/// A public key in the `age` format.
 const RECIPIENT: &str = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p";
 
 /// Each kind of request that a worker may not send. `TASK` and `JOB` are those of another node.
@@ -70,7 +70,7 @@ struct Attacker {
 }
 
 impl Attacker {
-    /// Sends one message on a new stream. Returns all answers.
+    /// Sends one message on a new stream. Returns all responses.
     fn send(&self, kind: StreamKind, message: &Value) -> Vec<Value> {
         let talk = async {
             let mut stream = self.transport.open(self.placer, kind).await.ok()?;
@@ -91,7 +91,8 @@ impl Attacker {
         self.send(StreamKind::PeerRequest, request).pop().unwrap_or_default()
     }
 
-    /// The same until there is an answer: the placer closes the connection when it finds the worker's agent dead.
+    /// Retries a request until there is a response, because the placer closes the connection when it finds
+    /// the worker's agent dead.
     fn insist(&self, request: &Value) -> Value {
         let mut answer = Value::Null;
         until(&request.to_string(), || {
@@ -130,7 +131,7 @@ fn task_of(placer: &Node<'_>, job: &str) -> String {
     format!("{}.0", document(placer, &format!("job {job}"))["uid"].as_str().unwrap())
 }
 
-/// It ends with the removal of w1. `layer`: of an image that no task of w1 has.
+/// Runs the attacks, and finally removes w1. `layer` belongs to an image that no task on w1 uses.
 pub(super) fn with_its_key(dir: &Path, n1: &Node<'_>, address: &str, layer: &str) {
     let identity: Value = serde_json::from_slice(&fs::read(dir.join("w1/identity.json")).unwrap()).unwrap();
     let [key, certificate, authority] =
@@ -172,7 +173,8 @@ pub(super) fn with_its_key(dir: &Path, n1: &Node<'_>, address: &str, layer: &str
     until("its certificate ends", || attacker.ask(&json!("ping")).is_null());
 }
 
-/// It claims another name, labels, a large capacity, and a newer copy and the volumes of another node's task.
+/// The attacker claims another name, labels, a large capacity, and a newer copy and the volumes of another
+/// node's task.
 fn lies(attacker: &mut Attacker, n1: &Node<'_>, other: &Value) {
     let newer = json!([1, 999_999, 0]);
     let copy = |name: &str, generation: &Value| {
@@ -234,7 +236,7 @@ fn requests(attacker: &Attacker, n1: &Node<'_>, public_key: &Value, layer: &str)
         assert_eq!(attacker.insist(request)["refused"]["code"], "worker", "{request}");
     }
 
-    // What it may ask has nothing of others.
+    // The requests that a worker may send reveal nothing that belongs to others.
     let part = json!({"worker": {"pull_part": {"after": 0, "wait_ms": 0, "generation": {"number": 1}}}});
     for request in [&part, &json!({"recovery": "ledger"})] {
         let text = attacker.insist(request)["ledger_part"]["text"].as_str().unwrap().to_owned();
@@ -274,7 +276,7 @@ fn requests(attacker: &Attacker, n1: &Node<'_>, public_key: &Value, layer: &str)
     assert_eq!(all.split('`').skip(1).step_by(2).collect::<BTreeSet<_>>(), tried);
 }
 
-/// It speaks for root, as the placer, as a voter, and for a new node.
+/// The attacker impersonates root, the placer, a voter and a new node.
 fn streams(attacker: &Attacker, me: &Value) {
     let call = json!({"jobs": {"stop": {"job": {"name": "other"}}}});
     let as_root = json!({"to": "placer", "request": {"protocol": PROTOCOL, "principal": "root", "id": "1", "call": call}});
@@ -283,7 +285,7 @@ fn streams(attacker: &Attacker, me: &Value) {
     for kind in (0..=u8::MAX).filter_map(StreamKind::from_repr) {
         let message = match kind {
             StreamKind::Session => &hello,
-            // A Raft stream that is taken waits for its end, and so runs into the timeout.
+            // An accepted Raft stream would stay open, and so run into the timeout.
             StreamKind::Request | StreamKind::Raft | StreamKind::Join => &as_root,
             // See `requests`, and the tests of the membership.
             StreamKind::PeerRequest | StreamKind::StateSync => continue,

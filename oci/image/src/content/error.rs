@@ -28,7 +28,7 @@ pub enum Error {
     Platform { image: Digest, found: String, wanted: String },
     #[error("image {image} has {layers} layers; Linux mounts at most {limit}")]
     ManyLayers { image: Digest, layers: usize, limit: usize },
-    #[error("image {image} has more than {} GiB in all its layers, which is the maximum", limit >> 30)]
+    #[error("image {image} is too large: its layers exceed the limit of {} GiB", limit >> 30)]
     LargeImage { image: Digest, limit: u64 },
     #[error("layer {digest} of image {image} has the media type {media_type:?}, which is not supported")]
     LayerType { image: Digest, digest: Digest, media_type: String },

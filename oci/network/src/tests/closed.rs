@@ -63,7 +63,7 @@ fn a_closed_port_answers_only_the_cell_and_trusted_networks() {
     assert_eq!(ask(&container.path(), (here.address, 20002)), Ok(()));
     assert_eq!([8080, 22222].map(|port| ask(&outside.path, (here.address, port))), [Ok(()); 2]);
 
-    // What an operator saves can be loaded again.
+    // A ruleset that an operator saves can be loaded again.
     let rules = here.agent(|_| nft("list ruleset"));
     let saved = tempfile::NamedTempFile::new().unwrap();
     fs::write(saved.path(), &rules).unwrap();
@@ -88,7 +88,7 @@ fn a_node_without_closed_ports_does_not_lead_strangers_to_the_tasks_of_others() 
     here.enable();
     let endpoints = vec![SocketAddrV4::new(there.address, 20001)];
     here.set(&[service(DB, &endpoints)]);
-    // With any published port the node forwards.
+    // The node forwards packets as soon as any port is published.
     let published = PublicPort { port: 8080, udp: false, address: None, endpoints: Vec::new() };
     here.agent(|networks| networks.set_public_ports(&[published])).unwrap();
     command("ip", "route add 240.3.0.0/16 via 10.77.0.1 dev n0 onlink");
@@ -105,7 +105,7 @@ fn ports_are_closed_for_ipv6_too() {
     command("ip", "link add six type veth peer name far");
     command("ip", &format!("link set far netns {}", here.path.display()));
     let connect = |link: &str, address: &str| {
-        // The namespaces of containers, which the nodes are made of, begin without IPv6.
+        // The simulated nodes use container namespaces, which start with IPv6 disabled.
         crate::forwarding::set(&format!("net/ipv6/conf/{link}/disable_ipv6"), "0").unwrap();
         command("ip", &format!("link set {link} up"));
         command("ip", &format!("address add {address}/64 dev {link} nodad"));

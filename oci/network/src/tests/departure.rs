@@ -68,7 +68,7 @@ fn an_endpoint_stops_without_a_lost_connection() {
             let (stop, stopped) = mpsc::channel();
             (stop, serve_until(&node.path, 20001, stopped))
         });
-        // The last one is outside, and knows only the address of one node.
+        // The last client is outside the cell, and knows only one node's address.
         let outside = PathBuf::from(format!("/proc/self/task/{}/ns/net", nix::unistd::gettid()));
         let clients = clients.into_iter().map(|path| (path.clone(), (DB, PORT)));
         let clients = clients.chain([(outside, (one.address, 20001))]).map(|(path, to)| {
@@ -91,7 +91,7 @@ fn an_endpoint_stops_without_a_lost_connection() {
             let node = [&one, &two][round % 2];
             let ready = node.agent(|_| ask_within(Duration::from_secs(5), (node.address, 20001)));
             assert_eq!(ready.as_deref(), Ok("served"));
-            // Only the endpoint's own node hears of it.
+            // Only the endpoint's own node learns of the stop.
             node.set(&[service(DB, &[endpoints[1 - stopping]])]);
             node.agent(|networks| networks.redirect(&[(20001, Some(endpoints[1 - stopping]))])).unwrap();
             let (stop, stopped) = mpsc::channel();
@@ -132,11 +132,11 @@ fn redirects_follow_each_other_and_end_with_the_ports_next_owner() {
     redirect(20001, Some(at(20002)));
     redirect(20002, Some(at(20003)));
     assert_eq!([says(20001), says(20002)], [Ok("3".into()), Ok("3".into())]);
-    // Who uses 127.0.0.1 means the task itself.
+    // A connection to 127.0.0.1 is meant for the task itself.
     serve(&node.path, 20002, '2');
     let local = node.agent(|_| ask_within(Duration::from_secs(5), (Ipv4Addr::LOCALHOST, 20002)));
     assert_eq!(local, Ok("2 127.0.0.1".into()));
-    // The next agent keeps them.
+    // A restarted agent keeps the rules.
     let later = Networks::new(1, None);
     let before = node.agent(|_| nft("list ruleset"));
     within(&node.path, || later.adopt([])).unwrap();
@@ -237,7 +237,7 @@ fn a_client_that_closes_after_the_container_has_ended_can_use_its_port_again() {
             false => one.agent(|_| Networks::new(1, None).adopt([ended])).unwrap(),
         }
         for (node, client) in clients {
-            // It fails if a delayed ACK has got the reset already.
+            // The shutdown fails if a delayed ACK has already triggered the reset.
             let _ = client.shutdown(Shutdown::Write);
             // The socket has no peer any more when the FIN is answered.
             let deadline = Instant::now() + Duration::from_secs(20);
@@ -262,7 +262,7 @@ fn connections_to_a_lost_node_end_and_new_ones_find_another() {
     serve(&two.path, 20001, '2');
     let silent = within(&lost.path, || TcpListener::bind(("0.0.0.0", 20001)).unwrap());
     let container = one.container("client", 20009);
-    // A container's process: its network is found by it. It ends with this one.
+    // The container's network is found through this process, which exits when the test does.
     let mut process =
         within(&container.path(), || Command::new("cat").stdin(Stdio::piped()).spawn().unwrap());
     let connect = || TcpStream::connect((DB, PORT)).unwrap();
@@ -278,7 +278,7 @@ fn connections_to_a_lost_node_end_and_new_ones_find_another() {
     command("ip", &format!("route replace blackhole {}", lost.address));
     let path = one.path.clone();
     let new = thread::spawn(move || within(&path, || ask_within(Duration::from_secs(5), (DB, PORT))));
-    // Until its first packet has gone to the lost node.
+    // Wait until the connection's first packet has been sent to the lost node.
     while !one
         .agent(|_| fs::read_to_string("/proc/thread-self/net/nf_conntrack").unwrap())
         .contains("SYN_SENT")
@@ -308,7 +308,7 @@ fn servers_lose_the_connections_of_clients_on_a_lost_node() {
         (20001, listen(&one.path, ("0.0.0.0", 20001))),
         (20002, listen(&one.path, ("::", 20002))),
         (20009, listen(&container.path(), ("0.0.0.0", 80))),
-        // No task.
+        // This port does not belong to a task.
         (22, listen(&one.path, ("0.0.0.0", 22))),
     ];
     let connect = |from: &Node, port| from.agent(|_| TcpStream::connect((one.address, port)).unwrap());

@@ -91,7 +91,7 @@ fn only_coveys_packets_are_forwarded_as_long_as_nobody_else_wants_forwarding() {
     let [mut node] = nodes();
     let container = node.container("task", 20001);
     serve(&container.path(), 80, 'c');
-    // A link that is added later, as Docker's.
+    // A link that is added later, such as Docker's.
     let at = Ipv4Addr::new(10, 88, 0, 1);
     let _machine = behind(&node, "lan", at);
     node.agent(Networks::restore).unwrap();

@@ -52,7 +52,7 @@ fn a_public_port_answers_on_every_node_but_only_at_its_address_and_for_its_proto
     let seen = within(&outside.path, || ask_within(Duration::from_secs(5), (there.address, 8080)));
     assert_eq!(seen, Ok(format!("a {}", outside.address)), "on its own node a task sees the client");
 
-    // What an operator saves can be loaded again.
+    // A ruleset that an operator saves can be loaded again.
     let rules = here.agent(|_| nft("list ruleset"));
     let saved = tempfile::NamedTempFile::new().unwrap();
     fs::write(saved.path(), &rules).unwrap();

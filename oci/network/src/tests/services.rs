@@ -28,7 +28,7 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Let `act` use the agent's networks, on the node.
+    /// Calls `act` with the agent's networks, inside the node's network namespace.
     pub(crate) fn agent<T: Send>(&self, act: impl FnOnce(&Networks) -> T + Send) -> T {
         within(&self.path, || act(&self.networks))
     }
@@ -280,7 +280,7 @@ fn tasks_ask_the_resolver_at_port_53_which_stays_free() {
         assert_eq!(ask_within(patience, (Ipv4Addr::LOCALHOST, 53)), Err(ErrorKind::ConnectionRefused));
         assert!(UdpSocket::bind("0.0.0.0:53").is_ok());
     });
-    // It knows who asks.
+    // The resolver sees the client's own address.
     within(&container.path(), || assert_eq!(ask_within(patience, (gateway, 53)), Ok(format!("R {own}"))));
 }
 
@@ -316,7 +316,7 @@ fn agents_on_one_machine_share_the_range() {
     for client in &clients {
         within(&client.path(), || assert_eq!(all(), expected, "from a container"));
     }
-    // One ends, the other goes on.
+    // One agent stops while the other keeps running.
     agents[0].detach("task").unwrap();
     agents[0].disable_services().unwrap();
     agents[1].set_services(&[service(Ipv4Addr::new(240, 3, 0, 2), &[])]).unwrap();
@@ -361,7 +361,7 @@ fn services_outlive_their_agent_until_the_next_one_decides() {
     });
 }
 
-/// With new base chains, a busy client had a connection refused in one of 200 restarts.
+/// When the base chains were recreated, a busy client had a connection refused in 1 of 200 restarts.
 #[testing::needs(root, tools)]
 #[test]
 fn the_next_agent_keeps_the_table_unless_a_chain_differs() {
@@ -438,7 +438,7 @@ fn removed_rules_and_routes_come_back() {
     monitor.wait().unwrap();
     assert!(!node.agent(Networks::restore).unwrap());
     assert!(answers((DB, PORT)).is_ok());
-    // With the source and the packet size that fit the way to other nodes.
+    // The route has the source address and MTU of the path to the other nodes.
     let route = node.agent(|_| command("ip", "route show 240.3.0.0/16"));
     assert!(route.contains("dev lo scope link src 10.77.0.1") && route.contains("mtu 1400"), "{route}");
 }

@@ -163,7 +163,7 @@ impl BoundsReason {
                 over_bounds(owner, &message, "`covey rm JOB` deletes one", "--jobs N")
             }
             Self::TooManyOwners => {
-                Refusal::invalid(format_args!("at most {MAX_OWNERS} owners have bounds of their own"))
+                Refusal::invalid(format_args!("at most {MAX_OWNERS} owners can have their own bounds"))
             }
             Self::BadOwner { owner } => {
                 Refusal::invalid(format_args!("`{}` cannot own jobs", owner.escape_debug()))

@@ -424,12 +424,12 @@ impl QuotaReason {
                 Refusal::invalid("the band free needs no quota").with_hint(hint)
             }
             Self::BadResourceCount => {
-                let message = format_args!("a quota names 1 to {MAX_RESOURCES} resources");
+                let message = format_args!("a quota must name 1 to {MAX_RESOURCES} resources");
                 Refusal::invalid(message).with_hint("for instance cpu=20 memory=64GiB")
             }
             Self::EndsInThePast => Refusal::invalid("this quota would end in the past"),
             Self::TooManyOwners => {
-                Refusal::invalid(format_args!("a cell has at most {MAX_QUOTAS} owners with quota"))
+                Refusal::invalid(format_args!("a cell can have at most {MAX_QUOTAS} owners with quota"))
             }
             Self::UnknownResource { name } => {
                 let message = format_args!("no node has the resource `{}`", name.escape_debug());
@@ -442,12 +442,12 @@ impl QuotaReason {
                     format_amount(name, *promised),
                     format_amount(name, *capacity)
                 );
-                let hint = "a smaller quota, or --force: then jobs within their quota may have to wait";
+                let hint = "set a smaller quota, or use --force: then jobs within their quota may have to wait";
                 Refusal::conflict(message, hint)
             }
             Self::NotFound { owner, band } => {
                 let message = format_args!("`{}` has no {band} quota", owner.escape_debug());
-                Refusal::not_found(message, "`covey quota ls` lists all")
+                Refusal::not_found(message, "`covey quota ls` lists them")
             }
         }
     }

@@ -159,11 +159,11 @@ impl RemovalReason {
             }
             Self::NoToken => Refusal::not_found(
                 "there is no such token",
-                "`covey token ls` lists all; expired ones are deleted",
+                "`covey token ls` lists the tokens; expired ones are deleted",
             ),
             Self::NoUser { name } => {
                 let message = format_args!("this cell knows no user `{}`", name.escape_debug());
-                Refusal::not_found(message, "`covey user ls` lists all")
+                Refusal::not_found(message, "`covey user ls` lists them")
             }
         }
     }

@@ -286,7 +286,7 @@ impl ReceiverReason {
     pub(crate) fn refusal(&self) -> Refusal {
         match self {
             Self::TooMany => {
-                let message = format_args!("a cell has at most {MAX_RECEIVERS} receivers");
+                let message = format_args!("a cell can have at most {MAX_RECEIVERS} receivers");
                 Refusal::over_quota(message, "covey alert rm --receiver NAME")
             }
             Self::NotFound { name } => {

@@ -296,7 +296,7 @@ impl DomainReason {
             }
             Self::TooManyRoutes { route } => {
                 let message = format_args!(
-                    "there is no room for {route}: an owner has at most {MAX_OWNER_ROUTES} routes, and the cell {MAX_CELL_ROUTES}"
+                    "there is no room for {route}: an owner can have at most {MAX_OWNER_ROUTES} routes, and the cell {MAX_CELL_ROUTES}"
                 );
                 Refusal::over_quota(message, "stopped jobs count too: covey rm JOB")
             }

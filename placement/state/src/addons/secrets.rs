@@ -253,7 +253,7 @@ impl SecretReason {
                     format!("`{owner}` may have at most {MAX_SECRETS} secrets, with {most} MiB together");
                 Refusal::over_quota(message, "`covey secret rm NAME` deletes one")
             }
-            Self::NotFound { key } => Refusal::no_secret(key).with_hint("`covey secret ls` lists all"),
+            Self::NotFound { key } => Refusal::no_secret(key).with_hint("`covey secret ls` lists them"),
             Self::InUse { key, job } => {
                 let hint = format!("first remove it from that job, or: covey stop {job}");
                 Refusal::conflict(format_args!("the job {job} needs the secret {key}"), &hint)

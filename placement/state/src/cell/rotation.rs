@@ -232,7 +232,7 @@ impl RotationReason {
             Self::RetiredAuthority => {
                 Refusal::conflict("the cell's authority was replaced just now", "repeat the command")
             }
-            Self::BadGrace => Refusal::invalid("the grace period of a rotation is from 1 s to 48 h"),
+            Self::BadGrace => Refusal::invalid("the grace period of a rotation must be from 1 s to 48 h"),
             Self::Running { by } => {
                 let hint = "`covey cell rotate --finish` waits for it to end; then you can start another";
                 Refusal::conflict(format_args!("a rotation that {by} has started is running"), hint)

@@ -90,7 +90,7 @@ impl fmt::Display for UpgradeFailure {
         match self {
             Self::TimedOut { open, timeout_ms } => {
                 let open = list(open);
-                write!(f, "{open}: no agent got well within {} minutes", timeout_ms / 60_000)
+                write!(f, "{open}: no agent became healthy within {} minutes", timeout_ms / 60_000)
             }
             Self::NodeFailed { node, why } => write!(f, "{node}: {why}"),
             Self::NoReport { unsure } => {
@@ -264,7 +264,7 @@ mod tests {
     const RELEASE: &str =
         r#"{"version":"2.3.0","level":9,"binaries":[{"arch":"amd64","digest":"sha256:0f","bytes":5}]}"#;
 
-    /// The commands are texts, since later versions must read them.
+    /// The commands are given in serialized form, because later versions must be able to read them.
     #[test]
     fn one_upgrade_runs_at_a_time_and_keeps_the_level() {
         let mut ledger = Ledger::default();

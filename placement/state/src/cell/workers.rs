@@ -275,7 +275,7 @@ impl WorkerReason {
                 Refusal::conflict(message, "repeat the command")
             }
             Self::TooManyResources => {
-                Refusal::invalid(format_args!("a worker has at most {MAX_WORKER_RESOURCES} resources"))
+                Refusal::invalid(format_args!("a worker can have at most {MAX_WORKER_RESOURCES} resources"))
             }
             Self::NoCapacity { name } => {
                 let message = format_args!("{} is not a worker, or has not reported its capacity yet", name);

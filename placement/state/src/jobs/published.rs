@@ -93,7 +93,7 @@ impl PortReason {
                 Refusal::conflict(message, "give that job a `domain` instead, or publish another port")
             }
             Self::TooMany => Refusal::invalid(format_args!(
-                "a cell has at most {MAX_PUBLISHED_IN_CELL} published ports, and an owner {MAX_PUBLISHED_OF_OWNER}"
+                "a cell can have at most {MAX_PUBLISHED_IN_CELL} published ports, and an owner {MAX_PUBLISHED_OF_OWNER}"
             )),
         }
     }

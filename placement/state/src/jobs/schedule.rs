@@ -412,7 +412,7 @@ impl ScheduleReason {
                 Refusal::conflict(format_args!("job {key} {state}"), &hint)
             }
             Self::CountIsZero { key } => {
-                let message = format_args!("job {key} has the count 0");
+                let message = format_args!("job {key} has a count of 0");
                 Refusal::conflict(message, "raise it with `covey scale`")
             }
             Self::Overlaps { run } => {

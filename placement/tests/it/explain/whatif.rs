@@ -1,4 +1,4 @@
-//! Answers to changes that are not made, and the largest tasks that fit.
+//! Tests of predictions for hypothetical changes, and of the largest tasks that fit.
 
 use ledger::{Command, Expect};
 use model::{
@@ -161,7 +161,7 @@ fn a_task_of_the_size_that_fits_is_placed_and_a_larger_one_is_not() {
         [(4, false), (4, false), (2, false), (4, true), (2, false)]
     );
     for fit in all {
-        // None: it is pending.
+        // Returns `None` if the task stays pending.
         let evicts = |percent: u64| {
             let [cpu, memory] =
                 [CPU, MEMORY].map(|name| exact_amount(name, fit.limit.get(name) * percent / 100));

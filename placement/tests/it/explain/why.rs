@@ -74,7 +74,7 @@ fn more_than_fit() {
     );
 }
 
-/// What keeps the task from a node is said at once, and one fix mends it all.
+/// All obstacles on a node are reported together, and a single fix resolves them.
 #[test]
 fn labels_and_memory_are_mended_together() {
     let mut world = World::new(&[("n1", 4, 8), ("n2", 4, 4)]);
@@ -167,7 +167,7 @@ fn of_many_each_says_what_stands_in_its_way() {
     );
 }
 
-/// What fails has obstacles of its own, one set for each task. The pending ones get their fixes nevertheless.
+/// Each failing task has its own set of obstacles. Pending tasks must still get their fixes.
 #[test]
 fn failing_tasks_do_not_hide_the_fixes_of_pending_ones() {
     let mut world = World::new(&[("n1", 4, 4)]);

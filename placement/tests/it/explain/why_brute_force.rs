@@ -34,7 +34,7 @@ fn band(priority: u32) -> Band {
     Band::ALL[priority as usize / 100]
 }
 
-/// A cell at rest in which tasks of me/web wait. Those of other jobs may wait, too.
+/// Generates a settled cell in which tasks of me/web are pending. Other jobs may have pending tasks too.
 fn random_cell(dice: &mut Dice) -> World {
     loop {
         let names = &["n1", "n2", "n3", "n4", "n5"][..2 + dice.below(4) as usize];

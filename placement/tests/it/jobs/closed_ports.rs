@@ -5,7 +5,7 @@ use serde_json::json;
 
 use crate::state::scripts::{Run, key};
 
-/// Whether the job is closed afterwards, and its version. None: it was refused.
+/// Submits a job and returns whether its ports are closed, and its version. Returns `None` if it is rejected.
 fn submit(ledger: &mut Ledger, name: &str, public: Option<bool>) -> Option<(bool, u64)> {
     let job = key(&format!("ann/{name}"));
     let mut document = json!({"name": name, "task": {"image": "hello:1", "ports": ["http"]}});

@@ -8,7 +8,7 @@ use crate::world::document;
 
 #[test]
 fn times_follow_cron_and_summer_time() {
-    // Schedule, zone, a time, and the next ones.
+    // Each line has a schedule, a time zone, a start time and the expected next times.
     let cases = "
         @daily | UTC | 2026-12-31T00:00:00Z 2027-01-01T00:00:00Z 2027-01-02T00:00:00Z
         @every 90s | UTC | 2026-01-01T00:00:01Z 2026-01-01T00:01:30Z 2026-01-01T00:03:00Z

@@ -17,7 +17,7 @@ fn document(name: &str, publish: &[&str]) -> Value {
     json!({"name": name, "stack": "shop", "publish": publish, "task": {"image": "hello:1", "ports": ["http"]}})
 }
 
-/// The message of the refusal, or nothing.
+/// Applies a command. Returns the error message, or an empty string if it is accepted.
 fn apply(ledger: &mut Ledger, command: Command) -> String {
     match ledger.apply(ledger.applied + 1, &Entry::new(None, 1_000, command)) {
         Answer::Refused(rejection) => rejection.to_string(),

@@ -21,7 +21,7 @@ impl Cell {
         Cell(three().forecast())
     }
 
-    /// With two allocs of 2 cores on n1 and n2, and two jobs in them.
+    /// Creates a cell with two allocs of 2 cores, on n1 and n2, and two jobs inside them.
     fn with_allocs() -> Cell {
         let mut cell = Cell::new();
         cell.run("slots", slots(2.0));

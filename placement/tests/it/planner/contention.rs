@@ -1,4 +1,4 @@
-//! Whom the planner preempts.
+//! Tests of how the planner chooses preemption victims.
 
 use model::{
     job::{Band, Job, update::Share},
@@ -28,7 +28,8 @@ fn job(name: &str, priority: u32, count: u32, limit: Resources) -> Job {
     Job { priority, count, ..Job::new(name.into(), Band::ALL[priority as usize / 100], limit) }
 }
 
-/// The least priority up to which the tasks of a node have to end for one of the job. Some(None): none has to.
+/// Returns the lowest priority up to which a node's tasks must be preempted to fit one task of the job, or
+/// `Some(None)` if no preemption is needed.
 fn oracle(node: &NodeView, job: &Job) -> Option<Option<u32>> {
     let fits_without = |up_to: &Option<u32>| {
         job.task.limit.0.iter().all(|(name, wanted)| {

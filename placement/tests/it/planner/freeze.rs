@@ -1,4 +1,4 @@
-//! While the cell is frozen, the placer does only what commands have asked for since.
+//! While the cell is frozen, the placer only acts on commands issued since the freeze began.
 
 use ledger::{Answer, Asked, Command, Entry, Expect, Freeze, RunTime, UpdateState, UpdateStep, UpdateVerb};
 use model::ids::NodeId;

@@ -1,4 +1,5 @@
-//! A planner that keeps its state makes the plans of a new one, and chooses as if it looked at every node.
+//! A planner with cached state produces the same plans as a fresh one, and chooses as if it had examined
+//! every node.
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -72,7 +72,7 @@ fn a_task_that_was_repaired_in_place_stays() {
     world.fail(1, "me", "web", 0);
     world.submit("me", "web", json!({"task.memory": "128MiB"})).settle();
     assert_eq!(world.at("me", "web"), [(0, 1)]);
-    // Another priority repairs nothing.
+    // Changing the priority does not count as a repair.
     let mut world = three();
     world.submit("me", "web", json!({"task.memory": "64MiB"})).settle();
     world.fail(1, "me", "web", 0);

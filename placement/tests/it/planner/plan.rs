@@ -24,7 +24,7 @@ fn a_job_spreads_over_nodes_and_then_over_racks() {
     assert_eq!(world.at("me", "web"), [(0, 1), (1, 3)]);
 }
 
-/// For any sizes of nodes and racks, and any other tasks.
+/// The spread must hold regardless of node sizes, rack sizes and other tasks.
 #[test]
 fn six_tasks_on_three_racks_are_two_on_each() {
     let sizes = [(4, 4), (2, 3), (8, 16), (3, 2), (16, 64), (1, 1)];
@@ -118,7 +118,7 @@ fn a_draining_node_loses_its_tasks_one_at_a_time_and_gets_none() {
     assert!(plan.offers.is_empty() && plan.stops.is_empty(), "{plan:?}");
 }
 
-/// The last free place is for the task that was stopped first: the other one goes on where it is.
+/// The last free slot goes to the task that was stopped first. The other task keeps running where it is.
 #[test]
 fn a_drain_stops_no_task_for_a_place_that_another_one_gets() {
     let mut world = three();

@@ -26,7 +26,7 @@ fn running(keys: Value) -> World {
     world
 }
 
-/// The version of the job's task on each node. 0: there is none.
+/// Returns the version of the job's task on each node, or 0 for a node without one.
 fn versions(world: &World) -> Vec<u64> {
     let copies =
         world.view.nodes.values().map(|node| node.tasks.values().find(|copy| copy.job.name == "sys"));

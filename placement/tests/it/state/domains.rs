@@ -26,7 +26,7 @@ fn cell() -> Ledger {
     run.ledger
 }
 
-/// The message of the refusal, or nothing.
+/// Applies a command. Returns the error message, or an empty string if it is accepted.
 fn apply(ledger: &mut Ledger, command: Command) -> String {
     match ledger.apply(ledger.applied + 1, &Entry::new(None, 1_000, command)) {
         Answer::Refused(rejection) => rejection.to_string(),

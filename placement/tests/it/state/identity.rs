@@ -1,4 +1,4 @@
-//! The rights of tasks with an identity, and the ways by which they could get more.
+//! The rights of tasks with an identity, and attempts at privilege escalation.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use crate::{
     world::{World, document, job, three},
 };
 
-/// With the users ann, who has some rights, and bob, who may change her jobs; and the admin ops.
+/// Creates a cell with three users: ann has some rights, bob may change her jobs, and ops is an admin.
 fn cell() -> World {
     let mut world = three();
     for (number, (name, role)) in
@@ -59,7 +59,7 @@ fn run(owner: &str, name: &str, keys: Value) -> Command {
     Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false }
 }
 
-/// `yes`, or the message of the refusal.
+/// Returns `yes` if the command is authorized, and the error message otherwise.
 fn may(world: &World, who: &Principal, command: &Command) -> String {
     world.ledger.authorize(who, command).map_or_else(|refusal| refusal.message, |()| "yes".into())
 }
@@ -116,7 +116,7 @@ fn a_right_ends_for_the_task_with_that_of_its_owner_or_with_its_job() {
     // A run of the earlier version does not get the rights of the new one.
     let second = task(&mut world, "ann", json!(["band.production"]));
     assert_eq!([&first, &second].map(|it| world.ledger.has_right(it, "band.production")), [false, true]);
-    // Nor does one of an earlier job of this name.
+    // A run of an earlier job with the same name does not get the new job's rights.
     world.entry(Command::Stop { job: job("ann", "ctl"), index: None });
     let third = task(&mut world, "ann", json!(["band.production"]));
     assert_eq!([&second, &third].map(|it| world.ledger.role(it)), [None, Some(Role::User)]);
@@ -182,7 +182,8 @@ fn nobody_gets_more_through_a_job_that_has_more() {
     let stop = Command::Stop { job: job("ann", "strong"), index: None };
     assert_eq!(may(&world, &user("bob"), &stop), "yes");
     lacks(&world, &task, &stop, "kernel.host_users");
-    // Else its volumes would belong to no job, and the task could delete them.
+    // If the task could delete the job, the job's volumes would be orphaned and the task could delete them
+    // too.
     lacks(&world, &task, &Command::Delete { job: job("ann", "strong") }, "kernel.host_users");
     for who in [&task, &user("bob")] {
         lacks(&world, who, &Command::RemoveSecret { secret: job("ann", "script") }, "kernel.host_users");

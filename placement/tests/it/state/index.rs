@@ -41,7 +41,7 @@ unsafe impl GlobalAlloc for Counting {
     }
 }
 
-/// A ledger in which ann may have so many jobs, and has a quota of so many cores.
+/// Creates a ledger in which ann may have `jobs` jobs and has a quota of `cores` cores.
 fn ledger(jobs: u64, cores: u64) -> Ledger {
     let mut world = World::new(&[("n1", 16, 64)]);
     let bounds = NewBounds { jobs: Some(jobs), tasks: None, ledger_bytes: None };
@@ -111,7 +111,7 @@ fn a_document_is_parsed_once_whatever_has_versions_and_clones_of_it() {
     let clones = vec![ledger.clone(); 3];
     let record = &clones[2].jobs[&job("ann", "web")];
     let texts: usize = record.versions.iter().map(|version| version.document.to_string().len()).sum();
-    // The records of 20 versions and the answers to 30 requests take the rest.
+    // The rest is for the records of 20 versions and the responses to 30 requests.
     let most = parsed_bytes + texts as i64 + (40 << 10);
     assert!(held() - start < most && most < 10 * parsed_bytes, "{} of {most} bytes", held() - start);
     assert!(Arc::ptr_eq(&Intent::read(&ledger, &Intent::default()).jobs[&job("ann", "web")].record, record));

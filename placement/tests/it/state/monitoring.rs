@@ -29,7 +29,7 @@ fn cell() -> World {
     world
 }
 
-/// `changed`, `same`, or the message of the refusal.
+/// Applies a command and returns `changed`, `same` or the error message.
 fn apply(ledger: &mut Ledger, command: Monitoring) -> String {
     match ledger.apply(ledger.applied + 1, &Entry::new(None, 0, Command::Monitoring(command))) {
         Answer::Done { changed, .. } => if changed { "changed" } else { "same" }.into(),

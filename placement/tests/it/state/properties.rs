@@ -99,7 +99,7 @@ fn command() -> impl Strategy<Value = Command> {
 /// Distance between indexes, so that tests can insert entries.
 const STEP: u64 = 10;
 
-/// A cell with a placer, then anything.
+/// Generates the entries that create a cell with a placer, followed by arbitrary entries.
 fn sequence() -> impl Strategy<Value = Vec<(u64, Entry)>> {
     let stamp = option::of((select(vec!["ann", "bob"]), 0..12u32)).prop_map(|stamp| {
         stamp.map(|(who, id)| RequestStamp {

@@ -56,7 +56,7 @@ fn of_five_submissions_of_thirty_percent_each_three_are_accepted() {
         refusal.message,
         "cpu: this asks for 2 more of the production quota of `ann`, and 1 of 10 are left"
     );
-    // Nothing is half done, and what is free needs none.
+    // A rejected submission leaves nothing behind, and the free band needs no quota.
     assert!(!world.ledger.jobs.contains_key(&job("ann", "more")));
     submit(&mut world, 2_000, "more", json!({"count": 900, "band": "free"})).unwrap();
     submit(&mut world, 2_000, "small", json!({"count": 1})).unwrap();
@@ -117,7 +117,7 @@ fn a_quota_that_shrinks_or_expires_ends_nothing_and_admits_no_growth() {
     let scale = |count| Command::Scale { job: job("ann", "web"), count, expect: Expect::Any };
     assert_eq!(apply(&mut world, 3_000, scale(7)).unwrap_err().code, ErrorCode::OverQuota);
     assert!(apply(&mut world, 3_000, scale(5)).unwrap());
-    // A version that asks for no more.
+    // This version requests no additional resources.
     submit(&mut world, 3_000, "web", json!({"count": 5, "task.command": ["/hello"]})).unwrap();
     set(&mut world, "ann", Band::Production, NewQuota { until_ms, ..quota(9) }).unwrap();
     let refusal = apply(&mut world, 10_000, scale(6)).unwrap_err();
@@ -150,7 +150,7 @@ fn production_is_promised_no_more_than_the_cell_has_unless_forced() {
     set(&mut world, "ann", Band::Production, quota(10)).unwrap();
     let refusal = set(&mut world, "bob", Band::Production, quota(7)).unwrap_err();
     assert_eq!(refusal.message, "cpu: with this, 17 are promised to production, and the cell has 16");
-    // Its own earlier quota does not count twice, and what is below production may be oversold.
+    // The owner's previous quota is not counted twice, and bands below production may be oversold.
     set(&mut world, "ann", Band::Production, quota(16)).unwrap();
     set(&mut world, "bob", Band::Batch, quota(700)).unwrap();
     set(&mut world, "bob", Band::Production, NewQuota { force: true, ..quota(7) }).unwrap();
@@ -228,7 +228,8 @@ fn a_removed_user_is_refused_and_their_name_is_taken_while_they_have_jobs() {
 }
 
 proptest! {
-    /// Whatever happens in whatever order: nobody gets more than his quota, and who is over it only gets less.
+    /// For any sequence of commands, no owner grows beyond their quota, and an owner who is over it can only
+    /// shrink.
     #[test]
     fn nobody_grows_beyond_his_quota(
         steps in prop::collection::vec((0u8..6, 0u64..4, 0u32..6, 1u64..4), 1..40),

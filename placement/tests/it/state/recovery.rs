@@ -1,4 +1,4 @@
-//! Two ledgers of a cell: one is recovered from a copy, the other went on.
+//! Two diverging ledgers of one cell: one was recovered from a copy while the other kept accepting changes.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -36,7 +36,7 @@ fn step(ledger: &mut Ledger, step: RecoveryStep) -> Answer {
     ledger.apply(ledger.applied + 1, &Entry::new(None, 0, Command::Recovery(step)))
 }
 
-/// Node 2 returns with the ledger `old`. Returns all that is held then.
+/// Simulates node 2 returning with the ledger `old`. Returns all changes that are held afterwards.
 fn report(ledger: &mut Ledger, old: &Ledger) -> Vec<String> {
     for held in old.surplus(NodeId(2), ledger).held {
         step(ledger, RecoveryStep::Hold(held));

@@ -25,7 +25,7 @@ fn sealed(authority: &str, text: &str) -> Sealed {
     Sealed { authority: id(authority), text: text.into() }
 }
 
-/// `changed`, `same`, or the message of the refusal.
+/// Applies a command and returns `changed`, `same` or the error message.
 fn apply(ledger: &mut Ledger, command: Command) -> String {
     match ledger.apply(ledger.applied + 1, &Entry::new(None, 0, command)) {
         Answer::Done { changed, .. } => if changed { "changed" } else { "same" }.into(),
@@ -102,7 +102,7 @@ fn a_rotation_ends_only_when_each_value_is_sealed_again_and_nothing_else_changes
     assert_eq!(after, before.replace(r#""old","text":"old-"#, r#""new","text":"new-"#));
     assert!(!after.contains("old-"), "{after}");
 
-    // A value that is set while its predecessor is sealed again stays.
+    // A value that is set while the previous value is being resealed is not overwritten.
     apply(&mut ledger, set("late", sealed("old", "first")));
     apply(&mut ledger, set("late", sealed("old", "second")));
     let reseal =

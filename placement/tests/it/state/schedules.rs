@@ -18,7 +18,7 @@ use crate::{
 const MINUTE: u64 = 60_000;
 const HOUR: u64 = 60 * MINUTE;
 
-/// Returns the message of a refusal.
+/// Applies a command. Returns the error message if it is rejected.
 fn apply(world: &mut World, command: Command) -> Result<(), String> {
     match world.ledger.apply(world.ledger.applied + 1, &Entry::new(None, world.view.wall_ms, command)) {
         Answer::Done { .. } => Ok(()),

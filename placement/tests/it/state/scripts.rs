@@ -46,7 +46,7 @@ fn scripts() {
 #[derive(Default)]
 pub(crate) struct Run {
     pub(crate) ledger: Ledger,
-    /// As the placer reads the ledger, entry by entry.
+    /// Updated entry by entry, in the way the placer reads the ledger.
     intent: Intent,
     index: u64,
     read: Option<Expect>,

@@ -31,7 +31,7 @@ fn remove(name: &str) -> Command {
     Command::RemoveSecret { secret: job("ann", name) }
 }
 
-/// `changed`, `same`, or the message of the refusal.
+/// Applies a command and returns `changed`, `same` or the error message.
 fn apply(ledger: &mut Ledger, command: Command) -> String {
     match ledger.apply(ledger.applied + 1, &Entry::new(None, 0, command)) {
         Answer::Done { changed, .. } => if changed { "changed" } else { "same" }.into(),

@@ -1,4 +1,4 @@
-//! Several jobs in one submission: they start and are updated in the order of `after`, and go back together.
+//! Jobs that are submitted together start and update in the order given by `after`, and roll back together.
 
 use std::collections::BTreeMap;
 

@@ -167,7 +167,8 @@ fn a_task_that_was_stopped_in_the_first_stage_returns_as_the_old_version() {
     assert_eq!((update(&world).2, versions(&world)), (vec![1], vec![1, 2, 1]));
 }
 
-/// The machine with the only copy of this version has gone down and returned. Returns whether there was one.
+/// Simulates a reboot of the machine with the only copy of this version. Returns whether there was such a
+/// copy.
 fn reboot(world: &mut World, version: u64) -> bool {
     world.view.nodes.values_mut().any(|node| {
         let copy = node.tasks.values_mut().find(|copy| copy.version.number == version && !copy.watched);

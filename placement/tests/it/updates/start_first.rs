@@ -21,7 +21,8 @@ fn a_successor_starts_beside_its_copy_where_that_is_safe() {
     let old = world.view.nodes.values().find_map(|node| node.tasks.values().next()).unwrap().generation;
     assert_eq!(plan.offers[0].beside, Some(old));
 
-    // Not if both would use the same data, or if there is no room for two.
+    // The successor does not start first if both copies would use the same data, or if there is no room for
+    // both.
     for (key, value) in
         [("task.volumes", json!([{"name": "data", "path": "/data"}])), ("task.memory", json!("3GiB"))]
     {
@@ -99,7 +100,7 @@ fn a_successor_is_cancelled_when_its_version_is_taken_back() {
     control(&mut world, UpdateVerb::Abort).unwrap();
     let node = *world.view.nodes.iter().find(|(_, node)| node.tasks.contains_key(&key)).unwrap().0;
     assert_eq!(world.plan().cancels, [(node, key, generation)]);
-    // One that has failed too often ends the update.
+    // A successor that has failed too often ends the update.
     control(&mut world, UpdateVerb::Rollback { to: None }).unwrap_err();
     submit(&mut world, ports("3"), false).unwrap();
     let plan = world.plan();

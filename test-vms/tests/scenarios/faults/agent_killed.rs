@@ -35,8 +35,8 @@ fn containers_survive_their_agent() {
     cell.wait_containers(&placer, "web", 6);
 }
 
-/// All agents are killed. No task notices, and a connection that was open before is answered afterwards. `OUTAGE=300` leaves them dead
-/// for so many seconds.
+/// All agents are killed. No task is affected, and a connection opened beforehand still gets a response.
+/// `OUTAGE=300` keeps the agents down for 300 seconds.
 #[testing::needs(root, tools)]
 #[test]
 fn containers_and_their_connections_survive_all_agents() {

@@ -1,6 +1,7 @@
 use crate::scenarios::fixture::Cell;
 
-/// A node that is cut off keeps its tasks, but for those with `stop_after` and those that its operator stops.
+/// A partitioned node keeps its tasks running, except those with `stop_after` and those that its operator
+/// stops.
 #[testing::needs(root, tools)]
 #[test]
 fn a_node_that_is_cut_off_obeys_stop_after_and_its_operator() {

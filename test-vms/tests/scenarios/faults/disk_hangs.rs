@@ -4,8 +4,8 @@ use std::process::{Child, Stdio};
 
 use crate::scenarios::fixture::Cell;
 
-/// The placer's disk completes no write any more. Another node becomes the placer, and `covey doctor` names the disk. The node
-/// continues by itself when its disk does.
+/// Writes to the placer's disk hang. Another node becomes the placer, and `covey doctor` reports the disk.
+/// The node recovers automatically when its disk does.
 #[testing::needs(root, tools)]
 #[test]
 fn a_placer_whose_disk_hangs_gives_way() {
@@ -22,7 +22,7 @@ fn a_placer_whose_disk_hangs_gives_way() {
         let doctor = cell.run_script(&rest[1], "covey doctor || true");
         if doctor.contains(&format!("{placer} cannot write its ledger")) { Ok(()) } else { Err(doctor) }
     });
-    // The node still passes changes on.
+    // The node still forwards changes.
     cell.covey(&placer, &["scale", "next", "1"]).unwrap();
     cell.wait_running(&rest[0], "next", 1, &rest);
 

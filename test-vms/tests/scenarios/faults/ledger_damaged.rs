@@ -1,6 +1,7 @@
 use crate::scenarios::fixture::Cell;
 
-/// The ledger of the node that created the cell is cut short. Its agent quarantines it, and the node comes back.
+/// The ledger of the node that created the cell is truncated. Its agent quarantines the file, and the node
+/// rejoins.
 #[testing::needs(root, tools)]
 #[test]
 fn a_voter_with_a_damaged_ledger_gets_it_from_the_others() {
@@ -24,7 +25,7 @@ fn a_voter_with_a_damaged_ledger_gets_it_from_the_others() {
     cell.covey("h1", &["scale", "web", "2"]).unwrap();
 }
 
-/// Of two nodes one votes. It first loses its last changes, then its whole ledger.
+/// The only voter of a two-node cell first loses its latest changes, then its whole ledger.
 #[testing::needs(root, tools)]
 #[test]
 #[ignore = "slow: run by make long"]

@@ -1,5 +1,6 @@
-//! Clients on all hosts change the same jobs with compare-and-set while hosts fail. What they saw must be linearizable
-//! (Herlihy and Wing 1990): each request takes effect once, at one moment between its start and its answer.
+//! Clients on all hosts change the same jobs with compare-and-set while hosts fail. The history must be
+//! linearizable (Herlihy and Wing 1990): each request takes effect once, at one moment between its start and
+//! its response.
 
 mod checker;
 mod client;

@@ -1,7 +1,7 @@
 use crate::scenarios::fixture::Cell;
 
-/// A node hears the others but is not heard by them, because the network drops packets in one direction. The cell
-/// continues to work, and the node recovers when the fault is removed.
+/// A node can receive packets but not send them. The cell continues to work, and the node recovers when the
+/// fault is removed.
 #[testing::needs(root, tools)]
 #[test]
 #[ignore = "slow: run by make long"]
@@ -9,7 +9,7 @@ fn a_node_that_cannot_send_does_not_block_the_cell() {
     goes_on("one-way", true);
 }
 
-/// A node is heard by the others but does not hear them.
+/// A node can send packets but not receive them.
 #[testing::needs(root, tools)]
 #[test]
 fn a_node_that_cannot_receive_does_not_block_the_cell() {

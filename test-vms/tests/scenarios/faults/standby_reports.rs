@@ -2,7 +2,7 @@ use std::fs;
 
 use crate::scenarios::fixture::Cell;
 
-/// The agents take their four nodes for a large cell, and log what they do with standby reports.
+/// Makes the agents treat four nodes as a large cell, and log how they handle standby reports.
 const ENVIRONMENT: &str = "COVEY_TEST_LARGE_CELL=4\nCOVEY_LOG=info,openraft=off,agent_member::standby=debug,agent_member::session=debug\n";
 
 /// The next placer restores full reports from standby reports (PROTOCOL 310, 311). It leaves the tasks where they are, also those that

@@ -11,7 +11,7 @@ fn voters_can_fail_one_after_another() {
     cell.run("h1", &web);
     let mut rest = cell.hosts().unwrap();
     while rest.len() > 2 {
-        // The placer, which is the hardest case.
+        // Crash the placer, which is the hardest case.
         let victim = cell.placer(&rest[0]);
         cell.crash(&victim).unwrap();
         rest.retain(|host| *host != victim);

@@ -51,7 +51,7 @@ fn cpu_cgroup(task: &Task) -> PathBuf {
     format!("/sys/fs/cgroup/{names}{path}").into()
 }
 
-/// In microseconds for each 100 ms. None: there is no quota.
+/// Returns the cgroup's CPU quota in microseconds per 100 ms, or `None` if it has no quota.
 fn quota(cgroup: PathBuf) -> Option<u64> {
     let text = fs::read_to_string(cgroup.join("cpu.max"))
         .or_else(|_| fs::read_to_string(cgroup.join("cpu.cfs_quota_us")));

@@ -36,7 +36,7 @@ services:
 "#;
 const BLOG: &str = "services: { my_db: { image: 'hello:1', command: '--listen :8000', expose: [8000] } }";
 
-/// The file of a task, as it sees it.
+/// Returns the host path of a file in a task's container.
 fn inside(task: &Task, path: &str) -> PathBuf {
     format!("/proc/{}/root{path}", task.pid).into()
 }
@@ -105,7 +105,7 @@ fn compose_files_run_on_three_hosts() {
     assert_eq!((read(&tool, "/shared/seed"), tool.node.as_str()), ("written".into(), "h2"));
     assert_eq!(cell.run_script("h2", &format!("cat {}/new", host_path.display())), "written");
 
-    // What is read-only is sent again; a volume is filled once.
+    // Read-only files are sent again, but a volume is only populated once.
     write(&dir, "shop/html/index", "two");
     write(&dir, "shop/data/seed", "second");
     cell.run("h3", &shop);

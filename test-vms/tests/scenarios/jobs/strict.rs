@@ -45,7 +45,7 @@ fn a_strict_singleton_ends_without_its_agent_before_it_starts_elsewhere() {
     assert!(token(third) > second_token);
 }
 
-/// The voters that a recovery has not heard may be a majority behind a network failure.
+/// The voters that a recovery could not reach may form a majority behind a network partition.
 #[testing::needs(root, tools)]
 #[ignore = "slow: run by make long"]
 #[test]

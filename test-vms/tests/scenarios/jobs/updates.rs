@@ -5,8 +5,8 @@ use test_vms::steady_load::{Connections, Load, SteadyLoad};
 
 use crate::scenarios::fixture::Cell;
 
-/// A version that fails goes back by itself. A good one waits for its approval, also while the placer changes, and can be undone.
-/// The job's clients lose no request.
+/// A failing version is rolled back automatically. A good version waits for approval, even across a change of
+/// placer, and can be rolled back. The job's clients lose no requests.
 #[testing::needs(root, tools)]
 #[test]
 fn updates_go_on_or_back_and_cost_no_request() {

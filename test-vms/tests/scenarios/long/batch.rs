@@ -63,7 +63,7 @@ fn a_schedule_runs_once_each_second_while_placers_are_killed() {
     let kills = count as u32 / KILL_INTERVAL.as_secs() as u32;
     let mut random = Random(1);
     for round in 0..kills {
-        // At any moment of a second.
+        // Choose a random offset within the second.
         let at = KILL_INTERVAL * round + KILL_INTERVAL / 2 + Duration::from_millis(random.below(1000));
         sleep(at.saturating_sub(begun.elapsed()));
         kill_placer(&cell);

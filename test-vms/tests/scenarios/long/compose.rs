@@ -35,7 +35,7 @@ const CASES: [Case; 12] = [
     ("wireguard", 0, &[]),
     ("wordpress-mysql", 80, &[("wordpress", "db/3306")]),
 ];
-/// They need Docker, or a fixed address.
+/// These files may be rejected, because they need Docker or a fixed address.
 const MAY_BE_REFUSED: [&str; 2] = ["pihole-cloudflared-DoH", "portainer"];
 
 const STAND_INS: [(&str, &[u16]); 11] = [

@@ -1,4 +1,4 @@
-//! A domain in a cell: what updates of its job and the power loss of a public node cost its clients.
+//! How job updates and the power loss of a public node affect the clients of a domain.
 
 use std::{
     net::SocketAddr,
@@ -26,15 +26,15 @@ const KEYS: &str =
     "count = 3\nprefer = [\"public=true\"]\ndomain = \"app.example.org\"\nupdate.watch = \"100ms\"";
 const REQUESTS_PER_SECOND: u32 = 500;
 const CLIENTS: u32 = 24;
-/// A client keeps a connection for so many requests. So there is one TLS handshake in a second.
+/// The number of requests for which a client reuses a connection. This gives one TLS handshake per second.
 const REQUESTS_PER_CONNECTION: u32 = 500;
 /// A client tries the next address if it has no connection after this time.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A request that got no status 200. None is repeated.
+/// A request that did not get status 200. Requests are never retried.
 struct Failed {
     sent: Instant,
-    /// Where its connection led, and when it was opened.
+    /// The connection's server address, and when it was opened.
     connection: Option<(SocketAddr, Instant)>,
     why: String,
 }

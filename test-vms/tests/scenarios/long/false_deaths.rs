@@ -13,7 +13,7 @@ use crate::scenarios::fixture::Cell;
 const HOSTS: u32 = 20;
 /// Busy processes on each host, which has one CPU. They are not tasks, so covey cannot throttle them.
 const OVERCOMMIT: usize = 8;
-/// Of the packets between two hosts. Half is lost at each of them.
+/// The packet loss between two hosts. Each host drops half of it.
 const LOSS_PERCENT: f64 = 2.0;
 
 /// Processes that end when this is dropped.
@@ -57,7 +57,7 @@ fn no_live_node_is_declared_dead_under_overload_and_packet_loss() {
     });
 }
 
-/// The events that say that a node is dead. Waits until all hosts but `absent` many have answered.
+/// Returns the events that declare a node dead. Waits until all but `absent` hosts have responded.
 fn verdicts(cell: &Cell, absent: usize) -> BTreeSet<String> {
     cell.wait("the hosts list their events", || {
         let list = cell.json("h1", &["events", "--kind", "node_gone", "-n", "1000"])?;

@@ -14,9 +14,9 @@ use crate::scenarios::fixture::{Cell, stdout_of};
 
 const TASKS: u32 = 50;
 const REQUESTS_PER_SECOND: u32 = 500;
-/// With the default grace period of 10 s.
+/// The longest a rotation may take with the default grace period of 10 s.
 const MAX_ROTATION: Duration = Duration::from_secs(15);
-/// Between two commands on one host.
+/// The pause between two commands on one host.
 const COMMAND_PAUSE: Duration = Duration::from_millis(100);
 
 #[test]

@@ -24,7 +24,8 @@ command = ["/busybox", "sh", "-c", """
   trap : HUP; /busybox sleep 100000 &
   while :; do read value < /run/secrets/pw; echo $$value > /seen; wait; done"""]
 "#;
-/// All values begin with it. Its length is a multiple of 3, so their base64 begins with the second text.
+/// The prefix of all secret values, in plain text and in base64. Its length is a multiple of 3, so the
+/// encoded values share a prefix too.
 const MARKS: [&str; 2] = ["hunter2-bench-secret-", "aHVudGVyMi1iZW5jaC1zZWNyZXQt"];
 
 #[test]
@@ -68,7 +69,7 @@ fn rotate(cell: &Cell, through: &str, job: &str) {
     let first = set();
     cell.run(through, &cell.file("readers.toml", &format!("name = '{job}'\ncount = {TASKS}{JOB}")));
     let tasks = cell.task_rows(job).unwrap();
-    // By their first pids: a task that was restarted does not count.
+    // Tasks are identified by their original PIDs, so a restarted task does not count.
     let all_have = |value: &str| {
         cell.wait("all tasks have read the new value", || {
             let seen = tasks
@@ -86,7 +87,7 @@ fn rotate(cell: &Cell, through: &str, job: &str) {
     }
 }
 
-/// The files and the processes of a host that have a value.
+/// Returns the files and processes of a host that contain a secret value.
 fn places(cell: &Cell, host: &str) -> Vec<String> {
     let dir = cell.dir(host);
     let mut found = files_with_value(cell, host, &format!("/run {0}/data {0}/agent.log", dir.display()));

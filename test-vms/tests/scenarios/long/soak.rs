@@ -25,12 +25,13 @@ use work::{SERVICES, Work};
 /// The host whose agent is never killed, so that one agent runs for the whole time. All other faults hit it too.
 const SURVIVOR: &str = "h1";
 const MEMORY_BYTES: u64 = 4 << 30;
-/// All services together ask for 6.3 cores. So no node is ever full, where an update with `start_first = true` would wait.
+/// The services request 6.3 cores in total, so no node is ever full. A full node would block an update with
+/// `start_first = true`.
 const CONFIG: &str = "capacity = { cpu = 8 }\n";
 /// `make long` runs this many minutes; `make soak` sets the variable `MINUTES`.
 const DEFAULT_MINUTES: u32 = 3;
 const MINUTE: Duration = Duration::from_secs(60);
-/// Requests in a second from each host that the fault leaves connected.
+/// The request rate of each host that the fault leaves connected.
 const REQUESTS_PER_SECOND: u32 = 25;
 /// A request that began this long before or after its machine failed may have been on that machine.
 const IN_FLIGHT: Duration = Duration::from_millis(500);
@@ -39,7 +40,7 @@ const IN_FLIGHT: Duration = Duration::from_millis(500);
 #[derive(Default)]
 struct Requests {
     sent: u64,
-    /// Those that had a connection at the moment when a machine was powered off or cut off.
+    /// Requests that were connected when a machine was powered off or partitioned.
     interrupted: usize,
     lost: usize,
     slowest: Duration,

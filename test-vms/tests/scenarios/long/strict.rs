@@ -65,7 +65,7 @@ struct Observed {
 impl Observed {
     fn saw(&mut self, index: u64, new: Writer) {
         if let Some(old) = self.writers.get(&index).filter(|old| old.pid != new.pid) {
-            // The old one is looked at after the new one was seen.
+            // The old process is checked only after the new one has been seen.
             if is_hello(old.pid) {
                 self.twice.push(format!("{old:?} and {new:?}"));
             } else if old.token >= new.token {

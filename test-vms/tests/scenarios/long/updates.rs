@@ -1,5 +1,6 @@
-//! Updates in a cell: what clients lose when half of the versions are broken, how soon a version that only fails for its clients is
-//! gone, how soon an update is undone, and whether the limit for disruptions holds whatever happens.
+//! Tests of updates: whether clients lose requests when half of the versions are broken, how quickly a
+//! version that only fails client requests is removed, how long a rollback takes, and whether the disruption
+//! limit always holds.
 
 mod abort;
 mod gate;
@@ -15,20 +16,20 @@ use crate::scenarios::fixture::Cell;
 
 const JOBS: usize = 10;
 const TASKS: usize = 10;
-/// Requests to each job in a second.
+/// The request rate for each job.
 const REQUESTS_PER_SECOND: u32 = 50;
 
 /// What is wrong with a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Version {
     Good,
-    /// It exits at its start.
+    /// Exits on startup.
     Exits,
-    /// It never passes its health check.
+    /// Never passes its health check.
     Fails,
-    /// It accepts connections and never answers.
+    /// Accepts connections but never responds.
     Hangs,
-    /// It passes its health check and answers each request with an error.
+    /// Passes its health check but responds to every request with an error.
     Errors,
 }
 
@@ -91,7 +92,7 @@ fn wait_passed(cell: &Cell, job: &str) {
     });
 }
 
-/// Submits a version and waits for the end of its update, whichever it is.
+/// Submits a version and waits for its update to finish, whatever the outcome.
 fn update(cell: &Cell, name: &str, job: usize, number: usize) {
     let version = Version::of(job, number);
     let file = file(cell, name, number, version, "");

@@ -1,4 +1,5 @@
-//! Random actions are predicted by `covey whatif` and then done. Each task has to end up where the answer said.
+//! Random actions are predicted with `covey whatif` and then performed. Each task must end up where
+//! predicted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -12,12 +13,12 @@ use crate::scenarios::fixture::Cell;
 
 const MIN_PERCENT: usize = 95;
 const MEMORY_BYTES: u64 = 1 << 30;
-/// Without overcommit: an answer is for the usage at the time of the question.
+/// Overcommit is disabled, because a prediction only holds for the usage at the time of the query.
 const CONFIG: &str = "capacity = { cpu = 1, memory = \"512MiB\" }\nestimate = { preset = \"off\" }\n";
 /// The cell is at rest when no task has changed for this time.
 const QUIET_TIME: Duration = Duration::from_millis(1500);
 const MAX_HOSTS: usize = 8;
-/// Names of jobs. One that is used again changes its job.
+/// The number of distinct job names. Reusing a name updates that job.
 const JOBS: u64 = 9;
 
 /// The node and the generation of each running task, by `JOB/INDEX`.
@@ -143,7 +144,8 @@ fn at_rest(cell: &Cell, asked: &str, gone: &str) -> Places {
 }
 
 impl Tally {
-    /// Compares an answer with what has happened: each task's node, and whether it is still the same copy. Returns the differences.
+    /// Compares a prediction with the outcome: each task's node, and whether it is still the same copy.
+    /// Returns the differences.
     fn add(&mut self, answer: &Value, before: &Places, after: &Places, action: &Action) -> Vec<String> {
         let said: BTreeMap<String, &Value> =
             answer["tasks"].as_array().into_iter().flatten().map(|task| (name(task), task)).collect();

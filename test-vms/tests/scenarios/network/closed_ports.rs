@@ -1,6 +1,7 @@
 use crate::scenarios::fixture::{Cell, Task};
 
-/// Whether a host gets an answer from a task on h1. Anything but an answer or a refusal fails the test.
+/// Returns whether a host gets a response from a task on h1. Anything other than a response or a refused
+/// connection fails the test.
 fn answers(cell: &Cell, host: &str, task: &Task) -> bool {
     let ask =
         format!("curl -s -m 20 -o /dev/null http://10.77.0.1:{}/healthz && echo 0 || echo $?", task.port);

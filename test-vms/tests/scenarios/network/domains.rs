@@ -21,7 +21,7 @@ const SITE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/site/site.t
 const NAME: &str = "example.org";
 const PUBLIC: [&str; 2] = ["h2", "h3"];
 
-/// Says who asks for what, and leads WebSockets to [`serve_echo`].
+/// A job that reports the client and its request, and forwards WebSockets to [`serve_echo`].
 const API: &str = r#"name = "api"
 domain = "example.org/api"
 [task]

@@ -5,7 +5,7 @@ use test_vms::steady_load::{Connections, Load, Outcome, SteadyLoad, enter_networ
 
 use crate::scenarios::fixture::{Cell, Task};
 
-/// Requests in a second of each client.
+/// Requests per second for each client.
 const RATE: u32 = 100;
 
 /// Programs find jobs by name, from and to both kinds of networks. They lose no request while the tasks are replaced, drained
@@ -81,7 +81,7 @@ fn names_need_neither_agent_nor_placer() {
     cell.run("h1", &cell.web_job("web", 3));
     let tasks = cell.wait_running("h1", "web", 3, &all);
     let on = |host: &str| tasks.values().find(|task| task.node == host).unwrap();
-    // The list of services reaches a node beside its tasks, not before them.
+    // A node receives the list of services concurrently with its tasks, not before them.
     for host in &all {
         cell.wait("the name works", || expect_200(get(&cell, on(host), "web")));
     }
@@ -194,7 +194,7 @@ health = {{ http = "/healthz", port = "http", interval = "1s", timeout = "5s" }}
     cell.file(&format!("{name}.toml"), &text)
 }
 
-/// A node that cannot write the file for DNS still leads connections to the tasks that run.
+/// A node that cannot write its DNS file still routes connections to running tasks.
 #[testing::needs(root, tools)]
 #[test]
 #[ignore = "slow: run by make long"]
@@ -202,7 +202,8 @@ fn connections_follow_tasks_while_the_disk_is_full() {
     connections_follow_tasks("names-disk", |cell| cell.fill_disk("h3").unwrap());
 }
 
-/// The same if the write does not end: nobody reads the pipe that has the file's name.
+/// Connections are still routed to running tasks if writing the DNS file hangs. The file is replaced by a
+/// pipe that nobody reads.
 #[testing::needs(root, tools)]
 #[ignore = "slow: run by make long"]
 #[test]
@@ -224,7 +225,7 @@ fn connections_follow_tasks(name: &str, break_h3: impl Fn(&Cell)) {
     cell.wait("the name works", || expect_200(get(&cell, &client, "web")));
     break_h3(&cell);
     release(&cell, &private_job(&cell, "web", 1, "require = [\"rack=r2\"]"));
-    // The old node would lead the connections on.
+    // The old node would forward the connections.
     cell.wait("h3 has heard of the new task", || {
         let list = cell.json("h3", &["endpoints", "web"]).map_err(|why| why.to_string())?;
         if list["items"][0]["node"] == "h2" { Ok(()) } else { Err(list.to_string()) }
@@ -269,7 +270,7 @@ fn expect_200(status: String) -> Result<(), String> {
     if status == "200" { Ok(()) } else { Err(status) }
 }
 
-/// No connection failed. Requests that a lost node was answering have no answer.
+/// Asserts that every request connected. Requests in flight on a lost node get no response.
 fn assert_connected(load: &Outcome) {
     assert!(load.failed.iter().all(|request| request.connected) && load.requests > 0, "{load:?}");
 }

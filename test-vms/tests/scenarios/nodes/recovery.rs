@@ -93,7 +93,7 @@ fn a_survivor_recovers_the_cell_and_returning_voters_give_way() {
     cell.run("h1", &cell.web_job("next", 1));
 }
 
-/// The majority is alive behind a network failure, and goes on to accept jobs.
+/// The majority is alive behind a network partition and keeps accepting jobs.
 #[testing::needs(root, tools)]
 #[ignore = "slow: run by make long"]
 #[test]
@@ -156,7 +156,7 @@ fn of_two_recoveries_at_once_one_wins() {
     ["h4", "h5"].into_iter().for_each(|host| cell.run(host, &cell.web_job(&format!("after-{host}"), 1)));
 }
 
-/// Of two nodes one votes, and both have the authority.
+/// In a two-node cell only one node votes, but both hold the certificate authority.
 #[testing::needs(root, tools)]
 #[test]
 fn the_second_of_two_nodes_recovers_by_itself_if_it_is_told_to() {

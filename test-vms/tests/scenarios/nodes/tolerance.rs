@@ -41,7 +41,7 @@ fn a_new_cell_survives_the_loss_of_its_placer_as_soon_as_it_says_so() {
     assert_eq!(cell.wait_tolerance("h4").unwrap(), 1);
 }
 
-/// `covey join` returns only when the cell can lose what its new size allows.
+/// `covey join` returns only when the cell has the fault tolerance that its new size allows.
 #[testing::needs(root, tools)]
 #[test]
 fn join_waits_for_the_tolerance_of_the_new_size() {

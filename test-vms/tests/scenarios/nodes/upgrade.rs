@@ -116,7 +116,7 @@ fn the_cell_upgrades_its_agents_and_no_container_notices() {
     finish_the_upgrade(&cell, &good);
 }
 
-/// The upgrade to 9.0.0 has begun its first turn. The node ends that turn in the freeze, and no other gets one.
+/// Freezes the cell while the first node is upgrading to 9.0.0. That node finishes, but no other node begins.
 fn a_freeze_holds_it(cell: &Cell, placer: &str) {
     let has_event = |text: &str| cell.covey(placer, &["events"]).is_ok_and(|events| events.contains(text));
     let wait_event = |text: &str| cell.wait(text, || has_event(text).then_some(()).ok_or_else(String::new));
@@ -126,14 +126,14 @@ fn a_freeze_holds_it(cell: &Cell, placer: &str) {
     // On a slow machine the turn may have ended already.
     let is_in_time = !held.to_string().contains("done") && !has_event("covey 9.0.0 is well");
     wait_event("covey 9.0.0 is well");
-    // The placer would ask the node ten times in this time.
+    // This is long enough for the placer to poll the node ten times.
     sleep(Duration::from_secs(2));
     let status = cell.json(placer, &["upgrade", "--status"]).unwrap();
     assert!(!is_in_time || status["nodes"] == held, "{status}");
     cell.wait("the freeze ends", || cell.covey(placer, &["thaw"]).map_err(|why| why.to_string()));
 }
 
-/// All nodes run 9.0.0 from their data directories. `package`: a binary of 9.1.0.
+/// Expects all nodes to run 9.0.0 from their data directories. `package` is a binary of version 9.1.0.
 fn after_the_upgrade(cell: &Cell, package: &str) {
     let all = cell.hosts().unwrap();
     let own = env!("CARGO_PKG_VERSION");
@@ -154,7 +154,8 @@ fn after_the_upgrade(cell: &Cell, package: &str) {
     });
 }
 
-/// h1 and h3 know the next ledger level, and h2 runs the binary under test, which does not. `newer`: a binary of 9.0.0.
+/// h1 and h3 support the next ledger level, but h2 runs the binary under test, which does not. `newer` is a
+/// binary of version 9.0.0.
 fn finish_the_upgrade(cell: &Cell, newer: &str) {
     // Only a ledger of the next level accepts this label.
     let label = ["label", "h1", "covey-test-level=yes"];

@@ -37,7 +37,7 @@ fn alerts_outlive_the_placer_and_are_resolved_by_the_next() {
     let [safe, other] = &cell.others(&[&placer])[..] else { panic!("there are three hosts") };
     let hook = Webhook::start(&cell, safe).unwrap();
     let config = cell.file("alertmanager.yml", "route: { receiver: none }\nreceivers: [{ name: none }]\n");
-    // It reads its templates from /usr/share.
+    // Alertmanager reads its templates from `/usr/share`.
     let script = format!(r#"mount --bind "$0/usr/share" /usr/share; exec "$0/usr/bin/{ALERTMANAGER}" "$@""#);
     let mut alertmanager = cell.exec(safe, "unshare").unwrap();
     alertmanager.args(["--mount", "sh", "-ec", &script]).arg(root).arg("--log.level=warn");

@@ -214,7 +214,8 @@ fn postgres_keeps_its_rows_through_every_fault_of_its_node() {
     database.check("a power loss of all nodes");
 }
 
-/// It prints for how long the clients were interrupted. A move should take at most three seconds longer than a restart.
+/// Prints how long the clients were interrupted. A move should take at most three seconds longer than a
+/// restart.
 #[testing::needs(root, tools)]
 #[ignore = "slow: run by make long"]
 #[test]

@@ -27,8 +27,8 @@ grace = "{GRACE}"
     cell.file(&format!("{name}.toml"), &text)
 }
 
-/// The hosts are full of free and low batch tasks. A higher batch job takes the place of the free ones, production ends nobody,
-/// and the victims run again when there is room.
+/// The hosts are full of free and low-priority batch tasks. A higher-priority batch job preempts the free
+/// tasks, production preempts nothing, and the victims run again when there is room.
 #[testing::needs(root, tools)]
 #[test]
 fn a_higher_priority_preempts_and_the_victims_run_again() {
@@ -46,7 +46,8 @@ fn a_higher_priority_preempts_and_the_victims_run_again() {
     };
     let free = start("free", ("free", 50));
     let low = start("low", ("batch", 100));
-    // This one needs its whole grace period. The others answer SIGTERM with exit code 0, which is no success.
+    // This task needs its whole grace period. The others exit with code 0 on SIGTERM, which must not count as
+    // success.
     cell.run_script(&free[&0].node, &format!("kill -STOP {}", free[&0].pid));
 
     let high = start("high", ("batch", 150));

@@ -65,7 +65,7 @@ pub(super) fn movable_tasks(
     let tasks = tasks(ledger, volume_key);
     if tasks.len() > MAX_TASKS {
         let message =
-            format_args!("{} tasks share the volumes, and a move can stop {MAX_TASKS}", tasks.len());
+            format_args!("{} tasks share the volumes, but a move can stop at most {MAX_TASKS}", tasks.len());
         return Err(Refusal::conflict(message, "stop some of their jobs for the move"));
     }
     if let Some(record) = ledger.jobs.get(&volume_key.job) {

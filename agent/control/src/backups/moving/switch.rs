@@ -113,7 +113,7 @@ impl Ending {
             Ending::Moved { .. } => failed("the move has succeeded"),
             Ending::SetAside => {
                 let message = format!(
-                    "the cell has lost contact with {source} during the move, and has set its volumes aside"
+                    "the cell lost contact with {source} during the move and set its volumes aside"
                 );
                 Refusal::new(
                     ErrorCode::Unreachable,
@@ -257,7 +257,7 @@ impl Switch {
     /// Fails if a task has used the source's volumes since the last pass began, for example after `covey restart`.
     async fn check_unused(&self, backups: &Backups) -> Result<(), Refusal> {
         if is_in_use(backups, &self.key()).await? || self.read_last_start(backups).await? != self.last_start {
-            let message = format!("a task has started on {} during the move", backups.cell.own_name());
+            let message = format!("a task started on {} during the move", backups.cell.own_name());
             return Err(Refusal::conflict(message, "repeat the command"));
         }
         Ok(())
@@ -496,7 +496,7 @@ impl Switch {
             }
             Ending::TargetLost(_) => {
                 let text = format!(
-                    "{target} has failed while it took over the task; {source} keeps its older volumes"
+                    "{target} failed while taking over the task; {source} keeps its older volumes"
                 );
                 of_job("move_failed", &self.job, text)
             }

@@ -73,7 +73,7 @@ impl Copier {
         if text.trim().is_empty() {
             let status =
                 self.child.wait().await.map_or_else(|why| why.to_string(), |status| status.to_string());
-            text = format!("the copy process has ended: {status}");
+            text = format!("the copy process exited: {status}");
         }
         failed(format_args!("on {}: {}", cell.own_name(), text.trim()))
     }
@@ -332,7 +332,7 @@ impl Arrival {
                     Some(Upload::Hurry) => process::set_weight(&cgroup, true),
                     Some(Upload::Install { generation }) => return Ok(generation),
                     None => {
-                        return Err(connection_lost(&backups.cell, self.source, "it has given up the move"));
+                        return Err(connection_lost(&backups.cell, self.source, "it aborted the move"));
                     }
                 }
             }

@@ -19,7 +19,7 @@ fn the_common_limit_leaves_the_headroom_and_free_has_a_lower_one() {
     let mut policy = MemoryPressurePolicy::default();
     let reading = MemorySample { free_band: 300 * MIB, ..memory(1000, 500, 800) };
     let step = policy.decide(0, &reading, &NODE);
-    // A fiftieth of the capacity is kept.
+    // The headroom is 2 % of the capacity.
     let kept = NODE.capacity / 50;
     assert_eq!(policy.headroom(&reading, &NODE), kept);
     assert_eq!(step.limits.0, 1800 * MIB - kept);
@@ -54,17 +54,17 @@ fn more_is_kept_while_production_grows() {
     let mut policy = MemoryPressurePolicy::default();
     policy.decide(0, &memory(1000, 500, 800), &NODE);
     let base = policy.headroom(&memory(1000, 500, 800), &NODE);
-    // 50 MiB in 100 ms: half a second of that.
+    // Usage grew by 50 MiB in 100 ms. The headroom covers half a second of such growth.
     let step = policy.decide(100, &memory(950, 550, 800), &NODE);
     assert_eq!(policy.headroom(&memory(950, 550, 800), &NODE), base + 250 * MIB);
     assert_eq!(step.shortage, None);
     // Production uses the headroom, and memory will soon be exhausted.
     let step = policy.decide(200, &memory(200, 600, 1500), &NODE);
     assert!(step.shortage.is_some_and(|s| s.urgent && s.needed_bytes > 130 * MIB));
-    // Not more than its limits allow.
+    // The headroom covers only as much growth as production's limits allow.
     let full = memory(950, 2040, 800);
     assert_eq!(policy.headroom(&full, &NODE), base + 8 * MIB);
-    // And not for ever.
+    // The extra headroom expires.
     policy.decide(3_000, &memory(950, 600, 800), &NODE);
     assert_eq!(policy.headroom(&memory(950, 600, 800), &NODE), base);
 }
@@ -116,6 +116,6 @@ fn tasks_are_evicted_when_production_stalls() {
     policy.decide(500, &stalled(500, 1_000_000, 150), &NODE);
     assert_eq!(policy.decide(1_000, &stalled(1_000, 1_050_000, 150), &NODE).shortage, None);
     assert!(policy.decide(1_500, &stalled(1_500, 1_200_000, 150), &NODE).shortage.is_some());
-    // At its own limit it waits too, while the node has enough.
+    // Production also stalls at its own limit, which is not a shortage if the node has enough memory.
     assert_eq!(policy.decide(2_000, &stalled(2_000, 1_500_000, 1_000), &NODE).shortage, None);
 }

@@ -11,7 +11,7 @@ fn run(index: u32) -> RunId {
     RunId { key, generation: Generation { cell: 1, activation: 1, seq: 1 }, run: 0 }
 }
 
-/// Band, use and reservation in MiB, start.
+/// Builds candidates from tuples of band, usage in MiB, reservation in MiB and start time.
 fn candidates(list: &[(Band, u64, u64, u64)]) -> Vec<Candidate> {
     let of = |(index, &(band, used, reserved, since_ms)): (usize, &(Band, u64, u64, u64))| Candidate {
         run: run(index as u32),
@@ -38,7 +38,7 @@ fn free_goes_before_batch_and_production_never() {
     use Band::*;
     let all = [(Production, 900, 1, 9), (Batch, 500, 1, 8), (Free, 100, 100, 1), (Monitoring, 300, 1, 9)];
     assert_eq!(chosen(50, &all), [2]);
-    // All that free has is not enough: it goes all the same, and then batch.
+    // Evicting the whole free band is not enough. It is still evicted first, followed by batch.
     assert_eq!(chosen(150, &all), [2, 1]);
     assert_eq!(chosen(100_000, &all), [2, 1]);
     assert_eq!(chosen(100, &all[..1]), [] as [u32; 0]);
@@ -65,7 +65,7 @@ fn within_a_band_the_lowest_priority_goes_first() {
 #[test]
 fn the_fewest_that_free_enough() {
     use Band::*;
-    // Young and small ones would not help: the large one has to go in any case.
+    // Evicting the young, small tasks would not help, because the large task must be evicted anyway.
     let all = [(Free, 5, 5, 9), (Free, 6, 6, 8), (Free, 1000, 1000, 1), (Free, 0, 9, 10)];
     assert_eq!(chosen(200, &all), [2]);
     assert_eq!(chosen(1005, &all), [1, 2]);
@@ -80,9 +80,9 @@ fn no_other_task_is_evicted_until_the_timeout() {
     let mut selector = VictimSelector::default();
     assert_eq!(selector.select(0, &short_of(80), &all).len(), 1);
     assert_eq!(selector.select(100, &short_of(80), &all), []);
-    // It should have gone by now.
+    // The victim should have exited by now.
     assert_eq!(selector.select(1_000, &short_of(80), &all).len(), 1);
-    // It has gone, and more is needed.
+    // The victim has exited, and more memory is needed.
     let mut selector = VictimSelector::default();
     selector.select(0, &short_of(80), &all);
     assert_eq!(selector.select(100, &short_of(10), &all[..1])[0].run, run(0));

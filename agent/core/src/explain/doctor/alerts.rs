@@ -31,7 +31,7 @@ pub(super) fn alert_findings(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
     let idle: Vec<String> = idle.map(|it| format!("{}/{}", it.owner, it.rule.name)).collect();
     if !idle.is_empty() {
         let text = format!("alert rules refer to jobs that do not exist or have no metrics: {}", list(&idle));
-        let hint = "covey alert ls says more; covey alert rm deletes one";
+        let hint = "covey alert ls shows details; covey alert rm deletes a rule";
         found.push(note("alert_rule", Vec::new(), text, "these rules have no data", hint));
     }
     if ledger.settings.alerts.receivers.is_empty() && ledger.alerts.alerts.values().any(|it| it.is_firing()) {

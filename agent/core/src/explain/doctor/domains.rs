@@ -30,7 +30,7 @@ pub(super) fn domains(domains: &Domains, now_ms: u64) -> Vec<Finding> {
     {
         let text = format!("{route} routes to a port that the current version of {job} does not have");
         let hint = "run the job's file again";
-        found.push(finding("domain", Vec::new(), text, "its clients get the status 502", hint));
+        found.push(finding("domain", Vec::new(), text, "its clients get HTTP status 502", hint));
     }
     found
 }
@@ -79,7 +79,7 @@ fn certificate_finding(domains: &Domains, route: &JobRoute, now_ms: u64) -> Opti
     let order = domains.records.get(name).map(|record| &record.order);
     let order = order.filter(|order| order.server == domains.settings.acme());
     let Some((order, failure)) = order.and_then(|order| Some((order, order.failure.as_ref()?))) else {
-        let text = format!("{name} of {job} waits for its certificate");
+        let text = format!("{name} of {job} is waiting for its certificate");
         let waits = note("certificate", Vec::new(), text, &means, &format!("wait: {next}"));
         return left_ms.is_none().then_some(waits);
     };

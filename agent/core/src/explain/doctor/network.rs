@@ -105,7 +105,7 @@ pub(super) fn clocks(facts: &CellFacts, found: &mut Vec<Finding>) {
             let offset = approximate_duration(ahead.unsigned_abs());
             let which = if ahead > 0 { "ahead of" } else { "behind" };
             let text = format!("the clock of {name} is {offset} {which} the others'");
-            let means = "times of events are wrong, tokens expire early or late, and beyond an hour certificates are refused";
+            let means = "event timestamps are wrong, tokens expire early or late, and certificates are refused if the offset exceeds an hour";
             let hint = "synchronise it: timedatectl set-ntp true, or chrony";
             found.push(finding("clock", vec![name.clone()], text, means, hint));
         }

@@ -17,9 +17,9 @@ const MIN_CERTIFICATE_MS: u64 = 2 * 24 * 3_600_000;
 fn slow(name: &str, part: SlowPart) -> Finding {
     let (what, hint) = match part {
         SlowPart::Cpu => {
-            ("CPU", "look for programs outside of covey that use its CPU, and for a limit of its cgroup")
+            ("CPU", "check for programs outside covey that use its CPU, and for a CPU limit on its cgroup")
         }
-        SlowPart::Disk => ("disk", "look for programs that keep its disk busy, and for errors of the disk"),
+        SlowPart::Disk => ("disk", "check for programs that keep its disk busy, and for disk errors"),
     };
     let text = format!(
         "{name} is slow: for five minutes, waits for its {what} made tasks at least 2.5 times slower"
@@ -37,7 +37,7 @@ pub(super) fn node_findings(facts: &CellFacts, node: &NodeDiagnosis, found: &mut
         let text = format!("{name} was removed from its cell");
         let means =
             "the cell runs its tasks on other nodes; on this one they are stopped, and no others start";
-        let hint = "run covey leave on it: it then can join this or another cell as a new node";
+        let hint = "run covey leave on it: it can then join this or another cell as a new node";
         found.push(finding("removed", vec![name.clone()], text, means, hint));
     }
     for orphan in &node.orphans {

@@ -36,7 +36,7 @@ pub(super) fn recovery(facts: &CellFacts, found: &mut Vec<Finding>) {
         let mut names = facts.names(facts.unheard.iter().copied());
         names.sort();
         let text = format!("not heard since the recovery: {}", list(&names));
-        let means = "they may still run tasks behind a network failure, so no strict singleton starts anew";
+        let means = "they may still run tasks behind a network failure, so no strict singleton is restarted";
         let hint = format!("start them; or, if they are off: covey recover --off {}", names.join(","));
         found.push(note("unheard", names, text, means, &hint));
     }

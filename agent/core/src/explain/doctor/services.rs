@@ -18,15 +18,15 @@ pub fn name_findings(node: &NodeDiagnosis) -> Vec<Finding> {
     let name = &node.name;
     let mut found = Vec::new();
     if let Some(problem) = problem {
-        let text = format!("names of jobs do not work on {name}: {problem}");
+        let text = format!("job names do not work on {name}: {problem}");
         let means = "its tasks reach other jobs only by the addresses that `covey endpoints` lists";
-        let hint = "remove the cause: the agent tries again every few seconds";
+        let hint = "fix the cause; the agent retries every few seconds";
         found.push(finding("names", vec![name.clone()], text, means, hint));
     }
     if *max_connections > 0 && tracked_connections.saturating_mul(100) / max_connections > MAX_TRACKED_PERCENT
     {
         let text =
-            format!("{name} tracks {tracked_connections} connections, and can track {max_connections}");
+            format!("{name} tracks {tracked_connections} connections (limit {max_connections})");
         let means =
             "when the table is full, the kernel drops all new connections, those of other programs too";
         let hint = format!(
@@ -36,7 +36,7 @@ pub fn name_findings(node: &NodeDiagnosis) -> Vec<Finding> {
         found.push(finding("connections", vec![name.clone()], text, means, &hint));
     }
     if let Some(seconds) = idle_timeout_s.filter(|seconds| *seconds < MIN_IDLE_TIMEOUT_S) {
-        let text = format!("{name} forgets connections without traffic after {seconds} s");
+        let text = format!("{name} stops tracking idle connections after {seconds} s");
         let means = "a connection to a job by its name breaks if it is idle for longer and the server then sends first";
         let hint = "sysctl -w net.netfilter.nf_conntrack_tcp_timeout_established=432000";
         found.push(note("idle_connections", vec![name.clone()], text, means, hint));

@@ -10,7 +10,7 @@ use super::*;
 
 const NOW: u64 = 1_777_896_000_000;
 
-/// Three nodes, all well: n1 places and asks.
+/// Three healthy nodes. n1 is the placer and queries the others.
 fn well() -> CellFacts {
     let ids = [NodeId(1), NodeId(2), NodeId(3)];
     let node = |id: NodeId| NodeDiagnosis {
@@ -91,7 +91,7 @@ fn a_removed_node_says_so_and_not_that_all_others_are_gone() {
 
 #[test]
 fn a_clock_in_the_past_is_named_on_both_sides_and_nothing_is_to_be_removed() {
-    // The others: n3 refuses their certificates.
+    // From the other nodes' point of view, n3 rejects their certificates.
     let mut facts = well();
     facts.loses(3);
     facts.alive.remove(&NodeId(3));
@@ -99,7 +99,8 @@ fn a_clock_in_the_past_is_named_on_both_sides_and_nothing_is_to_be_removed() {
     let found = diagnose(&facts);
     assert_eq!((found[0].kind, found[0].nodes.as_slice()), ("clock", &["n3".to_owned()][..]));
     assert!(found.iter().all(|finding| !finding.hint.contains("node rm")), "{found:?}");
-    // The node itself, which reaches nobody. A voter may have issued itself a certificate for its own time.
+    // From n3's point of view, no node is reachable. A voter may have issued itself a certificate that
+    // matches its own clock.
     let mut facts = well();
     facts.this_node = NodeId(3);
     facts.loses(1);
@@ -204,7 +205,7 @@ fn a_cut_is_named_by_its_ends() {
     assert_eq!(found.len(), 1);
     assert_eq!(found[0].text, "n2 does not reach n3: it does not answer");
 
-    // One that only the asker does not reach.
+    // A node that is unreachable only from the querying node.
     let mut facts = well();
     facts.examined.remove(&NodeId(3));
     facts.unresponsive.insert(NodeId(3), "no answer in 3 s".into());

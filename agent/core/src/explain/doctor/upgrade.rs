@@ -21,6 +21,6 @@ pub(super) fn failed(upgrade: Option<&Upgrade>) -> Option<Finding> {
     let why = upgrade.reason.as_ref().map(ToString::to_string).unwrap_or_default();
     let text = format!("the upgrade to covey {} has failed: {why}", upgrade.release.version);
     let means = "nodes that were already upgraded run the new version, and the others run the old one";
-    let hint = "read the agent's log on that node; then upgrade again, or give it up: covey upgrade --abort";
+    let hint = "read the agent's log on that node; then upgrade again, or cancel: covey upgrade --abort";
     Some(note("upgrade_failed", Vec::new(), text, means, hint))
 }

@@ -74,7 +74,7 @@ pub(super) fn placer(facts: &CellFacts, found: &mut Vec<Finding>) {
             let name = facts.name(*node);
             let text = format!("{name} is up but does not report to the placer {}", placer.name);
             let means = "after a while it counts as gone, and its tasks are also started on other nodes";
-            let hint = "after the start of an agent, check again in a moment; else check its agent's log and whether the placer reaches it; then restart its agent";
+            let hint = "if the agent has just started, check again in a moment; otherwise check its log and whether the placer can reach it, then restart it";
             found.push(finding("not_reporting", vec![name.clone()], text, means, hint));
         }
     }

@@ -416,7 +416,7 @@ impl<'a> Job<'a> {
             {
                 let each = free / u64::from(waiting.max(1));
                 ([CPU, MEMORY, DISK].contains(&resource.as_str()) && each > wanted / MAX_CUT_DIVISOR)
-                    .then(|| (self.set_limit(resource, each), "asks for no more than is free"))
+                    .then(|| (self.set_limit(resource, each), "requests only what is free"))
             }
             _ => None,
         }

@@ -57,7 +57,7 @@ pub(super) fn node_problems(core: &PlacerCore, seen: &Seen, jobs: &[Census<'_>])
     found.extend(cell.brake());
     found.extend(cell.freeze());
     for receiver in doctor::failing_receivers(&seen.ledger, seen.now.wall_ms) {
-        let shows = "shows the receivers, and the alerts that wait for them";
+        let shows = "shows the receivers and their queued alerts";
         found.push(finding("receivers", receiver.text, "covey alert ls", shows));
     }
     for domain in doctor::failing_domains(&seen.ledger, seen.now.wall_ms) {
@@ -155,7 +155,7 @@ impl Cell<'_> {
         let mut found = Found::new(Broken, kind, subject.into(), cause);
         found.fix("covey doctor", "shows which voters to bring back, and why they do not answer");
         if kind == ProblemKind::NoMajority {
-            found.fix("covey recover", "on a voter that is left, and only if the others never come back");
+            found.fix("covey recover", "on a remaining voter, and only if the others never come back");
         }
         // Only a placer can tell a task that waits from one that runs on a silent node.
         if let Some((job, _)) = self.add_silent(&mut found, silent) {
@@ -248,7 +248,7 @@ impl Cell<'_> {
             found.fix(command, "moves the task with its data");
         }
         if node.drain_deadline_ms.is_none() {
-            found.fix(format!("covey drain {} --deadline 10m", node.name), "then stops what has not moved");
+            found.fix(format!("covey drain {} --deadline 10m", node.name), "stops the tasks that have not moved by then");
         }
         found.fix(format!("covey undrain {}", node.name), "ends the drain");
         Some(found)
@@ -277,7 +277,7 @@ impl Cell<'_> {
         found.problem.tasks = waiting.tasks as u32;
         found.jobs = waiting.jobs;
         found.since_ms = intent.freeze.as_ref().map(|freeze| freeze.since_ms);
-        found.fix(format!("covey why {}", jobs.first()?), "shows what waits, and how to let only that go on");
+        found.fix(format!("covey why {}", jobs.first()?), "shows what is waiting, and how to resume only that");
         Some(found)
     }
 

@@ -30,7 +30,7 @@ fn with_down(mut cell: Observations, down: &[u64]) -> Observations {
     cell
 }
 
-/// Such as `0 of 1, settled: n3 is down`.
+/// Summarizes the cell's fault tolerance, for example `0 of 1, settled: n3 is down`.
 fn summary(cell: &Observations) -> String {
     let Tolerance { now, allowed, settled, missing } = cell.tolerance();
     let state = if settled { "settled" } else { "waiting" };

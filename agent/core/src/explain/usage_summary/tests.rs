@@ -12,7 +12,8 @@ use serde_json::json;
 
 use super::*;
 
-/// A task of Ann's. `of`: limit, reservation and usage, in thousandths of a core and in MiB.
+/// Builds a report for one of Ann's tasks. `of` holds the limit, reservation and usage, in millicores and in
+/// MiB.
 pub fn report(job: &str, index: u32, band: Band, state: State, of: [u64; 3]) -> Report {
     let [limit, reservation, usage] = of.map(|n| Resources::new(n, n << 20));
     Report {
@@ -124,7 +125,7 @@ fn cell() -> Vec<NodeSnapshot> {
     ]
 }
 
-/// Tasks and CPU: limit, reservation, usage.
+/// Returns the number of tasks and their CPU limit, reservation and usage.
 fn figures(share: &Share) -> (u32, [u64; 3]) {
     (share.tasks, [share.limit.get(CPU), share.reservation.get(CPU), share.used(CPU).unwrap_or(0)])
 }

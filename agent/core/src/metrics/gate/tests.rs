@@ -13,7 +13,7 @@ fn share(for_ms: u64, from_start: bool) -> Meter {
     Meter::new(&gate("r_total{code=~\"5..\"}", Some("r_total"), for_ms), from_start).unwrap()
 }
 
-/// What a program with these numbers of good and bad requests answers.
+/// Returns the metrics response of a program with these counts of good and bad requests.
 fn answer(good: u64, bad: u64) -> String {
     format!("# TYPE r_total counter\nr_total{{code=\"200\"}} {good}\nr_total{{code=\"500\"}} {bad}\n")
 }
@@ -90,7 +90,7 @@ proptest! {
         }
     }
 
-    /// However a program is asked, and restarts its counters, the share of errors is between 0 and 100 %.
+    /// The error rate stays between 0 and 100 %, no matter when a program is scraped or resets its counters.
     #[test]
     fn a_share_is_a_share(counts in prop::collection::vec((0u64..9, 0u64..9), 1..20), for_ms in 0u64..9_000) {
         let mut meter = share(for_ms, true);

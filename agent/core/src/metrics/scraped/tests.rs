@@ -9,7 +9,8 @@ fn at(seconds: u64) -> Now {
     Now { mono_ms: seconds * 1000, wall_ms: seconds * 1000 }
 }
 
-/// Reads an answer each 10 s, and returns for each: `above` with its seconds, `within`, or `none`.
+/// Reads one response every 10 s. Returns a verdict for each: `above` with its duration in seconds, `within`,
+/// or `none`.
 fn judged(rule: serde_json::Value, answers: &[Result<&str, &str>]) -> Vec<String> {
     let rules = rules_in(&json!({"name": "web", "alert": [rule]}));
     let mut scraped = Scraped::new(Vec::new());

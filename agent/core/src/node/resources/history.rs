@@ -217,7 +217,7 @@ mod tests {
     #[test]
     fn cpu_counts_by_time_and_memory_by_the_peaks_of_windows() {
         let mut history = History::default();
-        // A tenth of the time it uses much; once in an hour more memory.
+        // CPU usage is high for a tenth of the time, and memory peaks once in the hour.
         watch(&mut history, 0, 3600, |s| {
             let cpu = if s % 100 < 10 { 500 } else { 50 };
             Resources::new(cpu, if s == 1700 { 80 * MIB } else { 60 * MIB })
@@ -266,7 +266,7 @@ mod tests {
         watch(&mut history, years, years + 10, usage);
         watch(&mut history, 0, 7200, |_| Resources::new(200, 90 * MIB));
         let web = &history.jobs()[&job("web")];
-        // What comes after counts: it is not taken for what is twenty years old.
+        // Later samples still count: they are not mistaken for samples that are twenty years old.
         assert!(web.cpu.share_above(100.0) > 0.8, "{}", web.cpu.share_above(100.0));
         assert!(web.observed_ms() < 7_200_000 + 600_000 + 3 * MAX_SAMPLE_MS);
     }

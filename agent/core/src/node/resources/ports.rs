@@ -117,8 +117,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
 
-        /// A thousand steps with few ports: tasks start and end, other processes take ports, the agent restarts. No port is
-        /// allotted twice, and every free port can be allotted.
+        /// Runs a thousand steps with few ports: tasks start and end, other processes take ports, and the
+        /// agent restarts. No port is allocated twice, and every free port can be allocated.
         #[test]
         fn a_port_is_never_handed_twice_while_in_use(steps in vec((0..8u32, any::<usize>()), 1000)) {
             const RANGE: RangeInclusive<u16> = 20000..=20015;
@@ -154,7 +154,7 @@ mod tests {
                     7 => {
                         ports = Ports::new(RANGE, 20000);
                         ports.resume(&used);
-                        // A new agent does not know of them yet.
+                        // A new agent does not know yet which ports other processes hold.
                         strangers.clear();
                     }
                     _ => {}

@@ -168,7 +168,7 @@ fn connections_wait_for_a_task_that_starts_but_not_for_ever() {
     let mut routes = Routes::new(NodeId(1));
     let ready = Some(service(&[(1, 20001)], false));
     routes.update(local(&[(0, 20001)], ready.clone(), &[]), nodes(&[]), 0);
-    // It stops. The placer has not heard of it yet.
+    // The task stops, but the placer does not know yet.
     assert_eq!(only(&routes.update(local(&[], ready, &[]), nodes(&[]), 100)), (vec![], true));
     let starting = Arc::new([service(&[], true)].into_iter().collect::<ServiceList>());
     let starting = LocalServices { list: starting, ..LocalServices::default() };
@@ -179,7 +179,7 @@ fn connections_wait_for_a_task_that_starts_but_not_for_ever() {
         (routes.next_ms(), routes.update(starting, nodes(&[]), 9_000)),
         (None, RouteChanges::default())
     );
-    // A stopped job: refused at once.
+    // Connections to a stopped job are refused immediately.
     let mut routes = Routes::new(NodeId(1));
     assert_eq!(
         only(&routes.update(local(&[], Some(service(&[], false)), &[]), nodes(&[]), 0)),
@@ -227,12 +227,12 @@ fn connections_from_a_lost_node_are_ended_once_the_placer_says_so() {
     for times in 1..=2 {
         known.losses.insert(NodeId(2), times);
         assert_eq!(routes.update(known.clone(), nodes(&[2]), 0).lost_clients, [node]);
-        // It comes back.
+        // The node comes back.
         for dead in [&[2][..], &[], &[2]] {
             assert!(routes.update(known.clone(), nodes(dead), 0).lost_clients.is_empty());
         }
     }
-    // Only the placer does not reach it.
+    // The node is unreachable only from the placer.
     known.losses.insert(NodeId(2), 3);
     assert!(routes.update(known, nodes(&[]), 0).lost_clients.is_empty());
 }

@@ -17,9 +17,9 @@ pub(crate) struct Checks {
     states: BTreeMap<TaskKey, (Generation, State)>,
     /// The copies that were ready after the last event.
     ready: BTreeSet<TaskKey>,
-    /// The present event can end a copy.
+    /// Whether the current event can end a copy.
     pub(crate) may_end: bool,
-    // ---- of the present session
+    // ---- State of the current session
     session: Option<SessionId>,
     number: u64,
     /// The tasks according to all reports so far.
@@ -55,7 +55,7 @@ impl Checks {
         self.kept.insert((key, generation));
     }
 
-    /// An exit record says so: final (PROTOCOL 24).
+    /// Records a success from an exit record. Such a success is final (PROTOCOL 24).
     pub(crate) fn success(&mut self, key: TaskKey) {
         self.succeeded.insert(key);
     }

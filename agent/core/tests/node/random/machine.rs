@@ -21,7 +21,7 @@ pub(crate) struct Run {
     pub(crate) told: bool,
     pub(crate) killed: bool,
     pub(crate) probed: bool,
-    /// Its last check succeeded.
+    /// Whether the run's last health check succeeded.
     pub(crate) healthy: bool,
     pub(crate) removing: bool,
 }
@@ -29,9 +29,9 @@ pub(crate) struct Run {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Stage {
     Starting,
-    /// Its agent died before the start.
+    /// The agent died before the run started.
     Unstarted,
-    /// Its init processes run.
+    /// The run's init processes are running.
     Initializing {
         pid: u32,
     },
@@ -54,7 +54,7 @@ impl Run {
 }
 
 impl World {
-    /// One random event of one run. `benign`: nothing fails, and services continue.
+    /// Applies one random event to a run. If `benign` is set, nothing fails and services keep running.
     pub(crate) fn run_moves(&mut self, id: RunId, benign: bool) -> bool {
         let luck = self.dice.below(100);
         let at_ms = self.now.wall_ms;
@@ -113,7 +113,7 @@ impl World {
             Stage::Initializing { .. } | Stage::Running { .. } => {
                 let ended = match luck {
                     _ if run.killed => end(None, Some(9)),
-                    // It needs more time.
+                    // The run needs more time to exit.
                     _ if run.told && !benign && luck < 50 => return false,
                     _ if benign && !run.told => end(Some(0), None),
                     0..45 => end(Some(0), None),

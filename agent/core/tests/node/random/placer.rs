@@ -22,14 +22,14 @@ pub(crate) struct Placer {
     /// Set once the session has sent its full report.
     pub(crate) view: BTreeMap<TaskKey, Report>,
     pub(crate) reported: bool,
-    /// Commands of this session, to repeat.
+    /// The commands sent in this session, kept so that they can be repeated.
     sent: Vec<PlacerCommand>,
     /// The newest uid of each job name.
     uids: [u64; JOBS.len()],
     next_index: u64,
-    /// Irrevocable (PROTOCOL 16).
+    /// The copies that were stopped. A stop is irrevocable (PROTOCOL 16).
     pub(crate) stopped: BTreeMap<TaskKey, Generation>,
-    /// Forgotten, or lost with a record: never offered again.
+    /// Tasks that were forgotten or whose record was lost. They are never offered again.
     pub(crate) over: BTreeSet<TaskKey>,
 }
 
@@ -127,7 +127,7 @@ impl Placer {
                 let version = Version { cell: 1, number: 1 };
                 PlacerCommand::Offer(offer(key, generation, version, spec))
             }
-            // A successor, mostly beside the copy that is there.
+            // Offer a successor, usually beside the existing copy.
             25..45 => {
                 let any = dice.chance(10);
                 let fits = |copy: &&Report| any || copy.kind == Kind::Service && copy.state == State::Running;
@@ -182,7 +182,8 @@ impl Placer {
         Some(ToAgent::new(session, order))
     }
 
-    /// Sometimes with its current version, or with a change that needs a restart.
+    /// Generates an update in place. It sometimes has the task's current version, or a change that needs a
+    /// restart.
     fn update_in_place(&self, dice: &mut Dice) -> Option<PlacerCommand> {
         let copies: Vec<Report> = self.view.values().cloned().collect();
         let copy = dice.pick(&copies)?;

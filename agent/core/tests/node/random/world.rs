@@ -37,13 +37,13 @@ pub(crate) struct World {
     pub(crate) news: VecDeque<Event>,
     wake: Option<u64>,
     orders: VecDeque<ToAgent>,
-    /// Of sessions that are over.
+    /// Delayed commands from sessions that have ended.
     late: Vec<ToAgent>,
     reports: VecDeque<FromAgent>,
     placer: Placer,
     pub(crate) checks: Checks,
     pub(crate) notes: BTreeMap<String, u32>,
-    /// No more faults.
+    /// If set, no more faults are injected.
     settling: bool,
 }
 
@@ -266,7 +266,7 @@ impl World {
         }
     }
 
-    /// Carries out the oldest store; `failing` percent of them fail.
+    /// Performs the oldest pending write, which fails with a probability of `failing` percent.
     fn store_answers(&mut self, failing: u64) {
         let Some((ticket, changes)) = self.stores.pop_front() else { return };
         let result = if self.dice.chance(failing) { Err("disk full".to_string()) } else { Ok(()) };
@@ -346,7 +346,7 @@ impl World {
         self.feed(Event::Hello { hello, nonce: fresh });
     }
 
-    /// The agent is killed and restarted. A random part of the open stores was written.
+    /// Kills and restarts the agent. A random number of the pending writes reach the disk.
     fn agent_restarts(&mut self) {
         let written = self.dice.below(self.stores.len() + 1);
         for (_, changes) in std::mem::take(&mut self.stores).into_iter().take(written) {

@@ -60,7 +60,7 @@ fn people(cell: &mut Cell) {
     cell.entry(command);
 }
 
-/// Each task is in its alloc, and fits there. Returns the number of such tasks.
+/// Checks that each task is in its alloc and fits there. Returns the number of such tasks.
 fn check(cell: &Cell) -> usize {
     let mut found = 0;
     for node in cell.nodes.values() {

@@ -66,7 +66,7 @@ impl Checks {
     }
 }
 
-/// PROTOCOL 15.
+/// Checks that each task has at most one open offer (PROTOCOL 15).
 pub(crate) fn one_offer_each(view: &View) {
     let mut open: BTreeSet<TaskKey> = BTreeSet::new();
     for key in view.nodes.values().flat_map(|n| n.offers.keys()) {

@@ -30,7 +30,7 @@ const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 /// A device, for which production preempts too.
 const GPU: &str = "gpu";
 
-/// Stands between the placer and the nodes.
+/// Intercepts the messages between the placer and the nodes.
 pub(super) struct Contention {
     pub(super) checks: Checks,
     without: Option<Rule>,
@@ -38,7 +38,7 @@ pub(super) struct Contention {
     promised: BTreeMap<NodeId, Resources>,
 }
 
-/// What stays the same of a job during a run.
+/// The properties of a job that stay constant during a test run.
 #[derive(Debug, Clone)]
 struct Shape {
     priority: u32,
@@ -98,7 +98,7 @@ impl Cell {
         self.check();
     }
 
-    /// A job comes, changes its size, or goes.
+    /// Adds, scales or removes a job.
     fn change_demand(&mut self) {
         let job = JobKey { owner: "me".into(), name: self.dice.pick(&NAMES).unwrap().into() };
         let command = match self.dice.chance(70) {

@@ -28,13 +28,13 @@ pub(crate) struct Node {
     disk: BTreeMap<TaskKey, TaskRecord>,
     stores: VecDeque<(Ticket, Vec<StoreChange>)>,
     pub(crate) runs: BTreeMap<RunId, Run>,
-    /// Of runs, on its way to the agent.
+    /// Run events that have not reached the agent yet.
     news: VecDeque<Event>,
     wake: Option<u64>,
     pub(crate) orders: VecDeque<ToAgent>,
     pub(crate) reports: VecDeque<FromAgent>,
     pub(crate) session: Option<SessionId>,
-    /// A hello without an answer yet.
+    /// A hello that is waiting for its response.
     pub(crate) greeting: Option<u64>,
     /// No connection can be made.
     pub(crate) cut: bool,
@@ -157,7 +157,7 @@ impl Node {
                 }
                 Action::Update(amend) => {
                     let UpdateRun { run: id, version, to, .. } = *amend;
-                    // By chance of its name: some containers cannot be changed.
+                    // Some containers cannot be updated. The task's index decides which.
                     let result = if id.key.index > 0 { Err("luck".to_string()) } else { Ok(()) };
                     if let Some(run) = self.runs.get_mut(&id).filter(|_| result.is_ok()) {
                         run.limit = to.limit;
@@ -188,7 +188,7 @@ impl Node {
         told
     }
 
-    /// The machine gets smaller, or has its size again.
+    /// Shrinks the machine's capacity, or restores it.
     pub(crate) fn resize(&self, small: bool) -> Event {
         let mut capacity = self.config.node.capacity.clone();
         if small {
@@ -310,7 +310,7 @@ impl Node {
         self.carry_out(actions)
     }
 
-    /// Runs of which processes are there, and whose.
+    /// Returns the runs that still have processes, with their jobs.
     pub(crate) fn living(&self) -> impl Iterator<Item = (RunId, &JobKey)> {
         let living =
             self.runs.iter().filter(|(_, run)| !matches!(run.stage, Stage::Ended(_)) && !run.removing);

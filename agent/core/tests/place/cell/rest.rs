@@ -1,4 +1,4 @@
-//! The end of a run: the cell comes to rest, and is as users asked for.
+//! The end of a test run: the cell settles in the desired state.
 
 use agent_core::place::{PlacerEvent, RolloutStatus};
 use model::ids::{JobKey, NodeId};

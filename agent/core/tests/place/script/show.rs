@@ -131,7 +131,7 @@ fn services(changes: &ServiceChanges) -> String {
     format!("services {}", changed.chain(removed).chain(lost).collect::<Vec<_>>().join(", "))
 }
 
-/// Orders for a task that is down.
+/// The suffix for commands that apply only if the task is down.
 fn condition(if_down: bool) -> &'static str {
     if if_down { ", if it is down" } else { "" }
 }

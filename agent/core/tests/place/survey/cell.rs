@@ -35,7 +35,7 @@ pub(super) fn key(name: &str) -> JobKey {
 pub(super) struct Cell {
     pub(super) core: PlacerCore,
     ledger: Ledger,
-    /// With the number of the next report.
+    /// Each node, with the number of its next report.
     nodes: Vec<(NodeModel, u64)>,
     alive: BTreeSet<NodeId>,
     stale: bool,
@@ -65,7 +65,7 @@ impl Cell {
         cell
     }
 
-    /// `document`: further keys. The band is production unless it names another.
+    /// Submits a job with the extra keys in `document`. The band defaults to production.
     pub(super) fn submit(&mut self, name: &str, count: u32, cpu: &str, mut document: Value) {
         (document["name"], document["count"]) = (name.into(), count.into());
         document["band"] = document["band"].as_str().unwrap_or("production").into();
@@ -152,7 +152,7 @@ impl Cell {
         }
     }
 
-    /// Also checks that it says the same of each job as `covey job`.
+    /// Takes a survey, and checks that it agrees with `covey job` on each job.
     pub(super) fn survey(&self) -> Survey {
         let survey = Survey::new(&self.core, self.seen()).unwrap();
         for line in survey.find_jobs(&self.core, &Default::default()).items {

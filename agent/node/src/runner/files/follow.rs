@@ -70,7 +70,7 @@ impl Containers {
     /// restored.
     pub(crate) async fn change_files(&self, run: RunId, files: Files) -> Result<(), String> {
         let followed =
-            locked(&self.files.followed).get(&run).cloned().ok_or("its files are not there any more")?;
+            locked(&self.files.followed).get(&run).cloned().ok_or("its files no longer exist")?;
         let mut held = followed.state.lock().await;
         let old = held.0.replace_files(files);
         held.1 = None;

@@ -70,5 +70,5 @@ fn unknown_kind(kind: &str) -> Option<Refusal> {
         true => "`covey events` shows kinds in its fourth column, such as exited, moved or node_gone".into(),
         false => format!("did you mean {}?", similar.join(" or ")),
     };
-    Some(Refusal::not_found(format_args!("there is no kind of event `{kind}`"), &hint))
+    Some(Refusal::not_found(format_args!("unknown event kind `{kind}`"), &hint))
 }

@@ -37,7 +37,7 @@ pub(super) struct Statement<'a> {
 fn failed(why: impl std::fmt::Display) -> Refusal {
     Refusal::new(
         ErrorCode::Failed,
-        format_args!("the process of the statement {why}"),
+        format_args!("the SQL process {why}"),
         Some("try again, or ask another node: --node"),
     )
 }
@@ -87,11 +87,11 @@ impl<'a> Statement<'a> {
                 }
                 FromChild::Open(number, scan) => {
                     let scan =
-                        self.sources.open(scan).await.ok_or_else(|| failed("asks for an unknown table"))?;
+                        self.sources.open(scan).await.ok_or_else(|| failed("requested an unknown table"))?;
                     self.scans.insert(number, scan);
                 }
                 FromChild::Next(number) => {
-                    let scan = self.scans.get_mut(&number).ok_or_else(|| failed("reads a closed table"))?;
+                    let scan = self.scans.get_mut(&number).ok_or_else(|| failed("read a closed table"))?;
                     let page: NextPage = scan.next().await;
                     self.send(&page).await?;
                 }
@@ -120,7 +120,7 @@ impl<'a> Statement<'a> {
         let _ = (&mut self.from).take(MAX_LINE_BYTES).read_until(b'\n', &mut line).await;
         if line.ends_with(b"\n") {
             serde_json::from_slice(&line)
-                .map_err(|error| failed(format_args!("sends an invalid message: {error}")))
+                .map_err(|error| failed(format_args!("sent an invalid message: {error}")))
         } else if line.len() as u64 == MAX_LINE_BYTES {
             let message = format!("a row of the result has more than {} MiB", MAX_LINE_BYTES >> 20);
             Err(Refusal::new(ErrorCode::TooLarge, message, Some("select fewer or shorter values")))
@@ -135,7 +135,7 @@ impl<'a> Statement<'a> {
             // Rust aborts the process when an allocation fails.
             Ok(status) if status.signal() == Some(libc::SIGABRT) => out_of_memory(self.memory_bytes),
             Ok(status) if status.signal() == Some(libc::SIGKILL) => {
-                let message = "the process of the statement was killed; the node may be short of memory";
+                let message = "the SQL process was killed; the node may be short of memory";
                 Refusal::new(ErrorCode::Failed, message, Some(LESS_HINT))
             }
             Ok(status) => failed(format_args!("has ended: {status}")),

@@ -31,7 +31,7 @@ use super::*;
 enum Does {
     Answers(Encoded),
     Refuses(ErrorCode),
-    /// It is not the placer, and names the placer.
+    /// The node is not the placer, and responds with the placer's id.
     Names(Option<NodeId>),
     /// Accepts the request, and does not answer.
     KeepsSilent,

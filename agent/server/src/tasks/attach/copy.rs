@@ -121,7 +121,7 @@ async fn stream_archive(
                     Err(_) => "its exit status is unknown".to_string(),
                 };
                 let message = format!("the copy process was interrupted: {why}");
-                Part::Failed(Refusal::new(ErrorCode::Failed, message, Some("does the task still run?")))
+                Part::Failed(Refusal::new(ErrorCode::Failed, message, Some("is the task still running?")))
             }
         };
         // This fails only if the client has disconnected.

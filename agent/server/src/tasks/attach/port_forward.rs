@@ -52,7 +52,7 @@ pub(super) async fn forward(
     let dialled = dialled.await.map_err(|_| start_interrupted())?.and_then(TcpStream::from_std);
     let stream = dialled.map_err(|error| {
         let message = match error.kind() {
-            ErrorKind::NotFound => format!("{task} does not run any more"),
+            ErrorKind::NotFound => format!("{task} is no longer running"),
             ErrorKind::ConnectionRefused => format!("nothing listens on port {number} of {task}"),
             _ => format!("cannot connect to port {number} of {task}: {error}"),
         };
@@ -104,7 +104,7 @@ async fn resolve_port(local: &LocalTask<'_>, port: &str) -> Result<u16, Refusal>
             return Ok(number);
         }
         let message =
-            format!("port {number} is not one of {job}/{index}, which uses the network of its node");
+            format!("port {number} does not belong to {job}/{index}, which uses the network of its node");
         let by = who.owner();
         let hint = format!("name one of its `ports`, or ask an admin: covey grant {by} {HOST_NETWORK}");
         return Err(Refusal::denied(message, &hint));

@@ -60,7 +60,7 @@ pub(super) fn write(text: &str) -> Result<(), Failure> {
         if path.exists() {
             fs::copy(path, &old)?;
             mode = fs::metadata(path)?.permissions();
-            say!("covey: the options change {CONFIG}; its old text is in {}", old.display());
+            say!("covey: the options change {CONFIG}; the previous version is in {}", old.display());
         }
         fs::File::create(&new)?.set_permissions(mode)?;
         fs::write(&new, text)?;

@@ -107,7 +107,7 @@ impl Service {
         let until = Instant::now() + STOP_TIMEOUT;
         while is_locked() {
             if Instant::now() > until {
-                let message = format_args!("the agent (pid {pid}) does not end");
+                let message = format_args!("the agent (pid {pid}) did not exit");
                 return Err(conflict(message, "kill it, and repeat the command"));
             }
             std::thread::sleep(Duration::from_millis(20));

@@ -41,8 +41,8 @@ pub(super) async fn export(
     let nodes = nodes(download, at_s, &then).await?;
     if nodes.is_empty() {
         let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(at_s));
-        let hint = "give --at a moment of the last week at which the cell ran, at least 15 s ago";
-        return Err(Failure::new(ErrorCode::NotFound, format!("no node has recorded {time}"), Some(hint)));
+        let hint = "give --at a time in the last week when the cell was running, at least 15 s ago";
+        return Err(Failure::new(ErrorCode::NotFound, format!("no node has data for {time}"), Some(hint)));
     }
     let tasks = tasks(download, at_s, &then, args.reservations).await?;
     fs::create_dir_all(directory).map_err(Failure::file("write", directory))?;

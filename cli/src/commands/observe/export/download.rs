@@ -84,7 +84,7 @@ impl Destination {
         let file = match path {
             Some(path) => Some(NewFile::create(path).map_err(Failure::file("write", path))?),
             None if format == Format::Avro && io::stdout().is_terminal() => {
-                return Err(Failure::Arguments("Avro is not for a terminal: give -o FILE".into()));
+                return Err(Failure::Arguments("Avro cannot be written to a terminal: use -o FILE".into()));
             }
             None => None,
         };

@@ -82,7 +82,7 @@ async fn download(
     let (first, (from, to_node)) = session.open_stream(calls::CopyOut { job, index, path, previous }).await?;
     let over = document::read::<CopyStarted>(&first)?.over;
     if over && !previous {
-        say!("covey: {task} does not run on any node that answers: copying the files of its last run there");
+        say!("covey: {task} is not running on any reachable node: copying the files of its last run there");
     }
     let (pieces, received) = mpsc::channel(4);
     let (done, unpacked) = oneshot::channel();

@@ -80,7 +80,7 @@ pub(crate) async fn listen(port: u16) -> Result<(TcpListener, SocketAddr), Failu
             ErrorKind::PermissionDenied => format!("only root may listen on port {port}"),
             _ => format!("cannot listen on port {port}: {why}"),
         };
-        Failure::new(ErrorCode::Io, message, Some("0 as the local port selects a free one"))
+        Failure::new(ErrorCode::Io, message, Some("use 0 as the local port to select a free one"))
     })
 }
 

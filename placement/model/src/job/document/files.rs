@@ -76,7 +76,7 @@ fn file(item: &Field<'_>) -> Result<File, DocumentError> {
     let file = with_options(item, &table, plain(path, content))?;
     if file.on_change == OnChange::Restart && file.pieces().iter().any(|p| matches!(p, Piece::Label(_))) {
         let hint = "use `signal` or `command`";
-        return Err(item.hinted("has `restart`, but a change of a label restarts no task", hint));
+        return Err(item.hinted("has `restart`, but changing a label never restarts a task", hint));
     }
     Ok(file)
 }
@@ -100,7 +100,7 @@ fn secret(item: &Field<'_>, all: &mut Files) -> Result<(), DocumentError> {
     table.refuse(&of_files, "is for a file, and `env` makes a variable", "list the secret twice for both")?;
     let variable = f.text("a string")?;
     if !name::is_variable(variable) || is_reserved_variable(variable) {
-        let hint = "a name has no `=`, and those that begin with COVEY_ or PORT_ are covey's";
+        let hint = "a name cannot contain `=`, and names that begin with COVEY_ or PORT_ are reserved";
         return Err(f.hinted(format_args!("cannot be `{variable}`"), hint));
     }
     let restart = table.flag("restart")?.unwrap_or(true);

@@ -37,7 +37,7 @@ fn probe(f: &Field<'_>, table: &Table<'_>) -> Result<Probe, DocumentError> {
             )?;
             Err(f.error("checks nothing", None))
         }
-        _ => Err(f.error("may have one of `http`, `tcp` and `command`", None)),
+        _ => Err(f.error("may have only one of `http`, `tcp` and `command`", None)),
     }
 }
 

@@ -149,7 +149,7 @@ fn problems(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
     let wanted = "a kind of problem such as \"failing\", or a list of them";
     let texts = f.text_or_texts(wanted, PROBLEM_KINDS.len())?;
     if texts.is_empty() {
-        return Err(f.error("names no kind of problem", meant("", &PROBLEM_KINDS)));
+        return Err(f.error("must name at least one kind of problem", meant("", &PROBLEM_KINDS)));
     }
     let known = |(text, item): (&str, Field<'_>)| match PROBLEM_KINDS.contains(&text) {
         true => Ok(text.to_string()),
@@ -174,7 +174,7 @@ fn receiver(f: &Field<'_>) -> Result<NewReceiver, DocumentError> {
         || url.len() > MAX_URL_BYTES
         || !url.bytes().all(|b| b.is_ascii_graphic())
     {
-        let hint = format!("it begins with https:// or http://, and has at most {MAX_URL_BYTES} bytes");
+        let hint = format!("it must begin with https:// or http:// and have at most {MAX_URL_BYTES} bytes");
         return Err(given.hinted("must be a URL", hint));
     }
     let owners = table.get("owners").map(|f| f.list("a list such as [\"shop\"]", MAX_FILE_ITEMS));

@@ -130,7 +130,7 @@ fn env(f: &Field<'_>) -> Result<Vec<(String, String)>, DocumentError> {
 /// well-formed.
 fn value(text: &str, f: &Field<'_>) -> Result<String, DocumentError> {
     if text.contains('\0') {
-        return Err(f.error("holds a zero byte", None));
+        return Err(f.error("contains a zero byte", None));
     }
     expand::variables(text).map_err(|bad| f.invalid(bad))?;
     Ok(text.to_string())

@@ -55,7 +55,7 @@ pub(super) fn update(f: &Field<'_>) -> Result<UpdatePolicy, DocumentError> {
     {
         let [deadline, watch] = [policy.deadline_ms, policy.watch_ms].map(quantity::format_duration);
         let message = format_args!("leaves no time: the deadline is {deadline}, and `watch` takes {watch}");
-        return Err(f.hinted(message, "a longer `deadline`, or a shorter `watch`"));
+        return Err(f.hinted(message, "use a longer `deadline` or a shorter `watch`"));
     }
     table.read("stages", &mut policy.stages, stages)?;
     table.read("retries", &mut policy.retries, |f| f.integer_u32(0..=MAX_RETRIES))?;

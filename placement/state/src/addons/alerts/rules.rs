@@ -225,7 +225,7 @@ impl RuleReason {
                 REMOVE_HINT,
             ),
             Self::TooManyInCell => Refusal::over_quota(
-                format!("a cell has at most {MAX_RULES} rules beside those in jobs"),
+                format!("a cell can have at most {MAX_RULES} rules beside those in jobs"),
                 REMOVE_HINT,
             ),
             Self::TooManyAboutJob => Refusal::over_quota(

@@ -204,7 +204,7 @@ impl UpdateReason {
                 no_rollback(key, &format!("job {key} has no version {number}"))
             }
             Self::NoEarlierVersion { key } => {
-                no_rollback(key, &format!("job {key} has no earlier version of which a task was ready"))
+                no_rollback(key, &format!("job {key} has no earlier version that ever had a ready task"))
             }
             Self::NoStageLeft { key } => {
                 let message = format_args!("the update of job {key} has no stage left to pass");

@@ -1,5 +1,5 @@
-//! Searches an order of all requests in which the model gives the same answers. It is the search of Wing and Gong (1993), which
-//! skips states that it has seen before, as proposed by Lowe (2017).
+//! Searches for an order of all requests in which the model gives the observed responses. This is the
+//! algorithm of Wing and Gong (1993), extended to skip visited states as proposed by Lowe (2017).
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -11,14 +11,15 @@ use super::model::{Answer, Job, Request, apply};
 pub(super) struct Operation {
     pub(super) request: Request,
     pub(super) began: Duration,
-    /// With its time. Without an answer the request may take effect at any later time, or never.
+    /// The response and its arrival time. A request without a response may take effect at any later time, or
+    /// never.
     pub(super) answer: Option<(Duration, Answer)>,
 }
 
 /// The operations that have taken effect, and the job after them.
 type Prefix = (Vec<bool>, Option<Job>);
 
-/// An error shows where the longest valid order ends.
+/// Checks that a history is linearizable. The error shows where the longest valid order ends.
 pub(super) fn check(history: &[Operation]) -> Result<(), String> {
     let start: Prefix = (vec![false; history.len()], None);
     let mut open = vec![start.clone()];
@@ -32,7 +33,7 @@ pub(super) fn check(history: &[Operation]) -> Result<(), String> {
             let (job, expected) = apply(prefix.1, operation.request);
             let fits = match operation.answer {
                 Some((_, answer)) => answer == expected,
-                // Of equal requests without an answer, it does not matter which one has taken effect.
+                // Identical requests without a response are interchangeable.
                 None if job == prefix.1 || unanswered.contains(&operation.request) => false,
                 None => {
                     unanswered.push(operation.request);
@@ -45,7 +46,7 @@ pub(super) fn check(history: &[Operation]) -> Result<(), String> {
                 next.push((operation.answer.is_some(), (done, job)));
             }
         }
-        // Requests with an answer are tried first, so they go on top.
+        // Requests with a response are tried first, so they go on top of the stack.
         next.sort_by_key(|(answered, _)| *answered);
         open.extend(next.into_iter().map(|(_, prefix)| prefix).filter(|prefix| seen.insert(prefix.clone())));
         if deadline >= longest.0 {
@@ -61,7 +62,8 @@ pub(super) fn check(history: &[Operation]) -> Result<(), String> {
     ))
 }
 
-/// When the first of the remaining operations was answered. `None`: all answers are explained.
+/// Returns the time of the earliest response among the remaining operations, or `None` if all responses are
+/// accounted for.
 fn first_answer(history: &[Operation], (done, _): &Prefix) -> Option<Duration> {
     let left = history.iter().zip(done).filter(|(_, done)| !**done);
     left.filter_map(|(operation, _)| Some(operation.answer?.0)).min()

@@ -15,12 +15,12 @@ use test_vms::random::Random;
 use super::checker::Operation;
 use super::model::{Answer, Job, Request};
 
-/// Few, so that clients often change the same one.
+/// There are few jobs, so that clients often change the same one.
 pub(super) const JOBS: [&str; 2] = ["api", "web"];
 /// The longest pause between two requests of a client. It also keeps a repeated request among the last 1,024, which the ledger
 /// remembers.
 const MAX_PAUSE_MS: u64 = 200;
-/// A client then gives up on a node.
+/// How long a client waits for a response before it gives up on a node.
 const ANSWER_TIMEOUT_S: u64 = 3;
 /// How many times slower clients are on virtual machines.
 const VM_FACTOR: u64 = 8;
@@ -37,11 +37,11 @@ pub(super) struct Clients<'a> {
     history: Mutex<Vec<(&'static str, Operation)>>,
 }
 
-/// The answer to a read.
+/// The response to a read.
 pub(super) struct Read {
     pub(super) job: Job,
     pub(super) stale: bool,
-    /// What a change sends back, for compare-and-set.
+    /// The token to send with a change, for compare-and-set.
     token: Value,
 }
 
@@ -106,7 +106,8 @@ impl<'a> Clients<'a> {
         all.iter().filter(|(name, _)| *name == job).map(|(_, operation)| *operation).collect()
     }
 
-    /// Answers that are marked as stale promise nothing, and are not recorded. Neither are errors, which have no such mark.
+    /// Reads a job. Responses marked as stale guarantee nothing and are not recorded. Neither are errors,
+    /// which have no such mark.
     pub(super) fn read(&self, host: &str, name: &'static str) -> Option<Read> {
         let began = self.elapsed();
         let found = self.send(host, &format!("/-/{name}?show_env"), &[]).ok()??;
@@ -126,7 +127,8 @@ impl<'a> Clients<'a> {
         Some(Read { job, stale, token })
     }
 
-    /// Sends a random change. Without an answer, and sometimes with one, it is repeated through another node.
+    /// Sends a random change. It is retried through another node if no response arrives, and sometimes even
+    /// if one does.
     fn change(&self, host: &str, name: &'static str, read: Option<Read>, random: &mut Random) {
         let mark = self.last_number.fetch_add(1, Ordering::Relaxed);
         let count = random.below(3);
@@ -170,7 +172,7 @@ impl<'a> Clients<'a> {
         self.history.lock().unwrap().push((name, Operation { request, began, answer }));
     }
 
-    /// Returns the agent's answer, if one arrives.
+    /// Returns the agent's response, if one arrives.
     fn send(&self, host: &str, path: &str, args: &[&str]) -> Result<Option<Value>, NotSent> {
         /// curl's exit code if it cannot connect.
         const NO_CONNECTION: i32 = 7;
@@ -205,7 +207,7 @@ fn document(name: &str, mark: u64, count: u64) -> Value {
     json!({"name": name, "count": count, "task": task, "update": {"rollback": false}})
 }
 
-/// `None`: the agent does not know whether the change has taken effect.
+/// Parses a response. Returns `None` if the agent does not know whether the change has taken effect.
 fn answer(found: &Value) -> Option<Answer> {
     match found["error"]["code"].as_str() {
         None => Some(Answer::Done {

@@ -1,4 +1,4 @@
-//! What one job does if requests come one after another. Jobs are independent, so each has its own history.
+//! The sequential model of one job. Jobs are independent, so each has its own history.
 
 /// A job as a client reads it. Mark and revision identify what was read, since no two submissions have the same mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -34,7 +34,7 @@ pub(super) enum Answer {
     NotFound,
 }
 
-/// The job after a request, and the answer.
+/// Returns the job's state after a request, and the response.
 pub(super) fn apply(before: Option<Job>, request: Request) -> (Option<Job>, Answer) {
     let done = |job: Job| (Some(job), Answer::Done { version: job.version, changed: Some(job) != before });
     let is_as = |read: Job| before.is_some_and(|job| (job.mark, job.revision) == (read.mark, read.revision));

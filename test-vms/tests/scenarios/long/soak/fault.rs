@@ -9,7 +9,8 @@ use test_vms::random::Random;
 use super::SURVIVOR;
 use crate::scenarios::fixture::Cell;
 
-/// From less than the time to detect a failure, to long enough for several updates.
+/// The maximum duration of a fault. Faults range from too short to be detected to long enough for several
+/// updates.
 const MAX_SECONDS: u64 = 30;
 /// A host of the lab boots at once; a fast machine needs this long.
 const BOOT_SECONDS: u64 = 4;
@@ -31,7 +32,7 @@ pub(super) struct Fault {
 }
 
 impl Fault {
-    /// One in five is meant for the placer; the others hit any host.
+    /// Chooses a random fault. One in five targets the placer, and the others hit any host.
     pub(super) fn random(random: &mut Random, hosts: &[String], placer: &str) -> Fault {
         let host = if random.below(5) == 0 { placer } else { random.pick(hosts).as_str() };
         let kinds = [Kind::Cut, Kind::FullDisk, Kind::AgentKilled, Kind::PowerLoss];

@@ -1,4 +1,4 @@
-//! Whether covey's processes grow: memory, descriptors and threads of each one, once a minute.
+//! Detects leaks by sampling the memory, descriptors and threads of each covey process once a minute.
 
 use std::collections::BTreeMap;
 use std::fs;

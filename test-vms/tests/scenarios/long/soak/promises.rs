@@ -27,7 +27,8 @@ pub(super) enum Verdict {
 }
 
 impl Promise {
-    /// `jobs`: the items of `covey jobs --all`. `versions`: the numbers in the history of each service.
+    /// Checks the promise against `jobs`, the items of `covey jobs --all`, and `versions`, the version
+    /// numbers in each service's history.
     pub(super) fn judge(&self, jobs: &[Value], versions: &[(&str, u64)]) -> Verdict {
         let state =
             |name: &str| jobs.iter().find(|job| job["name"] == name).and_then(|job| job["state"].as_str());

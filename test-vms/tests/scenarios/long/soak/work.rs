@@ -20,7 +20,7 @@ use crate::scenarios::fixture::Cell;
 pub(super) struct Service {
     pub(super) name: &'static str,
     network: &'static str,
-    /// Otherwise the old task ends before the new one starts.
+    /// If false, the old task stops before the new one starts.
     start_first: bool,
 }
 
@@ -106,7 +106,8 @@ impl<'a> Work<'a> {
         self.cell.file(&format!("{name}.toml"), &text)
     }
 
-    /// Every fourth version exits at its start. `newest`: the highest acknowledged number of a version.
+    /// Updates a service. Every fourth version exits on startup. `newest` is the highest acknowledged version
+    /// number.
     fn update(&self, service: &Service, round: usize, host: &str, newest: &mut u64) -> Result<()> {
         let job = service.name;
         let is_broken = round.is_multiple_of(4);

@@ -1,11 +1,11 @@
-//! How soon an update that is nearly complete is undone.
+//! How quickly a nearly complete update is rolled back.
 
 use std::time::{Duration, Instant};
 
 use super::{TASKS, Version, file, wait_passed};
 use crate::scenarios::fixture::Cell;
 
-/// All tasks are ready in the old version so soon after `covey abort`.
+/// All tasks must be ready in the old version within this time after `covey abort`.
 const MAX_DURATION: Duration = Duration::from_secs(10);
 
 /// All tasks are new and ready, and the update waits for an approval: it is aborted.

@@ -8,12 +8,14 @@ use test_vms::steady_load::Connections;
 use super::{TASKS, Version, file, wait_passed};
 use crate::scenarios::fixture::Cell;
 
-/// Of the 5,000 requests in twelve seconds one task of ten gets 10 ± 0.4 %. With 50 a second, chance missed the goal in one run of five.
+/// One task in ten gets 10 ± 0.4 % of the 5,000 requests sent in twelve seconds. At 50 requests per second,
+/// random variation failed one run in five.
 const REQUESTS_PER_SECOND: u32 = 400;
-/// In percent: one task of ten, and chance.
+/// The percentage of requests that may fail: the share of one task in ten, plus a margin for random
+/// variation.
 const MAX_SHARE: f64 = 11.0;
 const MAX_SECONDS: f64 = 30.0;
-/// With another placer in between.
+/// The time limit if the placer changes during the update.
 const MAX_SECONDS_PLACER: f64 = 35.0;
 
 #[test]
@@ -44,7 +46,7 @@ fn assert_errors_end(cell: &Cell, kill_placer: bool) {
         sleep(Duration::from_secs(2));
         let placer = cell.placer("h1");
         cell.kill_agent(&placer).unwrap();
-        // As systemd does.
+        // Restart the agent, as systemd would.
         cell.start_agent(&placer).unwrap();
     }
     cell.wait("the update went back", || {

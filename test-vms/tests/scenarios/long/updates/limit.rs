@@ -16,7 +16,7 @@ use crate::scenarios::fixture::Cell;
 
 /// Ten percent of ten tasks.
 const LIMIT: usize = 1;
-/// An order may cross the report of another task's end.
+/// A stop order may race with the report that another task has ended.
 const GRACE: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const UPDATE_INTERVAL: Duration = Duration::from_secs(25);
@@ -107,7 +107,7 @@ struct Seen {
     observations: usize,
     /// How many ready tasks were ended by an order.
     orders: usize,
-    /// Those that were ended although others had been down for long.
+    /// Tasks that were stopped although others had already been down for a long time.
     beyond: Vec<String>,
 }
 
@@ -118,7 +118,7 @@ struct Task {
     running: bool,
     node: String,
     pid: u64,
-    /// Since when it is not ready.
+    /// When the task stopped being ready.
     down_since: Option<Instant>,
 }
 
@@ -129,7 +129,8 @@ fn watch(cell: &Cell, time: Duration, crashed: &Crashed) -> Seen {
     while begun.elapsed() < time {
         let list = cell.json("h1", &["tasks", "web"]);
         let Some(list) = list.ok().filter(|list| list["stale"] == false) else {
-            // Not all nodes are heard while the placer changes. What comes after that is not compared with what was before.
+            // Reports from some nodes are missing while the placer changes, so later samples are not compared
+            // with earlier ones.
             last.values_mut().for_each(|task| task.ready = false);
             continue;
         };
@@ -156,7 +157,7 @@ fn watch(cell: &Cell, time: Duration, crashed: &Crashed) -> Seen {
             seen.orders += 1;
             let long =
                 |task: &&Task| task.down_since.is_some_and(|since| now - since > GRACE + POLL_INTERVAL);
-            // One that is ready by now may have become so before this one was ended.
+            // A task that is ready now may have become ready before this task was stopped.
             let is_down = |other: &u64| tasks.get(other).is_some_and(|task| !task.ready);
             let others = last.iter().filter(|(other, _)| *other != index && is_down(other));
             let down: Vec<_> = others.filter(|(_, task)| long(task)).map(|(other, _)| other).collect();

@@ -46,7 +46,7 @@ impl Job<'_> {
         found.since_ms = Some(record.changed_ms);
         found.fix(format!("covey why {}", self.key), "shows what would help");
         if is_open {
-            found.fix(format!("covey abort {}", self.key), "gives the update up");
+            found.fix(format!("covey abort {}", self.key), "aborts the update");
         }
         Some(found)
     }

@@ -147,7 +147,7 @@ mod tests {
         assert_eq!(at(65), [(free.0, free.1, 1, 2), (batch.0, batch.1, 1, 1)]);
         assert_eq!(at(24 * 60 + 10), [(free.0, free.1, 0, 1), (batch.0, batch.1, 0, 1)]);
         assert_eq!(at(25 * 60), []);
-        // A day later none of it is kept.
+        // A day later, all earlier counts have expired.
         endings.add(ending(Band::Free, Cause::OomHost, None), START + 25 * 60 * MINUTE);
         assert_eq!(endings.0.len(), 1);
     }

@@ -21,13 +21,13 @@ impl History {
                 Ok(history) => drop(jobs.insert(JobKey { owner: owner.into(), name: job.into() }, history)),
                 Err(why) => {
                     warnings.push(format!(
-                        "the usage profile of job {name} cannot be read and starts again: {why}"
+                        "the usage profile of job {name} cannot be read and is reset: {why}"
                     ));
                 }
             }
         }
         let endings = endings.map(|bytes| serde_json::from_slice(&bytes)).transpose().unwrap_or_else(|why| {
-            warnings.push(format!("the record of what ended tasks cannot be read and starts again: {why}"));
+            warnings.push(format!("the record of why tasks ended cannot be read and is reset: {why}"));
             None
         });
         History { jobs, endings: endings.unwrap_or_default(), ..History::default() }

@@ -13,7 +13,7 @@ use wire::PlacerCommand;
 
 use super::{GPU, Node, Shape};
 
-/// Begins the reason of a victim, before the name of its preemptor.
+/// The text that precedes the preemptor's name in a victim's reason.
 pub(super) const PREEMPTED_BY: &str = "preempted by ";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub(super) enum Accident {
     InVain,
     /// A victim ends although its node has room for all.
     Needless,
-    /// More ready tasks of a job are ending for others than its file allows.
+    /// More ready tasks of a job are being preempted than its job file allows.
     Overspent,
     OverCapacity,
     StartsThoughStopped,
@@ -37,13 +37,14 @@ pub(super) enum Accident {
 #[derive(Default)]
 pub(crate) struct Checks {
     shapes: BTreeMap<String, Shape>,
-    /// The only accident that is looked for. None: all.
+    /// The only accident to check for, or `None` to check for all.
     only: Option<Accident>,
     /// The placer gave a node up, with the room that was held and the tasks that were ending there.
     pub(crate) node_lost: bool,
     /// The tasks of each node after its last event.
     tasks: BTreeMap<NodeId, Vec<Report>>,
-    /// Tasks that were offered and have not started, by name: the copy, and whether somebody ended for it.
+    /// Tasks that were offered and have not started, by name. Each has its generation, and whether a victim
+    /// was preempted for it.
     preemptors: BTreeMap<String, (Generation, bool)>,
     /// Which job has evicted which.
     evictions: BTreeSet<(String, String)>,
@@ -56,7 +57,7 @@ pub(crate) struct Checks {
     pub(super) reached: BTreeMap<&'static str, u32>,
 }
 
-/// `OWNER/JOB/INDEX` of the task for which this one ends.
+/// Returns the `OWNER/JOB/INDEX` of this task's preemptor.
 fn preemptor(task: &Report) -> Option<&str> {
     task.reason.as_ref()?.split_once(PREEMPTED_BY)?.1.split(' ').next()
 }
@@ -92,14 +93,14 @@ impl Checks {
         *self.reached.entry(what).or_default() += u32::from(happened);
     }
 
-    /// Returns whether somebody had ended for the copy.
+    /// Returns whether a victim was preempted for the copy.
     fn close(&mut self, generation: Generation) -> bool {
         let evicted = self.preemptors.values().any(|open| *open == (generation, true));
         self.preemptors.retain(|_, (open, _)| *open != generation);
         evicted
     }
 
-    /// The placer sends an order.
+    /// Records a command that the placer sends.
     pub(super) fn sent(&mut self, order: &PlacerCommand) {
         match order {
             PlacerCommand::Offer(offer) => {
@@ -130,7 +131,7 @@ impl Checks {
         self.sent_stops.extend(unwanted.map(|task| (task.generation, false)));
     }
 
-    /// After an event of a node.
+    /// Checks a node after it has handled an event.
     pub(crate) fn observe(&mut self, id: NodeId, node: &Node, started: &[RunId]) {
         let now = node.core.reports();
         let before = self.tasks.insert(id, now.clone()).unwrap_or_default();
@@ -162,8 +163,8 @@ impl Checks {
         self.never(Accident::WrongVictim, !self.yields(&victim.job, priority), format_args!("{what}"));
         self.reach("for production", priority >= 200);
 
-        // A stop is never taken back, even if room appears while it is on its way (PROTOCOL 16).
-        // One for another reason ends it anyway.
+        // A stop is never revoked, even if capacity becomes free while it is in flight (PROTOCOL 16). A stop
+        // for another reason ends the task anyway.
         let is_late = self
             .sent_stops
             .get(&victim.generation)
@@ -184,7 +185,7 @@ impl Checks {
         let overspent = self.shape(&victim.job).max_unavailable.is_some_and(|most| ending > most);
         self.never(Accident::Overspent, overspent, format_args!("{what}, as one of {ending}"));
 
-        // A preemptor that is evicted itself begins anew.
+        // A preemptor that is itself evicted starts over.
         self.close(victim.generation);
         if let Some((_, evicted)) = self.preemptors.get_mut(by).filter(|_| !is_late) {
             *evicted = true;

@@ -1,4 +1,5 @@
-//! Leaves rules out, to prove that the checks notice. The cores stay as they are: jobs and messages are changed on their way.
+//! Disables rules to prove that the checks notice. The cores are unchanged; jobs and messages are altered in
+//! transit instead.
 
 use agent_core::event::Event;
 use ledger::Ledger;
@@ -16,7 +17,8 @@ use super::{
     checks::{Accident, PREEMPTED_BY},
 };
 
-/// The numbers are those of `docs/protocol.md`. The comments say what happens instead.
+/// A rule that can be disabled. Each variant gives its number in `docs/protocol.md`, and what happens without
+/// it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Rule {
     /// 75: the victims are stopped, and nobody holds their room.
@@ -31,9 +33,9 @@ pub(super) enum Rule {
     NeverProd,
     /// 80: only priorities that are 25 lower are preempted.
     AnyLower,
-    /// 82: `max_unavailable` holds up nobody.
+    /// 82: `max_unavailable` never delays a preemption.
     Budget,
-    /// 82: tasks without a place count against it.
+    /// 82: unplaced tasks count against `max_unavailable`.
     UnplacedAreFree,
     /// 83: victims that do not end with the offer never do.
     Stages,
@@ -41,9 +43,9 @@ pub(super) enum Rule {
     WaitForVictims,
     /// 85: all named victims end.
     Spare,
-    /// 86: a task that waits does not hear its stop.
+    /// 86: a waiting task does not receive its stop.
     StopWhileWaiting,
-    /// 86: its room stays promised after its stop.
+    /// 86: the capacity promised to a waiting task is not released when the task is stopped.
     PromiseEnds,
 }
 
@@ -85,7 +87,7 @@ impl Contention {
         }
     }
 
-    /// An order leaves the placer. None: it is not sent.
+    /// Intercepts a command as it leaves the placer. Returns `None` to drop it.
     pub(crate) fn sent(&mut self, mut order: ToAgent, view: &View, ledger: &Ledger) -> Option<ToAgent> {
         self.checks.sent(&order.command);
         let spent_by_unplaced = |key: TaskKey| {
@@ -100,7 +102,7 @@ impl Contention {
                     victim.deferred &= siblings(view, victim.key).any(|task| !task.ready);
                 }
             }
-            // For the node, each task is higher than all before it.
+            // The node sees each task with a higher priority than all earlier tasks.
             (Some(Rule::StrictlyLower), PlacerCommand::Offer(offer)) => {
                 offer.spec.priority = (offer.generation.activation * 10_000 + offer.generation.seq) as u32;
             }
@@ -118,7 +120,7 @@ impl Contention {
         Some(order)
     }
 
-    /// An order arrives: the events for the node.
+    /// Converts an arriving command into events for the node.
     pub(crate) fn delivered(&mut self, mut order: ToAgent, node: &Node) -> Vec<Event> {
         let mut before = Vec::new();
         let mut after = Vec::new();
