@@ -14,9 +14,9 @@ use api::{
     JobName, calls,
     documents::{
         List,
-        image::ImagePorts,
+        images::ImagePorts,
         job::{JobDetails, JobState, JobSummary},
-        volume::Volumes,
+        volumes::Volumes,
     },
 };
 use compose::{Facts, HeldVolume, ImageFacts, Input, Message, OtherJob, Place, Predecessor, Stack};

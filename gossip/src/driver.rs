@@ -248,7 +248,10 @@ impl MembershipLoop {
     /// a higher epoch. Any duplicate then learns that this node exists and started first.
     fn handle_duplicate_check(&mut self, later: Peer, there: Option<bool>) {
         if let Some(first) = there {
-            let _ = self.changes.try_send(MembershipEvent::DuplicateNode { addr: later.addr, first });
+            // This event is not repeated, so it waits for room in the queue. Sending fails only while the agent exits.
+            let changes = self.changes.clone();
+            let event = MembershipEvent::DuplicateNode { addr: later.addr, first };
+            tokio::spawn(async move { changes.send(event).await });
         }
         if there != Some(true) {
             self.handle(Input::Supersede(later));

@@ -1,9 +1,9 @@
 //! The shim: one process per container, from before its start until after its end.
 //!
-//! 1. The agent executes one *fork server* in advance, `covey shim --serve` ([`serve`]).
-//! 2. For each container, the server forks a shim ([`start`]). It locks the bundle, forks a *builder* ([`build`]) and
+//! 1. The agent executes one *fork server* in advance, `covey shim --serve` (`serve`).
+//! 2. For each container, the server forks a shim (`start`). It locks the bundle, forks a *builder* (`build`) and
 //!    executes itself as a [`waiter`]: the long-lived process is the smallest one, and runs before the container
-//!    does. Until then the shim borrows the server's memory ([`vfork`]), so that page tables are copied once, not
+//!    does. Until then the shim borrows the server's memory (`vfork`), so that page tables are copied once, not
 //!    twice.
 //! 3. The builder creates the container with libcontainer, which needs a single-threaded process whose working
 //!    directory, dumpable flag and descriptors it may change. The container's first process becomes a child of the

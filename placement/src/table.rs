@@ -27,7 +27,10 @@ use model::{
     task::Report,
 };
 
-use self::victims::{Holder, LEVELS};
+use self::{
+    row_set::Slot,
+    victims::{Holder, LEVELS},
+};
 use crate::{
     feasible::MAX_PORTS_PER_NODE,
     view::{NodeStatus, NodeView, View},
@@ -270,7 +273,7 @@ impl Table {
     fn read(&mut self, row: usize, node: &NodeView) {
         let free = node.free_capacity();
         let used_ports = node.used_ports();
-        let (block, bit) = self.place(row);
+        let Slot { block, bit } = self.place(row);
         let set = |rows: &mut u64, is_in: bool| *rows = *rows & !bit | if is_in { bit } else { 0 };
         for (side, band) in BAND_OF.into_iter().enumerate() {
             let unavailable = node.unavailable(band, &free);
@@ -279,7 +282,7 @@ impl Table {
             for (at, column) in self.columns.iter_mut().enumerate() {
                 let held = match at {
                     PORTS => u64::from(used_ports),
-                    _ => free.held(band, &column.name),
+                    _ => free.unavailable(band, &column.name),
                 };
                 column.free[side][row] = column.capacity[row] - amount(held);
             }
@@ -298,7 +301,7 @@ impl Table {
         if self.rows[row].images == *images {
             return;
         }
-        let (block, bit) = self.place(row);
+        let Slot { block, bit } = self.place(row);
         let before = core::mem::replace(&mut self.rows[row].images, images.clone());
         for digest in before.symmetric_difference(images) {
             let at = *self.digests.entry(digest.clone()).or_insert(self.images.len());
@@ -333,9 +336,9 @@ impl Table {
     }
 
     /// The block of a row, and its bit there.
-    pub(crate) fn place(&self, row: usize) -> (usize, u64) {
+    pub(crate) fn place(&self, row: usize) -> Slot {
         let block = self.rows[row].block;
-        (block, 1 << (row - self.blocks[block].rows.start))
+        Slot { block, bit: 1 << (row - self.blocks[block].rows.start) }
     }
 
     pub(crate) fn demand(&self, band: Band, limit: &Resources, ports: usize) -> Demand {

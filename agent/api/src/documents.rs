@@ -5,20 +5,20 @@
 
 pub mod advice;
 pub mod attach;
-pub mod backup;
+pub mod backups;
 pub mod cell;
 pub mod change;
 pub mod diff;
 pub mod doctor;
 pub mod endpoint;
-pub mod image;
+pub mod images;
 pub mod job;
 pub mod node;
 pub mod schedule;
-pub mod secret;
+pub mod secrets;
 pub mod task;
 pub mod usage;
-pub mod volume;
+pub mod volumes;
 pub mod whatif;
 pub mod why;
 

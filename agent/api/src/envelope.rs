@@ -4,9 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     documents::{
-        Coverage, List, Single, advice, backup,
+        Coverage, List, Single, advice, backups,
         cell::{freeze::Frozen, recovery, rotation, upgrades},
-        change, diff, doctor, image, job, node, usage, volume, why,
+        change, diff, doctor, images, job, node, usage, volumes, why,
     },
     http,
     observe::{monitoring, problems, series, sql, summary},
@@ -86,7 +86,7 @@ macro_rules! with_coverage {
 with_coverage! {
     advice::Advice => list.coverage,
     doctor::Doctor => list.coverage,
-    image::ImagesPruned => list.coverage,
+    images::ImagesPruned => list.coverage,
     job::JobDetails => coverage,
     monitoring::Alerts => list.coverage,
     problems::Problems => coverage,
@@ -99,7 +99,7 @@ with_coverage! {
     summary::NodeOverview => coverage,
     usage::Top => coverage,
     usage::Usage => coverage,
-    volume::VolumesRemoved => list.coverage,
+    volumes::VolumesRemoved => list.coverage,
     why::WhyJob => list.coverage,
 }
 
@@ -111,15 +111,15 @@ impl Response for upgrades::Upgrade {
     const DESCRIBES_CELL: bool = true;
 }
 
-impl Response for backup::Backup {}
-impl Response for backup::Store {}
-impl Response for backup::VolumesCopied {}
+impl Response for backups::Backup {}
+impl Response for backups::Store {}
+impl Response for backups::VolumesCopied {}
 impl Response for change::StoppedHere {}
 impl Response for http::KeysEnded {}
 impl Response for http::Link {}
-impl Response for image::ImagePorts {}
-impl Response for image::ImageRemoved {}
-impl Response for image::RegistryLogin {}
+impl Response for images::ImagePorts {}
+impl Response for images::ImageRemoved {}
+impl Response for images::RegistryLogin {}
 impl Response for monitoring::TaskMetrics {}
 impl Response for node::Left {}
 impl Response for node::Pruned {}
@@ -128,7 +128,7 @@ impl Response for recovery::Recovered {}
 impl Response for recovery::Trusted {}
 impl Response for rotation::Rotation {}
 impl Response for sql::SqlCatalog {}
-impl Response for volume::VolumeFiles {}
+impl Response for volumes::VolumeFiles {}
 
 #[cfg(test)]
 mod tests {

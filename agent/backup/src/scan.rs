@@ -83,7 +83,7 @@ impl Bounds {
     /// Counts an entry against the limits. `more` is the size of its metadata in bytes, excluding the path.
     pub(crate) fn add(&mut self, path: &Path, more: usize) -> io::Result<()> {
         let length = path.as_os_str().len();
-        self.entries = self.entries + 1;
+        self.entries += 1;
         self.text_bytes = self.text_bytes + length + more;
         let why = if length > MAX_PATH_BYTES || path.components().count() > MAX_DEPTH {
             format!("path too long (limit {MAX_PATH_BYTES} bytes and {MAX_DEPTH} directories)")

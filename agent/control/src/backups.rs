@@ -31,7 +31,7 @@ use agent_member::{
     peers::AskError, placer_handle::PlacerHandle,
 };
 use agent_node::{runner::Containers, volumes::Volumes};
-use api::documents::{Coverage, List, backup::Backup};
+use api::documents::{Coverage, List, backups::Backup};
 use futures_util::future::BoxFuture;
 use gossip::transport::Stream;
 use host::{clock, sync::locked};
@@ -208,8 +208,7 @@ async fn ask(backups: &Backups, node: NodeId, request: BackupRequest) -> Result<
     let explained = |error| match error {
         AskError::Refused { refusal, .. } => refusal,
         error => {
-            let message =
-                format!("cannot query {}: {}", backups.cell.name(node), error.without_node_name());
+            let message = format!("cannot query {}: {}", backups.cell.name(node), error.without_node_name());
             Refusal::new(
                 ErrorCode::Unreachable,
                 message,

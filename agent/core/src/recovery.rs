@@ -60,8 +60,10 @@ pub fn needs_authority(me: NodeId, survey: &Survey, ledger: &Ledger, allowed: bo
     let holders: Vec<NodeId> =
         survey.iter().filter(|(_, node)| node.has_authority).map(|(id, _)| *id).collect();
     if holders.contains(&me) && allowed {
-        let message =
-            format_args!("{} has the key of the cell's authority, so a new one is not needed", ledger.member_name(me));
+        let message = format_args!(
+            "{} has the key of the cell's authority, so a new one is not needed",
+            ledger.member_name(me)
+        );
         return Err(Refusal::new(ErrorCode::Invalid, message, Some("leave out --new-authority")));
     }
     if holders.contains(&me) || holders.is_empty() && allowed {

@@ -235,8 +235,8 @@ impl Estimator {
         let mut peaks = 0.0;
         for task in self.state.tasks.values() {
             let peak = task.peak(resource);
-            ages = ages + peak * task.age_ms(self.state.now_ms);
-            peaks = peaks + peak;
+            ages += peak * task.age_ms(self.state.now_ms);
+            peaks += peak;
         }
         if peaks > 0.0 { ages / peaks } else { 0.0 }
     }

@@ -33,7 +33,7 @@ pub struct JobProfile {
 /// What a task of a job usually uses.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct UsualUsage {
-    /// What is exceeded for less than [`PEAK_SHARE`] of the time.
+    /// What is exceeded for less than `PEAK_SHARE` of the time.
     pub peak: Amounts,
     pub mean: Amounts,
     /// How long the job was measured.

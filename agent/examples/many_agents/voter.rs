@@ -168,7 +168,9 @@ async fn answer(from: NodeId, kind: StreamKind, mut stream: Stream, cell: Cell, 
             Ok(Some(PeerRequest::PullLedger { after, wait_ms, level, generation, .. })) => {
                 ledger_copy::answer(stream, &cell, generation, after, wait_ms, level).await
             }
-            Ok(Some(PeerRequest::KeepReport(report))) => cell.kept_reports.keep(from, report, stream).await,
+            Ok(Some(PeerRequest::KeepReport(report))) => {
+                cell.kept_reports.store_while_open(from, report, stream).await
+            }
             _ => {}
         },
     }

@@ -1,6 +1,6 @@
 //! Credentials for registries. They are the same on all nodes.
 
-use api::documents::image::RegistryLogin;
+use api::documents::images::RegistryLogin;
 use host::clock;
 use model::{
     error::{ErrorCode, Refusal},

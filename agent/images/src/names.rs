@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, str::FromStr};
 
-use api::documents::image::ImageRemoved;
+use api::documents::images::ImageRemoved;
 use ledger::JobRecord;
 use model::{
     error::{ErrorCode, Refusal},

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use agent_core::eviction::log_retention::{DiskNeed, MaxAges};
 use agent_member::dir::DirError;
-use api::documents::image::NodePruned;
+use api::documents::images::NodePruned;
 use host::clock;
 use model::{error::Refusal, text::counted};
 use oci_image::{

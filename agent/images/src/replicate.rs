@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use api::documents::image::Image;
+use api::documents::images::Image;
 use model::{error::Refusal, ids::NodeId};
 use oci_image::{content::Store, digest::Digest, reference::Reference};
 use tokio::{sync::mpsc, task::JoinSet, time::timeout};

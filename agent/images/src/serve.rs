@@ -2,7 +2,7 @@
 
 use std::{os::unix::fs::FileExt, sync::Arc, time::Duration};
 
-use api::documents::image::NodePruned;
+use api::documents::images::NodePruned;
 use gossip::{frame::FrameError, transport::Stream};
 use model::error::{ErrorCode, Refusal};
 use oci_image::digest::Digest;

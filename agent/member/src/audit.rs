@@ -179,7 +179,7 @@ impl Audit {
     }
 
     /// Writes new entries and deletes expired ones. Runs for the lifetime of the agent.
-    pub async fn keep(self, journal: Journal) {
+    pub async fn run(self, journal: Journal) {
         let interval = Duration::from_secs(60 * AGE_INTERVAL_MINUTES);
         let mut aged = Instant::now();
         let mut has_failed = false;

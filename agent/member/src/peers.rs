@@ -27,7 +27,10 @@ use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
 };
-use wire::peer_request::{PeerRequest, PeerResponse, worker::Passage};
+use wire::peer_request::{
+    PeerRequest, PeerResponse,
+    worker::{Passage, Roles},
+};
 
 /// The timeout for a request that should get an immediate response.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -128,11 +131,11 @@ impl Peers {
     /// Checks that the roles of this node and `node` allow a message. `why` is the explanation for the user
     /// if `node` is a worker.
     fn check_passage(&self, node: NodeId, passage: Passage, why: &str) -> Result<(), AskError> {
-        let roles = (self.is_worker_here(), self.is_worker(node));
+        let roles = Roles { from_worker: self.is_worker_here(), to_worker: self.is_worker(node) };
         if passage.allows(roles) {
             return Ok(());
         }
-        let refusal = match roles {
+        let refusal = match (roles.from_worker, roles.to_worker) {
             (true, _) => {
                 Refusal::new(ErrorCode::Denied, "this node is a worker, and may not make this request", None)
             }

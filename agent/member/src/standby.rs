@@ -124,7 +124,7 @@ struct Kept {
 
 impl KeptReports {
     /// Keeps the report of a member until its stream ends, or the member sends another one.
-    pub async fn keep(&self, from: NodeId, report: Box<StandbyReport>, mut stream: Stream) {
+    pub async fn store_while_open(&self, from: NodeId, report: Box<StandbyReport>, mut stream: Stream) {
         let Some(base) = Base::new(*report).map(Box::new) else { return };
         let number = {
             let mut kept = locked(&self.0);

@@ -16,7 +16,7 @@ use crate::{
 /// A throwaway cell reserves no space, and passes `None`.
 pub fn start(supervisor: &Supervisor, handles: &Handles, audit: &Audit, reserve_dir: Option<PathBuf>) {
     let Handles { cell, journal, identity, node, .. } = handles;
-    supervisor.spawn("audit log", audit.clone().keep(journal.clone()));
+    supervisor.spawn("audit log", audit.clone().run(journal.clone()));
     if !cell.peers.is_worker_here() {
         supervisor.spawn("audit copies", audit::replicate(audit.clone(), cell.clone()));
     }

@@ -32,7 +32,7 @@ use tokio::task::spawn_blocking;
 
 use self::{
     disk::Disks,
-    figure::{Counted, Machine, Trouble},
+    figure::{Counted, CpuCounter, Machine, Trouble},
 };
 use crate::{
     logs::time_index::TimeIndex,
@@ -198,8 +198,8 @@ impl Seen {
         Seen { cpu_us, at_ms, memory, memory_at_ms, oom_kills, counted: None }
     }
 
-    fn cpu(&self) -> (Option<u64>, u64) {
-        (self.cpu_us, self.at_ms)
+    fn cpu(&self) -> CpuCounter {
+        CpuCounter { cpu_us: self.cpu_us, at_ms: self.at_ms }
     }
 
     /// Measures the pressure of the run, at intervals of [`PRESSURE_INTERVAL_MS`], and once more after it has become

@@ -292,7 +292,7 @@ impl Runner {
     pub fn probe(&mut self, run: RunId, check: Check, health: Health, port: Option<u16>, good: bool) {
         let node = self.node.clone();
         let of = match port {
-            Some(port) => Target::Port(SocketAddr::from((self.containers.reach(run), port))),
+            Some(port) => Target::Port(SocketAddr::from((self.containers.address_of(run), port))),
             None => {
                 Target::Container { exe: self.containers.exe.clone(), bundle: self.containers.bundle(run) }
             }
@@ -316,7 +316,7 @@ impl Runner {
     /// Waits until enough ports of a run are open.
     pub fn await_ports(&mut self, run: RunId, ports: Vec<u16>, needed: PortsNeeded) {
         let node = self.node.clone();
-        let addr = self.containers.reach(run);
+        let addr = self.containers.address_of(run);
         let inits = self.inits.clone();
         let pid = move || Some(locked(&inits).get(&run)?.pid);
         let task = spawn_for(run, async move {

@@ -4,7 +4,6 @@
 mod audit_log;
 mod http_keys;
 mod quota;
-mod secrets;
 mod tokens;
 mod users;
 

@@ -9,7 +9,7 @@ mod settings;
 use agent_control::backups::{
     Backups, WORKING_INTERVAL, cell_snapshot::Extra, list, snapshots, step, volumes,
 };
-use api::{JobName, calls, documents::backup::SnapshotPart};
+use api::{JobName, calls, documents::backups::SnapshotPart};
 use ledger::BackupStep;
 use model::{error::Refusal, volume::VolumeKey};
 

@@ -131,7 +131,11 @@ impl StreamHandler<JobDetails> for calls::Watch {
         watch::watch(cx, &cx.key(&self.job), out).await
     }
 
-    async fn as_placer(self, cx: &Context<'_>, out: &mut Sink<'_, Self::Response, JobDetails>) -> Answered {
+    async fn serve_as_placer(
+        self,
+        cx: &Context<'_>,
+        out: &mut Sink<'_, Self::Response, JobDetails>,
+    ) -> Answered {
         let mut watching = watch::Watching::new(cx, &cx.key(&self.job));
         loop {
             let document = watching.next(cx.surveyor).await?;

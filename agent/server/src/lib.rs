@@ -27,6 +27,7 @@ pub mod listeners;
 pub mod nodes;
 mod observe;
 pub mod request;
+mod secrets;
 pub mod start;
 mod state;
 mod tasks;

@@ -29,7 +29,7 @@ impl StreamHandler<EventRecord> for calls::ListEvents {
         events::stream_cell(cx, queries, self.filter, out).await
     }
 
-    async fn as_node(self, cx: &Context<'_>, _: &Queries, out: &mut Out) -> Answered {
+    async fn serve_as_node(self, cx: &Context<'_>, _: &Queries, out: &mut Out) -> Answered {
         events::stream_local(cx, self.filter, out).await
     }
 }

@@ -98,7 +98,7 @@ impl StreamHandler<()> for calls::Logs {
         logs::logs(cx, tasks, logs::Index { job: &cx.key(&job), index }, wanted, out.frames).await
     }
 
-    async fn as_node(self, cx: &Context<'_>, tasks: &Tasks, out: &mut Out) -> Answered {
+    async fn serve_as_node(self, cx: &Context<'_>, tasks: &Tasks, out: &mut Out) -> Answered {
         let calls::Logs { job, index, follow, previous, tail, from, since_ms } = self;
         let task = read::task_key(cx, &cx.key(&job), index)?;
         let run = cx.forwarded.run.as_ref().and_then(|run| run.parse().ok());

@@ -209,7 +209,7 @@ async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, streams: &
         PeerRequest::KeepReport(report) => {
             // A non-voter drops the stream. The sender retries if this node has become a voter by then.
             if cell.ledger.voters().contains(&cell.me()) {
-                cell.kept_reports.keep(from, report, stream).await;
+                cell.kept_reports.store_while_open(from, report, stream).await;
             }
             return;
         }

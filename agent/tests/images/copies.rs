@@ -12,7 +12,7 @@ use super::{
     node::{Node, TIMEOUT, cell},
 };
 
-async fn spread(node: &Node, name: &str) -> api::documents::image::Image {
+async fn spread(node: &Node, name: &str) -> api::documents::images::Image {
     let told = node.images.named_image(&name.parse().unwrap()).unwrap().unwrap();
     node.images.replicate(told, mpsc::channel(1).0).await
 }

@@ -50,8 +50,8 @@ impl<T> Connections<T> {
         self.0.retain(|(_, seat, _)| seat.strong_count() > 0);
         for (at, (address, seat, _)) in self.0.iter().enumerate() {
             if seat.upgrade().is_some_and(|has_key| has_key.load(Relaxed)) {
-                with_key = with_key + 1;
-                own = own + usize::from(*address == from);
+                with_key += 1;
+                own += usize::from(*address == from);
             } else {
                 without.entry(*address).or_default().push(at);
             }

@@ -138,8 +138,9 @@ impl Client {
             true => followed.clone().try_acquire_owned().ok(),
             false => calls.clone().acquire_owned().await.ok(),
         };
-        let _turn =
-            turn.ok_or_else(|| busy(format!("you are already following {MAX_FOLLOWED} streams here, the maximum")))?;
+        let _turn = turn.ok_or_else(|| {
+            busy(format!("you are already following {MAX_FOLLOWED} streams here, the maximum"))
+        })?;
         let prefix = if self.is_page() { PAGE_ID_PREFIX } else { "" };
         let id = RequestId(format!("{prefix}{}", id.map_or_else(random, Ok)?));
         let stream = backend.call(caller, Request { protocol: PROTOCOL.into(), principal: None, id, call });

@@ -93,7 +93,11 @@ impl Keys {
         self.change(|keys| {
             if keys.values().filter(|key| key.caller.user == caller.user).count() >= MAX_KEYS_PER_USER {
                 let message = format!("you have {MAX_KEYS_PER_USER} keys here, the maximum");
-                return Err(Refusal::new(ErrorCode::OverQuota, message, Some("`covey ui --end` revokes them")));
+                return Err(Refusal::new(
+                    ErrorCode::OverQuota,
+                    message,
+                    Some("`covey ui --end` revokes them"),
+                ));
             }
             keys.insert(hash(&secret), Key { caller, options, is_code, expires_ms });
             Ok(secret)

@@ -159,7 +159,9 @@ async fn subscribe(context: Context, path: &str, events: &Events) -> Result<(), 
         match polled.get(path) {
             Some(sender) => sender.subscribe(),
             None if polled.len() >= MAX_POLLED => {
-                return Err(busy(format!("you are already watching {MAX_POLLED} documents here, the maximum")));
+                return Err(busy(format!(
+                    "you are already watching {MAX_POLLED} documents here, the maximum"
+                )));
             }
             None => {
                 let (sender, receiver) = watch::channel(Bytes::new());

@@ -147,9 +147,10 @@ impl Loader<'_> {
     fn include(&mut self, item: &Node) -> Result<Node> {
         let path = item.at.resolve(item.text()?);
         if self.included.contains(&path) || self.included.len() >= MAX_FILES {
-            return Err(item
-                .at
-                .says(format!("{} is included twice, or more than {MAX_FILES} files are included", path.display())));
+            return Err(item.at.says(format!(
+                "{} is included twice, or more than {MAX_FILES} files are included",
+                path.display()
+            )));
         }
         self.included.push(path.clone());
         let base = directory(&path);

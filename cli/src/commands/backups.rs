@@ -4,7 +4,7 @@ mod restore;
 
 use std::{io::Write, ops::ControlFlow, path::Path};
 
-use api::{Call, calls, documents::backup::SnapshotPart};
+use api::{Call, calls, documents::backups::SnapshotPart};
 use ledger::SnapshotSchedule;
 use model::{error::ErrorCode, job::backup::BackupSchedule};
 use serde_json::json;
@@ -120,12 +120,14 @@ fn save(path: &Path, bytes: Vec<u8>, out: &Output) -> Result<(), Failure> {
     };
     let receivers = snapshot.ledger.settings.alerts.receivers.len();
     if receivers > 0 && snapshot.secrets.is_none() {
-        text += &format!(
-            "\nalert receivers omitted: {receivers}; --password-file or --key seals them into it"
-        );
+        text +=
+            &format!("\nalert receivers omitted: {receivers}; --password-file or --key seals them into it");
     }
     if !missing.is_empty() {
-        text += &format!("\nnodes that did not respond and are counted as gone: {}", printable(&missing.join(", ")));
+        text += &format!(
+            "\nnodes that did not respond and are counted as gone: {}",
+            printable(&missing.join(", "))
+        );
     }
     let secrets = snapshot.secrets.map_or(0, |it| it.count);
     let omitted = snapshot.omitted_secrets;

@@ -10,7 +10,7 @@ use std::{
 
 use api::{
     calls,
-    documents::{List, image::Image},
+    documents::{List, images::Image},
 };
 use serde_json::Value;
 use tempfile::NamedTempFile;

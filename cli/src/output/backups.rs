@@ -7,7 +7,7 @@ use std::{
 
 use api::documents::{
     List,
-    backup::{Backup, Store, VolumesCopied},
+    backups::{Backup, Store, VolumesCopied},
 };
 use ledger::{KeyChangeKind, RestorePlan};
 use model::ids::JobKey;
@@ -108,8 +108,8 @@ pub(crate) fn snapshot(snapshot: &CellSnapshot) -> String {
     let mut owners: BTreeMap<&str, [u64; 2]> = BTreeMap::new();
     for (job, record) in ledger.jobs.iter().filter(|(_, record)| !record.is_ended() && record.run.is_none()) {
         let [jobs, tasks] = owners.entry(&job.owner).or_default();
-        *jobs = *jobs + 1;
-        *tasks = *tasks + record.desired_indexes().count() as u64;
+        *jobs += 1;
+        *tasks += record.desired_indexes().count() as u64;
     }
     let table = Table::new(owners)
         .column("OWNER", |(owner, _)| text(owner))
@@ -145,23 +145,19 @@ pub(crate) fn restore_plan(
     for (verb, jobs) in [("starts", &plan.start), ("changes", &plan.change), ("stops", &plan.stop)] {
         lines.push(format!("{verb}: {}", if jobs.is_empty() { "no job".into() } else { named(jobs) }));
     }
-    lines.push(format!(
-        "unchanged jobs: {}; ended jobs omitted: {}",
-        plan.unchanged, plan.ended
-    ));
+    lines.push(format!("unchanged jobs: {}; ended jobs omitted: {}", plan.unchanged, plan.ended));
     let users = snapshot.ledger.principals.len();
     let quotas = snapshot.ledger.quotas.len();
     lines.push(format!(
         "sets the cell's settings (and users: {users}, owners with quotas: {quotas}, secrets: {secrets})"
     ));
-    lines.extend((omitted > 0).then(|| {
-        format!("note: secrets omitted: {omitted}; tasks wait for those that the cell lacks")
-    }));
+    lines.extend(
+        (omitted > 0)
+            .then(|| format!("note: secrets omitted: {omitted}; tasks wait for those that the cell lacks")),
+    );
     let saved = snapshot.ledger.settings.alerts.receivers.keys();
     let (set, left_out): (Vec<_>, Vec<_>) = saved.partition(|name| receivers.contains(&name.as_str()));
-    for (names, what) in
-        [(set, "sets the alert receivers"), (left_out, "note: alert receivers omitted")]
-    {
+    for (names, what) in [(set, "sets the alert receivers"), (left_out, "note: alert receivers omitted")] {
         let names: Vec<String> = names.into_iter().map(text).collect();
         lines.extend((!names.is_empty()).then(|| format!("{what}: {}", names.join(", "))));
     }

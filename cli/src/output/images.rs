@@ -2,7 +2,7 @@
 
 use api::documents::{
     Coverage, List,
-    image::{Image, ImageRemoved, ImagesPruned, RegistryLogin},
+    images::{Image, ImageRemoved, ImagesPruned, RegistryLogin},
 };
 
 use super::{

@@ -5,7 +5,7 @@ pub(crate) mod files;
 use api::documents::{
     List,
     node::NodeState,
-    volume::{NodeVolumesRemoved, Volumes, VolumesRemoved, VolumesRenamed},
+    volumes::{NodeVolumesRemoved, Volumes, VolumesRemoved, VolumesRenamed},
 };
 
 use super::{

@@ -196,7 +196,8 @@ async fn serve(transport: &Transport, node: NodeId, connection: &Connection) {
 async fn serve_principal(transport: Transport, who: Principal, issuer: CellId, connection: Connection) {
     let from = connection.remote_address();
     let Some(_one) = transport.shared.open.acquire(&who) else {
-        let why = format!("too many connections: a user may have at most {}", connection_limit::MAX_PER_PRINCIPAL);
+        let why =
+            format!("too many connections: a user may have at most {}", connection_limit::MAX_PER_PRINCIPAL);
         CloseCode::RateLimited.close(&connection, &why);
         return transport.send_event(Event::Refused { from, why: Refused::TooManyConnections(who.0) }).await;
     };

@@ -3,8 +3,8 @@
 use api::{
     backups::{FilesRequest, NewStore},
     documents::{
-        backup::{Backup, VolumesCopied},
-        volume::VolumeFiles,
+        backups::{Backup, VolumesCopied},
+        volumes::VolumeFiles,
     },
 };
 use ledger::SecretKey;
@@ -30,7 +30,7 @@ pub enum BackupRequest {
     /// any number of `Working` frames, followed by `Moved`.
     Move { job: JobKey, index: u32, to: Option<NodeId>, by: Principal },
     /// Sent by the source of a move to the target. Once the target responds with `Ready`, the source sends
-    /// [`Upload`] frames. The target sends `Flushed` after each pass, `Installed` at the end, and `Working`
+    /// `Upload` frames. The target sends `Flushed` after each pass, `Installed` at the end, and `Working`
     /// in between.
     Receive { job: JobKey, index: u32 },
 }

@@ -1,7 +1,7 @@
 //! Requests between nodes about images. Blob contents follow their frame as raw bytes, since JSON would triple their
 //! size.
 
-use api::{Secret, documents::image::Image};
+use api::{Secret, documents::images::Image};
 use model::image::Pinned;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -125,7 +125,10 @@ impl Socket {
             match self.inner.recv_from(&mut answer, 0).map(|_| answer) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    return Err(io::Error::new(io::ErrorKind::TimedOut, "the kernel did not respond in time"));
+                    return Err(io::Error::new(
+                        io::ErrorKind::TimedOut,
+                        "the kernel did not respond in time",
+                    ));
                 }
                 other => return other,
             }

@@ -83,11 +83,11 @@ impl FreeCapacity {
 
     /// How much of a resource a new task of the band can get.
     pub fn available(&self, band: Band, resource: &str) -> u64 {
-        self.capacity.get(resource).saturating_sub(self.held(band, resource))
+        self.capacity.get(resource).saturating_sub(self.unavailable(band, resource))
     }
 
     /// Returns how much of a resource is unavailable to a new task of the band. This may exceed the capacity.
-    pub fn held(&self, band: Band, resource: &str) -> u64 {
+    pub fn unavailable(&self, band: Band, resource: &str) -> u64 {
         match band.is_prod() {
             true => self.prod.get(resource),
             false if self.reserved_for_prod.0.contains_key(resource) => self.capacity.get(resource),

@@ -227,7 +227,7 @@ pub struct Job {
     /// The domain routes through which the internet reaches the job.
     pub domain: Vec<domain::Route>,
     /// Whether the job's ports accept clients from outside the cell. If unset,
-    /// [`ledger::JobRecord::is_closed`] decides.
+    /// `ledger::JobRecord::is_closed` decides.
     pub public: Option<bool>,
 }
 

@@ -8,6 +8,14 @@ use super::{Block, Table};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct RowSet(pub(crate) Vec<u64>);
 
+/// Where a row is in a [`RowSet`].
+#[derive(Clone, Copy)]
+pub(crate) struct Slot {
+    pub(crate) block: usize,
+    /// A mask in which only the row's bit is set.
+    pub(crate) bit: u64,
+}
+
 impl RowSet {
     pub(crate) fn empty(table: &Table) -> RowSet {
         RowSet(vec![0; table.blocks.len()])
@@ -28,15 +36,15 @@ impl RowSet {
     }
 
     /// Adds a row, given as the result of `Table::place`.
-    pub(crate) fn insert(&mut self, (block, bit): (usize, u64)) {
+    pub(crate) fn insert(&mut self, Slot { block, bit }: Slot) {
         self.0[block] |= bit;
     }
 
-    pub(crate) fn remove(&mut self, (block, bit): (usize, u64)) {
+    pub(crate) fn remove(&mut self, Slot { block, bit }: Slot) {
         self.0[block] &= !bit;
     }
 
-    pub(crate) fn contains(&self, (block, bit): (usize, u64)) -> bool {
+    pub(crate) fn contains(&self, Slot { block, bit }: Slot) -> bool {
         self.0[block] & bit != 0
     }
 

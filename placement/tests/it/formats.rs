@@ -141,7 +141,7 @@ fn entries_and_answers() {
     let answers: Vec<Answer> =
         entries.iter().zip(1..).map(|(entry, index)| ledger.apply(index, entry)).collect();
     let written = frozen("answers", &answers);
-    with_later_fields(&written, &["/0/done", "/3/done", "/8/refused"], &answers);
+    with_later_fields(&written, &["/0/done", "/3/done", "/8/refused/job/not_found"], &answers);
 }
 
 #[test]

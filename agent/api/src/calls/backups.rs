@@ -15,7 +15,7 @@ use crate::{
     },
     documents::{
         List,
-        backup::{Backup, PartRestored, SnapshotPart, Store, VolumesCopied},
+        backups::{Backup, PartRestored, SnapshotPart, Store, VolumesCopied},
     },
 };
 

@@ -10,7 +10,7 @@ use crate::{
     bounds::{MAX_IMAGE, MAX_PASSWORD, MAX_PATH, MAX_REGISTRY, MAX_USER},
     documents::{
         List,
-        image::{Image, ImagePorts, ImageRemoved, ImagesPruned, RegistryLogin},
+        images::{Image, ImagePorts, ImageRemoved, ImagesPruned, RegistryLogin},
     },
 };
 

@@ -13,7 +13,7 @@ use crate::{
     bounds::Base64,
     documents::{
         List,
-        secret::{KnownSecret, SecretChanged},
+        secrets::{KnownSecret, SecretChanged},
     },
 };
 

@@ -15,8 +15,8 @@ use crate::{
     bounds::{Bounded, Checked, MAX_NAME, MAX_PATH, Texts},
     documents::{
         List,
-        backup::VolumesCopied,
-        volume::{VolumeFiles, Volumes, VolumesForgotten, VolumesRemoved, VolumesRenamed},
+        backups::VolumesCopied,
+        volumes::{VolumeFiles, Volumes, VolumesForgotten, VolumesRemoved, VolumesRenamed},
     },
 };
 

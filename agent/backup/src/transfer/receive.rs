@@ -165,7 +165,9 @@ impl Receiver {
     }
 
     fn file(&self) -> io::Result<&File> {
-        self.open_file.as_ref().ok_or_else(|| io::Error::other("the other node did not send a file name first"))
+        self.open_file
+            .as_ref()
+            .ok_or_else(|| io::Error::other("the other node did not send a file name first"))
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {

@@ -13,7 +13,7 @@ use agent_member::cell::Cell;
 use api::{
     calls,
     documents::{
-        backup::{Backup, VolumesCopied},
+        backups::{Backup, VolumesCopied},
         node::Node,
     },
 };
@@ -213,11 +213,7 @@ async fn copy_rest(
     let rest = async {
         let begun = Instant::now();
         let summary = transfer.pass(Pass::Last).await?;
-        tracing::info!(
-            "the last pass of a move sent {} bytes in {:?}",
-            summary.sent_bytes,
-            begun.elapsed()
-        );
+        tracing::info!("the last pass of a move sent {} bytes in {:?}", summary.sent_bytes, begun.elapsed());
         transfer.install(switch.allow_install(backups).await?).await?;
         Ok(summary)
     };

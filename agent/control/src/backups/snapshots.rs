@@ -7,7 +7,7 @@ use agent_member::{
     journal::of_cell,
     secrets::{is_value_lost, saved},
 };
-use api::documents::backup::Backup;
+use api::documents::backups::Backup;
 use backup::{FIRST_REPOSITORY, Outcome, Request, Restore, Save, Work};
 use ledger::{ROOT, SecretKey};
 use model::{

@@ -277,7 +277,10 @@ impl LocalStep {
             (Step::Restore { .. }, Ok(BackupResponse::Copied { backup, .. })) => of_job(
                 "volume_restored",
                 job,
-                format!("its volumes were restored to their state at {} (backup {:.8})", backup.time, backup.id),
+                format!(
+                    "its volumes were restored to their state at {} (backup {:.8})",
+                    backup.time, backup.id
+                ),
             ),
             _ => return,
         };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use agent_member::settings::CHANGE_TIMEOUT;
 use api::{
     backups::FilesRequest,
-    documents::{backup::VolumesCopied, volume::VolumeFiles},
+    documents::{backups::VolumesCopied, volumes::VolumeFiles},
 };
 use ledger::Ledger;
 use model::{

@@ -108,9 +108,7 @@ async fn problem_of_challenge(order: &mut Order) -> Option<Problem> {
 /// configuration.
 fn check(chain: &str, key: &KeyPair) -> Result<Issued, Cause> {
     if chain.len() > MAX_CHAIN_BYTES {
-        return Err(
-            format!("the certificate chain is too large (limit {MAX_CHAIN_BYTES} bytes)").into()
-        );
+        return Err(format!("the certificate chain is too large (limit {MAX_CHAIN_BYTES} bytes)").into());
     }
     let certificates = CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<Vec<_>, _>>()?;
     let der = PrivatePkcs8KeyDer::from(key.serialize_der()).into();

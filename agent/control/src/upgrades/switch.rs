@@ -176,7 +176,7 @@ impl Upgrades {
         sleep(Duration::from_millis(trial.watch_ms)).await;
         // This cannot fail, because `cell` owns the sender.
         let _ = cell.acting().wait_for(Option::is_some).await;
-        while let Err(why) = on_disk(binaries, |it| it.change_choice(Choice::keep)).await {
+        while let Err(why) = on_disk(binaries, |it| it.change_choice(Choice::confirm_trial)).await {
             journal.warn(format!("cannot save the new binary: {why}"));
             sleep(RETRY_INTERVAL).await;
         }

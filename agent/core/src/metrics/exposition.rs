@@ -109,7 +109,12 @@ pub fn page(
     let of_voter = |count: usize| own.voter.then(|| (node.clone(), count as f64));
     page.add("cell_voters", "Number of voters. Reported only by voters.", of_voter(cell.voters));
     page.add("cell_voters_alive", "Voters that this node sees alive.", of_voter(cell.alive_voters));
-    page.add_resources("node", "capacity", "Resources available to tasks.", &[(node.clone(), &own.node.capacity)]);
+    page.add_resources(
+        "node",
+        "capacity",
+        "Resources available to tasks.",
+        &[(node.clone(), &own.node.capacity)],
+    );
     page.add_resources("node", "usage", "Total usage of all tasks.", &[(node.clone(), &own.usage)]);
     let peak: Vec<_> = own.allocations.predicted.iter().map(|it| (node.clone(), &it.peak)).collect();
     page.add_resources("node", "predicted", "The predicted peak of all tasks.", &peak);

@@ -43,7 +43,10 @@ impl NodeCore {
                 return self.refuse(copy, refused);
             }
         };
-        debug_assert!(generation.placer() >= self.promise, "a node must not accept an offer from a superseded placer");
+        debug_assert!(
+            generation.placer() >= self.promise,
+            "a node must not accept an offer from a superseded placer"
+        );
         debug_assert!(!self.is_shutting_down(), "a node that is shutting down must not accept a task");
         let mut task = Task::new(TaskRecord {
             key,

@@ -127,7 +127,7 @@ impl NodeCore {
     pub fn allocations(&self) -> Allocations {
         let mut books = Allocations::default();
         for task in self.tasks.values().filter(|t| t.is_allocated()) {
-            books.add(task.record.spec.band, &task.held(), &task.reservation());
+            books.add(task.record.spec.band, &task.counted_limits(), &task.reservation());
         }
         books.predicted = self.predicted();
         books.reserved_for_prod = self.min_free_disk.iter().map(|kept| (DISK, *kept)).collect();

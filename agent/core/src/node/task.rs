@@ -346,7 +346,7 @@ impl Task {
 
     /// Returns the limits that count in the allocations. During an update in place, the larger value of each
     /// resource applies.
-    pub(crate) fn held(&self) -> Resources {
+    pub(crate) fn counted_limits(&self) -> Resources {
         let mut held = self.record.spec.limit.clone();
         if let Some(next) = &self.record.pending_update {
             held.add(&growth(&held, &next.spec.limit));
@@ -361,7 +361,7 @@ impl Task {
 
     /// Returns the task's current reservation, which is what it is expected to need.
     pub(crate) fn reservation(&self) -> Resources {
-        self.need.reservation(&self.held())
+        self.need.reservation(&self.counted_limits())
     }
 
     /// Determines why the run ended. An exit before SIGTERM was the task's own. An exit in the same

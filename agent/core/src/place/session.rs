@@ -93,7 +93,7 @@ impl Active {
         if !in_order {
             return self.close_session(id, now);
         }
-        link.next = link.next + 1;
+        link.next += 1;
         link.heard_ms = now.mono_ms;
         link.traffic_ms = now.mono_ms;
 

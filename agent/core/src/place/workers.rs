@@ -63,7 +63,7 @@ fn missing_entrustment(message: &ToAgent, entrusted: &Entrusted) -> Option<(Task
     let (PlacerCommand::Offer(offer) | PlacerCommand::UpdateInPlace(offer)) = &message.command else {
         return None;
     };
-    let needed = EntrustedTask::of(offer.key.index, (offer.generation, offer.version), &offer.spec);
+    let needed = EntrustedTask::of(offer.key.index, offer.generation, offer.version, &offer.spec);
     entrusted.tasks.get(&offer.key).is_none_or(|known| !known.covers(&needed)).then_some((offer.key, needed))
 }
 

@@ -75,7 +75,7 @@ impl Choice {
     }
 
     /// Makes the binary on trial the current one, after it has become healthy.
-    pub fn keep(&mut self) {
+    pub fn confirm_trial(&mut self) {
         if let Some(trial) = self.trial.take() {
             self.current = Some(trial.binary);
             self.failed = None;

@@ -120,7 +120,7 @@ fn the_previous_binary_runs_after_three_starts_that_did_not_get_well() {
     assert_eq!([(); 4].map(|()| start(&mut choice, "0.2.0", "a")), ["0.10.0", "0.10.0", "0.3.0", "0.3.0"]);
     assert_eq!(choice.failed.unwrap().0, 7);
     let mut choice = on_trial();
-    choice.keep();
+    choice.confirm_trial();
     assert_eq!([(); 4].map(|()| start(&mut choice, "0.2.0", "a")), ["0.10.0"; 4]);
 }
 

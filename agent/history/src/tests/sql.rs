@@ -59,7 +59,7 @@ fn a_copy_continues_a_scan_and_rights_and_conditions_select_rows() {
             let Page { texts, next, .. } = holder.page(&request).unwrap();
             seqs.extend(texts.iter().map(|text| text.parse::<u64>().unwrap()));
             request.from = next;
-            pages = pages + 1;
+            pages += 1;
             if next.is_none() {
                 return (seqs, pages);
             }

@@ -100,7 +100,7 @@ impl Recorder {
             user.clone_from(&account);
         }
         let entry = if let Some((entry, reported)) = repeated.get_mut(&key) {
-            entry.count = entry.count + 1;
+            entry.count += 1;
             entry.time = rfc3339(now.wall_ms);
             if entry.count < 10 * *reported {
                 return;

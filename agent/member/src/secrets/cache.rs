@@ -132,7 +132,7 @@ impl SecretCache {
             _ if self.who.authority().is_none() && self.cell.state().secrets.get(key).is_some() => None,
             Ok(record) => {
                 let value = open(&self.who, &record.sealed);
-                Some(value.map(|value| self.keep(task, key, generation, record.index, value.into())))
+                Some(value.map(|value| self.insert_newer(task, key, generation, record.index, value.into())))
             }
             Err(refusal) => Some(Err(refusal)),
         }
@@ -167,13 +167,13 @@ impl SecretCache {
         };
         Some(timeout(ASK_TIMEOUT, asked).await.ok()??.and_then(|(index, sealed)| {
             let new = sealed.map(|text| decrypt(&self.key, &text)).transpose()?;
-            Ok(self.keep(task, key, generation, index, new.map_or(old, Value::from)))
+            Ok(self.insert_newer(task, key, generation, index, new.map_or(old, Value::from)))
         }))
     }
 
     /// Caches the value unless a newer one is already cached, and returns the newer of the two. Responses may
     /// arrive in any order.
-    fn keep(
+    fn insert_newer(
         &self,
         task: TaskKey,
         key: &SecretKey,

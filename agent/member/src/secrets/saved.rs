@@ -92,8 +92,7 @@ pub fn seal_part<'a>(
 /// Returns `invalid` if the text is not such a key.
 pub fn parse_recipient(text: &str) -> Result<Recipient, Refusal> {
     let hint = "`age-keygen -o key.txt` makes a key, and prints its public part: age1…";
-    text.parse()
-        .map_err(|_| Refusal::new(ErrorCode::Invalid, "the key is not an age public key", Some(hint)))
+    text.parse().map_err(|_| Refusal::new(ErrorCode::Invalid, "the key is not an age public key", Some(hint)))
 }
 
 /// Decrypts the secrets of a snapshot. Blocks.

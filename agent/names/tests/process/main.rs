@@ -183,7 +183,7 @@ fn another_version_replaces_it_without_losing_a_question() {
                     ask(ANN, if count % 2 == 0 { "db" } else { "www.example.com" }),
                     if count % 2 == 0 { "240.9.0.1" } else { "192.0.2.1" }
                 );
-                count = count + 1;
+                count += 1;
                 slowest = slowest.max(begun.elapsed());
             }
             println!("{count} questions, the slowest took {slowest:?}");

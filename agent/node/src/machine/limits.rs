@@ -20,8 +20,8 @@ pub fn prepare() -> Vec<String> {
 }
 
 fn raise_open_files() -> Result<(), String> {
-    let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)
-        .map_err(|e| format!("cannot read the open file limit: {e}"))?;
+    let (soft, hard) =
+        getrlimit(Resource::RLIMIT_NOFILE).map_err(|e| format!("cannot read the open file limit: {e}"))?;
     if soft >= MIN_OPEN_FILES {
         return Ok(());
     }

@@ -40,6 +40,13 @@ impl fmt::Display for Trouble {
     }
 }
 
+/// The CPU time that a task had used at some moment.
+pub(super) struct CpuCounter {
+    /// `None` if the counter could not be read.
+    pub(super) cpu_us: Option<u64>,
+    pub(super) at_ms: u64,
+}
+
 impl Machine {
     pub(super) fn this() -> Machine {
         let number = |what| sysconf(what).ok().flatten().and_then(|n| u64::try_from(n).ok()).unwrap_or(0);
@@ -56,18 +63,18 @@ impl Machine {
     /// microseconds, and their times in milliseconds.
     pub(super) fn figures(
         &self,
-        last: Option<(Option<u64>, u64)>,
-        (cpu_us, at_ms): (Option<u64>, u64),
+        last: Option<CpuCounter>,
+        CpuCounter { cpu_us, at_ms }: CpuCounter,
         memory: Option<u64>,
     ) -> [Result<u64, Trouble>; 2] {
         let cpu = cpu_us.ok_or(Trouble::NoCpu).and_then(|now| match last {
-            Some((Some(then), then_ms)) => {
+            Some(CpuCounter { cpu_us: Some(then), at_ms: then_ms }) => {
                 let since = now.checked_sub(then).map(|us| us / at_ms.saturating_sub(then_ms).max(1));
                 let believable = since.filter(|milli| *milli <= self.cpu_milli * MAX_CPU_FACTOR);
                 believable.map(|milli| milli.min(self.cpu_milli)).ok_or(Trouble::OddCpu)
             }
             // There is no earlier counter.
-            Some((None, _)) | None => Ok(0),
+            _ => Ok(0),
         });
         let possible = |bytes| if bytes <= self.memory_bytes { Ok(bytes) } else { Err(Trouble::OddMemory) };
         [cpu, memory.ok_or(Trouble::NoMemory).and_then(possible)]
@@ -113,7 +120,13 @@ mod tests {
 
     #[test]
     fn what_cannot_be_is_no_figure() {
-        let cpu = |then, now| MACHINE.figures(Some((then, 10_000)), (now, 12_000), Some(1))[0];
+        let cpu = |then, now| {
+            MACHINE.figures(
+                Some(CpuCounter { cpu_us: then, at_ms: 10_000 }),
+                CpuCounter { cpu_us: now, at_ms: 12_000 },
+                Some(1),
+            )[0]
+        };
         assert_eq!(cpu(Some(500), Some(1_000_500)), Ok(500));
         assert_eq!(cpu(Some(500), Some(500)), Ok(0));
         assert_eq!(
@@ -126,8 +139,14 @@ mod tests {
         assert_eq!(cpu(Some(500), Some(0)), Err(Trouble::OddCpu), "it went back");
         assert_eq!(cpu(Some(500), None), Err(Trouble::NoCpu));
         assert_eq!(cpu(None, Some(5_000_000)), Ok(0), "the next look tells");
-        assert_eq!(MACHINE.figures(None, (Some(5), 0), None), [Ok(0), Err(Trouble::NoMemory)]);
-        assert_eq!(MACHINE.figures(None, (None, 0), Some(u64::MAX))[1], Err(Trouble::OddMemory));
+        assert_eq!(
+            MACHINE.figures(None, CpuCounter { cpu_us: Some(5), at_ms: 0 }, None),
+            [Ok(0), Err(Trouble::NoMemory)]
+        );
+        assert_eq!(
+            MACHINE.figures(None, CpuCounter { cpu_us: None, at_ms: 0 }, Some(u64::MAX))[1],
+            Err(Trouble::OddMemory)
+        );
         let this = Machine::this();
         assert!(this.cpu_milli >= 1_000 && this.memory_bytes > 1 << 20, "{this:?}");
     }

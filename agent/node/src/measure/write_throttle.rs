@@ -76,7 +76,7 @@ pub async fn run(containers: Arc<Containers>, node: NodeHandle) {
             () = limited_starts.notified() => {}
         }
     }
-    accounts.values_mut().for_each(Account::let_go);
+    accounts.values_mut().for_each(Account::lift_limit);
 }
 
 /// Checks all tasks with IO limits. Returns those that have exceeded their limit for the first time, each
@@ -100,7 +100,7 @@ fn look(
         there.insert(run, account);
     }
     // The remaining tasks are stopping, have ended, or have no limit any more.
-    accounts.values_mut().for_each(Account::let_go);
+    accounts.values_mut().for_each(Account::lift_limit);
     *accounts = there;
     held
 }
@@ -138,7 +138,7 @@ impl Account {
         })
     }
 
-    fn let_go(&mut self) {
+    fn lift_limit(&mut self) {
         if mem::take(&mut self.frozen) {
             self.cgroup.freeze(false);
         }

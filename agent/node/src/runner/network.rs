@@ -80,7 +80,7 @@ impl Containers {
     ///
     /// A run with its own address has all its ports there. Otherwise, its allocated and published ports are
     /// at 127.0.0.1.
-    pub(super) fn reach(&self, run: RunId) -> Ipv4Addr {
+    pub(super) fn address_of(&self, run: RunId) -> Ipv4Addr {
         self.networks.address(&run.to_string()).unwrap_or(Ipv4Addr::LOCALHOST)
     }
 

@@ -15,7 +15,7 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-use api::documents::volume::{VolumeFile, VolumeFiles};
+use api::documents::volumes::{VolumeFile, VolumeFiles};
 use host::clock;
 use model::ids::JobKey;
 use nix::{

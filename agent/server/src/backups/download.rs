@@ -1,7 +1,7 @@
 //! Sends a snapshot of the cell to the client, in parts.
 
 use agent_control::backups::cell_snapshot::{Extra, take};
-use api::documents::backup::SnapshotPart;
+use api::documents::backups::SnapshotPart;
 
 use crate::request::{connection::Answered, context::Context, sink::Sink};
 

@@ -10,7 +10,7 @@ use agent_control::{
 use agent_member::{cell::Cell, journal::of_cell, secrets};
 use api::{
     backups::NewStore,
-    documents::backup::{PartRestored, Store},
+    documents::backups::{PartRestored, Store},
 };
 use ledger::{BackupStep, BackupStore, Command, Entry, RestorePart, SnapshotSchedule};
 use model::error::Refusal;

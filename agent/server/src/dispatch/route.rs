@@ -107,7 +107,7 @@ impl<C: ReadHandler<State: HandlerState>> Serve<C> for route::Read {
             read,
             Box::pin(async move {
                 check_sent_to_placer(&cx)?;
-                let response = gather::as_placer(cx.surveyor, &Read::new(&cx, call)).await?;
+                let response = gather::serve_as_placer(cx.surveyor, &Read::new(&cx, call)).await?;
                 out.send(&response.into_reply()).await
             }),
         )
@@ -202,8 +202,8 @@ impl<Item: Serialize + Send + 'static, C: StreamHandler<Item, State: HandlerStat
             read,
             Box::pin(async move {
                 match cx.forwarded.to {
-                    ForwardTarget::Placer => call.as_placer(&cx, &mut Sink::new(out, None)).await,
-                    ForwardTarget::Node => call.as_node(&cx, C::State::select(server), out).await,
+                    ForwardTarget::Placer => call.serve_as_placer(&cx, &mut Sink::new(out, None)).await,
+                    ForwardTarget::Node => call.serve_as_node(&cx, C::State::select(server), out).await,
                 }
             }),
         )

@@ -14,7 +14,7 @@ use agent_images::{Images, own_manifest};
 use agent_member::{cell::Cell, journal::Journal};
 use api::documents::{
     Coverage, List,
-    image::{Image, ImagePorts, ImageRemoved, ImagesPruned},
+    images::{Image, ImagePorts, ImageRemoved, ImagesPruned},
 };
 use host::clock;
 use ledger::Role;

@@ -21,7 +21,7 @@ use crate::request::{
     context::Context,
     encoded::Encoded,
     forward::{ForwardError, ForwardedResponse, Tried, forward_to, redirect, wait_for_new_placer},
-    gather::as_placer,
+    gather::serve_as_placer,
     read::Read,
     sink::Sink,
 };
@@ -67,7 +67,7 @@ impl Watching {
                 // A timeout only means that the pause is over.
                 let _ = timeout_at(self.pause_end, self.while_in_progress(surveyor)).await;
             }
-            let document = as_placer(surveyor, &self.read).await?.cast();
+            let document = serve_as_placer(surveyor, &self.read).await?.cast();
             let tasks = document.decode_as::<JobSettled>()?.tasks.len() as u32;
             self.pause_end =
                 Instant::now() + PAUSE_PER_TASK.saturating_mul(tasks).clamp(MIN_PAUSE, MAX_PAUSE);

@@ -19,6 +19,7 @@ pub(super) const REFUSED_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// first, so that the client receives the reason. The limits on its size and time protect the agent.
 pub(super) async fn refuse(uid: u32, read: &mut OwnedReadHalf, out: &mut Out) -> Result<(), FrameError> {
     let asked = &mut read.take(MAX_REFUSED_BYTES);
+    // The client is refused whatever it sends, and also if it sends nothing.
     let _ = timeout(REFUSED_REQUEST_TIMEOUT, frame::read::<IgnoredAny>(asked)).await;
     finish(out, Err(not_root(uid).into())).await
 }

@@ -59,6 +59,10 @@ async fn wait_until(
 async fn progress(nodes: &Nodes) -> Result<ShutdownProgress, Refusal> {
     let progress = nodes.node.read(|core| core.shutdown_progress()).await;
     progress.ok_or_else(|| {
-        Refusal::new(ErrorCode::Failed, "the agent is shutting down", Some("start it, and repeat the command"))
+        Refusal::new(
+            ErrorCode::Failed,
+            "the agent is shutting down",
+            Some("start it, and repeat the command"),
+        )
     })
 }

@@ -29,7 +29,7 @@ use model::{
 use serde_json::json;
 use wire::peer_request::{
     PeerRequest, PeerResponse,
-    worker::{Passage, WorkerRequest},
+    worker::{Passage, Roles, WorkerRequest},
 };
 
 use super::roster::give_up_vote;
@@ -83,7 +83,7 @@ pub fn check(
 ) -> Result<(), Refusal> {
     let peers = &workers.cell.peers;
     let from_worker = peers.is_worker(from);
-    if passage.allows((from_worker, peers.is_worker_here())) {
+    if passage.allows(Roles { from_worker, to_worker: peers.is_worker_here() }) {
         return Ok(());
     }
     if !from_worker {
@@ -100,7 +100,11 @@ pub fn check(
             format!("the worker {name} was refused {}", what()),
         ));
     }
-    Err(Refusal::new(ErrorCode::Worker, format_args!("{name} is a worker, and may not make this request"), None))
+    Err(Refusal::new(
+        ErrorCode::Worker,
+        format_args!("{name} is a worker, and may not make this request"),
+        None,
+    ))
 }
 
 /// Describes the kind of a request, without its content.

@@ -75,8 +75,9 @@ impl Turns {
             }
         };
         timeout(TURN_TIMEOUT, turn).await.ok().flatten().ok_or_else(|| {
-            let message =
-                format!("this node is already running one of your statements, or {MAX_STATEMENTS} from other users");
+            let message = format!(
+                "this node is already running one of your statements, or {MAX_STATEMENTS} from other users"
+            );
             Refusal::new(
                 ErrorCode::Busy,
                 message,

@@ -149,7 +149,11 @@ pub(crate) fn owner_of(stamp: &RequestStamp, named: Option<&String>) -> Result<S
     match named {
         Some(owner) if !is_label(owner) => {
             let what = format_args!("`{}` cannot own a job", owner.escape_debug());
-            Err(Refusal::new(ErrorCode::Invalid, what, Some("an owner's name may contain only letters, digits and `-`")))
+            Err(Refusal::new(
+                ErrorCode::Invalid,
+                what,
+                Some("an owner's name may contain only letters, digits and `-`"),
+            ))
         }
         _ => Ok(named.map_or(stamp.principal.owner(), String::as_str).into()),
     }

@@ -16,7 +16,7 @@ use super::{
 };
 
 /// Serves a read as the placer. Returns `None` if this node is not the placer.
-pub(crate) async fn as_placer(
+pub(crate) async fn serve_as_placer(
     surveyor: &Surveyor,
     part: SurveyPart<Encoded>,
     reader: Principal,

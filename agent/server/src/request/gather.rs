@@ -111,7 +111,7 @@ async fn from_placer(cx: &Context<'_>, read: &Read) -> Result<Encoded, Refusal> 
         let node = named.take().or(known);
         let attempt = async {
             match node {
-                Some(node) if node == cell.me() => as_placer(cx.surveyor, read).await,
+                Some(node) if node == cell.me() => serve_as_placer(cx.surveyor, read).await,
                 Some(node) => match forward_to(cell, node, &cx.forwarded).await?.next().await? {
                     Some(Reply::Item(document)) => Ok(Encoded::received(document)),
                     _ => Err(ForwardError::Broken("it sent an incomplete response".into())),
@@ -165,7 +165,7 @@ async fn awaits_own_report(cell: &Cell, placer: &PlacerHandle) -> bool {
 }
 
 /// Handles a read as the placer. The response reflects all previously acknowledged changes (PROTOCOL 140).
-pub(crate) async fn as_placer(surveyor: &Surveyor, read: &Read) -> Result<Encoded, ForwardError> {
+pub(crate) async fn serve_as_placer(surveyor: &Surveyor, read: &Read) -> Result<Encoded, ForwardError> {
     let cell = &surveyor.cell;
     let not_placer = || ForwardError::NotPlacer(cell.placer().filter(|node| *node != cell.me()));
     if !cell.has_quorum() {
@@ -180,7 +180,7 @@ pub(crate) async fn as_placer(surveyor: &Surveyor, read: &Read) -> Result<Encode
     let extract = match &read.query {
         Query::State(extract) | Query::Computed(extract) => extract.clone(),
         Query::Survey(part) => {
-            let answer = from_survey::as_placer(surveyor, part.clone(), read.reader.clone()).await;
+            let answer = from_survey::serve_as_placer(surveyor, part.clone(), read.reader.clone()).await;
             return Ok(answer.ok_or_else(not_placer)??);
         }
     };

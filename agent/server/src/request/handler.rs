@@ -54,7 +54,7 @@ pub(crate) trait StreamHandler<Item>: Declaration<Route = route::Stream<Item>> {
     ) -> impl Future<Output = Answered> + Send;
 
     /// Serves a node whose `stream` has forwarded the call to the placer.
-    fn as_placer(
+    fn serve_as_placer(
         self,
         _: &Context<'_>,
         _: &mut Sink<'_, Self::Response, Item>,
@@ -63,7 +63,12 @@ pub(crate) trait StreamHandler<Item>: Declaration<Route = route::Stream<Item>> {
     }
 
     /// Serves a node whose `stream` needs this node's share of the data.
-    fn as_node(self, _: &Context<'_>, _: &Self::State, _: &mut Out) -> impl Future<Output = Answered> + Send {
+    fn serve_as_node(
+        self,
+        _: &Context<'_>,
+        _: &Self::State,
+        _: &mut Out,
+    ) -> impl Future<Output = Answered> + Send {
         ready(Err(wrong_node(ForwardTarget::Node)))
     }
 }

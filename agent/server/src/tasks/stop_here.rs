@@ -62,5 +62,7 @@ pub(crate) async fn stop(
 async fn unfinished_copies(tasks: &Tasks, job: &JobKey, index: Option<u32>) -> Result<Vec<CopyId>, Refusal> {
     let job = job.clone();
     let copies = tasks.node.read(move |core| core.open_copies(&job, index)).await;
-    copies.ok_or_else(|| Refusal::new(ErrorCode::Failed, "the agent is shutting down", Some("repeat the command")))
+    copies.ok_or_else(|| {
+        Refusal::new(ErrorCode::Failed, "the agent is shutting down", Some("repeat the command"))
+    })
 }

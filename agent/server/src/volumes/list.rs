@@ -5,7 +5,7 @@ use api::{
     documents::{
         List,
         node::{Node, NodeState, NodeVolumes},
-        volume::Volumes,
+        volumes::Volumes,
     },
 };
 use ledger::Ledger;

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use agent_member::journal::of_job;
 use api::{
     EventRecord,
-    documents::volume::{VolumesForgotten, VolumesRenamed},
+    documents::volumes::{VolumesForgotten, VolumesRenamed},
 };
 use ledger::{Command, VolumeStep};
 use model::{

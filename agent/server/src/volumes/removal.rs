@@ -14,7 +14,7 @@ use api::{
     JobName, calls,
     documents::{
         Coverage,
-        volume::{NodeVolumesRemoved, VolumesRemoved},
+        volumes::{NodeVolumesRemoved, VolumesRemoved},
     },
 };
 use host::clock;

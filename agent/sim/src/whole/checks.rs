@@ -4,7 +4,7 @@
 pub(super) mod acked;
 mod capacity;
 mod copies;
-mod disruption_limit;
+pub(super) mod disruption_limit;
 mod evictions;
 mod failed_machines;
 mod finished;
@@ -137,11 +137,10 @@ impl Checks {
         &mut self,
         key: TaskKey,
         generation: Generation,
-        limit: (u32, u64),
-        by: (Option<Activation>, u64),
+        disruption: disruption_limit::Disruption,
         counts: impl Fn(TaskKey) -> bool,
     ) {
-        let verdict = self.disruption_limit.ends(key, generation, limit, by, counts);
+        let verdict = self.disruption_limit.ends(key, generation, disruption, counts);
         self.record("disruption_limit", verdict);
     }
 

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use wire::{AgentReport, PlacerCommand, ToAgent};
 
 use super::{
+    checks::disruption_limit::Disruption,
     rules::Rule,
     world::{World, now_ms},
 };
@@ -95,9 +96,13 @@ impl World {
             .filter(|key| intent.verdict(*key) == Verdict::Wanted && has_place(*key))
             .filter(|key| !serves_until_replaced(*key))
             .collect();
-        let limit = (job.disruption_limit(), job.update.deadline_ms);
-        let by = (placer.lease.activation(), now_ms());
-        self.checks.ends_ready(key, generation, limit, by, |key| counted.contains(&key));
+        let disruption = Disruption {
+            limit: job.disruption_limit(),
+            deadline_ms: job.update.deadline_ms,
+            by: placer.lease.activation(),
+            at_ms: now_ms(),
+        };
+        self.checks.ends_ready(key, generation, disruption, |key| counted.contains(&key));
     }
 }
 

@@ -201,7 +201,11 @@ async fn await_entry(cell: &Cell, generation: CellGeneration, after: u64, wait_m
 }
 
 fn other_generation() -> PeerResponse {
-    PeerResponse::Refused(Refusal::new(ErrorCode::Conflict, "its ledger belongs to another cell generation", None))
+    PeerResponse::Refused(Refusal::new(
+        ErrorCode::Conflict,
+        "its ledger belongs to another cell generation",
+        None,
+    ))
 }
 
 /// Handles a `PullPart` request from the node `from`.

@@ -6,8 +6,8 @@ use api::{
     calls,
     documents::{
         List,
-        backup::{Backup, PartRestored, SnapshotPart, Store, VolumesCopied},
-        volume::VolumeFiles,
+        backups::{Backup, PartRestored, SnapshotPart, Store, VolumesCopied},
+        volumes::VolumeFiles,
     },
 };
 use ledger::SnapshotSchedule;

@@ -7,10 +7,10 @@ use api::{
     calls::{self, WorkerChange},
     documents::{
         List, Single,
-        backup::SnapshotPart,
+        backups::SnapshotPart,
         cell::{Cell, freeze::FreezeChanged, recovery::Recovered, rotation::Rotation},
         doctor::Doctor,
-        image::{Image, ImageRemoved, ImagesPruned, RegistryLogin},
+        images::{Image, ImageRemoved, ImagesPruned, RegistryLogin},
         node::{Drained, Labelled, Left, Node, Pruned, Removed, RoleChanged},
         usage::{Top, Usage},
         whatif::{More, WhatIf},
@@ -189,7 +189,7 @@ pub(super) fn images() -> Vec<Route> {
     vec![
         route!(GET "/v1/images", "Lists images", () -> List<Image>, |_| calls::ListImages {}),
         route!(GET "/v1/images/ports", "The ports that an image exposes", (reference: String)
-            -> api::documents::image::ImagePorts, |_| calls::InspectImage { reference }),
+            -> api::documents::images::ImagePorts, |_| calls::InspectImage { reference }),
         route!(DELETE "/v1/images", "Removes an image", (reference: String) -> ImageRemoved,
             |_| calls::RemoveImage { reference }),
         route!(POST "/v1/images/pull", "Fetches an image", (reference: String) -> List<Image>,

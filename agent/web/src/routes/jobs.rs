@@ -11,7 +11,7 @@ use api::{
         endpoint::{Endpoint, Service},
         job::{HistoryItem, JobDetails, JobSummary},
         task::Task,
-        volume::{Volumes, VolumesRemoved, VolumesRenamed},
+        volumes::{Volumes, VolumesRemoved, VolumesRenamed},
         why::{Why, WhyJob},
     },
     selector::Selector,

@@ -4,7 +4,7 @@ use api::{
     Secret, calls,
     documents::{
         List,
-        secret::{KnownSecret, SecretChanged},
+        secrets::{KnownSecret, SecretChanged},
     },
 };
 

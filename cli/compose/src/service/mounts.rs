@@ -294,10 +294,7 @@ impl Service<'_> {
             _ => {}
         }
         if let Some(outer) = written.iter().find(|other| *other != path && path.starts_with(other)) {
-            project.note(
-                at,
-                format!("{source} is a separate volume here, not part of {}", outer.display()),
-            );
+            project.note(at, format!("{source} is a separate volume here, not part of {}", outer.display()));
         }
         Ok(())
     }

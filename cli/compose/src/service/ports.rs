@@ -214,8 +214,10 @@ impl Service<'_> {
             self.set(&["public"], true, at);
             project.note(at, format!("`{}` is public: everybody can connect to its ports", self.name));
         } else {
-            let note =
-                at.says(format!("{port} is reachable only within the cell, like the other ports of `{}`", self.name));
+            let note = at.says(format!(
+                "{port} is reachable only within the cell, like the other ports of `{}`",
+                self.name
+            ));
             project.notes.push(note.hint(format!("give it a published port: \"{port}:{port}\"")));
         }
     }

@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use api::{JobName, calls, documents::secret::SecretChanged};
+use api::{JobName, calls, documents::secrets::SecretChanged};
 use ledger::MAX_SECRET_BYTES;
 use model::error::ErrorCode;
 

@@ -86,7 +86,9 @@ pub(crate) async fn once(args: args::Run, session: &Session) -> Result<(), Failu
     };
     if let Err(why) = remove(&task, session).await {
         let name = &task.job;
-        say!("covey: the job {name} was not removed: {why}\n  hint: `covey stop {name}`, then `covey rm {name}`");
+        say!(
+            "covey: the job {name} was not removed: {why}\n  hint: `covey stop {name}`, then `covey rm {name}`"
+        );
     }
     ended
 }

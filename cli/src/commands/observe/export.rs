@@ -62,7 +62,10 @@ fn check(args: &Export, is_table: bool, is_json: bool) -> Result<(), Failure> {
         (has_period && !(is_table || is_trace), "--since and --until apply only to a table or trace"),
         (args.step.is_some() && !is_trace, "--step applies only to trace"),
         ((args.at.is_some() || args.reservations) && !is_cell, "--at and --reservations apply only to cell"),
-        (is_cell && args.format.is_some_and(|format| format != Format::Csv), "cell can only be exported as CSV"),
+        (
+            is_cell && args.format.is_some_and(|format| format != Format::Csv),
+            "cell can only be exported as CSV",
+        ),
         (is_cell && args.output.is_none(), "cell writes two files: name their directory with -o"),
         (is_json && args.output.is_none(), "--json needs -o FILE; for rows as JSON, give --format jsonl"),
     ];

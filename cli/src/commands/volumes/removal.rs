@@ -6,7 +6,7 @@ use api::{
     documents::{
         List,
         node::NodeState,
-        volume::{Volumes, VolumesRemoved},
+        volumes::{Volumes, VolumesRemoved},
     },
 };
 use model::{error::ErrorCode, ids::base_name};

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use api::documents::{
     List,
-    secret::{KnownSecret, SecretChanged},
+    secrets::{KnownSecret, SecretChanged},
 };
 
 use crate::output::{

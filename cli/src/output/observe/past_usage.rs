@@ -32,7 +32,8 @@ pub(crate) fn past_usage(usage: &PastUsage) -> String {
         .column(">RESERVED", sum(|item| item.memory_gib_hours.reservation))
         .column(">USED", sum(|item| item.memory_gib_hours.usage))
         .column(">PEAK", |(_, items)| bytes(items.iter().map(|it| it.peak_memory_bytes).max().unwrap_or(0)));
-    let truncated = if usage.truncated { "note: the list is truncated; the last names are omitted\n" } else { "" };
+    let truncated =
+        if usage.truncated { "note: the list is truncated; the last names are omitted\n" } else { "" };
     format!(
         "{}\nSince {since}. CPU is in core-hours, memory in GiB-hours.\n\
          HOURS is the total run time of all tasks. PEAK is the most that one task used.\n{truncated}{}",

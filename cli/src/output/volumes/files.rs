@@ -1,6 +1,6 @@
 //! The files in a volume.
 
-use api::documents::volume::{VolumeFile, VolumeFiles};
+use api::documents::volumes::{VolumeFile, VolumeFiles};
 
 use crate::output::{table::Table, text, units::bytes};
 

@@ -40,9 +40,16 @@ pub enum Passage {
     Both,
 }
 
+/// Whether the sender and the receiver of a message are workers.
+#[derive(Debug, Clone, Copy)]
+pub struct Roles {
+    pub from_worker: bool,
+    pub to_worker: bool,
+}
+
 impl Passage {
     /// Whether the message may pass between two nodes with these roles.
-    pub fn allows(self, (from_worker, to_worker): (bool, bool)) -> bool {
+    pub fn allows(self, Roles { from_worker, to_worker }: Roles) -> bool {
         match self {
             Passage::Never => !from_worker && !to_worker,
             Passage::FromWorker => !to_worker,

@@ -206,7 +206,8 @@ impl Store {
                 continue;
             }
             for left in made.content.iter().map(|content| self.root.join(content)).chain([path]) {
-                if_found(remove_all(&left)).map_err(Error::io("remove leftovers from an earlier boot", &left))?;
+                if_found(remove_all(&left))
+                    .map_err(Error::io("remove leftovers from an earlier boot", &left))?;
             }
         }
         Ok(())

@@ -247,7 +247,9 @@ impl GrantReason {
                 let hint = "users are known after their first login: `covey token --role user --name NAME`, then `covey login`";
                 Refusal::not_found(message, hint)
             }
-            Self::TooManyRights => Refusal::invalid(format_args!("a user can have at most {MAX_RIGHTS} rights")),
+            Self::TooManyRights => {
+                Refusal::invalid(format_args!("a user can have at most {MAX_RIGHTS} rights"))
+            }
         }
     }
 }

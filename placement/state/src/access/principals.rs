@@ -409,7 +409,9 @@ impl AccessReason {
             Self::BadKeyHash => {
                 Refusal::invalid("a login needs the SHA-256 of its public key, in 64 hex digits")
             }
-            Self::TooManyUsers => Refusal::invalid(format_args!("a cell can have at most {MAX_PRINCIPALS} users")),
+            Self::TooManyUsers => {
+                Refusal::invalid(format_args!("a cell can have at most {MAX_PRINCIPALS} users"))
+            }
             Self::UnknownToken { login } => {
                 Refusal::denied("the cell does not know this token", new_token_hint(*login))
             }

@@ -442,7 +442,8 @@ impl QuotaReason {
                     format_amount(name, *promised),
                     format_amount(name, *capacity)
                 );
-                let hint = "set a smaller quota, or use --force: then jobs within their quota may have to wait";
+                let hint =
+                    "set a smaller quota, or use --force: then jobs within their quota may have to wait";
                 Refusal::conflict(message, hint)
             }
             Self::NotFound { owner, band } => {

@@ -229,7 +229,9 @@ impl RosterReason {
                 Refusal::invalid("the deadline is more than a year away").with_hint("leave it out")
             }
             Self::BadLabel { key } => Refusal::invalid(format_args!("`{key}` cannot be set as a label")),
-            Self::TooManyLabels => Refusal::invalid(format_args!("a node can have at most {MAX_LABELS} labels")),
+            Self::TooManyLabels => {
+                Refusal::invalid(format_args!("a node can have at most {MAX_LABELS} labels"))
+            }
             Self::BadAddress { addr } => {
                 Refusal::invalid(format_args!("`{addr}` is not an address, IP:PORT"))
             }

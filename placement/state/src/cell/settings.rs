@@ -116,19 +116,19 @@ impl Ledger {
         new.domains.change(domains)?;
         if let Some(ms) = lost_after_ms {
             if !LOST_AFTER_RANGE_MS.contains(&ms) {
-                return Err(SettingsReason::BadLostAfter { ms }.into());
+                return Err(SettingsReason::LostAfter { ms }.into());
             }
             new.lost_after_ms = ms;
         }
         new.host_network = host_network.unwrap_or(new.host_network);
         if node_loss.brake_rate == Some(0) {
-            return Err(SettingsReason::BadBrakeRate.into());
+            return Err(SettingsReason::BrakeRate.into());
         }
         if node_loss.brake_nodes.is_some_and(|nodes| nodes < 2) {
-            return Err(SettingsReason::BadBrakeNodes.into());
+            return Err(SettingsReason::BrakeNodes.into());
         }
         if node_loss.recover_after_ms().is_some_and(|ms| ms < MIN_RECOVER_AFTER_MS) {
-            return Err(SettingsReason::BadRecoverAfter.into());
+            return Err(SettingsReason::RecoverAfter.into());
         }
         new.node_loss = NodeLossSettings {
             recover_after_ms: node_loss.recover_after_ms.or(new.node_loss.recover_after_ms),
@@ -144,24 +144,24 @@ impl Ledger {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum SettingsReason {
-    BadLostAfter { ms: u64 },
-    BadBrakeRate,
-    BadBrakeNodes,
-    BadRecoverAfter,
+    LostAfter { ms: u64 },
+    BrakeRate,
+    BrakeNodes,
+    RecoverAfter,
 }
 
 impl SettingsReason {
     pub(crate) fn refusal(&self) -> Refusal {
         match self {
-            Self::BadLostAfter { ms } => {
+            Self::LostAfter { ms } => {
                 let message = format_args!("lost_after is from 100 ms to 24 h, not {ms} ms");
                 Refusal::invalid(message)
             }
-            Self::BadBrakeRate => {
+            Self::BrakeRate => {
                 Refusal::invalid("brake-rate must be at least 1: the brake never stops replacements")
             }
-            Self::BadBrakeNodes => Refusal::invalid("brake-nodes must be at least 2"),
-            Self::BadRecoverAfter => Refusal::invalid("recover-after must be at least 5 s, or `never`"),
+            Self::BrakeNodes => Refusal::invalid("brake-nodes must be at least 2"),
+            Self::RecoverAfter => Refusal::invalid("recover-after must be at least 5 s, or `never`"),
         }
     }
 }

@@ -100,7 +100,7 @@ pub enum WorkerStep {
 
 impl EntrustedTask {
     /// Returns what a worker must be entrusted with to be offered this index.
-    pub fn of(index: u32, (generation, version): (Generation, Version), spec: &TaskSpec) -> EntrustedTask {
+    pub fn of(index: u32, generation: Generation, version: Version, spec: &TaskSpec) -> EntrustedTask {
         let container = &spec.container;
         let own = (!spec.digest.is_empty()).then(|| (spec.image.as_str(), spec.pinned().0));
         let images = own.into_iter().chain(container.images());

@@ -112,9 +112,8 @@ impl Ending {
         match self {
             Ending::Moved { .. } => failed("the move has succeeded"),
             Ending::SetAside => {
-                let message = format!(
-                    "the cell lost contact with {source} during the move and set its volumes aside"
-                );
+                let message =
+                    format!("the cell lost contact with {source} during the move and set its volumes aside");
                 Refusal::new(
                     ErrorCode::Unreachable,
                     message,
@@ -495,9 +494,8 @@ impl Switch {
                 of_job("move_failed", &self.job, text)
             }
             Ending::TargetLost(_) => {
-                let text = format!(
-                    "{target} failed while taking over the task; {source} keeps its older volumes"
-                );
+                let text =
+                    format!("{target} failed while taking over the task; {source} keeps its older volumes");
                 of_job("move_failed", &self.job, text)
             }
         };

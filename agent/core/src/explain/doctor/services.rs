@@ -25,8 +25,7 @@ pub fn name_findings(node: &NodeDiagnosis) -> Vec<Finding> {
     }
     if *max_connections > 0 && tracked_connections.saturating_mul(100) / max_connections > MAX_TRACKED_PERCENT
     {
-        let text =
-            format!("{name} tracks {tracked_connections} connections (limit {max_connections})");
+        let text = format!("{name} tracks {tracked_connections} connections (limit {max_connections})");
         let means =
             "when the table is full, the kernel drops all new connections, those of other programs too";
         let hint = format!(

@@ -248,7 +248,10 @@ impl Cell<'_> {
             found.fix(command, "moves the task with its data");
         }
         if node.drain_deadline_ms.is_none() {
-            found.fix(format!("covey drain {} --deadline 10m", node.name), "stops the tasks that have not moved by then");
+            found.fix(
+                format!("covey drain {} --deadline 10m", node.name),
+                "stops the tasks that have not moved by then",
+            );
         }
         found.fix(format!("covey undrain {}", node.name), "ends the drain");
         Some(found)
@@ -277,7 +280,10 @@ impl Cell<'_> {
         found.problem.tasks = waiting.tasks as u32;
         found.jobs = waiting.jobs;
         found.since_ms = intent.freeze.as_ref().map(|freeze| freeze.since_ms);
-        found.fix(format!("covey why {}", jobs.first()?), "shows what is waiting, and how to resume only that");
+        found.fix(
+            format!("covey why {}", jobs.first()?),
+            "shows what is waiting, and how to resume only that",
+        );
         Some(found)
     }
 

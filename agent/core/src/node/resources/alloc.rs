@@ -57,7 +57,7 @@ impl NodeCore {
     /// Returns the sum of the limits of the tasks in an alloc.
     pub(crate) fn held_in(&self, alloc: CopyId) -> Resources {
         let mut held = Resources::default();
-        self.tasks_in(alloc).for_each(|task| held.add(&task.held()));
+        self.tasks_in(alloc).for_each(|task| held.add(&task.counted_limits()));
         held
     }
 

@@ -154,7 +154,7 @@ impl NodeCore {
         let mut snapshot = Snapshot::default();
         for task in self.tasks.values() {
             if task.record.spec.band.is_prod() && task.is_allocated() {
-                snapshot.prod_limits += task.held().get(MEMORY);
+                snapshot.prod_limits += task.counted_limits().get(MEMORY);
             }
             snapshot.gates.extend(task.gate_source());
             snapshot.metrics.extend(task.metrics_source());

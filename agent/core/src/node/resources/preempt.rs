@@ -146,7 +146,7 @@ impl NodeCore {
     fn held_by(&self, victims: &[Victim]) -> Allocations {
         let mut held = Allocations::default();
         for task in victims.iter().filter_map(|victim| self.present(victim)) {
-            held.add(task.record.spec.band, &task.held(), &task.reservation());
+            held.add(task.record.spec.band, &task.counted_limits(), &task.reservation());
         }
         held
     }
@@ -187,7 +187,7 @@ impl NodeCore {
         for victim in candidates.iter().rev() {
             let Some(task) = self.present(victim) else { continue };
             let band = task.record.spec.band;
-            let held = task.held();
+            let held = task.counted_limits();
             let reservation = task.reservation();
             let has_its_port = task.record.ports.values().any(|port| ports.values().any(|own| own == port));
             leaving.remove(band, &held, &reservation);

@@ -69,7 +69,7 @@ impl NodeCore {
         if required_change(&task.record.spec, spec) == Asked::Restart {
             return Err(UpdateRefusal::NeedsRestart { why: "the change needs a restart".into() });
         }
-        let more = growth(&task.held(), &spec.limit);
+        let more = growth(&task.counted_limits(), &spec.limit);
         let room = self.allocations().free_capacity(&self.config.node.capacity);
         let inside = self.held_in(copy);
         let shortage = match task.alloc() {

@@ -152,7 +152,7 @@ impl PlacerCore {
             let (Ok(job), Ok(spec)) = (wanted.job_of(key.index), wanted.spec(key.index)) else { continue };
             if job.allows_workers() {
                 let version = version.max(wanted.version(key.index));
-                entrusted.add(key, &EntrustedTask::of(key.index, (generation, version), &spec));
+                entrusted.add(key, &EntrustedTask::of(key.index, generation, version, &spec));
             } else if runs && !wanted.record.is_system() {
                 let name = &node.name;
                 let task = format!("{}/{}", wanted.key, key.index);

@@ -88,7 +88,7 @@ impl World {
             Stage::Starting => {
                 let pid = self.pids;
                 self.pids += 1;
-                if luck % 2 == 0 {
+                if luck.is_multiple_of(2) {
                     run.stage = Stage::Initializing { pid };
                     RunEvent::Initializing { pid }
                 } else {
@@ -107,7 +107,9 @@ impl World {
                 run.healthy = true;
                 RunEvent::Health { check: Check::Live, ok: true, text: "luck".into() }
             }
-            Stage::Running { .. } if !run.told && !run.killed && !run.batch && (benign || luck % 4 > 0) => {
+            Stage::Running { .. }
+                if !run.told && !run.killed && !run.batch && (benign || !luck.is_multiple_of(4)) =>
+            {
                 return false;
             }
             Stage::Initializing { .. } | Stage::Running { .. } => {

@@ -39,12 +39,18 @@ pub(super) struct Followed {
     directory: Directory,
     /// The run's state, and the inputs that its current files were rendered from. `None` forces a new
     /// rendering.
-    state: Mutex<(State, Option<Inputs>)>,
+    state: Mutex<Written>,
     /// Triggers another check of the files.
     wake: Notify,
     task: OnceLock<AbortHandle>,
     /// Whether the run was removed. The lock is held while files are written.
     ended: std::sync::Mutex<bool>,
+}
+
+/// The files of a run, and the inputs from which they were last rendered.
+struct Written {
+    state: State,
+    used: Option<Inputs>,
 }
 
 impl Containers {
@@ -56,7 +62,7 @@ impl Containers {
             init,
             bundle: self.bundle(run),
             directory,
-            state: Mutex::new((state, None)),
+            state: Mutex::new(Written { state, used: None }),
             wake: Notify::new(),
             task: OnceLock::new(),
             ended: Default::default(),
@@ -69,15 +75,14 @@ impl Containers {
     /// Gives a running container the files of another version of its job. On error, the old files are
     /// restored.
     pub(crate) async fn change_files(&self, run: RunId, files: Files) -> Result<(), String> {
-        let followed =
-            locked(&self.files.followed).get(&run).cloned().ok_or("its files no longer exist")?;
-        let mut held = followed.state.lock().await;
-        let old = held.0.replace_files(files);
-        held.1 = None;
-        let result = followed.refresh(self, &mut held, Age::Newest).await;
+        let followed = locked(&self.files.followed).get(&run).cloned().ok_or("its files no longer exist")?;
+        let mut written = followed.state.lock().await;
+        let old = written.state.replace_files(files);
+        written.used = None;
+        let result = followed.refresh(self, &mut written, Age::Newest).await;
         if result.is_err() {
-            held.0.replace_files(old);
-            held.1 = None;
+            written.state.replace_files(old);
+            written.used = None;
             followed.wake.notify_one();
         }
         result
@@ -105,14 +110,14 @@ impl Followed {
         let mut failure = None;
         let mut pause = RETRY_INTERVALS[0];
         loop {
-            let mut held = self.state.lock().await;
-            let now = self.refresh(&containers, &mut held, Age::AsInOwnLedger).await.err();
+            let mut written = self.state.lock().await;
+            let now = self.refresh(&containers, &mut written, Age::AsInOwnLedger).await.err();
             // Do not report the first failure, which is common while a newly started agent knows no placer.
             if let Some(why) = now.as_ref().filter(|_| pause > RETRY_INTERVALS[0] && now != failure) {
-                self.record(&containers, &held.0, "reload_failed", format!("{why}; trying again"));
+                self.record(&containers, &written.state, "reload_failed", format!("{why}; trying again"));
                 failure.clone_from(&now);
             }
-            drop(held);
+            drop(written);
             if now.is_none() {
                 failure = None;
                 pause = RETRY_INTERVALS[0];
@@ -130,7 +135,7 @@ impl Followed {
     async fn refresh(
         self: &Arc<Self>,
         containers: &Containers,
-        (state, used): &mut (State, Option<Inputs>),
+        Written { state, used }: &mut Written,
         age: Age,
     ) -> Result<(), String> {
         let inputs = containers.files.inputs(self.run, &state.job.owner, &state.files, age).await?;

@@ -296,7 +296,7 @@ impl Reader {
                     version: self.version,
                 })
                 .await?;
-                offset = offset + length as u64;
+                offset += length as u64;
                 lost = 0;
                 rest = later;
             }

@@ -27,6 +27,16 @@ struct Ended {
     by: Option<Activation>,
 }
 
+/// The circumstances in which a placer stops a ready copy.
+pub(crate) struct Disruption {
+    /// How many tasks of the job may be down at once.
+    pub(crate) limit: u32,
+    /// The job's update deadline.
+    pub(crate) deadline_ms: u64,
+    pub(crate) by: Option<Activation>,
+    pub(crate) at_ms: u64,
+}
+
 impl DisruptionLimit {
     /// Processes a node's task reports. A task no longer counts as down once its new copy has settled or has
     /// failed on its own.
@@ -51,8 +61,7 @@ impl DisruptionLimit {
         &mut self,
         key: TaskKey,
         generation: Generation,
-        (limit, deadline_ms): (u32, u64),
-        (by, at_ms): (Option<Activation>, u64),
+        Disruption { limit, deadline_ms, by, at_ms }: Disruption,
         counts: impl Fn(TaskKey) -> bool,
     ) -> CheckResult {
         let others = self.down.iter().filter(|(other, ended)| {

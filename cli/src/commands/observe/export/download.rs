@@ -98,7 +98,7 @@ impl Destination {
         };
         bytes.extend(encoder.rows(&part.rows)?);
         self.encoder = Some(encoder);
-        self.rows = self.rows + part.rows.len() as u64;
+        self.rows += part.rows.len() as u64;
         match &self.file {
             Some(new) => new.file().write_all(&bytes).map_err(Failure::file("write", &new.path))?,
             None => io::stdout().write_all(&bytes)?,

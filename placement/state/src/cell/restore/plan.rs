@@ -162,8 +162,8 @@ fn split(jobs: impl Iterator<Item = RestoredJob>) -> Vec<RestorePart> {
         let length = serde_json::to_vec(&job).map_or(0, |json| json.len());
         let indexes = job.succeeded.len() + job.stopped_indexes.len();
         let size = memory_bytes(&job.submission.document) + indexes * 2 * size_of::<Value>();
-        bytes = bytes + length;
-        memory = memory + size;
+        bytes += length;
+        memory += size;
         let fits = bytes <= MAX_PART_BYTES && memory <= MAX_PART_MEMORY_BYTES;
         match parts.last_mut().filter(|part| fits && part.jobs.len() < MAX_PART_JOBS) {
             Some(part) => part.jobs.push(job),

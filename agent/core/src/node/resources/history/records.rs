@@ -20,9 +20,8 @@ impl History {
             match serde_json::from_slice(&bytes) {
                 Ok(history) => drop(jobs.insert(JobKey { owner: owner.into(), name: job.into() }, history)),
                 Err(why) => {
-                    warnings.push(format!(
-                        "the usage profile of job {name} cannot be read and is reset: {why}"
-                    ));
+                    warnings
+                        .push(format!("the usage profile of job {name} cannot be read and is reset: {why}"));
                 }
             }
         }

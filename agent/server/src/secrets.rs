@@ -9,7 +9,7 @@ use api::{
     EventRecord, Secret, calls,
     documents::{
         Coverage, List,
-        secret::{KnownSecret, SecretChanged},
+        secrets::{KnownSecret, SecretChanged},
     },
 };
 use host::clock;
