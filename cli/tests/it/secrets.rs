@@ -55,7 +55,7 @@ fn a_task_waits_for_its_secrets_gets_new_values_and_none_is_on_disk_or_in_an_ans
     let mut node = Node::start("cpu=2,memory=1GiB");
     let keys = "user = '7'\nsecrets = [{ name = 'pw', mode = '0400', uid = 7, signal = 'SIGHUP' }, { name = 'key', env = 'KEY' }]";
     let refused = text(set(&node, "key", &vec![b'x'; 10_000_000]));
-    assert!(refused.contains("more than 1 MiB"), "{refused}");
+    assert!(refused.contains("larger than 1 MiB"), "{refused}");
     assert!(text(set(&node, "key", b"")).contains("no value on standard input"));
     assert!(set(&node, "large", &vec![0; 1 << 20]).status.success());
     assert!(set(&node, "key", b"hunter2-key1\n").status.success());

@@ -103,9 +103,11 @@ fn limits_on_v2() {
     // A limit below the usage would kill; it is refused as on v1.
     clear();
     fs::write(run.join("memory.current"), "70000000\n").unwrap();
+    fs::write(run.join("memory.high"), "").unwrap();
     let refused = placement.apply(&limits).unwrap_err().to_string();
     assert!(refused.starts_with("a memory limit of 67108864 bytes is less than"), "{refused}");
     assert_eq!(written()[2], "");
+    assert!(fs::read_to_string(run.join("memory.high")).unwrap().starts_with("max"));
     fs::remove_file(run.join("memory.current")).unwrap();
 
     // Without its controller a limit is ignored; there was a warning before.

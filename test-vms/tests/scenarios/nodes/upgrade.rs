@@ -124,8 +124,8 @@ fn a_freeze_holds_it(cell: &Cell, placer: &str) {
     cell.wait("the cell is frozen", || cell.covey(placer, &["freeze"]).map_err(|why| why.to_string()));
     let held = cell.json(placer, &["upgrade", "--status"]).unwrap()["nodes"].take();
     // On a slow machine the turn may have ended already.
-    let is_in_time = !held.to_string().contains("done") && !has_event("covey 9.0.0 is well");
-    wait_event("covey 9.0.0 is well");
+    let is_in_time = !held.to_string().contains("done") && !has_event("covey 9.0.0 is healthy");
+    wait_event("covey 9.0.0 is healthy");
     // This is long enough for the placer to poll the node ten times.
     sleep(Duration::from_secs(2));
     let status = cell.json(placer, &["upgrade", "--status"]).unwrap();

@@ -237,3 +237,47 @@ fn postgres_keeps_its_rows_when_300_mib_move_under_load() {
         "the clients were interrupted for {restart:.1} s by a restart, and for {moved:.1} s by the move"
     );
 }
+
+/// The files never mention the data directory. Only the image declares it.
+#[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
+#[test]
+fn postgres_without_a_volume_keeps_its_rows_through_edits_of_its_file() {
+    let cell = Cell::new("pg-edits", 3);
+    load(&cell, &postgres_image());
+    let run = |service: &str, volumes: &str| {
+        let text = format!(
+            "name: pg\nvolumes: {{ dump: , logs: }}\nservices:\n  \
+             app: {{ image: 'hello:1', volumes: ['logs:/logs'] }}\n  \
+             {service}: {{ image: 'postgres:17', environment: {{ POSTGRES_PASSWORD: pw }}, volumes: [{volumes}] }}\n"
+        );
+        let command = ["run", &cell.file("compose.yaml", &text), "--prune", "--wait"];
+        cell.covey("h1", &command).map_err(|why| why.to_string())
+    };
+    let sql = |task: &str, statement: &str| {
+        let command = ["exec", task, "--", "psql", "-h", "127.0.0.1", "-U", "postgres", "-qtAc", statement];
+        cell.wait(statement, || cell.covey("h1", &command).map_err(|why| why.to_string()))
+    };
+    let has_rows = |task: &str| assert_eq!(sql(task, "select count(*) from rows").trim(), "1000");
+    run("db", "").unwrap();
+    sql("pg-db/0", "create table rows as select generate_series(1, 1000)");
+
+    let shares = run("db", "'logs:/logs'").unwrap_err();
+    assert!(shares.contains("both have data"), "{shares}");
+    let renamed = run("main", "").unwrap_err();
+    assert!(renamed.contains("covey stop pg-db && covey volume rename pg-db/0 pg-main/0"), "{renamed}");
+    cell.covey("h1", &["stop", "pg-db"]).unwrap();
+    cell.covey("h1", &["volume", "rename", "pg-db/0", "pg-main/0"]).unwrap();
+    run("main", "").unwrap();
+    has_rows("pg-main/0");
+
+    // With a volume of the stack, a rename needs no command.
+    run("main", "'dump:/dump'").unwrap();
+    has_rows("pg-main/0");
+    run("primary", "'dump:/dump'").unwrap();
+    has_rows("pg-primary/0");
+
+    let node = cell.wait_running("h1", "pg-primary", 1, &cell.hosts().unwrap()).remove(&0).unwrap().node;
+    cell.reboot(&node, Duration::from_secs(5)).unwrap();
+    has_rows("pg-primary/0");
+}
