@@ -91,7 +91,7 @@ pub(crate) async fn run(cx: &Context<'_>, call: &calls::Run) -> Decided<Submitte
     };
     drop(ledger);
     let remark = cx.remark();
-    let (done, changed) = cx.propose(command).await?;
+    let (done, changed) = cx.propose_jobs(command, &[&call.document]).await?;
     let done = done.or_else(|| cx.ledger().jobs.get(&key).map(|now| (now.uid, now.version)));
     let Some((uid, version)) = done else {
         return Err(invalid(format!("the ledger did not return the current version of {key}")).into());
@@ -154,7 +154,7 @@ pub(crate) async fn run_all(
     let jobs = jobs.iter().map(submission).collect::<Result<Vec<_>, Refusal>>()?;
     let before = cx.ledger();
     let command = Command::SubmitAll { jobs: jobs.clone(), again, force };
-    cx.propose(command).await?;
+    cx.propose_jobs(command, &documents).await?;
     let now = cx.ledger();
     let submitted = |job: &JobKey, document: &JobDocument| {
         let record = now.jobs.get(job);

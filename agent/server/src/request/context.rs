@@ -1,12 +1,12 @@
 //! A request, together with everything that this node needs to handle it.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use agent_control::{errors::invalid, survey::Surveyor};
 use agent_member::{
     cell::Cell, handles::Handles, identity::IdentityHandle, journal::Journal, placer_handle::PlacerHandle,
 };
-use api::{Call, EventRecord, JobName, Request};
+use api::{Call, EventRecord, JobDocument, JobName, Request};
 use host::clock;
 use ledger::{Answer, Command, Entry, Ledger, RequestStamp};
 use model::{
@@ -125,7 +125,20 @@ impl<'a> Context<'a> {
 
     /// Commits the command if the principal is authorized for it.
     pub(crate) async fn propose(&self, command: Command) -> Result<Done, ForwardError> {
-        self.ledger().authorize(&self.stamp.principal, &command)?;
+        self.propose_jobs(command, &[]).await
+    }
+
+    /// Like [`Self::propose`], for a command that submits `documents`. They are not parsed again to authorize it.
+    pub(crate) async fn propose_jobs(
+        &self,
+        command: Command,
+        documents: &[&JobDocument],
+    ) -> Result<Done, ForwardError> {
+        let by_name: BTreeMap<_, _> =
+            documents.iter().map(|document| (document.json()["name"].as_str(), document)).collect();
+        self.ledger().authorize_parsed(&self.stamp.principal, &command, &|json| {
+            by_name.get(&json["name"].as_str()).filter(|document| document.json() == json)?.job().ok()
+        })?;
         let entry = Entry::new(Some(self.stamp.clone()), clock::now().wall_ms, command);
         match self.cell.ledger.propose(&entry).await {
             Ok(Answer::Done { job, changed, .. }) => Ok((job, changed)),

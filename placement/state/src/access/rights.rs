@@ -4,6 +4,7 @@ use alloc::{
     collections::BTreeSet,
     format,
     string::{String, ToString},
+    sync::Arc,
 };
 
 use model::{
@@ -11,6 +12,7 @@ use model::{
     ids::{JobKey, Principal},
     job::{Band, Job},
 };
+use serde_json::Value;
 
 use super::{grants, identity::check_job_of_task, principals::ROOT};
 use crate::{Command, Ledger, Right, role::Role};
@@ -31,12 +33,26 @@ impl Ledger {
     /// # Errors
     /// Returns `denied`, with a hint about who may issue it.
     pub fn authorize(&self, principal: &Principal, command: &Command) -> Result<(), Refusal> {
+        self.authorize_parsed(principal, command, &|_| None)
+    }
+
+    /// Like [`Self::authorize`], for a caller that has already parsed some of the command's documents. `parsed` returns
+    /// the job of such a document.
+    pub fn authorize_parsed(
+        &self,
+        principal: &Principal,
+        command: &Command,
+        parsed: &dyn Fn(&Value) -> Option<Arc<Job>>,
+    ) -> Result<(), Refusal> {
         let role = self.role(principal).ok_or_else(|| self.unknown_principal(principal))?;
         self.check_role(principal, role, command)?;
         for (key, document) in command.documents().into_iter().filter(|_| role != Role::Admin) {
             self.check_may_change(principal, key)?;
             // An unreadable document is refused later, with a better message.
-            let Ok(job) = Job::from_document(document) else { continue };
+            let Some(job) = parsed(document).or_else(|| Job::from_document(document).ok().map(Arc::new))
+            else {
+                continue;
+            };
             self.authorize_job(principal, &key.owner, &job)?;
             self.authorize_growth(principal, key, job.count)?;
             if principal.is_task() {
