@@ -152,7 +152,7 @@ impl RemoteCell {
         match self.send_to_any(request, &mut other_authority).await {
             Err(_) if other_authority && self.me.reload() => self.send_to_any(request, &mut false).await,
             Err(_) if other_authority => {
-                let message = "the node has another authority than your login: it was replaced while you were not connected, or the \
+                let message = "the node uses a different certificate authority than your login: it was replaced while you were not connected, or the \
                                address is that of another cell";
                 let hint = "your jobs and rights are kept: run `covey login` again, with a new token from an admin (`covey token --role user --name NAME`)";
                 Err(ClientError::Refused(Refusal::new(ErrorCode::Denied, message, Some(hint))).into())

@@ -179,7 +179,7 @@ fn notes(coverage: &Coverage) -> String {
         text.push_str("note: the placer does not answer; this list comes from the nodes themselves\n");
     }
     if !coverage.missing.is_empty() {
-        text.push_str(&format!("note: no answer from {}\n", joined(&coverage.missing, ", ")));
+        text.push_str(&format!("note: no response from {}\n", joined(&coverage.missing, ", ")));
     }
     text
 }

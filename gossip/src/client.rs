@@ -30,7 +30,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A request failed or was refused.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    #[error("no agent answers on {path}: {source}")]
+    #[error("no agent is listening on {path}: {source}")]
     Connect { path: String, source: io::Error },
     #[error(transparent)]
     Reach(#[from] JoinError),

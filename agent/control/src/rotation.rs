@@ -144,7 +144,10 @@ pub async fn warn_if_missed(cell: Cell) {
             authorities_of(&cell, *node).await;
             is_told = cell.is_ahead_in_authority(*node);
             if is_told {
-                tracing::error!("{} has another authority than this node; {MISSED_HINT}", cell.name(*node));
+                tracing::error!(
+                    "{} uses a different certificate authority than this node; {MISSED_HINT}",
+                    cell.name(*node)
+                );
             }
         }
     }

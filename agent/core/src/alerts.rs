@@ -119,7 +119,7 @@ impl Tracker {
                     if *count > MAX_SUBJECTS && sign == Sign::Problem {
                         let example = messages::subject(&one.key.subject);
                         one.text =
-                            format!("the rule holds for more subjects, such as {example}: {}", one.text);
+                            format!("the rule also fires for more subjects, such as {example}: {}", one.text);
                         one.key = overflow_key(&one.key);
                         id = one.key.id(cell);
                     }

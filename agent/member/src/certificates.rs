@@ -59,7 +59,7 @@ pub enum CertificateError {
          (timedatectl set-ntp true, or chrony); the agent then continues by itself"
     )]
     ClockBehind { now: String, from: String },
-    #[error("the other members have another authority; {}", join::MISSED_HINT)]
+    #[error("the other members use a different certificate authority; {}", join::MISSED_HINT)]
     OtherAuthority,
     #[error("this node does not hold the authority")]
     NotHeld,

@@ -124,7 +124,7 @@ fn refusal(error: Error, start: &Start) -> Refusal {
             None,
         ),
         (Some(rusqlite::ErrorCode::AuthorizationForStatementDenied), _) | (_, Error::InvalidQuery) => {
-            invalid("the statement does more than read the history")
+            invalid("the statement is not read-only")
         }
         (_, Error::Empty) => invalid("the statement is empty"),
         (_, Error::MultipleStatement) => invalid("there is more than one statement"),

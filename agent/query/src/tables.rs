@@ -91,13 +91,13 @@ const fn column(name: &'static str, kind: Kind, about: &'static str) -> Column {
 }
 
 const MINUTE: Column = column("time_s", Integer, "the start of the minute, in seconds since 1970");
-const NODE: Column = column("node", Text, "the node that measured it");
+const NODE: Column = column("node", Text, "the node that measured the usage");
 const OWNER: Column = column("owner", Text, "the owner of the job");
 const JOB: Column = column("job", Text, "the job; a run of a schedule is NAME.NUMBER");
 const INDEX: Column = column("task_index", Integer, "the index of the task");
 const BAND: Column = column("band", Text, "free, batch, production or monitoring");
-const SECONDS: Column = column("seconds", Integer, "the measured part of the minute: 10 to 60");
-const SLOTS: Column = column("slots", Integer, "a bit for each measured 10 s, the lowest first");
+const SECONDS: Column = column("seconds", Integer, "how many seconds of the minute were measured: 10 to 60");
+const SLOTS: Column = column("slots", Integer, "bit mask of the measured 10 s intervals, lowest bit first");
 const CPU: Column = column("cpu_milli", Integer, "mean usage, in thousandths of a core");
 const CPU_PEAK: Column = column("cpu_peak_milli", Integer, "the highest measurement");
 const CPU_RESERVED: Column = column("cpu_reserved_milli", Integer, "mean reservation");
@@ -113,22 +113,26 @@ pub static TABLES: [Table; 4] = [
         name: "events",
         about: "what happened to jobs, tasks and nodes in the last week",
         columns: &[
-            column("time_s", Integer, "when it happened, in seconds since 1970"),
-            column("time_ms", Integer, "the same in milliseconds"),
-            column("node", Text, "the node that wrote it"),
-            column("seq", Integer, "its number on that node"),
+            column("time_s", Integer, "when the event happened, in seconds since 1970"),
+            column("time_ms", Integer, "when the event happened, in milliseconds since 1970"),
+            column("node", Text, "the node that recorded the event"),
+            column("seq", Integer, "the event's sequence number on that node"),
             column("kind", Text, "submitted, accepted, exited, restarting, evicted, preempted, …"),
             OWNER,
             JOB,
             INDEX,
             column("generation", Text, "the generation of the task, as JSON"),
-            column("about", Text, "the node that it is about"),
-            column("caused_by", Text, "a user; for preempted, a job"),
-            column("band", Text, "of a submission, and of a task that is accepted, starts or ends"),
-            column("image", Text, "for the same events: the image, as the job names it"),
-            column("cause", Text, "of exited: exited, stopped, unhealthy, oom.limit, reclaimed, …"),
+            column("about", Text, "the node that the event is about"),
+            column("caused_by", Text, "the user who caused the event, or the preempting job"),
+            column(
+                "band",
+                Text,
+                "the job's band, for submissions and when a task is accepted, starts or ends",
+            ),
+            column("image", Text, "the job's image reference, for events that have a band"),
+            column("cause", Text, "why a task exited: exited, stopped, unhealthy, oom.limit, reclaimed, …"),
             column("text", Text, "the event as a sentence"),
-            column("detail", Text, "further values, as JSON: detail ->> 'code'"),
+            column("detail", Text, "additional values, as JSON: detail ->> 'code'"),
         ],
         newest_by: None,
         usual_rows: 1e5,
@@ -143,7 +147,11 @@ pub static TABLES: [Table; 4] = [
             JOB,
             INDEX,
             BAND,
-            column("in_alloc", Integer, "1: the row of its alloc includes it, so leave it out of sums"),
+            column(
+                "in_alloc",
+                Integer,
+                "1 if the alloc's row includes this usage; exclude such rows from sums",
+            ),
             SECONDS,
             SLOTS,
             CPU,
@@ -160,7 +168,7 @@ pub static TABLES: [Table; 4] = [
     },
     Table {
         name: "band_usage",
-        about: "the same for all tasks of a band on a node, also if there were none",
+        about: "what each band used on each node in each minute, even if it had no tasks",
         columns: &[
             MINUTE,
             NODE,
@@ -184,11 +192,11 @@ pub static TABLES: [Table; 4] = [
         about: "sums by day, node, owner and band, for a year",
         columns: &[
             column("time_s", Integer, "the start of the day (UTC), in seconds since 1970"),
-            column("day", Text, "the same as a date: 2026-05-04"),
+            column("day", Text, "the day as a date: 2026-05-04"),
             NODE,
             OWNER,
             BAND,
-            column("task_hours", Real, "how long the tasks ran together"),
+            column("task_hours", Real, "total running time of the tasks, in hours"),
             column("cpu_hours", Real, "usage, in core-hours"),
             column("cpu_reserved_hours", Real, "reservations, in core-hours"),
             column("cpu_limit_hours", Real, "limits, in core-hours"),

@@ -73,13 +73,13 @@ async fn a_job_can_have_an_image_that_the_asked_node_cannot_pull() {
     assert_eq!(nodes[0].images.resolve(&name).await.unwrap(), format!("{digest} arm64={arm}"));
     let refusal = nodes[0].images.pull_image(&name, None, mpsc::channel(1).0).await.map(|_| ()).unwrap_err();
     let text = format!(
-        "image {name} cannot run here: it has no variant for linux/amd64; there is linux/arm64, linux/s390x"
+        "image {name} cannot run here: it has no variant for linux/amd64; available: linux/arm64, linux/s390x"
     );
     assert_eq!((refusal.code, refusal.message), (ErrorCode::Invalid, text));
 
     let (name, _) = index(&fake, "none", &[("s390x", other)]);
     let refusal = nodes[0].images.resolve(&name).await.unwrap_err();
-    assert!(refusal.message.ends_with("there is linux/s390x"), "{refusal}");
+    assert!(refusal.message.ends_with("available: linux/s390x"), "{refusal}");
 }
 
 #[testing::needs(root)]

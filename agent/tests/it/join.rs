@@ -165,7 +165,7 @@ async fn whoever_may_not_in_is_told_why_and_leaves_no_trace() {
     let user = founder.token(Role::User, Some("ann"), 1).await;
     says(refused(&user, "n2", None).await, &["for `covey login`"]);
     let foreign = Token::new(Founder::new().await.held.identity().cell, [1; 16]);
-    says(refused(&foreign, "n2", None).await, &["of another cell", "same cell"]);
+    says(refused(&foreign, "n2", None).await, &["belongs to another cell", "same cell"]);
     // None of these attempts has consumed the valid token. A successful join does.
     enter(&dir, &founder.at(), &good, "n2").await.unwrap();
     let (_temp, other) = self::dir();
@@ -212,7 +212,7 @@ async fn without_a_majority_a_newcomer_waits() {
         founder.held.keep_authority(&key).unwrap();
     };
     join::join(&dir, &founder.at(), &token, Some("n2"), None, setback).await.unwrap();
-    assert!(told.len() == 1 && told[0].contains("cannot take a decision now"), "{told:?}");
+    assert!(told.len() == 1 && told[0].contains("cannot commit changes now"), "{told:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

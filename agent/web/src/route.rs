@@ -119,7 +119,11 @@ impl Route {
     }
 
     pub(crate) fn with_code(mut self) -> Route {
-        self.body.push(Parameter::new::<String>("code", "From the fragment of the link.", None));
+        self.body.push(Parameter::new::<String>(
+            "code",
+            "The one-time code from the link's URL fragment.",
+            None,
+        ));
         Route { takes_code: true, ..self.for_page() }
     }
 

@@ -178,9 +178,7 @@ impl Loader<'_> {
         let link = (path.clone(), name.to_owned());
         if chain.contains(&link) || chain.len() >= MAX_FILES {
             let names: Vec<&str> = chain.iter().map(|(_, name)| name.as_str()).collect();
-            return Err(extends
-                .at
-                .says(format!("`extends` goes in a circle: {} → {name}", names.join(" → "))));
+            return Err(extends.at.says(format!("`extends` has a cycle: {} → {name}", names.join(" → "))));
         }
         chain.push(link);
         if !self.extended.contains_key(&path) {

@@ -236,7 +236,7 @@ fn cycle_error(services: &[Service<'_>]) -> Message {
     }
     let circle: Vec<&str> =
         path.into_iter().skip_while(|name| *name != service.name).chain([service.name]).collect();
-    at.says(format!("`depends_on` goes in a circle: {}", circle.join(" → ")))
+    at.says(format!("`depends_on` has a cycle: {}", circle.join(" → ")))
         .hint("remove one of these dependencies")
 }
 

@@ -58,7 +58,7 @@ fn explain(source: &Arc<Source>, error: &Error) -> Message {
     let line = source.text.lines().nth(place.line() - 1).unwrap_or_default();
     match error.original_error() {
         Error::DuplicateMappingKey { key, .. } => {
-            place.says(format!("the key `{}` is there twice", key.as_deref().unwrap_or("?"))).hint("remove one")
+            place.says(format!("the key `{}` appears twice", key.as_deref().unwrap_or("?"))).hint("remove one")
         }
         Error::Budget { .. } | Error::AliasReplayLimitExceeded { .. } => place.says(format!(
             "the file is too large: it may have {MAX_ALIASES} aliases, and with their copies {MAX_NODES} values, 64 levels and {} MiB",

@@ -191,7 +191,7 @@ impl Run<'_> {
             let source = source.map_err(|why| failed(format!("cannot read `{}`: {why}", load.module_id)))?;
             if open.contains(&source.name) {
                 return Err(failed(format!(
-                    "{} is being loaded already: files load each other",
+                    "{} is being loaded already: the files load each other in a cycle",
                     source.name
                 )));
             }

@@ -182,7 +182,7 @@ pub(crate) struct Drain {
     /// Stop tasks that have not moved after this time [default: earlier deadline, if any]
     #[arg(long, value_name = "DURATION")]
     pub(crate) deadline: Option<DurationArg>,
-    /// First move the node's volumes with their tasks to other nodes, one at a time, as `covey volume move` does
+    /// Before draining, run `covey volume move` for each task that has volumes on the node
     #[arg(long)]
     pub(crate) move_volumes: bool,
     /// Show the progress, and return when no task is left on the node

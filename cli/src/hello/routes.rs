@@ -106,7 +106,7 @@ pub(super) async fn answer(state: Arc<State>, request: Request<Incoming>) -> Res
         "/fail" => Ok(set_health(&state, FAILING, "health fails from now on\n")),
         "/hang" => Ok(set_health(&state, HANGING, "health hangs from now on\n")),
         "/exit" => exit(&state, query),
-        path => Ok(with_status(StatusCode::NOT_FOUND, format!("hello knows no {path}\n"))),
+        path => Ok(with_status(StatusCode::NOT_FOUND, format!("hello has no route {path}\n"))),
     };
     let answer = answered.unwrap_or_else(|wrong| with_status(StatusCode::BAD_REQUEST, format!("{wrong}\n")));
     let code = CODES.iter().position(|code| *code == answer.status());

@@ -169,7 +169,7 @@ fn logs_and_commands_of_a_user_end_when_he_is_removed() {
     for mut child in open {
         until("the stream ends", || child.try_wait().unwrap().is_some());
         let said = text(&child.wait_with_output().unwrap());
-        assert!(said.contains("knows no user `ann`"), "{said}");
+        assert!(said.contains("has no user `ann`"), "{said}");
     }
     until("the command ends", || !root(&["exec", "web/0", "--", "/busybox", "ps"]).contains("9999"));
     let audit = root(&["audit"]);

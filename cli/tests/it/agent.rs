@@ -165,7 +165,7 @@ fn parts(dir: &Path) -> Vec<String> {
     let agent = agent.env("COVEY_LOG", "info,host::supervision=debug,openraft=off");
     let mut agent = agent.stderr(Stdio::piped()).spawn().unwrap();
     let lines = BufReader::new(agent.stderr.take().unwrap()).lines().map(Result::unwrap);
-    let told: Vec<String> = lines.take_while(|line| !line.contains("answers on")).collect();
+    let told: Vec<String> = lines.take_while(|line| !line.contains("is listening on")).collect();
     end(agent, Signal::SIGKILL);
     told.iter().filter_map(|line| Some(line.split_once(" component: ")?.1.to_owned())).collect()
 }

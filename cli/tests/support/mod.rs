@@ -39,7 +39,7 @@ pub(crate) fn agent(command: &mut Command) -> Child {
     let mut lines = BufReader::new(agent.stderr.take().unwrap()).lines().map(Result::unwrap);
     let mut said = Vec::new();
     let answers =
-        lines.by_ref().inspect(|line| said.push(line.clone())).any(|line| line.contains("answers on"));
+        lines.by_ref().inspect(|line| said.push(line.clone())).any(|line| line.contains("is listening on"));
     assert!(answers, "{command:?} ended before it answered: {said:?}");
     // The rest is read too, so that the agent never blocks on a full pipe.
     thread::spawn(move || lines.for_each(drop));

@@ -49,7 +49,7 @@ pub enum BadSubject {
     #[error("the certificate is for node {found}, not for {wanted}")]
     OtherNode { found: NodeId, wanted: String },
     #[error(
-        "the authority is {found}, not {wanted} as the token says: the address or the token is of another cell, or the token is from before `covey cell rotate`"
+        "the authority is {found}, not {wanted} as the token says: the address or the token belongs to another cell, or the token is from before `covey cell rotate`"
     )]
     OtherAuthority { found: String, wanted: String },
     #[error("the node did not present its cell's authority")]

@@ -80,7 +80,7 @@ async fn a_cell_that_the_token_is_not_of_learns_nothing() {
         "{error:?}"
     );
     let text = error.to_string();
-    assert!(text.contains(&member.addr.to_string()) && text.contains("of another cell"), "{text}");
+    assert!(text.contains(&member.addr.to_string()) && text.contains("belongs to another cell"), "{text}");
     member.kept_it();
 }
 

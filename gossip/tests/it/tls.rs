@@ -167,7 +167,7 @@ fn a_stranger_pins_the_authority() {
     );
     let error =
         handshake(tls::join_config(&other.id()).unwrap(), member.server_config().unwrap(), &any).unwrap_err();
-    assert!(error.starts_with("client: ") && error.contains("of another cell"), "{error}");
+    assert!(error.starts_with("client: ") && error.contains("belongs to another cell"), "{error}");
 }
 
 #[test]

@@ -139,7 +139,7 @@ async fn a_stranger_may_join_and_nothing_else() {
     assert_eq!(stranger.read::<String>().await.unwrap().as_deref(), Some("welcome"));
     // The cell does not match the token.
     let error = transport::join(addr, &Cell::new("covey").id()).await.unwrap_err().to_string();
-    assert!(error.contains("of another cell"), "{error}");
+    assert!(error.contains("belongs to another cell"), "{error}");
     assert!(matches!(a.next().await, Event::Refused { why: Refused::Handshake(_), .. }));
     // Other stream kinds and protocols.
     let (mut send, _recv) = raw(addr, &cell, b"covey-join/1").await.open_bi().await.unwrap();

@@ -31,7 +31,7 @@ pub enum Selected {
 /// There is no image for the architecture in the document.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("it has no variant for linux/{wanted}; there is {available}")]
+    #[error("it has no variant for linux/{wanted}; available: {available}")]
     NoPlatform { wanted: String, available: String },
     #[error("its manifest has the type {0:?}, which is not an image")]
     MediaType(String),
@@ -116,7 +116,7 @@ mod tests {
         assert_eq!(read(index).unwrap(), Selected::Manifest(Digest::of(&[2])));
         let index = json!({"schemaVersion": 2, "manifests": [entry("s390x", 1), entry("arm", 2)]});
         let why = read(index).unwrap_err().to_string();
-        assert!(why.ends_with("there is linux/arm, linux/s390x"), "{why}");
+        assert!(why.ends_with("available: linux/arm, linux/s390x"), "{why}");
     }
 
     #[test]

@@ -27,13 +27,13 @@ fn paths() -> Vec<Case> {
     vec![
         (
             t().file("../out", "x"),
-            r#", entry "../out": the path climbs with `..`: it could lead out of the layer"#,
+            r#", entry "../out": the path contains `..`, which could escape the layer"#,
         ),
         (
             t().file("a/../../out", "x"),
-            r#", entry "a/../../out": the path climbs with `..`: it could lead out of the layer"#,
+            r#", entry "a/../../out": the path contains `..`, which could escape the layer"#,
         ),
-        (t().dir("a/.."), r#", entry "a/..": the path climbs with `..`: it could lead out of the layer"#),
+        (t().dir("a/.."), r#", entry "a/..": the path contains `..`, which could escape the layer"#),
         (
             t().file("/etc/out", "x"),
             r#", entry "/etc/out": the path is absolute: paths in a layer are relative to its root"#,
@@ -44,9 +44,9 @@ fn paths() -> Vec<Case> {
         ),
         (
             t().long(GNULongName, b"../out").file("a", "x"),
-            r#", entry "../out": the path climbs with `..`: it could lead out of the layer"#,
+            r#", entry "../out": the path contains `..`, which could escape the layer"#,
         ),
-        (t().pax(&[("path", b"a\0b")]).file("a", "x"), r#", entry "a\0b": the path has a NUL byte"#),
+        (t().pax(&[("path", b"a\0b")]).file("a", "x"), r#", entry "a\0b": the path contains a NUL byte"#),
         (t().file("", "x"), r#", entry "": the path is empty"#),
         (
             t().file(".", "x"),
@@ -69,66 +69,69 @@ fn links() -> Vec<Case> {
         // Through symbolic links, to any target, in any order of entries.
         (
             t().symlink("l", "/").file("l/out", "x"),
-            r#", entry "l/out": the path leads through the symbolic link "l""#,
+            r#", entry "l/out": the path passes through the symbolic link "l""#,
         ),
         (
             t().symlink("l", "..").file("l/out", "x"),
-            r#", entry "l/out": the path leads through the symbolic link "l""#,
+            r#", entry "l/out": the path passes through the symbolic link "l""#,
         ),
         (
             t().dir("d").symlink("l", "d").file("l/f", "x"),
-            r#", entry "l/f": the path leads through the symbolic link "l""#,
+            r#", entry "l/f": the path passes through the symbolic link "l""#,
         ),
         (
             t().file("d/f", "x").symlink("d", "..").file("d/out", "x"),
-            r#", entry "d/out": the path leads through the symbolic link "d""#,
+            r#", entry "d/out": the path passes through the symbolic link "d""#,
         ),
         (
             t().dir("a/b").symlink("a/b/c", "../../..").file("a/b/c/d/out", "x"),
-            r#", entry "a/b/c/d/out": the path leads through the symbolic link "a/b/c""#,
+            r#", entry "a/b/c/d/out": the path passes through the symbolic link "a/b/c""#,
         ),
         (
             t().symlink("l", "..").file("l/.wh.sentinel", ""),
-            r#", entry "l/.wh.sentinel": the path leads through the symbolic link "l""#,
+            r#", entry "l/.wh.sentinel": the path passes through the symbolic link "l""#,
         ),
         (
             t().symlink("l", "..").file("l/.wh..wh..opq", ""),
-            r#", entry "l/.wh..wh..opq": the path leads through the symbolic link "l""#,
+            r#", entry "l/.wh..wh..opq": the path passes through the symbolic link "l""#,
         ),
         (
             t().symlink("l", "..").hard_link("f", "l/sentinel"),
-            r#", entry "f": hard link to "l/sentinel": the path leads through the symbolic link "l""#,
+            r#", entry "f": hard link to "l/sentinel": the path passes through the symbolic link "l""#,
         ),
         (
             t().file("f", "x").symlink("l", "..").hard_link("l/out", "f"),
-            r#", entry "l/out": the path leads through the symbolic link "l""#,
+            r#", entry "l/out": the path passes through the symbolic link "l""#,
         ),
         (
             t().file("f", "x").file("f/out", "x"),
-            r#", entry "f/out": the path leads through "f", which is not a directory"#,
+            r#", entry "f/out": the path passes through "f", which is not a directory"#,
         ),
         (
             t().hard_link("f", "../sentinel"),
-            r#", entry "f": hard link to "../sentinel": the path climbs with `..`: it could lead out of the layer"#,
+            r#", entry "f": hard link to "../sentinel": the path contains `..`, which could escape the layer"#,
         ),
         (
             t().hard_link("f", "/etc/passwd"),
-            r#", entry "f": hard link to "/etc/passwd", which is not in this layer before it"#,
+            r#", entry "f": hard link to "/etc/passwd", which is not an earlier entry of this layer"#,
         ),
         (
             t().hard_link("f", "missing"),
-            r#", entry "f": hard link to "missing", which is not in this layer before it"#,
+            r#", entry "f": hard link to "missing", which is not an earlier entry of this layer"#,
         ),
-        (t().hard_link("f", "f"), r#", entry "f": hard link to "f", which is not in this layer before it"#),
+        (
+            t().hard_link("f", "f"),
+            r#", entry "f": hard link to "f", which is not an earlier entry of this layer"#,
+        ),
         (t().dir("d").hard_link("f", "d"), r#", entry "f": hard link to "d", which is a directory"#),
         (t().hard_link("f", "."), r#", entry "f": hard link to ".", which is a directory"#),
         (
             t().file(".wh.f", "").hard_link("g", "f"),
-            r#", entry "g": hard link to "f", which is not in this layer before it"#,
+            r#", entry "g": hard link to "f", which is not an earlier entry of this layer"#,
         ),
         (
             t().long(GNULongLink, b"../sentinel").hard_link("f", "a"),
-            r#", entry "f": hard link to "../sentinel": the path climbs with `..`: it could lead out of the layer"#,
+            r#", entry "f": hard link to "../sentinel": the path contains `..`, which could escape the layer"#,
         ),
         (
             t().symlink("l", ""),
@@ -219,21 +222,24 @@ fn sizes_and_headers() -> Vec<Case> {
         (t().pax(&[("path", b"")]).file("f", ""), r#", entry "": the path is empty"#),
         (
             t().entry(sized(XHeader, "f", 10), b"99 path=a\n"),
-            r#", entry "f": malformed tar: a PAX record is broken"#,
+            r#", entry "f": malformed tar: a PAX record is malformed"#,
         ),
         (
             t().entry(sized(XHeader, "f", 10), b"-1 path=a\n"),
-            r#", entry "f": malformed tar: a PAX record is broken"#,
+            r#", entry "f": malformed tar: a PAX record is malformed"#,
         ),
         (
             t().entry(sized(XHeader, "f", 9), b"9 size=x\n"),
             r#", entry "f": malformed tar: a PAX size or owner is not a number"#,
         ),
-        (Tar([&[0; 512][..], &[1; 512]].concat()), ": malformed tar: there is more after its end"),
+        (
+            Tar([&[0; 512][..], &[1; 512]].concat()),
+            ": malformed tar: unexpected data after the end of the archive",
+        ),
         (Tar(vec![b'x'; 1024]), ": malformed tar: a header's checksum is not a number"),
         (
             t().special(Fifo, "p", 0, 0).link(Link, "q/r", "p/x"),
-            r#", entry "q/r": hard link to "p/x": the path leads through "p", which is not a directory"#,
+            r#", entry "q/r": hard link to "p/x": the path passes through "p", which is not a directory"#,
         ),
     ]
 }
@@ -301,7 +307,7 @@ fn a_layer_below_with_a_link_in_the_way() {
     let base = unpack(dir.path(), &Tar::default().symlink("lib", "usr/lib").bytes(), &[], &limits).unwrap();
     let above = Tar::default().file("lib/f", "x").bytes();
     let error = unpack(dir.path(), &above, &[base], &limits).unwrap_err().to_string();
-    assert!(error.ends_with(r#"entry "lib/f": the path leads through the symbolic link "lib""#), "{error}");
+    assert!(error.ends_with(r#"entry "lib/f": the path passes through the symbolic link "lib""#), "{error}");
 }
 
 #[testing::needs(root)]

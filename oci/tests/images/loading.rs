@@ -160,7 +160,7 @@ fn the_platform_of_this_machine_is_chosen() {
     files.index(&[bad]);
     let error = world.load(&files).unwrap_err();
     let expected = format!(
-        "DIR/image.tar: the image x:1 is not for this machine (linux/{arch}); there is linux/riscv64, windows/{arch}"
+        "DIR/image.tar: the image x:1 is not for this machine (linux/{arch}); available: linux/riscv64, windows/{arch}"
     );
     assert_eq!(world.shown(&error), expected);
 }
@@ -318,7 +318,7 @@ fn wrong_content_is_named() {
     let error = say(&|files| files.0[index_of("index.json")].1 = b"{".to_vec());
     assert!(error.starts_with("DIR/image.tar: index.json cannot be read: EOF"), "{error}");
     let error = say(&|files| files.0[index_of("index.json")].1 = br#"{"manifests":[]}"#.to_vec());
-    assert_eq!(error, "DIR/image.tar: it holds no image");
+    assert_eq!(error, "DIR/image.tar: it contains no image");
     let error = say(&|files| files.0[index_of("oci-layout")].1 = br#"{"imageLayoutVersion":"2.0"}"#.to_vec());
     assert_eq!(error, r#"DIR/image.tar: OCI layout version "2.0" is not known, only 1.x"#);
     let error = say(&|files| files.0[index_of("index.json")].1 = vec![b' '; 5 << 20]);
@@ -381,7 +381,7 @@ fn wrong_descriptions_are_named() {
     assert!(error.contains("is not 64 lower-case hex digits"), "{error}");
     let error = say(&Image { architecture: "s390x".into(), ..sound("x:1") }, &|_| {});
     assert!(
-        error.contains("the image x:1 is not for this machine") && error.ends_with("there is linux/s390x"),
+        error.contains("the image x:1 is not for this machine") && error.ends_with("available: linux/s390x"),
         "{error}"
     );
     // A layer whose content does not match the config.
@@ -392,7 +392,7 @@ fn wrong_descriptions_are_named() {
     // A malicious layer above valid ones: nothing of the image is kept.
     let error = say(&sound("x:1").layer(Tar::default().file("../f", "")), &|_| {});
     assert!(
-        error.ends_with(r#"entry "../f": the path climbs with `..`: it could lead out of the layer"#),
+        error.ends_with(r#"entry "../f": the path contains `..`, which could escape the layer"#),
         "{error}"
     );
 }

@@ -364,7 +364,7 @@ impl Obstacle {
     fn unheard(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "it is a strict singleton and may run on {}, which the recovery has not heard; if {} off: \
+            "it is a strict singleton and may run on {}, which the recovery has not reached; if {} off: \
              `covey recover --off {}`",
             self.names(),
             if self.nodes.len() > 1 { "they are" } else { "it is" },

@@ -132,7 +132,9 @@ fn place_first<'a>(
 fn alternatives(considered: usize) -> String {
     match considered.saturating_sub(1) {
         0 => "no other node can run it".into(),
-        1 => "the other node had no room, and no lower or fewer victims".into(),
-        others => format!("the {others} other nodes had no room, and no lower or fewer victims"),
+        1 => "the other node had no room, and could not preempt fewer or lower-priority tasks".into(),
+        others => format!(
+            "the {others} other nodes had no room, and could not preempt fewer or lower-priority tasks"
+        ),
     }
 }

@@ -153,7 +153,7 @@ fn connect(receiver: &Receiver, identity: &IdentityHandle) -> Result<(Client, Ur
 /// Describes an error by its root cause, without revealing the URL.
 fn describe(error: reqwest::Error) -> String {
     if error.is_timeout() {
-        return format!("no answer within {} s", REQUEST_TIMEOUT.as_secs());
+        return format!("no response within {} s", REQUEST_TIMEOUT.as_secs());
     }
     root_cause(&error.without_url()).replace(char::is_control, " ")
 }

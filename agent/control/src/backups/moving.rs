@@ -154,7 +154,7 @@ async fn move_volumes(
             tokio::spawn(switch.conclude_with_retries(backups.clone(), claim));
             let message = format!("the move is not finished: {}", copied.err().unwrap_or(why));
             let hint = format!(
-                "no data is lost, and {} starts the task as soon as a placer answers",
+                "no data is lost, and {} starts the task as soon as a placer is available",
                 backups.cell.own_name()
             );
             return Err(Refusal::new(ErrorCode::NoQuorum, message, Some(&hint)));

@@ -19,7 +19,7 @@ pub(super) fn check_not_replaced(cell: &Cell, is_explained: impl Fn(&NodeId) -> 
     let ahead = ledger.roster.keys().find(|node| !is_explained(node) && cell.is_ahead_in_authority(**node));
     let Some(name) = ahead.map(|node| cell.name(*node)) else { return Ok(()) };
     let hint = format!("{}. If you know that {name} is off, name it in --off", join::MISSED_HINT);
-    Err(Refusal::conflict(format_args!("{name} answers with another authority"), &hint))
+    Err(Refusal::conflict(format_args!("{name} uses a different certificate authority"), &hint))
 }
 
 /// Creates a new authority and makes it the only trusted one. Returns the command that makes another node

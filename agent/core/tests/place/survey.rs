@@ -95,7 +95,7 @@ fn a_dead_rack_is_one_problem_with_all_its_tasks() {
     let mut cell = Cell::new(12);
     (0..12).for_each(|job| cell.submit(&format!("j{job}"), 1, "2", json!({})));
     cell.kill(4..8);
-    assert!(cell.only_problem().starts_with("waiting rack r1, 4 tasks: no answer from n4, n5 and 2 more"));
+    assert!(cell.only_problem().starts_with("waiting rack r1, 4 tasks: no response from n4, n5 and 2 more"));
     cell.pass(60_000);
     let problem = cell.only_problem();
     assert!(
@@ -126,7 +126,9 @@ fn without_a_majority_all_silent_nodes_and_their_tasks_are_one_problem() {
     let mut cell = Cell::new(3);
     cell.submit("web", 3, "2", json!({}));
     cell.without_placer(2);
-    assert!(cell.only_problem().starts_with("broken placer, 1 tasks: no placer answers (no answer from n2)"));
+    assert!(
+        cell.only_problem().starts_with("broken placer, 1 tasks: no placer answers (no response from n2)")
+    );
     cell.without_placer(1);
     assert!(cell.only_problem().starts_with("broken voters, 2 tasks: only 1 of 3 voters answers"));
 }

@@ -26,7 +26,7 @@ pub enum RegistryError {
     )]
     Unreachable { registry: String, plain_http: bool, why: String },
     #[error(
-        "registry {registry} does not speak TLS. To use plain HTTP, put `registry.insecure = [\"{registry}\"]` into /etc/covey/agent.toml of each node, and restart the agents"
+        "registry {registry} does not support TLS. To use plain HTTP, put `registry.insecure = [\"{registry}\"]` into /etc/covey/agent.toml of each node, and restart the agents"
     )]
     NoTls { registry: String },
     #[error(

@@ -217,7 +217,7 @@ pub(super) fn members(cell: &Cell) -> Vec<SocketAddr> {
 }
 
 pub(super) fn temporary_refusal(why: impl std::fmt::Display) -> Refusal {
-    let message = format_args!("the cell cannot take a decision now: {why}");
+    let message = format_args!("the cell cannot commit changes now: {why}");
     Refusal::new(ErrorCode::NoQuorum, message, Some("nothing is lost: try again in a moment"))
 }
 

@@ -42,7 +42,7 @@ pub(crate) enum GetError {
     Request(#[from] http::Error),
     #[error(transparent)]
     Connect(#[from] io::Error),
-    #[error("it does not speak HTTP: {0:?}")]
+    #[error("it does not respond with HTTP: {0:?}")]
     NotHttp(String),
     #[error("the connection was closed before the end of the response's headers")]
     Closed,
@@ -54,7 +54,7 @@ pub(crate) enum GetError {
     Status(StatusCode),
     #[error("response too large (limit {} MiB)", .limit >> 20)]
     BodyTooLarge { limit: usize },
-    #[error("the response is cut short: {0}")]
+    #[error("the response is truncated: {0}")]
     CutShort(String),
 }
 

@@ -322,7 +322,7 @@ mod tests {
         .await;
         assert_eq!(seen[0], (true, "GET http://TO/healthz answered 200".to_string()));
         assert_eq!(seen[1], (false, "GET http://TO/healthz answered 500".to_string()));
-        let nonsense = "GET http://TO/healthz failed: it does not speak HTTP: \"nonsense\"";
+        let nonsense = "GET http://TO/healthz failed: it does not respond with HTTP: \"nonsense\"";
         assert_eq!(seen[2], (false, nonsense.to_string()));
         let hung = "GET http://TO/healthz did not answer within 300 ms";
         assert_eq!(seen[3], (false, hung.to_string()));

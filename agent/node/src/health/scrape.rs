@@ -26,7 +26,7 @@ pub(crate) async fn scrape(to: SocketAddr, path: &str, within: Duration) -> Resu
     let why = match timeout(within, get.body(MAX_BODY_BYTES)).await {
         Ok(Ok(body)) => return Ok(String::from_utf8_lossy(&body).into_owned()),
         Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("no answer within {} ms", within.as_millis()),
+        Err(_) => format!("no response within {} ms", within.as_millis()),
     };
     Err(format!("GET http://{to}{path}: {why}"))
 }
@@ -62,10 +62,10 @@ mod tests {
         let large = [b"HTTP/1.1 200 OK\r\n\r\n".to_vec(), vec![b'x'; MAX_BODY_BYTES + 1]].concat();
         for (text, why) in [
             (b"HTTP/1.1 404 No\r\n\r\nr 1\n".to_vec(), "it answered 404"),
-            (b"r 1\n".to_vec(), "it does not speak HTTP: \"r 1\""),
-            (b"\xff\r\n\r\n".to_vec(), "it does not speak HTTP: \"\u{fffd}\""),
+            (b"r 1\n".to_vec(), "it does not respond with HTTP: \"r 1\""),
+            (b"\xff\r\n\r\n".to_vec(), "it does not respond with HTTP: \"\u{fffd}\""),
             (large, "response too large (limit 4 MiB)"),
-            (Vec::new(), "no answer within 500 ms"),
+            (Vec::new(), "no response within 500 ms"),
         ] {
             assert_eq!(answer(text).await.unwrap_err(), format!("GET http://TO/metrics: {why}"));
         }
@@ -75,13 +75,13 @@ mod tests {
     async fn a_chunked_response_counts_only_with_its_last_chunk() {
         let begin = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\nt 1\r\n";
         assert_eq!(answer(format!("{begin}0\r\n\r\n").into()).await.unwrap(), "t 1");
-        assert!(answer(begin.into()).await.unwrap_err().contains("cut short"));
+        assert!(answer(begin.into()).await.unwrap_err().contains("truncated"));
     }
 
     #[tokio::test]
     async fn an_answer_below_its_length_is_refused() {
         let with = |length| answer(format!("HTTP/1.0 200 OK\r\nContent-Length: {length}\r\n\r\nt 1").into());
         assert_eq!(with(3).await.unwrap(), "t 1");
-        assert!(with(4).await.unwrap_err().contains("cut short"));
+        assert!(with(4).await.unwrap_err().contains("truncated"));
     }
 }

@@ -66,7 +66,7 @@ impl Watched {
         let fetched = tokio::select! {
             fetched = self.fetched(name, &mut phase) => fetched?,
             // A dropped sender cancels the start just as a message does.
-            _ = called_off => return Err(transient("its start was called off")),
+            _ = called_off => return Err(transient("its start was cancelled")),
         };
         if fetched.bytes > 0 {
             let text = format!("fetched {name}: {fetched}");

@@ -251,7 +251,7 @@ impl Watched {
             biased;
             rendered = wait => Ok(rendered),
             // A dropped sender cancels the start just as a message does.
-            _ = called_off => Err(transient("its start was called off")),
+            _ = called_off => Err(transient("its start was cancelled")),
         }
     }
 }

@@ -68,7 +68,7 @@ fn check_owner(ledger: &Ledger, owner: &str) -> Result<(), Refusal> {
     let hint = format!(
         "create a user with `covey token --role user --name {owner}`, or a team with `covey grant USER {team}`"
     );
-    Err(Refusal::not_found(format_args!("this cell knows no user or team `{owner}`"), &hint))
+    Err(Refusal::not_found(format_args!("this cell has no user or team `{owner}`"), &hint))
 }
 
 pub(crate) async fn set(

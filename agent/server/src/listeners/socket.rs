@@ -27,7 +27,7 @@ use crate::{dispatch::serve_client, request::connection::Out, state::Server};
 /// Why the agent cannot listen on its local socket.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
-    #[error("another agent answers on {0}: name another socket (--socket), or end that agent")]
+    #[error("another agent is listening on {0}: name another socket (--socket), or end that agent")]
     Taken(PathBuf),
     #[error("{0} exists and is not a socket: choose another path (--socket)")]
     NoSocket(PathBuf),

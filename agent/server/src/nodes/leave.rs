@@ -157,8 +157,7 @@ pub(crate) async fn hand_over(cell: &Cell, node: NodeId) -> Result<(), Refusal> 
         }
         if begun.elapsed() >= HANDOVER_TIMEOUT {
             let message = "no other node has taken over this node's role in the ledger";
-            let hint =
-                "`covey doctor` says what is in the way; the node is drained, and `covey undrain` ends that";
+            let hint = "`covey doctor` shows the cause; the node is drained, and `covey undrain` lets it accept tasks again";
             return Err(Refusal::new(ErrorCode::NoQuorum, message, Some(hint)));
         }
         sleep(COUNT_INTERVAL).await;

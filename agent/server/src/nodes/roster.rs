@@ -94,7 +94,7 @@ pub(crate) async fn drain(
         let by = cx.by();
         let (kind, text) = match on {
             true => ("drain", format!("{by} drains {name}: its tasks move to other nodes")),
-            false => ("undrain", format!("{by} lets {name} take tasks again")),
+            false => ("undrain", format!("{by} lets {name} accept tasks again")),
         };
         cx.record(of_node(kind, &name, text + &remark));
         for (job, index) in tasks {

@@ -130,7 +130,7 @@ impl<'a> Access<'a> {
 fn check_client(ledger: &Ledger, client: &Caller, action: &Action) -> Result<(), Refusal> {
     let Caller { user: principal, login: Some(key) } = client else { return Ok(()) };
     if ledger.cell.is_none() {
-        Err(no_quorum("this node has no copy of the ledger yet, so it knows no users".into()))
+        Err(no_quorum("this node has no copy of the ledger yet, so it cannot authenticate users".into()))
     } else if principal.is_task() {
         check_task(ledger, principal, action)
     } else if !ledger.principals.contains_key(principal) {

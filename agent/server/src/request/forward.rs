@@ -206,7 +206,7 @@ impl Tried {
 
     pub(crate) fn no_quorum(&self, cell: &Cell) -> Refusal {
         if cell.peers.members().is_empty() && cell.is_left_behind() {
-            let message = "the other members have another authority than this node";
+            let message = "the other members use a different certificate authority than this node";
             return Refusal::new(ErrorCode::NoQuorum, message, Some(agent_member::join::MISSED_HINT));
         }
         if let Some(refusal) = minority(&cell.ledger.voters(), &cell.peers.alive(), |node| cell.name(node)) {

@@ -113,7 +113,7 @@ impl Intake {
         let request: Request = serde_json::from_slice(&json).map_err(|error| {
             Refusal::new(
                 ErrorCode::Invalid,
-                format_args!("a request that this agent does not understand: {error}"),
+                format_args!("this agent does not understand the request: {error}"),
                 None,
             )
         })?;

@@ -57,7 +57,7 @@ async fn check_needs_other_volumes(cx: &Context<'_>, key: &VolumeKey) -> Result<
     }
     let message =
         format_args!("{user} is not waiting for its volumes: they are available on {}", record.node_name);
-    let hint = format!("to give it empty volumes all the same, stop it first: covey stop {user}");
+    let hint = format!("to give it empty volumes anyway, stop it first: covey stop {user}");
     Err(Refusal::conflict(message, &hint))
 }
 

@@ -228,7 +228,7 @@ impl World {
             self.send_run_event(
                 id,
                 run,
-                RunEvent::StartFailed { reason: "called off".into(), fault: Fault::External },
+                RunEvent::StartFailed { reason: "cancelled".into(), fault: Fault::External },
             );
         }
     }

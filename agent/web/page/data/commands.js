@@ -81,7 +81,7 @@ export const VERBS = {
       + `${plural(count - update.released, 'task')} still to go from v${update.from} to v${update.to}.`,
   },
   abort: {
-    effect: ({ update }) => update && `${plural(update.released, 'task')} will go back to v${update.from}.`,
+    effect: ({ update }) => update && `${plural(update.released, 'task')} will roll back to v${update.from}.`,
   },
   rollback: { body: args => nothing(args) ?? number('to')(args), effect: rollbackEffect },
   drain: { of: 'node' },

@@ -60,7 +60,7 @@ function notice(view, cell, error) {
   }
   const silent = silentNodes(cell);
   return silent.length > 0 && ['task', 'node', 'events'].includes(view)
-    && box('unknown', `No answer from ${someNodes(silent)}. Logs and the latest events from there are missing.`);
+    && box('unknown', `No response from ${someNodes(silent)}. Logs and the latest events from there are missing.`);
 }
 
 function freezeNotice(cell) {

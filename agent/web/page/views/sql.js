@@ -35,7 +35,7 @@ function result({ sql, answer, error }) {
   const rows = items.slice(0, Math.min(MAX_ROWS, Math.floor(MAX_VALUES / names.length)));
   const classes = names.map(name => (rows.some(row => typeof row[name] === 'string') ? '' : 'num'));
   const count = `${truncated ? 'More than ' : ''}${plural(items.length, 'row')}`;
-  return html`${missing.length > 0 && note(`No answer from ${someNodes(missing)}. Rows from there come from copies, `
+  return html`${missing.length > 0 && note(`No response from ${someNodes(missing)}. Rows from there come from copies, `
       + 'and the last minute may be missing.')}
     <div class="result" tabindex="0"><table>
       <thead><tr>${names.map((name, i) => html`<th class="${classes[i]}">${name}</th>`)}</tr></thead>

@@ -34,7 +34,7 @@ pub(super) fn routes() -> Vec<Route> {
             login: Option<String>,
         ) -> Removed, |c| calls::RemoveUser { principal: c.path("user")?, login }),
         route!(GET "/v1/tokens", "Lists tokens", () -> List<KnownToken>, |_| calls::ListTokens {}),
-        route!(POST "/v1/tokens", "Creates a token with which nodes join, or a user logs in", (
+        route!(POST "/v1/tokens", "Creates a token for joining nodes or for a user's login", (
             role: Role = Role::Node,
             /// The name of the user or admin.
             name: Option<String>,
@@ -60,7 +60,7 @@ pub(super) fn routes() -> Vec<Route> {
             |c| calls::SetQuota { owner: c.path("owner")?, band: c.path("band")?, limits, until_ms, force }),
         route!(DELETE "/v1/quotas/{owner}/{band}", "Removes a quota", () -> QuotaChange,
             |c| calls::RemoveQuota { owner: c.path("owner")?, band: c.path("band")? }),
-        route!(POST "/v1/bounds/{owner}", "Changes how much of the ledger an owner may have",
+        route!(POST "/v1/bounds/{owner}", "Changes how much ledger space an owner may use",
             (jobs: Option<u64>, tasks: Option<u64>, ledger_bytes: Option<u64>) -> Bounds,
             |c| calls::SetBounds { owner: c.path("owner")?, bounds: NewBounds { jobs, tasks, ledger_bytes } }),
         route!(GET "/v1/audit", "Reads the audit log, oldest first", (

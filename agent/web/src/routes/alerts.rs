@@ -21,7 +21,7 @@ pub(super) fn routes() -> Vec<Route> {
             |c| calls::RemoveRule { rule: c.job()? }),
         route!(DELETE "/v1/alerts/receivers/{name}", "Deletes a receiver", () -> AlertsChanged,
             |c| calls::RemoveReceiver { name: c.path("name")? }),
-        route!(GET "/v1/jobs/{owner}/{name}/tasks/{index}/metrics", "Shows the kept series of a task", (
+        route!(GET "/v1/jobs/{owner}/{name}/tasks/{index}/metrics", "Shows the collected metrics of a task", (
             /// A selector. Returns the current values of all matching series, whether or not they are
             /// retained.
             select: Option<String>,

@@ -51,8 +51,8 @@ pub(super) fn volumes() -> Vec<Route> {
             paths: Vec<String>,
         ) -> VolumeFiles,
             |c| calls::AccessFiles { job: c.job()?, index: c.path("index")?, request: FilesRequest::Delete { volume, paths } }),
-        route!(GET "/v1/store", "Describes the store of backups", () -> Store, |_| calls::ShowStore {}),
-        route!(POST "/v1/store", "Sets the store of backups", (
+        route!(GET "/v1/store", "Describes the backup store", () -> Store, |_| calls::ShowStore {}),
+        route!(POST "/v1/store", "Sets the backup store", (
             /// An absolute path, or `s3:https://HOST/BUCKET[/PREFIX]`.
             url: String,
             /// The password that encrypts the backups.
@@ -65,7 +65,7 @@ pub(super) fn volumes() -> Vec<Route> {
             let store = NewStore { url, password: Secret(password), region, key_id, secret_key: Secret(secret_key) };
             calls::SetStore { store }
         }),
-        route!(DELETE "/v1/store", "Forgets the store; the backups stay in it", () -> Store,
+        route!(DELETE "/v1/store", "Unsets the backup store without deleting its backups", () -> Store,
             |_| calls::RemoveStore {}),
     ]
 }
@@ -76,7 +76,7 @@ pub(super) fn snapshots() -> Vec<Route> {
             |_| calls::ListSnapshots {}),
         route!(POST "/v1/store/snapshots", "Saves a snapshot to the store", () -> Backup,
             |_| calls::StoreSnapshot {}),
-        route!(GET "/v1/store/snapshot", "Sends the file of a snapshot in the store, in parts", (
+        route!(GET "/v1/store/snapshot", "Streams a snapshot from the backup store", (
             /// A prefix of the snapshot's id. Defaults to the newest snapshot.
             id: Option<String>,
         ) -> SnapshotPart, |_| calls::FetchSnapshot { id })

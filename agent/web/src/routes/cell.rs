@@ -35,11 +35,11 @@ use crate::{
 pub(super) fn reads() -> Vec<Route> {
     vec![
         route!(GET "/v1/cell", "Describes the cell", () -> Single<Cell>, |_| calls::ShowCell {}),
-        route!(GET "/v1/cell/rotation", "Shows the newest rotation of the cell's authority", () -> Rotation,
+        route!(GET "/v1/cell/rotation", "Shows the latest rotation of the cell's authority", () -> Rotation,
             |_| calls::ShowRotation { wait_for: None }),
         route!(GET "/v1/nodes", "Lists nodes", () -> List<Node>, |_| calls::ListNodes {}),
-        route!(GET "/v1/doctor", "Examines all nodes", () -> Doctor, |_| calls::Diagnose {}),
-        route!(GET "/v1/snapshot", "Sends the file of `covey snapshot save` in parts", () -> SnapshotPart,
+        route!(GET "/v1/doctor", "Checks all nodes for problems", () -> Doctor, |_| calls::Diagnose {}),
+        route!(GET "/v1/snapshot", "Streams a new snapshot, as `covey snapshot save` writes it", () -> SnapshotPart,
             |_| calls::SaveSnapshot {})
         .streams()
         .not_for_page(),
@@ -49,7 +49,7 @@ pub(super) fn reads() -> Vec<Route> {
         route!(GET "/v1/usage/past", "Shows the usage since a time, from the history",
             (by: UsageBy = UsageBy::Band, since_ms: u64) -> PastUsage,
             |_| calls::ShowPastUsage { query: UsageSinceCall { by, since_ms } }),
-        route!(POST "/v1/sql", "Runs a statement that reads the history", (
+        route!(POST "/v1/sql", "Runs a read-only SQL query on the history", (
             /// One `select`, in the dialect of SQLite.
             sql: String,
             /// The default is 10 s, the maximum 10 minutes.
@@ -58,7 +58,7 @@ pub(super) fn reads() -> Vec<Route> {
         .for_page(),
         route!(GET "/v1/sql/tables", "Lists the tables of the history, and examples", () -> SqlCatalog,
             |_| calls::ListTables {}),
-        route!(GET "/v1/export", "Sends all rows of a statement in parts", (sql: String) -> ExportPart,
+        route!(GET "/v1/export", "Streams all rows of an SQL query", (sql: String) -> ExportPart,
             |_| calls::Export { statement: SqlCall { sql, timeout_ms: None } })
         .streams()
         .not_for_page(),
@@ -139,33 +139,33 @@ pub(super) fn changes() -> Vec<Route> {
             for_ms: Option<u64>,
         ) -> FreezeChanged, |_| calls::Freeze { for_ms }),
         route!(POST "/v1/cell/thaw", "Ends the freeze", () -> FreezeChanged, |_| calls::Thaw {}),
-        route!(POST "/v1/cell/rotation", "Starts to replace the cell's authority", (
+        route!(POST "/v1/cell/rotation", "Starts a rotation of the cell's certificate authority", (
             /// How long users have to obtain their new certificates.
             grace_ms: u64 = DEFAULT_GRACE_MS,
         ) -> Rotation, |_| calls::Rotate { step: RotateCall::Start { grace_ms } }),
         route!(POST "/v1/cell/rotation/finish", "Ends the grace period of the rotation", () -> Rotation,
             |_| calls::Rotate { step: RotateCall::Finish }),
-        route!(POST "/v1/nodes/{node}/drain", "Moves the tasks of a node to others", (
+        route!(POST "/v1/nodes/{node}/drain", "Drains a node, which moves its tasks to other nodes", (
             /// Tasks that have not moved after this time are stopped.
             deadline_ms: Option<u64>,
         ) -> Drained, |c| calls::Drain { node: c.path("node")?, on: true, leaves: false, deadline_ms })
         .with_whatif(),
-        route!(POST "/v1/nodes/{node}/undrain", "Lets a node take tasks again", () -> Drained,
+        route!(POST "/v1/nodes/{node}/undrain", "Ends a drain, so that the node accepts tasks again", () -> Drained,
             |c| calls::Drain { node: c.path("node")?, on: false, leaves: false, deadline_ms: None })
         .with_whatif(),
         route!(POST "/v1/nodes/{node}/labels", "Sets labels of a node; null removes one",
             (labels: BTreeMap<String, Option<String>>) -> Labelled,
             |c| calls::Label { node: c.path("node")?, labels })
         .with_whatif(),
-        route!(POST "/v1/nodes/{node}/promote", "Makes a worker a full node", () -> RoleChanged,
+        route!(POST "/v1/nodes/{node}/promote", "Promotes a worker to a full node", () -> RoleChanged,
             |c| calls::ChangeWorker { node: c.path("node")?, change: WorkerChange::Promote }),
-        route!(POST "/v1/nodes/{node}/demote", "Makes a full node a worker", () -> RoleChanged,
+        route!(POST "/v1/nodes/{node}/demote", "Demotes a full node to a worker", () -> RoleChanged,
             |c| calls::ChangeWorker { node: c.path("node")?, change: WorkerChange::Demote }),
         route!(POST "/v1/nodes/{node}/capacity", "Sets the maximum capacity of a worker", (capacity: Resources) -> RoleChanged,
             |c| calls::ChangeWorker { node: c.path("node")?, change: WorkerChange::Capacity(capacity) }),
         route!(POST "/v1/nodes/{node}/prune", "Stops orphaned containers on a node's host", () -> Pruned,
             |c| calls::PruneNode { node: c.path("node")? }),
-        route!(DELETE "/v1/nodes/{node}", "Removes a node that is gone, for good", (
+        route!(DELETE "/v1/nodes/{node}", "Permanently removes a node that is gone", (
             /// Removes the node even if it is alive.
             force: bool = false,
         ) -> Removed, |c| calls::RemoveNode { node: c.path("node")?, leaves: false, force }),
@@ -188,15 +188,15 @@ pub(super) fn changes() -> Vec<Route> {
 pub(super) fn images() -> Vec<Route> {
     vec![
         route!(GET "/v1/images", "Lists images", () -> List<Image>, |_| calls::ListImages {}),
-        route!(GET "/v1/images/ports", "The ports that an image exposes", (reference: String)
+        route!(GET "/v1/images/ports", "Lists the ports that an image exposes", (reference: String)
             -> api::documents::images::ImagePorts, |_| calls::InspectImage { reference }),
         route!(DELETE "/v1/images", "Removes an image", (reference: String) -> ImageRemoved,
             |_| calls::RemoveImage { reference }),
         route!(POST "/v1/images/pull", "Fetches an image", (reference: String) -> List<Image>,
             |_| calls::PullImage { reference }),
-        route!(POST "/v1/images/load", "Loads an archive or directory of the node; only for root there",
+        route!(POST "/v1/images/load", "Loads an image from a path on the node; requires root on that node",
             (path: String, name: Option<String>) -> List<Image>, |_| calls::LoadImage { path, name }),
-        route!(POST "/v1/images/prune", "Removes images that were unused for this long",
+        route!(POST "/v1/images/prune", "Removes images that were unused for the given time",
             (unused_ms: u64 = 0, loaded: bool = false) -> ImagesPruned, |_| calls::PruneImages { unused_ms, loaded }),
         route!(POST "/v1/registries/{registry}", "Stores credentials for a registry",
             (user: String, password: String) -> RegistryLogin,

@@ -88,7 +88,7 @@ pub(super) fn reads() -> Vec<Route> {
             let call = calls::Logs { job, index, follow: c.follow, previous, tail, from: None, since_ms };
             Assembled(Plan::call(call))
         }).follows::<LogPart>(),
-        route!(GET "/v1/endpoints", "Lists where ready tasks listen", (job: Option<JobText>) -> List<Endpoint>,
+        route!(GET "/v1/endpoints", "Lists the endpoints of ready tasks", (job: Option<JobText>) -> List<Endpoint>,
             |c| calls::ListEndpoints { job: job.map(Into::into), follow: c.follow }).follows::<Service>(),
         route!(GET "/v1/advice", "Recommends limits", (
             job: Option<JobText>,
@@ -116,7 +116,7 @@ pub(super) fn changes() -> Vec<Route> {
         route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/restart", "Restarts a task", () -> Changed,
             |c| calls::Restart { job: c.job()?, index: Some(c.path("index")?) })
         .with_whatif(),
-        route!(POST "/v1/jobs/{owner}/{name}/stop-here", "Stops the copies on this node, without the placer", (
+        route!(POST "/v1/jobs/{owner}/{name}/stop-here", "Stops a job's tasks on this node, without the placer", (
             /// Stops only the task with this index.
             index: Option<u32>,
         ) -> api::documents::change::StoppedHere, |c| calls::StopHere { job: c.job()?, index }),
@@ -129,10 +129,10 @@ pub(super) fn changes() -> Vec<Route> {
         route!(POST "/v1/jobs/{owner}/{name}/resume", "Resumes an update or a schedule", () -> Changed,
             |c| calls::ControlUpdate { job: c.job()?, verb: UpdateVerb::Resume })
         .with_whatif(),
-        route!(POST "/v1/jobs/{owner}/{name}/promote", "Approves the stage of an update", () -> Changed,
+        route!(POST "/v1/jobs/{owner}/{name}/promote", "Approves the current stage of an update", () -> Changed,
             |c| calls::ControlUpdate { job: c.job()?, verb: UpdateVerb::Promote })
         .with_whatif(),
-        route!(POST "/v1/jobs/{owner}/{name}/abort", "Undoes an open update", () -> Changed,
+        route!(POST "/v1/jobs/{owner}/{name}/abort", "Aborts the current update and rolls it back", () -> Changed,
             |c| calls::ControlUpdate { job: c.job()?, verb: UpdateVerb::Abort })
         .with_whatif(),
         route!(POST "/v1/jobs/{owner}/{name}/rollback", "Rolls back to an earlier version", (
@@ -148,10 +148,10 @@ pub(super) fn changes() -> Vec<Route> {
             /// Deletes only the volumes on the given node.
             on: Option<String>,
         ) -> VolumesRemoved, |c| calls::RemoveVolumes { job: c.job()?, index: c.path("index")?, name: volume, on, dry_run: false }),
-        route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/start-empty", "Sets the volumes of a task aside",
+        route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/start-empty", "Gives a task empty volumes, and keeps the old volumes under another name",
             () -> VolumesRenamed,
             |c| calls::StartEmpty { job: c.job()?, index: c.path("index")? }),
-        route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/rename", "Gives the volumes of a task to another task", (
+        route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/rename", "Reassigns the volumes of a task to another task", (
             /// The name of the other task's job, which has the same owner.
             to_job: String,
             /// The other task's index.

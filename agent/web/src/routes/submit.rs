@@ -67,7 +67,7 @@ pub(super) fn routes() -> Vec<Route> {
             calls::RunAll { jobs, owner, again, force }
         })
         .dry_run::<Diff>(),
-        route!(POST "/v1/jobs/{owner}/{name}/set", "Changes single values of a job", (
+        route!(POST "/v1/jobs/{owner}/{name}/set", "Changes individual values of a job", (
             /// A JSON merge patch (RFC 7386) of the job's document.
             patch: Map<String, Value>,
             read: Option<ReadVersion>, again: bool = false, force: bool = false,

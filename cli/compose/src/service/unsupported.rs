@@ -62,6 +62,6 @@ pub(super) fn check_unsupported_key(key: &str, node: &Node) -> Result<Option<Mes
         _ if is_usual => Ok(None),
         (Some(""), _) => Ok(Some(node.at.says(format!("`{key}` has no effect here")))),
         (Some(way), _) => Ok(Some(node.at.says(format!("`{key}` has no effect here: {way}")))),
-        (_, Some(way)) => node.at.refuse(format!("covey cannot do `{key}`"), way),
+        (_, Some(way)) => node.at.refuse(format!("covey does not support `{key}`"), way),
     }
 }

@@ -193,7 +193,7 @@ fn bad_input_is_refused_with_its_line() {
     let copies = format!("x-a: &a {}\nx-b: [{}]\n", "x".repeat(500_000), "*a, ".repeat(1_000));
     let two = |a: &str, b: &str| format!("services:\n  a_b: {{ image: i, {a} }}\n  c: {{ image: i, {b} }}\n");
     let cases = [
-        ("services:\n  a:\n    image: i\n    image: j\n".into(), ":4: the key `image` is there twice"),
+        ("services:\n  a:\n    image: i\n    image: j\n".into(), ":4: the key `image` appears twice"),
         ("services:\n\ta:\n\t\timage: i\n".into(), ":2: the line is indented with a tab"),
         (aliases, ":2: the file is too large"),
         (format!("x-0: &a0 1\n{laughs}"), "the file is too large"),
@@ -201,8 +201,8 @@ fn bad_input_is_refused_with_its_line() {
         (format!("x: {}", "[".repeat(100_000)), ":1: "),
         (String::new(), "`services` is missing"),
         ("just text".into(), "not a Compose file"),
-        (two("depends_on: [c]", "depends_on: [a_b]"), ":3: `depends_on` goes in a circle: a_b → c → a_b"),
-        (two("extends: c", "extends: {service: a_b}"), ":3: `extends` goes in a circle: a_b → c → a_b"),
+        (two("depends_on: [c]", "depends_on: [a_b]"), ":3: `depends_on` has a cycle: a_b → c → a_b"),
+        (two("extends: c", "extends: {service: a_b}"), ":3: `extends` has a cycle: a_b → c → a_b"),
         (
             two("volumes: ['./a/b:/x']", "volumes: ['./a-b:/x']"),
             ":2: ./a/b and another mount would be the same",
@@ -217,7 +217,7 @@ fn bad_input_is_refused_with_its_line() {
         (one("user: '${UNSET:?say who}'"), ":3: the variable UNSET is required: say who"),
         (one("user: '${A'"), ":3: `${` has no `}`"),
         (one("imgae: x"), ":3: `imgae` is not a key"),
-        (one("privileged: true"), ":3: covey cannot do `privileged`; name what it needs"),
+        (one("privileged: true"), ":3: covey does not support `privileged`; name what it needs"),
         (one("network_mode: 'service:b'"), ":3: covey cannot share a network"),
         (one("networks: {n: {ipv4_address: 10.0.0.2}}"), ":3: covey cannot give a task a fixed address"),
         (one("volumes: ['/var/run/docker.sock:/s']"), ":3: covey runs containers without Docker"),

@@ -27,7 +27,9 @@ pub(crate) async fn token(args: cell::Token, session: &Session) -> Result<(), Fa
         return session.out.print_either(&json!(NewToken::new(token.clone(), made)), &token);
     }
     if let (Role::Node | Role::Worker, Some(name)) = (args.role, &args.name) {
-        let hint = format!("for a user: covey token --role user --name {name}; a node brings its own name");
+        let hint = format!(
+            "for a user: covey token --role user --name {name}; a node sets its own name when it joins"
+        );
         return Err(Failure::new(ErrorCode::Invalid, "a token for nodes has no name", Some(&hint)));
     }
     let call = |hash| calls::CreateToken { hash, role, name: args.name, uses, ttl_ms };

@@ -67,7 +67,7 @@ pub(crate) async fn stop(targets: Targets, here: bool, session: &Session) -> Res
     session.out.print(&done, |done: &StoppedHere| {
         let node = printable(&done.node);
         format!(
-            "{target} is stopped on {node}\nthe job is unchanged: it can start on {node} again when a placer answers"
+            "{target} is stopped on {node}\nthe job is unchanged: it can start on {node} again when a placer is available"
         )
     })
 }

@@ -33,14 +33,14 @@ pub(crate) async fn control(job: JobName, verb: UpdateVerb, session: &Session) -
             (UpdateVerb::Pause, _) if done.scheduled => {
                 format!("the schedule of {name} is paused; `covey resume {name}` resumes it")
             }
-            (UpdateVerb::Resume, _) if done.scheduled => format!("the schedule of {name} goes on"),
+            (UpdateVerb::Resume, _) if done.scheduled => format!("the schedule of {name} is resumed"),
             (UpdateVerb::Pause, true) => {
                 format!("the update of {name} is paused; `covey resume {name}` resumes it")
             }
             (UpdateVerb::Pause, false) => format!("the update of {name} is already on hold"),
-            (UpdateVerb::Resume, true) => format!("the update of {name} goes on"),
+            (UpdateVerb::Resume, true) => format!("the update of {name} is resumed"),
             (UpdateVerb::Resume, false) => format!("the update of {name} is already in progress"),
-            (UpdateVerb::Promote, _) => format!("the update of {name} goes on to its next stage"),
+            (UpdateVerb::Promote, _) => format!("the update of {name} continues with its next stage"),
             (UpdateVerb::Abort | UpdateVerb::Rollback { .. }, true) => {
                 format!("{name} is rolling back to {version}")
             }

@@ -56,7 +56,7 @@ fn start(
     }
     run(config, |ready| {
         let Ready { node, cell, socket, .. } = ready;
-        tracing::info!("node {} of cell {cell} answers on {}", node.name, socket.display());
+        tracing::info!("node {} of cell {cell} is listening on {}", node.name, socket.display());
     })
 }
 

@@ -43,11 +43,11 @@ pub(crate) async fn drain(args: cell::Drain, session: &Session) -> Result<(), Fa
         move_volumes_off(&node, &mut tried, session).await?;
     }
     if !wait {
-        return session.out.print(&answer, |done| drain_started_text(done, false));
+        return session.out.print(&answer, |done| drain_started_text(done, move_volumes, wait));
     }
     let done: Drained = document::read(&answer)?;
     if !session.out.is_json() {
-        say!("{}", drain_started_text(&done, true).trim_end());
+        say!("{}", drain_started_text(&done, move_volumes, wait).trim_end());
     }
     let name = printable(&done.name);
     let display = Display::new();
@@ -61,7 +61,7 @@ pub(crate) async fn drain(args: cell::Drain, session: &Session) -> Result<(), Fa
         *blocked = Value::Array(Vec::new());
     }
     session.out.print(&answer, |_: &Value| {
-        format!("{name} is drained: no task is left on it; `covey undrain {name}` ends that")
+        format!("{name} is drained: no task is left on it; `covey undrain {name}` lets it accept tasks again")
     })
 }
 
@@ -87,7 +87,7 @@ async fn move_volumes_off(
             Err(Failure::Refused(why))
                 if why.code == ErrorCode::NotFound || why.code == ErrorCode::Invalid =>
             {
-                say!("note: the volumes of {task} stay: {}", printable(&why.message));
+                say!("note: the volumes of {task} stay on {node}: {}", printable(&why.message));
             }
             Err(Failure::Refused(why)) => {
                 let message = format!("the volumes of {task} were not moved: {}", why.message);
@@ -107,21 +107,24 @@ pub(crate) async fn undrain(node: String, session: &Session) -> Result<(), Failu
     })
 }
 
-fn drain_started_text(done: &Drained, waits: bool) -> String {
+fn drain_started_text(done: &Drained, moves_volumes: bool, waits: bool) -> String {
     let name = printable(&done.name);
     let mut text = match done.changed {
+        true if moves_volumes => format!("draining {name}: its remaining tasks move to other nodes\n"),
         true => {
-            format!("draining {name}: its tasks move to other nodes, except those with data in its volumes\n")
+            format!("draining {name}: its tasks move to other nodes, except tasks that have volumes on it\n")
         }
         false => format!("{name} is already draining\n"),
     };
     text.extend(done.next_loss.iter().map(|next_loss| format!("note: {}\n", printable(next_loss))));
     text.extend(done.drain.iter().map(|drain| drain_notes(&done.name, drain)));
     if done.drain.as_ref().is_some_and(|drain| drain.deadline.is_none() && !drain.blocked.is_empty()) {
-        text += &format!(
-            "`covey drain {name} --move-volumes` also moves the tasks that have volumes, with their data\n"
-        );
-        text += &format!("`covey drain {name} --deadline 10m` stops what has not moved by then\n");
+        if !moves_volumes {
+            text += &format!(
+                "`covey drain {name} --move-volumes` also moves the tasks that have volumes, with their data\n"
+            );
+        }
+        text += &format!("`covey drain {name} --deadline 10m` stops the tasks that have not moved by then\n");
     }
     if !waits {
         text += &format!("`covey drain {name} --wait` returns when no task is left on it\n");
@@ -141,7 +144,7 @@ async fn until_drained(drained: &Drained, session: &Session, display: &Display) 
             _ if list.coverage.stale => display.show(format!("{name}: the placer does not answer")),
             None => return Err(ended("the node was removed")),
             Some(node) if node.admin.is(AdminState::Drained) => return Ok(()),
-            Some(node) if node.admin.is(AdminState::Active) => return Err(ended("somebody has ended it")),
+            Some(node) if node.admin.is(AdminState::Active) => return Err(ended("it was cancelled")),
             Some(node) if node.state.is(NodeState::Gone) => return Err(ended("the node is gone")),
             Some(node) => display.show(progress(node)),
         }

@@ -153,7 +153,8 @@ async fn set_up(
     let is_marked = config.data.join(MARK).exists();
     let runs = service::agent_is_listening() && !(is_marked && waits().await);
     if runs && (!is_marked || found.is_none()) {
-        let message = format_args!("`covey dev`, or an agent that was set up by hand, answers on {SOCKET}");
+        let message =
+            format_args!("`covey dev`, or an agent that was set up by hand, is listening on {SOCKET}");
         return Err(conflict(message, service::TAKE_OVER));
     }
     found.iter().try_for_each(|node| check_same(node, &config, cell))?;

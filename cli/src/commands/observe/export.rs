@@ -39,7 +39,7 @@ pub(crate) async fn export(args: Export, session: &Session) -> Result<(), Failur
     };
     let missing = Vec::from_iter(download.missing);
     if !missing.is_empty() && !session.out.is_json() {
-        say!("note: no answer from {}", printable(&missing.join(", ")));
+        say!("note: no response from {}", printable(&missing.join(", ")));
     }
     let Some(path) = args.output.as_deref().map(Path::display) else { return Ok(()) };
     let counts = done.as_object().into_iter().flatten().map(|(name, count)| format!("{name}: {count}"));

@@ -18,11 +18,11 @@ pub(crate) fn recovered(done: &Recovered) -> String {
         Some(_) => format!("recovered the cell {}\n", text(&done.cell)),
         None => format!("the cell {} has no majority, and can be recovered\n", text(&done.cell)),
     };
-    let mut line = |name: &str, value: String| all.push_str(&format!("  {name:<10} {value}\n"));
+    let mut line = |name: &str, value: String| all.push_str(&format!("  {name:<12} {value}\n"));
     let node = text(&done.copy_of);
     let ago = age(&done.last_change, SystemTime::now());
     line("ledger", format!("the copy of {node}; last change {ago}, at {}", text(&done.last_change)));
-    for (name, nodes) in [("heard", &done.heard), ("not heard", &done.unheard), ("off", &done.off)] {
+    for (name, nodes) in [("reached", &done.heard), ("unreachable", &done.unheard), ("off", &done.off)] {
         if !nodes.is_empty() {
             line(name, first_names(nodes, MAX_LISTED_NODES));
         }
@@ -32,8 +32,8 @@ pub(crate) fn recovered(done: &Recovered) -> String {
     );
     if !done.unheard.is_empty() {
         all.push_str(match done.generation {
-            Some(_) => "Strict singletons wait for the nodes not heard. If those are off: covey recover --off NODE,…\n",
-            None => "If the nodes not heard run behind a network failure, tasks run twice until it ends.\n",
+            Some(_) => "Strict singletons wait for the unreachable nodes. If they are off: covey recover --off NODE,…\n",
+            None => "If the unreachable nodes still run behind a network partition, tasks run twice until it ends.\n",
         });
     }
     if !done.off.is_empty() {

@@ -27,7 +27,7 @@ pub(crate) fn rotation(rotation: &Rotation) -> String {
     line("missed by", names(&rotation.missed));
     if is_done {
         text.push_str(
-            "Earlier tokens have ended. Users who were not connected log in again with a new one.\n",
+            "Earlier tokens are no longer valid. Users who were not connected log in again with a new one.\n",
         );
     }
     if !rotation.missed.is_empty() {

@@ -21,7 +21,7 @@ fn runs_have_their_own_logs_and_share_a_volume() {
     assert_says(&node, "logs tick", "1\n");
     assert_says(&node, "restart tick", "only its runs have tasks");
     assert!(node.covey(&["set", "tick", "schedule=@every 1s"]).status.success());
-    assert_says(&node, "resume tick", "goes on");
+    assert_says(&node, "resume tick", "is resumed");
     node.until("tick.3/0", |task| task["state"] == "succeeded");
     assert_eq!(node.covey(&["logs", "tick.2"]).stdout, b"1\n2\n");
     assert_says(&node, "job tick", "started by hand");

@@ -94,7 +94,7 @@ fn a_closed_terminal_ends_the_cell() {
         command(cell.dir.path(), &["dev", "--json"]).env("TMPDIR", cell.dir.path()).output().unwrap();
     assert_eq!(second.status.code(), Some(1));
     let why = serde_json::from_slice::<Value>(&second.stdout).unwrap();
-    assert!(why["error"]["message"].as_str().unwrap().contains("another agent answers on"), "{why}");
+    assert!(why["error"]["message"].as_str().unwrap().contains("another agent is listening on"), "{why}");
     cell.end(Signal::SIGHUP);
     assert!(!Path::new(&data).exists());
 }

@@ -29,7 +29,8 @@ fn agent(dir: &Path) -> Command {
 pub(crate) fn waiting(agent: &mut Command) -> Child {
     let mut agent = agent.stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(agent.stderr.as_mut().unwrap()).lines().map(Result::unwrap);
-    let line = lines.find(|line| line.contains("answers on") || line.contains("cannot start, and waits"));
+    let line =
+        lines.find(|line| line.contains("is listening on") || line.contains("cannot start, and waits"));
     assert!(line.as_ref().is_some_and(|line| line.contains("waits")), "{line:?}");
     agent
 }

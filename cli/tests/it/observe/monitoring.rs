@@ -72,7 +72,7 @@ fn pages_that_are_huge_or_never_end_are_named_and_the_others_are_read() {
     let pid = node.task("web/0")["pid"].clone();
     until(&node, &["metrics", "web/0"], "these are 32 of its 5007 series");
     until(&node, &["metrics", "web/0", "hello_sample7_total{path='/item/4999'}"], "path=\"/item/4999\"");
-    until(&node, &["metrics", "hangs/0"], "no answer within");
+    until(&node, &["metrics", "hangs/0"], "no response within");
     until(&node, &["metrics", "huge/0"], "response too large (limit 4 MiB)");
     until(&node, &["metrics", "web/0", "a{"], "the selector must have");
 
@@ -124,7 +124,7 @@ fn a_receiver_that_fails_is_named_and_then_gets_the_alert_and_nobody_sees_its_ur
     until(&node, &["alert", "set", &both], "set the rule up and the receiver ops");
     until(&node, &["alert", "set", &both], "unchanged");
 
-    until(&node, &["doctor"], "the receiver ops has not taken alerts");
+    until(&node, &["doctor"], "the receiver ops has not accepted alerts");
     until(&node, &["why"], "it answered 307");
     let address = node.json(&["nodes", "--json"])["items"][0]["addr"].as_str().unwrap().to_owned();
     let token = done(support::command(node.dir.path(), &["token", "--role", "user", "--name", "eve"]));

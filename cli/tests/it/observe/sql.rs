@@ -33,8 +33,8 @@ fn bad_statements_end_with_a_reason_and_leave_the_agent_working() {
     }
     let join = |times: usize| format!("select count(*) from {}", vec!["events"; times].join(", "));
     for (sql, timeout, code, part) in [
-        ("drop table events".into(), "1m", "invalid", "more than read"),
-        ("attach '/etc/passwd' as a".into(), "1m", "invalid", "more than read"),
+        ("drop table events".into(), "1m", "invalid", "not read-only"),
+        ("attach '/etc/passwd' as a".into(), "1m", "invalid", "not read-only"),
         ("select nope from usage".into(), "1m", "invalid", "no such column: nope"),
         ("select 1".into(), "11m", "invalid", "600 s"),
         (format!("{ENDLESS} select count(*) from n"), "300ms", "timeout", "0.3 s"),

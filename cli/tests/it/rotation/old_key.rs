@@ -128,7 +128,7 @@ async fn the_old_key_alone_is_worth_nothing_afterwards() {
     .await;
     assert!(joined.unwrap_err().to_string().contains("as the token says"));
     let asked = text(&admin.command(&["jobs", "--node", &thiefs_address]).output().unwrap());
-    assert!(asked.contains("another authority than your login"), "{asked}");
+    assert!(asked.contains("a different certificate authority than your login"), "{asked}");
     let trusted = text(&node.covey(&["recover", "trust", &thiefs_address, &old.cell().0]));
     assert!(trusted.contains("has retired this authority"), "{trusted}");
     while let Ok(event) = heard.try_recv() {
@@ -175,7 +175,7 @@ fn a_node_that_was_off_for_a_week_and_two_rotations_needs_a_token() {
     assert!(findings(&nodes[0]).contains(&"missed_rotation".into()));
     until("it says what is wrong", || findings(&off).contains(&"other_authority".into()));
     until("it does not recover the cell", || {
-        text(&off.covey(&["recover"])).contains("answers with another authority")
+        text(&off.covey(&["recover"])).contains("uses a different certificate authority")
     });
     let trust = |with: &[&str]| text(&off.covey(&[&["recover", "trust", &addresses[0]], with].concat()));
     assert!(trust(&[&new]).contains("needs a new token"), "its own key is not enough");

@@ -79,7 +79,7 @@ impl<'l> Applier<'l> {
                     return Err(Fault::SymlinkTarget);
                 }
                 let linked = symlinkat(target.as_slice(), Some(parent.as_raw_fd()), *name);
-                linked.map_err(Fault::io("make the symbolic link"))?;
+                linked.map_err(Fault::io("create the symbolic link"))?;
             }
             _ => {
                 let mode = Mode::from_bits_truncate(0o600);
@@ -199,7 +199,7 @@ impl<'l> Applier<'l> {
         }
         let flags = LinkatFlags::empty();
         let linked = linkat(Some(from.as_raw_fd()), *target_name, Some(parent.as_raw_fd()), name, flags);
-        linked.map_err(Fault::io("make the hard link"))
+        linked.map_err(Fault::io("create the hard link"))
     }
 }
 

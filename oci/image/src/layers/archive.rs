@@ -185,7 +185,9 @@ impl<'l, R: Read> Archive<'l, R> {
         let Some(block) = self.read_block()? else { return Ok(None) };
         if is_blank(&block) {
             return match self.read_block()? {
-                Some(next) if !is_blank(&next) => Err(Fault::Malformed("there is more after its end")),
+                Some(next) if !is_blank(&next) => {
+                    Err(Fault::Malformed("unexpected data after the end of the archive"))
+                }
                 _ => Ok(None),
             };
         }
@@ -244,7 +246,8 @@ impl<'l, R: Read> Archive<'l, R> {
         let records = self.read_small(size)?;
         let mut rest = records.as_slice();
         while !rest.is_empty() {
-            let (key, value, after) = pax_record(rest).ok_or(Fault::Malformed("a PAX record is broken"))?;
+            let (key, value, after) =
+                pax_record(rest).ok_or(Fault::Malformed("a PAX record is malformed"))?;
             rest = after;
             match key {
                 b"path" => extensions.path = Some(value.to_vec()),

@@ -22,25 +22,25 @@ pub struct Error {
 pub enum Fault {
     #[error("the path is absolute: paths in a layer are relative to its root")]
     Absolute,
-    #[error("the path climbs with `..`: it could lead out of the layer")]
+    #[error("the path contains `..`, which could escape the layer")]
     Climbs,
     #[error("the path is longer than {limit} bytes")]
     LongPath { limit: usize },
     #[error("a name in the path is longer than 255 bytes")]
     LongName,
-    #[error("the path has a NUL byte")]
+    #[error("the path contains a NUL byte")]
     Nul,
     #[error("the path is empty")]
     EmptyPath,
     #[error("the layer's root would become something other than a directory")]
     Root,
-    #[error("the path leads through the symbolic link {link}")]
+    #[error("the path passes through the symbolic link {link}")]
     ThroughSymlink { link: String },
-    #[error("the path leads through {parent}, which is not a directory")]
+    #[error("the path passes through {parent}, which is not a directory")]
     ThroughFile { parent: String },
     #[error("hard link to {target}: {source}")]
     HardLinkPath { target: String, source: Box<Fault> },
-    #[error("hard link to {target}, which is not in this layer before it")]
+    #[error("hard link to {target}, which is not an earlier entry of this layer")]
     HardLinkMissing { target: String },
     #[error("hard link to {target}, which is {kind}")]
     HardLinkKind { target: String, kind: &'static str },

@@ -33,7 +33,7 @@ pub(super) struct Tree {
 impl Tree {
     /// Create `target`, which must not exist.
     pub(super) fn new(target: &Path, below: &[PathBuf]) -> Result<Self, Fault> {
-        fs::create_dir(target).map_err(Fault::io("make the layer's directory"))?;
+        fs::create_dir(target).map_err(Fault::io("create the layer's directory"))?;
         let open = |dir: &Path| File::open(dir).map(OwnedFd::from);
         let root = open(target).map_err(Fault::io("open the layer's directory"))?;
         // The umask must not affect the image.
@@ -158,7 +158,7 @@ impl Tree {
         // The cached descriptor may refer to the directory being deleted.
         self.last = None;
         let path = Path::new(&fd_path(parent)).join(name);
-        remove_all(&path).map_err(Fault::io("remove what an earlier entry put there"))
+        remove_all(&path).map_err(Fault::io("remove the earlier entry at this path"))
     }
 }
 

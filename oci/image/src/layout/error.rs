@@ -22,7 +22,7 @@ pub enum Error {
     Archive { path: PathBuf, fault: Fault },
     #[error("{}, entry {entry}: {fault}", path.display())]
     ArchiveEntry { path: PathBuf, entry: String, fault: Fault },
-    #[error("{}: {file} is cut off: the archive is truncated", path.display())]
+    #[error("{}: {file} is incomplete: the archive is truncated", path.display())]
     Truncated { path: PathBuf, file: String },
     #[error("{}: {file}, which {needed_by} names, is missing", path.display())]
     MissingFile { path: PathBuf, file: String, needed_by: String },
@@ -46,7 +46,7 @@ pub enum Error {
     Nesting { path: PathBuf, digest: Digest },
     #[error("{}: its indexes reference more than {limit} bytes of documents", path.display())]
     ManyManifests { path: PathBuf, limit: u64 },
-    #[error("{}: {image} is not for this machine ({wanted}); there is {available}", path.display())]
+    #[error("{}: {image} is not for this machine ({wanted}); available: {available}", path.display())]
     NoPlatform { path: PathBuf, image: String, wanted: String, available: String },
     #[error("{}: the image has no name{tag}; give it one with --name NAME:TAG", path.display())]
     NoName { path: PathBuf, tag: String },
@@ -58,7 +58,7 @@ pub enum Error {
     ManyImages { path: PathBuf, names: Vec<String> },
     #[error("{}: the image's own name is unusable: {source}; give it another with --name NAME:TAG", path.display())]
     Name { path: PathBuf, source: reference::ParseError },
-    #[error("{}: it holds no image", path.display())]
+    #[error("{}: it contains no image", path.display())]
     Empty { path: PathBuf },
     #[error(transparent)]
     Content(#[from] content::Error),

@@ -65,9 +65,10 @@ impl FromStr for Cron {
                 ms if INTERVAL_RANGE_MS.contains(&ms) && ms % 1000 == 0 => Ok(Cron::Every(ms)),
                 _ => Err("the interval must be whole seconds, from 1s to 24h".into()),
             },
-            [word, ..] if word.starts_with('@') => {
-                Err("known are @hourly, @daily, @weekly, @monthly, @yearly and `@every 10m`".into())
-            }
+            [word, ..] if word.starts_with('@') => Err(
+                "the supported shortcuts are @hourly, @daily, @weekly, @monthly, @yearly and `@every 10m`"
+                    .into(),
+            ),
             [minute, hour, day, month, weekday] => Ok(Cron::Fields(Fields {
                 minutes: field(minute, "minute", 0..=59, &[])?,
                 hours: field(hour, "hour", 0..=23, &[])?,

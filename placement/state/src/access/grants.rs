@@ -243,7 +243,7 @@ impl GrantReason {
                 Refusal::invalid(format_args!("`{bad}` is not a right")).with_hint(&hint)
             }
             Self::UnknownUser { name } => {
-                let message = format_args!("this cell knows no user `{}`", name);
+                let message = format_args!("this cell has no user `{}`", name);
                 let hint = "users are known after their first login: `covey token --role user --name NAME`, then `covey login`";
                 Refusal::not_found(message, hint)
             }

@@ -64,7 +64,7 @@ impl Ledger {
         let who = principal.name();
         if !principal.is_task() {
             let hint = "log in again with a new token: `covey token --role user --name NAME` on a member";
-            return Refusal::denied(format_args!("this cell knows no user `{who}`"), hint);
+            return Refusal::denied(format_args!("this cell has no user `{who}`"), hint);
         }
         let why = match self.removed_users.contains(&Principal(principal.owner().into())) {
             true => "its owner was removed",

@@ -381,7 +381,7 @@ impl AccessReason {
                 Refusal::invalid("a token is stored as the SHA-256 of its secret, in 64 hex digits")
             }
             Self::NodeTokenWithName => {
-                let hint = "leave out --name: a node brings its own when it joins";
+                let hint = "leave out --name: a node sets its own name when it joins";
                 Refusal::invalid("a token for nodes has no name").with_hint(hint)
             }
             Self::TokenWithoutName { role } => {

@@ -162,7 +162,7 @@ impl RemovalReason {
                 "`covey token ls` lists the tokens; expired ones are deleted",
             ),
             Self::NoUser { name } => {
-                let message = format_args!("this cell knows no user `{}`", name.escape_debug());
+                let message = format_args!("this cell has no user `{}`", name.escape_debug());
                 Refusal::not_found(message, "`covey user ls` lists them")
             }
         }

@@ -269,11 +269,11 @@ impl SubmissionReason {
             }
             Self::SameJobTwice => Refusal::invalid("two of the documents are for the same job"),
             Self::WaitsForItself { job, key } => {
-                let message = format_args!("job {job} would wait for itself: {key} is to start after it");
+                let message = format_args!("job {job} would wait for itself: {key} must start after it");
                 Refusal::invalid(message).with_hint("remove one of them from `after`")
             }
             Self::UnknownPredecessor { job, other } => {
-                let message = format_args!("job {job} is to start after {other}, which does not exist");
+                let message = format_args!("job {job} must start after {other}, which does not exist");
                 let hint = "submit both together: covey run FILE FILE";
                 Refusal::invalid(message).with_hint(hint)
             }

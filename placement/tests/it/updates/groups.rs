@@ -63,7 +63,7 @@ fn several_jobs_start_and_are_updated_one_after_the_other_and_go_back_together()
     world.settle();
     assert_eq!((newest(&world, "db"), newest(&world, "web")), (1, 1));
     let reason = world.ledger.jobs[&job("me", "db")].update.clone().unwrap().reason_text().unwrap();
-    assert_eq!(reason, "web, which was submitted with it, went back");
+    assert_eq!(reason, "web, which was submitted with it, was rolled back");
 }
 
 #[test]
@@ -133,8 +133,8 @@ fn several_jobs_are_accepted_together_or_not_at_all() {
     let circle =
         [("a", json!({"after": ["b"]})), ("b", json!({"after": ["c"]})), ("c", json!({"after": ["a"]}))];
     let refusal = submit_all(&mut world, &circle).unwrap_err();
-    assert_eq!(refusal.message, "job me/a would wait for itself: me/c is to start after it");
+    assert_eq!(refusal.message, "job me/a would wait for itself: me/c must start after it");
     let unknown = submit_all(&mut world, &[("a", json!({})), ("b", json!({"after": ["x"]}))]).unwrap_err();
-    assert_eq!(unknown.message, "job me/b is to start after me/x, which does not exist");
+    assert_eq!(unknown.message, "job me/b must start after me/x, which does not exist");
     assert!(world.ledger.jobs.is_empty());
 }

@@ -90,7 +90,7 @@ fn a_domain_has_https_on_all_public_nodes() {
     assert_eq!(request(&mut socket, "GET /api/socket", NAME, upgrade).unwrap().status, 101);
     cell.submit("h1", &cell.file("compose.yaml", COMPOSE));
     wait_for(&cell, &client, "h2", "new.example.org", "/env", "COVEY_JOB");
-    let elsewhere = finding(&cell, "domain", "else.example.org of root/shop-web does not lead to this cell");
+    let elsewhere = finding(&cell, "domain", "else.example.org of root/shop-web does not point to this cell");
     assert_eq!(elsewhere["means"], "HTTPS does not work for else.example.org");
     assert_echoes(&mut socket);
 

@@ -27,7 +27,7 @@ fn one_line_a_machine_makes_a_cell_and_a_refused_one_starts_nothing() {
     let line = text(&made, "join").split_once(" && ").unwrap().1.trim_start_matches("sudo ").to_owned();
     let with = |token: &str| line.replace(&text(&made, "token"), token);
 
-    refused("h3", &with(&foreign), "of another cell");
+    refused("h3", &with(&foreign), "belongs to another cell");
     let old = lab.json("h2", &["token", "--ttl", "1ms"]).unwrap();
     refused("h3", &with(&text(&old, "token")), "the token expired");
     refused("h3", &format!("{line} --name h2"), "the name `h2` belongs to");

@@ -69,7 +69,7 @@ fn a_survivor_recovers_the_cell_and_returning_voters_give_way() {
     ["h1", "h2"].into_iter().for_each(|host| cell.crash(host).unwrap());
     cell.heal().unwrap();
     let asked = cell.refused("h3", &["recover"]);
-    assert!(asked.contains("not heard  h1, h2") && asked.contains("--yes"), "{asked}");
+    assert!(asked.contains("unreachable  h1, h2") && asked.contains("--yes"), "{asked}");
     let done = recover(&cell, "h3", &[]);
     assert_eq!((&done["copy_of"], &done["unheard"]), (&json!("h3"), &json!(["h1", "h2"])));
     let after = cell.wait_running("h3", "web", 3, &names(&["h3"]));
@@ -166,7 +166,7 @@ fn the_second_of_two_nodes_recovers_by_itself_if_it_is_told_to() {
     cell.wait_recoverable("h2");
     cell.crash("h1").unwrap();
     cell.wait_running("h2", "web", 2, &names(&["h2"]));
-    assert_eq!(findings(&cell, "h2", "unheard"), ["not heard since the recovery: h1"]);
+    assert_eq!(findings(&cell, "h2", "unheard"), ["unreachable since the recovery: h1"]);
     cell.boot("h1", None).unwrap();
     assert_eq!(held(&cell, "h2"), [""; 0]);
     cell.wait_containers("h1", "web", 2);

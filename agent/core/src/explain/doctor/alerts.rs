@@ -10,7 +10,7 @@ pub(crate) fn failing_receivers(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
     let failing = ledger.settings.alerts.receivers.iter().filter_map(|(name, receiver)| {
         let failure = ledger.alerts.failures.get(&receiver.key(name))?;
         let time = approximate_duration(now_ms.saturating_sub(failure.since_ms));
-        let text = format!("the receiver {name} has not taken alerts for {time}: {}", failure.text);
+        let text = format!("the receiver {name} has not accepted alerts for {time}: {}", failure.text);
         let waiting = messages::receiver(ledger, name, receiver).waiting;
         let means = format!(
             "its notifications are not delivered, and covey keeps retrying; queued alerts: {waiting}"

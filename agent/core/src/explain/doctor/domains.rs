@@ -86,7 +86,7 @@ fn certificate_finding(domains: &Domains, route: &JobRoute, now_ms: u64) -> Opti
     let (kind, cause, hint) = match failure.leads_elsewhere {
         true => (
             "domain",
-            "does not lead to this cell",
+            "does not point to this cell",
             "point its A and AAAA records only at public nodes, with port 80 open".to_owned(),
         ),
         false => ("certificate", "gets no certificate", format!("check the ACME server {}", order.server)),

@@ -15,7 +15,7 @@ pub(crate) fn unmet_promise(promised: &Resources, capacity: &Resources) -> Optio
     let has = format_amount(name, has);
     let name = resource_name(name);
     let text =
-        format!("{name}: the quotas of production promise {promised}, and the nodes that answer have {has}");
+        format!("{name}: the quotas of production promise {promised}, and the nodes that respond have {has}");
     let means = "jobs within their quota may have to wait";
     let hint = "bring lost nodes back, add one, or lower quotas: covey quota ls";
     Some(finding("promised", Vec::new(), text, means, hint))

@@ -28,14 +28,15 @@ pub(super) fn recovery(facts: &CellFacts, found: &mut Vec<Finding>) {
         let copy = facts.name(copy);
         let text =
             format!("the ledger of {}, the only voter, has lost changes that {copy} still has", voter.name);
-        let means = "it was damaged or restored from a backup; the cell takes no changes and places no tasks";
+        let means =
+            "it was damaged or restored from a backup; the cell accepts no changes and places no tasks";
         let hint = format!("run `covey recover` on {copy}");
         found.push(finding("ledger_behind", vec![voter.name.clone()], text, means, &hint));
     }
     if !facts.unheard.is_empty() {
         let mut names = facts.names(facts.unheard.iter().copied());
         names.sort();
-        let text = format!("not heard since the recovery: {}", list(&names));
+        let text = format!("unreachable since the recovery: {}", list(&names));
         let means = "they may still run tasks behind a network failure, so no strict singleton is restarted";
         let hint = format!("start them; or, if they are off: covey recover --off {}", names.join(","));
         found.push(note("unheard", names, text, means, &hint));
@@ -43,7 +44,7 @@ pub(super) fn recovery(facts: &CellFacts, found: &mut Vec<Finding>) {
     for (name, held) in &facts.held {
         let node = facts.name(held.node);
         let text = format!(
-            "{name} was {} in a part of the ledger that {node} had, and the recovery had not",
+            "{name} was {} in a part of the ledger that {node} had, but that the recovered ledger lacks",
             held.verb()
         );
         let means = "the change is held: it has no effect, but tasks that it started keep running";

@@ -334,7 +334,7 @@ fn quotas_that_promise_more_than_the_cell_has_are_a_problem() {
     facts.examined.values_mut().for_each(|node| node.capacity = Resources::new(3_000, 8 << 30));
     assert_eq!(facts.kinds(), [of("promised", &[])]);
     let text = &diagnose(&facts)[0].text;
-    assert_eq!(text, "cpu: the quotas of production promise 10, and the nodes that answer have 9");
+    assert_eq!(text, "cpu: the quotas of production promise 10, and the nodes that respond have 9");
 }
 
 /// The findings of n1 if they have changed: their kinds, peers and times.

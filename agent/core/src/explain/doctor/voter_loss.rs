@@ -10,13 +10,13 @@ use placement::voters::tolerated_failures;
 pub(crate) fn consequence(left: usize, all: usize) -> Option<String> {
     let majority = left * 2 > all;
     match (left, tolerated_failures(left, all)) {
-        (0, _) => Some("no voter is left: the cell takes no changes until one is back".into()),
+        (0, _) => Some("no voter is left: the cell accepts no changes until one is back".into()),
         _ if !majority => Some(format!(
-            "{left} of {all} voters is no majority: the cell takes no changes until another one is back"
+            "{left} of {all} voters is not a majority: the cell accepts no changes until another one is back"
         )),
-        (1, _) => Some("one voter is left: if it fails, the cell takes no changes until it is back".into()),
+        (1, _) => Some("one voter is left: if it fails, the cell accepts no changes until it is back".into()),
         (_, 0) => Some(format!(
-            "{left} of {all} voters are left: if one of them fails, the cell takes no changes until one is back"
+            "{left} of {all} voters are left: if one of them fails, the cell accepts no changes until one is back"
         )),
         _ => None,
     }
@@ -60,6 +60,6 @@ mod tests {
         assert!(said.starts_with("no voter is left"), "{said}");
         // The third is dead already.
         let said = without(1, 3, 2).unwrap_or_default();
-        assert!(said.starts_with("1 of 3 voters is no majority"), "{said}");
+        assert!(said.starts_with("1 of 3 voters is not a majority"), "{said}");
     }
 }

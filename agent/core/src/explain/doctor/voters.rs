@@ -28,13 +28,13 @@ pub(super) fn quorum(facts: &CellFacts, found: &mut Vec<Finding>) {
             0 => "no voter answers".to_owned(),
             all => format!("{} of {all} voters answer; missing: {missing}", here.len()),
         };
-        let means = "the cell takes no changes and places no tasks; running tasks continue, and displayed data may be old";
+        let means = "the cell accepts no changes and places no tasks; running tasks continue, and displayed data may be old";
         let hint = "bring back voters until a majority answers; if they are lost: covey recover";
         found.push(finding("no_majority", facts.names(away), text, means, hint));
     } else if !has_placer {
         let text = "no node acts as the placer".to_owned();
         let means =
-            "the cell takes no changes and places no tasks; after a failure this lasts a second or two";
+            "the cell accepts no changes and places no tasks; after a failure this lasts a second or two";
         let hint = "check again in a moment; if it persists, check the voters' logs";
         found.push(finding("no_placer", Vec::new(), text, means, hint));
     } else if !away.is_empty() {
@@ -96,7 +96,7 @@ pub(super) fn votes_at_risk(facts: &CellFacts, found: &mut Vec<Finding>) {
     if full_nodes == 2 && voters.len() == 1 && voters.is_subset(&here) {
         let names = facts.names(voters);
         let text = format!("of two nodes, only {} votes", list(&names));
-        let means = "if it fails, the cell takes no changes until it is back, or until covey recover";
+        let means = "if it fails, the cell accepts no changes until it is back, or until covey recover";
         let finding = finding("one_voter", names, text, means, "add a third node: then any one can fail");
         found.push(Finding { severity: Severity::Hint, ..finding });
     }

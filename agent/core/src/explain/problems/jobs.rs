@@ -60,7 +60,7 @@ pub(crate) fn of_job(census: &Census<'_>, view: &View, now: Now) -> Vec<Found> {
     let job = Job { census, key: &census.wanted.key, view, now };
     if let Err(why) = &census.wanted.job {
         let mut found = job.problem(ProblemKind::Pending, format!("its job file cannot be read: {why}"));
-        found.fix(format!("covey history {}", job.key), "lists the versions that it can go back to");
+        found.fix(format!("covey history {}", job.key), "lists the versions that it can roll back to");
         return vec![Found { severity: Broken, ..found }];
     }
     let update = job.update().or_else(|| job.not_replaced());
@@ -388,9 +388,10 @@ impl<'a> Job<'a> {
     ) -> Option<(String, &'static str)> {
         let record = &self.census.wanted.record;
         match &obstacle.reason {
-            Infeasible::Draining => {
-                Some((format!("covey undrain {}", obstacle.nodes.first()?), "lets the node take tasks again"))
-            }
+            Infeasible::Draining => Some((
+                format!("covey undrain {}", obstacle.nodes.first()?),
+                "lets the node accept tasks again",
+            )),
             Infeasible::NoMatchingNode { constraint, label, .. } => {
                 let is_equality = constraint.strip_prefix(label.as_str())?.starts_with('=');
                 let mut nodes = self.view.nodes.values();

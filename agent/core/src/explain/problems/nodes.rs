@@ -149,9 +149,9 @@ impl Cell<'_> {
             _ => (ProblemKind::NoPlacer, "placer", "no placer answers".to_owned()),
         };
         if !silent.is_empty() {
-            cause += &format!(" (no answer from {})", self.list(&silent));
+            cause += &format!(" (no response from {})", self.list(&silent));
         }
-        cause += "; running tasks continue, but the cell takes no changes and places no tasks";
+        cause += "; running tasks continue, but the cell accepts no changes and places no tasks";
         let mut found = Found::new(Broken, kind, subject.into(), cause);
         found.fix("covey doctor", "shows which voters to bring back, and why they do not answer");
         if kind == ProblemKind::NoMajority {
@@ -212,7 +212,7 @@ impl Cell<'_> {
 
     fn suspect(&self, subject: String, nodes: BTreeSet<NodeId>) -> Found {
         let cause = format!(
-            "no answer from {}; if that lasts, the tasks there move to other nodes",
+            "no response from {}; if that lasts, the tasks there move to other nodes",
             self.list(&nodes)
         );
         let mut found = Found::new(Waiting, ProblemKind::NodesSuspect, subject, cause);

@@ -55,7 +55,7 @@ pub(super) fn progress(census: &Census<'_>, status: &JobUpdate, ledger: &Ledger)
         _ if status.until.is_none() => "the update waits, and all tasks keep their versions".to_owned(),
         Some(Stage::Wait(_)) => "the next stage begins".to_owned(),
         _ if job.update.rollback => {
-            format!("without progress, it goes back to version {}", update.from.number)
+            format!("without progress, it rolls back to version {}", update.from.number)
         }
         _ => "without progress, it is halted".to_owned(),
     };

@@ -228,7 +228,8 @@ impl NodeCore {
             !other.is_leaving() && !other.yields_to(&spec) && self.preemptor_of(other).is_none()
         };
         if let Some(other) = victims.iter().filter_map(|victim| self.present(victim)).find(is_safe) {
-            let why = format!("it waited for the room of {}, which stays; it is placed again", other.name());
+            let why =
+                format!("it waited for the resources of {}, which stays; it is placed again", other.name());
             return self.end_for_good(copy, why);
         }
         for victim in &mut victims {

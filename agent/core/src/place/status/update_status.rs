@@ -85,18 +85,22 @@ impl Active {
             (UpdateState::Queued, _) => {
                 format!("waits until {} is ready and has its new version", job.after.join(" and "))
             }
-            (UpdateState::Paused, _) => format!("paused: {progress}; `covey resume {name}` goes on"),
+            (UpdateState::Paused, _) => {
+                format!("paused: {progress}; `covey resume {name}` resumes the update")
+            }
             (UpdateState::Halted, _) => format!(
-                "stopped: {why}. `covey resume {name}` tries again, `covey abort {name}` goes back to version {from}"
+                "stopped: {why}. `covey resume {name}` tries again, `covey abort {name}` rolls back to version {from}"
             ),
             (UpdateState::Moving, _) if wanted.indexes().next().is_none() => {
                 self.lacks_nodes(wanted).unwrap_or_else(|| "waits until the job has tasks again".to_string())
             }
             (UpdateState::Moving, _) if self.waits_for_thaw(wanted) => {
-                format!("{progress}; the cell is frozen: `covey thaw` or `covey resume {name}` goes on")
+                format!(
+                    "{progress}; the cell is frozen: `covey thaw` or `covey resume {name}` resumes the update"
+                )
             }
             (UpdateState::Moving, Some(Stage::Approve)) => format!(
-                "{progress}; stage {} of {stages} waits for `covey promote {name}`; `covey abort {name}` goes back to version {from}",
+                "{progress}; stage {} of {stages} waits for `covey promote {name}`; `covey abort {name}` rolls back to version {from}",
                 stage + 1
             ),
             (UpdateState::Moving, Some(Stage::Wait(ms))) => {

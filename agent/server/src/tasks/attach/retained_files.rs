@@ -62,7 +62,7 @@ pub(crate) async fn newest(tasks: &Tasks, task: TaskKey, earlier: Option<JobKey>
 fn no_files_error(nothing: Refusal, missing: &[String]) -> Refusal {
     let but = match missing {
         [] => String::new(),
-        missing => format!("; no answer from {}, which may have them", missing.join(", ")),
+        missing => format!("; no response from {}, which may have them", missing.join(", ")),
     };
     let message = format!(
         "{}: a node keeps what the last run of a task has written for 24 hours (`collect.ended`), less while its disk is full or many \

@@ -48,7 +48,7 @@ impl Found {
     pub(super) fn missing_nodes_suffix(&self) -> String {
         match self.missing.is_empty() {
             true => String::new(),
-            false => format!("; no answer from {}, which may have it", self.missing.join(", ")),
+            false => format!("; no response from {}, which may have it", self.missing.join(", ")),
         }
     }
 }
@@ -129,6 +129,6 @@ mod tests {
         assert_eq!(found.choose(key("1.7.0"), true), Some((run("1.7.0-1.5.3-0"), NodeId(3))));
         assert_eq!(found.missing_nodes_suffix(), "");
         found.missing = vec!["n2".into(), "n3".into()];
-        assert_eq!(found.missing_nodes_suffix(), "; no answer from n2, n3, which may have it");
+        assert_eq!(found.missing_nodes_suffix(), "; no response from n2, n3, which may have it");
     }
 }

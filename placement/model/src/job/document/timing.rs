@@ -106,7 +106,7 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
         };
         return Err(table
             .required("timezone", "")?
-            .hinted(format_args!("names no time zone: `{zone}`"), hint));
+            .hinted(format_args!("is not a known time zone: `{zone}`"), hint));
     };
     let f = table.required("schedule", "")?;
     calendar.next(0).map(drop).ok_or_else(|| f.hinted("never fires: none of its months has that day", FORM))

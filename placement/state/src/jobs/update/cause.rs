@@ -93,10 +93,10 @@ impl fmt::Display for UpdateCause {
             }
             Self::EmptyStage { name, stage, number } => write!(
                 f,
-                "no task of {name} runs on a node with {stage}: stage {} would try nothing. \"covey promote {name}\" skips it",
+                "no task of {name} runs on a node with {stage}: stage {} would update no task. \"covey promote {name}\" skips it",
                 number
             ),
-            Self::OtherJob { job } => write!(f, "{job}, which was submitted with it, went back"),
+            Self::OtherJob { job } => write!(f, "{job}, which was submitted with it, was rolled back"),
             Self::Resubmitted { by } => write!(f, "{by} submitted the old version again"),
             Self::Aborted { by } => write!(f, "{by} aborted the update"),
             Self::RolledBack { by } => write!(f, "{by} rolled back"),

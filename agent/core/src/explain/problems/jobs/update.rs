@@ -58,7 +58,7 @@ impl Job<'_> {
         let exists = |port| job.has_port(port) || wanted.moved_ports.iter().any(|(new, _)| *new == port);
         let port = job.publish.iter().find(|port| !exists(port.target))?;
         let cause = format!(
-            "the published port {} does not answer: the job went back to version {}, which has no port {}",
+            "the published port {} does not answer: the job was rolled back to version {}, which has no port {}",
             port.port, wanted.record.version.number, port.target
         );
         let mut found = self.problem(ProblemKind::UpdateFailed, cause);
@@ -96,7 +96,7 @@ impl Job<'_> {
         found.severity = if update.state == UpdateState::Halted { Broken } else { Waiting };
         found.fix(format!("covey {command}"), text);
         if update.state.is_open() {
-            found.fix(format!("covey abort {key}"), format!("goes back to version {}", update.from.number));
+            found.fix(format!("covey abort {key}"), format!("rolls back to version {}", update.from.number));
         }
         Some(found)
     }
