@@ -1,7 +1,7 @@
 //! The mounts that every container has, made before libcontainer runs.
 //!
-//! libcontainer could make them too, but would check each path with some fifty system calls. Here the path is opened
-//! once.
+//! libcontainer could make them too, but its checks of each path slow down a start (see "What libcontainer
+//! does" in `docs/design.md`). Here each path is opened once.
 
 use std::path::Path;
 
