@@ -85,7 +85,7 @@ impl SubmittedJob<'_> {
         let holder = job.task.container.volume_key(key, 0).job;
         let mut volumes = mounted(&job);
         volumes.retain(|_, name| self.has_data(&holder, name) || self.has_data(&self.holder(), name));
-        Some(Earlier { name: job.name, has_ended: record.is_ended(), holder, volumes })
+        Some(Earlier { name: job.name.clone(), has_ended: record.is_ended(), holder, volumes })
     }
 
     /// A new service of a stack counts as renamed if a service with the same image has just disappeared from the file.

@@ -21,7 +21,6 @@ use model::{
     job::{Job, Kind, Template, document::with_job_settings, update::Stage},
     task::{Report, TaskSpec},
 };
-use serde_json::Value;
 
 use self::changes::changes;
 
@@ -57,7 +56,7 @@ pub struct DesiredJob {
     /// The job's record, shared with the ledger.
     pub record: Arc<JobRecord>,
     /// The current version, or the error from parsing its document.
-    pub job: Result<Job, String>,
+    pub job: Result<Arc<Job>, String>,
     changes: Changes,
     /// During an update, the old version that unreleased indexes keep.
     settled: Option<SettledVersion>,
@@ -78,7 +77,7 @@ pub struct DesiredJob {
 struct SettledVersion {
     version: Version,
     images: BTreeMap<String, String>,
-    job: Result<Job, String>,
+    job: Result<Arc<Job>, String>,
     changes: Changes,
 }
 
@@ -204,14 +203,18 @@ impl Intent {
 }
 
 impl DesiredJob {
-    /// Parses a job's record and compares its versions. A parse error is stored in the `job` field.
+    /// Reads a job's record and compares its versions. A parse error is stored in the `job` field.
     pub fn read(key: &JobKey, record: &Arc<JobRecord>) -> DesiredJob {
-        let parse = |document: &Value| Job::from_document(document).map_err(|e| e.to_string());
+        let mut job = record.job().map_err(|error| error.to_string());
         // A scheduled job has no tasks itself. Only its runs do.
-        let job = parse(&record.document)
-            .map(|job| if record.schedule.is_some() { Job { count: 0, ..job } } else { job });
+        if record.schedule.is_some()
+            && let Ok(job) = &mut job
+        {
+            Arc::make_mut(job).count = 0;
+        }
         let settled = record.rollback_target().map(|old| {
-            let job = parse(&with_job_settings(&old.document.value(), &record.document));
+            let document = with_job_settings(&old.document.value(), &record.document);
+            let job = Job::from_document(&document).map(Arc::new).map_err(|error| error.to_string());
             let changes = changes(key, record, old.version, &job, &old.images);
             SettledVersion { version: old.version, images: old.images.clone(), job, changes }
         });
@@ -222,7 +225,7 @@ impl DesiredJob {
     }
 
     /// Creates a job without information about its other versions.
-    fn new(key: JobKey, record: Arc<JobRecord>, job: Result<Job, String>) -> DesiredJob {
+    fn new(key: JobKey, record: Arc<JobRecord>, job: Result<Arc<Job>, String>) -> DesiredJob {
         let (changes, settled, newest, next_run_ms, moved_ports) = Default::default();
         DesiredJob { key, record, job, changes, settled, newest, passed: true, next_run_ms, moved_ports }
     }
@@ -231,7 +234,7 @@ impl DesiredJob {
     pub(crate) fn without_document(key: JobKey, uid: Uid, job: Job) -> DesiredJob {
         let images = BTreeMap::from([(job.task.image.clone(), job.task.image.clone())]);
         let record = Arc::new(JobRecord { uid, images, ..JobRecord::default() });
-        DesiredJob::new(key, record, Ok(job))
+        DesiredJob::new(key, record, Ok(Arc::new(job)))
     }
 
     /// Whether `record` has the same documents and earlier versions, so that the parsed ones can be reused.
@@ -307,7 +310,7 @@ impl DesiredJob {
     /// # Errors
     /// Returns the parse error if the document cannot be read.
     pub fn job_of(&self, index: u32) -> Result<&Job, &String> {
-        self.settled(index).map_or(&self.job, |settled| &settled.job).as_ref()
+        self.settled(index).map_or(&self.job, |settled| &settled.job).as_deref()
     }
 
     /// Returns the template for an index in the version that applies to it, or `None` if the document cannot
@@ -338,7 +341,7 @@ impl DesiredJob {
     /// Whether the job's gate applies to tasks of this version. Nodes only read gate metrics from such tasks.
     pub fn is_judged(&self, version: Version) -> bool {
         self.record.open_update().is_some_and(|update| update.to == version)
-            && self.job.as_ref().is_ok_and(|job| job.update.gate.is_some())
+            && self.job.as_deref().is_ok_and(|job| job.update.gate.is_some())
     }
 
     /// Whether the last update targeted this version and was rolled back.
@@ -390,7 +393,7 @@ impl DesiredJob {
     }
 
     fn is_first_stage(&self, update: &Update) -> bool {
-        update.stage == 0 && self.job.as_ref().is_ok_and(|job| !job.update.stages.is_empty())
+        update.stage == 0 && self.job.as_deref().is_ok_and(|job| !job.update.stages.is_empty())
     }
 
     /// Returns the change that the update in progress makes to an index, or `None` if there is no such

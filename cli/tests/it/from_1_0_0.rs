@@ -68,7 +68,7 @@ fn a_snapshot_and_a_volume_backup_of_1_0_0_are_restored() {
         let document = |ledger: &Value| {
             let ledger: ledger::Ledger = serde_json::from_value(ledger.clone()).unwrap();
             let (_, record) = ledger.jobs.iter().find(|(name, _)| name.to_string() == key).unwrap();
-            record.document.clone()
+            record.document.value()
         };
         assert_eq!(document(&new), document(&old), "{job}");
     }

@@ -56,7 +56,7 @@ impl Intent {
 
     /// Returns why a queued job will never be able to start, such as `prep failed`.
     pub fn failed_predecessor(&self, waiting: &DesiredJob) -> Option<PredecessorEnd> {
-        let job = waiting.job.as_ref().ok().filter(|_| waiting.record.queued)?;
+        let job = waiting.job.as_deref().ok().filter(|_| waiting.record.queued)?;
         job.after.iter().find_map(|name| self.awaited(waiting, name).err())
     }
 }
@@ -73,7 +73,7 @@ impl DesiredJob {
 
     /// Returns the job's schedule, or `None` if it has none or its document cannot be read.
     pub fn schedule(&self) -> Option<&model::job::timing::Schedule> {
-        self.job.as_ref().ok()?.timing.schedule.as_ref()
+        self.job.as_deref().ok()?.timing.schedule.as_ref()
     }
 
     /// Whether the job has a schedule, or can fail because of its deadline or a job in `after`.
@@ -83,6 +83,6 @@ impl DesiredJob {
             false => job.timing.deadline_ms.is_some(),
         };
         self.record.schedule.is_some()
-            || self.job.as_ref().is_ok_and(|job| can_fail(job) && job.count > 0) && !self.record.is_ended()
+            || self.job.as_deref().is_ok_and(|job| can_fail(job) && job.count > 0) && !self.record.is_ended()
     }
 }

@@ -3,6 +3,7 @@
 use alloc::{
     collections::{BTreeMap, BTreeSet},
     string::String,
+    sync::Arc,
 };
 
 use ledger::{JobRecord, VersionRecord};
@@ -19,7 +20,7 @@ pub(super) fn changes(
     key: &JobKey,
     record: &JobRecord,
     to: Version,
-    job: &Result<Job, String>,
+    job: &Result<Arc<Job>, String>,
     images: &BTreeMap<String, String>,
 ) -> Changes {
     let Ok(new) = job else { return Changes::new() };

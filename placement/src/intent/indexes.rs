@@ -40,11 +40,11 @@ impl DesiredJob {
 
     /// The job in each version that tasks may have now.
     pub(crate) fn versions(&self) -> impl Iterator<Item = &Job> {
-        self.settled.iter().map(|settled| &settled.job).chain([&self.job]).flatten()
+        self.settled.iter().map(|settled| &settled.job).chain([&self.job]).flatten().map(|job| &**job)
     }
 
     fn wanted_count(&self) -> u32 {
         let count = |job: &Job| if job.kind == Kind::System { self.record.count() } else { job.count };
-        self.job.as_ref().ok().filter(|_| !self.record.stopped).map_or(0, count)
+        self.job.as_deref().ok().filter(|_| !self.record.stopped).map_or(0, count)
     }
 }

@@ -1,5 +1,7 @@
 //! The indexes of a system job: each belongs to one node.
 
+use alloc::sync::Arc;
+
 use ledger::NodeUse;
 use model::{ids::NodeId, job::Kind};
 
@@ -8,7 +10,7 @@ use super::{DesiredJob, Verdict};
 impl DesiredJob {
     /// Whether this is a system job with a readable document.
     pub fn is_system(&self) -> bool {
-        self.job.as_ref().is_ok_and(|job| job.kind == Kind::System)
+        self.job.as_deref().is_ok_and(|job| job.kind == Kind::System)
     }
 
     /// Returns the only node on which the index may run, or `None` if this is not a system job.
@@ -33,7 +35,8 @@ impl DesiredJob {
     /// relative to.
     pub(super) fn with_node_count(mut self) -> DesiredJob {
         let jobs = self.settled.iter_mut().map(|settled| &mut settled.job).chain([&mut self.job]).flatten();
-        jobs.filter(|job| job.kind == Kind::System).for_each(|job| job.count = self.record.nodes.active());
+        jobs.filter(|job| job.kind == Kind::System)
+            .for_each(|job| Arc::make_mut(job).count = self.record.nodes.active());
         self
     }
 }

@@ -33,6 +33,6 @@ impl DesiredJob {
     /// Returns the version that the update in progress can roll back to.
     pub(crate) fn settled_version(&self) -> Option<(&Job, &Images)> {
         let settled = self.settled.as_ref()?;
-        Some((settled.job.as_ref().ok()?, &settled.images))
+        Some((settled.job.as_deref().ok()?, &settled.images))
     }
 }

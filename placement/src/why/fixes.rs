@@ -90,7 +90,7 @@ impl Question<'_> {
 
     /// What `covey set` submits for these dotted keys and values, and its command line.
     pub(super) fn set(&self, values: &[(String, Value)]) -> (Command, String) {
-        let mut document = self.wanted.record.document.clone();
+        let mut document = self.wanted.record.document.value();
         let mut line = format!("covey set {}", self.name);
         for (key, value) in values {
             let place = key.split('.').try_fold(&mut document, |outer, step| match outer {

@@ -102,7 +102,7 @@ impl<'a> Search<'a> {
     /// Prepares the search, or returns `None` if the index has no lasting obstacle.
     fn new(question: &'a Question<'a>, index: u32) -> Option<Search<'a>> {
         let Question { cell, wanted, rest, .. } = question;
-        let job = wanted.job.as_ref().ok()?;
+        let job = wanted.job.as_deref().ok()?;
         let is_alike = |key: TaskKey| {
             key.uid == wanted.uid() && core::ptr::eq(job.template(key.index), job.template(index))
         };
@@ -210,7 +210,7 @@ impl<'a> Search<'a> {
         // Within production, priority only decides which task is placed first.
         let matters = |job: &&Job| !job.band.is_prod() || rest.pending.len() > self.waiting.len();
         let above =
-            others.filter_map(|other| other.job.as_ref().ok()).filter(matters).map(|job| job.priority + 1);
+            others.filter_map(|other| other.job.as_deref().ok()).filter(matters).map(|job| job.priority + 1);
         let above: BTreeSet<u32> = above.filter(|new| *new > self.job.priority).collect();
         let production = (!self.job.band.is_prod()).then_some(Band::Production.min_priority());
         // When thinning the list, keep the highest priority, because it helps if any does.
@@ -233,7 +233,7 @@ impl<'a> Search<'a> {
         }
         let mut others = Vec::new();
         for other in self.question.cell.intent.jobs.values().filter(|other| !other.record.is_ended()) {
-            let Ok(Job { band, priority, .. }) = other.job else { continue };
+            let Ok(&Job { band, priority, .. }) = other.job.as_deref() else { continue };
             let stays = priority == self.job.priority || band.is_prod() && priority < self.job.priority;
             if stays && other.uid() != self.question.wanted.uid() {
                 let held = held.get(&other.uid());

@@ -116,6 +116,7 @@ pub use crate::{
     },
     jobs::{
         change::Expect,
+        current_document::CurrentDocument,
         index::JobIndex,
         leases::{Holder, IndexName, Lease, LeaseChanges, Leases},
         origin::{MAX_ORIGIN_BYTES, Origin},

@@ -6,17 +6,16 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use model::{error::Refusal, job::Job};
+use model::{
+    error::Refusal,
+    job::{Job, document::expands_when_parsed},
+};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
-/// A job with more overridden indexes is parsed on each use. Each override copies the task, so the parsed jobs of one request
-/// could otherwise hold hundreds of times the memory that the agent has reserved for it.
-const MAX_CACHED_OVERRIDES: usize = 4;
-
 /// The job file that a user submits. Only the JSON is transmitted. A process parses it on first use, and all clones share the
-/// result.
+/// result, unless the job [`expands_when_parsed`].
 #[derive(Clone)]
 pub struct JobDocument(Arc<Shared>);
 
@@ -40,7 +39,7 @@ impl JobDocument {
             return parsed.clone();
         }
         match Job::from_submission(self.json()).map(Arc::new).map_err(Refusal::from) {
-            Ok(job) if job.overrides.len() > MAX_CACHED_OVERRIDES => Ok(job),
+            Ok(job) if expands_when_parsed(self.json(), &job) => Ok(job),
             parsed => self.0.job.get_or_init(|| parsed).clone(),
         }
     }
@@ -103,9 +102,10 @@ mod tests {
     }
 
     #[test]
-    fn a_job_with_many_overrides_is_not_kept_in_memory() {
+    fn a_job_whose_overrides_copy_a_large_task_is_not_kept_in_memory() {
+        let task = json!({"image": "a", "env": {"A": "a".repeat(4000)}});
         let overrides: Vec<Value> = (0..9).map(|index| json!({"index": [index], "image": "b"})).collect();
-        let json = json!({"name": "web", "count": 9, "task": {"image": "a"}, "override": overrides});
+        let json = json!({"name": "web", "count": 9, "task": task, "override": overrides});
         let document = JobDocument::from(json);
         assert_eq!(Arc::strong_count(&document.job().unwrap()), 1);
     }

@@ -169,7 +169,8 @@ fn schedules(ledger: &Ledger, volumes: &Volumes, is_placer: bool) -> BTreeMap<Ta
         ledger.jobs.get(job).filter(|it| !it.is_ended() && it.document.get("backup").is_some())
     };
     let of_index = |(job, index): (JobKey, u32)| {
-        let schedule = record(&job).filter(|record| index < record.count())?.job().ok()?.backup.schedule?;
+        let schedule =
+            record(&job).filter(|record| index < record.count())?.job().ok()?.backup.schedule.clone()?;
         Some((Some((job, index)), schedule))
     };
     let of_cell =

@@ -203,7 +203,7 @@ impl LocalStep {
         let origin = self.origin().await?.ok_or_else(nothing)?;
         let store = store::open(backups).await?;
         let record = backups.cell.state().jobs.get(job).cloned();
-        let policy = record.as_ref().and_then(|record| record.job().ok()).map(|job| job.backup);
+        let policy = record.as_ref().and_then(|record| record.job().ok()).map(|job| job.backup.clone());
         // If the job was deleted, we do not know how many backups to keep.
         let keep = policy.as_ref().map(|policy| policy.keep);
         let BackupPolicy { before, max_pause_ms, .. } = policy.unwrap_or_default();

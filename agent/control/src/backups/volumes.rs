@@ -158,10 +158,13 @@ pub(super) async fn query_in_use(
 /// stopped.
 async fn wait_unused(backups: &Backups, volume_key: &VolumeKey, node: NodeId) -> Result<(), Refusal> {
     let record = backups.cell.state().jobs.get(&volume_key.job).cloned();
-    let grace = |job: Job| Duration::from_millis(job.template(volume_key.index).grace_ms);
+    let grace = |job: &Job| Duration::from_millis(job.template(volume_key.index).grace_ms);
     let patience = match record {
         Some(record) if record.desired_indexes().any(|index| index == volume_key.index) => Duration::ZERO,
-        record => record.and_then(|record| record.job().ok()).map(grace).unwrap_or_default() + STOP_MARGIN,
+        record => {
+            record.and_then(|record| record.job().ok()).as_deref().map(grace).unwrap_or_default()
+                + STOP_MARGIN
+        }
     };
     match poll_until(patience, || async { Ok(!query_in_use(backups, volume_key, node, Step::Look).await?) })
         .await?

@@ -40,7 +40,7 @@ pub fn change(domains: &Domains) -> Option<Change> {
         Some(_) if domains.routes.is_empty() => Some(Change::Remove),
         Some(record) if record.stopped || record.document["task"]["image"] == image => None,
         Some(record) => {
-            let mut document = record.document.clone();
+            let mut document = record.document.value();
             *document.pointer_mut("/task/image")? = image.into();
             Some(Change::Submit(document))
         }

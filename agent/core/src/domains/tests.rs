@@ -29,7 +29,7 @@ fn with(routes: Vec<JobRoute>) -> Domains {
     let mut domains =
         Domains { routes, authority: Some(CellId("c".into())), ready_proxies: 1, ..Domains::default() };
     let Some(Change::Submit(document)) = proxy::change(&domains) else { panic!() };
-    let mut record = JobRecord { document, created_ms: START, ..JobRecord::default() };
+    let mut record = JobRecord { document: document.into(), created_ms: START, ..JobRecord::default() };
     record.nodes.list.push((NodeId(1), NodeUse::Active));
     domains.proxy = Some(Arc::new(record));
     domains

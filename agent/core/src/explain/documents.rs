@@ -214,7 +214,7 @@ pub fn whole_job(
         job: row.clone(),
         read: Some(ReadVersion { uid: record.uid, version: record.version, revision: record.revision }),
         // Only part of a summarized job's document remains. Hide it, so that it cannot be resubmitted.
-        document: if record.summary.is_none() { record.document.clone() } else { Default::default() },
+        document: if record.summary.is_none() { record.document.value() } else { Default::default() },
         summary: record.summary.clone(),
         versions: record.versions.iter().map(version).collect(),
         tasks: tasks.iter().map(task).collect(),

@@ -18,10 +18,7 @@ use ledger::JobRecord;
 use model::{
     error::Refusal,
     ids::JobKey,
-    job::{
-        Job,
-        quantity::{format_bytes, format_cpu},
-    },
+    job::quantity::{format_bytes, format_cpu},
     resources::{CPU, MEMORY},
 };
 use serde_json::{Value, json};
@@ -94,7 +91,7 @@ fn advise_job(
     wish: AdviceOptions,
     now_ms: u64,
 ) -> Option<JobAdvice> {
-    let job = Job::from_document(&record.document).ok()?;
+    let job = record.job().ok()?;
     let limit = &job.task.limit;
     let none = JobProfile::default();
     let found = advice::advise(history.unwrap_or(&none), limit, wish, now_ms);

@@ -9,7 +9,7 @@ use api::documents::why::{NameProblem, Why};
 use host::clock;
 use model::{
     ids::{JobKey, NodeId},
-    job::{Job, Kind},
+    job::Kind,
 };
 use wire::{
     diagnosis::NodeDiagnosis,
@@ -31,7 +31,8 @@ pub(crate) async fn problems(
     let ledger = examiner.cell.state();
     let record = ledger.jobs.get(job).filter(|record| !record.stopped)?;
     let listed = examiner.local_services.borrow().list.get(job).filter(|job| !job.ports.is_empty()).cloned();
-    let service_job = Job::from_document(&record.document)
+    let service_job = record
+        .job()
         .ok()
         .filter(|job| job.kind == Kind::Service || job.kind == Kind::System && !job.task.ports.is_empty());
     // If any task has obstacles, those are what the user is asking about.

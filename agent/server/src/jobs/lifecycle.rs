@@ -73,7 +73,7 @@ fn has_schedule(cell: &Cell, job: &JobKey) -> bool {
 }
 
 pub(crate) async fn trigger(cx: &Context<'_>, job: JobKey) -> Decided<Changed> {
-    let calendar = || cx.ledger().jobs.get(&job)?.job().ok()?.timing.schedule?.calendar();
+    let calendar = || cx.ledger().jobs.get(&job)?.job().ok()?.timing.schedule.as_ref()?.calendar();
     let ms = clock::now().wall_ms;
     let time = RunTime { ms, local: calendar().map_or_else(|| clock::rfc3339(ms), |zone| zone.format(ms)) };
     let (done, changed) = cx.propose(Command::Trigger { job: job.clone(), time }).await?;

@@ -156,7 +156,7 @@ fn targets(exporter: &Exporter, ledger: &Ledger, service: &Service) -> Vec<Value
     let older = record.versions.iter().filter(|old| old.version != record.version && in_use(old.version));
     let older: Vec<_> = older.map(|old| (old.version, old.document.value())).collect();
     for (version, document) in
-        older.iter().map(|(version, it)| (*version, it)).chain([(record.version, &record.document)])
+        older.iter().map(|(version, it)| (*version, it)).chain([(record.version, &*record.document)])
     {
         let Some(job) = has_metrics(document).then(|| Job::from_document(document).ok()).flatten() else {
             continue;

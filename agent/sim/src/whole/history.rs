@@ -42,7 +42,7 @@ impl History {
     /// applied in place, to all tasks at once.
     pub(super) fn with_too_little_memory(&self, job: &JobKey) -> Option<Value> {
         let record = self.newest.jobs.get(job).filter(|record| !record.is_ended() && !record.is_batch())?;
-        let mut document = record.document.clone();
+        let mut document = record.document.value();
         if document["task"].get("ready").is_some() {
             // The readiness check could succeed just before the program is killed.
             return None;

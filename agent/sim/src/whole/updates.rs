@@ -6,7 +6,7 @@ use agent_core::{event::Event, place::PlacerEvent};
 use ledger::{Command, Entry, JobRecord, Ledger, UpdateState, UpdateStep};
 use model::{
     ids::{NodeId, TaskKey},
-    job::{Job, Kind},
+    job::Kind,
     obstacle::Infeasible,
     task::{Report, State},
 };
@@ -44,7 +44,7 @@ impl World {
         let Some(report) = self.agents.get(&node).and_then(|agent| agent.core.report(key)) else { return };
         let serves = report.ready && report.settling_ms.is_none() && report.generation <= generation;
         let record = placer.known.job_by_uid(key.uid).map(|(_, record)| record);
-        let job = record.and_then(|record| Job::from_document(&record.document).ok());
+        let job = record.and_then(|record| record.job().ok());
         let Some(job) = job.filter(|job| serves && job.kind == Kind::Service) else { return };
         let elsewhere = self.checks.running().get(&(report.job.clone(), key.index)).map_or(0, Vec::len) > 1;
         // A copy is superseded if it came back after its index was restarted on another node.

@@ -47,7 +47,12 @@ pub use self::files::MAX_FILES;
 pub use self::hidden::CONTENT_KEYS;
 pub use self::identity::{CREDENTIAL_VARIABLE, SOCKET_VARIABLE, identity_in};
 pub use self::monitoring::{has_metrics, rules_in};
-pub use self::{arguments::MAX_ARGUMENT_BYTES, cost::memory_bytes, difference::difference, hidden::hide_env};
+pub use self::{
+    arguments::MAX_ARGUMENT_BYTES,
+    cost::{expands_when_parsed, memory_bytes},
+    difference::difference,
+    hidden::hide_env,
+};
 
 /// Maximum number of tasks that a user may request in one job. All of them must fit into a single response.
 pub const MAX_JOB_TASKS: u32 = 10_000;

@@ -32,7 +32,7 @@ pub(crate) fn rebalance(budgets: &mut Budgets<'_, '_>, nodes: &mut Nodes, plan: 
 /// Returns the job if its tasks may be moved. Batch tasks are never moved, because they would lose their
 /// work.
 fn movable(wanted: &DesiredJob) -> Option<&Job> {
-    wanted.job.as_ref().ok().filter(|job| job.rebalance && matches!(job.kind, Kind::Service | Kind::Alloc))
+    wanted.job.as_deref().ok().filter(|job| job.rebalance && matches!(job.kind, Kind::Service | Kind::Alloc))
 }
 
 /// Whether the copy may be moved, including its tasks if it is an alloc.

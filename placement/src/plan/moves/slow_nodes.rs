@@ -29,7 +29,7 @@ pub(crate) fn should_leave(copy: &Copy<'_>, wanted: &DesiredJob) -> bool {
 
 pub(crate) fn leave(jobs: &mut [JobProgress<'_>], nodes: &mut Nodes, plan: &mut Plan) {
     for now in jobs.iter_mut().filter(|now| now.cell.knows_copies(now.wanted)) {
-        let limit = now.wanted.job.as_ref().map_or(1, Job::disruption_limit);
+        let limit = now.wanted.job.as_deref().map_or(1, Job::disruption_limit);
         for copy in core::mem::take(&mut now.on_slow_nodes) {
             if copy.is_connected() && now.down.blocker(copy.report.key.index, Purpose::Move, limit).is_none()
             {

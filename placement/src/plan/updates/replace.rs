@@ -31,7 +31,7 @@ pub(crate) fn replace(budgets: &mut Budgets<'_, '_>, nodes: &mut Nodes, plan: &m
     // then loses.
     let mut order: Vec<usize> = (0..budgets.open.len()).collect();
     order.sort_by_cached_key(|at| {
-        Reverse(budgets.open[*at].wanted.job.as_ref().map_or(0, |job| job.priority))
+        Reverse(budgets.open[*at].wanted.job.as_deref().map_or(0, |job| job.priority))
     });
     // Reserve places for the successors of copies that are already stopping. Otherwise other copies would
     // count on those places, and be stopped with nowhere to go.
@@ -118,7 +118,7 @@ fn replace_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, p
     }
     plan.wake_ms = plan.wake_ms.into_iter().chain(copy.node.drain_deadline_ms).min();
     let if_down = !copy.report.ready;
-    let limit = wanted.job.as_ref().map_or(1, Job::disruption_limit);
+    let limit = wanted.job.as_deref().map_or(1, Job::disruption_limit);
     let purpose = if copy.is_drained() { Purpose::Move } else { Purpose::Update };
     let blocker = now.down.blocker(key.index, purpose, limit);
     if blocker.is_none() && start_beside(now, copy, nodes, plan) {
@@ -165,7 +165,7 @@ fn restart_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, p
     let key = copy.report.key;
     let generation = copy.report.generation;
     let if_down = !copy.report.ready;
-    let limit = now.wanted.job.as_ref().map_or(1, Job::disruption_limit);
+    let limit = now.wanted.job.as_deref().map_or(1, Job::disruption_limit);
     if now.down.blocker(key.index, Purpose::Move, limit).is_some()
         || start_first::may_restart(now.wanted) && start_beside(now, copy, nodes, plan)
     {

@@ -195,7 +195,7 @@ impl Ledger {
             }
             // A submission replaces an ended job, but a restart revives it, so its rights still matter.
             even_if_ended.extend(new.is_none().then_some(key));
-            let old = self.jobs.get(key).map(|record| &record.document);
+            let old = self.jobs.get(key).map(|record| &*record.document);
             names.extend(
                 new.into_iter().chain(old).flat_map(|document| links(key, document)).map(String::from),
             );

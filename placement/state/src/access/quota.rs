@@ -98,7 +98,7 @@ impl JobRecord {
     /// take the quota that the new version frees, and this job could not roll back.
     pub fn demand(&self, members: usize) -> BTreeMap<Band, Resources> {
         // For a job in an alloc set, that set is charged instead.
-        let jobs: Vec<Job> = self.versions_in_use().filter(|job| job.alloc.is_none()).collect();
+        let jobs: Vec<Arc<Job>> = self.versions_in_use().filter(|job| job.alloc.is_none()).collect();
         let desired: BTreeSet<u32> = match self.schedule {
             Some(_) if !self.stopped => (0..self.count()).collect(),
             None if self.is_system() && !self.stopped => (0..members as u32).collect(),

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    Answer, EarlierValue, JobRecord, Ledger, Rejection,
+    Answer, CurrentDocument, EarlierValue, JobRecord, Ledger, Rejection,
     answer::{CHANGED, UNCHANGED},
     context::Context,
 };
@@ -130,17 +130,18 @@ fn templates(job: &Job) -> impl Iterator<Item = &Template> {
 }
 
 /// The names of the secrets that a job's document needs.
-fn secrets_in(document: &Value) -> Vec<String> {
-    let job = has_files(document).then(|| Job::from_document(document).ok()).flatten();
-    let names = job.iter().flat_map(templates).flat_map(|task| task.container.files.secret_names());
+fn secrets_in(document: &CurrentDocument) -> Vec<String> {
+    let job = has_files(document).then(|| document.job().ok()).flatten();
+    let names =
+        job.as_deref().into_iter().flat_map(templates).flat_map(|task| task.container.files.secret_names());
     names.map(ToString::to_string).collect()
 }
 
 impl JobRecord {
     /// Whether any stored version needs the secret. A task of any version may still be running.
     pub fn has_needed_secret(&self, name: &str) -> bool {
-        let needs = |document: &Value| secrets_in(document).iter().any(|needed| needed == name);
-        needs(&self.document) || self.versions.iter().rev().any(|old| needs(&old.document.value()))
+        let needs = |document: &CurrentDocument| secrets_in(document).iter().any(|needed| needed == name);
+        needs(&self.document) || self.versions.iter().rev().any(|old| needs(&old.document.value().into()))
     }
 
     /// Returns the names of the secrets that the job needs now or would need after a rollback. The list may
@@ -150,7 +151,9 @@ impl JobRecord {
             return Vec::new();
         }
         let old = self.rollback_target().into_iter();
-        old.flat_map(|old| secrets_in(&old.document.value())).chain(secrets_in(&self.document)).collect()
+        old.flat_map(|old| secrets_in(&old.document.value().into()))
+            .chain(secrets_in(&self.document))
+            .collect()
     }
 
     /// The indexes that a new value of the secret restarts (PROTOCOL 163).

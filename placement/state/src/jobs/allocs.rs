@@ -42,7 +42,7 @@ impl Ledger {
                     return Err(AllocReason::BandChanged { key: (*key).clone() }.into());
                 }
                 if let Some(before) = before {
-                    self.check_shrinking(key, &before.job()?, &record.job()?)?;
+                    self.check_shrinking(key, &*before.job()?, &*record.job()?)?;
                 }
                 sets.insert((*key).clone());
             }
@@ -76,7 +76,7 @@ impl Ledger {
         };
         let records = self.jobs_of(&key.owner).map(|(_, record)| record);
         let inside = records.filter(|record| record.document["alloc"] == key.name.as_str());
-        let jobs: Vec<Job> = inside.filter_map(parse).take(MAX_JOBS_IN_SET + 1).collect();
+        let jobs: Vec<Arc<Job>> = inside.filter_map(parse).take(MAX_JOBS_IN_SET + 1).collect();
         if jobs.len() > MAX_JOBS_IN_SET {
             return Err(AllocReason::TooManyJobs { key: key.clone() }.into());
         }
@@ -108,7 +108,7 @@ impl Ledger {
 
 /// Returns the resources that an alloc needs: the largest task of each service, plus the single largest batch
 /// task, since batch tasks can run in turn.
-fn required_resources(jobs: &[Job]) -> Resources {
+fn required_resources(jobs: &[Arc<Job>]) -> Resources {
     let mut sum = Resources::default();
     let mut batch = Resources::default();
     for job in jobs {

@@ -12,7 +12,7 @@ use model::{
     error::{ErrorCode, Refusal},
     ids::{JobKey, Uid, Version},
     job::{
-        DocumentError, Job,
+        DocumentError,
         document::{MAX_COUNT, set_count},
     },
 };
@@ -24,7 +24,7 @@ use super::{
     update::{Update, UpdateState},
 };
 use crate::{
-    Answer, JobRecord, Ledger, Rejection, StoredDocument, UnknownFields, VersionRecord,
+    Answer, CurrentDocument, JobRecord, Ledger, Rejection, StoredDocument, UnknownFields, VersionRecord,
     context::Context,
     wording::{excerpt, format_version},
 };
@@ -45,6 +45,7 @@ impl Ledger {
         expect: &Expect,
         again: bool,
     ) -> Result<Answer, Rejection> {
+        let document = &CurrentDocument::from(document.clone());
         let images = check(key, document, images)?;
         check_expected(expect, key, self.jobs.get(key).map(|r| &**r))?;
         let schedule = self.next_schedule(at, key, document)?;
@@ -216,10 +217,10 @@ impl Ledger {
 /// Checks a submission and returns the digests that it needs.
 fn check(
     key: &JobKey,
-    document: &Value,
+    document: &CurrentDocument,
     images: &BTreeMap<String, String>,
 ) -> Result<BTreeMap<String, String>, Rejection> {
-    let job = Job::from_document(document)?;
+    let job = document.job()?;
     if job.name != key.name {
         return Err(JobReason::OtherName { found: job.name.clone(), expected: excerpt(&key.name) }.into());
     }
@@ -263,7 +264,7 @@ fn kind(document: &Value) -> &str {
 impl JobRecord {
     pub(crate) fn new(
         at: &Context<'_>,
-        document: Value,
+        document: CurrentDocument,
         images: BTreeMap<String, String>,
         service_address: Option<u16>,
     ) -> Self {
@@ -282,7 +283,7 @@ impl JobRecord {
     }
 
     /// Adds a new version, identified by the cell generation and the next number (PROTOCOL 4).
-    pub fn change(&mut self, at: &Context<'_>, document: Value, images: BTreeMap<String, String>) {
+    pub fn change(&mut self, at: &Context<'_>, document: CurrentDocument, images: BTreeMap<String, String>) {
         // After a rollback, the current version is not the newest.
         let newest = self.versions.last().map_or(0, |newest| newest.version.number);
         let number = self.version.number.max(newest).saturating_add(1);

@@ -23,8 +23,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    BatchFailure, Ledger, Origin, ScheduleState, ScheduledRun, StoredDocument, Summary, SystemNodes,
-    UnknownFields, Update, UpdateCause,
+    BatchFailure, CurrentDocument, Ledger, Origin, ScheduleState, ScheduledRun, StoredDocument, Summary,
+    SystemNodes, UnknownFields, Update, UpdateCause,
 };
 
 /// A job, as the ledger stores it.
@@ -33,7 +33,7 @@ use crate::{
 pub struct JobRecord {
     pub uid: Uid,
     pub version: Version,
-    pub document: Value,
+    pub document: CurrentDocument,
     pub images: BTreeMap<String, String>,
     /// Incremented by every change that a user makes.
     #[serde(default, skip_serializing_if = "model::is_default")]
@@ -142,15 +142,15 @@ impl JobRecord {
         })
     }
 
-    /// Parses the job's document. An error affects only this job, which callers should show as blocked with
+    /// Returns the parsed job. An error affects only this job, which callers should show as blocked with
     /// the error message.
-    pub fn job(&self) -> Result<Job, DocumentError> {
-        Job::from_document(&self.document)
+    pub fn job(&self) -> Result<Arc<Job>, DocumentError> {
+        self.document.job()
     }
 
     /// Returns the open update's rollback target and the current version, skipping any that cannot be parsed.
-    pub(crate) fn versions_in_use(&self) -> impl Iterator<Item = Job> {
-        self.rollback_target().and_then(VersionRecord::job).into_iter().chain(self.job().ok())
+    pub(crate) fn versions_in_use(&self) -> impl Iterator<Item = Arc<Job>> {
+        self.rollback_target().and_then(VersionRecord::job).map(Arc::new).into_iter().chain(self.job().ok())
     }
 
     /// Returns the number of task indexes.

@@ -298,7 +298,7 @@ impl Ledger {
     ) -> Result<Answer, Rejection> {
         let parent = self.jobs.get(key).ok_or_else(|| Rejection::no_job(key))?;
         let (Some(state), Some(schedule), false) =
-            (&parent.schedule, parent.job()?.timing.schedule, parent.stopped)
+            (&parent.schedule, parent.job()?.timing.schedule.clone(), parent.stopped)
         else {
             return Err(ScheduleReason::NotScheduled {
                 key: key.clone(),
@@ -317,7 +317,7 @@ impl Ledger {
             return Err(ScheduleReason::Overlaps { run: (*run).clone() }.into());
         }
         let number = state.runs + 1;
-        let mut run = JobRecord::new(at, run_document(&parent.document), parent.images.clone(), None);
+        let mut run = JobRecord::new(at, run_document(&parent.document).into(), parent.images.clone(), None);
         run.run = Some(ScheduledRun { number, time: time.clone(), manual });
         run.version = parent.version;
         run.versions.iter_mut().for_each(|first| first.version = parent.version);

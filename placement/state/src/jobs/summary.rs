@@ -9,20 +9,14 @@ use alloc::{
 };
 use core::cmp::Reverse;
 
-use model::{
-    error::Refusal,
-    ids::JobKey,
-    image::has_same_images,
-    job::{Job, document::is_equivalent},
-    text::hex,
-};
+use model::{error::Refusal, ids::JobKey, image::has_same_images, job::document::is_equivalent, text::hex};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::index::Age;
-use crate::{JobRecord, Ledger, Rejection};
+use crate::{CurrentDocument, JobRecord, Ledger, Rejection};
 
 /// How long an ended job keeps its full record, if its owner has room.
 const MAX_ENDED_AGE_MS: u64 = 7 * 24 * 3_600_000;
@@ -47,9 +41,9 @@ pub struct Summary {
 
 /// Hashes a document and the digests of its images. `images` may also contain other jobs' images, which are
 /// ignored.
-fn hash(document: &Value, images: &BTreeMap<String, String>) -> String {
+fn hash(document: &CurrentDocument, images: &BTreeMap<String, String>) -> String {
     let mut hash = Sha256::new_with_prefix(document.to_string());
-    if let Ok(job) = Job::from_document(document) {
+    if let Ok(job) = document.job() {
         job.images().into_iter().filter_map(|name| images.get(name)).for_each(|digest| hash.update(digest));
     }
     hex(&hash.finalize())
@@ -59,7 +53,7 @@ impl JobRecord {
     /// Whether the job has, or had, this document with these images.
     pub(crate) fn is_made_of(&self, document: &Value, images: &BTreeMap<String, String>) -> bool {
         match &self.summary {
-            Some(summary) => summary.hash == hash(document, images),
+            Some(summary) => summary.hash == hash(&document.clone().into(), images),
             None => has_same_images(images, &self.images) && is_equivalent(&self.document, document),
         }
     }
@@ -87,7 +81,7 @@ impl JobRecord {
             }
         }
         self.finished = self.first_failure().map(|done| (done.index, done.clone())).into_iter().collect();
-        self.document = document;
+        self.document = document.into();
         self.summary = Some(summary);
         self.update = None;
         self.queued = false;

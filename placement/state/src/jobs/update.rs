@@ -11,7 +11,7 @@ pub(crate) mod verbs;
 use alloc::{
     collections::{BTreeMap, BTreeSet},
     format,
-    string::{String, ToString},
+    string::String,
     sync::Arc,
     vec::Vec,
 };
@@ -21,7 +21,7 @@ use model::{
     error::Refusal,
     ids::{Generation, JobKey, NodeId, Uid, Version},
     image::has_same_images,
-    job::document::{VersionContent, is_equivalent, with_job_settings},
+    job::document::{VersionContent, set_count, with_job_settings},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -29,7 +29,7 @@ use serde_json::Value;
 
 use super::submit_all::first_state;
 use crate::{
-    Answer, JobRecord, Ledger, NodeUse, Rejection, UnknownFields, VersionRecord,
+    Answer, CurrentDocument, JobRecord, Ledger, NodeUse, Rejection, UnknownFields, VersionRecord,
     answer::{CHANGED, UNCHANGED},
     context::Context,
 };
@@ -337,7 +337,7 @@ impl JobRecord {
         let document = with_job_settings(&record.document.value(), &self.document);
         let images = record.images.clone();
         self.version = version;
-        self.document = document;
+        self.document = document.into();
         self.images = images;
     }
 
@@ -347,21 +347,20 @@ impl JobRecord {
         &mut self,
         at: &Context<'_>,
         key: &JobKey,
-        document: &Value,
+        document: &CurrentDocument,
         images: BTreeMap<String, String>,
         again: bool,
     ) -> Result<Answer, Rejection> {
         let mut settings = document.clone();
-        if let (false, None, Some(map)) = (self.is_system(), document.get("count"), settings.as_object_mut())
-        {
-            map.insert("count".to_string(), Value::from(self.count()));
+        if !self.is_system() && document.get("count").is_none() {
+            set_count(&mut settings, self.count());
         }
         let submitted = VersionContent::of(document);
         let same = |other: &Value, theirs: &BTreeMap<String, String>| {
             theirs.len() == images.len() && has_same_images(theirs, &images) && submitted.is_same_as(other)
         };
         if same(&self.document, &self.images) {
-            let changed = !is_equivalent(&self.document, &settings);
+            let changed = !self.document.is_equivalent(&settings);
             if changed {
                 self.document = settings;
                 self.changed(at.ms);
@@ -375,7 +374,7 @@ impl JobRecord {
             && self.version_record(from).is_some_and(|old| same(&old.document.value(), &old.images))
         {
             self.roll_back_update(at.ms, &UpdateCause::Resubmitted { by: by.into() });
-            self.document = with_job_settings(&self.document, &settings);
+            self.document = with_job_settings(&self.document, &settings).into();
             self.changed(at.ms);
             return Ok(self.answer(true));
         }

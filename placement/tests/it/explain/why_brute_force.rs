@@ -82,7 +82,7 @@ fn settle(world: &mut World) -> bool {
 }
 
 fn web(world: &World) -> Job {
-    world.ledger.jobs[&job("me", "web")].job().unwrap()
+    Job::clone(&world.ledger.jobs[&job("me", "web")].job().unwrap())
 }
 
 /// Carries out command lines. Returns their cost if all tasks of me/web run afterwards.
@@ -134,7 +134,7 @@ fn raise_cost(old: &Job, priority: u32) -> u32 {
 /// `drop=CONSTRAINT` is this test's way to remove one constraint.
 fn set<'a>(world: &mut World, values: impl Iterator<Item = (&'a str, &'a str)>) -> Option<()> {
     let record = &world.ledger.jobs[&job("me", "web")];
-    let mut document = record.document.clone();
+    let mut document = record.document.value();
     let images = record.images.clone();
     for (key, value) in values {
         match key {

@@ -78,7 +78,7 @@ fn change(cell: &mut Cell, random: &mut Random) {
         0 if !jobs.is_empty() => drop(cell.withdraw(random.pick(&jobs).uid())),
         1 if !jobs.is_empty() => {
             let mut scaled = Arc::unwrap_or_clone(random.pick(&jobs));
-            scaled.job.as_mut().unwrap().count = random.below(40) as u32;
+            Arc::make_mut(scaled.job.as_mut().unwrap()).count = random.below(40) as u32;
             cell.insert(Arc::new(scaled));
         }
         2 => {

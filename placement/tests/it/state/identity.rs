@@ -175,7 +175,7 @@ fn nobody_gets_more_through_a_job_that_has_more() {
             is_allowed,
             "{who:?} {name}"
         );
-        let container = world.ledger.jobs[&job("ann", name)].job().unwrap().task.container;
+        let container = world.ledger.jobs[&job("ann", name)].job().unwrap().task.container.clone();
         let enters = world.ledger.authorize_container(who, &job("ann", name), &container);
         assert_eq!(enters.is_ok(), is_allowed || name == "earlier", "{who:?} {name}");
     }
@@ -213,7 +213,7 @@ fn a_task_of_root_gets_neither_the_keys_of_the_proxy_nor_where_a_link_leads() {
     let app = job("root", "app");
     let restart = Command::Restart { job: job("root", "app"), index: None };
     assert!(may(&world, &task, &restart).contains("only without symbolic links"));
-    let container = world.ledger.jobs[&app].job().unwrap().task.container;
+    let container = world.ledger.jobs[&app].job().unwrap().task.container.clone();
     assert!(world.ledger.authorize_entry(&task, &app).is_err());
     assert!(world.ledger.authorize_container(&task, &app, &container).is_err());
 }

@@ -106,15 +106,21 @@ fn a_document_is_parsed_once_whatever_has_versions_and_clones_of_it() {
     let start = held();
     let parsed = document("web", variables(0));
     let parsed_bytes = held() - start;
+    let parsed_job = model::job::Job::from_document(&parsed).unwrap();
+    let job_bytes = held() - start - parsed_bytes + size_of_val(&parsed_job) as i64;
+    drop(parsed_job);
     drop(parsed);
     (0..30).for_each(|version| accept(&mut ledger, submit("web", variables(version))));
     let clones = vec![ledger.clone(); 3];
     let record = &clones[2].jobs[&job("ann", "web")];
     let texts: usize = record.versions.iter().map(|version| version.document.to_string().len()).sum();
     // The rest is for the records of 20 versions and the responses to 30 requests.
-    let most = parsed_bytes + texts as i64 + (40 << 10);
+    let most = parsed_bytes + job_bytes + texts as i64 + (40 << 10);
     assert!(held() - start < most && most < 10 * parsed_bytes, "{} of {most} bytes", held() - start);
-    assert!(Arc::ptr_eq(&Intent::read(&ledger, &Intent::default()).jobs[&job("ann", "web")].record, record));
+    let intent = Intent::read(&ledger, &Intent::default());
+    let desired = &intent.jobs[&job("ann", "web")];
+    assert!(Arc::ptr_eq(&desired.record, record));
+    assert!(Arc::ptr_eq(desired.job.as_ref().unwrap(), &record.job().unwrap()));
 }
 
 fn command() -> impl Strategy<Value = Command> {

@@ -138,7 +138,7 @@ fn users_may_change_only_their_rules_and_the_entries_keep_their_format() {
         },
     ];
     entries.iter().for_each(|entry| assert_eq!(apply(ledger, entry.clone()), "changed"));
-    let metrics = ledger.jobs[&job("ann", "web")].job().unwrap().task.container.metrics;
+    let metrics = ledger.jobs[&job("ann", "web")].job().unwrap().task.container.metrics.clone();
     let settings = &ledger.settings;
     let stored =
         json!({"settings": settings, "alerts": ledger.alerts, "tokens": ledger.tokens, "metrics": metrics});

@@ -43,7 +43,7 @@ pub(super) struct Task {
 pub(super) fn tasks(ledger: &Ledger, volume_key: &VolumeKey) -> Vec<Task> {
     let mut tasks = Vec::new();
     for (key, record) in ledger.jobs_of(&volume_key.job.owner).filter(|(_, record)| !record.is_ended()) {
-        let Ok(job) = record.job().map(Arc::new) else { continue };
+        let Ok(job) = record.job() else { continue };
         let mounts = |index: &u32| {
             let container = &job.template(*index).container;
             container.kept_volumes().next().is_some() && container.volume_key(key, *index) == *volume_key
@@ -69,7 +69,7 @@ pub(super) fn movable_tasks(
         return Err(Refusal::conflict(message, "stop some of their jobs for the move"));
     }
     if let Some(record) = ledger.jobs.get(&volume_key.job) {
-        check_not_tied(&volume_key.job, volume_key.index, record, &record.job()?)?;
+        check_not_tied(&volume_key.job, volume_key.index, record, &*record.job()?)?;
     }
     let mut tried = ledger.clone();
     for Task { key, index, record, job } in &tasks {
@@ -182,7 +182,7 @@ impl Needs<'_> {
         let holder = self.backups.cell.state().jobs.get(job).and_then(|record| record.job().ok());
         let jobs = self.tasks.iter().map(|task| (&task.key, &*task.job));
         if let Some((key, _)) =
-            jobs.chain(holder.iter().map(|it| (job, it))).find(|(_, it)| !it.allows(label))
+            jobs.chain(holder.as_deref().map(|it| (job, it))).find(|(_, it)| !it.allows(label))
         {
             let message = format_args!(
                 "{name} does not fit the `require` of {key}, or has a taint that it does not tolerate"

@@ -22,6 +22,14 @@ pub fn memory_bytes(document: &Value) -> usize {
     value_bytes(document) + inherited_bytes(document)
 }
 
+/// Whether `job` takes far more memory than its `document`, because each override copies the task. Such a job must not be
+/// cached: a small request could otherwise hold hundreds of times the memory that the agent has reserved for it.
+pub fn expands_when_parsed(document: &Value, job: &Job) -> bool {
+    const MAX_EXPANSION: usize = 4;
+    let added = inherited_bytes(document).saturating_add(job.overrides.len() * VALUE_BYTES);
+    added > MAX_EXPANSION * value_bytes(document)
+}
+
 fn inherited_bytes(document: &Value) -> usize {
     document["override"].as_array().map_or(0, |all| all.len().saturating_mul(value_bytes(&document["task"])))
 }

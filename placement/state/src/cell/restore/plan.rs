@@ -122,7 +122,7 @@ fn kind(document: &Value) -> (&str, bool) {
 fn restored(saved: &Ledger, key: &JobKey, record: &JobRecord) -> RestoredJob {
     let (document, images) = match record.rollback_target() {
         Some(old) => (with_job_settings(&old.document.value(), &record.document), old.images.clone()),
-        None => (record.document.clone(), record.images.clone()),
+        None => (record.document.value(), record.images.clone()),
     };
     let expect = Expect::Absent;
     let origin = record.origin().cloned();

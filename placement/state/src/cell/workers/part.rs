@@ -63,7 +63,7 @@ impl Ledger {
         Some(JobRecord {
             uid: record.uid,
             stopped: record.stopped,
-            document: Value::Object(DOCUMENT_KEYS.iter().filter_map(key).collect()),
+            document: Value::Object(DOCUMENT_KEYS.iter().filter_map(key).collect()).into(),
             ..JobRecord::default()
         })
     }

@@ -1,0 +1,148 @@
+//! The current document of a job, together with the result of parsing it.
+
+use alloc::{boxed::Box, sync::Arc};
+use core::{
+    fmt,
+    ops::{Deref, DerefMut},
+};
+
+use model::job::{DocumentError, Job, document::expands_when_parsed};
+use once_cell::race::OnceBox;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// A job's current document. It dereferences to its JSON, and only the JSON is stored and compared.
+///
+/// The document is parsed on first use, and all clones share the result, unless the job [`expands_when_parsed`]. Changing
+/// the JSON discards the result. The owner's bounds already charge for the memory of the parsed job.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct CurrentDocument(Arc<Shared>);
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+struct Shared {
+    json: Value,
+    #[serde(skip)]
+    job: OnceBox<Arc<Job>>,
+}
+
+impl CurrentDocument {
+    /// Returns a copy of the JSON.
+    pub fn value(&self) -> Value {
+        self.0.json.clone()
+    }
+
+    /// Returns the job that the document describes.
+    ///
+    /// # Errors
+    /// Fails if this build cannot parse the document.
+    pub fn job(&self) -> Result<Arc<Job>, DocumentError> {
+        if let Some(job) = self.0.job.get() {
+            return Ok(job.clone());
+        }
+        let job = Arc::new(Job::from_document(self)?);
+        if expands_when_parsed(self, &job) {
+            return Ok(job);
+        }
+        Ok(self.0.job.get_or_init(|| Box::new(job)).clone())
+    }
+
+    /// Whether both documents describe the same job, however they are written.
+    pub(crate) fn is_equivalent(&self, other: &CurrentDocument) -> bool {
+        self == other || self.job().is_ok_and(|job| other.job() == Ok(job))
+    }
+}
+
+impl From<Value> for CurrentDocument {
+    fn from(json: Value) -> Self {
+        CurrentDocument(Arc::new(Shared { json, job: OnceBox::new() }))
+    }
+}
+
+impl Deref for CurrentDocument {
+    type Target = Value;
+
+    fn deref(&self) -> &Value {
+        &self.0.json
+    }
+}
+
+impl DerefMut for CurrentDocument {
+    fn deref_mut(&mut self) -> &mut Value {
+        let shared = Arc::make_mut(&mut self.0);
+        shared.job = OnceBox::new();
+        &mut shared.json
+    }
+}
+
+impl PartialEq for CurrentDocument {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.json == other.0.json
+    }
+}
+
+impl fmt::Debug for CurrentDocument {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.json.fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use alloc::vec::Vec;
+
+    use model::ids::JobKey;
+    use serde_json::json;
+
+    use super::*;
+    use crate::{Expect, Ledger, context::Context};
+
+    fn web() -> CurrentDocument {
+        json!({"name": "web", "count": 9, "task": {"image": "a"}}).into()
+    }
+
+    #[test]
+    fn a_record_keeps_the_job_that_was_parsed_to_check_its_submission() {
+        let at = Context { index: 1, cell: 1, ms: 0, by: None, node: None, part: 0 };
+        let key = JobKey { owner: "ann".into(), name: "web".into() };
+        let mut ledger = Ledger::default();
+        for image in ["a", "b"] {
+            let mut document = web();
+            document["task"]["image"] = json!(image);
+            let images = [(image.into(), "digest".into())].into();
+            ledger.submit(&at, &key, &document, &images, &Expect::Any, false).unwrap();
+            let record = &ledger.jobs[&key];
+            let checked = record.document.0.job.get().unwrap();
+            assert!(Arc::ptr_eq(checked, &record.versions_in_use().last().unwrap()));
+        }
+    }
+
+    #[test]
+    fn clones_share_the_job_until_one_of_them_changes() {
+        let original = web();
+        let mut clone = original.clone();
+        assert!(Arc::ptr_eq(&original.job().unwrap(), &clone.job().unwrap()));
+        clone["count"] = json!(2);
+        assert_eq!(clone.job().unwrap().count, 2);
+        assert_eq!(original.job().unwrap().count, 9);
+    }
+
+    #[test]
+    fn loading_a_document_does_not_parse_it() {
+        let loaded: CurrentDocument = serde_json::from_value(web().value()).unwrap();
+        assert!(loaded.0.job.get().is_none());
+        assert_eq!(json!(loaded), web().value());
+    }
+
+    #[test]
+    fn a_job_whose_overrides_copy_a_large_task_is_not_kept_in_memory() {
+        let overrides: Vec<Value> = (0..9).map(|index| json!({"index": [index], "image": "b"})).collect();
+        let mut document = web();
+        document["override"] = overrides.into();
+        assert_eq!(Arc::strong_count(&document.job().unwrap()), 2);
+        document["task"]["env"] = json!({"A": "a".repeat(4000)});
+        assert_eq!(Arc::strong_count(&document.job().unwrap()), 1);
+    }
+}
