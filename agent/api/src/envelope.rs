@@ -1,6 +1,7 @@
 //! What a response says about the cell, in addition to its document.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
+use serde_json::json;
 
 use crate::{
     documents::{
@@ -14,24 +15,35 @@ use crate::{
 
 /// A response as a client receives it. In JSON, all fields stand next to those of the document.
 ///
-/// A document that can be `stale` has a [`Coverage`], which then holds `removed` and `frozen` as well.
+/// `stale`, `missing`, `removed` and `frozen` are the fields of [`Coverage`]. A document that is assembled from several nodes embeds
+/// its coverage, so that `stale` and `missing` are always present. For any other document, the envelope holds the coverage.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Envelope<T> {
     /// What the handler has returned.
     #[serde(flatten)]
     pub document: T,
-    /// The responding node was removed from its cell, so it knows only itself.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub removed: bool,
-    /// Present while the cell is frozen.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub frozen: Option<Box<Frozen>>,
+    /// The state of the cell, for a document that does not embed it.
+    #[serde(flatten, serialize_with = "without_defaults")]
+    pub coverage: Coverage,
+}
+
+/// Writes only the fields that have something to report.
+fn without_defaults<S: Serializer>(coverage: &Coverage, serializer: S) -> Result<S::Ok, S::Error> {
+    let defaults = json!(Coverage::default());
+    let fields = json!(coverage);
+    let fields = fields.as_object().into_iter().flatten();
+    serializer.collect_map(fields.filter(|(name, value)| defaults.get(name) != Some(value)))
 }
 
 impl<T> Envelope<T> {
     /// Wraps a document without saying anything about the cell.
     pub fn plain(document: T) -> Self {
-        Envelope { document, removed: false, frozen: None }
+        Envelope { document, coverage: Coverage::default() }
+    }
+
+    /// Wraps the response to a change, which always mentions a freeze.
+    pub fn of_change(document: T, frozen: Option<Box<Frozen>>) -> Self {
+        Envelope { document, coverage: Coverage { frozen, ..Coverage::default() } }
     }
 }
 
@@ -44,7 +56,9 @@ impl<T: Response> Envelope<T> {
                 coverage.frozen = frozen.or(coverage.frozen.take());
                 Envelope::plain(document)
             }
-            None if T::DESCRIBES_CELL => Envelope { document, removed, frozen },
+            None if T::DESCRIBES_CELL => {
+                Envelope { document, coverage: Coverage { removed, frozen, ..Coverage::default() } }
+            }
             None => Envelope::plain(document),
         }
     }
@@ -132,7 +146,7 @@ impl Response for volumes::VolumeFiles {}
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::Value;
 
     use super::*;
 

@@ -65,7 +65,7 @@ pub(crate) fn decide<'a>(
         authorization::check_rights(&cx.ledger(), &cx.stamp.principal, &action)?;
         let document = call.decide(cx).await?;
         let frozen = agent_core::explain::documents::frozen(&cx.ledger());
-        Ok(Encoded::new(Envelope { document, removed: false, frozen }).cast())
+        Ok(Encoded::new(Envelope::of_change(document, frozen)).cast())
     })
 }
 

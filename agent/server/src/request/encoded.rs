@@ -53,8 +53,8 @@ impl<T: Serialize + DeserializeOwned> Encoded<T> {
 
     /// Changes the document, and keeps its envelope. Fields that this version does not know are dropped.
     pub(crate) fn map(self, change: impl FnOnce(T) -> T) -> Result<Self, Refusal> {
-        let Envelope { document, removed, frozen } = self.decode_as()?;
-        Ok(Encoded::new(Envelope { document: change(document), removed, frozen }))
+        let Envelope { document, coverage } = self.decode_as()?;
+        Ok(Encoded::new(Envelope { document: change(document), coverage }))
     }
 }
 
