@@ -14,6 +14,7 @@ pub mod endpoint;
 pub mod images;
 pub mod job;
 pub mod node;
+mod public;
 pub mod schedule;
 pub mod secrets;
 pub mod task;

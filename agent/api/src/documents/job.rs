@@ -12,7 +12,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Coverage, OpenEnum, task::Task};
+use super::{Coverage, OpenEnum, public::public, task::Task};
 use crate::ReadVersion;
 
 /// An item of `covey jobs`.
@@ -247,19 +247,20 @@ impl Settled {
 
 impl JobDetails {
     /// What users may see of a job that they have no right to read. A field is hidden unless it is listed here.
+    /// `public.rs` lists the fields of the nested parts.
     ///
     /// `summary` must stay hidden, because a short password could be guessed from its hash of the document.
     pub fn public_view(self) -> JobDetails {
         JobDetails {
-            coverage: self.coverage,
-            job: self.job,
-            read: self.read,
-            tasks: self.tasks,
-            settled: self.settled,
-            update: self.update,
-            preempted_by: self.preempted_by,
-            succeeded: self.succeeded,
-            schedule: self.schedule,
+            coverage: public(self.coverage),
+            job: public(self.job),
+            read: public(self.read),
+            tasks: public(self.tasks),
+            settled: public(self.settled),
+            update: public(self.update),
+            preempted_by: public(self.preempted_by),
+            succeeded: public(self.succeeded),
+            schedule: public(self.schedule),
             ..JobDetails::default()
         }
     }
