@@ -30,7 +30,7 @@ pub use self::{
     alerts::*,
     backups::*,
     cell::*,
-    declaration::{Accept, Declaration, Metadata, Rules, Visit, Visitor},
+    declaration::{Accept, Declaration, Metadata, NamedImages, Rules, Visit, Visitor},
     explain::*,
     images::*,
     jobs::*,

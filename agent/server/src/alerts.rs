@@ -40,7 +40,6 @@ impl ChangeHandler for calls::SetAlerts {
     type State = ();
 
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        let _sealing = cx.identity.sealing().read().await;
         set(cx, self.owner.as_ref(), &self.document).await
     }
 }

@@ -123,7 +123,6 @@ impl ChangeHandler for calls::RestoreSnapshot {
     type State = ();
 
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        let _sealing = cx.identity.sealing().read().await;
         settings::restore(cx, &self.part).await
     }
 }
@@ -132,7 +131,6 @@ impl ChangeHandler for calls::ScheduleSnapshots {
     type State = ();
 
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        let _sealing = cx.identity.sealing().read().await;
         settings::schedule_snapshots(cx, self.schedule.as_ref()).await
     }
 }
@@ -150,7 +148,6 @@ impl ChangeHandler for calls::SetStore {
     type State = Backups;
 
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        let _sealing = cx.identity.sealing().read().await;
         settings::set(cx, &self.store).await
     }
 
@@ -169,7 +166,6 @@ impl ChangeHandler for calls::RemoveStore {
     type State = ();
 
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        let _sealing = cx.identity.sealing().read().await;
         settings::change(cx, BackupStep::Store(None), "removed the backup store").await
     }
 }

@@ -26,7 +26,6 @@ impl DirectHandler for calls::InspectImage {
     type State = Images;
 
     async fn respond(self, cx: &Context<'_>, images: &Images, _: Client<'_>) -> Responded<Self> {
-        registries::check_image(cx, images, &self.reference, false).await?;
         Ok(store::ports(cx, images, &self.reference).await?)
     }
 }
@@ -35,7 +34,6 @@ impl DirectHandler for calls::PullImage {
     type State = Images;
 
     async fn respond(self, cx: &Context<'_>, images: &Images, client: Client<'_>) -> Responded<Self> {
-        registries::check_image(cx, images, &self.reference, true).await?;
         store::pull(cx, images, self.reference, client.out).await
     }
 }

@@ -21,19 +21,16 @@ use ledger::Command;
 use model::error::Refusal;
 
 use self::{forecast::Question, submit::NewJobs};
-use crate::{
-    images::registries,
-    request::{
-        authorization,
-        change::{self, ChangeHandler},
-        connection::{Answered, Decided, Out, Stopped},
-        context::{self, Context},
-        encoded::Encoded,
-        gather,
-        handler::StreamHandler,
-        read::{self, Query, ReadHandler, list, record, status_unavailable},
-        sink::Sink,
-    },
+use crate::request::{
+    authorization,
+    change::{self, ChangeHandler},
+    connection::{Answered, Decided, Out, Stopped},
+    context::{self, Context},
+    encoded::Encoded,
+    gather,
+    handler::StreamHandler,
+    read::{self, Query, ReadHandler, list, record, status_unavailable},
+    sink::Sink,
 };
 
 impl ReadHandler for calls::ListJobs {
@@ -161,10 +158,6 @@ impl ChangeHandler for calls::Run {
         images: &Images,
         _: &mut Out,
     ) -> Result<Encoded<Self::Response>, Stopped> {
-        if self.keep_images {
-            // `prepare` checks only the names that it resolves, but nodes may pull the others too.
-            registries::check_job(&cx, images, &self.document).await?;
-        }
         let jobs = NewJobs {
             documents: vec![&mut self.document],
             owner: self.owner.as_ref(),

@@ -39,7 +39,6 @@ impl ChangeHandler for calls::SetSecret {
     type State = ();
 
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        let _sealing = cx.identity.sealing().read().await;
         set(cx, cx.key(&self.secret), &self.value, self.by_run).await
     }
 }

@@ -43,6 +43,7 @@ calls! {
             action.each("--receiver ", call.document.names("receiver"))
         },
         events: ["alerts_set"],
+        uses_sealed_values: true,
     }
 
     /// Deletes a rule.

@@ -117,6 +117,7 @@ calls! {
             action.flag("settings", call.part.cell.is_some()).with(counts)
         },
         events: ["snapshot_restored"],
+        uses_sealed_values: true,
     }
 
     /// Sets when snapshots are saved to the store.
@@ -128,6 +129,7 @@ calls! {
         verb: Verb::new("snapshot schedule", Need::Admin, Audited::AtEnd),
         action: |call, action| action.fields(&call.schedule),
         events: ["cell_set"],
+        uses_sealed_values: true,
     }
 
     /// Describes the store.
@@ -148,6 +150,7 @@ calls! {
             action.each("", call.store.url.rsplit('@').next())
         },
         events: ["cell_set"],
+        uses_sealed_values: true,
     }
 
     /// Forgets the store. The backups stay in it.
@@ -155,6 +158,7 @@ calls! {
         route: Change,
         verb: Verb::new("volume store rm", Need::Admin, Audited::AtEnd),
         events: ["cell_set"],
+        uses_sealed_values: true,
     }
 }
 

@@ -9,7 +9,7 @@ use super::{
     route::{Kind, Route},
 };
 use crate::{
-    TooLong, WhatIfCall,
+    JobDocument, TooLong, WhatIfCall,
     access::{Action, Verb},
 };
 
@@ -71,6 +71,30 @@ pub trait Rules: Any + Send + Sync {
     fn is_large(&self) -> bool {
         false
     }
+
+    /// The images that the call can make a node fetch. The receiving node checks that the caller may use their registries.
+    fn images(&self) -> NamedImages<'_> {
+        NamedImages::None
+    }
+
+    /// Whether the change may create or reuse a ciphertext of the ledger. The placer then delays any step of a key rotation
+    /// until the change is committed.
+    fn uses_sealed_values(&self) -> bool {
+        false
+    }
+}
+
+/// The images that a call names.
+#[derive(Debug)]
+pub enum NamedImages<'a> {
+    /// The call contacts no registry on the caller's behalf.
+    None,
+    /// An image that is fetched only if the cell does not have it.
+    Used(&'a str),
+    /// An image that is always fetched from its registry.
+    Pulled(&'a str),
+    /// All images that these jobs use.
+    OfJobs(Vec<&'a JobDocument>),
 }
 
 /// Code that is generic over calls, such as the agent's dispatcher.
@@ -108,7 +132,8 @@ pub trait Accept<V: Visitor> {
 /// All fields are public. A text or a list does not compile without a limit in brackets: see `bounds::Bounded`.
 ///
 /// `route` and `verb` are required. The optional keys follow in this order: `other_verbs`, `action`, `events`, `dry_run`,
-/// `on_worker`, `on_removed_node`, `is_large`. [`Metadata`] and [`Rules`] explain them; `action` becomes [`Rules::describe`].
+/// `on_worker`, `on_removed_node`, `is_large`, `images`, `uses_sealed_values`. [`Metadata`] and [`Rules`] explain them;
+/// `action` becomes [`Rules::describe`].
 macro_rules! calls {
     (
         $(#[$group_attribute:meta])*
@@ -127,6 +152,8 @@ macro_rules! calls {
                 $(on_worker: |$worker_call:pat_param| $on_worker:expr,)?
                 $(on_removed_node: $on_removed_node:literal,)?
                 $(is_large: $is_large:literal,)?
+                $(images: |$images_call:pat_param| $images:expr,)?
+                $(uses_sealed_values: $uses_sealed_values:literal,)?
             }
         )*
     ) => {
@@ -225,6 +252,15 @@ macro_rules! calls {
 
                 $(fn is_large(&self) -> bool {
                     $is_large
+                })?
+
+                $(fn images(&self) -> super::NamedImages<'_> {
+                    let $images_call = self;
+                    $images
+                })?
+
+                $(fn uses_sealed_values(&self) -> bool {
+                    $uses_sealed_values
                 })?
             }
         )*

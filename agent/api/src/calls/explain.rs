@@ -1,6 +1,7 @@
 //! Calls that explain the state of the cell, and predict the effect of a change.
 
 use super::{
+    NamedImages,
     declaration::calls,
     jobs::DiffJobs,
     route::{Direct, Read},
@@ -72,6 +73,10 @@ calls! {
             WhatIfCall::Job { job, .. } => action.using(DiffJobs::VERB).on(job, None),
             WhatIfCall::Run { documents, owner } => action.using(WHAT_IF_RUN).submitting(owner, documents),
         },
+        images: |call| match &call.change {
+            WhatIfCall::Run { documents, .. } => NamedImages::OfJobs(documents.iter().collect()),
+            _ => NamedImages::None,
+        },
     }
 
     /// Predicts how many more tasks of a job would fit.
@@ -84,6 +89,10 @@ calls! {
         action: |call, action| match &call.of {
             MoreOf::Existing { job } => action.on(job, None),
             MoreOf::New { document, owner } => action.using(WHAT_IF_RUN).submitting(owner, [document]),
+        },
+        images: |call| match &call.of {
+            MoreOf::Existing { .. } => NamedImages::None,
+            MoreOf::New { document, .. } => NamedImages::OfJobs(vec![document]),
         },
     }
 

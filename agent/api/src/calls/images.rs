@@ -1,6 +1,7 @@
 //! Calls about images and registries.
 
 use super::{
+    NamedImages,
     declaration::calls,
     route::{Direct, Upload},
 };
@@ -32,6 +33,7 @@ calls! {
         route: Direct,
         verb: ListImages::VERB,
         action: |call, action| action.with(&call.reference),
+        images: |call| NamedImages::Used(&call.reference),
     }
 
     /// Resolves a name at its registry, and fetches the image from other nodes or from the registry.
@@ -41,6 +43,7 @@ calls! {
         route: Direct,
         verb: Verb::new("image pull", Need::Login, Audited::AtEnd).not_for_tasks(),
         action: |call, action| action.with(&call.reference),
+        images: |call| NamedImages::Pulled(&call.reference),
     }
 
     /// Loads an image from an uncompressed archive that the client sends. Unless the caller is an admin, the name is valid

@@ -4,6 +4,7 @@ use ledger::{MAX_ORIGIN_BYTES, Origin, UpdateVerb};
 use serde::{Deserialize, Serialize};
 
 use super::{
+    NamedImages,
     declaration::calls,
     route::{Change, Read, Stream},
 };
@@ -88,6 +89,10 @@ calls! {
         verb: Verb::new("diff", Need::Read, Audited::IfDenied),
         other_verbs: [Verb::FILE_IMAGE],
         action: |call, action| action.submitting(&call.owner, &call.documents),
+        images: |call| match call.keep_images {
+            true => NamedImages::None,
+            false => NamedImages::OfJobs(call.documents.iter().collect()),
+        },
     }
 
     /// Sends the job at once and after each change, until it has settled or cannot settle.
@@ -126,6 +131,7 @@ calls! {
         other_verbs: [Verb::FILE_IMAGE],
         action: |call, action| action.submitting(&call.owner, [&call.document]),
         events: ["submitted"],
+        images: |call| NamedImages::OfJobs(vec![&call.document]),
     }
 
     /// Creates or changes several jobs atomically.
@@ -145,6 +151,7 @@ calls! {
         other_verbs: [Verb::FILE_IMAGE],
         action: |call, action| action.submitting(&call.owner, call.jobs.iter().map(|job| &job.document)),
         events: ["submitted"],
+        images: |call| NamedImages::OfJobs(call.jobs.iter().map(|job| &job.document).collect()),
     }
 
     /// Stops a job, or one of its tasks.

@@ -39,6 +39,7 @@ calls! {
         verb: Verb::new("secret set", Need::Change, Audited::AtEnd),
         action: |call, action| action.on_owned(&call.secret),
         events: ["secret_set"],
+        uses_sealed_values: true,
     }
 
     /// Deletes a secret that no job needs.

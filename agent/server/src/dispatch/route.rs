@@ -16,6 +16,7 @@ use web::Caller;
 use wire::peer_request::ForwardTarget;
 
 use crate::{
+    images::registries,
     request::{
         change::{self, ChangeHandler},
         connection::{Answered, Incoming, Out, Stopped, wait_for_disconnect},
@@ -42,9 +43,15 @@ pub(super) struct Dispatch<'a> {
 }
 
 impl<'a> Dispatch<'a> {
-    /// Runs the handler, and sends its response.
+    /// Checks the registries that the call names, runs the handler, and sends its response.
     pub(super) fn run(self) -> Serving<'a> {
-        self.cx.forwarded.request.call.clone().accept(self)
+        Box::pin(async move {
+            // A forwarded request was checked by the node that received it from the client.
+            if self.client.is_some() {
+                registries::check(&self.cx, &self.server.images).await?;
+            }
+            self.cx.forwarded.request.call.clone().accept(self).await
+        })
     }
 }
 

@@ -2,33 +2,28 @@
 //! network.
 
 use agent_images::Images;
-use api::JobDocument;
+use api::calls::NamedImages;
 use ledger::Role;
 use model::error::Refusal;
 
 use crate::request::context::Context;
 
-/// Rejects an image that would make this node contact a registry from which the caller may not pull.
-pub(crate) async fn check_image(
-    cx: &Context<'_>,
-    images: &Images,
-    reference: &str,
-    is_pull: bool,
-) -> Result<(), Refusal> {
+/// Rejects a call whose declared images would make a node contact a registry from which the caller may not pull.
+pub(crate) async fn check(cx: &Context<'_>, images: &Images) -> Result<(), Refusal> {
     if cx.ledger().role(&cx.stamp.principal) == Some(Role::Admin) {
         return Ok(());
     }
-    images.check_registry(reference, is_pull).await
-}
-
-/// Applies [`check_image`] to each image of a job.
-pub(crate) async fn check_job(
-    cx: &Context<'_>,
-    images: &Images,
-    document: &JobDocument,
-) -> Result<(), Refusal> {
-    for image in document.job()?.images() {
-        check_image(cx, images, image, false).await?;
+    match cx.forwarded.request.call.rules().images() {
+        NamedImages::None => Ok(()),
+        NamedImages::Used(reference) => images.check_registry(reference, false).await,
+        NamedImages::Pulled(reference) => images.check_registry(reference, true).await,
+        NamedImages::OfJobs(documents) => {
+            for document in documents {
+                for reference in document.job()?.images() {
+                    images.check_registry(reference, false).await?;
+                }
+            }
+            Ok(())
+        }
     }
-    Ok(())
 }

@@ -25,7 +25,6 @@ use super::{
 };
 use crate::{
     alerts,
-    images::registries,
     request::{
         connection::Decided,
         context::{Context, owner_of},
@@ -53,9 +52,6 @@ impl NewJobs<'_> {
     /// the user.
     pub(crate) async fn prepare(self, cx: &mut Context<'_>, images: &Images) -> Result<Vec<String>, Refusal> {
         if !self.keep_images {
-            for document in &self.documents {
-                registries::check_job(cx, images, document).await?;
-            }
             cx.forwarded.images = Some(digests::pin_all(cx, images, &self.documents).await?);
         }
         image_volumes::add_image_volumes(cx, images, self.documents, self.owner).await

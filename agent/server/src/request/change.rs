@@ -27,8 +27,6 @@ pub(crate) trait ChangeHandler: Declaration<Route = route::Change> {
     type State: Sync + 'static;
 
     /// Commits the change. Runs on the placer, which has already checked the right that the call declares.
-    ///
-    /// A change that may reuse a ciphertext of the ledger must hold `IdentityHandle::sealing` until it is committed.
     fn decide(&self, cx: &Context<'_>) -> impl Future<Output = Decided<Self::Response>> + Send;
 
     /// Runs on the node that receives the call. Override it to do something before or after [`submit`].
@@ -63,6 +61,8 @@ pub(crate) fn decide<'a>(
         check_is_leader(cx.cell).await?;
         let action = cx.forwarded.request.call.action(cx.stamp.principal.owner());
         authorization::check_rights(&cx.ledger(), &cx.stamp.principal, &action)?;
+        let _sealing =
+            if call.uses_sealed_values() { Some(cx.identity.sealing().read().await) } else { None };
         let document = call.decide(cx).await?;
         let frozen = agent_core::explain::documents::frozen(&cx.ledger());
         Ok(Encoded::new(Envelope::of_change(document, frozen)).cast())
