@@ -23,6 +23,7 @@ mod volumes;
 
 use std::any::Any;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
@@ -45,7 +46,7 @@ use crate::access::{Action, Need, Verb};
 macro_rules! features {
     ($($feature:ident($group:ident),)*) => {
         /// Any call. Each call's struct converts into it.
-        #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+        #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
         #[serde(rename_all = "snake_case")]
         pub enum Call {
             $($feature($group),)*

@@ -1,6 +1,7 @@
 //! The requests that clients send to nodes.
 
 use model::ids::{Principal, RequestId};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -9,7 +10,7 @@ use crate::{
 };
 
 /// A client's first frame on a stream. The node responds with `Reply` frames.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Request {
     pub protocol: String,
     /// The name that the client claims. The receiving node replaces it with the user authenticated by the

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 /// One frame of a response. A node sends any number of `Item`, `Progress` and `Log` frames, followed by
 /// `End`, `Error` or `NotPlacer`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Reply {
     /// A JSON document for the user.
@@ -57,7 +57,7 @@ pub enum LogStream {
 }
 
 /// A position in a task's log: the next byte of each stream of one run.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct LogPosition {
     pub run: String,
     #[serde(default)]

@@ -1,12 +1,13 @@
 //! The messages of a rotation of the cell's authority (docs/rotation.md).
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The default grace period in which users can get their new certificates, in milliseconds.
 pub const DEFAULT_GRACE_MS: u64 = 10_000;
 
 /// An admin's rotation request. Both variants immediately return a `documents::rotation::Rotation`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RotateCall {
     /// Starts a rotation. The old authority is accepted for at least `grace_ms` after the nodes have switched.

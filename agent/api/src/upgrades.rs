@@ -2,13 +2,14 @@
 
 use ledger::Release;
 use model::ids::NodeId;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The largest binary that a node accepts, in bytes.
 pub const MAX_BINARY_BYTES: u64 = 1 << 30;
 
 /// An admin's upgrade request to the placer. The response is a `documents::upgrade::Upgrade`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum UpgradeCall {
     /// Returns the order in which nodes would be upgraded, without changing anything.

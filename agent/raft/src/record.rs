@@ -110,7 +110,7 @@ pub enum Payload {
     /// The first entry of a new leader.
     Blank,
     /// Entries of the ledger.
-    Entries(#[schemars(with = "Vec<serde_json::Value>")] Batch),
+    Entries(#[schemars(with = "Vec<ledger::Entry>")] Batch),
     Members(Members),
 }
 

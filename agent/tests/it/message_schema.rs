@@ -1,7 +1,7 @@
 //! The schema of the messages between nodes, generated from their types and compared with `golden/messages.schema.json`.
 //!
-//! Two kinds of content are opaque here. Forwarded requests and their replies belong to the protocol of clients. Entries and records of
-//! the ledger are governed by ledger levels. Both have golden files of their own.
+//! It includes forwarded requests and ledger entries. Job documents, the documents in replies and the ledger's stored records
+//! and rejections are opaque here, and have golden files of their own.
 
 use std::{env, fs, path::Path};
 
@@ -23,6 +23,7 @@ use crate::schema_changes::{Changes, schema_of};
 #[allow(dead_code, reason = "only its schema is used")]
 enum Message {
     ForwardedRequest(Box<ForwardedRequest>),
+    Reply(Box<api::Reply>),
     PeerRequest(Box<PeerRequest>),
     PeerResponse(Box<PeerResponse>),
     Greeting(Box<Greeting>),

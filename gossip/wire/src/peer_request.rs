@@ -43,7 +43,6 @@ use crate::{
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ForwardedRequest {
-    #[schemars(with = "serde_json::Value")]
     pub request: Request,
     pub to: ForwardTarget,
     /// For `Run`, the digest that the forwarding node resolved each image reference to.

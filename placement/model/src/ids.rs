@@ -64,7 +64,7 @@ pub struct Principal(pub String);
 
 /// An idempotency key, which the client chooses at random for each operation. Repeating a request with the
 /// same id has no further effect.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct RequestId(pub String);
 

@@ -40,6 +40,7 @@ use model::{
     job::{Band, keys::JOB},
     shared_map::SharedMap,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -137,7 +138,7 @@ pub use crate::{
 };
 
 /// One entry of the log. Written as JSON with named fields. Unknown fields are ignored.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Entry {
     /// Set on every client request, to make retries idempotent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -151,7 +152,7 @@ pub struct Entry {
 }
 
 /// Identifies a client request, so that a retry gets the original response.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct RequestStamp {
     pub principal: Principal,
     #[serde(deserialize_with = "RequestId::deserialize_bounded")]
@@ -310,7 +311,7 @@ pub struct Cell {
 pub type UnknownFields = BTreeMap<String, Value>;
 
 /// The operation of an entry.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Command {
     /// The first entry of a cell.
@@ -744,8 +745,8 @@ impl Ledger {
 /// The ledger remembers its response to each request, and all voters must store the same state. So it stores a
 /// reason with its data, and the node that responds turns the reason into a [`Refusal`]. A message can then be
 /// reworded without a new ledger level. Each feature declares its reasons at the end of its own module.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rejection(Box<Reason>);
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Rejection(#[schemars(with = "Value")] Box<Reason>);
 
 /// Combines the reasons of all features, so that `?` and `into` turn each of them into a [`Rejection`].
 macro_rules! reasons {

@@ -21,6 +21,7 @@ use model::{
     shared_map::SharedMap,
     volume::{STAY_VOLUME, VolumeKey},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -38,7 +39,7 @@ const MAX_STEM_BYTES: usize = 50;
 const MAX_AWAITED_INDEXES: usize = 1_000;
 
 /// The volumes of one task on one node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeCopy {
     pub node: NodeId,
     /// The generation of the last task known to have used the volumes. The copy with the highest generation
@@ -78,7 +79,7 @@ pub struct Volumes {
 }
 
 /// A change of the records.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum VolumeStep {
     /// The placer records what it has seen or decided.
@@ -92,7 +93,7 @@ pub enum VolumeStep {
 }
 
 /// A change by the placer. The ledger ignores it unless the record still has this revision.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeUpdate {
     pub key: VolumeKey,
     /// The expected revision, or `None` if the record should not exist yet.
@@ -101,7 +102,7 @@ pub struct VolumeUpdate {
 }
 
 /// What the placer changes in one record.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum VolumeChange {
     /// This is the current copy. An earlier one on another node is set aside.

@@ -1,5 +1,6 @@
 //! Calls about alerts, their rules and their receivers.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -68,7 +69,7 @@ calls! {
 }
 
 /// A file of rules and receivers, as JSON that has not been validated yet.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct AlertDocument(pub Value);
 
 impl AlertDocument {

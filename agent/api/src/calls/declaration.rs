@@ -158,7 +158,7 @@ macro_rules! calls {
         )*
     ) => {
         $(#[$group_attribute])*
-        #[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]
+        #[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
         #[serde(rename_all = "snake_case")]
         pub enum $group {
             $($name($name),)*
@@ -190,7 +190,7 @@ macro_rules! calls {
 
         $(
             $(#[$attribute])*
-            #[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]
+            #[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
             pub struct $name {
                 $($(#[$field_attribute])* pub $field: $type,)*
             }

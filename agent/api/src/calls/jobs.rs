@@ -1,6 +1,7 @@
 //! Calls that submit, change and show jobs.
 
 use ledger::{MAX_ORIGIN_BYTES, Origin, UpdateVerb};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -236,7 +237,7 @@ calls! {
 }
 
 /// One job of a [`RunAll`]. The fields are those of [`Run`].
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RunJob {
     pub document: JobDocument,
     pub read: Option<ReadVersion>,

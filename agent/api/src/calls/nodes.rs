@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use ledger::MAX_WORKER_RESOURCES;
 use model::resources::Resources;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -154,7 +155,7 @@ calls! {
 }
 
 /// A change of a node's role, or of a worker's capacity.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum WorkerChange {
     /// A worker becomes a full node.

@@ -13,7 +13,7 @@ use crate::documents::Coverage;
 pub(crate) const MAX_SQL_BYTES: usize = 64 << 10;
 
 /// A read-only SQL statement.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct SqlCall {
     pub sql: String,
     /// The statement's timeout. If absent, the node's default applies.

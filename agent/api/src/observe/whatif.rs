@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use ledger::UpdateVerb;
 use model::resources::Resources;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{JobDocument, JobName};
 
 /// A hypothetical change to simulate. Each entry of `nodes` is a node name, or `LABEL=VALUE` for all nodes
 /// with that label.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum WhatIfCall {
     Crash {
@@ -48,7 +49,7 @@ pub enum WhatIfCall {
 }
 
 /// The calls that change a job without a document.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum JobVerb {
     Stop { index: Option<u32> },
@@ -58,7 +59,7 @@ pub enum JobVerb {
 }
 
 /// The job that `covey whatif more` asks about.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum MoreOf {
     /// A job that the cell already has.

@@ -48,7 +48,7 @@ pub struct Metrics {
 
 /// A rule that defines when an alert fires.
 #[serde_with::skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Rule {
     pub name: String,
     /// The name of one of the owner's jobs. If absent, the rule covers all their jobs and the nodes, or the
@@ -62,7 +62,7 @@ pub struct Rule {
 }
 
 /// The condition that a rule evaluates.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Condition {
     /// A metric of one of the job's tasks exceeds a threshold. The fields have the same meaning as in `Gate`.

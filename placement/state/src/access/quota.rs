@@ -21,6 +21,7 @@ use model::{
     obstacle::{format_amount, resource_name},
     resources::{CPU, DISK, MEMORY, Resources},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::bounds::check_owner;
@@ -38,7 +39,7 @@ const MAX_RESOURCES: usize = 16;
 
 /// The resources that an owner's tasks may request in a band. Unlisted resources are unlimited.
 #[serde_with::skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Quota {
     pub limits: Resources,
     /// When the quota expires, in milliseconds since 1970. No growth is admitted after that.
@@ -56,7 +57,7 @@ pub struct Quota {
 }
 
 /// A summary of the quotas that the current one replaced. Rollbacks are checked against it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EarlierQuotas {
     /// When the first quota was set, in milliseconds since 1970.
     pub since_ms: u64,
@@ -78,7 +79,7 @@ impl Quota {
 }
 
 /// The arguments of a command that sets a quota.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NewQuota {
     pub limits: Resources,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -34,7 +34,7 @@ pub use self::rules::{ActiveRule, RuleSource};
 const MAX_RECEIVERS: usize = 32;
 
 /// The entries about alerts and metrics.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Monitoring {
     /// Atomically creates or replaces receivers and an owner's rules.
@@ -75,7 +75,7 @@ impl Monitoring {
 }
 
 /// What `covey alert set` has stored.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct AlertSettings {
     /// Rules by owner and name. `None` disables a built-in rule.
@@ -84,7 +84,7 @@ pub struct AlertSettings {
 }
 
 /// Where alerts are sent.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Receiver {
     pub kind: ReceiverKind,
     /// Sealed, because a URL can contain a password or token.
@@ -208,7 +208,7 @@ pub struct Episode {
 }
 
 /// Why alerts cannot be delivered to a receiver.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DeliveryFailure {
     /// When deliveries started to fail, in milliseconds since 1970.
     pub since_ms: u64,

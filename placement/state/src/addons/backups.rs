@@ -13,7 +13,7 @@ use crate::Sealed;
 
 /// The cell's backup settings.
 #[serde_with::skip_serializing_none]
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct BackupSettings {
     pub store: Option<BackupStore>,
@@ -21,7 +21,7 @@ pub struct BackupSettings {
 }
 
 /// Where backups go.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupStore {
     /// The store's URL, for display only. `sealed` contains it too.
     pub url: String,

@@ -113,7 +113,7 @@ pub struct Order {
 }
 
 /// Why an order has failed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OrderFailure {
     pub text: String,
     /// Whether the ACME server failed to get the cell's challenge response at this domain.
@@ -122,7 +122,7 @@ pub struct OrderFailure {
 }
 
 /// A domain's certificate.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Certificate {
     /// The certificate and its intermediates, in PEM.
     pub chain: String,
@@ -136,7 +136,7 @@ pub struct Certificate {
 }
 
 /// A step that the placer takes to manage a domain's certificate.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DomainStep {
     /// Begins an order. `after_ms` is the previous order's `began_ms`, or 0. If two orders name the same

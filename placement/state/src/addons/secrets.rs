@@ -18,6 +18,7 @@ use model::{
         name::is_label,
     },
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -38,7 +39,7 @@ const MAX_OWNER_BYTES: u64 = 16 << 20;
 pub type SecretKey = JobKey;
 
 /// A value that only the holders of the cell's authority can read.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Sealed {
     /// The fingerprint of the authority to which the value is sealed.
     pub authority: CellId,

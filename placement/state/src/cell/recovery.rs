@@ -94,7 +94,7 @@ pub struct Recovery {
 }
 
 /// An entry that follows a recovery.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RecoveryStep {
     /// The node has given way, and has reported its tasks and the changes that only it had.
@@ -102,7 +102,7 @@ pub enum RecoveryStep {
     /// An operator declares these nodes to be off.
     Off(BTreeSet<NodeId>),
     /// A node that has given way reports a change.
-    Hold(Arc<Held>),
+    Hold(#[schemars(with = "serde_json::Value")] Arc<Held>),
     /// An operator adopts or drops held changes. The held tasks of `jobs` are stopped unless their job is
     /// adopted.
     Decide { names: BTreeSet<String>, adopt: bool, jobs: BTreeSet<Uid> },

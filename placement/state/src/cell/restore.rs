@@ -21,6 +21,7 @@ use model::{
     job::{Band, backup::MAX_KEPT_BACKUPS},
     task::{Cause, Exit},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -39,7 +40,7 @@ pub use self::{
 };
 
 /// One entry of a restore. It is applied atomically, in the order of its fields.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RestorePart {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -51,7 +52,7 @@ pub struct RestorePart {
 }
 
 /// Everything that a restore sets apart from jobs. Users and owners who are not listed are left unchanged.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RestoredCell {
     /// The backup store and the alert receivers are not restored, because their passwords are sealed to one
@@ -67,7 +68,7 @@ pub struct RestoredCell {
 }
 
 /// A user without their logins.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RestoredUser {
     pub role: Role,
     pub grants: BTreeSet<String>,
@@ -75,7 +76,7 @@ pub struct RestoredUser {
 
 /// A job to restore. The fields other than `submission` apply only if the job is created.
 #[serde_with::apply(bool => #[serde(default, skip_serializing_if = "model::is_default")])]
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RestoredJob {
     pub submission: Submission,
     /// Whether the job skips waiting for its `after`, because it had already started and one of those jobs
@@ -235,7 +236,7 @@ impl RestoreReason {
 }
 
 /// An admin's command to configure backups or restore a snapshot.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum BackupStep {
     /// Sets the store, or removes it from the settings if `None`.

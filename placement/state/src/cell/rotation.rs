@@ -65,7 +65,7 @@ pub enum RotationStage {
 }
 
 /// The public part of an authority.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NewAuthority {
     pub fingerprint: CellId,
     /// The authority's certificate, in PEM.
@@ -74,7 +74,7 @@ pub struct NewAuthority {
 
 /// A step of a rotation. Admins propose `Start` and `Finish`, and the placer proposes the rest. A step that
 /// names a stale rotation or authority has no effect.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RotationStep {
     /// Begins the stage `Prepare`.

@@ -18,7 +18,7 @@ const LOST_AFTER_RANGE_MS: core::ops::RangeInclusive<u64> = 100..=24 * 3_600_000
 const MIN_RECOVER_AFTER_MS: u64 = 5_000;
 
 /// The cell-wide settings that admins can change.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Settings {
     /// How long after a node was declared dead its tasks are placed elsewhere, in milliseconds (docs/design.md,

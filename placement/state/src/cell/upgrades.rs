@@ -11,6 +11,7 @@ use model::{
     image::Architecture,
     text::{list, truncate},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -23,7 +24,7 @@ use crate::{
 const MAX_REASON_BYTES: usize = 600;
 
 /// A version of covey, with one binary for each architecture.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Release {
     pub version: String,
     /// The highest ledger level that the release supports.
@@ -32,7 +33,7 @@ pub struct Release {
 }
 
 /// A covey executable.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Binary {
     /// The architecture as images name it, such as `amd64`.
     pub arch: String,
@@ -72,7 +73,7 @@ pub struct Upgrade {
 }
 
 /// Why an upgrade has failed. Nodes are given by their names.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum UpgradeFailure {
     /// The new agents on these nodes did not pass their watch in time.
@@ -106,7 +107,7 @@ impl fmt::Display for UpgradeFailure {
 }
 
 /// The nodes that are currently switching binaries.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Turn {
     pub nodes: BTreeSet<NodeId>,
     /// How long each new agent must run before it counts as healthy.
@@ -124,7 +125,7 @@ pub enum UpgradeState {
 }
 
 /// A step of an upgrade. `well` lists the nodes of the current turn that have passed their watch period.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum UpgradeStep {
     /// An admin starts an upgrade.

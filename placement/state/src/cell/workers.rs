@@ -20,6 +20,7 @@ use model::{
     resources::Resources,
     task::TaskSpec,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::roster::no_node;
@@ -33,7 +34,7 @@ const MAX_JOBS_WITH_VOLUMES: usize = 1_000;
 pub const MAX_WORKER_RESOURCES: usize = 32;
 
 /// A worker's roster entry. Both values come from its first report, until an admin changes them.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Worker {
     /// The most capacity that the worker is credited with, or `None` before its first report.
@@ -43,7 +44,7 @@ pub struct Worker {
 }
 
 /// What is, or was, entrusted to one worker.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Entrusted {
     pub tasks: BTreeMap<TaskKey, Arc<EntrustedTask>>,
@@ -56,7 +57,7 @@ pub struct Entrusted {
 
 /// A task that was offered to a worker.
 #[serde_with::skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EntrustedTask {
     pub job: JobKey,
     /// The highest generation that the worker was offered.
@@ -79,7 +80,7 @@ pub struct EntrustedTask {
 }
 
 /// A change that concerns one worker.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum WorkerStep {
     /// A voter is about to become a worker, and must not vote any more.

@@ -16,6 +16,7 @@ use model::{
         document::{MAX_COUNT, set_count},
     },
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -448,7 +449,7 @@ impl JobReason {
 }
 
 /// The expected present state, for compare-and-set.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Expect {
     /// Any state.

@@ -9,6 +9,7 @@ use model::{
     error::Refusal,
     ids::{Activation, Generation, JobKey, NodeId, TaskKey},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{Answer, Ledger, Rejection, answer::UNCHANGED, context::Context};
@@ -27,7 +28,7 @@ const SKIPPED_GENERATIONS: u64 = 10;
 pub type IndexName = (JobKey, u32);
 
 /// The copy that may run an index.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Holder {
     pub job: JobKey,
     pub key: TaskKey,
@@ -45,7 +46,7 @@ impl Holder {
 }
 
 /// The permission for one copy of a strict singleton to run.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Lease {
     pub holder: Holder,
     /// The task's `COVEY_FENCING_TOKEN`.
@@ -80,7 +81,7 @@ impl From<Leases> for Vec<Lease> {
 }
 
 /// The placer's command to end and grant leases.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LeaseChanges {
     /// The proposing placer. The entry has no effect once another placer is active, because that placer may
     /// have renewed a lease that the proposer saw expire.

@@ -16,6 +16,7 @@ use model::{
     },
     task::{Cause, Exit},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -47,7 +48,7 @@ pub struct ScheduleState {
 }
 
 /// A range of consecutive scheduled times that were skipped.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Skipped {
     pub first_ms: u64,
     pub last_ms: u64,
@@ -55,7 +56,7 @@ pub struct Skipped {
 }
 
 /// Why a time of a schedule got no run.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Display, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SkipCause {
     /// The time passed during a freeze.
@@ -75,7 +76,7 @@ pub enum SkipCause {
 }
 
 /// Why the placer has failed all remaining tasks of a batch job.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Display, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum BatchFailure {
     /// A job in its `after` will never succeed.
@@ -90,7 +91,7 @@ pub enum BatchFailure {
 }
 
 /// What has become of a job for which another job waits in vain.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Display, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PredecessorEnd {
     #[display("{name} was removed")]
@@ -113,7 +114,7 @@ pub struct ScheduledRun {
 }
 
 /// The scheduled time of a run.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RunTime {
     /// Milliseconds since 1970.
     pub ms: u64,
@@ -123,7 +124,7 @@ pub struct RunTime {
 
 /// An action that the placer takes on a job because a scheduled time or deadline has arrived, or another job
 /// has failed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TimedStep {
     pub job: JobKey,
     pub uid: Uid,
@@ -135,7 +136,7 @@ pub struct TimedStep {
 }
 
 /// The effect of a [`TimedStep`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum TimedAction {
     Run(RunTime),

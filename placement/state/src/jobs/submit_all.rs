@@ -10,6 +10,7 @@ use alloc::{
 };
 
 use model::{error::Refusal, ids::JobKey, job::document::items};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -19,7 +20,7 @@ use crate::{
 };
 
 /// One of several jobs that are submitted together. The fields are those of `Command::Submit`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Submission {
     pub job: JobKey,
     pub document: Value,

@@ -7,6 +7,7 @@ use alloc::{
 };
 
 use model::ids::{JobKey, NodeId};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -16,7 +17,7 @@ use crate::{JobRecord, Ledger};
 const MAX_INHERITED_INDEXES: u32 = 20_000;
 
 /// What a system job does on a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeUse {
     /// A task runs on the node.

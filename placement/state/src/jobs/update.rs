@@ -120,7 +120,7 @@ impl UpdateState {
 /// The placer's next step in an update. The command also names the update and the step number, because a user
 /// may have changed the update in the meantime.
 #[serde_with::skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum UpdateStep {
     /// The version passed without an update, because one of its tasks became ready. Later updates can roll

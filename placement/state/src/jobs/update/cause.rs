@@ -8,6 +8,7 @@ use alloc::{
 use core::fmt;
 
 use model::{job::quantity::format_duration, text::truncate};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Update;
@@ -18,7 +19,7 @@ const MAX_REASON_BYTES: usize = 400;
 const MAX_NOTED_REASON_BYTES: usize = 600;
 
 /// Why an update was halted or rolled back. `name` is the name of the job, and `by` is the user who gave the command.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum UpdateCause {
     /// A task of the new version failed. `why` quotes the report of its node.
@@ -45,7 +46,7 @@ pub enum UpdateCause {
 }
 
 /// The task for which an update was waiting when its deadline passed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StuckTask {
     /// The name of its job.
     pub name: String,

@@ -7,13 +7,14 @@ use model::{
     error::Refusal,
     ids::{JobKey, Version},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Update, UpdateCause, UpdateState};
 use crate::{Answer, JobRecord, Ledger, Rejection, context::Context, jobs::submit_all::first_state};
 
 /// A user's command for an update.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, strum::Display)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, strum::Display, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum UpdateVerb {
