@@ -23,8 +23,8 @@ use crate::{
 const SPECIAL_BITS: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
 
 /// Converts a file time. Returns `None` if it is out of range (more than 9,000 years away).
-pub(crate) fn timestamp((seconds, nanoseconds): Time) -> Option<Timestamp> {
-    Timestamp::new(seconds, nanoseconds.try_into().ok()?).ok()
+pub(crate) fn timestamp(time: Time) -> Option<Timestamp> {
+    Timestamp::new(time.seconds, time.nanoseconds.try_into().ok()?).ok()
 }
 
 /// Returns the permissions of a node as Linux mode bits.
@@ -49,8 +49,8 @@ pub(crate) fn from_entry(entry: &Entry) -> Node {
         ctime: timestamp(entry.stamp.ctime),
         uid: Some(entry.owner.0),
         gid: Some(entry.owner.1),
-        device_id: entry.id.0,
-        inode: entry.id.1,
+        device_id: entry.id.device,
+        inode: entry.id.inode,
         size: entry.stamp.size,
         links: if entry.kind == Kind::Directory { 0 } else { entry.links },
         ..Metadata::default()

@@ -82,7 +82,7 @@ impl Parent {
     }
 
     fn has(&self, file: &Entry) -> bool {
-        self.similar(file).is_some_and(|(meta, has_data)| *has_data && meta.inode == file.id.1)
+        self.similar(file).is_some_and(|(meta, has_data)| *has_data && meta.inode == file.id.inode)
     }
 
     /// Returns the files whose content is not in the parent snapshot.
@@ -166,7 +166,8 @@ pub(crate) fn save(
     let mut parent = Parent::read(repo, last.as_ref())?;
     let mut added_bytes = 0;
     if let Some(cold) = save_cold_files(repo, save, thresholds, &source, &parent)? {
-        (added_bytes, parent) = (describe(&cold).added_bytes, Parent::read(repo, Some(&cold))?);
+        added_bytes = describe(&cold).added_bytes;
+        parent = Parent::read(repo, Some(&cold))?;
     }
     let Cut { stage, entries, time, longest_pause } = cut(save, thresholds, &source, &parent, writers)?;
     let item =

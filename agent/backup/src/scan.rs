@@ -34,9 +34,18 @@ const MAX_TEXT_BYTES: usize = 256 << 20;
 const MAX_HOLE_BYTES: u64 = 256 << 30;
 
 /// The device and the inode.
-pub(crate) type FileId = (u64, u64);
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct FileId {
+    pub(crate) device: u64,
+    pub(crate) inode: u64,
+}
+
 /// Seconds and nanoseconds since the Unix epoch.
-pub(crate) type Time = (i64, i64);
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Time {
+    pub(crate) seconds: i64,
+    pub(crate) nanoseconds: i64,
+}
 
 /// The metadata that changes when a file is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -189,7 +198,7 @@ impl Source {
     pub(crate) fn read(&self, entry: &Entry) -> io::Result<File> {
         let found = self.resolve(&entry.path, OFlag::empty())?;
         let meta = found.metadata()?;
-        if !meta.is_file() || (meta.dev(), meta.ino()) != entry.id {
+        if !meta.is_file() || meta.dev() != entry.id.device || meta.ino() != entry.id.inode {
             return Err(ErrorKind::NotFound.into());
         }
         File::open(path_of(&found))
@@ -272,11 +281,11 @@ fn entry(path: PathBuf, child: &DirEntry, now: Duration, kept: Attributes) -> io
     Ok(Some(Entry {
         path,
         kind,
-        id: (meta.dev(), meta.ino()),
+        id: FileId { device: meta.dev(), inode: meta.ino() },
         stamp: Stamp {
             size,
-            mtime: (meta.mtime(), meta.mtime_nsec()),
-            ctime: (meta.ctime(), meta.ctime_nsec()),
+            mtime: Time { seconds: meta.mtime(), nanoseconds: meta.mtime_nsec() },
+            ctime: Time { seconds: meta.ctime(), nanoseconds: meta.ctime_nsec() },
         },
         age: now.saturating_sub(changed),
         allocated: size.min(meta.blocks().saturating_mul(512)),

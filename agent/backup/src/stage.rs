@@ -42,8 +42,8 @@ impl Stage {
         Stage { dir, copies: HashMap::new() }
     }
 
-    pub(crate) fn path(&self, (device, inode): FileId) -> PathBuf {
-        self.dir.join(format!("{device}-{inode}"))
+    pub(crate) fn path(&self, id: FileId) -> PathBuf {
+        self.dir.join(format!("{}-{}", id.device, id.inode))
     }
 
     /// Whether the copy is known to be equal to the file.

@@ -58,7 +58,8 @@ pub fn compact(
     let mut too_few = lower_bound - 1;
     let mut enough = lower_bound + lower_bound / 8;
     while !fits(enough) {
-        (too_few, enough) = (enough, Some(enough * 2).filter(|count| *count <= MAX_NODES)?);
+        too_few = enough;
+        enough = Some(enough * 2).filter(|count| *count <= MAX_NODES)?;
     }
     while enough - too_few > 1 {
         let middle = too_few.midpoint(enough);

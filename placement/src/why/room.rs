@@ -48,7 +48,8 @@ pub(super) struct Room {
 impl<'a> Site<'a> {
     /// Describes a node. `is_alike` tells whether a task has the same specification as the waiting ones.
     pub(super) fn new(
-        (id, node): (&NodeId, &'a NodeView),
+        id: NodeId,
+        node: &'a NodeView,
         job: &Job,
         waiting: &BTreeSet<TaskKey>,
         is_alike: impl Fn(TaskKey) -> bool,
@@ -56,7 +57,7 @@ impl<'a> Site<'a> {
         let is_unmet = |at: &usize| !satisfies(&job.require[*at], node.label(&job.require[*at].label));
         let unmet = (0..job.require.len()).filter(is_unmet).collect();
         let mut site = Site {
-            id: *id,
+            id,
             node,
             unmet,
             taints: untolerated(&job.tolerate, node.label(TAINT)).collect(),

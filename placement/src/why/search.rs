@@ -143,7 +143,7 @@ impl<'a> Search<'a> {
                 && node.refusal(wanted.task(index), version, restart_at, cell.view.now_ms).is_none_or(|refusal| refusal.for_capacity)
         };
         let nodes = cell.view.nodes.iter().filter(is_usable);
-        let sites = nodes.map(|node| Site::new(node, job, &waiting, is_alike)).collect();
+        let sites = nodes.map(|(id, node)| Site::new(*id, node, job, &waiting, is_alike)).collect();
         Some(Search { question, job, limit: &job.template(index).limit, waiting, failing, sites })
     }
 

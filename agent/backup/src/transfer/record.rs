@@ -8,7 +8,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::Flushed;
-use crate::scan::{Entry, Time};
+use crate::scan::Entry;
 
 /// Enough for the extended attributes of a file on any common file system.
 const MAX_RECORD_BYTES: usize = 16 << 20;
@@ -76,7 +76,8 @@ pub(super) struct Metadata {
     pub(super) mode: u32,
     pub(super) uid: u32,
     pub(super) gid: u32,
-    pub(super) mtime: Time,
+    /// Seconds and nanoseconds since 1970.
+    pub(super) mtime: (i64, i64),
     pub(super) attributes: Vec<Attribute>,
 }
 
@@ -90,7 +91,13 @@ impl Metadata {
     pub(super) fn of(entry: &Entry) -> Metadata {
         let (uid, gid) = entry.owner;
         let attributes = entry.attributes.iter().cloned().map(|(name, value)| Attribute { name, value });
-        Metadata { mode: entry.mode, uid, gid, mtime: entry.stamp.mtime, attributes: attributes.collect() }
+        Metadata {
+            mode: entry.mode,
+            uid,
+            gid,
+            mtime: (entry.stamp.mtime.seconds, entry.stamp.mtime.nanoseconds),
+            attributes: attributes.collect(),
+        }
     }
 }
 

@@ -110,7 +110,7 @@ impl World {
         let container = &self.machines[&id].runs[&run];
         let Some(lease) = container.lease else { return };
         let index = (container.job.clone(), run.key.index);
-        let all = self.running_singletons(&index);
+        let all = self.running_singletons(&index.0, index.1);
         let name = format!("{}/{}", index.0, index.1);
         if all.len() > 1 {
             self.checks.fail("singletons", format!("{name} runs twice: {all:?}"));
@@ -124,11 +124,11 @@ impl World {
         self.enforce_lease(id, run);
     }
 
-    fn running_singletons(&self, (job, index): &IndexName) -> Vec<(NodeId, RunId)> {
+    fn running_singletons(&self, job: &JobKey, index: u32) -> Vec<(NodeId, RunId)> {
         let all =
             self.machines.iter().flat_map(|(id, machine)| machine.runs.iter().map(move |run| (*id, run)));
         let running = all.filter(|(_, (run, container))| {
-            let is_index = container.job == *job && run.key.index == *index;
+            let is_index = container.job == *job && run.key.index == index;
             is_index && container.lease.is_some() && matches!(container.stage, Stage::Running { .. })
         });
         running.map(|(id, (run, _))| (id, *run)).collect()
@@ -185,7 +185,8 @@ impl Trial {
     }
 
     fn copy(&self) -> Option<(NodeId, RunId)> {
-        self.cell.world.lock().unwrap().running_singletons(&self.index).pop()
+        let (job, index) = &self.index;
+        self.cell.world.lock().unwrap().running_singletons(job, *index).pop()
     }
 
     /// Lets time pass until the condition holds.

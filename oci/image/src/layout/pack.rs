@@ -21,8 +21,15 @@ const MAX_BYTES: u64 = 1 << 30;
 const MAX_FILES: usize = 100_000;
 const HEADER_BYTES: u64 = 512;
 
-/// A source path, its path in the image, and its metadata.
-type Entry = (PathBuf, PathBuf, Metadata);
+/// A file to pack.
+#[derive(Clone)]
+struct Entry {
+    /// The path on this machine.
+    path: PathBuf,
+    /// The path in the image.
+    name: PathBuf,
+    meta: Metadata,
+}
 
 /// Writes an image that contains `source` at the path `target` into the empty file `archive`, and returns the
 /// image's digest. The digest is stable as long as the files and their modification times are.
@@ -39,7 +46,7 @@ pub fn pack(source: &Path, target: &str, mut archive: &File) -> io::Result<Diges
     archive.seek(SeekFrom::Start(HEADER_BYTES))?;
     let mut layer = Builder::new(Hashed(BufWriter::new(archive), Hasher::default()));
     for entry in &entries {
-        append(&mut layer, entry).map_err(with_path_context(&entry.0))?;
+        append(&mut layer, entry).map_err(with_path_context(&entry.path))?;
     }
     let Hashed(mut written, hasher) = layer.into_inner()?;
     written.flush()?;
@@ -75,10 +82,11 @@ fn list(source: &Path, target: &str) -> io::Result<Vec<Entry>> {
     if !top.is_dir() && !top.is_file() {
         return Err(with_path_context(source)(io::Error::other("it is neither a file nor a directory")));
     }
-    let mut all = vec![(source.to_owned(), PathBuf::from(target.trim_start_matches('/')), top)];
+    let mut all =
+        vec![Entry { path: source.to_owned(), name: target.trim_start_matches('/').into(), meta: top }];
     let mut done = 0;
     let mut bytes = 0;
-    while let Some((path, name, meta)) = all.get(done).cloned() {
+    while let Some(Entry { path, name, meta }) = all.get(done).cloned() {
         done += 1;
         if meta.mode() & 0o004 == 0 {
             let why = "only its owner or group may read it, and all users of the cell can read an image";
@@ -92,7 +100,7 @@ fn list(source: &Path, target: &str) -> io::Result<Vec<Entry>> {
             for entry in inside {
                 let meta = entry.metadata().map_err(with_path_context(&entry.path()))?;
                 if meta.is_dir() || meta.is_file() || meta.is_symlink() {
-                    all.push((entry.path(), name.join(entry.file_name()), meta));
+                    all.push(Entry { path: entry.path(), name: name.join(entry.file_name()), meta });
                 }
             }
         }
@@ -104,7 +112,8 @@ fn list(source: &Path, target: &str) -> io::Result<Vec<Entry>> {
     Ok(all)
 }
 
-fn append(layer: &mut Builder<impl Write>, (path, name, meta): &Entry) -> io::Result<()> {
+fn append(layer: &mut Builder<impl Write>, entry: &Entry) -> io::Result<()> {
+    let Entry { path, name, meta } = entry;
     let mut header = match meta {
         _ if meta.is_dir() => header(EntryType::Directory, 0),
         _ if meta.is_symlink() => header(EntryType::Symlink, 0),

@@ -28,7 +28,7 @@ pub fn format_amount(resource: &str, amount: u64) -> String {
     match resource {
         CPU => format_cpu(amount),
         MEMORY | DISK => {
-            let (number, unit) = bytes(amount, Round::Down);
+            let Amount { number, unit } = bytes(amount, Round::Down);
             // Fractions of a MiB do not matter.
             let number = if matches!(unit, "GiB" | "TiB") {
                 number.as_str()
@@ -55,10 +55,16 @@ fn units(resource: &str) -> (&str, Unit) {
     }
 }
 
-fn join((number, unit): &(String, &str)) -> String {
-    match *unit {
-        "" => number.clone(),
-        unit => format!("{number} {unit}"),
+/// A formatted number and its unit, which may be empty.
+struct Amount {
+    number: String,
+    unit: &'static str,
+}
+
+fn join(amount: &Amount) -> String {
+    match amount.unit {
+        "" => amount.number.clone(),
+        unit => format!("{} {unit}", amount.number),
     }
 }
 
@@ -68,12 +74,12 @@ pub(super) fn wanted_and_left(resource: &str, wanted: u64, free: u64, capacity: 
     let (_, unit) = units(resource);
     let free = unit(free, Round::Down);
     let capacity = unit(capacity, Round::Down);
-    let free = if free.1 == capacity.1 || free.0 == "0" { free.0 } else { join(&free) };
+    let free = if free.unit == capacity.unit || free.number == "0" { free.number } else { join(&free) };
     (join(&unit(wanted, Round::Up)), format!("{free} of {}", join(&capacity)))
 }
 
 /// Formats an amount as a number and its unit.
-type Unit = fn(u64, Round) -> (String, &'static str);
+type Unit = fn(u64, Round) -> Amount;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Round {
@@ -81,23 +87,23 @@ enum Round {
     Down,
 }
 
-fn plain(amount: u64, _: Round) -> (String, &'static str) {
-    (amount.to_string(), "")
+fn plain(amount: u64, _: Round) -> Amount {
+    Amount { number: amount.to_string(), unit: "" }
 }
 
-fn cores(milli: u64, _: Round) -> (String, &'static str) {
-    (thousandths(milli), if milli == 1000 { "core" } else { "cores" })
+fn cores(milli: u64, _: Round) -> Amount {
+    Amount { number: thousandths(milli), unit: if milli == 1000 { "core" } else { "cores" } }
 }
 
-fn bytes(amount: u64, round: Round) -> (String, &'static str) {
+fn bytes(amount: u64, round: Round) -> Amount {
     const UNITS: [(&str, u64); 4] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
     let Some((unit, size)) = UNITS.into_iter().find(|(_, size)| amount >= *size) else {
-        return (amount.to_string(), "B");
+        return Amount { number: amount.to_string(), unit: "B" };
     };
     let scaled = u128::from(amount) * 10;
     let tenths = match round {
         Round::Up => scaled.div_ceil(u128::from(size)),
         Round::Down => scaled / u128::from(size),
     };
-    (thousandths(tenths as u64 * 100), unit)
+    Amount { number: thousandths(tenths as u64 * 100), unit }
 }

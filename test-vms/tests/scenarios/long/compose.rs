@@ -66,10 +66,9 @@ fn published_compose_files_run_or_are_rejected_with_their_line() {
     // Each host keeps a copy of all images.
     let cell = Cell::with_lab("long-compose", 3, |config| config.limits.disk_bytes = 6 << 30);
     load_images(&cell).unwrap();
-    for case in CASES {
-        let (name, ..) = case;
+    for (name, port, connections) in CASES {
         println!("{name}");
-        let Err(why) = run_file(&cell, case) else {
+        let Err(why) = run_file(&cell, name, port, connections) else {
             stop_project(&cell, &name.to_lowercase());
             continue;
         };
@@ -90,7 +89,7 @@ fn stop_project(cell: &Cell, project: &str) {
     }
 }
 
-fn run_file(cell: &Cell, (name, port, connections): Case) -> Result<()> {
+fn run_file(cell: &Cell, name: &str, port: u16, connections: &[(&str, &str)]) -> Result<()> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("data/compose/{name}--compose.yaml"));
     let mut text = std::fs::read_to_string(&source).map_err(Error::file("read", &source))?;
     let dir = lab::directory(cell.name()).join(name);

@@ -6,7 +6,7 @@ const HOSTS: usize = 5;
 const GRACE: &str = "2s";
 
 /// Writes a job file with a task for each host. Its tasks count with their limits, and may not fail even once.
-fn job(cell: &Cell, name: &str, (band, priority): (&str, u32), memory: u64) -> String {
+fn job(cell: &Cell, name: &str, band: &str, priority: u32, memory: u64) -> String {
     let text = format!(
         r#"name = "{name}"
 kind = "batch"
@@ -36,21 +36,21 @@ fn a_higher_priority_preempts_and_the_victims_run_again() {
     let all = cell.others(&[]);
     // Two tasks fill a host.
     let memory = cell.nodes("h1").unwrap()[0]["capacity"]["memory_bytes"].as_u64().unwrap() * 2 / 5;
-    let start = |name: &str, rank| {
-        let file = job(&cell, name, rank, memory);
+    let start = |name: &str, band, priority| {
+        let file = job(&cell, name, band, priority, memory);
         let began = Instant::now();
         cell.submit("h1", &file);
         let tasks = cell.wait_running("h1", name, HOSTS, &all);
         println!("{name}: all tasks run {:.2?} after the submission; grace is {GRACE}", began.elapsed());
         tasks
     };
-    let free = start("free", ("free", 50));
-    let low = start("low", ("batch", 100));
+    let free = start("free", "free", 50);
+    let low = start("low", "batch", 100);
     // This task needs its whole grace period. The others exit with code 0 on SIGTERM, which must not count as
     // success.
     cell.run_script(&free[&0].node, &format!("kill -STOP {}", free[&0].pid));
 
-    let high = start("high", ("batch", 150));
+    let high = start("high", "batch", 150);
     cell.wait_tasks("h2", "free", "all pending", |tasks| tasks.iter().all(|task| task.state == "pending"));
     let shown = cell.covey("h2", &["job", "free"]).unwrap();
     let events = cell.covey("h2", &["events", "--job", "free"]).unwrap();
@@ -62,7 +62,7 @@ fn a_higher_priority_preempts_and_the_victims_run_again() {
     let events = cell.json("h2", &["events", "--job", "free"]).unwrap().to_string();
     assert_eq!(events.matches("(priority 150 over 50), which is short of memory").count(), HOSTS, "{events}");
 
-    start("prod", ("production", 250));
+    start("prod", "production", 250);
     assert_eq!(cell.wait_running("h1", "high", HOSTS, &all), high);
     for name in ["prod", "high"] {
         cell.covey("h1", &["stop", name]).unwrap();

@@ -13,10 +13,10 @@ const MAX_OTHER_NODES: usize = 16;
 /// Returns notes and hints about versions and voters, and the open issues of a recovery. Voter failures are
 /// excluded, because they have their own problem kinds.
 pub(crate) fn notes_of_cell(view: &View, seen: &Seen) -> Vec<Finding> {
-    fn live<'a>((id, node): (&NodeId, &'a NodeView)) -> Option<(NodeId, &'a NodeInfo)> {
-        node.info.as_ref().filter(|_| node.status == NodeStatus::Live).map(|info| (*id, info))
+    fn live(id: NodeId, node: &NodeView) -> Option<(NodeId, &NodeInfo)> {
+        node.info.as_ref().filter(|_| node.status == NodeStatus::Live).map(|info| (id, info))
     }
-    let nodes = || view.nodes.iter().filter_map(live);
+    let nodes = || view.nodes.iter().filter_map(|(id, node)| live(*id, node));
     let diagnosis = |(node, info): (NodeId, &NodeInfo)| {
         let voter = seen.voters.contains(&node);
         let is_placer = seen.placer == Some(node);
@@ -37,7 +37,11 @@ pub(crate) fn notes_of_cell(view: &View, seen: &Seen) -> Vec<Finding> {
         roster: named.map(|(id, node)| (*id, node.name.clone())).collect(),
         voters: seen.voters.clone(),
         drained: voting().filter(|(_, node)| node.draining).map(|(id, _)| *id).collect(),
-        examined: voting().filter_map(live).chain(nodes().take(MAX_OTHER_NODES)).map(diagnosis).collect(),
+        examined: voting()
+            .filter_map(|(id, node)| live(*id, node))
+            .chain(nodes().take(MAX_OTHER_NODES))
+            .map(diagnosis)
+            .collect(),
         unheard,
         held,
         ..CellFacts::default()

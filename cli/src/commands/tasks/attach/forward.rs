@@ -9,14 +9,11 @@ use std::{
 
 use api::{calls, documents::task::Task};
 use futures_util::{StreamExt as _, future::select_all, stream::FuturesUnordered};
-use gossip::{
-    client::StreamHalves,
-    parts::{Part, Parts},
-};
+use gossip::parts::{Part, Parts};
 use model::error::ErrorCode;
 use serde_json::json;
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     signal::ctrl_c,
     time::sleep,
@@ -101,7 +98,7 @@ fn call(task: &TaskName, mapping: &PortMapping, check: bool) -> calls::PortForwa
 
 async fn forward_connection(session: &Session, task: &TaskName, mapping: &PortMapping, stream: TcpStream) {
     let done = match session.open_stream(call(task, mapping, false)).await {
-        Ok((_, ways)) => copy_both_directions(ways, stream).await,
+        Ok((_, (from, to))) => copy_both_directions(from, to, stream).await,
         Err(failure) => Err(failure),
     };
     if let Err(failure) = done {
@@ -110,7 +107,11 @@ async fn forward_connection(session: &Session, task: &TaskName, mapping: &PortMa
     }
 }
 
-async fn copy_both_directions((from, to): StreamHalves, stream: TcpStream) -> Result<(), Failure> {
+async fn copy_both_directions(
+    from: Box<dyn AsyncRead + Send + Unpin>,
+    to: Box<dyn AsyncWrite + Send + Unpin>,
+    stream: TcpStream,
+) -> Result<(), Failure> {
     let (mut read, mut write) = stream.into_split();
     let sender = PartSender::new(to);
     let up = async {
