@@ -124,7 +124,8 @@ impl LedgerCopy {
         for (index, text) in (first..).zip(entries) {
             if index > has {
                 let text = serde_json::to_string(text)?;
-                Arc::make_mut(&mut ledger).apply(index, &read_entry(&text)?);
+                let entry = read_entry(&text)?;
+                Arc::make_mut(&mut ledger).apply_parsed(index, &entry, &|json| view.parsed_jobs.take(json));
                 new.push((index, text));
                 clocks.push(ledger.clock_ms);
             }

@@ -12,9 +12,10 @@ use std::{
 
 use host::{clock, supervision};
 use ledger::{Answer, CellGeneration, Entry, Ledger};
-use model::ids::NodeId;
+use model::{ids::NodeId, job::Job};
 use openraft::Raft;
 use placement::voters::{Unresponsive, VoterSet, VoterStep};
+use serde_json::Value;
 use tokio::{
     sync::{Semaphore, mpsc, oneshot, watch},
     task::spawn_blocking,
@@ -153,6 +154,15 @@ impl LedgerHandle {
         }
         let mut answers = self.send(encode(entry)?, false).await?;
         answers.pop().ok_or_else(|| ProposeError::core("the state machine did not respond"))
+    }
+
+    /// Saves this node from parsing `document` again when it applies the entry that submits it. `job` must be the
+    /// result of parsing that document.
+    pub fn share_job(&self, document: &Value, job: Arc<Job>) {
+        // A worker applies no entries, so it would never use the job.
+        if self.state().part_of.is_none() {
+            self.view.parsed_jobs.insert(document, job);
+        }
     }
 
     async fn send(&self, batch: Batch, initialize: bool) -> Result<Vec<Answer>, ProposeError> {

@@ -11,6 +11,7 @@
 //! - `record` defines the disk format, and `rpc` the messages between voters, which `network` sends.
 //! - `voter_change` changes the voters, and `responses` tracks which of them respond.
 //! - `copy` stores the ledger on a node that does not vote.
+//! - `parsed_jobs` keeps the jobs that were parsed for requests until their entries are applied.
 //! - `newer_copy` stops a sole voter that has lost entries.
 //! - `generation` replaces the log when the cell is recovered.
 
@@ -26,6 +27,7 @@ mod log;
 mod log_limit;
 mod network;
 mod newer_copy;
+mod parsed_jobs;
 mod quorum_clock;
 pub mod record;
 mod responses;

@@ -20,6 +20,7 @@ use crate::{
     Batch, Disk, DiskChange, DiskError, LedgerTypeConfig,
     log::{RaftLog, decode, failed},
     log_limit::LogBytes,
+    parsed_jobs::ParsedJobs,
     record::{FORMAT, Snapshot, written_by},
 };
 
@@ -39,6 +40,7 @@ pub struct LedgerView {
     members: RwLock<StoredMembership<NodeId, EmptyNode>>,
     applied: watch::Sender<u64>,
     recent: Mutex<Recent>,
+    pub(crate) parsed_jobs: ParsedJobs,
     pub(crate) log_bytes: Arc<LogBytes>,
     /// Held while the copy grows, and while it is replaced by one of another cell generation.
     pub(crate) copying: Mutex<()>,
@@ -285,7 +287,7 @@ fn apply(ledger: &mut Ledger, batch: &Batch, view: &LedgerView) -> Result<Vec<An
     let entries = batch.entries().collect::<Result<Vec<_>, _>>()?;
     let mut answers = Vec::with_capacity(entries.len());
     for (entry, text) in entries.iter().zip(batch.texts()) {
-        answers.push(ledger.apply(ledger.applied + 1, entry));
+        answers.push(ledger.apply_parsed(ledger.applied + 1, entry, &|json| view.parsed_jobs.take(json)));
         view.add_recent(ledger.applied, text, ledger.clock_ms);
     }
     Ok(answers)

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Answer, Cell, Command, Completion, Entry, Ledger, Rejection,
     answer::{CHANGED, UNCHANGED},
-    context::Context,
+    context::{Context, FindParsed},
     jobs::summary::SHRINK_INTERVAL_MS,
 };
 
@@ -23,6 +23,12 @@ impl Ledger {
     /// Every voter must compute the same result, so new behaviour requires a higher ledger level (see the
     /// `level` module).
     pub fn apply(&mut self, index: u64, entry: &Entry) -> Answer {
+        self.apply_parsed(index, entry, &|_| None)
+    }
+
+    /// Like [`Self::apply`], for a caller that has already parsed some of the entry's documents. A job that `parsed`
+    /// returns must equal the result of `Job::from_document`, or the voters' ledgers could diverge.
+    pub fn apply_parsed(&mut self, index: u64, entry: &Entry, parsed: FindParsed<'_>) -> Answer {
         let previous = entry.request.as_ref().and_then(|stamp| self.previous_answer(stamp)).cloned();
         if index <= self.applied {
             return previous.unwrap_or(UNCHANGED);
@@ -34,7 +40,7 @@ impl Ledger {
         let level_before = self.level;
         let clock_before_ms = self.clock_ms;
         let removed_before = self.removed.len();
-        let answer = self.command(index, entry).unwrap_or_else(Answer::Refused);
+        let answer = self.command(index, entry, parsed).unwrap_or_else(Answer::Refused);
         debug_assert_eq!(self.applied, index, "no command changes the applied index");
         debug_assert!(self.level >= level_before, "the ledger's level never goes down");
         debug_assert!(self.clock_ms >= clock_before_ms, "the ledger's clock never goes back");
@@ -48,10 +54,10 @@ impl Ledger {
     /// Applies a command as the next entry. Use this only on a scratch copy of the ledger.
     pub fn try_command(&mut self, at_ms: u64, command: Command) -> Result<Answer, Rejection> {
         self.applied += 1;
-        self.command(self.applied, &Entry::new(None, at_ms, command))
+        self.command(self.applied, &Entry::new(None, at_ms, command), &|_| None)
     }
 
-    fn command(&mut self, index: u64, entry: &Entry) -> Result<Answer, Rejection> {
+    fn command(&mut self, index: u64, entry: &Entry, parsed: FindParsed<'_>) -> Result<Answer, Rejection> {
         self.supports(entry)?;
         self.check_sealed(&entry.command)?;
         let by = entry.request.as_ref().map(|stamp| Principal(stamp.principal.name().into()));
@@ -63,7 +69,7 @@ impl Ledger {
             return Err(CellReason::NotCreated.into());
         };
         let node = entry.request.as_ref().and_then(|stamp| stamp.node);
-        let at = Context { index, cell: cell.generation, ms: entry.at_ms, by, node, part: 0 };
+        let at = Context { index, cell: cell.generation, ms: entry.at_ms, by, node, part: 0, parsed };
         let is_due = entry.at_ms / SHRINK_INTERVAL_MS > self.clock_ms / SHRINK_INTERVAL_MS;
         self.clock_ms = self.clock_ms.max(entry.at_ms);
         let jobs = entry.command.growing_jobs();

@@ -1,6 +1,15 @@
 //! What a command knows about the entry that it arrived in.
 
-use model::ids::{NodeId, Principal};
+use alloc::sync::Arc;
+
+use model::{
+    ids::{NodeId, Principal},
+    job::Job,
+};
+use serde_json::Value;
+
+/// Returns the job of a document if this process has already parsed it.
+pub(crate) type FindParsed<'a> = &'a dyn Fn(&Value) -> Option<Arc<Job>>;
 
 /// The context of a command.
 pub struct Context<'a> {
@@ -15,4 +24,5 @@ pub struct Context<'a> {
     pub(crate) node: Option<NodeId>,
     /// Position of the job in the entry.
     pub(crate) part: u32,
+    pub(crate) parsed: FindParsed<'a>,
 }

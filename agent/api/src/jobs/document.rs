@@ -30,6 +30,11 @@ impl JobDocument {
         &self.0.json
     }
 
+    /// The job, if it has already been parsed and kept.
+    pub fn cached_job(&self) -> Option<Arc<Job>> {
+        self.0.job.get()?.as_ref().ok().cloned()
+    }
+
     /// The job that the document describes.
     ///
     /// # Errors

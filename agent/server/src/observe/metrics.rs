@@ -11,11 +11,11 @@ use agent_node::metrics::task_metrics::Scraper;
 use api::{Call, PROTOCOL, Request, calls, documents::node::Node, observe::monitoring::TaskMetrics};
 use gossip::token::Token;
 use host::clock;
-use ledger::{Ledger, ROOT};
+use ledger::{CurrentDocument, Ledger, ROOT};
 use model::{
     error::{ErrorCode, Refusal},
     ids::{JobKey, Principal, RequestId},
-    job::{Job, document::has_metrics, selector::Selector},
+    job::{document::has_metrics, selector::Selector},
     node::HTTPS,
 };
 use serde_json::{Value, json};
@@ -154,11 +154,9 @@ fn targets(exporter: &Exporter, ledger: &Ledger, service: &Service) -> Vec<Value
     let Some(record) = ledger.jobs.get(key) else { return all };
     let in_use = |version| service.endpoints.values().any(|endpoint| endpoint.version == version);
     let older = record.versions.iter().filter(|old| old.version != record.version && in_use(old.version));
-    let older: Vec<_> = older.map(|old| (old.version, old.document.value())).collect();
-    for (version, document) in
-        older.iter().map(|(version, it)| (*version, it)).chain([(record.version, &*record.document)])
-    {
-        let Some(job) = has_metrics(document).then(|| Job::from_document(document).ok()).flatten() else {
+    let older = older.map(|old| (old.version, CurrentDocument::from(old.document.value())));
+    for (version, document) in older.chain([(record.version, record.document.clone())]) {
+        let Some(job) = has_metrics(&document).then(|| document.job().ok()).flatten() else {
             continue;
         };
         for (index, endpoint) in service.endpoints.iter().filter(|(_, endpoint)| endpoint.version == version)

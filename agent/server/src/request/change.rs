@@ -6,7 +6,7 @@ use std::time::Duration;
 use agent_member::cell::Cell;
 use api::{
     Envelope,
-    calls::{Declaration, route},
+    calls::{Declaration, NamedImages, route},
 };
 use futures_util::future::BoxFuture;
 use model::error::Refusal;
@@ -46,6 +46,10 @@ pub(crate) async fn submit<C: ChangeHandler>(
     call: C,
 ) -> Result<Encoded<C::Response>, Refusal> {
     cx.forwarded.request.call = call.clone().into();
+    // This node applies the entry even if another one proposes it.
+    if let NamedImages::OfJobs(documents) = call.images() {
+        cx.share_jobs(&documents);
+    }
     let here = || decide(&cx, &call);
     // As a trait object, so that the retry loop is compiled once instead of once for each call.
     let here: &(dyn Fn() -> _ + Sync) = &here;

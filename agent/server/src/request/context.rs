@@ -123,12 +123,21 @@ impl<'a> Context<'a> {
         Ok(changed)
     }
 
+    /// Passes the jobs that are already parsed to this node's ledger, which needs them to apply their submission.
+    pub(crate) fn share_jobs(&self, documents: &[&JobDocument]) {
+        for document in documents {
+            if let Some(job) = document.cached_job() {
+                self.cell.ledger.share_job(document.json(), job);
+            }
+        }
+    }
+
     /// Commits the command if the principal is authorized for it.
     pub(crate) async fn propose(&self, command: Command) -> Result<Done, ForwardError> {
         self.propose_jobs(command, &[]).await
     }
 
-    /// Like [`Self::propose`], for a command that submits `documents`. They are not parsed again to authorize it.
+    /// Like [`Self::propose`], for a command that submits `documents`. They are not parsed again to authorize or apply it.
     pub(crate) async fn propose_jobs(
         &self,
         command: Command,
@@ -139,6 +148,7 @@ impl<'a> Context<'a> {
         self.ledger().authorize_parsed(&self.stamp.principal, &command, &|json| {
             by_name.get(&json["name"].as_str()).filter(|document| document.json() == json)?.job().ok()
         })?;
+        self.share_jobs(documents);
         let entry = Entry::new(Some(self.stamp.clone()), clock::now().wall_ms, command);
         match self.cell.ledger.propose(&entry).await {
             Ok(Answer::Done { job, changed, .. }) => Ok((job, changed)),

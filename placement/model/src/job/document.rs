@@ -79,6 +79,8 @@ const KINDS: [(&str, Kind); 4] =
 impl Job {
     /// Parses a document that a user submits. This applies stricter limits than `from_document`, which must
     /// keep accepting documents that are already in the ledger.
+    ///
+    /// This may only add checks: the ledger uses the returned job in place of the one from `from_document`.
     pub fn from_submission(document: &Value) -> Result<Job, DocumentError> {
         let root = Field::root(document);
         // Check the count first, so that the error reports `MAX_JOB_TASKS` rather than `MAX_COUNT`.

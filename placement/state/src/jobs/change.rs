@@ -46,7 +46,7 @@ impl Ledger {
         expect: &Expect,
         again: bool,
     ) -> Result<Answer, Rejection> {
-        let document = &CurrentDocument::from(document.clone());
+        let document = &CurrentDocument::with_job(document.clone(), (at.parsed)(document));
         let images = check(key, document, images)?;
         check_expected(expect, key, self.jobs.get(key).map(|r| &**r))?;
         let schedule = self.next_schedule(at, key, document)?;

@@ -28,6 +28,15 @@ struct Shared {
 }
 
 impl CurrentDocument {
+    /// Creates a document that reuses `job`, if the caller has already parsed the JSON.
+    pub(crate) fn with_job(json: Value, job: Option<Arc<Job>>) -> CurrentDocument {
+        let document = CurrentDocument::from(json);
+        if let Some(job) = job.filter(|job| !expands_when_parsed(&document, job)) {
+            document.0.job.get_or_init(|| Box::new(job));
+        }
+        document
+    }
+
     /// Returns a copy of the JSON.
     pub fn value(&self) -> Value {
         self.0.json.clone()
@@ -105,7 +114,7 @@ mod tests {
 
     #[test]
     fn a_record_keeps_the_job_that_was_parsed_to_check_its_submission() {
-        let at = Context { index: 1, cell: 1, ms: 0, by: None, node: None, part: 0 };
+        let at = Context { index: 1, cell: 1, ms: 0, by: None, node: None, part: 0, parsed: &|_| None };
         let key = JobKey { owner: "ann".into(), name: "web".into() };
         let mut ledger = Ledger::default();
         for image in ["a", "b"] {
