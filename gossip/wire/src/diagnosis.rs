@@ -3,6 +3,8 @@
 
 use model::{
     ids::{JobKey, NodeId},
+    job::network::Group,
+    network::NetworkProblem,
     resources::Resources,
     task::OomKills,
 };
@@ -93,6 +95,22 @@ pub struct ServiceDiagnosis {
     pub idle_timeout_s: Option<u64>,
     /// Other firewalls that drop connections to tasks.
     pub firewalls: Vec<BlockingFirewall>,
+    /// Why tasks with a private network cannot run on the node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub network_problem: Option<NetworkProblem>,
+    /// The connections of the node's tasks that the network policy has refused within the last hour.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub refused: Vec<RefusedConnection>,
+}
+
+/// A connection that the network policy has refused.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub struct RefusedConnection {
+    /// The job whose task tried to connect.
+    pub client: JobKey,
+    /// The policy group of that task.
+    pub group: Group,
+    pub server: JobKey,
 }
 
 /// A host firewall that drops connections to tasks.

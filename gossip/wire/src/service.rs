@@ -1,27 +1,37 @@
-//! Services: jobs that others find by name. Every node has the list of all services, with the endpoints of their ready
-//! tasks, so that names work without a placer.
+//! The service list. Every node knows all jobs, the addresses of their tasks and who may connect to them, so that
+//! names and the network policy work without a placer.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+};
 
 use model::{
     ids::{Generation, JobKey, NodeId, Version},
-    job::stack::{Condition, Published},
+    job::{
+        network::{Allowed, Group},
+        stack::{Condition, Published},
+    },
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A job that has ports, belongs to a stack, or is a dependency of other jobs.
+/// What every node knows about a job.
 #[serde_with::skip_serializing_none]
 #[serde_with::apply(Vec => #[serde(default, skip_serializing_if = "Vec::is_empty")])]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Service {
     pub job: JobKey,
-    /// The number of the job's service address within the cell's range, or `None` if the ledger has not
-    /// assigned one yet.
+    /// The number of the job's service address within the cell's range, or `None` if it has none, like a
+    /// run of a scheduled job.
     pub address: Option<u16>,
     /// The port numbers that clients use with the service address, by port name. A port without a number can
     /// only be looked up by name.
     pub ports: BTreeMap<String, Option<u16>>,
+    /// The job's count.
+    pub count: u32,
+    /// The tasks that nodes have admitted, whether they are ready or not, in ascending order.
+    pub members: Vec<Member>,
     /// The ready tasks, by index.
     pub endpoints: BTreeMap<u32, Endpoint>,
     /// No task is ready, but one will be soon: connections wait for it for a moment, instead of being refused.
@@ -35,11 +45,37 @@ pub struct Service {
     /// Fallback port numbers. If a task does not have the first port of a pair, its connections go to the
     /// second.
     pub moved_ports: Vec<(u16, u16)>,
-    /// Whether the job's ports refuse clients from outside the cell.
+    /// The policy groups of the job's tasks. There are several while an update changes the job's networks.
+    pub groups: BTreeSet<Group>,
+    pub allow: Vec<Allowed>,
+    /// Whether tasks of the job use the network of their nodes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub closed: bool,
+    pub host_network: bool,
     /// If other jobs depend on this one, its progress on the two nodes where it is furthest along.
     pub reached: Vec<Reached>,
+}
+
+impl Service {
+    /// Whether the tasks of `group` may connect to this job.
+    pub fn admits(&self, group: &Group) -> bool {
+        self.groups.iter().any(|own| own.shares_network(group))
+            || self.allow.iter().any(|allowed| allowed.admits(group))
+    }
+}
+
+/// A copy of a task that a node has admitted.
+#[serde_with::skip_serializing_none]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub struct Member {
+    pub index: u32,
+    /// Whether the index's name resolves to another copy. That is the case for a successor until it takes
+    /// over, and afterwards for the copy that it has replaced.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unnamed: bool,
+    pub node: NodeId,
+    /// The task's address, or `None` if it uses its node's network.
+    #[schemars(with = "Option<String>")]
+    pub address: Option<Ipv4Addr>,
 }
 
 /// How the tasks of its stack find a job.
@@ -67,7 +103,11 @@ pub struct Endpoint {
     pub node: NodeId,
     pub generation: Generation,
     pub version: Version,
-    /// The node's ports, by name.
+    /// The task's address, or `None` if it uses its node's network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub address: Option<Ipv4Addr>,
+    /// The ports on which the task listens, by name.
     pub ports: BTreeMap<String, u16>,
     /// When the task started running, in milliseconds since the Unix epoch.
     pub since_ms: u64,

@@ -25,11 +25,12 @@ pub enum Change {
     Restart,
 }
 
-/// Returns the change needed to get from `old` to `new`. It ignores `restart_at` and the fields that only
+/// Returns the change needed to get from `old` to `new`. It ignores `restart_at`, `count` and the fields that only
 /// matter to job updates.
 pub fn required_change(old: &TaskSpec, new: &TaskSpec) -> Change {
     let mut bare = new.clone();
     bare.restart_at = old.restart_at;
+    bare.count = old.count;
     bare.watch_ms = old.watch_ms;
     bare.gate.clone_from(&old.gate);
     if old.alloc.as_ref().zip(new.alloc.as_ref()).is_some_and(|(old, new)| old.set == new.set) {

@@ -14,6 +14,7 @@ mod health;
 pub mod keys;
 pub mod monitoring;
 pub mod name;
+pub mod network;
 pub mod quantity;
 pub mod selector;
 pub mod signal;
@@ -51,6 +52,9 @@ pub(crate) const DEFAULT_SETTLE_MS: u64 = 3_000;
 /// The default for `update.watch`: how many milliseconds a task of a new version must stay ready before the
 /// update continues.
 pub(crate) const DEFAULT_WATCH_MS: u64 = 10_000;
+
+/// The numbers that the ports of a private task get if the job file gives none.
+const UNNUMBERED_PORTS: core::ops::Range<u16> = 20_000..30_000;
 
 /// Priority bands as in Borg, lowest first. The two highest are called *prod*.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
@@ -226,9 +230,8 @@ pub struct Job {
     pub publish: Vec<stack::Published>,
     /// The domain routes through which the internet reaches the job.
     pub domain: Vec<domain::Route>,
-    /// Whether the job's ports accept clients from outside the cell. If unset,
-    /// `ledger::JobRecord::is_closed` decides.
-    pub public: Option<bool>,
+    /// The owners and stacks whose tasks may connect without sharing a network with the job.
+    pub allow: Vec<network::Allowed>,
 }
 
 /// No digest was recorded for an image of the job.
@@ -249,6 +252,28 @@ impl Template {
             estimate: true,
             ..Template::default()
         }
+    }
+
+    /// Returns the numbers on which the program listens, by port name. On the host network, a port without a
+    /// number is left out, because the node allocates a free one.
+    pub fn fixed_ports(&self) -> BTreeMap<String, u16> {
+        let mut fixed = self.container.container_ports.clone();
+        if self.container.network.is_host() {
+            return fixed;
+        }
+        for name in &self.ports {
+            if fixed.contains_key(name) {
+                continue;
+            }
+            // The number is derived from the name, so that it stays the same when other ports are added.
+            let offset = (crate::fnv::fnv1a(name.bytes()) % UNNUMBERED_PORTS.len() as u64) as usize;
+            let derived = UNNUMBERED_PORTS.cycle().skip(offset);
+            let derived = derived.filter(|number| !self.service_ports.values().any(|own| own == number));
+            let mut candidates = self.service_ports.get(name).copied().into_iter().chain(derived);
+            let number = candidates.find(|number| !fixed.values().any(|taken| taken == number));
+            fixed.extend(number.map(|number| (name.clone(), number)));
+        }
+        fixed
     }
 
     /// Whether the template has any health check.

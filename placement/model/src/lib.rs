@@ -16,6 +16,7 @@ pub mod fnv;
 pub mod ids;
 pub mod image;
 pub mod job;
+pub mod network;
 pub mod node;
 pub mod obstacle;
 pub mod open_enum;

@@ -14,6 +14,7 @@ use crate::{
     capacity::FreeCapacity,
     ids::{Generation, NodeId, TaskKey, Version},
     job::{Band, eligibility::ROLE},
+    network::NodeNetwork,
     resources::{CPU, MEMORY, Resources},
 };
 
@@ -73,6 +74,8 @@ pub struct NodeInfo {
     /// next agent reports without the flag.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub shutting_down: bool,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub network: NodeNetwork,
 }
 
 /// The largest plausible capacity: 65,536 cores and 256 TiB of memory.

@@ -5,7 +5,7 @@ mod in_alloc;
 mod oom;
 
 use alloc::{boxed::Box, collections::BTreeMap, string::String, vec::Vec};
-use core::fmt;
+use core::{fmt, net::Ipv4Addr};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -147,6 +147,9 @@ impl fmt::Display for Exit {
 pub struct TaskSpec {
     pub job: JobKey,
     pub kind: Kind,
+    /// The job's count when the task was offered. Scaling a job does not restart its tasks.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub count: u32,
     pub band: Band,
     pub priority: u32,
     /// The image reference as the user wrote it, for display.
@@ -158,7 +161,7 @@ pub struct TaskSpec {
     #[serde(default)]
     pub env: BTreeMap<String, String>,
     pub limit: Resources,
-    /// Names of the ports to assign.
+    /// The names of the ports. `container.container_ports` has their numbers, unless the node allocates them.
     #[serde(default)]
     pub ports: Vec<String>,
     pub grace_ms: u64,
@@ -245,9 +248,17 @@ pub struct Report {
     pub digest: String,
     #[serialize_always]
     pub pid: Option<u32>,
+    /// The ports on which the task listens, by name.
     pub ports: BTreeMap<String, u16>,
-    /// The container's address in the node's private network.
-    pub address: Option<String>,
+    /// Whether the task uses its node's network, so that its `ports` are ports of the node.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub host_network: bool,
+    /// The task's address, which it has from its admission on. `None` without a private network.
+    #[schemars(with = "Option<String>")]
+    pub address: Option<Ipv4Addr>,
+    /// The address of the task's other copy on this node: its successor, or the copy that it replaces.
+    #[schemars(with = "Option<String>")]
+    pub other_address: Option<Ipv4Addr>,
     /// Number of restarts in place within this generation.
     pub restarts: u32,
     pub restart_at: u64,
@@ -318,6 +329,7 @@ impl Report {
             limit: spec.limit.clone(),
             reservation: spec.limit.clone(),
             alloc: spec.alloc.clone(),
+            host_network: spec.container.network.is_host(),
             ..Report::default()
         }
     }

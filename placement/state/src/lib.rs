@@ -38,6 +38,7 @@ use model::{
     error::Refusal,
     ids::{Activation, CellId, JobKey, NodeId, Principal, RequestId, Uid},
     job::{Band, keys::JOB},
+    network::NodeNetwork,
     shared_map::SharedMap,
 };
 use schemars::JsonSchema;
@@ -61,9 +62,9 @@ use crate::{
     answer::{UNCHANGED, store},
     apply::CellReason,
     cell::{
-        freeze::FreezeReason, held_changes::HeldReason, recovery::RecoveryReason, restore::RestoreReason,
-        roster::RosterReason, rotation::RotationReason, settings::SettingsReason, upgrades::UpgradeReason,
-        workers::WorkerReason,
+        freeze::FreezeReason, held_changes::HeldReason, network::NetworkReason, recovery::RecoveryReason,
+        restore::RestoreReason, roster::RosterReason, rotation::RotationReason, settings::SettingsReason,
+        upgrades::UpgradeReason, workers::WorkerReason,
     },
     context::Context,
     jobs::{
@@ -104,6 +105,7 @@ pub use crate::{
     cell::{
         freeze::Freeze,
         held_changes::{Held, HeldChange, Item, Surplus},
+        network::{CellNetwork, MemberNetwork},
         recovery::{CellGeneration, Recoveries, RecoveryProof, RecoveryStep},
         restore::{
             AppliedKeyChange, BackupStep, KEY_CHANGES, KeyChange, KeyChangeKind, RestorePart, RestorePlan,
@@ -244,6 +246,8 @@ pub struct Ledger {
     /// The most recently assigned service address, or 0 if there is none yet (see `service_address`).
     #[serde(default, skip_serializing_if = "model::is_default")]
     pub last_service_address: u16,
+    #[serde(default, skip_serializing_if = "model::is_default")]
+    pub network: CellNetwork,
     /// The newest job of each name, including ended ones until they are deleted.
     #[serde(with = "pairs")]
     pub jobs: SharedMap<JobKey, Arc<JobRecord>>,
@@ -290,6 +294,7 @@ impl Default for Ledger {
             bounds: BTreeMap::new(),
             clock_ms: 0,
             last_service_address: 0,
+            network: CellNetwork::default(),
             jobs: SharedMap::new(),
             index: JobIndex::default(),
             requests: BTreeMap::new(),
@@ -359,6 +364,11 @@ pub enum Command {
         /// Sets `Member::key_hash`, if the member has none.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         key_hash: Option<String>,
+    },
+    /// Records a node's mesh key and routes, and assigns the blocks of addresses that it needs.
+    Network {
+        node: NodeId,
+        report: NodeNetwork,
     },
     /// Changes the role of a node, or what is entrusted to a worker.
     Worker(NodeId, WorkerStep),
@@ -650,6 +660,7 @@ impl Ledger {
             Command::DrainWithin { node, within_ms } => self.drain_within(at, *node, *within_ms),
             Command::Label { node, labels } => self.label(*node, labels),
             Command::Address { node, addr, key_hash } => self.address(*node, addr, key_hash.as_deref()),
+            Command::Network { node, report } => self.record_network(*node, report),
             Command::Worker(node, step) => self.step_worker(*node, step),
             Command::Token { hash, role, name, uses, ttl_ms } => {
                 let role = *role;
@@ -793,6 +804,7 @@ reasons! {
     Recovery(RecoveryReason),
     Removal(RemovalReason),
     Restore(RestoreReason),
+    Network(NetworkReason),
     Roster(RosterReason),
     Rotation(RotationReason),
     Rule(RuleReason),

@@ -62,6 +62,7 @@ fn job(image: &str) -> Value {
             "secrets": [{ "name": CONFIGURATION, "command": ["caddy", "reload", "--config", path] }],
             "cpu": "500m",
             "memory": "256MiB",
+            "network": "host",
             "ports": ["health"],
             "health": { "http": "/", "port": "health", "timeout": "5s" },
             // In a user namespace, the proxy could not bind the node's ports 80 and 443. It runs as non-root,

@@ -27,12 +27,17 @@ pub struct Container {
     pub user: Option<String>,
     /// The absolute path of the working directory. Defaults to the image's.
     pub workdir: Option<String>,
-    #[serde(skip_serializing_if = "Network::is_host")]
+    #[serde(skip_serializing_if = "crate::is_default")]
     pub network: Network,
+    /// The job's `networks` as they are written. Empty stands for the default network.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub networks: BTreeSet<String>,
+    /// Whether the task is cut off from everything outside the cell.
+    pub internal: bool,
     /// Whether to use the node's DNS servers, which do not resolve job names.
     pub host_dns: bool,
-    /// Port numbers inside a private network, by port name. An unlisted port has the same number as on the
-    /// node.
+    /// The numbers on which the program listens, by port name. A template has those of the job file, and a
+    /// task's specification has the result of `Template::fixed_ports`.
     pub container_ports: BTreeMap<String, u16>,
     /// Maximum number of processes and threads.
     pub pids: Option<u64>,
@@ -159,10 +164,10 @@ pub enum Class {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Network {
-    /// The node's network. The node assigns its ports.
-    #[default]
+    /// The node's network.
     Host,
-    /// A private network, with the task's ports published on the node.
+    /// Its own network namespace, with an address in the cell's network.
+    #[default]
     Private,
     /// Only a loopback interface.
     None,

@@ -17,6 +17,7 @@ mod identity;
 pub mod image_volumes;
 mod labels;
 mod monitoring;
+mod network;
 mod singleton;
 mod stack;
 mod task;
@@ -138,6 +139,7 @@ impl Job {
         let task = table.required("task", "say what to run: [task] with image = \"hello:1\"")?;
         job.task = template(&task.table(&TASK)?, allocs::base(kind).as_ref())?;
         stack::read_job_keys(&table, &job.name, &mut job.task.container)?;
+        network::read_group(&table, &mut job.task.container)?;
         job.task.container.identity = identity::read(&table)?;
         table.read("override", &mut job.overrides, |f| overrides(f, &job.task))?;
         let in_override = job.overrides.values().any(|task| task.container.signal.is_some());
@@ -161,7 +163,8 @@ impl Job {
         job.lease_ms = singleton::lease(&table)?;
         table.read("stop_after", &mut job.stop_after_ms, |f| duration(f, 1_000..=366 * DAY_MS))?;
         table.read("domain", &mut job.domain, super::domain::read)?;
-        job.public = table.flag("public")?;
+        table.read("allow", &mut job.allow, network::allow)?;
+        network::check(&table, &job)?;
         allocs::check(&table, &job)?;
         singleton::check(&table, &job)?;
         Ok(job)

@@ -142,12 +142,12 @@ pub static TASK: Keys = Keys {
         key(
             "ports",
             TEXTS,
-            "Each name gets a port of the node, in `$PORT_name`. `\"pg=5432\"`: others connect to the job's name at 5432. `\"http=80:3000\"`: the program listens on 3000 in a private network.",
+            "Names the ports for health checks, `publish`, `domain` and SRV records; other ports are reachable too. `$PORT_name` holds the number to listen on. `\"pg=5432\"` sets the number. With `\"http=80:3000\"`, clients of the job's name use 80 and the program listens on 3000.",
         ),
         key(
             "network",
             Form::Choice(&["host", "private", "none"]),
-            "`host`: the node's network. `private`: a separate network with its own address. `none`: loopback only. Default `host`.",
+            "`private`: the task has its own address. `host`: it uses its node's network, which needs the right `kernel.host_network`. `none`: loopback only. Default `private`.",
         ),
         key(
             "dns",

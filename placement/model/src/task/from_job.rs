@@ -19,9 +19,7 @@ impl Job {
         restart_at: u64,
     ) -> Result<TaskSpec, UnresolvedImage> {
         let mut task = self.template(index).clone();
-        if task.container.network.is_host() {
-            task.container.container_ports.clear();
-        }
+        task.container.container_ports = task.fixed_ports();
         let is_alloc = self.kind == Kind::Alloc;
         let pinned = images
             .get(&task.image)
@@ -31,6 +29,7 @@ impl Job {
         Ok(TaskSpec {
             job: key.clone(),
             kind: if self.kind.is_service() { Kind::Service } else { self.kind },
+            count: self.count,
             band: self.band,
             priority: self.priority,
             digest: pinned,

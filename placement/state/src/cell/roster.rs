@@ -6,7 +6,7 @@ use model::{error::Refusal, ids::NodeId, job::name};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Answer, Ledger, Rejection, UnknownFields, Worker,
+    Answer, Ledger, MemberNetwork, Rejection, UnknownFields, Worker,
     answer::{CHANGED, UNCHANGED, store},
     context::Context,
     wording::excerpt,
@@ -46,6 +46,8 @@ pub struct Member {
     pub leaving: bool,
     /// Set for a worker, and `None` for a full node.
     pub worker: Option<Worker>,
+    #[serde(default, skip_serializing_if = "model::is_default")]
+    pub network: MemberNetwork,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,

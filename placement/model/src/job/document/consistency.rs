@@ -24,6 +24,8 @@ const COVEY_VARIABLES: &[&str] = &[
     "COVEY_OWNER",
     "COVEY_JOB",
     "COVEY_INDEX",
+    "COVEY_COUNT",
+    "COVEY_ADDRESS",
     "COVEY_GENERATION",
     "COVEY_NODE",
     "COVEY_GRACE_MS",
@@ -45,9 +47,7 @@ pub(super) fn check(table: &Table<'_>, task: &Template) -> Result<(), DocumentEr
         }
         let own = |(name, inside): (&String, &u16)| task.service_ports.get(name) != Some(inside);
         if network == Network::Host && task.container.container_ports.iter().any(own) {
-            let hint = "only with network = \"private\" can a program listen on a number of its own; here it listens on \
-                        ${PORT_name}"
-                .to_string();
+            let hint = "give the port a single number, or remove network = \"host\"".to_string();
             return Err(f.error("gives a port a number inside the container", Some(hint)));
         }
     }

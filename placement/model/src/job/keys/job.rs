@@ -138,10 +138,20 @@ pub static JOB: Keys = Keys {
             Form::Texts,
             "Domains at which the job is served over HTTPS: `\"app.example.org\"`. With a path: `\"example.org/api\"`. With a port other than `http`: `\"example.org=web\"`.",
         ),
+        key(
+            "networks",
+            TEXTS,
+            "The job's networks. Jobs that share a network can connect to each other. A name belongs to the job's stack, or to its owner if the job has no stack or the name begins with `/`. Default `[\"default\"]`.",
+        ),
         job_setting(
-            "public",
+            "allow",
+            TEXTS,
+            "Owners and stacks whose tasks may connect to the job without sharing a network: `[\"bob\", \"ann/shop\"]`. `\"*\"` admits every task of the cell.",
+        ),
+        key(
+            "internal",
             Form::Flag,
-            "Opens the tasks' ports to everyone. Default `false`: only the cell's nodes and the networks in their `trusted`.",
+            "Keeps the tasks from connecting to anything outside the cell. Default `false`.",
         ),
         job_setting(
             "backup",

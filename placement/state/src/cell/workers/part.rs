@@ -8,8 +8,8 @@ use serde_json::Value;
 
 use super::Entrusted;
 use crate::{
-    AlertSettings, JobRecord, Ledger, Member, PrincipalRecord, Recoveries, Rotation, Sealed, SecretKey,
-    SecretRecord, Settings, Upgrade,
+    AlertSettings, JobRecord, Ledger, Member, MemberNetwork, PrincipalRecord, Recoveries, Rotation, Sealed,
+    SecretKey, SecretRecord, Settings, Upgrade,
     access::grants::{HOST_NETWORK, HOST_PATH, HOST_WRITE},
 };
 
@@ -38,6 +38,7 @@ impl Ledger {
                 .iter()
                 .map(|(id, member)| (*id, redacted_member(member, *id == node)))
                 .collect(),
+            network: self.network.clone(),
             removed: self.removed.clone(),
             removals: self.removals.clone(),
             recoveries: Arc::new(self.last_recovery(node)),
@@ -140,6 +141,7 @@ fn redacted_member(member: &Member, is_own: bool) -> Member {
         name: member.name.clone(),
         admitted: member.admitted,
         addr: member.addr.clone(),
+        network: MemberNetwork { routes: Vec::new(), ..member.network.clone() },
         leaving: member.leaving,
         draining: member.draining && is_own,
         labels: if is_own { member.labels.clone() } else { Default::default() },

@@ -1,0 +1,56 @@
+//! Parses the keys of the network policy: `networks`, `internal` and `allow`.
+
+use alloc::{
+    collections::BTreeSet,
+    string::{String, ToString},
+    vec::Vec,
+};
+
+use crate::job::{
+    Job,
+    container::Container,
+    field::{DocumentError, Field, Table},
+    network::{Allowed, OWNER_PREFIX},
+};
+
+const MAX_NETWORKS: usize = 16;
+const MAX_NETWORK_NAME_BYTES: usize = 63;
+const MAX_ALLOWED: usize = 64;
+
+/// Copies the job-level keys that decide a task's policy group into `container`.
+pub(super) fn read_group(table: &Table<'_>, container: &mut Container) -> Result<(), DocumentError> {
+    table.read("networks", &mut container.networks, networks)?;
+    table.read("internal", &mut container.internal, Field::flag)
+}
+
+fn networks(f: &Field<'_>) -> Result<BTreeSet<String>, DocumentError> {
+    let mut all = BTreeSet::new();
+    for (text, item) in f.texts("a list of names such as [\"front\", \"back\"]", MAX_NETWORKS)? {
+        let name = text.strip_prefix(OWNER_PREFIX).unwrap_or(text);
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+        if !(1..=MAX_NETWORK_NAME_BYTES).contains(&name.len()) || !name.bytes().all(is_allowed) {
+            let hint = "use up to 63 letters, digits, `.`, `_` and `-`. To admit another owner, use `allow`";
+            return Err(item.hinted(format_args!("must be the name of a network, not `{text}`"), hint));
+        }
+        all.insert(text.to_string());
+    }
+    if all.is_empty() {
+        let hint = "for a task without any network, set network = \"none\" in [task]";
+        return Err(f.hinted("must name at least one network", hint));
+    }
+    Ok(all)
+}
+
+pub(super) fn allow(f: &Field<'_>) -> Result<Vec<Allowed>, DocumentError> {
+    let texts = f.texts("a list of owners or stacks such as [\"bob\", \"ann/shop\"]", MAX_ALLOWED)?;
+    texts.into_iter().map(|(text, item)| text.parse().map_err(|why| item.error(why, None))).collect()
+}
+
+/// Rejects `internal` where covey could not enforce it.
+pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
+    if job.templates().any(|task| task.container.internal && task.container.network.is_host()) {
+        let message = "cannot restrict a task that uses its node's network";
+        return table.refuse(&["internal"], message, "remove network = \"host\"");
+    }
+    Ok(())
+}

@@ -1,0 +1,135 @@
+//! Which tasks may connect to which jobs (docs/network-policy.md).
+//!
+//! A task reaches a job if the two share a network, or if the job allows the task's owner or stack.
+
+use alloc::{
+    collections::BTreeSet,
+    format,
+    string::{String, ToString},
+};
+use core::{fmt, str::FromStr};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{container::Container, name};
+
+/// The network of a job that lists none.
+pub const DEFAULT_NETWORK: &str = "default";
+/// Marks a network in `networks` as the owner's, even if the job is part of a stack.
+pub const OWNER_PREFIX: char = '/';
+
+/// A network of one owner. Networks of different owners are never the same.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub struct NetworkName {
+    /// The stack to which the network belongs, or `None` if it belongs to the owner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stack: Option<String>,
+    pub name: String,
+}
+
+/// A policy group: everything that decides where a task may connect to.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub struct Group {
+    pub owner: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stack: Option<String>,
+    pub networks: BTreeSet<NetworkName>,
+    /// Whether the tasks are cut off from everything outside the cell.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub internal: bool,
+}
+
+impl Group {
+    /// Returns the group of a task of `owner`.
+    pub fn of(owner: &str, container: &Container) -> Group {
+        let default = container.networks.is_empty().then_some(DEFAULT_NETWORK);
+        let written = container.networks.iter().map(String::as_str).chain(default);
+        let networks = written.map(|name| match name.strip_prefix(OWNER_PREFIX) {
+            Some(name) => NetworkName { stack: None, name: name.into() },
+            None => NetworkName { stack: container.stack.clone(), name: name.into() },
+        });
+        Group {
+            owner: owner.into(),
+            stack: container.stack.clone(),
+            networks: networks.collect(),
+            internal: container.internal,
+        }
+    }
+
+    /// Whether the two groups have a network in common.
+    pub fn shares_network(&self, other: &Group) -> bool {
+        self.owner == other.owner && !self.networks.is_disjoint(&other.networks)
+    }
+
+    /// Whether both groups belong to one stack.
+    pub fn shares_stack(&self, other: &Group) -> bool {
+        self.owner == other.owner && self.stack.is_some() && self.stack == other.stack
+    }
+
+    /// Returns the narrowest entry of `allow` that admits this group.
+    pub fn as_allowed(&self) -> Allowed {
+        let owner = self.owner.clone();
+        match self.stack.clone() {
+            Some(stack) => Allowed::Stack { owner, stack },
+            None => Allowed::Owner(owner),
+        }
+    }
+}
+
+/// An entry of a job's `allow`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Allowed {
+    /// `*`: every task of the cell.
+    Everyone,
+    /// `bob`: every task of an owner, including those in their stacks.
+    Owner(String),
+    /// `ann/shop`: the tasks of one stack.
+    Stack { owner: String, stack: String },
+}
+
+impl Allowed {
+    /// Whether this entry lets the tasks of `group` connect.
+    pub fn admits(&self, group: &Group) -> bool {
+        match self {
+            Allowed::Everyone => true,
+            Allowed::Owner(owner) => *owner == group.owner,
+            Allowed::Stack { owner, stack } => *owner == group.owner && Some(stack) == group.stack.as_ref(),
+        }
+    }
+
+    /// The owner that this entry names, if any.
+    pub fn owner(&self) -> Option<&str> {
+        match self {
+            Allowed::Everyone => None,
+            Allowed::Owner(owner) | Allowed::Stack { owner, .. } => Some(owner),
+        }
+    }
+}
+
+impl fmt::Display for Allowed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Allowed::Everyone => f.write_str("*"),
+            Allowed::Owner(owner) => f.write_str(owner),
+            Allowed::Stack { owner, stack } => write!(f, "{owner}/{stack}"),
+        }
+    }
+}
+
+impl FromStr for Allowed {
+    /// Completes a sentence that begins with the key.
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Allowed, String> {
+        match text.split_once('/') {
+            None if text == "*" => Ok(Allowed::Everyone),
+            None if name::is_label(text) => Ok(Allowed::Owner(text.to_string())),
+            Some((owner, stack)) if name::is_label(owner) && name::is_label(stack) => {
+                Ok(Allowed::Stack { owner: owner.to_string(), stack: stack.to_string() })
+            }
+            _ => Err(format!("must be OWNER, OWNER/STACK or \"*\", not `{text}`")),
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! Assigns blocks of task addresses to nodes, and records the keys with which nodes encrypt their traffic.
+
+use alloc::{collections::BTreeSet, string::String, vec::Vec};
+use core::net::Ipv4Addr;
+
+use model::{
+    error::Refusal,
+    fnv::fnv1a,
+    ids::NodeId,
+    network::{
+        BLOCK_PREFIX, Blocks, Ipv4Net, MAX_BLOCKS, MAX_ROUTES, NodeNetwork, RANGE_PREFIX, overlaps, range_of,
+    },
+};
+use serde::{Deserialize, Serialize};
+
+use super::roster::no_node;
+use crate::{Answer, Ledger, Rejection, answer::UNCHANGED};
+
+const BLOCKS_PER_RANGE: usize = 1 << (BLOCK_PREFIX - RANGE_PREFIX);
+const KEY_DIGITS: usize = 64;
+/// The shared address space of RFC 6598, which is as good as a private network.
+const SHARED_SPACE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(100, 64, 0, 0), 10);
+
+/// The ranges from which the ledger assigns blocks.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CellNetwork {
+    /// Oldest first. The ledger adds a range when the others are full.
+    pub ranges: Vec<Ipv4Net>,
+    /// The block that was assigned last. The search continues after it, so that the block of a removed node is
+    /// reused as late as possible.
+    pub last_block: Option<Ipv4Net>,
+}
+
+/// A member's part of the cell's network.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemberNetwork {
+    /// The node's public WireGuard key as 64 hex digits, or empty before its first report.
+    pub mesh_key: String,
+    pub blocks: Blocks,
+    /// The machine's own routes, which new blocks avoid.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<Ipv4Net>,
+}
+
+impl Ledger {
+    /// The ranges in which tasks may have addresses, including those that an admin has replaced.
+    pub fn ranges_in_use(&self) -> BTreeSet<Ipv4Net> {
+        let blocks = self.roster.values().flat_map(|member| member.network.blocks.all());
+        blocks.map(range_of).collect()
+    }
+
+    /// Whether `Command::Network` with this report would change the ledger.
+    pub fn is_network_news(&self, node: NodeId, report: &NodeNetwork) -> bool {
+        let Some(own) = self.roster.get(&node).map(|member| &member.network) else { return false };
+        let is_new = own.mesh_key != report.mesh_key
+            || own.routes != reported_routes(report)
+            || own.blocks.retired.iter().any(|block| report.emptied_blocks.contains(block))
+            || own.blocks.active.len() < wanted_blocks(report) && self.free_block().is_some();
+        is_new && self.is_usable_key(node, &report.mesh_key)
+    }
+
+    /// Whether `key` is well-formed and belongs to no other node. A node that claimed the key of another could
+    /// cut that node off.
+    fn is_usable_key(&self, node: NodeId, key: &str) -> bool {
+        key.len() == KEY_DIGITS
+            && key.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
+            && self.roster.iter().all(|(id, member)| *id == node || member.network.mesh_key != key)
+    }
+
+    /// Records a node's key and routes, and assigns the blocks that it needs.
+    pub(crate) fn record_network(&mut self, node: NodeId, report: &NodeNetwork) -> Result<Answer, Rejection> {
+        if !self.is_network_news(node, report) {
+            return Ok(UNCHANGED);
+        }
+        let own = &mut self.roster.get_mut(&node).ok_or_else(|| no_node(node))?.network;
+        own.mesh_key.clone_from(&report.mesh_key);
+        own.routes = reported_routes(report).to_vec();
+        own.blocks.retired.retain(|block| !report.emptied_blocks.contains(block));
+        for _ in own.blocks.active.len()..wanted_blocks(report) {
+            self.assign_block(node);
+        }
+        Ok(Answer::done(true))
+    }
+
+    /// Checks that an admin may move the cell to `range`.
+    pub(crate) fn check_range(&self, range: Ipv4Net) -> Result<(), Rejection> {
+        let is_private = range.addr().is_private() || SHARED_SPACE.contains(&range);
+        if range.prefix_len() != RANGE_PREFIX || range != range.trunc() || !is_private {
+            return Err(NetworkReason::BadRange { range }.into());
+        }
+        if self.network.ranges == [range] {
+            return Ok(());
+        }
+        if self.ranges_in_use().contains(&range) {
+            return Err(NetworkReason::InUse { range }.into());
+        }
+        for member in self.roster.values() {
+            if let Some(&route) = member.network.routes.iter().find(|route| overlaps(**route, range)) {
+                let node = member.name.clone();
+                return Err(NetworkReason::Overlap { range, route, node, free: self.free_range() }.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces the cell's ranges, and returns whether that is a change. Nodes keep their old blocks until the
+    /// tasks in them have restarted, and get new blocks with their next reports.
+    pub(crate) fn set_range(&mut self, range: Ipv4Net) -> bool {
+        if self.network.ranges == [range] {
+            return false;
+        }
+        self.network = CellNetwork { ranges: [range].into(), last_block: None };
+        for node in self.roster.keys().copied().collect::<Vec<_>>() {
+            if let Some(member) = self.roster.get_mut(&node) {
+                let Blocks { active, retired } = &mut member.network.blocks;
+                retired.append(active);
+            }
+        }
+        true
+    }
+
+    fn assign_block(&mut self, node: NodeId) {
+        let Some(block) = self.free_block() else { return };
+        if !self.network.ranges.contains(&range_of(block)) {
+            self.network.ranges.push(range_of(block));
+        }
+        self.network.last_block = Some(block);
+        if let Some(member) = self.roster.get_mut(&node) {
+            member.network.blocks.active.push(block);
+        }
+    }
+
+    /// Returns the block to assign next. It is in a new range if the present ones are full.
+    fn free_block(&self) -> Option<Ipv4Net> {
+        let taken: BTreeSet<Ipv4Net> =
+            self.roster.values().flat_map(|member| member.network.blocks.all()).collect();
+        // A route that covers a whole range is reported as a problem of its node, and blocks nothing here.
+        let mut routes = self.routes();
+        routes.retain(|route| route.prefix_len() > RANGE_PREFIX);
+        let is_free =
+            |block: &Ipv4Net| !taken.contains(block) && !routes.iter().any(|route| overlaps(*route, *block));
+        let mut all: Vec<Ipv4Net> =
+            self.network.ranges.iter().flat_map(|range| self.blocks_of(*range)).collect();
+        let last = all.iter().position(|block| Some(*block) == self.network.last_block);
+        all.rotate_left(last.map_or(0, |position| position + 1));
+        all.into_iter().find(is_free).or_else(|| self.blocks_of(self.free_range()?).next())
+    }
+
+    /// Returns the blocks of a range. Each cell starts at another one, so that two small cells on one machine
+    /// rarely collide even if they have chosen the same range.
+    fn blocks_of(&self, range: Ipv4Net) -> impl Iterator<Item = Ipv4Net> + use<> {
+        let first = (self.seed() >> 32) as usize % BLOCKS_PER_RANGE;
+        range.subnets(BLOCK_PREFIX).into_iter().flat_map(Iterator::cycle).skip(first).take(BLOCKS_PER_RANGE)
+    }
+
+    /// Returns a range that the cell does not use and that overlaps no route of any node.
+    pub fn free_range(&self) -> Option<Ipv4Net> {
+        let range = |first, second| Ipv4Net::new_assert(Ipv4Addr::new(first, second, 0, 0), RANGE_PREFIX);
+        // The gaps are the defaults of k3s, Podman and Kubernetes. Google Cloud uses 10.128.0.0/9.
+        let numbers = (16..=127).filter(|number| !matches!(number, 42 | 43 | 88 | 96..=111));
+        let mut usual: Vec<Ipv4Net> = numbers.map(|number| range(10, number)).collect();
+        let first = (self.seed() % usual.len() as u64) as usize;
+        usual.rotate_left(first);
+        // These are for networks that route all of 10.0.0.0/8. Docker takes its networks from the other end.
+        let others = (20..=30).rev().map(|number| range(172, number));
+        let shared = (64..=95).map(|number| range(100, number));
+        let mut taken = self.routes();
+        taken.extend(self.ranges_in_use());
+        taken.extend(&self.network.ranges);
+        let is_free = |range: &Ipv4Net| !taken.iter().any(|other| overlaps(*other, *range));
+        usual.into_iter().chain(others).chain(shared).find(is_free)
+    }
+
+    fn routes(&self) -> BTreeSet<Ipv4Net> {
+        self.roster.values().flat_map(|member| &member.network.routes).copied().collect()
+    }
+
+    fn seed(&self) -> u64 {
+        fnv1a(self.cell.iter().flat_map(|cell| cell.id.0.bytes()))
+    }
+}
+
+fn wanted_blocks(report: &NodeNetwork) -> usize {
+    report.wanted_blocks.clamp(1, MAX_BLOCKS)
+}
+
+fn reported_routes(report: &NodeNetwork) -> &[Ipv4Net] {
+    report.routes.get(..MAX_ROUTES).unwrap_or(&report.routes)
+}
+
+/// Why the ledger rejects a range.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum NetworkReason {
+    BadRange { range: Ipv4Net },
+    InUse { range: Ipv4Net },
+    Overlap { range: Ipv4Net, route: Ipv4Net, node: String, free: Option<Ipv4Net> },
+}
+
+impl NetworkReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::BadRange { range } => {
+                Refusal::invalid(format_args!("{range} cannot be the range of a cell"))
+                    .with_hint("use a private /16 network, such as 10.61.0.0/16")
+            }
+            Self::InUse { range } => Refusal::conflict(
+                format_args!("nodes still have addresses in {range} from before the last change"),
+                "choose another range",
+            ),
+            Self::Overlap { range, route, node, free } => {
+                let hint = match free {
+                    Some(free) => alloc::format!("{free} is free on all nodes"),
+                    None => "remove that route, or choose another range".into(),
+                };
+                Refusal::conflict(format_args!("{range} overlaps the route {route} of {node}"), &hint)
+            }
+        }
+    }
+}
