@@ -231,8 +231,8 @@ pub(crate) async fn examine_with(
     let min_free_disk = examiner.node.read(|core| core.min_free_disk()).await.flatten();
     let slow = examiner.node.read(|core| core.slow_part(clock::now().mono_ms)).await.flatten();
     let certificate = examiner.containers.bundles.parent().and_then(certificate_validity);
-    let problem = examiner.containers.dns.problem();
-    let discovery = spawn_blocking(move || health::diagnose(problem, firewalls)).await.ok();
+    let containers = examiner.containers.clone();
+    let discovery = spawn_blocking(move || health::diagnose(&containers, firewalls)).await.ok();
     NodeDiagnosis {
         node: me,
         name: examiner.identity.identity().name,

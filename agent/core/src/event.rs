@@ -4,7 +4,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    net::Ipv4Addr,
     str::FromStr,
 };
 
@@ -12,6 +11,7 @@ use api::EventRecord;
 use model::{
     ids::{Activation, BadId, Generation, JobKey, TaskKey, Version},
     job::{Band, Check, Health},
+    network::NodeNetwork,
     node::{FailureRecord, IndexVolumes, NodeFinding},
     resources::Resources,
     task::{Cause, ResourcePressure, TaskSpec},
@@ -19,6 +19,7 @@ use model::{
 use wire::{FromAgent, Hello, SessionId, ToAgent, Welcome};
 
 use crate::{
+    addresses::{Assignment, TaskAddress},
     device::Device,
     record::{CopyId, TaskRecord},
 };
@@ -107,6 +108,10 @@ pub enum Event {
     CapacityChanged(Resources),
     /// All devices that the node has now.
     DevicesChanged(Vec<Device>),
+    /// The ledger has assigned other blocks of addresses to the node.
+    BlocksAssigned(Assignment),
+    /// The node's mesh key, routes and problem. The core fills in the other fields.
+    NetworkExamined(NodeNetwork),
     Evict(Eviction),
     /// Memory that is available without an eviction. Sent when it has changed.
     FreeMemory {
@@ -164,9 +169,6 @@ pub enum RunEvent {
     Initializing { pid: u32 },
     /// The container's main process runs. `pid` is that of the container's first process.
     Started { pid: u32 },
-    /// The container's address in the node's private network. Sent before the container runs, or when a new agent finds it
-    /// running.
-    Address(Ipv4Addr),
     /// The image declares volumes that the job does not define. They exist only on this node, and only as
     /// long as the copy does.
     HasImageVolumes,
@@ -378,7 +380,9 @@ pub struct StartRun {
     pub hostname: String,
     /// The task's variables and covey's (COVEY_…, PORT_…). They override the image's.
     pub env: BTreeMap<String, String>,
-    /// The allocated ports, by name. The runner checks that they can be bound before it starts the container.
+    /// The container's address, if it has a private network.
+    pub address: Option<TaskAddress>,
+    /// The ports on which the task listens, by name. On the host network, the runner checks that they are free.
     pub ports: BTreeMap<String, u16>,
     pub devices: Vec<Device>,
     /// The alloc in which the task runs, and the alloc's CPU limit in thousandths of a core.

@@ -4,6 +4,7 @@
 pub mod doctor;
 pub mod documents;
 pub mod problems;
+pub mod refusals;
 pub mod summary;
 pub mod tolerance;
 pub mod usage_summary;

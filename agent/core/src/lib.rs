@@ -10,6 +10,7 @@
 //!
 //! [`cell`] decides which nodes vote, and [`explain`] builds the documents and diagnoses that users read.
 
+pub mod addresses;
 pub mod alerts;
 pub mod cell;
 pub mod device;

@@ -46,6 +46,7 @@ use self::{
     task::{Run, Stored, Task, Writing},
 };
 use crate::{
+    addresses::AddressBook,
     device::Device,
     event::{Action, Event, RunId, StoreChange, Ticket},
     record::{CopyId, Trial},
@@ -69,7 +70,7 @@ pub struct NodeConfig {
     /// The stored activation of the newest placer that the node has accepted. Older placers are rejected. A
     /// new node starts with the activation of the entry that admitted it (PROTOCOL 7, 8).
     pub promise: Activation,
-    /// The range from which ports are allocated: 20000–31999.
+    /// The range from which tasks on the host network get free ports: 20000–31999.
     pub ports: RangeInclusive<u16>,
     /// The first port to allocate. Agents that share a machine's network start at different ports, because a
     /// port that two of them test at the same moment looks free to both.
@@ -86,6 +87,8 @@ pub struct NodeConfig {
     pub estimator: Option<EstimatorConfig>,
     /// The service list saved by the previous agent process.
     pub services: ServiceList,
+    /// The node's blocks, and the addresses that earlier agents have allocated.
+    pub addresses: AddressBook,
 }
 
 /// The state of a node. Only `handle` changes it.
@@ -198,6 +201,8 @@ impl NodeCore {
                 capacity.0.extend(self.device_counts());
                 self.set_info(|node| &mut node.capacity, capacity);
             }
+            Event::BlocksAssigned(assignment) => self.on_blocks_assigned(assignment),
+            Event::NetworkExamined(found) => self.on_network_examined(found),
             Event::Evict(eviction) => self.on_evict(eviction),
             Event::FreeMemory { bytes: memory } => self.on_free(memory),
             Event::DiskPressure(kept) => self.on_disk_short(kept),
@@ -266,6 +271,7 @@ impl NodeCore {
         self.watch_contact();
         self.advance_preemptions();
         self.end_allocs();
+        self.release_addresses();
         self.flush();
         self.ask_for_leases();
         let opening = self.opening.as_ref().and_then(|o| o.retry_at);

@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 
 use model::{
     ids::{Generation, JobKey, TaskKey, Version},
-    job::{Kind, container::Network},
+    job::Kind,
     preemption::Victim,
     task::{Exit, State, Successor, TaskSpec},
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_with::skip_serializing_none;
+
+use crate::addresses::TaskAddress;
 
 /// One copy of a task on a node. A node can have two copies of a task: the second is the successor of the first
 /// (PROTOCOL 50).
@@ -29,7 +31,9 @@ pub struct TaskRecord {
     pub generation: Generation,
     pub version: Version,
     pub spec: TaskSpec,
-    /// Port numbers by name. They stay the same over restarts in place.
+    /// The address of a task with a private network. It stays the same over restarts in place.
+    pub address: Option<TaskAddress>,
+    /// The ports on which the task listens, by name. They stay the same over restarts in place.
     #[serde(default)]
     pub ports: BTreeMap<String, u16>,
     /// The paths of its devices. Written before its first run; they stay the same over restarts in place.
@@ -104,11 +108,14 @@ impl TaskRecord {
         self.spec.kind == Kind::Service && !self.spec.is_checked() && !self.ports.is_empty()
     }
 
-    /// The number of a named port inside the container's network.
-    pub(crate) fn port_inside(&self, name: &str) -> Option<u16> {
-        let container = &self.spec.container;
-        let inside = container.container_ports.get(name).filter(|_| container.network == Network::Private);
-        inside.or_else(|| self.ports.get(name)).copied()
+    /// The number of a named port.
+    pub(crate) fn port(&self, name: &str) -> Option<u16> {
+        self.ports.get(name).copied()
+    }
+
+    /// The ports of the node that the task occupies.
+    pub(crate) fn host_ports(&self) -> impl Iterator<Item = u16> {
+        self.ports.values().copied().filter(|_| self.spec.container.network.is_host())
     }
 }
 

@@ -1,25 +1,31 @@
-//! The list of services that every node keeps: which jobs have ports, and where their ready tasks listen.
+//! The list of services that every node keeps: all jobs, the addresses of their tasks, and who may connect to them.
 //!
 //! The placer sends each node what has changed. When a session opens, the node sends digests of the parts of its list, and
 //! the placer sends only the parts that differ: after a change of placer that is almost nothing.
 
-pub mod closed;
+pub mod policy;
+pub mod redirects;
 pub mod routes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::Ipv4Addr,
+    net::{Ipv4Addr, SocketAddrV4},
     sync::Arc,
 };
 
 use model::{
     ids::{JobKey, NodeId},
-    job::stack::Condition,
+    job::{Kind, network::Group, stack::Condition},
+    network::Blocks,
     task::{Report, State},
 };
 use serde::{Deserialize, Serialize};
-use wire::service::{Endpoint, Service, ServiceChanges};
+use wire::service::{Endpoint, Member, Service, ServiceChanges, TaskChanges};
 
+use crate::addresses::TaskAddress;
+
+/// Stands for every port where an address is given with a port.
+pub const ALL_PORTS: u16 = 0;
 /// Number of parts that are compared by digest.
 const PARTS: u32 = 64;
 /// The approximate maximum number of services and endpoints in one message. Each takes 200 bytes, and a job
@@ -46,11 +52,20 @@ impl ServiceList {
 
     /// Applies changes from the placer. Parts that are marked as complete are replaced entirely.
     pub fn apply(&mut self, changes: ServiceChanges) {
-        let ServiceChanges { changed, removed, complete, lost_nodes: _ } = changes;
+        let ServiceChanges { changed, tasks, removed, complete, lost_nodes: _ } = changes;
         if !complete.is_empty() {
             self.0.retain(|job, _| !complete.contains(&part(job)));
         }
         self.0.extend(changed.into_iter().map(|service| (service.job.clone(), Arc::new(service))));
+        for TaskChanges { job, joined, left, ready, unready } in tasks {
+            let Some(service) = self.0.get_mut(&job).map(Arc::make_mut) else { continue };
+            service.members.retain(|member| left.binary_search(member).is_err());
+            service.members.extend(joined);
+            service.members.sort();
+            service.members.dedup();
+            service.endpoints.extend(ready);
+            unready.iter().for_each(|index| _ = service.endpoints.remove(index));
+        }
         removed.iter().for_each(|job| _ = self.0.remove(job));
     }
 
@@ -58,21 +73,30 @@ impl ServiceList {
     pub fn update(&mut self, newer: BTreeMap<JobKey, Service>) -> ServiceChanges {
         let mut changes = ServiceChanges::default();
         changes.removed.extend(self.0.keys().filter(|job| !newer.contains_key(job)).cloned());
-        let differs =
-            |(job, service): &(JobKey, Service)| self.0.get(job).is_none_or(|old| **old != *service);
-        changes.changed.extend(newer.into_iter().filter(differs).map(|(_, service)| service));
+        for (job, service) in newer {
+            match self.0.get(&job) {
+                Some(old) if **old == service => {}
+                Some(old) if old.members.len() >= MANY_ENDPOINTS && differs_only_in_tasks(old, &service) => {
+                    changes.tasks.push(task_changes(old, service));
+                }
+                _ => changes.changed.push(service),
+            }
+        }
         self.apply(changes.clone());
         changes
     }
 
-    /// Returns the current version of a service if it has many endpoints and `newer` only adds more.
-    pub(crate) fn before_growth(&self, newer: &Service) -> Option<Service> {
-        let old = self
-            .get(&newer.job)
-            .filter(|old| (MANY_ENDPOINTS..newer.endpoints.len()).contains(&old.endpoints.len()))?;
-        let mut before = newer.clone();
-        before.endpoints.retain(|index, _| old.endpoints.contains_key(index));
-        (before == **old).then_some(before)
+    /// Returns the current version of a large service if `newer` can wait for a moment: it only has other members
+    /// or, if there are many endpoints already, more of them.
+    pub(crate) fn before_growth(&self, newer: &Service) -> Option<&Service> {
+        let old = self.get(&newer.job)?;
+        let can_wait = match old.endpoints.len() >= MANY_ENDPOINTS {
+            true => {
+                old.endpoints.iter().all(|(index, endpoint)| newer.endpoints.get(index) == Some(endpoint))
+            }
+            false => old.members.len() >= MANY_ENDPOINTS && old.endpoints == newer.endpoints,
+        };
+        (can_wait && **old != *newer && differs_only_in_tasks(old, newer)).then_some(old)
     }
 
     /// Returns whether `newer` differs from this list at most by additional endpoints of large services.
@@ -103,7 +127,9 @@ impl ServiceList {
             let endpoints = service.endpoints.values().map(|endpoint| 1 + endpoint.ports.len() / 2);
             let aliases = service.stack.as_ref().map_or(0, |member| 2 * member.aliases.len());
             let ports = service.ports.len() + service.published.len() + service.moved_ports.len();
-            1 + aliases + ports / 2 + endpoints.sum::<usize>()
+            let policy =
+                service.allow.len() + service.groups.iter().map(|group| group.networks.len()).sum::<usize>();
+            1 + aliases + policy + (ports + service.members.len()) / 2 + endpoints.sum::<usize>()
         };
         let mut messages: Vec<ServiceChanges> = Vec::new();
         let mut entries = 0;
@@ -138,28 +164,185 @@ impl FromIterator<Service> for ServiceList {
     }
 }
 
+fn differs_only_in_tasks(old: &Service, new: &Service) -> bool {
+    let without_tasks =
+        |service: &Service| Service { members: Vec::new(), endpoints: BTreeMap::new(), ..service.clone() };
+    without_tasks(old) == without_tasks(new)
+}
+
+fn task_changes(old: &Service, mut new: Service) -> TaskChanges {
+    let only_in = |one: &[Member], other: &[Member]| {
+        one.iter().filter(|member| other.binary_search(member).is_err()).copied().collect()
+    };
+    let unready = old.endpoints.keys().filter(|index| !new.endpoints.contains_key(index)).copied().collect();
+    new.endpoints.retain(|index, endpoint| old.endpoints.get(index) != Some(endpoint));
+    TaskChanges {
+        joined: only_in(&new.members, &old.members),
+        left: only_in(&old.members, &new.members),
+        job: new.job,
+        ready: new.endpoints,
+        unready,
+    }
+}
+
 /// A node's view of services: the placer's list, plus fresher information about the node's own tasks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LocalServices {
+    /// This node.
+    pub node: NodeId,
     pub list: Arc<ServiceList>,
-    /// The node's own ready tasks with ports.
-    pub own: BTreeMap<(JobKey, u32), Endpoint>,
-    /// The node's ports that were assigned to tasks which do not run yet.
-    pub assigned: BTreeSet<u16>,
-    /// The ports of all tasks of the node, and whether each is to be closed.
-    pub ports: BTreeMap<u16, bool>,
-    /// The node's DNS clients: the owner and stack of each task, and its address if it is on a private
-    /// network.
-    pub clients: BTreeSet<(String, Option<String>, Option<Ipv4Addr>)>,
+    /// The node's own tasks that have a network, by job.
+    pub tasks: BTreeMap<JobKey, Vec<OwnTask>>,
+    pub blocks: Blocks,
     /// How many times a placer has reported each node as gone.
     pub losses: BTreeMap<NodeId, u32>,
 }
 
-/// Returns where a task listens, or `None` if it is not ready or has no ports.
+/// A copy of a task on this node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct OwnTask {
+    pub index: u32,
+    /// See [`Member::unnamed`].
+    pub unnamed: bool,
+    /// `None` if the task uses the node's network.
+    pub address: Option<TaskAddress>,
+    /// The ports on which the task listens, by name.
+    pub ports: BTreeMap<String, u16>,
+    pub group: Arc<Group>,
+    pub phase: Phase,
+    /// Whether the task gets the connections to its job's service address while it is ready.
+    pub serves: bool,
+    /// Whether no sibling can stand in for the task when a client asks for it by its own address.
+    pub is_distinct: bool,
+}
+
+/// Whether a task should get connections.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Phase {
+    /// The task is starting, or fails its checks. It is reachable at its own address only.
+    #[default]
+    Unready,
+    Ready,
+    /// The task is being stopped, for good or for a restart.
+    Leaving,
+}
+
+/// What a node knows about a member of the cell, which may be the node itself.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Peer {
+    pub blocks: Blocks,
+    pub is_worker: bool,
+    /// Whether local membership sees the node as alive. This works without a placer.
+    pub alive: bool,
+    /// The node is alive but missed a probe. The verdict can take seconds, so new connections avoid it
+    /// meanwhile (PROTOCOL 48).
+    pub suspected: bool,
+}
+
+/// The members of the cell.
+pub type Peers = BTreeMap<NodeId, Peer>;
+
+/// Where a task listens.
+#[derive(Debug, Clone, Copy)]
+struct Listener<'a> {
+    /// The task's own address, or the mesh address of its node.
+    address: Ipv4Addr,
+    has_own_address: bool,
+    ports: &'a BTreeMap<String, u16>,
+}
+
+impl<'a> Listener<'a> {
+    fn new(own: Option<Ipv4Addr>, node: &Blocks, ports: &'a BTreeMap<String, u16>) -> Option<Listener<'a>> {
+        Some(Listener {
+            address: own.or_else(|| node.mesh_address())?,
+            has_own_address: own.is_some(),
+            ports,
+        })
+    }
+
+    fn of_endpoint(endpoint: &'a Endpoint, peers: &Peers) -> Option<Listener<'a>> {
+        Listener::new(endpoint.address, &peers.get(&endpoint.node)?.blocks, &endpoint.ports)
+    }
+
+    /// Everything that belongs to the task: its whole address, or its ports on the node.
+    fn sockets(self) -> impl Iterator<Item = SocketAddrV4> {
+        let ports = self.ports.values().copied().filter(move |_| !self.has_own_address);
+        let ports = ports.chain(self.has_own_address.then_some(ALL_PORTS));
+        ports.map(move |port| SocketAddrV4::new(self.address, port))
+    }
+
+    /// Returns where the task takes the connections to this port of its service address.
+    fn socket_for(self, service: &Service, port: u16) -> Option<SocketAddrV4> {
+        // Two versions of a job may have different names and numbers for a port.
+        let old = service.moved_ports.iter().filter(|(new, _)| *new == port).map(|(_, old)| *old);
+        let named = |number| service.ports.iter().filter(move |(_, own)| **own == Some(number));
+        let mut names = [port].into_iter().chain(old).flat_map(named).map(|(name, _)| name).peekable();
+        let port = match names.peek() {
+            Some(_) => *names.find_map(|name| self.ports.get(name))?,
+            None => self.has_own_address.then_some(port)?,
+        };
+        Some(SocketAddrV4::new(self.address, port))
+    }
+}
+
+impl LocalServices {
+    /// The node's own tasks of a job.
+    pub fn tasks_of(&self, job: &JobKey) -> &[OwnTask] {
+        self.tasks.get(job).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// All of the node's own tasks.
+    pub fn all_tasks(&self) -> impl Iterator<Item = &OwnTask> {
+        self.tasks.values().flatten()
+    }
+
+    /// The admitted tasks of a job. The node knows its own better than the placer's list does.
+    pub fn members(&self, service: &Service) -> impl Iterator<Item = Member> {
+        let own = self.tasks_of(&service.job).iter().map(|task| Member {
+            index: task.index,
+            unnamed: task.unnamed,
+            node: self.node,
+            address: task.address.map(|address| address.ip),
+        });
+        own.chain(service.members.iter().copied().filter(|member| member.node != self.node))
+    }
+
+    fn listener<'a>(&self, task: &'a OwnTask) -> Option<Listener<'a>> {
+        Listener::new(task.address.map(|address| address.ip), &self.blocks, &task.ports)
+    }
+
+    /// Returns the ready tasks of a job on live nodes, this node's own first. Tasks on suspected nodes are used
+    /// only if there are no others.
+    fn ready<'a>(&'a self, service: &'a Service, peers: &Peers) -> Vec<Listener<'a>> {
+        let own = self.tasks_of(&service.job).iter().filter(|task| task.serves && task.phase == Phase::Ready);
+        let remote = |suspected: bool| {
+            let is_usable = move |peer: &Peer| peer.alive && peer.suspected == suspected;
+            let others = service.endpoints.values().filter(|endpoint| endpoint.node != self.node);
+            let usable = others.filter(move |endpoint| peers.get(&endpoint.node).is_some_and(is_usable));
+            usable.filter_map(|endpoint| Listener::of_endpoint(endpoint, peers))
+        };
+        let sure: Vec<_> = own.filter_map(|task| self.listener(task)).chain(remote(false)).collect();
+        if sure.is_empty() { remote(true).collect() } else { sure }
+    }
+
+    /// The jobs whose tasks on this node differ from those in `before`.
+    fn changed_jobs<'a>(&'a self, before: &'a LocalServices) -> BTreeSet<&'a JobKey> {
+        let jobs = self.tasks.keys().chain(before.tasks.keys());
+        jobs.filter(|job| self.tasks_of(job) != before.tasks_of(job)).collect()
+    }
+}
+
+/// Whether a ready task is an endpoint of its job's service address. A batch task is one only if it declares a
+/// port, because each start and exit of an endpoint changes the load balancing of all nodes.
+pub(crate) fn is_endpoint(kind: Kind, has_address: bool, ports: &BTreeMap<String, u16>) -> bool {
+    !ports.is_empty() || has_address && kind.is_service()
+}
+
+/// Returns where a task listens, or `None` if it is not a ready endpoint.
 pub fn endpoint(node: NodeId, report: &Report) -> Option<Endpoint> {
-    let Report { generation, version, since_ms, .. } = *report;
-    let serves = report.ready && !report.ports.is_empty();
-    serves.then(|| Endpoint { node, generation, version, ports: report.ports.clone(), since_ms })
+    let Report { generation, version, since_ms, address, .. } = *report;
+    let serves = report.ready && is_endpoint(report.kind, address.is_some(), &report.ports);
+    serves.then(|| Endpoint { node, generation, version, address, ports: report.ports.clone(), since_ms })
 }
 
 /// Returns the `depends_on` condition that a task has reached.
@@ -194,6 +377,7 @@ mod tests {
             node: NodeId(u64::MAX - u64::from(n)),
             generation: Generation { cell: 1, activation: 100, seq: u64::from(n) },
             version: Version { cell: 1, number: 100 },
+            address: Some(Ipv4Addr::new(10, 100, 100, 100)),
             ports: [("http".to_string(), 20_000)].into(),
             since_ms: 1_777_896_000_000,
         };
@@ -202,13 +386,7 @@ mod tests {
             address: Some(7),
             ports: [("http".to_string(), Some(80))].into(),
             endpoints: (0..endpoints).map(|n| (n, endpoint(n))).collect(),
-            starting: false,
-            unready_since_ms: None,
-            stack: None,
-            published: Vec::new(),
-            moved_ports: Vec::new(),
-            closed: true,
-            reached: Vec::new(),
+            ..Service::default()
         }
     }
 

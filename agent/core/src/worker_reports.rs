@@ -8,6 +8,7 @@ use model::{
     ids::{JobKey, NodeId},
     image::ARCH,
     job::Band,
+    network::MAX_ROUTES,
     node::{Allocations, NodeFinding, NodeInfo, Severity},
     resources::{CPU, MEMORY, Resources},
     task::Report,
@@ -71,6 +72,10 @@ impl Belief {
             report.successor.take_if(|next| next.generation > task.generation);
             report.waits_for.retain(|victim| self.entrusted.tasks.contains_key(&victim.key));
             report.ports = std::mem::take(&mut report.ports).into_iter().take(MAX_PORTS).collect();
+            // With the address of another task, a worker could get permits for that task.
+            for address in [&mut report.address, &mut report.other_address] {
+                address.take_if(|address| !self.member.network.blocks.contains(*address));
+            }
             report.reason = report.reason.take().map(|text| truncate(text, MAX_TEXT_BYTES));
         }
     }
@@ -123,6 +128,13 @@ impl Belief {
         });
         info.failures.retain(|failure| self.entrusted.has_had(failure.key, failure.generation));
         info.failures.iter_mut().for_each(|failure| failure.everywhere = false);
+        let network = &mut info.network;
+        network.mesh_key = truncate(std::mem::take(&mut network.mesh_key), MAX_TEXT_BYTES);
+        network.routes.truncate(MAX_ROUTES);
+        network.emptied_blocks.truncate(self.member.network.blocks.retired.len());
+        for text in network.problem.iter_mut().flat_map(|problem| [&mut problem.text, &mut problem.hint]) {
+            *text = truncate(std::mem::take(text), MAX_TEXT_BYTES);
+        }
         info.findings.truncate(MAX_FINDINGS);
         for finding in &mut info.findings {
             for text in [&mut finding.kind, &mut finding.text, &mut finding.hint] {

@@ -75,7 +75,7 @@ pub enum DirError {
 
 /// The files that tie the directory to a node in a cell. The identity is removed first, because the other
 /// files are not used without it.
-const OF_THE_CELL: [&str; 19] = [
+const OF_THE_CELL: [&str; 20] = [
     HTTP_KEYS,
     "identity.copy",
     IDENTITY,
@@ -95,6 +95,7 @@ const OF_THE_CELL: [&str; 19] = [
     "audit.redb",
     "registries.json",
     "services.json",
+    "task-addresses.json",
 ];
 /// The node's key and certificates.
 pub const IDENTITY: &str = "identity.json";

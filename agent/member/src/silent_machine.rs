@@ -4,13 +4,14 @@
 use std::{io::ErrorKind, net::SocketAddr, time::Duration};
 
 use agent_core::place::{MIN_SUSPICION_MS, PlacerEvent};
+use model::ids::NodeId;
 use tokio::{
     net::TcpStream,
     sync::{Semaphore, mpsc::UnboundedSender},
     time::timeout,
 };
 
-use crate::{peers::Peers, placer_handle::PlacerMsg};
+use crate::{cell::Cell, placer_handle::PlacerMsg};
 
 const _: () = assert!(MIN_SUSPICION_MS as u128 == gossip::membership::MIN_SUSPICION.as_millis());
 
@@ -21,14 +22,13 @@ static PROBES: Semaphore = Semaphore::const_new(32);
 
 /// Probes the machines of the members that `events` report as dead, and notifies the placer of each one that
 /// is silent.
-pub fn probe_dead(events: &[PlacerEvent], peers: &Peers, tell: &UnboundedSender<PlacerMsg>) {
+pub fn probe_dead(events: &[PlacerEvent], cell: &Cell, tell: &UnboundedSender<PlacerMsg>) {
     for event in events {
-        if let PlacerEvent::MemberDead(node) = *event
-            && let Some(addr) = peers.address(node)
-        {
+        if let PlacerEvent::MemberDead(node) = *event {
             let tell = tell.clone();
+            let cell = cell.clone();
             tokio::spawn(async move {
-                if is_silent(addr).await == Some(true) {
+                if is_silent(&cell, node).await == Some(true) {
                     // Sending fails only if the placer's loop has ended, and then nobody needs the result.
                     let _ = tell.send(PlacerMsg::MachineSilent(node));
                 }
@@ -37,23 +37,37 @@ pub fn probe_dead(events: &[PlacerEvent], peers: &Peers, tell: &UnboundedSender<
     }
 }
 
-/// Returns whether the machine at `addr` is silent, or `None` if too many probes are in flight.
+/// Returns whether a node's machine is silent, or `None` if its address is unknown or too many probes are in
+/// flight.
 ///
-/// The probe is a TCP connection to the agent's UDP port number, which a running kernel refuses. The kernel
-/// would also respond to UDP, but only once per second.
-pub async fn is_silent(addr: SocketAddr) -> Option<bool> {
+/// The probe is a TCP connection to the agent's UDP port number, which a running kernel refuses. It is also sent
+/// through the mesh, because a firewall may pass nothing but that UDP port.
+pub async fn is_silent(cell: &Cell, node: NodeId) -> Option<bool> {
+    let addr = cell.peers.address(node)?;
     let _permit = PROBES.try_acquire().ok()?;
-    Some(match timeout(PROBE_TIMEOUT, TcpStream::connect(addr)).await {
-        Ok(Ok(_)) => false,
-        Ok(Err(error)) => matches!(error.kind(), ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable),
-        Err(_) => true,
-    })
+    let mesh_address = |node| cell.state().roster.get(&node)?.network.blocks.mesh_address();
+    // Before this node has set up its routes, the probe would leave by the default route.
+    let is_routed = mesh_address(cell.me()).is_some_and(|own| std::net::UdpSocket::bind((own, 0)).is_ok());
+    let through_mesh = async {
+        let Some(address) = mesh_address(node).filter(|_| is_routed) else { return false };
+        responds((address, addr.port()).into()).await
+    };
+    let (directly, through_mesh) = tokio::join!(responds(addr), through_mesh);
+    Some(!directly && !through_mesh)
+}
+
+async fn responds(addr: SocketAddr) -> bool {
+    match timeout(PROBE_TIMEOUT, TcpStream::connect(addr)).await {
+        Ok(Ok(_)) => true,
+        Ok(Err(error)) => !matches!(error.kind(), ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable),
+        Err(_) => false,
+    }
 }
 
 #[cfg(test)]
 mod tests {
     #[tokio::test]
     async fn a_machine_without_an_agent_is_not_silent() {
-        assert_eq!(super::is_silent(([127, 0, 0, 1], 1).into()).await, Some(false));
+        assert!(super::responds(([127, 0, 0, 1], 1).into()).await);
     }
 }

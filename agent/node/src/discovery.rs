@@ -1,57 +1,53 @@
-//! Service discovery on this node: routes connections from service addresses to ready tasks, and resolves
-//! names.
+//! Keeps the node's packet rules and DNS zone in step with the cell.
 //!
-//! This module watches the service list, the node's own tasks and the membership.
-//! `agent_core::services::routes` decides what changes, `oci_network` updates the packet rules, and a
-//! separate process answers DNS queries (see `dns`). Routing and DNS keep working while the agent is down.
+//! This module watches the service list, the node's own tasks, the roster and the membership. The pure cores in
+//! `agent_core::services` decide what changes, `oci_network` updates the packet rules, and a separate process
+//! answers DNS queries (see `dns`). Routing and DNS keep working while the agent is down.
 
+pub mod blocks;
+mod connections;
 mod dns;
 pub mod health;
-mod lost;
+mod incidents;
 mod published;
-mod stored;
+mod rules;
+pub mod stored;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::SocketAddr,
     path::{Path, PathBuf},
-    sync::{Arc, mpsc},
+    sync::Arc,
     thread,
     time::Duration,
 };
 
 use agent_core::{
     event::{Event, RunEvent, RunId},
-    services::{
-        LocalServices,
-        routes::{NodeAddress, RouteChanges, Routes, ServiceRoutes},
-    },
+    services::{LocalServices, Peer, Peers, Phase},
 };
-use agent_member::{cell::Cell, journal::Journal, node_handle::NodeHandle, settings::TASK_PORTS};
-use host::{clock, ticks::instant_at};
-use model::ids::NodeId;
-use oci_network::{Monitor, Networks, PublicPort, Service, ServiceNetwork, ServicePort, Subnet};
+use agent_member::{cell::Cell, journal::Journal, node_handle::NodeHandle};
+use host::sync::send_if_changed;
+use model::network::Ipv4Net;
+use oci_network::{Monitor, Networks, Resolver};
 use tokio::{
     sync::{mpsc::UnboundedReceiver, watch},
-    task::spawn_blocking,
     time::{Instant, sleep_until},
 };
 
 use self::{
     dns::{Dns, DnsChange},
-    published::PublishedPorts,
+    rules::Rules,
 };
 use crate::{
-    network::{accept_queue::AcceptQueue, firewall, task_dns::DnsState},
+    network::{accept_queue::AcceptQueue, status::RulesState, task_dns::DnsState},
     runner::Containers,
 };
 
-pub use self::stored::read;
-
-/// The delay before a failed write of the packet rules is retried.
+/// The delay before a failed write of the packet rules, or a failed start of the DNS responder, is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout when there is nothing to wait for. Its length does not matter.
 const IDLE: Duration = Duration::from_secs(3_600);
+const NAMES_WARNING: &str = "job names do not work on this node";
 
 /// A run that is about to be stopped, and the connections that it has not accepted yet.
 pub type Withdrawal = (RunId, AcceptQueue);
@@ -60,27 +56,24 @@ pub type Withdrawal = (RunId, AcceptQueue);
 pub struct Settings {
     /// The node's data directory.
     pub dir: PathBuf,
-    /// The node's address in the cell.
+    /// The address at which other nodes reach this agent.
     pub addr: SocketAddr,
     /// The range of service addresses. Defaults to 240.x.0.0/16, where x is derived from the cell's ID.
-    pub range: Option<Subnet>,
+    pub range: Option<Ipv4Net>,
 }
 
+/// The loop that writes the packet rules and the DNS zone.
 pub struct Discovery {
     containers: Arc<Containers>,
-    cell: Cell,
     node: NodeHandle,
     journal: Journal,
-    settings: Settings,
+    dir: PathBuf,
+    rules: Rules,
     dns: Dns,
-    routes: Routes,
-    published: PublishedPorts,
-    /// The published ports that are in the packet rules, or `None` if that is unknown.
-    public: Option<Vec<PublicPort>>,
-    /// Passes applied route changes and newly published UDP ports to `end_connections`.
-    applied: mpsc::Sender<(RouteChanges, Vec<PublicPort>)>,
-    /// The range in use, once packet rules and DNS work.
-    range: Option<Subnet>,
+    /// The DNS responder or the reason why it does not run. `None` if it has to be started.
+    resolver: Option<Result<Resolver, String>>,
+    /// Set once the cell has had a job. Until then, the machine's network is left alone.
+    is_needed: bool,
     retry: Option<Instant>,
 }
 
@@ -91,49 +84,59 @@ impl Discovery {
         journal: Journal,
         settings: Settings,
     ) -> Discovery {
-        let cell = containers.cell.clone();
-        let dns = Dns::new(&containers, &settings);
-        let routes = Routes::new(cell.me());
-        let (applied, changes) = mpsc::channel();
-        let runtime = containers.clone();
-        let warnings = journal.clone();
-        thread::spawn(move || end_connections(&runtime.networks, &changes, &warnings));
         Discovery {
+            rules: Rules::new(containers.clone(), journal.clone(), &settings),
+            dns: Dns::new(&containers, &settings),
+            dir: settings.dir,
+            resolver: None,
+            is_needed: false,
+            retry: None,
             containers,
-            cell,
             node,
             journal,
-            settings,
-            dns,
-            routes,
-            published: PublishedPorts::default(),
-            public: None,
-            applied,
-            range: None,
-            retry: None,
         }
     }
 
     /// Runs until the node's loop ends. `withdrawals` receives the runs that are about to be stopped.
     pub async fn run(
-        mut self,
-        mut services: watch::Receiver<LocalServices>,
-        mut withdrawals: UnboundedReceiver<Withdrawal>,
+        self,
+        services: watch::Receiver<LocalServices>,
+        withdrawals: UnboundedReceiver<Withdrawal>,
     ) {
-        let mut members = self.cell.peers.watch();
-        let mut suspects = self.cell.peers.suspects();
         let containers = self.containers.clone();
         let journal = self.journal.clone();
         thread::spawn(move || restore_rules(&containers, &journal));
+        let incidents = incidents::Reporter {
+            containers: self.containers.clone(),
+            node: self.node.clone(),
+            journal: self.journal.clone(),
+            services: services.clone(),
+            responder_dir: dns::directory(&self.dir),
+        };
+        let peers = watch::Sender::new(peers(&self.containers.cell));
+        tokio::select! {
+            () = blocks::follow(self.containers.clone(), self.node.clone()) => {}
+            () = stored::save_addresses(self.dir.clone(), self.node.clone(), services.clone()) => {}
+            () = incidents.run() => {}
+            () = follow_peers(self.containers.cell.clone(), &peers) => {}
+            () = self.follow(services, peers.subscribe(), withdrawals) => {}
+        }
+    }
+
+    async fn follow(
+        mut self,
+        mut services: watch::Receiver<LocalServices>,
+        mut peers: watch::Receiver<Arc<Peers>>,
+        mut withdrawals: UnboundedReceiver<Withdrawal>,
+    ) {
         let mut withdrawn: Vec<Withdrawal> = Vec::new();
         loop {
             // A withdrawal is sent after its service change, so the update below covers every withdrawal
             // collected here.
             withdrawn.extend(std::iter::from_fn(|| withdrawals.try_recv().ok()));
             let newest = services.borrow_and_update().clone();
-            let handled = newest.ports.clone();
-            let roster = firewall::roster_size(&self.cell);
-            self.update(newest).await;
+            let members = peers.borrow_and_update().clone();
+            self.update(&newest, &members).await;
             for (run, queue) in withdrawn.drain(..) {
                 let node = self.node.clone();
                 tokio::spawn(async move {
@@ -141,233 +144,108 @@ impl Discovery {
                     node.tell(Event::Run { run, event: RunEvent::Withdrawn });
                 });
             }
-            let retry = self.follow_closed_ports(handled).await;
-            let next = retry.into_iter().fold(self.next(), Instant::min);
+            let next = [self.retry, self.rules.next(), self.dns.next_write()].into_iter().flatten().min();
             tokio::select! {
                 change = services.changed() => if change.is_err() { return },
                 next = withdrawals.recv() => match next {
                     Some(next) => withdrawn.push(next),
                     None => return,
                 },
-                change = members.changed() => if change.is_err() { return },
-                Ok(()) = suspects.changed() => {}
-                () = self.cell.wait_until(|| firewall::roster_size(&self.cell) != roster) => {}
+                change = peers.changed() => if change.is_err() { return },
                 change = self.dns.changed() => match change {
-                    DnsChange::Ended => {
-                        self.range = None;
-                        self.routes.repeat();
-                    }
+                    DnsChange::Ended => self.resolver = None,
                     DnsChange::Written(failure) => self.warn_of_dns(failure),
                 },
-                () = sleep_until(next) => {}
+                () = sleep_until(next.unwrap_or_else(|| Instant::now() + IDLE)) => {}
             }
         }
     }
 
-    /// Brings the closed ports up to date. `handled` holds the task ports as of the last update. After a
-    /// failure, returns when to retry.
-    async fn follow_closed_ports(&mut self, handled: BTreeMap<u16, bool>) -> Option<Instant> {
-        if self.containers.firewall.is_current(&handled) {
-            return None;
+    async fn update(&mut self, services: &LocalServices, peers: &Arc<Peers>) {
+        self.is_needed |= !services.tasks.is_empty() || services.list.iter().next().is_some();
+        if self.retry.take_if(|at| *at <= Instant::now()).is_some() {
+            self.resolver.take_if(|resolver| resolver.is_err());
         }
-        let containers = self.containers.clone();
-        let written = spawn_blocking(move || containers.firewall.follow(&containers.networks, &handled));
-        let problem = written.await.ok()?.err();
-        self.journal
-            .warn_while("ports of tasks that are not public may be open on this node", problem.as_ref());
-        problem.map(|_| Instant::now() + RETRY_INTERVAL)
-    }
-
-    fn next(&self) -> Instant {
-        let now = Instant::now();
-        let waits = self.routes.next_ms().map(instant_at);
-        // While name resolution is broken, nothing is attempted before `retry`.
-        let ports = self.published.retry.filter(|_| self.retry.is_none());
-        let zone = self.dns.next_write().filter(|_| self.retry.is_none() && self.range.is_some());
-        [waits, self.retry, ports, zone].into_iter().flatten().min().unwrap_or(now + IDLE)
-    }
-
-    async fn update(&mut self, services: LocalServices) {
-        let needed =
-            !services.clients.is_empty() || services.list.iter().any(|service| service.address.is_some());
-        let what = "job names do not work on this node";
-        if !needed && self.range.is_none() {
-            self.retry = None;
-            return self.journal.withdraw(what);
+        if !self.is_needed || services.blocks.mesh_address().is_none() {
+            self.rules.pause();
+            return self.dns.pause();
         }
-        if self.retry.is_some_and(|at| at > Instant::now()) {
-            return;
-        }
-        let had_failed = self.retry.take().is_some();
-        let problem = self.try_update(services).await.err();
-        self.journal.warn_while(what, problem.as_ref());
-        if let Some(problem) = problem {
-            self.routes.repeat();
-            self.dns.set_state(DnsState::Off(problem));
-            self.retry = Some(Instant::now() + RETRY_INTERVAL);
-        } else if had_failed {
-            self.journal.node("names_restored", "job names work again on this node".to_string());
-        }
-    }
-
-    async fn try_update(&mut self, services: LocalServices) -> Result<(), String> {
-        let first = self.range.is_none();
-        let range = match self.range {
-            Some(range) => range,
-            None => self.enable().await?,
+        let resolver = match &self.resolver {
+            Some(known) => known.clone(),
+            None => self.resolver.insert(self.dns.start().await).clone(),
         };
-        // Do not wait for the zone to be written. The packet rules must keep up even on a slow or full disk,
-        // because a stopping task waits only briefly for them.
-        self.dns.follow(&services, &self.cell, range);
-        if first {
-            // Tasks start as soon as DNS is on, and query it immediately.
-            let failure = self.dns.finish_write().await;
-            self.warn_of_dns(failure);
-            self.routes.inherit(self.containers.networks.redirects(), clock::now().mono_ms);
+        // The packet rules are needed even if names do not work.
+        let range = self.rules.update(services, peers, resolver.clone().ok()).await;
+        let staying = services.all_tasks().filter(|task| task.phase != Phase::Leaving);
+        let prepared = staying.filter_map(|task| task.address).collect();
+        send_if_changed(
+            &self.containers.network.rules,
+            RulesState { prepared, failure: range.clone().err() },
+        );
+
+        let had_failed = self.containers.dns.problem().is_some();
+        let working = range.and_then(|range| resolver.map(|_| range));
+        self.journal.warn_while(NAMES_WARNING, working.as_ref().err());
+        match working {
+            Ok(range) => {
+                // Do not wait for the zone to be written. The packet rules must keep up even on a slow or full
+                // disk, because a stopping task waits only briefly for them.
+                self.dns.follow(services, peers, &self.containers.cell, range);
+                if self.containers.dns.service_range().is_none() {
+                    // Tasks start as soon as DNS is on, and query it immediately.
+                    let failure = self.dns.finish_write().await;
+                    self.warn_of_dns(failure);
+                }
+                self.dns.set_state(DnsState::On(range));
+                if had_failed {
+                    self.journal.node("names_restored", "job names work again on this node".to_string());
+                }
+            }
+            Err(problem) => {
+                self.dns.pause();
+                self.dns.set_state(DnsState::Off(problem));
+                self.retry.get_or_insert(Instant::now() + RETRY_INTERVAL);
+            }
         }
-        let nodes = self.nodes(&services);
-        let changes = self.routes.update(services, nodes, clock::now().mono_ms);
-        if !changes.redirects.is_empty() {
-            self.containers.firewall.invalidate();
-        }
-        let public = self.published.hold(self.routes.published(), |text| self.journal.warn(text));
-        let before = self.public.take();
-        let new_ports = (before.as_ref() != Some(&public)).then(|| public.clone());
-        if first || !changes.is_empty() || new_ports.is_some() {
-            let containers = self.containers.clone();
-            let written = spawn_blocking(move || {
-                apply(&containers.networks, range, &changes, first)?;
-                new_ports
-                    .map_or(Ok(()), |ports| containers.networks.set_public_ports(&ports))
-                    .map(|()| changes)
-            });
-            let mut changes = written.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
-            let applied = self.applied.clone();
-            lost::end_when_silent(&self.cell, &mut changes, move |lost| _ = applied.send((lost, Vec::new())));
-            let is_new = |port: &&PublicPort| port.udp && !before.iter().flatten().any(|old| old == *port);
-            // The receiving thread runs as long as this sender exists.
-            let _ = self.applied.send((changes, public.iter().filter(is_new).cloned().collect()));
-        }
-        self.public = Some(public);
-        self.range = Some(range);
-        self.dns.set_state(DnsState::On(range));
-        Ok(())
     }
 
     fn warn_of_dns(&self, failure: Option<String>) {
         self.journal.warn_while("DNS on this node does not learn of new jobs and tasks", failure);
     }
+}
 
-    /// Starts the DNS responder, and installs the packet rules.
-    async fn enable(&mut self) -> Result<Subnet, String> {
-        let own = self.settings.addr;
-        let node = ipv4(own).ok_or_else(|| format!("the node's address {} is not IPv4", own.ip()))?;
-        let resolver = self.dns.start().await?;
-        let ranges = match self.settings.range {
-            Some(range) => vec![range],
-            None => default_ranges(&self.cell),
+/// Publishes the blocks and the liveness of all members whenever they change.
+async fn follow_peers(cell: Cell, out: &watch::Sender<Arc<Peers>>) {
+    let mut members = cell.peers.watch();
+    let mut suspects = cell.peers.suspects();
+    let mut applied = cell.ledger.applied_index();
+    loop {
+        // A ledger without this node is being fetched again, and does not mean that all others were removed.
+        if cell.state().roster.contains_key(&cell.me()) {
+            send_if_changed(out, peers(&cell));
+        }
+        tokio::select! {
+            change = members.changed() => if change.is_err() { return },
+            Ok(()) = suspects.changed() => {}
+            Ok(()) = applied.changed() => {}
+        }
+    }
+}
+
+fn peers(cell: &Cell) -> Arc<Peers> {
+    let alive = cell.peers.members();
+    let suspects = cell.peers.suspects().borrow().clone();
+    let mut all = Peers::new();
+    for (node, member) in cell.state().roster.iter() {
+        let peer = Peer {
+            blocks: member.network.blocks.clone(),
+            is_worker: member.worker.is_some(),
+            alive: *node == cell.me() || alive.contains_key(node),
+            suspected: suspects.contains(node),
         };
-        let containers = self.containers.clone();
-        let enabled = spawn_blocking(move || {
-            let mut refused = None;
-            for range in ranges {
-                let network = ServiceNetwork { range, node, resolver: Some(resolver.clone()) };
-                match containers.networks.enable_services(&network) {
-                    Ok(()) => {
-                        // Close the ports before any service address is routed. `follow_closed_ports` repeats
-                        // this and reports failures.
-                        let _ = containers.firewall.close(&containers.networks, &[]);
-                        return Ok(range);
-                    }
-                    Err(error @ oci_network::Error::ServiceOverlap { .. }) => {
-                        refused = refused.or(Some(error))
-                    }
-                    Err(error) => return Err(error.to_string()),
-                }
-            }
-            Err(refused.map(|error| error.to_string()).unwrap_or_default())
-        });
-        enabled.await.map_err(|e| e.to_string())?
+        all.insert(*node, peer);
     }
-
-    /// The addresses of the living members, and of the dead nodes that still have endpoints or were lost.
-    fn nodes(&self, services: &LocalServices) -> BTreeMap<NodeId, NodeAddress> {
-        let peers = &self.cell.peers;
-        let members = peers.members();
-        let suspects = peers.suspects().borrow().clone();
-        let live = |id, addr| {
-            Some((id, NodeAddress { addr: ipv4(addr)?, alive: true, suspected: suspects.contains(&id) }))
-        };
-        let others = members.iter().filter_map(|(id, peer)| live(*id, peer.addr));
-        let mut nodes: BTreeMap<NodeId, NodeAddress> =
-            others.chain(live(self.cell.me(), self.settings.addr)).collect();
-        let listed =
-            services.list.iter().flat_map(|service| service.endpoints.values().map(|endpoint| endpoint.node));
-        for id in listed.chain(services.losses.keys().copied()).collect::<BTreeSet<_>>() {
-            if !nodes.contains_key(&id)
-                && let Some(addr) = peers.address(id).and_then(ipv4)
-            {
-                nodes.insert(id, NodeAddress { addr, alive: false, suspected: false });
-            }
-        }
-        nodes
-    }
-}
-
-/// Returns the candidate ranges 240.x.0.0/16. These addresses are reserved for future use, so machines
-/// normally have no routes to them. All nodes use the same x unless one of them has a conflicting route.
-fn default_ranges(cell: &Cell) -> Vec<Subnet> {
-    let id = cell.state().cell.as_ref().map(|cell| cell.id.0.clone()).unwrap_or_default();
-    let first = u8::from_str_radix(id.get(..2).unwrap_or_default(), 16).unwrap_or(0);
-    (0..4).map(|n| Subnet::of(Ipv4Addr::new(240, first.wrapping_add(n), 0, 0), 16)).collect()
-}
-
-/// Applies the changes to the packet rules. If `first` is set, also removes obsolete services left by an
-/// earlier agent.
-fn apply(
-    networks: &Networks,
-    range: Subnet,
-    changes: &RouteChanges,
-    first: bool,
-) -> Result<(), oci_network::Error> {
-    let (ended, changed): (Vec<_>, Vec<_>) =
-        changes.redirects.clone().into_iter().partition(|(_, to)| to.is_none());
-    // Remove old redirects first, so that a port is no longer routed elsewhere when a new task listens on it.
-    networks.redirect(&ended)?;
-    let mut services: Vec<Service> = changes.services.iter().map(|routes| service(range, routes)).collect();
-    if first {
-        let present: BTreeSet<Ipv4Addr> = services.iter().map(|service| service.address).collect();
-        let gone = networks.services().into_iter().filter(|address| !present.contains(address));
-        services.extend(gone.map(|address| Service { address, ports: Vec::new() }));
-    }
-    networks.set_services(&services)?;
-    networks.redirect(&changed)
-}
-
-/// Terminates connections to tasks that have left, and from and to lost nodes. Also routes UDP clients that
-/// are waiting at published ports to the tasks.
-///
-/// This scans the kernel's connection tracking table, which takes seconds on a busy node. It runs on its own
-/// thread, because a stopping task cannot wait that long for new packet rules.
-fn end_connections(
-    networks: &Networks,
-    changes: &mpsc::Receiver<(RouteChanges, Vec<PublicPort>)>,
-    journal: &Journal,
-) {
-    for (mut all, mut public) in changes {
-        for (next, more) in changes.try_iter() {
-            public.extend(more);
-            all.left.extend(next.left);
-            all.lost.extend(next.lost);
-            all.lost_clients.extend(next.lost_clients);
-        }
-        let ended = networks.move_clients(&all.left).and_then(|_| networks.end_connections(&all.lost));
-        let ended = ended.and_then(|_| networks.admit_clients(&public));
-        if let Err(error) = ended.and_then(|_| networks.end_clients(&all.lost_clients, &TASK_PORTS)) {
-            // Name resolution still works, so a warning is enough.
-            journal.warn(error.to_string());
-        }
-    }
+    Arc::new(all)
 }
 
 /// Restores the packet rules when another program removes them, for example with `nft flush ruleset`.
@@ -388,26 +266,10 @@ fn restore_rules(containers: &Containers, journal: &Journal) {
     }
 }
 
-/// Removes the service packet rules and the DNS responder from a node that has no running tasks left.
+/// Removes the packet rules, the routes and the DNS responder from a node that has no running tasks left.
 pub fn clear(networks: &Networks, dir: &Path) {
-    if let Err(error) = networks.disable_services() {
-        tracing::debug!("cannot remove the packet rules of services: {error}");
+    if let Err(error) = networks.disable() {
+        tracing::debug!("cannot remove the node's packet rules and routes: {error}");
     }
     dns::stop(dir);
-}
-
-fn ipv4(addr: SocketAddr) -> Option<Ipv4Addr> {
-    match addr.ip() {
-        IpAddr::V4(addr) => Some(addr),
-        IpAddr::V6(_) => None,
-    }
-}
-
-fn service(range: Subnet, routes: &ServiceRoutes) -> Service {
-    let port = |(port, to): (&u16, &agent_core::services::routes::PortRoutes)| ServicePort {
-        port: *port,
-        endpoints: to.endpoints.clone(),
-        waiting: to.waiting,
-    };
-    Service { address: range.address(routes.address), ports: routes.ports.iter().map(port).collect() }
 }

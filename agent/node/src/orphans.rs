@@ -27,7 +27,7 @@ use oci::{
     cgroup::{OtherNode, Tree},
     container::{self, BundleLocation, ShimProcess},
 };
-use oci_network::Networks;
+use oci_network::{Networks, NodeAccess};
 use tokio::{task::spawn_blocking, time::sleep};
 use wire::diagnosis::Orphan;
 
@@ -199,12 +199,7 @@ fn end_one(found: &Found) -> Result<(), String> {
 
 /// Removes the links, packet rules and routes of a node that has no containers and no agent any more.
 pub fn remove_network(node: NodeId) -> Result<(), String> {
-    let networks = Networks::new(node.0, None);
-    networks.adopt([]).and_then(|()| networks.disable_services()).map_err(|error| error.to_string())?;
-    if let Err(error) = networks.open_all_ports() {
-        // A kernel that does not support these rules has none to remove.
-        tracing::debug!("cannot remove the packet rules of closed ports: {error}");
-    }
+    Networks::new(node.0, NodeAccess::default()).disable().map_err(|error| error.to_string())?;
     record::remove(node);
     Ok(())
 }

@@ -141,8 +141,7 @@ impl Runner {
                     state,
                     FoundRun::Running { .. } | FoundRun::Initializing { .. } | FoundRun::Starting
                 );
-                self.node.tell(Event::Run { run, event: RunEvent::Address(attachment.address) });
-                attached.push((run.to_string(), attachment, runs));
+                attached.extend(runs.then(|| (run.to_string(), attachment)));
             }
             found.insert(run, state);
         }

@@ -23,13 +23,13 @@ use agent_member::{
 };
 use agent_node::{
     devices::Sources,
-    discovery::{self, Withdrawal},
+    discovery::{Withdrawal, blocks, stored},
     event_loop::NodeLoop,
     logs::RetainedLogs,
     machine::{self, labels},
     measure,
     metrics::task_metrics::Scraper,
-    network::{firewall::Firewall, task_dns::TaskDns},
+    network::{status::NetworkStatus, task_dns::TaskDns},
     retained_files::RetainedFiles,
     runner::{Containers, Runner, Storage, TaskFiles},
     volumes::{Volumes, anonymous::AnonymousVolumes},
@@ -83,8 +83,8 @@ pub(super) fn assemble(config: &Config, opened: &mut Opened) -> Result<Agent, Ag
     let who = IdentityHandle::new(dir, identity.clone())?;
     let files = TaskFiles::new(cell.clone(), who.clone(), journal.clone(), &info);
     let (publish, published) = watch::channel(Default::default());
-    let firewall = Firewall::new(cell.clone(), published.clone());
-    let containers = containers(config, opened, images, files, firewall)?;
+    let containers = containers(config, opened, images, files)?;
+    info.network = blocks::examine(&containers);
     info.volumes = containers.storage.volumes.list();
     info.failures = take(&mut opened.state.failures);
 
@@ -159,13 +159,17 @@ pub(super) fn assemble(config: &Config, opened: &mut Opened) -> Result<Agent, Ag
 /// core and its first actions.
 fn restore_core(
     config: &Config,
-    Opened { dir, identity, state, warnings, .. }: &mut Opened,
+    Opened { dir, identity, state, cell, warnings, .. }: &mut Opened,
     node: NodeInfo,
     found: BTreeMap<RunId, FoundRun>,
 ) -> (NodeCore, Vec<Action>) {
     let mut state = take(state);
     if identity.removed.is_some() {
         removed::stop_all(&mut state.records);
+    }
+    let mut addresses = stored::read_addresses(dir.path());
+    if let Some(assignment) = blocks::assignment(cell) {
+        addresses.assign(assignment);
     }
     let about = agent_core::node::NodeConfig {
         node,
@@ -178,7 +182,8 @@ fn restore_core(
         after_boot: state.after_boot,
         devices: Sources::new(&config.devices, &config.capacity).find(warnings),
         estimator: measure::learned::read(config.estimate, state.learned, warnings),
-        services: discovery::read(dir.path()),
+        services: stored::read_services(dir.path()),
+        addresses,
     };
     let (mut core, first) = NodeCore::restore(about, state.records, found, clock::now());
     core.restore_history(History::from_records(state.history, state.endings, warnings));
@@ -211,13 +216,14 @@ fn info(config: &Config, identity: &Identity, tree: &Tree, addr: SocketAddr) -> 
         failures: Vec::new(),
         findings: Vec::new(),
         shutting_down: false,
+        network: Default::default(),
     }
 }
 
 fn node_access(config: &Config) -> NodeAccess {
     let allowed = &config.private_network.allow_ports;
     NodeAccess {
-        ports: allowed.iter().map(|port| *port..=*port).chain([TASK_PORTS]).collect(),
+        ports: allowed.iter().map(|port| *port..=*port).collect(),
         // A port chosen by the kernel is closed like any other port of the node.
         agent_port: Some(config.listen.port()).filter(|port| *port != 0 && !allowed.contains(port)),
         metadata: config.private_network.allow_metadata,
@@ -229,7 +235,6 @@ fn containers(
     Opened { dir, identity, cell, tree, store, warnings, .. }: &mut Opened,
     images: Images,
     files: TaskFiles,
-    firewall: Firewall,
 ) -> Result<Arc<Containers>, AgentError> {
     let bundles = dir.join("bundles");
     let logs = dir.join("logs");
@@ -257,10 +262,8 @@ fn containers(
         bundles,
         tree: tree.clone(),
         host: oci::spec::HostFeatures::detect(),
-        networks: Networks::new(identity.node.0, config.subnet)
-            .with_access(node_access(config))
-            .with_trusted(config.trusted.clone()),
-        firewall,
+        networks: Networks::new(identity.node.0, node_access(config)),
+        network: NetworkStatus::default(),
         dns: TaskDns::new(store.clone(), identity.node, identity.cell_name.clone()),
         spares: NamespacePool::default(),
         limited_starts: Notify::default(),

@@ -132,14 +132,11 @@ impl Running {
             let containers = containers.clone();
             let data = dir.path().to_path_buf();
             let cleared = spawn_blocking(move || {
-                discovery::clear(&containers.networks, &data);
-                record::remove(me);
                 if !stays {
                     containers.end_all(DEV_GRACE_PERIOD);
                 }
-                if let Err(error) = containers.networks.open_all_ports() {
-                    tracing::debug!("cannot remove the packet rules of closed ports: {error}");
-                }
+                discovery::clear(&containers.networks, &data);
+                record::remove(me);
             });
             // This fails only if the cleanup panicked, and the agent is exiting anyway.
             let _ = cleared.await;

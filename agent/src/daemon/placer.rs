@@ -393,7 +393,7 @@ impl PlacerLoop {
 
     fn handle(&mut self, events: Vec<PlacerEvent>) {
         if self.lease.activation().is_some() {
-            silent_machine::probe_dead(&events, &self.cell.peers, &self.tell);
+            silent_machine::probe_dead(&events, &self.cell, &self.tell);
         }
         for action in self.core.handle_all(clock::now(), events) {
             match action {

@@ -22,7 +22,7 @@ use super::{
     Ready,
     assemble::Agent,
     end::{End, Running},
-    membership::{early_election, ledger_copy, member_events, role, voters},
+    membership::{blocks, early_election, ledger_copy, member_events, role, voters},
     open::Opened,
     streams::{self, Streams},
 };
@@ -150,6 +150,7 @@ fn start_membership(
     let identity = || identity.clone();
     let survey = level::Survey::new(upgrades.known_since.clone());
     supervisor.spawn("voters", voters::run(cell(), placer.clone(), identity(), journal.clone(), survey));
+    supervisor.spawn("address blocks", blocks::assign(cell(), placer.clone()));
     supervisor.spawn("elections", voters::manage_candidacy(cell()));
     supervisor.spawn("early elections", early_election::run(cell()));
     supervisor.spawn("authority", voters::drop_authority_when_demoted(cell(), identity()));

@@ -83,6 +83,9 @@ pub struct Member {
 pub struct StackMember {
     pub stack: String,
     pub aliases: Vec<String>,
+    /// Whether the job has a single task, which its stack reaches even while it is not ready.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_single: bool,
     /// Set if the job listens on ports of its own choice in a node's host network. Its names then resolve to
     /// that node's address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -119,6 +122,8 @@ pub struct Endpoint {
 pub struct ServiceChanges {
     /// New and changed services, each complete.
     pub changed: Vec<Service>,
+    /// Large services in which only tasks have changed.
+    pub tasks: Vec<TaskChanges>,
     pub removed: Vec<JobKey>,
     /// The parts of the list (`agent_core::services`) that `changed` covers completely. Any other service in
     /// these parts is removed.
@@ -126,6 +131,19 @@ pub struct ServiceChanges {
     /// Nodes declared gone since the last message. Their tasks are started elsewhere, and connections from
     /// them have ended.
     pub lost_nodes: Vec<NodeId>,
+}
+
+/// The tasks of one service that have changed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TaskChanges {
+    pub job: JobKey,
+    pub joined: Vec<Member>,
+    /// In ascending order.
+    pub left: Vec<Member>,
+    /// New and changed endpoints, by index.
+    pub ready: BTreeMap<u32, Endpoint>,
+    /// The indexes that are no longer endpoints.
+    pub unready: Vec<u32>,
 }
 
 impl ServiceChanges {

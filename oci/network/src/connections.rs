@@ -1,145 +1,117 @@
-//! Terminates connections whose endpoint or client is gone.
+//! Ends or reroutes the connections that a change of the rules has left behind. The kernel routes a flow by its
+//! first packet, and keeps that decision for as long as the client sends from the same port.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     net::{Ipv4Addr, SocketAddrV4, UdpSocket},
-    ops::RangeInclusive,
 };
 
+use ipnet::Ipv4Net;
 use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 
 use crate::{
-    Networks, PublicPort,
-    conntrack::{self, Connection},
+    ALL_PORTS,
+    conntrack::{self, Flow},
     error::Error,
     links::namespace,
     netlink::Socket,
-    services, sockets,
+    sockets,
 };
 
-impl Networks {
-    /// Moves this node's clients away from endpoints that have stopped or are not responding, and returns how
-    /// many moved. Call this after [`Networks::set_services`].
-    ///
-    /// Otherwise, UDP clients that keep sending from the same port and TCP connections that are not yet
-    /// established would stick to the old endpoint. Established connections are not affected.
-    pub fn move_clients(&self, endpoints: &[SocketAddrV4]) -> Result<usize, Error> {
-        self.forget(endpoints, false).map(|gone| gone.len())
+/// Describes the flows that [`sweep_connections`] deals with.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct StaleFlows {
+    /// Endpoints that have left their service, or that are no longer redirected. A port may be [`ALL_PORTS`].
+    /// Their UDP flows and incomplete TCP handshakes are routed anew. Open connections are not affected.
+    pub rerouted: BTreeSet<SocketAddrV4>,
+    /// The blocks of lost nodes. Connections to and from them are aborted, so that programs get an error at once.
+    /// Otherwise a database would keep the locks of a vanished client for hours.
+    pub lost: BTreeSet<Ipv4Net>,
+    /// Public UDP ports that now have endpoints. Clients that began to send earlier are routed anew.
+    pub opened_udp_ports: BTreeSet<u16>,
+}
+
+impl StaleFlows {
+    pub fn is_empty(&self) -> bool {
+        *self == StaleFlows::default()
     }
 
-    /// Unblocks UDP clients that started sending to these public ports, or to their endpoints on this node,
-    /// before a rule existed. Returns how many there were. Call this after [`Networks::set_public_ports`].
-    ///
-    /// The kernel routes a flow based on its first packet, and keeps that decision for as long as the client
-    /// sends from the same port.
-    pub fn admit_clients(&self, ports: &[PublicPort]) -> Result<usize, Error> {
-        let served = ports.iter().filter(|port| port.udp && !port.endpoints.is_empty());
-        let numbers: BTreeSet<u16> = served
-            .flat_map(|port| port.endpoints.iter().map(SocketAddrV4::port).chain([port.port]))
-            .collect();
-        if numbers.is_empty() {
-            return Ok(0);
+    /// Adds the flows of `other`.
+    pub fn extend(&mut self, other: StaleFlows) {
+        self.rerouted.extend(other.rerouted);
+        self.lost.extend(other.lost);
+        self.opened_udp_ports.extend(other.opened_udp_ports);
+    }
+
+    fn is_lost(&self, end: SocketAddrV4) -> bool {
+        self.lost.iter().any(|block| block.contains(end.ip()))
+    }
+
+    fn is_rerouted(&self, end: SocketAddrV4) -> bool {
+        self.rerouted.contains(&end) || self.rerouted.contains(&SocketAddrV4::new(*end.ip(), ALL_PORTS))
+    }
+
+    fn includes(&self, flow: &Flow) -> bool {
+        if self.is_lost(flow.client) || self.is_lost(flow.endpoint) {
+            true
+        } else if flow.endpoint != flow.server {
+            !flow.is_open && (self.is_rerouted(flow.endpoint) || self.is_rerouted(flow.server))
+        } else {
+            // A flow to the same port of another machine still needs its entry.
+            flow.is_udp && self.opened_udp_ports.contains(&flow.server.port()) && is_local(*flow.server.ip())
         }
-        // Only match local addresses, because replies from the same port on another machine still need their
-        // conntrack entry.
-        let is_meant =
-            |to: SocketAddrV4| numbers.contains(&to.port()) && UdpSocket::bind((*to.ip(), 0)).is_ok();
-        conntrack::forget_untranslated(is_meant)
-            .map(|gone| gone.len())
-            .map_err(Error::diagnosis("remove records of connections", "nf_conntrack_netlink"))
-    }
-
-    /// Terminates this node's connections to endpoints on a lost node, and returns how many there were.
-    /// Programs get an error immediately, and connections that are not yet established move to another
-    /// endpoint. Call this after [`Networks::set_services`].
-    pub fn end_connections(&self, endpoints: &[SocketAddrV4]) -> Result<usize, Error> {
-        let gone = self.forget(endpoints, true)?;
-        let open: Vec<Connection> = gone.iter().filter(|connection| connection.is_open).copied().collect();
-        if !open.is_empty() {
-            abort(&open).map_err(Error::diagnosis("end connections to a lost node", "inet_diag tcp_diag"))?;
-        }
-        Ok(gone.len())
-    }
-
-    /// Terminates the connections between these lost nodes and this node's containers or `ports`. Otherwise,
-    /// an idle server would keep them open for hours, and a database would keep holding a vanished client's
-    /// locks.
-    pub fn end_clients(&self, nodes: &[Ipv4Addr], ports: &RangeInclusive<u16>) -> Result<(), Error> {
-        if nodes.is_empty() {
-            return Ok(());
-        }
-        let containers: Vec<Ipv4Addr> =
-            self.state.lock().attached.values().map(|attachment| attachment.address).collect();
-        abort_clients(nodes, ports, &containers)
-            .map_err(Error::diagnosis("end connections from a lost node", "inet_diag tcp_diag"))
-    }
-
-    fn forget(&self, endpoints: &[SocketAddrV4], established: bool) -> Result<Vec<Connection>, Error> {
-        let endpoints: BTreeSet<SocketAddrV4> = {
-            let state = &mut *self.state.lock();
-            let (Some(services), Some(table)) = (&state.services, &mut state.table) else {
-                return Ok(Vec::new());
-            };
-            let inside = services::inside(state.attached.values(), table, services.node, endpoints.iter())?;
-            endpoints.iter().map(|endpoint| *inside.get(endpoint).unwrap_or(endpoint)).collect()
-        };
-        conntrack::forget(&endpoints, |connection| established || !connection.is_open)
-            .map_err(Error::diagnosis("remove records of connections", "nf_conntrack_netlink"))
     }
 }
 
-/// Deletes the conntrack entries of open TCP connections to removed containers, so that the node responds to
-/// their next packet with a reset.
-///
-/// Otherwise, a late FIN from a client goes unanswered. The entries on both nodes then outlive the client's
-/// socket, and route the next connection from the same port to the removed container.
-pub(crate) fn forget_removed(endpoints: Vec<SocketAddrV4>) {
-    if !endpoints.is_empty()
-        && let Err(error) =
-            conntrack::forget(&endpoints.into_iter().collect(), |connection| connection.is_open)
-    {
-        // Private networks also work without nf_conntrack_netlink.
-        tracing::debug!("cannot remove the records of connections to a removed container: {error}");
+/// Deals with all stale flows in one pass over the kernel's table, and returns how many there were. Call this
+/// after the rules have been updated. A pass takes at least 10 ms of CPU, so callers should batch their changes.
+pub fn sweep_connections(stale: &StaleFlows) -> Result<usize, Error> {
+    let flows = conntrack::find(|flow| stale.includes(flow))
+        .and_then(|flows| conntrack::forget(&flows).map(|()| flows))
+        .map_err(Error::diagnosis("remove records of connections", "nf_conntrack_netlink"))?;
+    let own_end = |flow: &Flow| match stale.is_lost(flow.client) {
+        true => OpenSocket { local: flow.endpoint, remote: flow.client },
+        false => OpenSocket { local: flow.client, remote: flow.server },
+    };
+    let open: Vec<OpenSocket> = flows.iter().filter(|flow| flow.is_open).map(own_end).collect();
+    if !open.is_empty() {
+        abort(&open).map_err(Error::diagnosis("end the connections with a lost node", "inet_diag tcp_diag"))?;
     }
+    Ok(flows.len())
 }
 
-/// Abort these connections, whose clients are programs of the node or of containers.
-fn abort(connections: &[Connection]) -> io::Result<()> {
+/// One end of a TCP connection, as its program sees it.
+struct OpenSocket {
+    local: SocketAddrV4,
+    remote: SocketAddrV4,
+}
+
+/// Aborts these sockets, which belong to programs of the node or of its containers.
+fn abort(all: &[OpenSocket]) -> io::Result<()> {
     let mut socket = Socket::open(NETLINK_SOCK_DIAG)?;
     sockets::check(&mut socket)?;
-    let mut elsewhere: BTreeMap<Ipv4Addr, Vec<&Connection>> = BTreeMap::new();
-    for connection in connections {
-        if !sockets::abort(&mut socket, connection.client, connection.server)? {
-            elsewhere.entry(*connection.client.ip()).or_default().push(connection);
+    let mut elsewhere: BTreeMap<Ipv4Addr, Vec<&OpenSocket>> = BTreeMap::new();
+    for open in all {
+        if !sockets::abort(&mut socket, open.local, open.remote)? {
+            elsewhere.entry(*open.local.ip()).or_default().push(open);
         }
     }
     if elsewhere.is_empty() {
         return Ok(());
     }
     namespace::within_others(|| {
-        let here = elsewhere.iter().filter(|(address, _)| UdpSocket::bind((**address, 0)).is_ok());
-        let mut here = here.flat_map(|(_, connections)| connections).peekable();
+        let here = elsewhere.iter().filter(|(address, _)| is_local(**address));
+        let mut here = here.flat_map(|(_, sockets)| sockets).peekable();
         if here.peek().is_none() {
             return Ok(());
         }
         let mut socket = Socket::open(NETLINK_SOCK_DIAG)?;
-        here.try_for_each(|open| sockets::abort(&mut socket, open.client, open.server).map(drop))
+        here.try_for_each(|open| sockets::abort(&mut socket, open.local, open.remote).map(drop))
     })
 }
 
-fn abort_clients(nodes: &[Ipv4Addr], ports: &RangeInclusive<u16>, containers: &[Ipv4Addr]) -> io::Result<()> {
-    let mut socket = Socket::open(NETLINK_SOCK_DIAG)?;
-    sockets::check(&mut socket)?;
-    sockets::abort_from(&mut socket, nodes, ports)?;
-    if containers.is_empty() {
-        return Ok(());
-    }
-    namespace::within_others(|| {
-        // Skip network namespaces that belong to other programs.
-        if !containers.iter().any(|address| UdpSocket::bind((*address, 0)).is_ok()) {
-            return Ok(());
-        }
-        sockets::abort_from(&mut Socket::open(NETLINK_SOCK_DIAG)?, nodes, &(0..=u16::MAX))
-    })
+/// Whether the address belongs to the calling thread's network namespace.
+fn is_local(address: Ipv4Addr) -> bool {
+    UdpSocket::bind((address, 0)).is_ok()
 }

@@ -1,11 +1,7 @@
 //! The kernel's connection tracking table. An entry keeps routing a connection to its original endpoint, even
 //! after the rules have changed.
 
-use std::{
-    collections::BTreeSet,
-    fs, io,
-    net::{Ipv4Addr, SocketAddrV4},
-};
+use std::{fs, io, net::SocketAddrV4};
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
 use netlink_sys::protocols::NETLINK_NETFILTER;
@@ -15,16 +11,21 @@ use crate::{
     netlink::{Raw, Socket, add_attribute, attribute},
 };
 
-/// A connection as its client sees it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Connection {
+/// A TCP connection or a UDP flow that has not ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Flow {
     pub(crate) client: SocketAddrV4,
-    /// The address to which the client connected, before translation.
+    /// The address to which the client connected.
     pub(crate) server: SocketAddrV4,
-    /// A TCP connection that was established and has not ended.
+    /// Where this node routes the flow. It differs from `server` if the destination is translated.
+    pub(crate) endpoint: SocketAddrV4,
+    pub(crate) is_udp: bool,
+    /// A TCP connection that has completed its handshake.
     pub(crate) is_open: bool,
-    /// Neither side has sent its FIN.
+    /// An open connection on which neither side has sent its FIN.
     pub(crate) is_established: bool,
+    /// The attribute that identifies the kernel's entry.
+    tuple: Vec<u8>,
 }
 
 /// Raises the conntrack limit to the kernel's default for machines with more than 4 GB of memory. A full
@@ -44,123 +45,57 @@ pub(crate) fn make_room() {
     }
 }
 
-/// Deletes the entries for these endpoints that `is_meant` accepts, so that the next packet picks an endpoint
-/// again. Closed connections are skipped, because a new connection from the same port gets a new entry
-/// anyway.
-pub(crate) fn forget(
-    endpoints: &BTreeSet<SocketAddrV4>,
-    is_meant: impl Fn(&Connection) -> bool,
-) -> io::Result<Vec<Connection>> {
-    delete(requests_for(endpoints), |record| parse(record, endpoints).filter(|(_, it)| is_meant(it)))
-}
-
-/// The connections to these endpoints that have not ended.
-pub(crate) fn list(endpoints: &BTreeSet<SocketAddrV4>) -> io::Result<Vec<Connection>> {
-    let found = find(&mut Socket::open(NETLINK_NETFILTER)?, requests_for(endpoints), |record| {
-        parse(record, endpoints)
-    })?;
-    Ok(found.into_iter().map(|(_, connection)| connection).collect())
-}
-
-fn requests_for(endpoints: &BTreeSet<SocketAddrV4>) -> Vec<Raw> {
-    let hosts: BTreeSet<Ipv4Addr> = endpoints.iter().map(|endpoint| *endpoint.ip()).collect();
-    // Each request makes the kernel walk its whole hash table, which takes 10 ms even when empty. A filter
-    // matches only one host, so dump everything if there are more than two.
-    match hosts.len() {
-        0..=2 => hosts.into_iter().map(answered_by).collect(),
-        _ => vec![message(GET)],
-    }
-}
-
-/// Deletes the entries of untranslated UDP flows whose destination `is_meant` accepts.
-pub(crate) fn forget_untranslated(is_meant: impl Fn(SocketAddrV4) -> bool) -> io::Result<Vec<Connection>> {
-    let untranslated = |record: &[u8]| {
-        let asked = attribute(record, &[ASKED])?;
-        let is_udp = attribute(asked, &[2, 1])?.first() == Some(&(libc::IPPROTO_UDP as u8));
-        let client = tuple_address(asked, 1)?;
-        let server = tuple_address(asked, 2)?;
-        let connection = Connection { client, server, is_open: false, is_established: false };
-        (is_udp && tuple_address(attribute(record, &[ANSWERED])?, 1)? == connection.server)
-            .then(|| (asked.to_vec(), connection))
-    };
-    delete(vec![message(GET)], |record| untranslated(record).filter(|(_, it)| is_meant(it.server)))
-}
-
-/// The tuple that identifies a conntrack entry, and the connection as its client sees it.
-type Record = (Vec<u8>, Connection);
-
-/// Sends `requests` and returns the entries that `select` picks from the responses.
-fn find(
-    socket: &mut Socket,
-    requests: Vec<Raw>,
-    select: impl Fn(&[u8]) -> Option<Record>,
-) -> io::Result<Vec<Record>> {
+/// Returns the flows that `is_meant` accepts. The kernel walks its whole hash table for this, which takes 10 ms
+/// even if the table is empty.
+pub(crate) fn find(is_meant: impl Fn(&Flow) -> bool) -> io::Result<Vec<Flow>> {
     let mut found = Vec::new();
-    for request in requests {
-        socket.ask(request, NLM_F_DUMP, |answer| found.extend(answer.content.get(4..).and_then(&select)))?;
-    }
+    Socket::open(NETLINK_NETFILTER)?.ask(message(GET), NLM_F_DUMP, |entry| {
+        found.extend(entry.content.get(4..).and_then(parse).filter(&is_meant));
+    })?;
     Ok(found)
 }
 
-/// Deletes the entries that `select` picks from the responses to `requests`. Returns the ones that still
-/// existed.
-fn delete(requests: Vec<Raw>, select: impl Fn(&[u8]) -> Option<Record>) -> io::Result<Vec<Connection>> {
+/// Deletes the entries of these flows, so that their next packets are routed by the current rules.
+pub(crate) fn forget(flows: &[Flow]) -> io::Result<()> {
     let mut socket = Socket::open(NETLINK_NETFILTER)?;
-    let mut gone = Vec::new();
-    for (asked, connection) in find(&mut socket, requests, select)? {
+    for flow in flows {
         let mut delete = message(DELETE);
-        add_attribute(&mut delete.content, ASKED | NESTED, &asked);
-        // The connection may have ended in the meantime.
-        gone.extend(tolerate(libc::ENOENT, socket.ask(delete, NLM_F_ACK, |_| {}))?.map(|()| connection));
+        add_attribute(&mut delete.content, ORIGINAL | NESTED, &flow.tuple);
+        // The flow may have ended in the meantime.
+        tolerate(libc::ENOENT, socket.ask(delete, NLM_F_ACK, |_| {}))?;
     }
-    Ok(gone)
+    Ok(())
 }
 
 const GET: u8 = 1;
 const DELETE: u8 = 2;
-
 const NESTED: u16 = 1 << 15;
-/// The attribute with the addresses and ports of the original direction. `ANSWERED` is the reply direction.
-const ASKED: u16 = 1;
-const ANSWERED: u16 = 2;
-const FILTER: u16 = 25;
+/// The attributes with the addresses and ports of each direction.
+const ORIGINAL: u16 = 1;
+const REPLY: u16 = 2;
 
 fn message(kind: u8) -> Raw {
     Raw { kind: u16::from_be_bytes([1, kind]), content: vec![libc::AF_INET as u8, 0, 0, 0] }
 }
 
-/// Builds a request for the connections whose replies come from `host`. Kernels before 5.8 ignore the filter
-/// and send all entries.
-fn answered_by(host: Ipv4Addr) -> Raw {
-    const SOURCE_ADDRESS: u32 = 1;
-    let mut addresses = Vec::new();
-    let mut answered = Vec::new();
-    let mut flags = Vec::new();
-    add_attribute(&mut addresses, 1, &host.octets());
-    add_attribute(&mut answered, 1 | NESTED, &addresses);
-    add_attribute(&mut flags, ANSWERED, &SOURCE_ADDRESS.to_ne_bytes());
-    let mut message = message(GET);
-    add_attribute(&mut message.content, ANSWERED | NESTED, &answered);
-    add_attribute(&mut message.content, FILTER | NESTED, &flags);
-    message
-}
-
-/// Parses a conntrack entry if it is a live connection to one of `endpoints`.
-fn parse(record: &[u8], endpoints: &BTreeSet<SocketAddrV4>) -> Option<Record> {
-    let asked = attribute(record, &[ASKED])?;
-    let endpoint = tuple_address(attribute(record, &[ANSWERED])?, 1)?;
-    let state = attribute(record, &[4, 1, 1]).and_then(|state| state.first());
-    // States 7 and 8 are TIME_WAIT and CLOSE.
-    let has_ended = matches!(state, Some(7 | 8));
-    // States 3 to 6 range from ESTABLISHED to LAST_ACK. UDP has no state.
-    let is_open = matches!(state, Some(3..=6));
-    if has_ended || !endpoints.contains(&endpoint) {
+/// Parses an entry, or returns `None` if it has no ports or its connection has ended.
+fn parse(entry: &[u8]) -> Option<Flow> {
+    let state = attribute(entry, &[4, 1, 1]).and_then(|state| state.first());
+    // States 7 and 8 are TIME_WAIT and CLOSE. A new connection from the same port replaces such an entry.
+    if matches!(state, Some(7 | 8)) {
         return None;
     }
-    let client = tuple_address(asked, 1)?;
-    let server = tuple_address(asked, 2)?;
-    let is_established = state == Some(&3);
-    Some((asked.to_vec(), Connection { client, server, is_open, is_established }))
+    let original = attribute(entry, &[ORIGINAL])?;
+    Some(Flow {
+        client: tuple_address(original, 1)?,
+        server: tuple_address(original, 2)?,
+        endpoint: tuple_address(attribute(entry, &[REPLY])?, 1)?,
+        is_udp: attribute(original, &[2, 1])?.first() == Some(&(libc::IPPROTO_UDP as u8)),
+        // States 3 to 6 range from ESTABLISHED to LAST_ACK.
+        is_open: matches!(state, Some(3..=6)),
+        is_established: state == Some(&3),
+        tuple: original.to_vec(),
+    })
 }
 
 /// Extracts the source (`which` = 1) or destination (2) from a tuple.

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::subnet::Subnet;
+use ipnet::Ipv4Net;
 
 /// A container's network or the node's packet rules could not be set up.
 #[derive(Debug, thiserror::Error)]
@@ -28,23 +28,16 @@ pub enum Error {
         /// The cause.
         source: io::Error,
     },
-    /// All addresses are in use.
-    #[error("all {room} addresses of {subnet} are in use: give this agent a larger `subnet`")]
-    Full {
-        /// The node's subnet.
-        subnet: Subnet,
-        /// The number of addresses in the subnet.
-        room: u32,
-    },
-    /// The configured subnet is in use elsewhere.
-    #[error(
-        "the subnet {subnet} overlaps {route}, to which this machine has a route: give this agent another `subnet`"
-    )]
+    /// [`crate::Networks::enable`] has not succeeded yet.
+    #[error("the cell's network is not set up on this node yet")]
+    NotEnabled,
+    /// Routing the cell's range would hide a part of one of the machine's networks.
+    #[error("the cell's range {range} overlaps {route}, to which this machine has a route")]
     Overlap {
-        /// The configured subnet.
-        subnet: Subnet,
-        /// The route that overlaps it.
-        route: Subnet,
+        /// The cell's range.
+        range: Ipv4Net,
+        /// The route that contains it.
+        route: Ipv4Net,
     },
     /// The range of service addresses is in use elsewhere.
     #[error(
@@ -52,15 +45,10 @@ pub enum Error {
     )]
     ServiceOverlap {
         /// The cell's range.
-        range: Subnet,
+        range: Ipv4Net,
         /// The route that overlaps it.
-        route: Subnet,
+        route: Ipv4Net,
     },
-    /// No unused subnet was found.
-    #[error(
-        "every part of 10.128.0.0/9 overlaps a route of this machine: give this agent a `subnet` of its own"
-    )]
-    NoSubnet,
 }
 
 /// An optional part of the kernel, for messages.
@@ -77,18 +65,10 @@ impl Feature {
     pub(crate) const NAMESPACES: Feature = Feature::private("network namespaces", "none: CONFIG_NET_NS");
     pub(crate) const LINKS: Feature = Feature::private("virtual Ethernet links", "veth");
     pub(crate) const NFTABLES: Feature = Feature::private("nftables", "nf_tables");
-    pub(crate) const NAT: Feature =
-        Feature::private("nftables with NAT", "nf_tables nft_chain_nat nft_nat nft_masq nft_ct nft_fib_ipv4");
-    pub(crate) const SERVICES: Feature = Feature {
-        name: "nftables with NAT, hashes and rejections",
-        module: "nf_tables nft_chain_nat nft_nat nft_masq nft_ct nft_fib_ipv4 nft_hash nft_redir nft_reject_ipv4",
-        otherwise: ". Without it, tasks reach each other by the addresses and ports of their nodes, not by names",
-    };
-    pub(crate) const CLOSED_PORTS: Feature = Feature {
-        name: "nftables for IPv4 and IPv6",
-        module: "nf_tables nft_ct nft_fib_inet nft_reject_inet",
-        otherwise: ". If another firewall protects this machine, `trusted = [\"0.0.0.0/0\", \"::/0\"]` in the agent's configuration file leaves all ports open",
-    };
+    pub(crate) const RULES: Feature = Feature::private(
+        "nftables with NAT, hashes and rejections",
+        "nf_tables nft_chain_nat nft_nat nft_masq nft_ct nft_fib_ipv4 nft_hash nft_redir nft_reject_ipv4",
+    );
 
     /// Describes a feature that private networks need.
     const fn private(name: &'static str, module: &'static str) -> Feature {
@@ -99,7 +79,7 @@ impl Feature {
 impl Error {
     /// Whether a later retry may succeed without any change of the configuration.
     pub fn is_transient(&self) -> bool {
-        matches!(self, Error::Step { .. } | Error::Full { .. })
+        matches!(self, Error::Step { .. } | Error::NotEnabled)
     }
 
     /// Returns a `map_err` adapter for an operation that needs an optional kernel feature. The error number

@@ -8,6 +8,7 @@ use std::{collections::BTreeSet, fs, path::Path};
 
 use crate::{
     error::Error,
+    links::{ALL_LINKS, ALL_MESH_DEVICES, mesh_device, prefix},
     nftables::{
         elements::{Change, Data, Key, Set, key},
         table::Table,
@@ -17,12 +18,12 @@ use crate::{
 const LINKS: &str = "/proc/sys/net/ipv4/conf";
 
 /// Updates the set of uplinks in `change`. Returns the links to [`enable`] after the change is applied, so
-/// that no link forwards without the rule. `own` is the name prefix of this agent's links.
-pub(crate) fn plan(table: &mut Table, own: &str, change: &mut Change) -> Result<Vec<String>, Error> {
+/// that no link forwards without the rule.
+pub(crate) fn plan(table: &mut Table, node: u64, change: &mut Change) -> Result<Vec<String>, Error> {
     let names = if is_set_by_others() { Vec::new() } else { links()? };
     let (mut containers, mut uplinks): (Vec<_>, Vec<_>) =
-        names.into_iter().partition(|name| is_to_container(name));
-    containers.retain(|name| name.starts_with(own));
+        names.into_iter().partition(|name| is_in_cell(name));
+    containers.retain(|name| name.starts_with(&prefix(node)) || *name == mesh_device(node));
     let disabled: BTreeSet<Key> =
         uplinks.iter().filter(|name| !sysctl_equals(&setting(name), "1")).map(|name| element(name)).collect();
     // A link that forwards, and is in no agent's set, was enabled by somebody else.
@@ -52,7 +53,7 @@ pub(crate) fn disable(table: &mut Table) -> Result<(), Error> {
 }
 
 /// Whether this agent, or the one before it, has enabled forwarding on an uplink.
-pub(crate) fn has_uplinks(table: &Table) -> bool {
+fn has_uplinks(table: &Table) -> bool {
     table.elements().of(Set::Uplinks, &[]).next().is_some()
 }
 
@@ -63,9 +64,6 @@ pub(crate) fn configure(link: &str) -> Result<(), Error> {
     if Path::new("/proc/sys").join(&ipv6).exists() {
         set(&ipv6, "1")?;
     }
-    // Packets from the node's 127.0.0.1 to a published port leave by this link. The chain `guard` drops those in the other
-    // direction.
-    set(&format!("net/ipv4/conf/{link}/route_localnet"), "1")?;
     enable(link)
 }
 
@@ -85,9 +83,10 @@ fn links() -> Result<Vec<String>, Error> {
     Ok(names.filter(|name| !["all", "default", "lo"].contains(&name.as_str())).collect())
 }
 
-/// Whether the link connects to a container of any agent on this machine.
-fn is_to_container(link: &str) -> bool {
-    link.len() == 15 && link.starts_with("cv") && link.get(10..11) == Some("x")
+/// Whether the link connects to a container or to the mesh of any agent on this machine.
+fn is_in_cell(link: &str) -> bool {
+    let is_to_container = link.len() == 15 && link.starts_with(ALL_LINKS) && link.get(10..11) == Some("x");
+    is_to_container || link.len() == 11 && link.starts_with(ALL_MESH_DEVICES)
 }
 
 fn element(link: &str) -> Key {

@@ -1,9 +1,7 @@
-//! The network interfaces of containers, and their routes.
+//! The network interfaces of containers.
 //!
-//! Each container has a pair of links to the node, and no bridge to other containers. (On a bridge, containers would
-//! reach unpublished ports of others. Port isolation prevents that, but fails with `br_netfilter`, which Docker and
-//! Kubernetes enable: packets to a published port of another container are then lost, since the kernel treats the
-//! translated destination as bridged.)
+//! Each container has its own pair of links to the node, and there is no bridge. Every packet between containers
+//! is therefore routed, and passes the node's rules.
 
 pub(crate) mod namespace;
 
@@ -13,31 +11,72 @@ use std::{
     os::fd::AsRawFd as _,
 };
 
-use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
+use ipnet::Ipv4Net;
+use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REPLACE};
 use netlink_packet_route::{
     AddressFamily, RouteNetlinkMessage as Message,
     address::{AddressAttribute, AddressMessage},
     link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo, LinkMessage},
-    route::{
-        RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteMetric, RouteProtocol, RouteScope,
-        RouteType,
-    },
+    neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState},
+    route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType},
 };
 
 use self::namespace::Namespace;
 use crate::{
     error::{Error, Feature, tolerate},
-    netlink::Socket,
-    subnet::Subnet,
+    netlink::{Raw, Socket, add_attribute, attribute},
+    settings::gateway,
 };
 
+/// The name prefix of the links of all agents on this machine, both to containers and to the mesh.
+pub(crate) const ALL_LINKS: &str = "cv";
+/// The name prefix of the mesh devices of all agents on this machine.
+pub(crate) const ALL_MESH_DEVICES: &str = "cvm";
 /// The name of the link in the container.
 const CONTAINER_LINK: &str = "eth0";
-const LOOPBACK: u32 = 1;
-const MTU: u32 = 1500;
+pub(crate) const LOOPBACK: u32 = 1;
+/// The MTU of the whole cell. It is fixed, because path MTU discovery hangs in networks that drop ICMP.
+pub(crate) const MTU: u32 = 1280;
+/// Marks a route as covey's. No routing daemon has registered this number.
+pub(crate) const ROUTE_PROTOCOL: RouteProtocol = RouteProtocol::Other(211);
+pub(crate) const NEW: u16 = NLM_F_CREATE | NLM_F_EXCL;
+pub(crate) const REPLACE: u16 = NLM_F_CREATE | NLM_F_REPLACE;
+pub(crate) const CHANGE: u16 = NLM_F_ACK;
+/// The length of the fixed part of a message about a link (`struct ifinfomsg`).
+const LINK_HEADER_BYTES: usize = 16;
 
-const NEW: u16 = NLM_F_CREATE | NLM_F_EXCL;
-const CHANGE: u16 = NLM_F_ACK;
+/// Returns the name of the node's TUN device, through which it reaches the tasks of other nodes.
+pub fn mesh_device(node: u64) -> String {
+    format!("{ALL_MESH_DEVICES}{:08x}", node as u32)
+}
+
+/// Returns the name prefix of a node's links to containers. Four hex digits follow, which makes the kernel's
+/// maximum of 15 bytes.
+pub(crate) fn prefix(node: u64) -> String {
+    format!("{ALL_LINKS}{:08x}x", node as u32)
+}
+
+/// A pair of links between the node and a container.
+pub(crate) struct Link {
+    /// The name of the node's end.
+    pub(crate) name: String,
+    /// The container's address.
+    pub(crate) address: Ipv4Addr,
+    /// The address from which the node's programs connect to the container.
+    pub(crate) node: Ipv4Addr,
+    /// The device group of the node's end, by which the packet rules know the container's policy group.
+    pub(crate) group: u32,
+}
+
+impl Link {
+    fn container_mac(&self) -> Vec<u8> {
+        [0x02, 0xc0].into_iter().chain(self.address.octets()).collect()
+    }
+
+    fn node_mac(&self) -> Vec<u8> {
+        [0x06, 0xc0].into_iter().chain(self.address.octets()).collect()
+    }
+}
 
 fn link(index: u32, attributes: Vec<LinkAttribute>) -> LinkMessage {
     let mut link = LinkMessage::default();
@@ -52,80 +91,104 @@ fn up(mut link: LinkMessage) -> Message {
     Message::NewLink(link)
 }
 
-fn address(index: u32, address: Ipv4Addr) -> Message {
+/// Describes a single address of a link.
+pub(crate) fn address(index: u32, address: Ipv4Addr) -> AddressMessage {
     let mut message = AddressMessage::default();
     message.header.family = AddressFamily::Inet;
     message.header.prefix_len = 32;
     message.header.index = index;
     message.attributes =
         vec![AddressAttribute::Local(IpAddr::V4(address)), AddressAttribute::Address(IpAddr::V4(address))];
-    Message::NewAddress(message)
+    message
 }
 
-/// Enable the loopback interface of a namespace.
+/// Builds a permanent ARP entry. The kernel limits the learned entries of all namespaces together to 1,024.
+fn neighbour(index: u32, address: Ipv4Addr, mac: Vec<u8>) -> Message {
+    let mut message = NeighbourMessage::default();
+    message.header.family = AddressFamily::Inet;
+    message.header.ifindex = index;
+    message.header.state = NeighbourState::Permanent;
+    message.attributes = vec![
+        NeighbourAttribute::Destination(NeighbourAddress::Inet(address)),
+        NeighbourAttribute::LinkLayerAddress(mac),
+    ];
+    Message::NewNeighbour(message)
+}
+
+/// Builds a route to a network that is directly attached.
+pub(crate) fn route(to: Ipv4Net, attributes: Vec<RouteAttribute>) -> RouteMessage {
+    let mut route = RouteMessage::default();
+    route.header = RouteHeader {
+        address_family: AddressFamily::Inet,
+        destination_prefix_length: to.prefix_len(),
+        table: RouteHeader::RT_TABLE_MAIN,
+        protocol: ROUTE_PROTOCOL,
+        scope: RouteScope::Link,
+        kind: RouteType::Unicast,
+        ..RouteHeader::default()
+    };
+    route.attributes = attributes;
+    route.attributes.push(RouteAttribute::Destination(RouteAddress::Inet(to.network())));
+    route
+}
+
+/// Enables the loopback interface of a namespace.
 pub(crate) fn loopback(inside: &mut Socket) -> Result<(), Error> {
     let requests = vec![(CHANGE, up(link(LOOPBACK, Vec::new())))];
     inside.request(requests).map_err(|e| Error::step("enable the loopback interface")(e.source))
 }
 
-/// Create a pair of links, `name` on the host and the other in the namespace, with addresses and routes.
-pub(crate) fn connect(
-    host: &mut Socket,
-    name: &str,
-    namespace: &mut Namespace,
-    gateway: Ipv4Addr,
-    own: Ipv4Addr,
-    mtu: u32,
-) -> Result<(), Error> {
-    let end = |name: &str, first: u8, more| {
-        // A locally administered address that depends only on the IP address, so that cached ARP entries stay valid.
-        let mac = LinkAttribute::Address([first, 0xc0].into_iter().chain(own.octets()).collect());
-        link(0, vec![LinkAttribute::IfName(name.into()), LinkAttribute::Mtu(mtu), mac, more])
+/// Creates a pair of links, with the container's end in `namespace`. That end is still down.
+pub(crate) fn create(host: &mut Socket, pair: &Link, namespace: &Namespace) -> Result<(), Error> {
+    let end = |name: &str, mac: Vec<u8>| {
+        vec![
+            LinkAttribute::IfName(name.into()),
+            LinkAttribute::Mtu(MTU),
+            LinkAttribute::Address(mac),
+            // Otherwise the kernel creates a queue for each CPU, and then removes all but one.
+            LinkAttribute::NumTxQueues(1),
+            LinkAttribute::NumRxQueues(1),
+        ]
     };
-    let peer = end(CONTAINER_LINK, 0x02, LinkAttribute::NetNsFd(namespace.fd.as_raw_fd()));
-    let info = vec![LinkInfo::Kind(InfoKind::Veth), LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer)))];
-    let pair = end(name, 0x06, LinkAttribute::LinkInfo(info));
-    host.request(vec![(NEW, up(pair))])
-        .map_err(|e| Error::feature(format!("make the link {name}"), Feature::LINKS)(e.source))?;
+    let mut inner = end(CONTAINER_LINK, pair.container_mac());
+    inner.push(LinkAttribute::NetNsFd(namespace.fd.as_raw_fd()));
+    let peer = LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(link(0, inner))));
+    let mut outer = end(&pair.name, pair.node_mac());
+    outer.push(LinkAttribute::Group(pair.group));
+    outer.push(LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Veth), peer]));
+    host.request(vec![(NEW, up(link(0, outer)))])
+        .map_err(|e| Error::feature(format!("create the link {}", pair.name), Feature::LINKS)(e.source))
+}
 
+/// Gives the container its address, and adds the routes on both sides.
+pub(crate) fn connect(host: &mut Socket, pair: &Link, namespace: &mut Namespace) -> Result<(), Error> {
+    let own = pair.address;
+    let gateway = gateway(own);
     // Look up the index, because the kernel may already have created other interfaces in the new namespace.
-    let index = find(&mut namespace.inside, CONTAINER_LINK)?;
-    let mut default = route(index, None);
-    default.attributes.push(RouteAttribute::Gateway(RouteAddress::Inet(gateway)));
-    let to_one = |index, address| Message::NewRoute(route(index, Some(Subnet::of(address, 32))));
+    let inner = existing_index(&mut namespace.inside, CONTAINER_LINK)?;
+    let via = vec![RouteAttribute::Oif(inner), RouteAttribute::Gateway(RouteAddress::Inet(gateway))];
+    let mut default = route(Ipv4Net::default(), via);
+    default.header.scope = RouteScope::Universe;
     let requests = vec![
-        (NEW, address(index, own)),
-        (CHANGE, up(link(index, Vec::new()))),
-        (NEW, to_one(index, gateway)),
+        (NEW, Message::NewAddress(address(inner, own))),
+        (CHANGE, up(link(inner, Vec::new()))),
+        (NEW, Message::NewRoute(route(gateway.into(), vec![RouteAttribute::Oif(inner)]))),
         (NEW, Message::NewRoute(default)),
+        (REPLACE, neighbour(inner, gateway, pair.node_mac())),
     ];
     namespace.inside.request(requests).map_err(|refused| {
         let step = ["set the address", "enable the link"].get(refused.at).unwrap_or(&"add the routes");
         Error::step(format!("{step} in the network namespace of {own}"))(refused.source)
     })?;
 
-    let index = find(host, name)?;
-    // Every link gets the gateway address, so that packets have the same source whichever link they leave on.
-    let requests = vec![(NEW, address(index, gateway)), (NEW, to_one(index, own))];
-    host.request(requests)
-        .map_err(|refused| Error::step(format!("add a route to {own} by the link {name}"))(refused.source))
-}
-
-/// Builds a route via this link to a directly attached subnet, or the default route if `to` is `None`.
-fn route(index: u32, to: Option<Subnet>) -> RouteMessage {
-    let mut route = RouteMessage::default();
-    route.header = RouteHeader {
-        address_family: AddressFamily::Inet,
-        destination_prefix_length: to.map_or(0, |to| to.prefix()),
-        table: RouteHeader::RT_TABLE_MAIN,
-        protocol: RouteProtocol::Boot,
-        scope: if to.is_some() { RouteScope::Link } else { RouteScope::Universe },
-        kind: RouteType::Unicast,
-        ..RouteHeader::default()
-    };
-    route.attributes = vec![RouteAttribute::Oif(index)];
-    route.attributes.extend(to.map(|to| RouteAttribute::Destination(RouteAddress::Inet(to.base()))));
-    route
+    let outer = existing_index(host, &pair.name)?;
+    let via = vec![RouteAttribute::Oif(outer), RouteAttribute::PrefSource(RouteAddress::Inet(pair.node))];
+    // The link of the task's previous run may still have the route.
+    let requests = vec![
+        (REPLACE, neighbour(outer, own, pair.container_mac())),
+        (REPLACE, Message::NewRoute(route(own.into(), via))),
+    ];
+    host.request(requests).map_err(|refused| Error::step(format!("add a route to {own}"))(refused.source))
 }
 
 /// Removes a link together with its peer. A missing link is not an error.
@@ -137,136 +200,33 @@ pub(crate) fn remove(host: &mut Socket, name: &str) -> Result<(), Error> {
 
 /// The names of all links.
 pub(crate) fn names(host: &mut Socket) -> Result<Vec<String>, Error> {
-    Ok(list_links(host)?.into_iter().filter_map(|link| name(&link)).collect())
-}
-
-/// Routes the service address range to this node. The packet rules then forward each packet, so the route
-/// needs a source address and MTU that suit the path to other nodes. `metric` marks the route as this
-/// agent's.
-///
-/// This uses a route rather than an interface address, which would deliver packets to the node's own programs
-/// whenever the rules are missing.
-pub(crate) fn set_service_route(
-    host: &mut Socket,
-    range: &Subnet,
-    node: Ipv4Addr,
-    metric: u32,
-) -> Result<(), Error> {
-    for route in routes(host)? {
-        let Some(to) = destination(&route) else { continue };
-        // Very wide routes are pieces of a split default route, as VPNs install them.
-        let is_default = to.prefix() < 8;
-        if oif(&route) != Some(LOOPBACK) && !is_default && range.find_overlap(&[to]).is_some() {
-            return Err(Error::ServiceOverlap { range: *range, route: to });
-        }
-    }
-    let step = || Error::step(format!("add a route to the service addresses {range}"));
-    let addresses = host.dump(Message::GetAddress(AddressMessage::default())).map_err(step())?;
-    // A node behind NAT does not have its cell address on any interface.
-    let local = AddressAttribute::Local(IpAddr::V4(node));
-    let link = addresses.iter().find_map(|message| match message {
-        Message::NewAddress(address) if address.attributes.contains(&local) => Some(address.header.index),
-        _ => None,
-    });
-    let mtu = match link {
-        Some(index) => mtu(host, index)?,
-        None => routes_and_mtu(host)?.1,
+    let name = |link: Raw| {
+        let name = attribute(link.content.get(LINK_HEADER_BYTES..)?, &[libc::IFLA_IFNAME])?;
+        Some(String::from_utf8_lossy(name).trim_end_matches('\0').to_string())
     };
-    let mut route = service_route(range, metric);
-    route.attributes.push(RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu)]));
-    route.attributes.extend(link.map(|_| RouteAttribute::PrefSource(RouteAddress::Inet(node))));
-    host.request(vec![(NLM_F_CREATE | NLM_F_REPLACE, Message::NewRoute(route))])
-        .map_err(|e| step()(e.source))?;
-    remove_service_routes(host, metric, Some(range))
+    let mut names = Vec::new();
+    host.ask(get_link(), NLM_F_DUMP, |link| names.extend(name(link)))
+        .map_err(Error::step("list this machine's links"))?;
+    Ok(names)
 }
 
-fn service_route(range: &Subnet, metric: u32) -> RouteMessage {
-    let mut route = route(LOOPBACK, Some(*range));
-    route.attributes.push(RouteAttribute::Priority(metric));
-    route
-}
-
-/// Removes all service routes with this metric, except the route to `kept`.
-pub(crate) fn remove_service_routes(
-    host: &mut Socket,
-    metric: u32,
-    kept: Option<&Subnet>,
-) -> Result<(), Error> {
-    let own = RouteAttribute::Priority(metric);
-    for route in routes(host)? {
-        let Some(to) = destination(&route) else { continue };
-        if oif(&route) == Some(LOOPBACK) && route.attributes.contains(&own) && kept != Some(&to) {
-            let gone = Message::DelRoute(service_route(&to, metric));
-            host.request(vec![(CHANGE, gone)]).map_err(|e| {
-                Error::step(format!("remove the route to the service addresses {to}"))(e.source)
-            })?;
-        }
-    }
-    Ok(())
-}
-
-/// This machine's IPv4 routes without the default route, and the MTU of the interface that the default route uses.
-pub(crate) fn routes_and_mtu(host: &mut Socket) -> Result<(Vec<Subnet>, u32), Error> {
-    let routes = routes(host)?;
-    let way_out = routes.iter().filter(|route| destination(route).is_none()).find_map(oif);
-    let mtu = way_out.map_or(Ok(MTU), |index| mtu(host, index))?;
-    Ok((routes.iter().filter_map(destination).collect(), mtu))
-}
-
-/// All IPv4 routes.
-fn routes(host: &mut Socket) -> Result<Vec<RouteMessage>, Error> {
-    let mut asked = RouteMessage::default();
-    asked.header.address_family = AddressFamily::Inet;
-    let routes = host.dump(Message::GetRoute(asked)).map_err(Error::step("list this machine's routes"))?;
-    let route = |message| if let Message::NewRoute(route) = message { Some(route) } else { None };
-    Ok(routes.into_iter().filter_map(route).collect())
-}
-
-/// The interface that a route uses.
-fn oif(route: &RouteMessage) -> Option<u32> {
-    route.attributes.iter().find_map(|attribute| match attribute {
-        RouteAttribute::Oif(index) => Some(*index),
-        _ => None,
-    })
-}
-
-/// Returns a route's destination, or `None` for the default route.
-fn destination(route: &RouteMessage) -> Option<Subnet> {
-    route.attributes.iter().find_map(|attribute| match attribute {
-        RouteAttribute::Destination(RouteAddress::Inet(to)) => {
-            Some(Subnet::of(*to, route.header.destination_prefix_length))
-        }
-        _ => None,
-    })
-}
-
-/// Returns a link's MTU in bytes.
-fn mtu(host: &mut Socket, index: u32) -> Result<u32, Error> {
-    let link = list_links(host)?.into_iter().find(|link| link.header.index == index);
-    let mtu = link.iter().flat_map(|link| &link.attributes).find_map(|attribute| match attribute {
-        LinkAttribute::Mtu(mtu) => Some(*mtu),
-        _ => None,
+/// Returns the index of a link in the socket's namespace, or `None` if there is no link with this name.
+pub(crate) fn index(socket: &mut Socket, name: &str) -> Result<Option<u32>, Error> {
+    let mut request = get_link();
+    add_attribute(&mut request.content, libc::IFLA_IFNAME, &[name.as_bytes(), &[0]].concat());
+    let mut index = None;
+    let found = socket.ask(request, NLM_F_ACK, |link| {
+        index = link.content.get(4..).and_then(|rest| rest.first_chunk().copied()).map(u32::from_ne_bytes);
     });
-    Ok(mtu.unwrap_or(MTU))
+    tolerate(libc::ENODEV, found).map_err(|e| Error::step(format!("find the link {name}"))(e))?;
+    Ok(index)
 }
 
-fn list_links(host: &mut Socket) -> Result<Vec<LinkMessage>, Error> {
-    let asked = Message::GetLink(LinkMessage::default());
-    let links = host.dump(asked).map_err(Error::step("list this machine's links"))?;
-    let link = |message| if let Message::NewLink(link) = message { Some(link) } else { None };
-    Ok(links.into_iter().filter_map(link).collect())
+fn existing_index(socket: &mut Socket, name: &str) -> Result<u32, Error> {
+    index(socket, name)?.ok_or_else(|| Error::step(format!("find the link {name}"))(io::ErrorKind::NotFound.into()))
 }
 
-/// The index of the link with this name in the socket's namespace.
-fn find(socket: &mut Socket, wanted: &str) -> Result<u32, Error> {
-    let found = list_links(socket)?.into_iter().find(|link| name(link).as_deref() == Some(wanted));
-    let gone = || Error::step(format!("find the link {wanted}"))(io::ErrorKind::NotFound.into());
-    found.map(|link| link.header.index).ok_or_else(gone)
-}
-
-fn name(link: &LinkMessage) -> Option<String> {
-    link.attributes.iter().find_map(|attribute| match attribute {
-        LinkAttribute::IfName(name) => Some(name.clone()),
-        _ => None,
-    })
+/// Builds a raw request for links. Parsing all attributes of a link would take longer than creating it.
+fn get_link() -> Raw {
+    Raw { kind: libc::RTM_GETLINK, content: vec![0; LINK_HEADER_BYTES] }
 }

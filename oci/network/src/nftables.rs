@@ -4,4 +4,5 @@ pub(crate) mod elements;
 pub(crate) mod expressions;
 pub(crate) mod monitor;
 pub(crate) mod rules;
+mod sets;
 pub(crate) mod table;

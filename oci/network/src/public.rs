@@ -1,15 +1,10 @@
 //! Node ports that route to the tasks of a service, on whichever node they run.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::{Ipv4Addr, SocketAddrV4},
-};
+use std::{collections::BTreeMap, net::{Ipv4Addr, SocketAddrV4}};
 
 use crate::{
-    Networks,
-    error::Error,
-    nftables::elements::{Change, Data, Elements, Set, key, target},
-    services::{inside, slots, used_endpoints},
+    nftables::elements::{Change, Data, Elements, Set, key},
+    services::{slots, used_endpoints},
 };
 
 /// A port of the node, and where new connections to it go.
@@ -22,24 +17,12 @@ pub struct PublicPort {
     /// If set, the port is only open on this address of the node. 127.0.0.1 is the only supported loopback
     /// address.
     pub address: Option<Ipv4Addr>,
-    /// Where the ready tasks listen, as in [`super::ServicePort`].
+    /// Where the ready tasks listen.
     pub endpoints: Vec<SocketAddrV4>,
 }
 
-/// Returns the targets of the public ports left by an earlier agent, or `None` if it had no public ports.
-pub(crate) fn adopted_targets(left: &Elements) -> Option<BTreeSet<SocketAddrV4>> {
-    left.of(Set::Published, &[]).chain(left.of(Set::PublishedAt, &[])).next()?;
-    Some(left.of(Set::Targets, &[]).filter_map(|(_, to)| target(to)).collect())
-}
-
-impl Networks {
-    /// Atomically replaces all public ports. Does nothing unless services are enabled.
-    pub fn set_public_ports(&self, ports: &[PublicPort]) -> Result<(), Error> {
-        let state = &mut *self.state.lock();
-        let (Some(services), Some(table)) = (&state.services, &mut state.table) else { return Ok(()) };
-        let node = services.node;
-        let inside =
-            inside(state.attached.values(), table, node, ports.iter().flat_map(|port| &port.endpoints))?;
+/// Adds to `change` what is needed to replace all public ports of the node with this mesh address.
+pub(crate) fn change(change: &mut Change, now: &Elements, node: Ipv4Addr, ports: &[PublicPort]) {
         let mut everywhere = BTreeMap::new();
         let mut at_one = BTreeMap::new();
         let mut targets = BTreeMap::new();
@@ -50,21 +33,10 @@ impl Networks {
                 None => everywhere.insert(key([&protocol, &port]), Data::default()),
                 Some(address) => at_one.insert(key([&protocol, &port, &address.octets()]), Data::default()),
             };
-            let used =
-                used_endpoints(node, endpoints).into_iter().map(|to| inside.get(&to).copied().unwrap_or(to));
-            targets.extend(slots(table.elements(), Set::Targets, [&protocol, &port], used));
-        }
-        // Keep the previous targets too, so that packets routed just before the change are still translated
-        // when they leave.
-        let earlier = table.elements().of(Set::Targets, &[]).map(|(_, to)| to);
-        let all = earlier.chain(targets.values()).filter_map(|to| target(to));
-        state.targets = (!ports.is_empty()).then(|| all.collect());
-        let mut change = Change::default();
-        for (set, wanted) in
-            [(Set::Published, everywhere), (Set::PublishedAt, at_one), (Set::Targets, targets)]
-        {
-            change.replace(table.elements(), set, &[], &wanted);
-        }
-        self.write(state, change)
+        let slot_key = |slot: &[u8]| key([&protocol, &port, slot]);
+        targets.extend(slots(now, Set::Targets, slot_key, &used_endpoints(node, endpoints)));
+    }
+    for (set, wanted) in [(Set::Published, everywhere), (Set::PublishedAt, at_one), (Set::Targets, targets)] {
+        change.replace(now, set, &[], &wanted);
     }
 }

@@ -4,64 +4,47 @@ use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     hash::{DefaultHasher, Hash as _, Hasher as _},
-    io,
     net::{Ipv4Addr, SocketAddrV4},
 };
 
 use crate::{
-    Attachment, Networks, conntrack,
-    error::Error,
-    host_socket, links,
+    ALL_PORTS,
     nftables::{
-        elements::{Change, Data, Elements, Key, Set, data, key, target},
-        rules::{MANY_SLOTS, MAX_EXACT_SLOTS, ServiceNetwork},
-        table::Table,
+        elements::{Change, Data, Elements, Key, Set, data, key},
+        rules::{MANY_SLOTS, MAX_EXACT_SLOTS},
     },
 };
 
-/// One service address, and where connections to it go.
+/// One service address, and where TCP and UDP connections to it go.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Service {
-    /// The address.
     pub address: Ipv4Addr,
-    /// The service's ports. Connections to any other port are refused.
-    pub ports: Vec<ServicePort>,
-}
-
-/// A port of a service address, for TCP and UDP.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServicePort {
-    /// The port that clients use.
-    pub port: u16,
-    /// Where the ready tasks listen, given as node address and node port even for tasks on a private network.
-    /// If there are more than 256, each node uses a subset of 256.
-    pub endpoints: Vec<SocketAddrV4>,
-    /// No endpoint is ready, but one soon will be: new connections are held for 5 seconds at most, not refused.
+    /// Where the ready tasks listen, by the port that clients use. The entry for [`ALL_PORTS`] gets the
+    /// connections to all other ports, and keeps their port numbers. If a port has more than 256 endpoints, each
+    /// node uses its own subset of 256.
+    pub ports: BTreeMap<u16, Vec<SocketAddrV4>>,
+    /// No task is ready, but one soon will be. New connections are held for up to 5 seconds instead of being
+    /// refused.
     pub waiting: bool,
 }
 
-/// Adds to `change` what is needed to route the service's address to its endpoints. `resolve` returns the
-/// address at which this node reaches an endpoint.
-pub(crate) fn change(
-    change: &mut Change,
-    now: &Elements,
-    node: Ipv4Addr,
-    service: &Service,
-    resolve: impl Fn(SocketAddrV4) -> SocketAddrV4,
-) {
+/// Adds to `change` what is needed to route the service's address on the node with this mesh address.
+pub(crate) fn change(change: &mut Change, now: &Elements, node: Ipv4Addr, service: &Service) {
     let address = service.address.octets();
-    let mut endpoints = BTreeMap::new();
-    let mut waiting = BTreeMap::new();
-    for ServicePort { port, endpoints: ready, waiting: soon } in &service.ports {
-        let port = port.to_be_bytes();
-        let used = used_endpoints(node, ready).into_iter().map(&resolve);
-        endpoints.extend(slots(now, Set::Endpoints, [&address, &port], used));
-        if *soon && ready.is_empty() {
-            waiting.insert(key([&address, &port]), Data::default());
+    let tasks = service.ports.get(&ALL_PORTS).map(Vec::as_slice).unwrap_or_default();
+    let by_address = slots(now, Set::Tasks, |slot| key([&address, slot]), &used_endpoints(node, tasks));
+    let mut by_port = BTreeMap::new();
+    for (&port, endpoints) in &service.ports {
+        let is_implied = endpoints.iter().copied().eq(tasks.iter().map(|task| SocketAddrV4::new(*task.ip(), port)));
+        if !is_implied {
+            let slot_key = |slot: &[u8]| key([&address, &port.to_be_bytes(), slot]);
+            by_port.extend(slots(now, Set::Endpoints, slot_key, &used_endpoints(node, endpoints)));
         }
     }
-    change.replace(now, Set::Endpoints, &address, &endpoints);
-    change.replace(now, Set::Waiting, &address, &waiting);
+    let waiting = service.waiting.then(|| (key([&address]), Data::default())).into_iter().collect();
+    for (set, wanted) in [(Set::Tasks, by_address), (Set::Endpoints, by_port), (Set::Waiting, waiting)] {
+        change.replace(now, set, &address, &wanted);
+    }
 }
 
 /// The endpoints that get slots on this node.
@@ -90,15 +73,15 @@ pub(crate) fn used_endpoints(node: Ipv4Addr, endpoints: &[SocketAddrV4]) -> Vec<
 pub(crate) fn slots(
     now: &Elements,
     map: Set,
-    [prefix, port]: [&[u8]; 2],
-    endpoints: impl Iterator<Item = SocketAddrV4>,
+    slot_key: impl Fn(&[u8]) -> Key,
+    endpoints: &[SocketAddrV4],
 ) -> BTreeMap<Key, Data> {
-    let mut endpoints: Vec<Data> = endpoints.map(data).collect();
+    let mut endpoints: Vec<Data> = endpoints.iter().copied().map(data).collect();
     let count = match endpoints.len() as u32 {
         exact @ 0..=MAX_EXACT_SLOTS => exact,
         _ => MANY_SLOTS,
     };
-    let keys = (0..count).map(|n| key([prefix, port, &(count << 12 | n).to_ne_bytes()]));
+    let keys = (0..count).map(|n| slot_key(&(count << 12 | n).to_ne_bytes()));
     let mut free = Vec::new();
     let mut held: BTreeMap<Data, Vec<Key>> = endpoints.iter().map(|to| (*to, Vec::new())).collect();
     for key in keys.rev() {
@@ -119,147 +102,6 @@ pub(crate) fn slots(
     wanted
 }
 
-/// Maps the endpoints that are containers on this machine to their private addresses. A connection is only
-/// translated once, so it cannot go through the node's port first.
-pub(crate) fn inside<'a>(
-    attached: impl Iterator<Item = &'a Attachment>,
-    table: &mut Table,
-    node: Ipv4Addr,
-    endpoints: impl Iterator<Item = &'a SocketAddrV4>,
-) -> Result<BTreeMap<SocketAddrV4, SocketAddrV4>, Error> {
-    let mut here = endpoints.filter(|endpoint| *endpoint.ip() == node).peekable();
-    if here.peek().is_none() {
-        return Ok(BTreeMap::new());
-    }
-    let others =
-        table.neighbours(Set::Ports).map_err(Error::step("read the packet rules of other agents"))?;
-    let ports: BTreeMap<_, _> =
-        others.ports(Set::Ports).chain(attached.flat_map(Attachment::forwards)).collect();
-    Ok(here.filter_map(|endpoint| Some((*endpoint, *ports.get(&endpoint.port())?))).collect())
-}
-
-fn not_enabled() -> io::Error {
-    io::Error::other("services are not enabled on this node")
-}
-
-impl Networks {
-    /// Starts routing service addresses to the endpoints given to [`Networks::set_services`]. Services set by
-    /// an earlier agent are kept. If nothing has changed, this only restores the route.
-    pub fn enable_services(&self, network: &ServiceNetwork) -> Result<(), Error> {
-        let mut state = self.state.lock();
-        links::set_service_route(&mut host_socket()?, &network.range, network.node, self.metric())?;
-        let earlier = state.services.replace(network.clone());
-        if let Err(error) = self.write(&mut state, Change::default()) {
-            if earlier.is_none() {
-                // This cleanup is best effort, and the original error matters more.
-                let _ = self.remove_routes();
-            }
-            state.services = earlier;
-            return Err(error);
-        }
-        conntrack::make_room();
-        Ok(())
-    }
-
-    /// Atomically updates the endpoints of these services. A service without ports is removed. A task on this
-    /// node's private network must be attached before it becomes an endpoint.
-    pub fn set_services(&self, changed: &[Service]) -> Result<(), Error> {
-        let state = &mut *self.state.lock();
-        let (Some(services), Some(table)) = (&state.services, &mut state.table) else {
-            return Err(Error::step("set the endpoints of services")(not_enabled()));
-        };
-        let node = services.node;
-        let endpoints = changed.iter().flat_map(|service| &service.ports).flat_map(|port| &port.endpoints);
-        let inside = inside(state.attached.values(), table, node, endpoints)?;
-        let mut change = Change::default();
-        for service in changed {
-            let resolve = |endpoint| inside.get(&endpoint).copied().unwrap_or(endpoint);
-            self::change(&mut change, table.elements(), node, service, resolve);
-        }
-        self.write(state, change)
-    }
-
-    /// Redirects new connections on these node ports to another endpoint of the job, preferably one on this
-    /// node. Clients that do not yet know that the local endpoint is stopping are still served, even from
-    /// outside the cell. Existing redirects to such a port are updated too.
-    ///
-    /// `None` removes a redirect, which must happen before its port is allocated again. All changes are
-    /// applied atomically.
-    pub fn redirect(&self, changes: &[(u16, Option<SocketAddrV4>)]) -> Result<(), Error> {
-        if changes.is_empty() {
-            return Ok(());
-        }
-        let state = &mut *self.state.lock();
-        let (Some(services), Some(table)) = (&state.services, &mut state.table) else {
-            return Err(Error::step("redirect the ports of tasks that have left")(not_enabled()));
-        };
-        let here = |port| SocketAddrV4::new(services.node, port);
-        let named: Vec<_> =
-            changes.iter().flat_map(|(port, to)| [Some(here(*port)), *to]).flatten().collect();
-        let inside = inside(state.attached.values(), table, services.node, named.iter())?;
-        let resolve = |endpoint| inside.get(&endpoint).copied().unwrap_or(endpoint);
-        state.siblings = state.redirects.values().copied().collect();
-        for &(port, to) in changes {
-            let left = [here(port), resolve(here(port))];
-            let to = to.filter(|to| *to != here(port));
-            // The kernel translates a connection only once, so redirects cannot be chained.
-            let following = state.redirects.iter().filter(|(_, old)| left.contains(old));
-            for from in following.map(|(from, _)| *from).chain([port]).collect::<Vec<_>>() {
-                match to {
-                    Some(to) => state.redirects.insert(from, resolve(to)),
-                    None => state.redirects.remove(&from),
-                };
-            }
-        }
-        state.siblings.extend(state.redirects.values());
-        self.write(state, Change::default())
-    }
-
-    /// Returns the redirected ports and their targets. After a restart, these are the redirects set by the
-    /// earlier agent.
-    pub fn redirects(&self) -> BTreeMap<u16, SocketAddrV4> {
-        self.state.lock().redirects.clone()
-    }
-
-    /// Returns the service addresses that have endpoints or are waiting for one. After a restart, these are
-    /// the services set by the earlier agent.
-    pub fn services(&self) -> BTreeSet<Ipv4Addr> {
-        let state = self.state.lock();
-        let elements = state.table.iter().flat_map(|table| {
-            table.elements().of(Set::Endpoints, &[]).chain(table.elements().of(Set::Waiting, &[]))
-        });
-        elements.filter_map(|(key, _)| target(key)).map(|service| *service.ip()).collect()
-    }
-
-    /// Removes all service addresses, including any that [`Networks::adopt`] took over from an earlier agent.
-    /// Succeeds if there are none.
-    pub fn disable_services(&self) -> Result<(), Error> {
-        let state = &mut *self.state.lock();
-        state.services = None;
-        state.redirects.clear();
-        state.siblings.clear();
-        state.targets = None;
-        if let Some(table) = &state.table {
-            let mut change = Change::default();
-            for set in [Set::Endpoints, Set::Waiting, Set::Published, Set::PublishedAt, Set::Targets] {
-                change.replace(table.elements(), set, &[], &BTreeMap::new());
-            }
-            self.write(state, change)?;
-        }
-        self.remove_routes()
-    }
-
-    /// Returns the route metric that distinguishes this agent's service routes from those of other agents on
-    /// the machine.
-    pub(crate) fn metric(&self) -> u32 {
-        (self.node as u32).max(1)
-    }
-
-    fn remove_routes(&self) -> Result<(), Error> {
-        links::remove_service_routes(&mut host_socket()?, self.metric(), None)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -276,9 +118,9 @@ mod tests {
         let used: BTreeSet<Data> = used_endpoints(NODE, &endpoints).into_iter().map(data).collect();
         assert_eq!(used.len(), endpoints.len().min(256));
         let service =
-            Service { address: NODE, ports: vec![ServicePort { port: 80, endpoints, waiting: false }] };
+            Service { address: NODE, ports: [(80, endpoints)].into(), waiting: false };
         let mut written = Change::default();
-        change(&mut written, table, NODE, &service, |endpoint| endpoint);
+        change(&mut written, table, NODE, &service);
         table.apply(&written);
 
         let count = if used.len() > 16 { 256 } else { used.len() };

@@ -7,7 +7,6 @@
 use std::{
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddrV4},
-    ops::RangeInclusive,
 };
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
@@ -41,25 +40,6 @@ pub(crate) fn abort(socket: &mut Socket, local: SocketAddrV4, remote: SocketAddr
     found
         .filter(|found| OPEN.contains(&found.state))
         .map_or(Ok(false), |found| destroy(socket, &Found { local, remote, ..found }))
-}
-
-/// End the connections of the socket's network namespace between these local ports and these hosts.
-pub(crate) fn abort_from(
-    socket: &mut Socket,
-    hosts: &[Ipv4Addr],
-    ports: &RangeInclusive<u16>,
-) -> io::Result<()> {
-    let states = OPEN.iter().fold(0u32, |states, state| states | 1 << state);
-    let mut all = Vec::new();
-    // A server that listens on all IPv6 addresses has IPv4 clients, too.
-    for family in [libc::AF_INET, libc::AF_INET6] {
-        let mut content = vec![family as u8, libc::IPPROTO_TCP as u8, 0, 0];
-        content.extend(states.to_ne_bytes());
-        content.resize(56, 0);
-        socket.ask(Raw { kind: FIND, content }, NLM_F_DUMP, |answer| all.extend(Found::read(&answer)))?;
-    }
-    let lost = |found: &&Found| hosts.contains(found.remote.ip()) && ports.contains(&found.local.port());
-    all.iter().filter(lost).try_for_each(|found| destroy(socket, found).map(drop))
 }
 
 /// Destroys a socket, and returns whether it still existed.

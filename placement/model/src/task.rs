@@ -226,6 +226,15 @@ impl TaskSpec {
         }
     }
 
+    /// Whether its peers can tell this task from the others of its job: it has data of its own, or its index is
+    /// part of its command or environment.
+    pub fn is_distinct(&self) -> bool {
+        let names_index =
+            |text: &String| crate::job::expand::variables(text).unwrap_or_default().contains(&"COVEY_INDEX");
+        let mut texts = self.command.iter().chain(&self.container.args).flatten().chain(self.env.values());
+        self.container.kept_volumes().next().is_some() || texts.any(names_index)
+    }
+
     /// Whether the task has any health check.
     pub fn is_checked(&self) -> bool {
         Check::ALL.iter().any(|check| self.check(*check).is_some())

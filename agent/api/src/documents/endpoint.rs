@@ -12,12 +12,12 @@ pub struct Endpoint {
     pub job: String,
     pub owner: String,
     pub index: u32,
-    /// The name of the port.
+    /// The name of the port. Empty if the job declares no ports.
     pub name: String,
     pub node: String,
-    /// The node's address.
+    /// The task's address, which every node can reach. A task on the host network has its node's mesh address.
     pub addr: String,
-    /// The port on the node.
+    /// The port on which the task listens, or 0 if the job declares no ports.
     pub port: u16,
     /// The job version that the task is running.
     pub version: u64,
@@ -38,4 +38,6 @@ pub struct Service {
     pub ports: BTreeMap<String, Option<u16>>,
     /// The endpoints, sorted by index and port name. Empty if no task is ready or the job was stopped.
     pub endpoints: Vec<Endpoint>,
+    /// Whether the list may be out of date, because the node has no contact with a placer.
+    pub stale: bool,
 }

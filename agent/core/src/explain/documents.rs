@@ -150,7 +150,7 @@ pub fn task(row: &TaskRow) -> Task {
         node: row.node_name.clone(),
         pid: copy.and_then(|c| c.pid),
         ports: copy.map(|c| c.ports.clone()).unwrap_or_default(),
-        address: copy.and_then(|c| c.address.clone()),
+        address: copy.and_then(|c| c.address).map(|address| address.to_string()),
         alloc: copy.and_then(|c| c.alloc.as_ref()).map(|alloc| alloc.set.clone()),
         restarts: copy.map_or(0, |c| c.restarts),
         version: row.version.number,

@@ -52,6 +52,7 @@ impl NodeCore {
             key,
             generation,
             version,
+            address: None,
             ports,
             devices: Vec::new(),
             run: 0,
@@ -83,6 +84,8 @@ impl NodeCore {
         task.need.profile = profile;
         task.not_before = self.successor_backoff(&task.record).unwrap_or(task.not_before);
         self.tasks.insert(copy, task);
+        // Without a free address, the task is accepted anyway, and its start waits for one.
+        self.allocate_address(copy);
         if let Some(session) = self.session.as_mut() {
             session.kept.insert(copy);
         }

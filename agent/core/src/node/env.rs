@@ -1,6 +1,9 @@
 //! What the runner needs to start a container, with its environment variables.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    net::{Ipv4Addr, SocketAddrV4},
+};
 
 use super::{NodeCore, task::Task};
 use crate::{
@@ -22,11 +25,23 @@ impl NodeCore {
             spec: spec.clone(),
             hostname: spec.container.hostname.clone().unwrap_or_else(default_hostname),
             env: self.environment(task),
+            address: task.record.address,
             ports: task.record.ports.clone(),
             devices: self.devices_of(task).cloned().collect(),
             alloc: task.alloc().map(|alloc| (alloc, self.cpu_quota(task))),
             kill_at_ms: task.lease.granted.map(|(_, kill_at)| kill_at),
         })))
+    }
+
+    /// The address at which other tasks reach this one.
+    fn address_in_cell(&self, task: &Task) -> Option<Ipv4Addr> {
+        match task.record.spec.container.network.is_host() {
+            true => {
+                let advertised = || Some(*self.config.node.addr.parse::<SocketAddrV4>().ok()?.ip());
+                self.config.addresses.blocks().mesh_address().or_else(advertised)
+            }
+            false => task.record.address.map(|address| address.ip),
+        }
     }
 
     /// The task's variables, overridden by covey's, so that a task cannot pretend to be another.
@@ -44,7 +59,11 @@ impl NodeCore {
         for (name, port) in &task.record.ports {
             env.insert(format!("PORT_{name}"), port.to_string());
         }
+        // The job may have been scaled since the task was offered.
+        let listed = self.services.get(&spec.job).filter(|_| task.record.run > 0);
         let own = [
+            ("COVEY_COUNT", listed.map_or(spec.count, |service| service.count).to_string()),
+            ("COVEY_ADDRESS", self.address_in_cell(task).unwrap_or(Ipv4Addr::LOCALHOST).to_string()),
             ("COVEY_CELL", self.config.cell.clone()),
             ("COVEY_OWNER", spec.job.owner.clone()),
             ("COVEY_JOB", spec.job.name.clone()),

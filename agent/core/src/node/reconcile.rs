@@ -181,6 +181,9 @@ impl NodeCore {
         if task.has_used_its_start() {
             return self.leave_for_new_copy(copy);
         }
+        if !self.allocate_address(copy) {
+            return self.wait_for_address(copy);
+        }
         if self.waits_for_dependency(copy) {
             return;
         }
@@ -250,7 +253,7 @@ impl NodeCore {
             self.dirty.insert(copy.key);
         }
         let ready = task.ready();
-        let serves = !task.record.ports.is_empty() && !task.is_on_trial();
+        let serves = task.serves();
         if let Some(run) = task.run.as_mut() {
             run.ready_since = run.ready_since.or(Some(now)).filter(|_| ready);
             if ready && serves && run.withdrawal == Withdrawal::NotNeeded {

@@ -86,10 +86,7 @@ impl NodeCore {
 
     /// The port numbers inside the network of a copy, by name.
     pub fn container_ports(&self, copy: CopyId) -> BTreeMap<String, u16> {
-        let Some(task) = self.tasks.get(&copy) else { return BTreeMap::new() };
-        let inside = &task.record.spec.container.container_ports;
-        let own = |(name, port): (&String, &u16)| (name.clone(), *inside.get(name).unwrap_or(port));
-        task.record.ports.iter().map(own).collect()
+        self.tasks.get(&copy).map(|task| task.record.ports.clone()).unwrap_or_default()
     }
 
     /// All runs whose containers exist now, with their bands and disk limits.
@@ -111,6 +108,11 @@ impl NodeCore {
             (task.goal == super::task::Goal::Run && !io.is_unlimited()).then_some((run, spec.band, io))
         };
         self.tasks.values().filter_map(limited).collect()
+    }
+
+    /// Whether a placer has a session with this node, and so keeps its service list current.
+    pub fn has_session(&self) -> bool {
+        self.session.is_some()
     }
 
     /// Returns the activation of the newest placer that this node has accepted.
@@ -170,7 +172,7 @@ impl NodeCore {
         let holding = self.tasks.iter().filter(|(copy, t)| t.holds_resources() && !released.contains(*copy));
         let published =
             self.services.iter().flat_map(|service| &service.published).map(|published| published.port);
-        holding.flat_map(|(_, t)| t.record.ports.values().copied()).chain(published).collect()
+        holding.flat_map(|(_, t)| t.record.host_ports()).chain(published).collect()
     }
 
     /// Sets the text that users see beside a task's state.
@@ -241,7 +243,9 @@ impl Task {
             digest: record.spec.pinned().digest().into(),
             pid: self.running_container().map(|(_, pid)| pid),
             ports: record.ports.clone(),
-            address: self.run.as_ref().and_then(|r| r.address).map(|address| address.to_string()),
+            address: self.address().map(|address| address.ip),
+            other_address: None,
+            host_network: record.spec.container.network.is_host(),
             restarts: record.restarts,
             restart_at: record.restart_at,
             healthy: self.healthy(),

@@ -1,5 +1,6 @@
 //! How a node accounts for its resources, allocates them to tasks, and takes them away again.
 
+mod addresses;
 pub(crate) mod alloc;
 pub(crate) mod devices;
 pub(crate) mod estimate;

@@ -34,9 +34,9 @@ impl NodeCore {
             let copies = [record].into_iter().chain(newer.map(|newer| *newer));
             core.tasks.extend(copies.map(|record| (record.copy_id(), Task::new(record))));
         }
-        let used: BTreeSet<u16> =
-            core.tasks.values().flat_map(|t| t.record.ports.values().copied()).collect();
+        let used: BTreeSet<u16> = core.tasks.values().flat_map(|t| t.record.host_ports()).collect();
         core.ports.resume(&used);
+        core.restore_addresses();
         let (ours, strays): (BTreeMap<_, _>, BTreeMap<_, _>) = found.into_iter().partition(|(id, found)| {
             let task = core.tasks.get(&id.copy());
             *found != FoundRun::NeverStarted && task.is_some_and(|t| t.record.run == id.run)

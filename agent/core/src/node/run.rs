@@ -10,7 +10,7 @@ use serde_json::json;
 use super::{
     NodeCore,
     strict::LEASE_ENDED_REASON,
-    task::{Goal, Stage},
+    task::{Goal, Stage, Task},
 };
 use crate::{
     event::{ContainerExit, Fault, RunEvent, RunId, of_cell},
@@ -41,10 +41,6 @@ impl NodeCore {
             }
             (RunEvent::PhaseDone { kind, text, duration_ms: ms }, Stage::Starting) => {
                 self.record(copy, of_cell(kind, text).with_detail(vec![("ms", ms.into())]));
-            }
-            (RunEvent::Address(address), _) => {
-                run.address = Some(address);
-                self.dirty.insert(copy.key);
             }
             (RunEvent::HasImageVolumes, _) => task.has_image_volumes = true,
             (RunEvent::Initializing { pid }, Stage::Starting) => {
@@ -129,6 +125,12 @@ impl NodeCore {
     }
 
     fn on_port_busy(&mut self, copy: CopyId, port: u16) {
+        let is_fixed =
+            |task: &Task| task.record.spec.container.container_ports.values().any(|own| *own == port);
+        if self.tasks.get(&copy).is_some_and(is_fixed) {
+            let why = format!("port {port} of the node is in use by another process");
+            return self.on_start_failed(copy, why, Fault::External);
+        }
         self.ports.mark_busy(port, self.now.mono_ms);
         let text = format!("port {port} is in use by another process; using another port");
         self.record_event(copy, "port_busy", text);

@@ -4,16 +4,22 @@
 //! away. The node therefore first routes new connections to the job's other tasks. It then waits briefly for
 //! the program to accept the connections that the kernel has queued, and only then sends the signal.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
-use model::task::State;
-use wire::service::{Endpoint, Service, ServiceChanges};
+use model::ids::JobKey;
+use wire::service::{Service, ServiceChanges};
 
-use super::{NodeCore, task::Goal};
+use super::{
+    NodeCore,
+    task::{Goal, Task},
+};
 use crate::{
     event::{Action, PortsNeeded},
-    record::{CopyId, TaskRecord},
-    services::LocalServices,
+    record::CopyId,
+    services::{LocalServices, OwnTask, Phase, is_endpoint},
 };
 
 /// How long a run continues after new connections have been routed elsewhere.
@@ -48,34 +54,48 @@ impl Withdrawal {
     }
 }
 
+impl Task {
+    /// Whether the task gets the connections to its job's service address while it is ready.
+    pub(crate) fn serves(&self) -> bool {
+        let record = &self.record;
+        is_endpoint(record.spec.kind, record.address.is_some(), &record.ports) && !self.is_on_trial()
+    }
+}
+
 impl NodeCore {
     /// Returns the service state that the agent needs to route connections.
     pub fn local_services(&self) -> LocalServices {
-        let serving = self.tasks.values().filter(|task| !task.record.ports.is_empty());
-        let own = serving.clone().filter(|task| task.ready() && !task.is_on_trial()).map(|task| {
-            let TaskRecord { generation, version, ports, since_ms, .. } = &task.record;
-            let node = self.config.node.id;
-            let ports = ports.clone();
-            let endpoint =
-                Endpoint { node, generation: *generation, version: *version, ports, since_ms: *since_ms };
-            ((task.record.spec.job.clone(), task.record.key.index), endpoint)
-        });
-        let starting = serving.clone().filter(|task| task.state == State::Starting);
-        let clients = self.tasks.values().filter(|task| task.holds_resources()).map(|task| {
-            let address = task.run.as_ref().and_then(|run| run.address);
-            (task.record.spec.job.owner.clone(), task.record.spec.container.stack.clone(), address)
-        });
-        let ports = serving.clone().filter(|task| task.holds_resources()).flat_map(|task| {
-            let is_closed = self.services.get(&task.record.spec.job.base()).is_none_or(|job| job.closed);
-            task.record.ports.values().map(move |port| (*port, is_closed))
-        });
+        let mut tasks: BTreeMap<JobKey, Vec<OwnTask>> = BTreeMap::new();
+        for task in self.tasks.values().filter(|task| task.holds_resources()) {
+            if task.record.address.is_some() || task.record.spec.container.network.is_host() {
+                tasks.entry(task.record.spec.job.clone()).or_default().push(self.own_task(task));
+            }
+        }
         LocalServices {
-            ports: ports.collect(),
-            clients: clients.collect(),
+            node: self.config.node.id,
             list: self.services.clone(),
+            tasks,
+            blocks: self.config.addresses.blocks().clone(),
             losses: self.losses.clone(),
-            own: own.collect(),
-            assigned: starting.flat_map(|task| task.record.ports.values().copied()).collect(),
+        }
+    }
+
+    fn own_task(&self, task: &Task) -> OwnTask {
+        let record = &task.record;
+        let is_staying = task.goal == Goal::Run && record.outcome.is_none();
+        OwnTask {
+            index: record.key.index,
+            unnamed: self.seen(record.key).is_some_and(|seen| seen.record.generation != record.generation),
+            address: record.address,
+            ports: record.ports.clone(),
+            group: task.group.clone(),
+            phase: match is_staying {
+                true if task.ready() => Phase::Ready,
+                true => Phase::Unready,
+                false => Phase::Leaving,
+            },
+            serves: task.serves(),
+            is_distinct: record.spec.is_distinct(),
         }
     }
 
@@ -86,7 +106,7 @@ impl NodeCore {
         if !record.awaits_ports() || run.listening {
             return;
         }
-        let all = ports_inside(record);
+        let all: Vec<u16> = record.ports.values().copied().collect();
         let mut public = self.services.get(&record.spec.job).map(|it| public_ports(it)).unwrap_or_default();
         public.retain(|port| all.contains(port));
         // In a stack the task also has the ports that its image exposes, which its program may not use.
@@ -128,14 +148,10 @@ impl NodeCore {
         let Some(run) = task.run.as_mut() else { return };
         run.withdrawal = Withdrawal::Until(self.now.mono_ms + WITHDRAWAL_TIMEOUT_MS);
         let run = copy.run(run.number);
-        let ports = ports_inside(&task.record);
+        let ports = task.record.ports.values().copied().collect();
         self.stop_probes(run);
         self.out.push(Action::Withdraw { run, ports });
     }
-}
-
-fn ports_inside(record: &TaskRecord) -> Vec<u16> {
-    record.ports.keys().filter_map(|name| record.port_inside(name)).collect()
 }
 
 /// Returns the ports of which at least one must be open: the published ports (unless all are UDP), and those

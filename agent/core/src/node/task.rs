@@ -1,11 +1,11 @@
 //! A task on this node: its record, its goal and its run, and the state that is derived from them.
 
-use std::{fmt, net::Ipv4Addr, sync::Arc};
+use std::{fmt, sync::Arc};
 
 use model::{
     change::growth,
     ids::Version,
-    job::{Kind, container::ProcessKind},
+    job::{Kind, container::ProcessKind, network::Group},
     resources::Resources,
     task::{Cause, ResourcePressure, State},
 };
@@ -63,6 +63,8 @@ pub(crate) enum WaitsFor {
     Lease,
     /// The next start of the agent, after a shutdown.
     Boot,
+    /// A free address in one of the node's blocks.
+    Address,
 }
 
 impl fmt::Display for WaitsFor {
@@ -73,6 +75,7 @@ impl fmt::Display for WaitsFor {
                 "the machine went down soon after this version had started here; waits for the placer's decision"
             }
             WaitsFor::Lease => "waits for its lease, which it gets when every earlier copy has certainly ended",
+            WaitsFor::Address => "waits for a free address; its node has asked the placer for more",
             WaitsFor::Boot => "its machine is shutting down; it starts again after the boot",
             WaitsFor::Memory => "evicted for memory; no other node has capacity for it yet",
             WaitsFor::Disk => "evicted for disk space; no other node has capacity for it yet",
@@ -94,6 +97,8 @@ pub(crate) enum Writing {
 #[derive(Debug, Clone)]
 pub(crate) struct Task {
     pub(crate) record: TaskRecord,
+    /// The task's policy group, derived from its specification.
+    pub(crate) group: Arc<Group>,
     /// The state that was last reported. Derived from the rest by `state_now`.
     pub(crate) state: State,
     pub(crate) goal: Goal,
@@ -180,8 +185,6 @@ pub(crate) struct Run {
     /// The run has been continuously ready for the task's `watch` time.
     pub(crate) watched: bool,
     pub(crate) gate: GateState,
-    /// The container's address in the node's private network.
-    pub(crate) address: Option<Ipv4Addr>,
     /// The container's ports accept connections.
     pub(crate) listening: bool,
     pub(crate) withdrawal: Withdrawal,
@@ -240,6 +243,7 @@ impl Task {
             state: record.outcome.unwrap_or(State::Starting),
             stored: if record.outcome.is_some() { Stored::Outcome } else { Stored::UsedRun },
             write_error: None,
+            group: Arc::new(Group::of(&record.spec.job.owner, &record.spec.container)),
             id: match record.trial {
                 None => format!("{}/{}", record.spec.job, record.key.index).into(),
                 Some(_) => format!("{}/{}/{}", record.spec.job, record.key.index, record.generation).into(),

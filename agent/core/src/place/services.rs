@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     ids::{JobKey, NodeId},
-    job::stack::Condition,
+    job::{Kind, Template, container::Network, network::Group, stack::Condition},
     obstacle::{Infeasible, Obstacle},
     task::Report,
     time::Now,
@@ -13,7 +13,7 @@ use model::{
 use placement::{intent::DesiredJob, plan::Pending, view::NodeStatus};
 use wire::{
     PlacerCommand, SessionId, ToAgent,
-    service::{Endpoint, Reached, Service, ServiceChanges, StackMember},
+    service::{Endpoint, Member, Reached, Service, ServiceChanges, StackMember},
 };
 
 use super::{Active, PlacerAction};
@@ -57,7 +57,7 @@ impl Sharing {
                 self.next_growth_ms = now_ms + GROWTH_INTERVAL_MS;
                 return;
             }
-            *service = before;
+            *service = before.clone();
             self.has_growth = true;
         }
     }
@@ -126,18 +126,32 @@ impl Active {
     fn collect_services(&self, now: Now) -> BTreeMap<JobKey, Service> {
         let jobs = || self.intent.jobs.values().map(|wanted| &**wanted);
         let awaited: BTreeSet<JobKey> = jobs().flat_map(dependencies).collect();
-        let listed = |wanted: &DesiredJob| without_endpoints(wanted, awaited.contains(&wanted.key));
-        let mut services: BTreeMap<JobKey, Service> =
-            jobs().filter_map(|wanted| Some((wanted.key.clone(), listed(wanted)?))).collect();
+        let listed = jobs().filter(|wanted| awaited.contains(&wanted.key) || is_listed(wanted));
+        let entry =
+            |wanted: &DesiredJob| (wanted.key.clone(), without_tasks(wanted, awaited.contains(&wanted.key)));
+        let mut services: BTreeMap<JobKey, Service> = listed.map(entry).collect();
         let has_not_reported =
             |id| self.view.nodes.get(id).is_some_and(|node| node.status == NodeStatus::NotReported);
         for earlier in self.services.earlier.iter() {
             let Some(service) = services.get_mut(&earlier.job) else { continue };
+            service.members.extend(earlier.members.iter().filter(|member| has_not_reported(&member.node)));
             let there = earlier.endpoints.iter().filter(|(_, endpoint)| has_not_reported(&endpoint.node));
             there.for_each(|(index, endpoint)| add(service, *index, endpoint.clone()));
         }
         let is_present = |status| matches!(status, NodeStatus::Live | NodeStatus::Disconnected);
         for (id, node) in self.view.nodes.iter().filter(|(_, node)| is_present(node.status)) {
+            for report in node.tasks.values().filter(|report| report.state.holds_resources()) {
+                // The tasks of a job that was stopped keep their addresses until they have ended.
+                if !services.contains_key(&report.job)
+                    && let Some(wanted) =
+                        self.intent.jobs.get(&report.job).filter(|_| report.address.is_some())
+                {
+                    services.insert(report.job.clone(), without_tasks(wanted, false));
+                }
+                if let Some(service) = services.get_mut(&report.job) {
+                    service.members.extend(members(*id, report));
+                }
+            }
             for report in node.tasks.values().filter(|r| !node.is_stopping(r.key, r.generation)) {
                 let Some(service) = services.get_mut(&report.job) else { continue };
                 if let Some(endpoint) = endpoint(*id, report) {
@@ -150,8 +164,13 @@ impl Active {
                 }
             }
         }
+        services.values_mut().for_each(|service| service.members.sort_unstable());
         for (job, service) in services.iter_mut().filter(|(_, service)| service.endpoints.is_empty()) {
-            service.starting = self.intent.jobs.get(job).is_some_and(|wanted| self.will_start(wanted));
+            service.starting = self
+                .intent
+                .jobs
+                .get(job)
+                .is_some_and(|wanted| has_endpoints(wanted, service) && self.will_start(wanted));
             let before = self.services.list.get(job).or_else(|| self.services.earlier.get(job));
             service.unready_since_ms =
                 before.and_then(|before| before.unready_since_ms).or(Some(now.wall_ms));
@@ -205,39 +224,70 @@ fn note_task(service: &mut Service, wanted: &DesiredJob, node: NodeId, report: &
     }
 }
 
-/// Builds a job's service entry without its endpoints. Returns `None` for a scheduled run, or if no node
-/// needs to know about the job.
-fn without_endpoints(wanted: &DesiredJob, is_awaited: bool) -> Option<Service> {
+/// Returns the copies in a report that other tasks can connect to.
+fn members(node: NodeId, report: &Report) -> impl Iterator<Item = Member> {
+    let member = Member { index: report.key.index, unnamed: false, node, address: report.address };
+    let other =
+        report.other_address.map(|address| Member { unnamed: true, address: Some(address), ..member });
+    (report.address.is_some() || report.host_network).then_some(member).into_iter().chain(other)
+}
+
+/// Whether the job's tasks become endpoints once they are ready.
+fn has_endpoints(wanted: &DesiredJob, service: &Service) -> bool {
+    !service.ports.is_empty() || wanted.job.as_ref().is_ok_and(|job| job.kind != Kind::Batch)
+}
+
+/// Whether nodes need to know about the job. A job with ports keeps its name after it has ended, so that its
+/// clients can still start.
+fn is_listed(wanted: &DesiredJob) -> bool {
     let record = &wanted.record;
-    let job = wanted.job.as_ref().ok().filter(|_| !record.is_ended());
+    match record.is_ended() {
+        true => record.run.is_none() && wanted.templates().any(|task| !task.ports.is_empty()),
+        false => wanted
+            .templates()
+            .any(|task| task.container.network != Network::None || task.container.stack.is_some()),
+    }
+}
+
+/// Builds a job's service entry without its members and endpoints.
+fn without_tasks(wanted: &DesiredJob, is_awaited: bool) -> Service {
+    let record = &wanted.record;
+    // A run of a scheduled job has no names or ports of its own.
+    let job = wanted.job.as_ref().ok().filter(|_| !record.is_ended() && record.run.is_none());
+    let keeps_ports = |task: &Template| {
+        task.container.container_ports.iter().all(|(name, port)| task.service_ports.get(name) == Some(port))
+    };
     let stack = job.and_then(|job| {
         let stack = job.task.container.stack.clone()?;
         let aliases = job.aliases.clone();
-        Some(Box::new(StackMember { stack, aliases, node: None }))
+        // The packet rules cannot change the port on the way to a task that is not ready.
+        let is_single = job.count == 1 && wanted.templates().all(keeps_ports);
+        Some(Box::new(StackMember { stack, aliases, is_single, node: None }))
     });
     let has_succeeded = is_awaited && record.is_finished() && record.all_succeeded();
     let ports = wanted
         .templates()
         .flat_map(|task| task.ports.iter().map(|name| (name, task.service_ports.get(name).copied())));
     let ports: BTreeMap<String, Option<u16>> = ports.map(|(name, number)| (name.clone(), number)).collect();
-    let is_listed = !ports.is_empty() || stack.is_some() || is_awaited;
-    (is_listed && record.run.is_none()).then(|| Service {
+    Service {
         job: wanted.key.clone(),
-        address: wanted.record.service_address,
+        address: record.service_address.filter(|_| record.run.is_none()),
+        count: wanted.job.as_ref().map_or(0, |job| job.count),
+        members: Vec::new(),
         ports,
         endpoints: BTreeMap::new(),
         starting: false,
         unready_since_ms: None,
         stack,
-        published: job.map(|job| job.publish.clone()).unwrap_or_default(),
+        published: job.map(|job| record.published(job)).unwrap_or_default(),
         moved_ports: wanted.moved_ports.clone(),
-        // Treat an ended job as closed, because a new job with the same name may start before its node
-        // receives the updated list.
-        closed: record.is_closed() || record.is_ended(),
+        groups: wanted.templates().map(|task| Group::of(&wanted.key.owner, &task.container)).collect(),
+        allow: wanted.job.as_ref().map(|job| job.allow.clone()).unwrap_or_default(),
+        host_network: wanted.templates().any(|task| task.container.network.is_host()),
         reached: Vec::from_iter(
             has_succeeded.then_some(Reached { condition: Condition::Succeeded, node: None }),
         ),
-    })
+    }
 }
 
 fn message(node: NodeId, session: SessionId, services: ServiceChanges) -> PlacerAction {

@@ -1,29 +1,36 @@
 //! DNS for the node's tasks: runs the responder (the `names` crate), and writes the zone that it serves.
 
 use std::{
-    collections::BTreeMap,
-    net::{Ipv4Addr, SocketAddr},
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     sync::Arc,
     thread,
     time::Duration,
 };
 
-use agent_core::services::LocalServices;
+use agent_core::services::{LocalServices, Peers, policy::service_address};
 use agent_member::cell::Cell;
 use host::{private_files, sync::send_if_changed};
-use model::ids::NodeId;
+use model::{
+    ids::{JobKey, NodeId},
+    job::network::Group,
+    network::Ipv4Net,
+};
 use names::{Alias, JobEntry, Responder, Stack, TaskEntry, Zone};
-use oci_network::{Resolver, Subnet};
+use oci_network::Resolver;
 use tokio::{
     sync::Notify,
     task::{JoinHandle, spawn_blocking},
     time::Instant,
 };
 
-use super::{Settings, ipv4, stored};
+use super::{Settings, stored};
 use crate::{
-    network::task_dns::{DnsState, SUFFIX, TaskDns},
+    network::{
+        status::NetworkStatus,
+        task_dns::{DnsState, SUFFIX, TaskDns},
+    },
     runner::Containers,
 };
 
@@ -47,14 +54,16 @@ pub(super) enum DnsChange {
 
 pub(super) struct Dns {
     tasks: TaskDns,
+    status: NetworkStatus,
     exe: PathBuf,
     /// The node's data directory. `dir` is the responder's directory inside it.
     data: PathBuf,
     dir: PathBuf,
     cgroups: Vec<PathBuf>,
-    /// This node's address in the cell.
+    /// The address at which other nodes reach this agent.
     own: SocketAddr,
     written: LocalServices,
+    peers: Arc<Peers>,
     /// The write that is under way.
     writing: Option<JoinHandle<Result<LocalServices, String>>>,
     /// Why the last write has failed.
@@ -69,9 +78,14 @@ pub(super) struct Dns {
     ended: Arc<Notify>,
 }
 
+/// Returns the responder's directory, given the node's data directory.
+pub(super) fn directory(data: &Path) -> PathBuf {
+    data.join(DIRECTORY)
+}
+
 /// Ends the responder of the node with this data directory.
 pub(super) fn stop(data: &Path) {
-    if let Some(responder) = Responder::find(&data.join(DIRECTORY)) {
+    if let Some(responder) = Responder::find(&directory(data)) {
         responder.stop();
     }
 }
@@ -80,12 +94,14 @@ impl Dns {
     pub(super) fn new(containers: &Containers, settings: &Settings) -> Dns {
         Dns {
             tasks: containers.dns.clone(),
+            status: containers.network.clone(),
             exe: containers.exe.clone(),
             data: settings.dir.clone(),
-            dir: settings.dir.join(DIRECTORY),
+            dir: directory(&settings.dir),
             cgroups: containers.tree.shim_cgroups(),
             own: settings.addr,
             written: LocalServices::default(),
+            peers: Arc::default(),
             writing: None,
             failure: None,
             last_write: Instant::now(),
@@ -142,9 +158,25 @@ impl Dns {
         self.next_write.filter(|_| self.writing.is_none())
     }
 
+    /// Cancels the next write. The next call of `follow` schedules it again.
+    pub(super) fn pause(&mut self) {
+        self.next_write = None;
+    }
+
     /// Begins to write the zone if a change is due, and does not wait for the disk. After a failure, such as a full disk, the
     /// responder answers from the last zone.
-    pub(super) fn follow(&mut self, services: &LocalServices, cell: &Cell, range: Subnet) {
+    pub(super) fn follow(
+        &mut self,
+        services: &LocalServices,
+        peers: &Arc<Peers>,
+        cell: &Cell,
+        range: Ipv4Net,
+    ) {
+        // The names of tasks on the host network resolve to the mesh addresses of their nodes.
+        if self.writing.is_none() && !Arc::ptr_eq(peers, &self.peers) {
+            self.peers = peers.clone();
+            self.next_store.get_or_insert(Instant::now() + STORE_DELAY);
+        }
         let shortest = if self.failure.is_some() { MIN_WRITE_INTERVAL } else { Duration::ZERO };
         let due = write_interval(&self.written, services).map(|it| self.last_write + it.max(shortest));
         self.next_write = due.or(self.next_store);
@@ -155,17 +187,16 @@ impl Dns {
             let is_due = self.next_store.is_some_and(|at| at <= Instant::now());
             let data = (is_due || must_store(&self.written, services)).then(|| self.data.clone());
             self.next_store.take_if(|_| data.is_some());
-            let zone = self.zone(services, cell, range);
-            let stacks = self.stacks(services, cell);
-            let task = tokio::spawn(write(
-                zone,
-                stacks,
-                services.clone(),
-                self.tasks.clone(),
+            let write = Write {
+                zone: self.zone(services, range),
+                stacks: self.stacks(services, cell),
+                services: services.clone(),
+                tasks: self.tasks.clone(),
+                status: self.status.clone(),
                 data,
-                self.dir.clone(),
-            ));
-            self.writing = Some(task);
+                dir: self.dir.clone(),
+            };
+            self.writing = Some(tokio::spawn(write.run()));
             self.last_write = Instant::now();
             self.next_write = None;
         }
@@ -184,38 +215,54 @@ impl Dns {
         self.failure.clone()
     }
 
-    /// The aliases of the stacks that have a task on this node. Their clients are not filled in.
+    /// The aliases that the groups of this node's tasks see: those of their own stack, and those of the jobs with
+    /// which they share a network of the owner. Their clients are not filled in.
     fn stacks(&self, services: &LocalServices, cell: &Cell) -> Stacks {
-        let here =
-            services.clients.iter().filter_map(|(owner, stack, _)| Some((owner.clone(), stack.clone()?)));
-        let mut stacks: Stacks = here.map(|key| (key, Stack::default())).collect();
+        let mut stacks: Stacks =
+            services.all_tasks().map(|task| (task.group.clone(), Stack::default())).collect();
         for service in services.list.iter() {
             let Some(member) = &service.stack else { continue };
-            let Some(stack) = stacks.get_mut(&(service.job.owner.clone(), member.stack.clone())) else {
-                continue;
-            };
             let address = member.node.and_then(|id| self.node_address(cell, id));
             let alias = Alias { job: service.job.name.clone(), address };
-            stack.aliases.extend(member.aliases.iter().map(|name| (name.clone(), alias.clone())));
+            for (group, stack) in &mut stacks {
+                let is_own = service.groups.iter().any(|other| other.shares_stack(group));
+                let is_shared = service.groups.iter().any(|other| other.shares_network(group));
+                for name in &member.aliases {
+                    if is_own || is_shared && !stack.aliases.contains_key(name) {
+                        stack.aliases.insert(name.clone(), alias.clone());
+                    }
+                }
+            }
         }
+        stacks.retain(|_, stack| !stack.aliases.is_empty());
         stacks
     }
 
     fn node_address(&self, cell: &Cell, id: NodeId) -> Option<Ipv4Addr> {
-        ipv4(cell.peers.address(id).or((id == cell.me()).then_some(self.own))?)
+        match cell.peers.address(id).or((id == cell.me()).then_some(self.own))?.ip() {
+            IpAddr::V4(address) => Some(address),
+            IpAddr::V6(_) => None,
+        }
     }
 
-    fn zone(&self, services: &LocalServices, cell: &Cell, range: Subnet) -> Zone {
-        let node = |id| self.node_address(cell, id);
+    fn zone(&self, services: &LocalServices, range: Ipv4Net) -> Zone {
         let jobs = services.list.iter().filter_map(|service| {
-            let tasks = service.endpoints.iter().filter_map(|(index, endpoint)| {
-                Some(TaskEntry { index: *index, node: node(endpoint.node)?, ports: endpoint.ports.clone() })
-            });
+            let mut tasks = BTreeMap::new();
+            for member in services.members(service).filter(|member| !member.unnamed) {
+                let of_node = || self.peers.get(&member.node)?.blocks.mesh_address();
+                let Some(address) = member.address.or_else(of_node) else { continue };
+                let endpoint = service.endpoints.get(&member.index).filter(|it| it.node == member.node);
+                let ports = endpoint.map(|endpoint| endpoint.ports.clone()).unwrap_or_default();
+                // While a task moves, it can have copies on two nodes. The ready one has the name.
+                if endpoint.is_some() || !tasks.contains_key(&member.index) {
+                    tasks.insert(member.index, TaskEntry { index: member.index, address, ports });
+                }
+            }
             Some(JobEntry {
                 owner: service.job.owner.clone(),
                 name: service.job.name.clone(),
-                address: range.address(service.address?),
-                tasks: tasks.collect(),
+                address: service_address(range, service.address?),
+                tasks: tasks.into_values().collect(),
             })
         });
         Zone {
@@ -233,16 +280,20 @@ impl Dns {
 /// slow write does not delay the next name.
 fn write_interval(written: &LocalServices, services: &LocalServices) -> Option<Duration> {
     // A new task queries DNS immediately.
-    if services.clients != written.clients {
+    if !clients(services).is_subset(&clients(written)) {
         return Some(Duration::ZERO);
     }
-    if services.list == written.list {
+    if services.list == written.list && clients(services) == clients(written) {
         return None;
     }
     let has_new_name = services.list.iter().any(|new| {
-        written.list.get(&new.job).is_none_or(|old| old.address != new.address || old.stack != new.stack)
+        written.list.get(&new.job).is_none_or(|old| {
+            // The members of a cluster look each other up as soon as they start.
+            let has_new_peer = services.tasks.contains_key(&new.job) && new.members.len() > old.members.len();
+            old.address != new.address || old.stack != new.stack || has_new_peer
+        })
     });
-    let entries: usize = services.list.iter().map(|service| 1 + service.endpoints.len()).sum();
+    let entries: usize = services.list.iter().map(|service| 1 + service.members.len()).sum();
     let shortest = if has_new_name { Duration::ZERO } else { MIN_WRITE_INTERVAL };
     Some(
         (WRITE_INTERVAL_PER_ENTRY * u32::try_from(entries).unwrap_or(u32::MAX))
@@ -256,36 +307,74 @@ fn must_store(written: &LocalServices, services: &LocalServices) -> bool {
     written.list.iter().next().is_none() || !written.list.only_grows_to(&services.list)
 }
 
-/// Stacks, keyed by owner and stack name.
-type Stacks = BTreeMap<(String, String), Stack>;
+/// The aliases that each policy group sees.
+type Stacks = BTreeMap<Arc<Group>, Stack>;
 
-/// Adds the clients and their stacks to the zone, and writes it. If `data` is set, also stores the service
-/// list there. Returns the services that were written.
-async fn write(
-    mut zone: Zone,
-    mut stacks: Stacks,
+/// A local task, as the responder knows it.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Client<'a> {
+    /// `None` on the host network.
+    address: Option<Ipv4Addr>,
+    job: &'a JobKey,
+    index: u32,
+    unnamed: bool,
+    group: &'a Arc<Group>,
+}
+
+fn clients(services: &LocalServices) -> BTreeSet<Client<'_>> {
+    let mut all = BTreeSet::new();
+    for (job, tasks) in &services.tasks {
+        all.extend(tasks.iter().map(|task| Client {
+            address: task.address.map(|address| address.ip),
+            job,
+            index: task.index,
+            unnamed: task.unnamed,
+            group: &task.group,
+        }));
+    }
+    all
+}
+
+/// One write of the zone.
+struct Write {
+    /// The zone without its clients and stacks.
+    zone: Zone,
+    stacks: Stacks,
     services: LocalServices,
     tasks: TaskDns,
+    status: NetworkStatus,
+    /// If set, the service list is also stored in this directory.
     data: Option<PathBuf>,
     dir: PathBuf,
-) -> Result<LocalServices, String> {
-    for (owner, stack, address) in &services.clients {
-        let address = match address {
-            Some(address) => *address,
-            None => tasks.address(owner, stack.as_deref()).await?,
-        };
-        zone.clients.insert(address, owner.clone());
-        if let Some(stack) = stack {
-            stacks.entry((owner.clone(), stack.clone())).or_default().clients.push(address);
+}
+
+impl Write {
+    /// Completes the zone and writes it. Returns the services that were written.
+    async fn run(self) -> Result<LocalServices, String> {
+        let Write { mut zone, mut stacks, services, tasks, status, data, dir } = self;
+        let all: BTreeSet<_> =
+            clients(&services).into_iter().map(|it| (it.address, it.group.clone())).collect();
+        for (address, group) in all {
+            let address = match address {
+                Some(address) => address,
+                None => tasks.address(&group.owner, group.stack.as_deref()).await?,
+            };
+            zone.clients.insert(address, group.owner.clone());
+            zone.internal.extend(group.internal.then_some(address));
+            if let Some(stack) = stacks.get_mut(&group) {
+                stack.clients.push(address);
+            }
         }
+        zone.stacks = stacks.into_values().collect();
+        let written = spawn_blocking(move || {
+            let written = zone.write(&dir);
+            // Tasks do not wait for a write that has failed, either.
+            send_if_changed(&status.named, zone.clients.into_keys().collect());
+            let stored = data.map_or(Ok(()), |data| stored::write_services(&data, &services.list));
+            written.and(stored).map(|()| services).map_err(|e| format!("cannot write {}: {e}", dir.display()))
+        });
+        written.await.map_err(|e| e.to_string())?
     }
-    zone.stacks = stacks.into_values().collect();
-    let written = spawn_blocking(move || {
-        let written =
-            data.map_or(Ok(()), |data| stored::write(&data, &services.list)).and_then(|()| zone.write(&dir));
-        written.map(|()| services).map_err(|e| format!("cannot write {}: {e}", dir.display()))
-    });
-    written.await.map_err(|e| e.to_string())?
 }
 
 #[cfg(test)]
@@ -297,7 +386,7 @@ mod tests {
     use super::*;
 
     fn jobs(count: u16) -> LocalServices {
-        let job = |n| json!({"job": {"owner": "ann", "name": format!("web{n}")}, "address": n, "ports": {}, "endpoints": {}});
+        let job = |n| json!({"job": {"owner": "ann", "name": format!("web{n}")}, "address": n, "count": 1, "groups": [], "ports": {}, "endpoints": {}});
         let list = (0..count).map(|n| from_value::<Service>(job(n)).unwrap()).collect();
         LocalServices { list: Arc::new(list), ..LocalServices::default() }
     }
@@ -306,7 +395,8 @@ mod tests {
     fn the_stored_list_may_only_lack_new_endpoints_of_a_large_service() {
         let with = |indexes: std::ops::Range<u32>| {
             let (node, generation, version, ports, since_ms) = Default::default();
-            let endpoint = wire::service::Endpoint { node, generation, version, ports, since_ms };
+            let endpoint =
+                wire::service::Endpoint { node, generation, version, address: None, ports, since_ms };
             let mut service = (**jobs(1).list.iter().next().unwrap()).clone();
             service.endpoints = indexes.map(|index| (index, endpoint.clone())).collect();
             LocalServices { list: Arc::new([service].into_iter().collect()), ..LocalServices::default() }
@@ -322,7 +412,8 @@ mod tests {
         assert_eq!(write_interval(&jobs(1_999), &jobs(2_000)), Some(Duration::from_millis(200)));
         assert_eq!(write_interval(&jobs(10), &jobs(9)), Some(MIN_WRITE_INTERVAL));
         assert_eq!(write_interval(&jobs(10), &jobs(10)), None);
-        let with_task = LocalServices { clients: [("ann".into(), None, None)].into(), ..jobs(2_000) };
+        let with_task =
+            LocalServices { tasks: [(Default::default(), vec![Default::default()])].into(), ..jobs(2_000) };
         assert_eq!(write_interval(&jobs(2_000), &with_task), Some(Duration::ZERO));
     }
 }

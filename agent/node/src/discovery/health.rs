@@ -6,20 +6,23 @@ use std::{fs, path::Path, process::Command};
 use serde_json::Value;
 use wire::diagnosis::{BlockingFirewall, ServiceDiagnosis};
 
-/// The iptables pattern that matches the network links to containers.
-const LINKS: &str = "cv+";
-/// The range of task ports, in the notations of ufw and firewalld.
-const PORTS: [&str; 2] = ["20000:31999", "20000-31999"];
+use super::blocks;
+use crate::runner::Containers;
 
-/// Diagnoses service discovery. `problem` is the reason why name resolution is broken, if it is. Blocks while
-/// it runs other firewalls' commands, unless `firewalls` already has their result.
-pub fn diagnose(problem: Option<String>, firewalls: Option<Vec<BlockingFirewall>>) -> ServiceDiagnosis {
+/// The iptables pattern that matches the links to containers and the mesh device.
+const LINKS: &str = "cv+";
+
+/// Diagnoses the node's network. Blocks while it runs other firewalls' commands, unless `firewalls` already has
+/// their result.
+pub fn diagnose(containers: &Containers, firewalls: Option<Vec<BlockingFirewall>>) -> ServiceDiagnosis {
     let setting = |name: &str| {
         let text = fs::read_to_string(Path::new("/proc/sys/net/netfilter").join(name)).ok()?;
         text.trim().parse().ok()
     };
     ServiceDiagnosis {
-        problem,
+        problem: containers.dns.problem(),
+        network_problem: blocks::examine(containers).problem,
+        refused: containers.network.refusals(),
         tracked_connections: setting("nf_conntrack_count").unwrap_or(0),
         max_connections: setting("nf_conntrack_max").unwrap_or(0),
         idle_timeout_s: setting("nf_conntrack_tcp_timeout_established"),
@@ -38,11 +41,7 @@ fn ufw() -> Option<BlockingFirewall> {
 /// Returns the ufw commands that are still needed, given the output of `iptables -S`.
 fn ufw_lacks(rules: &str) -> Option<BlockingFirewall> {
     let mut commands = Vec::new();
-    if !rules.contains(PORTS[0]) {
-        commands.push(format!("ufw allow {}/tcp", PORTS[0]));
-        commands.push(format!("ufw allow {}/udp", PORTS[0]));
-    }
-    if !rules.lines().any(|rule| rule.contains(LINKS) && rule.contains("ACCEPT")) {
+    if !rules.lines().any(|rule| rule.contains("ufw-") && rule.contains(LINKS) && rule.contains("ACCEPT")) {
         commands.push(format!("ufw allow in on {LINKS}"));
         commands.push(format!("ufw route allow in on {LINKS}"));
         commands.push(format!("ufw route allow out on {LINKS}"));
@@ -54,13 +53,13 @@ fn firewalld() -> Option<BlockingFirewall> {
     if output("firewall-cmd", &["--state"])?.trim() != "running" {
         return None;
     }
-    let open = output("firewall-cmd", &["--list-ports"])?;
-    let commands = ["tcp", "udp"].map(|protocol| format!("{}/{protocol}", PORTS[1]));
-    let missing = commands.into_iter().filter(|port| !open.split_whitespace().any(|open| open == port));
-    let mut commands: Vec<String> =
-        missing.map(|port| format!("firewall-cmd --permanent --add-port={port}")).collect();
-    commands.extend((!commands.is_empty()).then(|| "firewall-cmd --reload".to_string()));
-    (!commands.is_empty()).then(|| BlockingFirewall { name: "firewalld".into(), commands })
+    let trusted = output("firewall-cmd", &["--zone=trusted", "--list-interfaces"])?;
+    let commands = vec![
+        format!("firewall-cmd --permanent --zone=trusted --add-interface={LINKS}"),
+        "firewall-cmd --reload".to_string(),
+    ];
+    (!trusted.split_whitespace().any(|link| link == LINKS))
+        .then(|| BlockingFirewall { name: "firewalld".into(), commands })
 }
 
 fn nftables() -> Option<BlockingFirewall> {
@@ -128,11 +127,10 @@ mod tests {
     }
 
     #[test]
-    fn ufw_needs_the_ports_and_the_links_of_tasks() {
+    fn ufw_needs_the_links_of_tasks() {
         let commands = |rules: &str| ufw_lacks(rules).map(|firewall| firewall.commands.len());
-        assert_eq!(commands("-P INPUT DROP\n-A ufw-user-input -p tcp -m tcp --dport 22 -j ACCEPT"), Some(5));
-        let ports = "-A ufw-user-input -p tcp -m multiport --dports 20000:31999 -j ACCEPT";
-        assert_eq!(commands(ports), Some(3));
-        assert_eq!(commands(&format!("{ports}\n-A ufw-user-forward -i cv+ -j ACCEPT")), None);
+        assert_eq!(commands("-P INPUT DROP\n-A ufw-user-input -p tcp -m tcp --dport 22 -j ACCEPT"), Some(3));
+        assert_eq!(commands("-A DOCKER-USER -i cv+ -j ACCEPT"), Some(3));
+        assert_eq!(commands("-A ufw-user-forward -i cv+ -j ACCEPT"), None);
     }
 }

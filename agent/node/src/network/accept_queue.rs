@@ -21,7 +21,7 @@ const LISTENING: &str = "0A";
 pub struct AcceptQueue {
     /// A process of the task, or `None` if the task has exited.
     pub pid: Option<i32>,
-    /// The port numbers inside the container.
+    /// The port numbers inside the container. Empty stands for all ports.
     pub ports: Vec<u16>,
 }
 
@@ -40,7 +40,11 @@ impl AcceptQueue {
             let file = File::open(format!("/proc/{}/net/{name}", self.pid?)).ok()?;
             // The first line has the names of the columns, and listening sockets come first.
             let lines = BufReader::new(file).lines().skip(1).map_while(Result::ok);
-            Some(lines.map_while(|line| parse_listener(&line)).filter(|(port, _)| self.ports.contains(port)))
+            Some(
+                lines
+                    .map_while(|line| parse_listener(&line))
+                    .filter(|(port, _)| self.ports.is_empty() || self.ports.contains(port)),
+            )
         });
         files.flatten().map(|(_, waiting)| waiting).sum()
     }

@@ -4,8 +4,7 @@
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
 use agent_member::store::Store;
-use model::ids::NodeId;
-use oci_network::Subnet;
+use model::{ids::NodeId, network::Ipv4Net};
 use tokio::{sync::watch, time::timeout};
 
 /// The DNS suffix that all cells share.
@@ -18,7 +17,7 @@ pub enum DnsState {
     /// The agent has just started.
     Starting,
     /// Name resolution works. Service addresses are in the given range.
-    On(Subnet),
+    On(Ipv4Net),
     /// This node cannot resolve job names, for the given reason.
     Off(String),
 }
@@ -30,7 +29,7 @@ pub struct TaskDns {
     store: Store,
     /// The range of DNS server addresses. A task on the node's network queries the address that belongs to
     /// its owner.
-    pub(crate) addresses: Subnet,
+    pub(crate) addresses: Ipv4Net,
     pub cell_name: String,
 }
 
@@ -39,21 +38,19 @@ impl TaskDns {
         // Pick one of the 1,024 subnets of 127.64.0.0/10, so that agents that share a machine's network are
         // unlikely to collide.
         let [high, low] = (node.0 as u16).to_be_bytes();
-        let addresses = Subnet::of(Ipv4Addr::new(127, 64 | high & 63, low << 4, 0), 20);
+        let addresses = Ipv4Net::new_assert(Ipv4Addr::new(127, 64 | high & 63, low << 4, 0), 20);
         TaskDns { state: Arc::new(watch::Sender::new(DnsState::Starting)), store, addresses, cell_name }
     }
 
-    /// Returns the DNS server for the owner's tasks on the node's network, or `None` if name resolution does
-    /// not work on this node.
-    pub(crate) async fn server(&self, owner: &str, stack: Option<&str>) -> Option<Ipv4Addr> {
+    /// Whether job names resolve on this node. Waits briefly if the agent has just started.
+    pub(crate) async fn is_on(&self) -> bool {
         let mut state = self.state.subscribe();
         let known = timeout(START_TIMEOUT, state.wait_for(|state| *state != DnsState::Starting)).await;
-        let on = known.is_ok_and(|state| state.is_ok_and(|state| matches!(*state, DnsState::On(_))));
-        if on { self.address(owner, stack).await.ok() } else { None }
+        known.is_ok_and(|state| state.is_ok_and(|state| matches!(*state, DnsState::On(_))))
     }
 
     /// Returns the range of service addresses, or `None` if they do not work on this node.
-    pub fn service_range(&self) -> Option<Subnet> {
+    pub fn service_range(&self) -> Option<Ipv4Net> {
         match *self.state.borrow() {
             DnsState::On(range) => Some(range),
             DnsState::Starting | DnsState::Off(_) => None,
@@ -78,6 +75,7 @@ impl TaskDns {
         let name = stack.map_or_else(|| owner.to_string(), |stack| format!("{owner}/{stack}"));
         let number = self.store.owner_id_range(name).await?;
         // 0 is the network's address.
-        Ok(self.addresses.address(u16::try_from(number + 1).unwrap_or(u16::MAX)))
+        let offset = (number + 1) & self.addresses.hostmask().to_bits();
+        Ok(Ipv4Addr::from_bits(self.addresses.network().to_bits() | offset))
     }
 }

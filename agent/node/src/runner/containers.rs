@@ -24,7 +24,7 @@ use tokio::{sync::Notify, task::spawn_blocking};
 use crate::{
     logs::RetainedLogs,
     machine::is_disk_short,
-    network::task_dns::TaskDns,
+    network::{status::NetworkStatus, task_dns::TaskDns},
     retained_files::RetainedFiles,
     volumes::{Volumes, anonymous::AnonymousVolumes},
 };
@@ -49,7 +49,7 @@ pub struct Containers {
     pub networks: Networks,
     /// The DNS servers of tasks.
     pub dns: TaskDns,
-    pub firewall: crate::network::firewall::Firewall,
+    pub network: NetworkStatus,
     pub spares: NamespacePool,
     /// Notified when a container with a block IO limit has started.
     pub limited_starts: Notify,
@@ -99,9 +99,7 @@ impl Containers {
     fn remove_run(&self, run: RunId, outcome: RunOutcome) -> Result<(), String> {
         let bundle = self.bundle(run);
         let name = run.to_string();
-        // Detach before the bundle is removed: if the agent restarts in between, the new agent finds the
-        // attachment in the bundle.
-        self.networks.detach(&name).map_err(|e| e.to_string())?;
+        self.networks.detach(&name);
         if bundle.dir().exists() {
             self.storage.logs.retain(run, &bundle.log(), outcome).map_err(|e| e.to_string())?;
             let config = bundle.config().ok();
@@ -147,16 +145,9 @@ impl Containers {
             let _ = poll(&mut fds, PollTimeout::try_from(left).unwrap_or(PollTimeout::ZERO));
         }
         for bundle in &runs {
-            let run = bundle.dir().file_name().unwrap_or_default().to_string_lossy();
-            if let Err(error) = self.networks.detach(&run) {
-                tracing::warn!("{error}");
-            }
             if let Err(error) = container::remove(bundle) {
                 tracing::warn!("cannot remove {}: {error}", bundle.dir().display());
             }
-        }
-        if let Err(error) = self.networks.detach_lingering(true) {
-            tracing::warn!("{error}");
         }
         self.files.remove_others(|_| false);
         if let Err(error) = self.clear() {
@@ -178,7 +169,7 @@ impl Containers {
             let containers = self.clone();
             let check = move || {
                 let server = containers.server.ensure_running().map_err(|error| error.to_string());
-                server.and(containers.networks.detach_lingering(false).map_err(|error| error.to_string()))
+                server.and(containers.networks.remove_lingering().map_err(|error| error.to_string()))
             };
             if let Ok(Err(error)) = spawn_blocking(check).await {
                 tracing::warn!("{error}");

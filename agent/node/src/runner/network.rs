@@ -2,10 +2,12 @@
 
 use std::{net::Ipv4Addr, sync::Arc};
 
-use agent_core::event::{RunId, StartRun};
-use model::job::container::Network;
+use agent_core::{
+    addresses::TaskAddress,
+    event::{RunId, StartRun},
+};
 use oci::bundle::Bundle;
-use oci_network::{Attachment, Error, Namespace, Published, files::NetworkMode};
+use oci_network::{Attachment, Error, Namespace, files::NetworkMode};
 
 use super::{
     Containers,
@@ -54,31 +56,17 @@ impl Containers {
                 impossible(format!("cannot set {name} to {value} in the task's network: {error}"))
             })?;
         }
-        let attachment = match start.spec.container.network {
-            Network::Host | Network::None => None,
-            Network::Private => {
-                let inside = |name: &String, port: u16| {
-                    start.spec.container.container_ports.get(name).copied().unwrap_or(port)
-                };
-                let ports: Vec<Published> = start
-                    .ports
-                    .iter()
-                    .map(|(name, &port)| Published { port, inside: inside(name, port) })
-                    .collect();
-                // A task keeps its ports when it restarts in place. The address is chosen by the first port,
-                // so it nearly always stays the same too.
-                let near = ports.first().map_or(start.run.key.index, |first| u32::from(first.port));
-                let run = start.run.to_string();
-                Some(self.networks.attach(&run, &mut namespace, ports, near).map_err(failed)?)
-            }
-        };
+        let run = start.run.to_string();
+        let attach =
+            |address: TaskAddress| self.networks.attach(&run, &mut namespace, address.ip, address.group);
+        let attachment = start.address.map(attach).transpose().map_err(failed)?;
         Ok(Wired { namespace: Some(namespace), attachment })
     }
 
     /// Returns the address at which the node's own programs connect to a run. The run must currently be known
     /// to the node's core.
     ///
-    /// A run with its own address has all its ports there. Otherwise, its allocated and published ports are
+    /// A run with its own address has all its ports there. Otherwise, its ports are
     /// at 127.0.0.1.
     pub(super) fn address_of(&self, run: RunId) -> Ipv4Addr {
         self.networks.address(&run.to_string()).unwrap_or(Ipv4Addr::LOCALHOST)
@@ -124,7 +112,7 @@ mod tests {
         assert_eq!(on_loopback(&bundle), None);
         let mut config: Value =
             serde_json::from_str(include_str!("../../../../oci/tests/golden/bundle.json")).unwrap();
-        let private = json!({"address": "10.0.0.2", "prefix": 24, "ports": []});
+        let private = json!({"address": "10.0.0.2", "link": 1});
         for (network, address) in [(private, None), (Value::Null, Some(Ipv4Addr::LOCALHOST))] {
             config["network"] = network;
             std::fs::write(dir.path().join("bundle.json"), config.to_string()).unwrap();

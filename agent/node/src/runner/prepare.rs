@@ -14,6 +14,7 @@ use model::{
         self,
         container::{Class, Container, Network, ProcessKind},
     },
+    network::{block_of, node_address},
     resources::{CPU, DISK, MEMORY},
     task::TaskSpec,
 };
@@ -25,7 +26,7 @@ use oci::{
     supervisor,
 };
 use oci_image::digest::Digest;
-use oci_network::{Attachment, Namespace, files::EtcFiles};
+use oci_network::{Namespace, files::EtcFiles};
 use tokio::task::spawn_blocking;
 
 use super::{
@@ -62,15 +63,16 @@ pub(super) fn busy_port(ports: impl Iterator<Item = u16>) -> Option<u16> {
     })
 }
 
-/// Closes the run's ports, creates its bundle and spawns its shim. The shim reports the result of the start on the returned
-/// pipe.
+/// Creates the run's network and bundle, and spawns its shim. The shim reports the result of the start on the
+/// returned pipe.
 pub(super) async fn spawn(
     containers: &Arc<Containers>,
     start: StartRun,
     files: super::files::Rendered,
 ) -> Result<(Bundle, PipeReader, Wired), Failure> {
-    let ports: Vec<u16> = start.ports.values().copied().collect();
-    containers.firewall.await_decision(&ports).await.map_err(not_closed)?;
+    if let Some(address) = start.address {
+        containers.network.await_prepared(address).await.map_err(transient)?;
+    }
     let idmap = match (start.spec.container.privileges.host_users, &containers.idmaps) {
         (true, _) => None,
         (false, Ok(())) => Some(idmap(containers, &start.spec.job.owner).await?),
@@ -81,19 +83,12 @@ pub(super) async fn spawn(
         }
     };
     let containers = containers.clone();
-    let dns = match start.spec.container.host_dns || start.spec.container.network == Network::None {
-        true => None,
-        false => containers.dns.server(&start.spec.job.owner, start.spec.container.stack.as_deref()).await,
-    };
+    let dns = dns_server(&containers, &start).await;
     let made = spawn_blocking(move || {
-        if !ports.is_empty() {
-            containers.firewall.close(&containers.networks, &ports).map_err(not_closed)?;
-        }
         let dir = containers.bundles.join(start.run.to_string());
         let wired = containers.wire(&start)?;
         let resolv_conf = dns.map(|server| {
             let host = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-            let server = wired.attachment.as_ref().map_or(server, Attachment::gateway);
             containers.dns.resolv_conf(&host, server, &start.spec.job.owner)
         });
         let mut etc = EtcFiles::new(Bundle::at(&dir).etc(), &start.hostname, wired.whose(), resolv_conf);
@@ -133,9 +128,16 @@ pub(super) async fn spawn(
     made.await.unwrap_or_else(|_| Err(transient("the start was interrupted")))
 }
 
-/// The failure for a run whose ports cannot be closed. Such a run must not start (PROTOCOL 221).
-fn not_closed(why: impl std::fmt::Display) -> Failure {
-    transient(format!("its ports cannot be closed: {why}"))
+/// Returns the address at which a task reaches the node's DNS responder, or `None` if it uses the host's servers.
+async fn dns_server(containers: &Containers, start: &StartRun) -> Option<Ipv4Addr> {
+    let container = &start.spec.container;
+    if container.host_dns || container.network == Network::None || !containers.dns.is_on().await {
+        return None;
+    }
+    match start.address {
+        Some(address) => Some(node_address(block_of(address.ip))),
+        None => containers.dns.address(&start.spec.job.owner, container.stack.as_deref()).await.ok(),
+    }
 }
 
 async fn idmap(containers: &Containers, owner: &str) -> Result<IdMap, Failure> {

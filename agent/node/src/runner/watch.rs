@@ -62,7 +62,9 @@ impl Watched {
         let _held = self.have_images(&start, &mut called_off).await?;
         let files = self.have_files(&start, &mut called_off).await?;
         drop(called_off);
-        if let Some(port) = prepare::busy_port(start.ports.values().copied()) {
+        if start.spec.container.network.is_host()
+            && let Some(port) = prepare::busy_port(start.ports.values().copied())
+        {
             self.tell(RunEvent::PortBusy { port });
             return Ok(());
         }
@@ -73,12 +75,8 @@ impl Watched {
         let said = announcement(channel.into()).await;
         if wired.namespace.is_some() {
             // The container holds the namespace from now on.
-            let address = wired.attachment.map(|a| a.address);
             let containers = self.containers.clone();
             drop(wired.namespace);
-            if let Some(address) = address {
-                self.tell(RunEvent::Address(address));
-            }
             spawn_blocking(move || containers.wire_ahead());
         }
         let state = match container::parse_announcement(bundle.dir(), &said).map_err(transient)? {

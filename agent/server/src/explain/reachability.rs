@@ -9,7 +9,7 @@ use api::documents::why::{NameProblem, Why};
 use host::clock;
 use model::{
     ids::{JobKey, NodeId},
-    job::Kind,
+    job::Template,
 };
 use wire::{
     diagnosis::NodeDiagnosis,

@@ -162,8 +162,8 @@ fn targets(exporter: &Exporter, ledger: &Ledger, service: &Service) -> Vec<Value
         for (index, endpoint) in service.endpoints.iter().filter(|(_, endpoint)| endpoint.version == version)
         {
             let Some(metrics) = &job.template(*index).container.metrics else { continue };
-            let (Some(node), Some(port)) =
-                (exporter.directory.address(endpoint.node), endpoint.ports.get(&metrics.port))
+            let (Some(address), Some(port)) =
+                (exporter.directory.address_of(endpoint), endpoint.ports.get(&metrics.port))
             else {
                 continue;
             };
@@ -180,7 +180,7 @@ fn targets(exporter: &Exporter, ledger: &Ledger, service: &Service) -> Vec<Value
             {
                 labels[format!("__param_{name}")] = json!(value);
             }
-            all.push(json!({"targets": [SocketAddr::new(node.ip(), *port)], "labels": labels}));
+            all.push(json!({"targets": [SocketAddr::new(address.into(), *port)], "labels": labels}));
         }
     }
     all

@@ -6,22 +6,57 @@ use std::{
     net::{Ipv4Addr, SocketAddrV4},
 };
 
-/// The sets and maps of the tables. [`super::rules`] and [`crate::closed`] describe them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// The sets and maps of the table. [`super::sets`] describes them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr, strum::VariantArray)]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum Set {
+    /// Service address, port and slot → endpoint. A port with N endpoints has the slots from N × 4096 on.
     Endpoints,
+    /// Service address and slot → task, for all other ports.
+    Tasks,
+    /// Group and service address → task, for services without an endpoint.
+    Fallbacks,
+    /// The service addresses that expect an endpoint soon.
     Waiting,
-    Ports,
-    Redirects,
-    Siblings,
-    Services,
+    /// Address of a task that is stopping → its sibling.
+    Moved,
+    /// Address and port of a task that is stopping → endpoint of its sibling.
+    MovedPorts,
+    /// The addresses whose direct connections are not redirected.
+    Pinned,
+    /// The address of each local container, as both source and destination.
+    Hairpins,
+    /// The addresses of all tasks and services.
+    Known,
+    /// A group, and an address to which it may connect.
+    Permits,
+    /// A group, and an address and port to which it may connect.
+    PortPermits,
+    /// The blocks of workers.
+    Workers,
+    /// Like `Permits`, for the block of a worker.
+    WorkerPermits,
+    /// Like `PortPermits`, for the block of a worker.
+    WorkerPortPermits,
+    /// The groups that cannot leave the cell.
+    Internal,
+    /// Source and destination of refused connections. The kernel fills this set, so it is not mirrored.
+    Refused,
+    /// The links that forward packets only because covey has enabled that.
     Uplinks,
+    /// Protocol and number of the public ports.
     Published,
+    /// Protocol, number and address of the public ports that are open on one address only.
     PublishedAt,
+    /// Protocol, public port and slot → endpoint.
     Targets,
-    Closed,
-    Nodes4,
-    Nodes6,
+}
+
+impl Set {
+    /// The set's name in the kernel.
+    pub(crate) fn name(self) -> String {
+        <&str>::from(self).to_string()
+    }
 }
 
 /// A key in the kernel's format: each field is aligned to four bytes, and short keys are padded with zeros.
@@ -44,10 +79,9 @@ pub(crate) fn data(to: SocketAddrV4) -> Data {
     [a, b, c, d, high, low, 0, 0]
 }
 
-/// The address and port in a map's data, or at the start of a key.
-pub(crate) fn target(bytes: &[u8]) -> Option<SocketAddrV4> {
-    let [a, b, c, d, high, low] = *bytes.first_chunk()?;
-    Some(SocketAddrV4::new(Ipv4Addr::new(a, b, c, d), u16::from_be_bytes([high, low])))
+/// Reads the address in a field of a key.
+pub(crate) fn address_at(key: &Key, field: usize) -> Option<Ipv4Addr> {
+    Some(Ipv4Addr::from(*key.get(4 * field..)?.first_chunk()?))
 }
 
 /// The key of a set of endpoints.
@@ -78,11 +112,6 @@ impl Elements {
         self.0.range((set, first)..=(set, last)).map(|((_, key), data)| (key, data))
     }
 
-    /// Returns the node ports in `map` with the endpoints that they are routed to.
-    pub(crate) fn ports(&self, map: Set) -> impl Iterator<Item = (u16, SocketAddrV4)> {
-        let port = |key: &Key| Some(u16::from_be_bytes(*key.first_chunk()?));
-        self.of(map, &[]).filter_map(move |(key, to)| port(key).zip(target(to)))
-    }
 
     pub(crate) fn get(&self, map: Set, key: &Key) -> Option<&Data> {
         self.0.get(&(map, *key))
@@ -111,6 +140,18 @@ impl Elements {
 }
 
 impl Change {
+    /// Turns a change that fills an empty table into one that gives `now` the same elements. Only the sets that
+    /// `is_replaced` accepts lose elements.
+    pub(crate) fn replacing(self, now: &Elements, is_replaced: impl Fn(Set) -> bool) -> Change {
+        let mut wanted = Elements::default();
+        wanted.apply(&self);
+        let gone = now.all().filter(|(set, key, data)| is_replaced(*set) && wanted.get(*set, key) != Some(data));
+        Change {
+            removed: gone.map(|(set, key, _)| (set, key)).collect(),
+            added: wanted.all().filter(|(set, key, data)| now.get(*set, key) != Some(data)).collect(),
+        }
+    }
+
     /// Extends the change so that `wanted` replaces all elements of `set` whose keys start with `prefix`.
     pub(crate) fn replace(&mut self, now: &Elements, set: Set, prefix: &[u8], wanted: &BTreeMap<Key, Data>) {
         let stays = |key: &Key, data: &Data| wanted.get(key) == Some(data);

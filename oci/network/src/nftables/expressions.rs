@@ -7,7 +7,10 @@ use netlink_packet_netfilter::nftables::{
     Verdict, VerdictAttribute,
 };
 
-use crate::subnet::Subnet;
+use ipnet::Ipv4Net;
+
+use super::{elements::Set, sets::TIMEOUT_MS};
+use crate::settings::BLOCK_MASK;
 
 pub(crate) type Rule = Vec<Expressions>;
 
@@ -23,7 +26,9 @@ pub(crate) const SOURCE: Field = Field { base: 1, offset: 12, length: 4 };
 pub(crate) const DESTINATION: Field = Field { base: 1, offset: 16, length: 4 };
 pub(crate) const SOURCE_PORT: Field = Field { base: 2, offset: 0, length: 2 };
 pub(crate) const DESTINATION_PORT: Field = Field { base: 2, offset: 2, length: 2 };
-pub(crate) const SOURCE_V6: Field = Field { base: 1, offset: 8, length: 16 };
+const TCP_FLAGS: Field = Field { base: 2, offset: 13, length: 1 };
+/// The first two bytes of the IP header, which contain the DSCP.
+const TRAFFIC_CLASS: Field = Field { base: 1, offset: 0, length: 2 };
 const ICMP_TYPE: Field = Field { base: 2, offset: 0, length: 1 };
 
 /// Load a field of the packet.
@@ -43,12 +48,16 @@ fn meta(key: MetaKey) -> Expressions {
 
 fn masked(mask: impl AsRef<[u8]>) -> Expressions {
     let mask = mask.as_ref();
+    bitwise(mask, &vec![0; mask.len()])
+}
+
+fn bitwise(mask: &[u8], xor: &[u8]) -> Expressions {
     Expressions::Bitwise(vec![
         Bitwise::SourceRegister(Register::Reg1),
         Bitwise::DestinationRegister(Register::Reg1),
         Bitwise::Length(mask.len() as u32),
         Bitwise::Mask(DataAttribute::Value(mask.to_vec())),
-        Bitwise::Xor(DataAttribute::Value(vec![0; mask.len()])),
+        Bitwise::Xor(DataAttribute::Value(xor.to_vec())),
     ])
 }
 
@@ -63,8 +72,12 @@ fn compare(operator: Operator, data: impl AsRef<[u8]>) -> Expressions {
 
 /// An expression whose attributes are big-endian words.
 fn other(name: &str, attributes: &[(u16, u32)]) -> Expressions {
-    let word = |(kind, value): &(u16, u32)| DefaultNla::new(*kind, value.to_be_bytes().to_vec());
-    Expressions::Other { expression_type: name.into(), attributes: attributes.iter().map(word).collect() }
+    let attributes = attributes.iter().map(|(kind, value)| word(*kind, *value)).collect();
+    Expressions::Other { expression_type: name.into(), attributes }
+}
+
+fn word(kind: u16, value: u32) -> DefaultNla {
+    DefaultNla::new(kind, value.to_be_bytes().to_vec())
 }
 
 pub(crate) fn joined<const N: usize>(parts: [Rule; N]) -> Rule {
@@ -72,52 +85,25 @@ pub(crate) fn joined<const N: usize>(parts: [Rule; N]) -> Rule {
 }
 
 /// Matches packets whose address (`SOURCE` or `DESTINATION`) is in the subnet.
-pub(crate) fn within(field: Field, subnet: &Subnet) -> Rule {
+pub(crate) fn within(field: Field, subnet: Ipv4Net) -> Rule {
     network(field, subnet, Operator::Equal)
 }
 
-pub(crate) fn outside(field: Field, subnet: &Subnet) -> Rule {
+pub(crate) fn outside(field: Field, subnet: Ipv4Net) -> Rule {
     network(field, subnet, Operator::NotEqual)
 }
 
-fn network(field: Field, subnet: &Subnet, operator: Operator) -> Rule {
+fn network(field: Field, subnet: Ipv4Net, operator: Operator) -> Rule {
     let mut rule = vec![load(field, Register::Reg1)];
-    rule.extend((subnet.prefix() < 32).then(|| masked(subnet.mask().octets())));
-    rule.push(compare(operator, subnet.base().octets()));
+    rule.extend((subnet.prefix_len() < 32).then(|| masked(subnet.netmask().octets())));
+    rule.push(compare(operator, subnet.network().octets()));
     rule
-}
-
-/// Matches packets of one IP version (`NFPROTO_IPV4` or `NFPROTO_IPV6`) in a dual-stack table.
-pub(crate) fn ip_version(family: i32) -> Rule {
-    vec![meta(MetaKey::Nfproto), compare(Operator::Equal, [family as u8])]
-}
-
-/// Matches packets whose field equals `value` after applying `mask`.
-pub(crate) fn has_bits(field: Field, mask: &[u8], value: &[u8]) -> Rule {
-    vec![load(field, Register::Reg1), masked(mask), compare(Operator::Equal, value)]
-}
-
-/// Matches packets whose field is in the set.
-pub(crate) fn field_in(field: Field, set: &str) -> Rule {
-    vec![load(field, Register::Reg1), contained(set)]
-}
-
-/// Matches local, broadcast and multicast packets, but not unicast packets for another machine.
-pub(crate) fn not_forwarded() -> Rule {
-    const UNICAST: u32 = libc::RTN_UNICAST as u32;
-    // Look up the destination's address type and store it in register 1.
-    vec![other("fib", &[(1, 1), (2, 3), (3, 2)]), compare(Operator::NotEqual, UNICAST.to_ne_bytes())]
 }
 
 /// Matches packets whose link name (`Iifname` or `Oifname`) starts with `prefix`. `NotEqual` inverts the
 /// match.
 pub(crate) fn linked(which: MetaKey, prefix: &str, operator: Operator) -> Rule {
     vec![meta(which), compare(operator, prefix)]
-}
-
-/// Matches packets that arrived on a link whose name is in the set.
-pub(crate) fn arrived_on(set: &str) -> Rule {
-    vec![meta(MetaKey::Iifname), contained(set)]
 }
 
 pub(crate) fn protocol(protocol: i32) -> Rule {
@@ -186,90 +172,11 @@ pub(crate) fn invalid() -> Rule {
     conntrack(CT_STATE, STATE_INVALID, Operator::NotEqual)
 }
 
-/// Matches connections whose original destination is in this subnet.
-pub(crate) fn original_destination_in(subnet: &Subnet) -> Rule {
-    const ORIGINAL_DESTINATION: u32 = 20;
-    let word = |kind, value: u32| DefaultNla::new(kind, value.to_be_bytes().to_vec());
-    let attributes = vec![word(1, 1), word(2, ORIGINAL_DESTINATION), DefaultNla::new(3, vec![0])];
-    vec![
-        Expressions::Other { expression_type: "ct".into(), attributes },
-        masked(subnet.mask().octets()),
-        compare(Operator::Equal, subnet.base().octets()),
-    ]
-}
-
-fn contained(set: &str) -> Expressions {
-    Expressions::Lookup(vec![Lookup::Set(set.into()), Lookup::SourceRegister(Register::Reg1)])
-}
-
-fn looked_up(map: &str) -> Expressions {
-    Expressions::Lookup(vec![
-        Lookup::Set(map.into()),
-        Lookup::SourceRegister(Register::Reg1),
-        Lookup::DestinationRegister(Register::Reg1),
-    ])
-}
-
-/// Matches packets whose destination address and port are in the set.
-pub(crate) fn to_one_of(set: &str) -> Rule {
-    vec![load(DESTINATION, Register::Reg1), load(DESTINATION_PORT, Register::Reg32_01), contained(set)]
-}
-
-/// Translate the destination to the address in register 1 and the port after it.
-fn translate() -> Expressions {
-    other("nat", &[(1, 1), (2, libc::NFPROTO_IPV4 as u32), (3, 1), (5, 9)])
-}
-
-/// Translates the destination by looking up its port in `map`. Without an entry, evaluation continues with
-/// the next rule.
-pub(crate) fn forward_port(map: &str) -> Rule {
-    vec![load(DESTINATION_PORT, Register::Reg1), looked_up(map), translate()]
-}
-
-/// Translates the destination by looking it up in `map` together with a slot number. Slots are numbered from
-/// `slots` times 4096.
-///
-/// The slot is a hash of the client's address and port. With a random choice, the next packet of an idle
-/// connection that the kernel has forgotten could reach a different endpoint.
-pub(crate) fn choose(map: &str, slots: u32) -> Rule {
-    choose_by(load(DESTINATION, Register::Reg1), map, slots)
-}
-
-/// Like `choose`, but keyed by the packet's protocol and port, regardless of its address.
-pub(crate) fn choose_by_port(map: &str, slots: u32) -> Rule {
-    choose_by(meta(MetaKey::L4Proto), map, slots)
-}
-
-/// Matches packets whose protocol, `port` field and optional `address` field form an element of the set.
-pub(crate) fn port_in(set: &str, port: Field, address: Option<Field>) -> Rule {
-    let mut rule = vec![meta(MetaKey::L4Proto), load(port, Register::Reg32_01)];
-    rule.extend(address.map(|field| load(field, Register::Reg32_02)));
-    rule.push(contained(set));
-    rule
-}
-
 /// Rewrites an address in this packet only and fixes its checksums, bypassing connection tracking.
 pub(crate) fn overwrite(Field { base, offset, length }: Field, address: std::net::Ipv4Addr) -> Rule {
     // Write from register 1, and update both the IP checksum at byte 10 and the TCP or UDP checksum.
     let write = [(5, 1), (2, base), (3, offset), (4, length), (6, 1), (7, 10), (8, 1)];
     vec![value(Register::Reg1, address.octets()), other("payload", &write)]
-}
-
-/// Builds a load-balancing rule. `first` loads the first field of the map key.
-fn choose_by(first: Expressions, map: &str, slots: u32) -> Rule {
-    const SEED: u32 = 0x636f_7665;
-    let source = Register::Reg3.into();
-    let length = 8;
-    let result = Register::Reg32_02.into();
-    vec![
-        first,
-        load(DESTINATION_PORT, Register::Reg32_01),
-        load(SOURCE, Register::Reg3),
-        load(SOURCE_PORT, Register::Reg32_09),
-        other("hash", &[(1, source), (2, result), (3, length), (4, slots), (5, SEED), (6, slots << 12)]),
-        looked_up(map),
-        translate(),
-    ]
 }
 
 /// Translate only the port of the destination.
@@ -285,16 +192,6 @@ pub(crate) fn source_nat(address: std::net::Ipv4Addr) -> Rule {
 /// Replace the source by the address of the link on which the packet leaves.
 pub(crate) fn masquerade() -> Rule {
     vec![other("masq", &[])]
-}
-
-/// Masquerades TCP or UDP with a source port that no task listens on. Otherwise, a connection routed back to
-/// the node that it came from could be mistaken for its own reply.
-pub(crate) fn masquerade_with_client_port() -> Rule {
-    vec![
-        value(Register::Reg1, 32768u16.to_be_bytes()),
-        value(Register::Reg2, u16::MAX.to_be_bytes()),
-        other("masq", &[(1, 2), (2, 1), (3, 2)]),
-    ]
 }
 
 /// Redirects the packet to this node.
@@ -327,8 +224,8 @@ pub(crate) fn accept() -> Rule {
     verdict(vec![VerdictAttribute::Code(ACCEPT)])
 }
 
-pub(crate) fn jump(chain: &str) -> Rule {
-    verdict(vec![VerdictAttribute::Code(Verdict::Jump), VerdictAttribute::Chain(chain.into())])
+pub(crate) fn jump(chain: impl Into<&'static str>) -> Rule {
+    verdict(vec![VerdictAttribute::Code(Verdict::Jump), VerdictAttribute::Chain(chain.into().into())])
 }
 
 /// Rejects the packet with a TCP reset.
@@ -336,19 +233,132 @@ pub(crate) fn reset() -> Rule {
     vec![other("reject", &[(1, 1)])]
 }
 
+
 /// Rejects the packet with ICMP port unreachable.
 pub(crate) fn unreachable() -> Rule {
     const PORT_UNREACHABLE: u8 = 3;
-    reject(0, PORT_UNREACHABLE)
-}
-
-/// Rejects the packet with port unreachable, in a dual-stack table.
-pub(crate) fn unreachable_in_any_version() -> Rule {
-    const ICMPX_PORT_UNREACHABLE: u8 = 1;
-    reject(2, ICMPX_PORT_UNREACHABLE)
-}
-
-fn reject(kind: u32, code: u8) -> Rule {
-    let attributes = vec![DefaultNla::new(1, kind.to_be_bytes().to_vec()), DefaultNla::new(2, vec![code])];
+    let attributes = vec![DefaultNla::new(1, vec![0; 4]), DefaultNla::new(2, vec![PORT_UNREACHABLE])];
     vec![Expressions::Other { expression_type: "reject".into(), attributes }]
+}
+
+/// Matches packets that travel from the server of a connection to its client.
+pub(crate) fn is_reply() -> Rule {
+    const CT_DIRECTION: u32 = 1;
+    vec![other("ct", &[(1, 1), (2, CT_DIRECTION)]), compare(Operator::Equal, [1])]
+}
+
+/// Matches the packets of connections that have not completed their handshake.
+pub(crate) fn unassured() -> Rule {
+    const IPS_ASSURED: u32 = 1 << 2;
+    conntrack(CT_STATUS, IPS_ASSURED, Operator::Equal)
+}
+
+pub(crate) const RST: u8 = 0x04;
+pub(crate) const ACK: u8 = 0x10;
+
+/// Matches TCP packets that have this flag.
+pub(crate) fn tcp_flag(flag: u8) -> Rule {
+    let test = vec![load(TCP_FLAGS, Register::Reg1), masked([flag]), compare(Operator::NotEqual, [0])];
+    joined([protocol(libc::IPPROTO_TCP), test])
+}
+
+/// Sets the packet's DSCP.
+pub(crate) fn set_dscp(dscp: u8) -> Rule {
+    let Field { base, offset, length } = TRAFFIC_CLASS;
+    // Write from register 1, and update the IP checksum at byte 10.
+    let write = other("payload", &[(5, 1), (2, base), (3, offset), (4, length), (6, 1), (7, 10)]);
+    vec![load(TRAFFIC_CLASS, Register::Reg1), bitwise(&[0xff, 0x03], &[0, dscp << 2]), write]
+}
+
+/// Matches packets with any other DSCP.
+pub(crate) fn dscp_is_not(dscp: u8) -> Rule {
+    let field = Field { offset: 1, length: 1, ..TRAFFIC_CLASS };
+    vec![load(field, Register::Reg1), masked([0xfc]), compare(Operator::NotEqual, [dscp << 2])]
+}
+
+/// The first field of the key of a lookup. The others are always fields of the packet.
+#[derive(Clone, Copy)]
+pub(crate) enum First {
+    Packet(Field),
+    Protocol,
+    /// The device group of the link on which the packet arrived.
+    Group,
+    /// The name of the link on which the packet arrived.
+    Link,
+    /// The block of the packet's source.
+    SourceBlock,
+    /// The address to which the client of the packet's connection has connected.
+    OriginalDestination,
+}
+
+/// The registers for the fields of a key that follow the first.
+const LATER_FIELDS: [Register; 3] = [Register::Reg32_01, Register::Reg32_02, Register::Reg32_03];
+
+/// Loads a key into the registers, starting at register 1.
+fn load_key(first: First, others: &[Field]) -> Rule {
+    const ORIGINAL_DESTINATION: u32 = 20;
+    let mut rule = match first {
+        First::Packet(field) => vec![load(field, Register::Reg1)],
+        First::Protocol => vec![meta(MetaKey::L4Proto)],
+        First::Group => vec![meta(MetaKey::Iifgroup)],
+        First::Link => vec![meta(MetaKey::Iifname)],
+        First::SourceBlock => vec![load(SOURCE, Register::Reg1), masked(BLOCK_MASK)],
+        First::OriginalDestination => {
+            let attributes = vec![word(1, 1), word(2, ORIGINAL_DESTINATION), DefaultNla::new(3, vec![0])];
+            vec![Expressions::Other { expression_type: "ct".into(), attributes }]
+        }
+    };
+    rule.extend(others.iter().zip(LATER_FIELDS).map(|(field, register)| load(*field, register)));
+    rule
+}
+
+/// Matches packets whose key is in the set.
+pub(crate) fn is_in(set: Set, first: First, others: &[Field]) -> Rule {
+    let lookup = Expressions::Lookup(vec![Lookup::Set(set.name()), Lookup::SourceRegister(Register::Reg1)]);
+    joined([load_key(first, others), vec![lookup]])
+}
+
+/// Adds the packet's source and destination to a set, or renews their timeout.
+pub(crate) fn record_in(set: Set) -> Rule {
+    const UPDATE: u32 = 1;
+    let name = DefaultNla::new(1, [set.name().as_bytes(), &[0]].concat());
+    let timeout = DefaultNla::new(6, TIMEOUT_MS.to_be_bytes().to_vec());
+    let attributes = vec![name, word(3, UPDATE), word(4, 1), timeout];
+    let update = Expressions::Other { expression_type: "dynset".into(), attributes };
+    joined([load_key(First::Packet(SOURCE), &[DESTINATION]), vec![update]])
+}
+
+/// Translates the destination to the value that `map` has for the packet's key. Without an entry, evaluation
+/// continues with the next rule.
+pub(crate) fn translate(map: Set, first: First, others: &[Field]) -> Rule {
+    joined([load_key(first, others), translate_by(map)])
+}
+
+/// Like [`translate`], but the key ends with one of `slots` slot numbers, which start at `slots` times 4096.
+///
+/// The slot is a hash of the client's address and port. With a random choice, the next packet of an idle
+/// connection that the kernel has forgotten could reach a different endpoint.
+pub(crate) fn balance(map: Set, first: First, port: Option<Field>, slots: u32) -> Rule {
+    const SEED: u32 = 0x636f_7665;
+    let source = Register::Reg3.into();
+    let length = 8;
+    let result = if port.is_some() { Register::Reg32_02 } else { Register::Reg32_01 }.into();
+    let slot = vec![
+        load(SOURCE, Register::Reg3),
+        load(SOURCE_PORT, Register::Reg32_09),
+        other("hash", &[(1, source), (2, result), (3, length), (4, slots), (5, SEED), (6, slots << 12)]),
+    ];
+    joined([load_key(first, port.as_slice()), slot, translate_by(map)])
+}
+
+fn translate_by(map: Set) -> Rule {
+    let lookup = Expressions::Lookup(vec![
+        Lookup::Set(map.name()),
+        Lookup::SourceRegister(Register::Reg1),
+        Lookup::DestinationRegister(Register::Reg1),
+    ]);
+    // The new address is in register 1. If the map has ports, the new port follows it.
+    let mut nat = vec![(1, 1), (2, libc::NFPROTO_IPV4 as u32), (3, 1)];
+    nat.extend((map.data_length() > 4).then_some((5, Register::Reg32_01.into())));
+    vec![lookup, other("nat", &nat)]
 }

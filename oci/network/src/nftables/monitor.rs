@@ -19,8 +19,8 @@ type Source = (isize, &'static [u32], &'static [u16]);
 
 /// Notifications about deleted nftables tables.
 const RULES: Source = (NETLINK_NETFILTER, &[7], &[10 << 8 | 2]);
-/// Notifications about deleted routes, new addresses and changes to `ip_forward`. New addresses matter
-/// because the service route can only use the node's address as its source once an interface has it.
+/// Notifications about deleted routes, new addresses and changes to `ip_forward`. A new address
+/// often belongs to a new uplink, which needs forwarding.
 const ROUTES: Source =
     (NETLINK_ROUTE, &[7, 5, 24], &[libc::RTM_DELROUTE, libc::RTM_NEWADDR, libc::RTM_NEWNETCONF]);
 

@@ -1,428 +1,380 @@
-//! The node's packet rules: one nftables table for private networks, published ports and service addresses.
+//! The node's packet rules. `nft list table ip covey-NODE` shows them.
 //!
-//! ```text
-//! table ip NAME {
-//!   map endpoints  service address . port . slot → endpoint     a service with N endpoints has slots from N × 4096 on
-//!   set waiting    service address . port                       no endpoint is ready, but one soon will be
-//!   map ports      published port of the node → container
-//!   map redirects  port of an endpoint that stops → its sibling
-//!   set siblings   the endpoints to which `redirects` leads, and led before its last change
-//!   map services   range of service addresses → the node's address; resolvers' range → their port. Not used by a rule:
-//!                  the next agent reads it
-//!   set uplinks    links between which nothing is forwarded, since forwarding was enabled only for containers
-//!   set published, published_at   protocol . port [. address]   ports of the node that lead to a service
-//!   map targets    protocol . port . slot → endpoint            where they lead
+//! The rules stay the same while containers and endpoints come and go; only the elements of sets and maps change.
+//! A change therefore takes as long with ten thousand services as with one.
 //!
-//!   chain choose_tcp, choose_udp   for each number of slots: → dnat to endpoints[destination, port, hash of the client]
-//!   chain refuse       waiting → drop; tcp → reset; else → unreachable
-//!   chain prerouting   { nat } from other hosts and containers: to a service → choose, twice; published port → dnat
-//!   chain output       { nat } the same for the node's own programs, also for 127.0.0.1
-//!   chain input        { nat } from a container, translated to a program of the node → with the node's address
-//!   chain postrouting  { nat } from a container, and from 127.0.0.0/8 to one → masquerade
-//!   chain guard        { filter, prerouting, first } from a container: with a forged source, or to 127.0.0.0/8 → drop;
-//!                      to a cloud's metadata service → reset
-//!   chain forward      { filter } to a container: neither a published port nor an answer → drop; from one to an agent → refuse
-//!   chain to_node      { filter, input } from a container: neither translated nor an answer → node_ports
-//!   chain node_ports   DNS, ping, and the ports that are open → accept; else → refuse
-//!   chain unserved, unserved_local  { filter } still with a service address → refuse
-//!   chain choose_published         as choose_tcp, with targets; prerouting and output jump to it
-//!   chain from_loopback, to_loopback   { filter, before and after NAT } 127.0.0.1 ↔ the node's address, for published ports
-//! }
-//! ```
-//! The rules stay the same while containers and endpoints come and go; only elements of sets and maps change. So a
-//! change takes as long with ten thousand services as with one.
+//! A packet that passes during a commit can miss both the old and the new elements of a set. Where that would
+//! fail a connection, the lookup is made twice.
 
-use std::{
-    collections::BTreeMap,
-    net::{Ipv4Addr, SocketAddrV4},
-};
+use std::net::Ipv4Addr;
 
-use netlink_packet_netfilter::{
-    NetfilterProtoFamily,
-    nftables::{InetHookNumber, MetaKey, Operator, SetFlags},
-};
+use ipnet::Ipv4Net;
+use netlink_packet_netfilter::nftables::{InetHookNumber, MetaKey, Operator};
 
 use super::{
     elements::Set,
     expressions::{
-        DESTINATION, DESTINATION_PORT, Rule, SOURCE, SOURCE_PORT, accept, arrived_on, change_port, choose,
-        choose_by_port, discard, forged, forward_port, invalid, joined, jump, linked, local, masquerade,
-        masquerade_with_client_port, original_destination_in, outside, overwrite, ping, port_in, protocol,
-        redirect, reset, source_nat, to_one_of, to_port, to_ports, translated, unanswered, unreachable,
-        within,
+        ACK, DESTINATION, DESTINATION_PORT, First, RST, Rule, SOURCE, SOURCE_PORT, accept, balance, change_port,
+        discard, dscp_is_not, forged, invalid, is_in, is_reply, joined, jump, linked, local, masquerade, outside,
+        overwrite, ping, protocol, record_in, redirect, reset, set_dscp, source_nat, tcp_flag, to_port, to_ports,
+        translate, translated, unanswered, unassured, unreachable, within,
     },
 };
 use crate::{
-    access::NodeAccess,
-    error::Feature,
-    nftables::elements::{Data, Elements, Key, data, key, target},
-    subnet::Subnet,
+    links::{self, ALL_LINKS, ALL_MESH_DEVICES},
+    settings::{NodeAccess, Topology, gateway},
 };
-
-/// The name prefix of all container links on this machine, including those of other agents.
-pub(crate) const ALL_LINKS: &str = "cv";
-
-/// Everything that the rules depend on, apart from set elements.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Layout {
-    /// The subnet of private networks, as long as there is a container in it.
-    pub(crate) subnet: Option<Subnet>,
-    pub(crate) services: Option<ServiceNetwork>,
-    pub(crate) access: NodeAccess,
-    /// Whether any node ports route to services.
-    pub(crate) publishes: bool,
-}
-
-/// The structure of a table. A value of the implementing type holds everything that the table's rules depend
-/// on.
-pub(crate) trait Schema: Clone + Default + PartialEq {
-    const FAMILY: NetfilterProtoFamily;
-    const SETS: &'static [SetType];
-    const CHAINS: &'static [Chain];
-
-    /// Whether no rules are needed.
-    fn is_empty(&self) -> bool;
-
-    /// Returns all rules, each with its chain. `links` is the name prefix of this agent's container links.
-    fn rules(&self, links: &str) -> Vec<(&'static str, Rule)>;
-
-    /// Returns the kernel feature that the table needs.
-    fn feature(&self) -> Feature;
-}
-
-impl Schema for Layout {
-    const FAMILY: NetfilterProtoFamily = NetfilterProtoFamily::IPv4;
-    const SETS: &'static [SetType] = &SETS;
-    const CHAINS: &'static [Chain] = &CHAINS;
-
-    fn is_empty(&self) -> bool {
-        self.subnet.is_none() && self.services.is_none()
-    }
-
-    fn rules(&self, links: &str) -> Vec<(&'static str, Rule)> {
-        let mut rules = Vec::new();
-        if let Some(services) = &self.services {
-            services_rules(&mut rules, links, services, self.subnet.as_ref());
-        }
-        for protocol in TCP_AND_UDP.map(protocol) {
-            for chain in [PREROUTING, OUTPUT] {
-                let here = local(DESTINATION, Operator::Equal);
-                rules.push((chain, joined([here, protocol.clone(), forward_port("ports")])));
-            }
-        }
-        if let Some(services) = self.services.as_ref().filter(|_| self.publishes) {
-            published_rules(&mut rules, services.node);
-        }
-        if let Some(subnet) = &self.subnet {
-            private_rules(&mut rules, links, subnet);
-            access_rules(&mut rules, links, &self.access);
-        }
-        // Drop unrelated traffic, which the uplinks did not forward before covey enabled forwarding.
-        let foreign = [arrived_on("uplinks"), translated(false), unanswered(), discard()];
-        rules.push((FORWARD, joined(foreign)));
-        rules
-    }
-
-    fn feature(&self) -> Feature {
-        if self.services.is_some() { Feature::SERVICES } else { Feature::NAT }
-    }
-}
-
-/// A set or map, as nft and the kernel describe it.
-pub(crate) struct SetType {
-    pub(crate) set: Set,
-    pub(crate) name: &'static str,
-    /// The types of the key's fields, six bits each. They are only used for display.
-    pub(crate) key: u32,
-    /// The key length in bytes.
-    pub(crate) key_length: u32,
-    pub(crate) flags: SetFlags,
-}
-
-pub(crate) const ADDRESS: u32 = 7;
-pub(crate) const PORT: u32 = 13;
-const INTEGER: u32 = 4;
-const PROTOCOL: u32 = 12;
-const LINK_NAME: u32 = 41;
-/// The value type of all maps: an address and a port.
-pub(crate) const ENDPOINT: u32 = ADDRESS << 6 | PORT;
-
-/// How long new connections to a service are held, in milliseconds, while none of its endpoints is ready but one soon
-/// will be.
-pub(crate) const MAX_WAIT: u64 = 5000;
-
-pub(crate) const SETS: [SetType; 10] = [
-    SetType::map(Set::Endpoints, "endpoints", ENDPOINT << 6 | INTEGER, 12),
-    SetType { flags: SetFlags::Timeout, ..SetType::map(Set::Waiting, "waiting", ENDPOINT, 8) },
-    SetType::map(Set::Ports, "ports", PORT, 2),
-    SetType::map(Set::Redirects, "redirects", PORT, 2),
-    SetType::set(Set::Siblings, "siblings", ENDPOINT, 8),
-    SetType::map(Set::Services, "services", ADDRESS << 6 | ADDRESS, 8),
-    SetType::set(Set::Uplinks, "uplinks", LINK_NAME, 16),
-    SetType::set(Set::Published, "published", PROTOCOL << 6 | PORT, 8),
-    SetType::set(Set::PublishedAt, "published_at", (PROTOCOL << 6 | PORT) << 6 | ADDRESS, 12),
-    SetType::map(Set::Targets, "targets", (PROTOCOL << 6 | PORT) << 6 | INTEGER, 12),
-];
-
-impl SetType {
-    pub(crate) const fn set(set: Set, name: &'static str, key: u32, key_length: u32) -> SetType {
-        SetType { set, name, key, key_length, flags: SetFlags::empty() }
-    }
-
-    const fn map(set: Set, name: &'static str, key: u32, key_length: u32) -> SetType {
-        SetType { set, name, key, key_length, flags: SetFlags::Map }
-    }
-}
-
-/// A chain's name, and for a base chain its type, hook and priority.
-pub(crate) type Chain = (&'static str, Option<(&'static str, InetHookNumber, i32)>);
-
-const CHOOSE_TCP: &str = "choose_tcp";
-const CHOOSE_UDP: &str = "choose_udp";
-const REFUSE: &str = "refuse";
-const PREROUTING: &str = "prerouting";
-const OUTPUT: &str = "output";
-const INPUT: &str = "input";
-const POSTROUTING: &str = "postrouting";
-const GUARD: &str = "guard";
-const FORWARD: &str = "forward";
-const TO_NODE: &str = "to_node";
-const NODE_PORTS: &str = "node_ports";
-const UNSERVED: &str = "unserved";
-const UNSERVED_LOCAL: &str = "unserved_local";
-const CHOOSE_PUBLISHED: &str = "choose_published";
-const FROM_LOOPBACK: &str = "from_loopback";
-const TO_LOOPBACK: &str = "to_loopback";
-
-/// The table's chains. Most NAT chains run 10 ahead of the usual priority to precede other programs' rules,
-/// because only the first translation counts.
-pub(crate) const CHAINS: [Chain; 16] = [
-    (CHOOSE_PUBLISHED, None),
-    (NODE_PORTS, None),
-    (CHOOSE_TCP, None),
-    (CHOOSE_UDP, None),
-    (REFUSE, None),
-    (PREROUTING, Some(("nat", InetHookNumber::PreRouting, -110))),
-    (OUTPUT, Some(("nat", InetHookNumber::LocalOut, -110))),
-    (INPUT, Some(("nat", InetHookNumber::LocalIn, 100))),
-    (POSTROUTING, Some(("nat", InetHookNumber::PostRouting, 90))),
-    (GUARD, Some(("filter", InetHookNumber::PreRouting, -300))),
-    (FORWARD, Some(("filter", InetHookNumber::Forward, 0))),
-    (TO_NODE, Some(("filter", InetHookNumber::LocalIn, 0))),
-    (UNSERVED, Some(("filter", InetHookNumber::PreRouting, -90))),
-    (UNSERVED_LOCAL, Some(("filter", InetHookNumber::LocalOut, 0))),
-    (FROM_LOOPBACK, Some(("filter", InetHookNumber::LocalOut, -300))),
-    (TO_LOOPBACK, Some(("filter", InetHookNumber::LocalIn, 200))),
-];
-
-pub(crate) const TCP_AND_UDP: [i32; 2] = [libc::IPPROTO_TCP, libc::IPPROTO_UDP];
-
-fn published_rules(rules: &mut Vec<(&'static str, Rule)>, node: Ipv4Addr) {
-    for number in TCP_AND_UDP {
-        for slots in (1..=MAX_EXACT_SLOTS).chain([MANY_SLOTS]) {
-            rules.push((CHOOSE_PUBLISHED, joined([protocol(number), choose_by_port("targets", slots)])));
-        }
-    }
-    let is = |field, address| within(field, &Subnet::of(address, 32));
-    let localhost = |field| is(field, Ipv4Addr::LOCALHOST);
-    for (set, has_address) in [("published", false), ("published_at", true)] {
-        let asked = || port_in(set, DESTINATION_PORT, has_address.then_some(DESTINATION));
-        let here = || joined([asked(), local(DESTINATION, Operator::Equal), jump(CHOOSE_PUBLISHED)]);
-        // A neighbour could send packets addressed to 127.0.0.1.
-        let not_loopback = || outside(DESTINATION, &Subnet::of(Ipv4Addr::LOCALHOST, 8));
-        // Look up twice, because a packet that passes during a commit can miss both the old and the new
-        // elements.
-        for _ in 0..2 {
-            rules.extend([(PREROUTING, joined([not_loopback(), here()])), (OUTPUT, here())]);
-        }
-        // Rewrite the loopback address, because the kernel only sends packets from 127.0.0.1 to another node
-        // if the uplink has `route_localnet` set. That setting would expose the node's loopback to its
-        // neighbours whenever this table is missing.
-        let request = [localhost(SOURCE), localhost(DESTINATION), asked(), overwrite(SOURCE, node)];
-        let answers = port_in(set, SOURCE_PORT, has_address.then_some(SOURCE));
-        let answer =
-            [localhost(SOURCE), is(DESTINATION, node), answers, overwrite(DESTINATION, Ipv4Addr::LOCALHOST)];
-        rules.extend([(FROM_LOOPBACK, joined(request)), (TO_LOOPBACK, joined(answer))]);
-    }
-}
-
-fn private_rules(rules: &mut Vec<(&'static str, Rule)>, links: &str, subnet: &Subnet) {
-    let from_container = || linked(MetaKey::Iifname, links, Operator::Equal);
-    let to_container = || linked(MetaKey::Oifname, links, Operator::Equal);
-    let gateway = Subnet::of(subnet.gateway(), 32);
-    let loopback = Subnet::of(Ipv4Addr::LOCALHOST, 8);
-    rules.extend([
-        // Masquerade packets from containers, but not from the node itself.
-        (POSTROUTING, joined([within(SOURCE, subnet), outside(SOURCE, &gateway), masquerade()])),
-        (POSTROUTING, joined([to_container(), within(SOURCE, &loopback), masquerade()])),
-        (GUARD, joined([from_container(), outside(SOURCE, subnet), discard()])),
-        (GUARD, joined([from_container(), within(DESTINATION, &loopback), discard()])),
-        (GUARD, joined([within(SOURCE, subnet), forged(), discard()])),
-        (FORWARD, joined([to_container(), translated(false), unanswered(), discard()])),
-    ]);
-}
-
-/// Cloud metadata addresses, which hand out the node's credentials to anyone who asks: the range that most
-/// clouds use, Alibaba's address, and Azure's second address.
-const METADATA: [(Ipv4Addr, u8); 3] = [
-    (Ipv4Addr::new(169, 254, 0, 0), 16),
-    (Ipv4Addr::new(100, 100, 100, 200), 32),
-    (Ipv4Addr::new(168, 63, 129, 16), 32),
-];
-
-fn access_rules(rules: &mut Vec<(&'static str, Rule)>, links: &str, access: &NodeAccess) {
-    let from_container = || linked(MetaKey::Iifname, links, Operator::Equal);
-    for (address, prefix) in METADATA.into_iter().filter(|_| !access.metadata) {
-        let to = within(DESTINATION, &Subnet::of(address, prefix));
-        // The cloud's name server may be at the same address.
-        let not_dns = joined([protocol(libc::IPPROTO_TCP), to_port(53, Operator::NotEqual)]);
-        rules.push((GUARD, joined([from_container(), to, not_dns, reset()])));
-    }
-    let new = || joined([from_container(), translated(false), unanswered()]);
-    if let Some(port) = access.agent_port {
-        let rule =
-            joined([new(), protocol(libc::IPPROTO_UDP), to_port(port, Operator::Equal), unreachable()]);
-        rules.extend([(TO_NODE, rule.clone()), (FORWARD, rule)]);
-    }
-    // Invalid packets belong to no connection, so the other rules miss them. The kernel would respond to some
-    // with a reset.
-    rules.push((TO_NODE, joined([from_container(), invalid(), discard()])));
-    rules.push((TO_NODE, joined([new(), jump(NODE_PORTS)])));
-    for ports in access.ports.iter().chain([&(53..=53)]) {
-        rules.extend(
-            TCP_AND_UDP.map(|number| (NODE_PORTS, joined([protocol(number), to_ports(ports), accept()]))),
-        );
-    }
-    rules.extend([
-        (NODE_PORTS, joined([ping(), accept()])),
-        (NODE_PORTS, joined([protocol(libc::IPPROTO_TCP), reset()])),
-        (NODE_PORTS, unreachable()),
-    ]);
-}
-
-fn services_rules(
-    rules: &mut Vec<(&'static str, Rule)>,
-    links: &str,
-    services: &ServiceNetwork,
-    subnet: Option<&Subnet>,
-) {
-    let to_service = || within(DESTINATION, &services.range);
-    let protocols = [(libc::IPPROTO_TCP, CHOOSE_TCP), (libc::IPPROTO_UDP, CHOOSE_UDP)];
-    for (number, chain) in protocols {
-        for slots in (1..=MAX_EXACT_SLOTS).chain([MANY_SLOTS]) {
-            // Match the protocol again, because nft refuses to load a saved ruleset without it.
-            rules.push((chain, joined([protocol(number), choose("endpoints", slots)])));
-        }
-    }
-    for chain in [PREROUTING, OUTPUT] {
-        rules.push((chain, joined([to_service(), ping(), redirect()])));
-        // Look up twice, because a packet that passes during a commit can miss both the old and the new
-        // elements.
-        for (number, choose) in [protocols, protocols].concat() {
-            rules.push((chain, joined([to_service(), protocol(number), jump(choose)])));
-        }
-    }
-    for protocol in TCP_AND_UDP.map(protocol) {
-        // Do not redirect connections to 127.0.0.1, such as health checks, which are meant for this
-        // particular task.
-        let loopback = Subnet::of(Ipv4Addr::LOCALHOST, 8);
-        let here = [outside(DESTINATION, &loopback), local(DESTINATION, Operator::Equal)];
-        let late = joined([joined(here), protocol, forward_port("redirects")]);
-        rules.extend([(PREROUTING, late.clone()), (OUTPUT, late)]);
-    }
-    let gateway = subnet.map(|subnet| Subnet::of(subnet.gateway(), 32));
-    if let Some(resolver) = &services.resolver {
-        for (chain, addresses) in [(OUTPUT, Some(&resolver.addresses)), (PREROUTING, gateway.as_ref())] {
-            for protocol in TCP_AND_UDP.map(protocol) {
-                let Some(addresses) = addresses else { continue };
-                let asked = joined([within(DESTINATION, addresses), protocol, to_port(53, Operator::Equal)]);
-                rules.push((chain, joined([asked, change_port(resolver.port)])));
-            }
-        }
-    }
-    if let Some(gateway) = gateway {
-        // A UDP server bound to all addresses would reply from the gateway address, which the client would
-        // not recognize, so use the node's address as the source. The resolver is exempt because it needs the
-        // client's real address.
-        let from_container = linked(MetaKey::Iifname, links, Operator::Equal);
-        let to_program = joined([outside(DESTINATION, &gateway), translated(true)]);
-        rules.push((INPUT, joined([from_container, to_program, source_nat(services.node)])));
-    }
-    // Masquerade connections that are forwarded from another host to a remote endpoint, so that replies
-    // return through this node.
-    let elsewhere = || linked(MetaKey::Oifname, ALL_LINKS, Operator::NotEqual);
-    let foreign = || local(SOURCE, Operator::NotEqual);
-    rules.push((
-        POSTROUTING,
-        joined([elsewhere(), original_destination_in(&services.range), foreign(), masquerade()]),
-    ));
-    for protocol in TCP_AND_UDP.map(protocol) {
-        let late = [elsewhere(), translated(true), protocol, to_one_of("siblings"), foreign()];
-        rules.push((POSTROUTING, joined([joined(late), masquerade_with_client_port()])));
-    }
-    rules.extend([
-        (REFUSE, joined([to_one_of("waiting"), discard()])),
-        (REFUSE, joined([protocol(libc::IPPROTO_TCP), reset()])),
-        (REFUSE, unreachable()),
-        (UNSERVED, joined([to_service(), jump(REFUSE)])),
-        (UNSERVED_LOCAL, joined([to_service(), jump(REFUSE)])),
-    ]);
-}
 
 /// Up to this number of endpoints, each has one slot.
 pub(crate) const MAX_EXACT_SLOTS: u32 = 16;
-
 /// The number of slots that are shared when there are more than `MAX_EXACT_SLOTS` endpoints.
 pub(crate) const MANY_SLOTS: u32 = 256;
 
-/// What all service addresses of a node have in common.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServiceNetwork {
-    /// All service addresses are in this range, such as 240.3.0.0/16. It must not overlap any route of the node.
-    pub range: Subnet,
-    /// The node's address in the cell. Connections to services have it as their source.
-    pub node: Ipv4Addr,
-    /// Where names are resolved.
-    pub resolver: Option<Resolver>,
+/// Tells the receiving node that a connection was made to a service or a published port, so that any task of the
+/// job may serve it. The value is from the pool for local use (RFC 2474), and only travels inside the mesh.
+const BALANCED_DSCP: u8 = 3;
+
+const TCP_AND_UDP: [i32; 2] = [libc::IPPROTO_TCP, libc::IPPROTO_UDP];
+const DNS_PORT: u16 = 53;
+const LOOPBACK: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::LOCALHOST, 8);
+/// The complete name of the loopback interface.
+const LOOPBACK_LINK: &str = "lo\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
+const TO: First = First::Packet(DESTINATION);
+
+/// Cloud metadata addresses, which hand out the node's credentials to anyone who asks: the range that most
+/// clouds use, Alibaba's address, and Azure's second address.
+const METADATA: [Ipv4Net; 3] = [
+    Ipv4Net::new_assert(Ipv4Addr::new(169, 254, 0, 0), 16),
+    Ipv4Net::new_assert(Ipv4Addr::new(100, 100, 100, 200), 32),
+    Ipv4Net::new_assert(Ipv4Addr::new(168, 63, 129, 16), 32),
+];
+
+/// The table's chains. The base chains come first, in the order in which a packet passes them.
+#[derive(Clone, Copy, strum::IntoStaticStr, strum::VariantArray)]
+#[strum(serialize_all = "snake_case")]
+pub(crate) enum Chain {
+    /// Drops forged packets before they are tracked.
+    Guard,
+    /// Applies the network policy to the address that the client has asked for.
+    Screen,
+    /// Translates the destinations of arriving packets.
+    Prerouting,
+    /// Handles the packets for services that have no endpoint.
+    Unserved,
+    Forward,
+    /// Limits what containers reach on the node.
+    ToNode,
+    ToLoopback,
+    FromLoopback,
+    /// Like `Prerouting`, for the node's own programs.
+    Output,
+    /// Like `Unserved`, for the node's own programs.
+    UnservedLocal,
+    /// Translates sources.
+    Postrouting,
+    /// The policy for a packet from a local container to the cell.
+    FromTask,
+    /// Refuses a packet to a known address, and records that.
+    Forbidden,
+    /// The policy for a packet from a worker.
+    FromWorker,
+    /// Picks the task for a connection to a port of a service whose tasks listen on other numbers.
+    ChooseByPort,
+    /// Picks the task for any other connection to a service.
+    Choose,
+    /// Picks the task for a connection to a public port.
+    ChoosePublished,
+    /// Redirects a connection to a task that is stopping.
+    Late,
+    NodePorts,
+    /// Responds as a closed port does.
+    Refuse,
 }
 
-impl ServiceNetwork {
-    /// Encodes these settings as elements of the `services` map, so that the next agent can read them back.
-    pub(crate) fn elements(&self) -> BTreeMap<Key, Data> {
-        let entry = |subnet: &Subnet, port| {
-            (
-                key([&subnet.base().octets(), &subnet.mask().octets()]),
-                data(SocketAddrV4::new(self.node, port)),
-            )
-        };
-        let resolver = self.resolver.as_ref().map(|resolver| entry(&resolver.addresses, resolver.port));
-        [entry(&self.range, 0)].into_iter().chain(resolver).collect()
+/// Where the kernel calls a chain.
+pub(crate) struct BaseChain {
+    pub(crate) kind: &'static str,
+    pub(crate) hook: InetHookNumber,
+    pub(crate) priority: i32,
+}
+
+impl Chain {
+    pub(crate) fn name(self) -> String {
+        <&str>::from(self).to_string()
     }
 
-    /// Reads what [`ServiceNetwork::elements`] has written.
-    pub(crate) fn read(elements: &Elements) -> Option<ServiceNetwork> {
-        let mut services = None;
-        let mut resolver = None;
-        for (key, data) in elements.of(Set::Services, &[]) {
-            let mask = u32::from_be_bytes(*key.get(4..)?.first_chunk()?);
-            let subnet = Subnet::of(*target(key)?.ip(), mask.leading_ones() as u8);
-            let to = target(data)?;
-            match subnet.base().is_loopback() {
-                true => resolver = Some(Resolver { addresses: subnet, port: to.port() }),
-                false => services = Some((subnet, *to.ip())),
+    /// Returns `None` for a chain that only other chains jump to. The NAT chains run 10 ahead of the usual
+    /// priority to precede other programs' rules, because only the first translation counts.
+    pub(crate) fn base(self) -> Option<BaseChain> {
+        let filter = |hook, priority| Some(BaseChain { kind: "filter", hook, priority });
+        let nat = |hook, priority| Some(BaseChain { kind: "nat", hook, priority });
+        match self {
+            Chain::Guard => filter(InetHookNumber::PreRouting, -300),
+            Chain::Screen => filter(InetHookNumber::PreRouting, -150),
+            Chain::Prerouting => nat(InetHookNumber::PreRouting, -110),
+            Chain::Unserved => filter(InetHookNumber::PreRouting, -90),
+            Chain::Forward => filter(InetHookNumber::Forward, 0),
+            Chain::ToNode => filter(InetHookNumber::LocalIn, 0),
+            Chain::ToLoopback => filter(InetHookNumber::LocalIn, 200),
+            Chain::FromLoopback => filter(InetHookNumber::LocalOut, -300),
+            Chain::Output => nat(InetHookNumber::LocalOut, -110),
+            Chain::UnservedLocal => filter(InetHookNumber::LocalOut, 0),
+            Chain::Postrouting => nat(InetHookNumber::PostRouting, 90),
+            _ => None,
+        }
+    }
+}
+
+/// Everything that the rules depend on, apart from set elements.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Layout {
+    pub(crate) node: u64,
+    pub(crate) topology: Topology,
+    /// The machine's own networks that lie inside the cell's ranges.
+    pub(crate) exempt: Vec<Ipv4Net>,
+    pub(crate) access: NodeAccess,
+}
+
+#[derive(Default)]
+struct Rules(Vec<(Chain, Rule)>);
+
+impl Rules {
+    fn add<const N: usize>(&mut self, chain: Chain, parts: [Rule; N]) {
+        self.0.push((chain, joined(parts)));
+    }
+}
+
+fn arrives_on(prefix: &str) -> Rule {
+    linked(MetaKey::Iifname, prefix, Operator::Equal)
+}
+
+fn leaves_on(prefix: &str) -> Rule {
+    linked(MetaKey::Oifname, prefix, Operator::Equal)
+}
+
+/// Matches packets whose link (`Iifname` or `Oifname`) connects to something other than the cell and this node.
+fn uplink(which: MetaKey) -> Rule {
+    joined([ALL_LINKS, LOOPBACK_LINK].map(|prefix| linked(which, prefix, Operator::NotEqual)))
+}
+
+fn slot_counts() -> impl Iterator<Item = u32> {
+    (1..=MAX_EXACT_SLOTS).chain([MANY_SLOTS])
+}
+
+impl Layout {
+    /// Returns all rules, each with its chain.
+    pub(crate) fn rules(&self) -> Vec<(Chain, Rule)> {
+        let mut rules = Rules::default();
+        rules.add(Chain::Refuse, [protocol(libc::IPPROTO_TCP), reset()]);
+        rules.add(Chain::Refuse, [unreachable()]);
+        self.guard_the_cell(&mut rules);
+        self.enforce_policy(&mut rules);
+        self.guard_the_node(&mut rules);
+        self.route_dns(&mut rules);
+        self.route_services(&mut rules);
+        self.route_public_ports(&mut rules);
+        self.route_late_connections(&mut rules);
+        self.translate_sources(&mut rules);
+        rules.0
+    }
+
+    fn sent_by_container(&self) -> Rule {
+        arrives_on(&links::prefix(self.node))
+    }
+
+    fn gateways(&self) -> impl Iterator<Item = Ipv4Net> {
+        self.topology.blocks.iter().map(|block| gateway(block.addr()).into())
+    }
+
+    /// Keeps the cell's addresses inside the cell: a neighbour cannot route packets in, and none leave unencrypted.
+    fn guard_the_cell(&self, rules: &mut Rules) {
+        rules.add(Chain::Guard, [self.sent_by_container(), forged(), discard()]);
+        rules.add(Chain::Guard, [self.sent_by_container(), within(DESTINATION, LOOPBACK), discard()]);
+        for &range in &self.topology.ranges {
+            rules.add(Chain::Guard, [within(SOURCE, range), uplink(MetaKey::Iifname), forged(), discard()]);
+        }
+        for network in self.gateways().chain([self.topology.services]) {
+            rules.add(Chain::Guard, [within(DESTINATION, network), uplink(MetaKey::Iifname), discard()]);
+        }
+        let uninvited = || joined([translated(false), unanswered()]);
+        // The sender may also be a container of another cell on this machine.
+        let of_stranger = self.topology.ranges.iter().flat_map(|range| outside(SOURCE, *range)).collect::<Rule>();
+        for link in [links::prefix(self.node), links::mesh_device(self.node)] {
+            rules.add(Chain::Forward, [uninvited(), leaves_on(&link), uplink(MetaKey::Iifname), discard()]);
+            rules.add(Chain::Forward, [uninvited(), leaves_on(&link), of_stranger.clone(), discard()]);
+        }
+        let to_task = is_in(Set::Known, TO, &[]);
+        rules.add(Chain::Forward, [arrives_on(ALL_LINKS), uplink(MetaKey::Oifname), to_task, discard()]);
+        // The uplinks did not forward unrelated traffic before covey enabled forwarding.
+        rules.add(Chain::Forward, [uninvited(), is_in(Set::Uplinks, First::Link, &[]), discard()]);
+    }
+
+    /// Checks every packet of a client, not only the first. An open connection therefore neither outlasts its
+    /// permit, nor carries over to the next owner of an address.
+    fn enforce_policy(&self, rules: &mut Rules) {
+        let permit = |rules: &mut Rules, chain, client, addresses, ports| {
+            rules.add(chain, [is_in(addresses, client, &[DESTINATION]), accept()]);
+            for number in TCP_AND_UDP {
+                rules.add(chain, [protocol(number), is_in(ports, client, &[DESTINATION, DESTINATION_PORT]), accept()]);
+            }
+        };
+        rules.add(Chain::Screen, [is_reply(), accept()]);
+        for &range in self.topology.ranges.iter().chain([&self.topology.services]) {
+            rules.add(Chain::Screen, [self.sent_by_container(), within(DESTINATION, range), jump(Chain::FromTask)]);
+        }
+        for chain in [Chain::FromTask, Chain::Forbidden, Chain::NodePorts] {
+            permit(rules, chain, First::Group, Set::Permits, Set::PortPermits);
+        }
+        // `ToNode` decides about the node's own addresses.
+        rules.add(Chain::FromTask, [local(DESTINATION, Operator::Equal), accept()]);
+        // An invalid packet may be a late reply, which must not reset its connection.
+        rules.add(Chain::FromTask, [invalid(), discard()]);
+        rules.add(Chain::FromTask, [is_in(Set::Known, TO, &[]), jump(Chain::Forbidden)]);
+        for &network in &self.exempt {
+            rules.add(Chain::FromTask, [within(DESTINATION, network), accept()]);
+        }
+        rules.add(Chain::FromTask, [unanswered(), discard()]);
+        rules.add(Chain::Forbidden, [record_in(Set::Refused)]);
+        rules.add(Chain::Forbidden, [jump(Chain::Refuse)]);
+
+        // Root on a worker can remove the worker's rules, so the receiver checks again. It does not refuse,
+        // because it may not have heard of the worker's newest task yet.
+        let from_mesh = arrives_on(&links::mesh_device(self.node));
+        rules.add(Chain::Screen, [from_mesh, is_in(Set::Workers, First::SourceBlock, &[]), jump(Chain::FromWorker)]);
+        permit(rules, Chain::FromWorker, First::SourceBlock, Set::WorkerPermits, Set::WorkerPortPermits);
+        rules.add(Chain::FromWorker, [is_in(Set::Known, TO, &[]), discard()]);
+        rules.add(Chain::FromWorker, [unanswered(), discard()]);
+
+        let is_internal = joined([self.sent_by_container(), is_in(Set::Internal, First::Group, &[])]);
+        rules.add(Chain::Forward, [unanswered(), is_internal, uplink(MetaKey::Oifname), jump(Chain::Refuse)]);
+    }
+
+    fn guard_the_node(&self, rules: &mut Rules) {
+        for network in METADATA.into_iter().filter(|_| !self.access.metadata) {
+            // The cloud's name server may be at the same address.
+            let not_dns = joined([protocol(libc::IPPROTO_TCP), to_port(DNS_PORT, Operator::NotEqual)]);
+            rules.add(Chain::Guard, [self.sent_by_container(), within(DESTINATION, network), not_dns, reset()]);
+        }
+        let new = || joined([self.sent_by_container(), translated(false), unanswered()]);
+        if let Some(port) = self.access.agent_port {
+            let to_agent = || joined([new(), protocol(libc::IPPROTO_UDP), to_port(port, Operator::Equal)]);
+            rules.add(Chain::ToNode, [to_agent(), unreachable()]);
+            rules.add(Chain::Forward, [to_agent(), uplink(MetaKey::Oifname), unreachable()]);
+        }
+        // Invalid packets belong to no connection, so the other rules miss them. The kernel would respond to some
+        // with a reset.
+        rules.add(Chain::ToNode, [self.sent_by_container(), invalid(), discard()]);
+        rules.add(Chain::ToNode, [new(), jump(Chain::NodePorts)]);
+        for ports in self.access.ports.iter().chain([&(DNS_PORT..=DNS_PORT)]) {
+            for number in TCP_AND_UDP {
+                rules.add(Chain::NodePorts, [protocol(number), to_ports(ports), accept()]);
             }
         }
-        services.map(|(range, node)| ServiceNetwork { range, node, resolver })
+        rules.add(Chain::NodePorts, [ping(), accept()]);
+        rules.add(Chain::NodePorts, [jump(Chain::Refuse)]);
     }
-}
 
-/// The DNS responder. It listens on its own port, which leaves the node's port 53 free.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Resolver {
-    /// A part of 127.0.0.0/8, such as 127.77.0.0/16, that no other agent on this machine uses. Tasks on the
-    /// host network query port 53 at any of these addresses, while tasks on a private network query port 53
-    /// at their gateway.
-    pub addresses: Subnet,
-    /// The TCP and UDP port that the responder listens on.
-    pub port: u16,
+    fn route_dns(&self, rules: &mut Rules) {
+        let Some(resolver) = &self.topology.resolver else { return };
+        for number in TCP_AND_UDP {
+            let to_resolver = |server| {
+                let query = joined([within(DESTINATION, server), protocol(number), to_port(DNS_PORT, Operator::Equal)]);
+                joined([query, change_port(resolver.port)])
+            };
+            rules.add(Chain::Output, [to_resolver(resolver.addresses)]);
+            for gateway in self.gateways() {
+                rules.add(Chain::Prerouting, [self.sent_by_container(), to_resolver(gateway)]);
+            }
+        }
+    }
+
+    fn route_services(&self, rules: &mut Rules) {
+        let to_service = || within(DESTINATION, self.topology.services);
+        for number in TCP_AND_UDP {
+            for slots in slot_counts() {
+                let by_port = balance(Set::Endpoints, TO, Some(DESTINATION_PORT), slots);
+                rules.add(Chain::ChooseByPort, [protocol(number), by_port]);
+                rules.add(Chain::Choose, [protocol(number), balance(Set::Tasks, TO, None, slots)]);
+            }
+        }
+        for chain in [Chain::Prerouting, Chain::Output] {
+            rules.add(chain, [to_service(), ping(), redirect()]);
+            for choose in [Chain::ChooseByPort, Chain::ChooseByPort, Chain::Choose, Chain::Choose] {
+                rules.add(chain, [to_service(), jump(choose)]);
+            }
+        }
+        let fallback = translate(Set::Fallbacks, First::Group, &[DESTINATION]);
+        rules.add(Chain::Prerouting, [to_service(), self.sent_by_container(), fallback]);
+        for chain in [Chain::Unserved, Chain::UnservedLocal] {
+            rules.add(chain, [to_service(), is_in(Set::Waiting, TO, &[]), discard()]);
+            rules.add(chain, [to_service(), jump(Chain::Refuse)]);
+        }
+        // A fallback may not be listening yet. While its service is waiting, its clients retry instead of failing.
+        let is_waiting = is_in(Set::Waiting, First::OriginalDestination, &[]);
+        rules.add(Chain::Forward, [tcp_flag(RST), unassured(), is_waiting, discard()]);
+    }
+
+    fn route_public_ports(&self, rules: &mut Rules) {
+        for number in TCP_AND_UDP {
+            for slots in slot_counts() {
+                let choice = balance(Set::Targets, First::Protocol, Some(DESTINATION_PORT), slots);
+                rules.add(Chain::ChoosePublished, [protocol(number), choice]);
+            }
+        }
+        let node = self.topology.address;
+        let localhost = |field| within(field, Ipv4Addr::LOCALHOST.into());
+        for (set, fields) in [(Set::Published, 1), (Set::PublishedAt, 2)] {
+            let request = || is_in(set, First::Protocol, &[DESTINATION_PORT, DESTINATION][..fields]);
+            let response = is_in(set, First::Protocol, &[SOURCE_PORT, SOURCE][..fields]);
+            let choose = || joined([request(), local(DESTINATION, Operator::Equal), jump(Chain::ChoosePublished)]);
+            for _ in 0..2 {
+                // A neighbour could send packets addressed to 127.0.0.1.
+                rules.add(Chain::Prerouting, [outside(DESTINATION, LOOPBACK), choose()]);
+                rules.add(Chain::Output, [choose()]);
+            }
+            // Rewrite the loopback address, because the kernel only routes packets from 127.0.0.1 to a link that
+            // has `route_localnet` set. That setting would expose the node's loopback whenever this table is missing.
+            rules.add(Chain::FromLoopback, [localhost(SOURCE), localhost(DESTINATION), request(), overwrite(SOURCE, node)]);
+            let to_node = within(DESTINATION, node.into());
+            rules.add(Chain::ToLoopback, [localhost(SOURCE), to_node, response, overwrite(DESTINATION, Ipv4Addr::LOCALHOST)]);
+        }
+    }
+
+    /// Handles the packets for tasks of this node that are stopping or have ended.
+    fn route_late_connections(&self, rules: &mut Rules) {
+        rules.add(Chain::Late, [is_in(Set::Pinned, TO, &[]), dscp_is_not(BALANCED_DSCP), accept()]);
+        for number in [TCP_AND_UDP, TCP_AND_UDP].concat() {
+            rules.add(Chain::Late, [protocol(number), translate(Set::MovedPorts, TO, &[DESTINATION_PORT])]);
+        }
+        for _ in 0..2 {
+            rules.add(Chain::Late, [translate(Set::Moved, TO, &[])]);
+        }
+        for &block in &self.topology.blocks {
+            rules.add(Chain::Prerouting, [within(DESTINATION, block), arrives_on(ALL_LINKS), jump(Chain::Late)]);
+            rules.add(Chain::Output, [within(DESTINATION, block), jump(Chain::Late)]);
+            // An address without a container is routed to the mesh, like the rest of its range. Old connections
+            // get a reset. New ones are dropped, so that they succeed if the task is about to start.
+            let is_vacant = || joined([within(DESTINATION, block), leaves_on(ALL_MESH_DEVICES)]);
+            rules.add(Chain::Forward, [is_vacant(), tcp_flag(ACK), reset()]);
+            rules.add(Chain::Forward, [is_vacant(), discard()]);
+            rules.add(Chain::UnservedLocal, [is_vacant(), translated(false), jump(Chain::Refuse)]);
+        }
+    }
+
+    /// Servers see the true address of a client in the cell. The source changes only where the reply would not
+    /// find its way back.
+    fn translate_sources(&self, rules: &mut Rules) {
+        let node = self.topology.address;
+        let to_mesh = || leaves_on(&links::mesh_device(self.node));
+        rules.add(Chain::Postrouting, [to_mesh(), translated(true), set_dscp(BALANCED_DSCP)]);
+        // A task has connected to its own service address, and was chosen.
+        let is_hairpin = is_in(Set::Hairpins, First::Packet(SOURCE), &[DESTINATION]);
+        rules.add(Chain::Postrouting, [is_hairpin, source_nat(node)]);
+        for &block in &self.topology.blocks {
+            rules.add(Chain::Postrouting, [within(SOURCE, block), uplink(MetaKey::Oifname), masquerade()]);
+            rules.add(Chain::Postrouting, [within(SOURCE, block), accept()]);
+        }
+        // Other nodes accept only packets from this node's blocks.
+        rules.add(Chain::Postrouting, [to_mesh(), source_nat(node)]);
+    }
 }

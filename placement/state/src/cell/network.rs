@@ -134,10 +134,16 @@ impl Ledger {
 
     /// Returns the block to assign next. It is in a new range if the present ones are full.
     fn free_block(&self) -> Option<Ipv4Net> {
+        // A worker must not be able to exhaust the addresses by reporting routes.
+        let trusted = || self.full_nodes().flat_map(|(_, member)| &member.network.routes).copied().collect();
+        self.block_outside(self.node_routes()).or_else(|| self.block_outside(trusted()))
+    }
+
+    fn block_outside(&self, all_routes: BTreeSet<Ipv4Net>) -> Option<Ipv4Net> {
         let taken: BTreeSet<Ipv4Net> =
             self.roster.values().flat_map(|member| member.network.blocks.all()).collect();
         // A route that covers a whole range is reported as a problem of its node, and blocks nothing here.
-        let mut routes = self.routes();
+        let mut routes = all_routes.clone();
         routes.retain(|route| route.prefix_len() > RANGE_PREFIX);
         let is_free =
             |block: &Ipv4Net| !taken.contains(block) && !routes.iter().any(|route| overlaps(*route, *block));
@@ -145,7 +151,7 @@ impl Ledger {
             self.network.ranges.iter().flat_map(|range| self.blocks_of(*range)).collect();
         let last = all.iter().position(|block| Some(*block) == self.network.last_block);
         all.rotate_left(last.map_or(0, |position| position + 1));
-        all.into_iter().find(is_free).or_else(|| self.blocks_of(self.free_range()?).next())
+        all.into_iter().find(is_free).or_else(|| self.blocks_of(self.range_outside(all_routes)?).next())
     }
 
     /// Returns the blocks of a range. Each cell starts at another one, so that two small cells on one machine
@@ -157,6 +163,10 @@ impl Ledger {
 
     /// Returns a range that the cell does not use and that overlaps no route of any node.
     pub fn free_range(&self) -> Option<Ipv4Net> {
+        self.range_outside(self.node_routes())
+    }
+
+    fn range_outside(&self, mut taken: BTreeSet<Ipv4Net>) -> Option<Ipv4Net> {
         let range = |first, second| Ipv4Net::new_assert(Ipv4Addr::new(first, second, 0, 0), RANGE_PREFIX);
         // The gaps are the defaults of k3s, Podman and Kubernetes. Google Cloud uses 10.128.0.0/9.
         let numbers = (16..=127).filter(|number| !matches!(number, 42 | 43 | 88 | 96..=111));
@@ -166,14 +176,13 @@ impl Ledger {
         // These are for networks that route all of 10.0.0.0/8. Docker takes its networks from the other end.
         let others = (20..=30).rev().map(|number| range(172, number));
         let shared = (64..=95).map(|number| range(100, number));
-        let mut taken = self.routes();
         taken.extend(self.ranges_in_use());
         taken.extend(&self.network.ranges);
         let is_free = |range: &Ipv4Net| !taken.iter().any(|other| overlaps(*other, *range));
         usual.into_iter().chain(others).chain(shared).find(is_free)
     }
 
-    fn routes(&self) -> BTreeSet<Ipv4Net> {
+    fn node_routes(&self) -> BTreeSet<Ipv4Net> {
         self.roster.values().flat_map(|member| &member.network.routes).copied().collect()
     }
 

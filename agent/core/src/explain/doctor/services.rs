@@ -13,11 +13,15 @@ const MIN_IDLE_TIMEOUT_S: u64 = 8_100;
 /// Reports problems with service discovery on a node.
 pub fn name_findings(node: &NodeDiagnosis) -> Vec<Finding> {
     let Some(services) = &node.services else { return Vec::new() };
-    let ServiceDiagnosis { problem, tracked_connections, max_connections, idle_timeout_s, firewalls } =
+    let ServiceDiagnosis { problem, tracked_connections, max_connections, idle_timeout_s, firewalls, .. } =
         services;
     let name = &node.name;
     let mut found = Vec::new();
-    if let Some(problem) = problem {
+    if let Some(problem) = &services.network_problem {
+        let means =
+            "it gets no new tasks with a private network, and its tasks may not reach those of other nodes";
+        found.push(finding("task_network", vec![name.clone()], problem.text.clone(), means, &problem.hint));
+    } else if let Some(problem) = problem {
         let text = format!("job names do not work on {name}: {problem}");
         let means = "its tasks reach other jobs only by the addresses that `covey endpoints` lists";
         let hint = "fix the cause; the agent retries every few seconds";

@@ -191,7 +191,7 @@ impl NodeCore {
     fn signal_of(&self, task: &Task) -> Option<SignalSource> {
         let signal = task.record.spec.container.signal.clone().filter(|_| task.goal == Goal::Run)?;
         let (run, _) = task.running_container()?;
-        let port = signal.port().and_then(|name| task.record.port_inside(name));
+        let port = signal.port().and_then(|name| task.record.port(name));
         Some(SignalSource { run, band: task.record.spec.band, name: task.name(), signal, port })
     }
 }

@@ -151,20 +151,34 @@ impl NodeCore {
         held
     }
 
-    /// Allocates free ports. If there are too few, also takes the ports of the first candidates.
+    /// Returns the ports of a task. On the host network, those without a number get free ones. If there are too
+    /// few, the task also takes the ports of the first candidates.
     fn allocate_ports(
         &mut self,
         spec: &TaskSpec,
         candidates: &[Victim],
     ) -> Result<PortNumbers, OfferRefusal> {
-        if spec.ports.is_empty() {
-            return Ok(PortNumbers::new());
+        let fixed = &spec.container.container_ports;
+        if !spec.container.network.is_host() || spec.ports.is_empty() {
+            return Ok(fixed.clone());
         }
+        let stays = |copy: &CopyId| candidates.iter().all(|victim| copy_of(victim) != *copy);
+        let staying = self.tasks.iter().filter(|(copy, task)| task.holds_resources() && stays(copy));
+        if staying
+            .flat_map(|(_, task)| task.record.host_ports())
+            .any(|port| fixed.values().any(|own| *own == port))
+        {
+            return Err(OfferRefusal::NoPort { free: 0 });
+        }
+        let unnumbered: Vec<String> =
+            spec.ports.iter().filter(|name| !fixed.contains_key(*name)).cloned().collect();
         let mut released = BTreeSet::new();
         let mut next = candidates.iter();
         loop {
-            match self.ports.allot(&spec.ports, &self.ports_used(&released), self.now.mono_ms) {
-                Ok(ports) => return Ok(ports),
+            let mut used = self.ports_used(&released);
+            used.extend(fixed.values());
+            match self.ports.allot(&unnumbered, &used, self.now.mono_ms) {
+                Ok(ports) => return Ok(ports.into_iter().chain(fixed.clone()).collect()),
                 Err(free) => released.insert(copy_of(next.next().ok_or(OfferRefusal::NoPort { free })?)),
             };
         }
@@ -189,7 +203,8 @@ impl NodeCore {
             let band = task.record.spec.band;
             let held = task.counted_limits();
             let reservation = task.reservation();
-            let has_its_port = task.record.ports.values().any(|port| ports.values().any(|own| own == port));
+            let has_its_port = spec.container.network.is_host()
+                && task.record.host_ports().any(|port| ports.values().any(|own| *own == port));
             leaving.remove(band, &held, &reservation);
             if has_its_port || !fits(&leaving) {
                 leaving.add(band, &held, &reservation);

@@ -60,7 +60,7 @@ impl Task {
     pub(crate) fn gate_source(&self) -> Option<GateSource> {
         let gate = self.gate().filter(|_| self.ready())?.clone();
         let (run, _) = self.running_container()?;
-        let port = self.record.port_inside(&gate.port);
+        let port = self.record.port(&gate.port);
         let from_start = self.run.as_ref()?.gate.from_start;
         Some(GateSource { run, gate, port, from_start })
     }
@@ -71,7 +71,7 @@ impl Task {
         let spec = &self.record.spec;
         let metrics = spec.container.metrics.clone()?;
         let (run, _) = self.running_container().filter(|_| self.is_running() && !self.is_on_trial())?;
-        let port = self.record.port_inside(&metrics.port)?;
+        let port = self.record.port(&metrics.port)?;
         Some(MetricsSource { run, job: spec.job.clone(), port, metrics })
     }
 

@@ -90,7 +90,10 @@ impl NodeCore {
     pub fn report(&self, key: TaskKey) -> Option<Report> {
         let task = self.seen(key)?;
         let mut report = task.report();
-        match self.other(task.record.copy_id()) {
+        let other = self.other(task.record.copy_id());
+        let accepted = other.filter(|other| other.accepting.is_none());
+        report.other_address = accepted.and_then(Task::address).map(|address| address.ip);
+        match other {
             // A successor is reported only once its record is on disk and it has been accepted.
             Some(next) if next.is_on_trial() && next.accepting.is_none() => {
                 let mut successor = next.as_successor(task.record.failures_of(&next.record));

@@ -304,7 +304,10 @@ impl Active {
         row.exit = row.exit.filter(|_| preempted.is_some());
         row.node = None;
         row.node_name = None;
-        row.report.iter_mut().for_each(|last| last.ports.clear());
+        if let Some(last) = &mut row.report {
+            last.ports.clear();
+            last.address = None;
+        }
         row.version = wanted.version(index);
         match pending {
             Some(pending) => {

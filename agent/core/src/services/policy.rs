@@ -1,0 +1,270 @@
+//! Turns the network policy into the entries of a node's packet rules (docs/network-policy.md).
+//!
+//! A node decides where its own tasks may connect to. It can do that before they start, whereas the receiving node
+//! would hear of a new client only later. Workers are not trusted to do so, so a node also decides which of its
+//! own tasks each worker may reach.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{Ipv4Addr, SocketAddrV4},
+    sync::Arc,
+};
+
+use model::{
+    ids::{JobKey, NodeId},
+    job::network::Group,
+    network::Ipv4Net,
+};
+use wire::service::Service;
+
+use super::{ALL_PORTS, Listener, LocalServices, Peers, Phase};
+
+/// How long a group keeps its permits after its last task has left. The kernel may still be sending that task's
+/// last data.
+const GROUP_LINGER_MS: u64 = 30_000;
+
+/// The senders to which a permit applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Client {
+    /// The node's own tasks with this group number.
+    Group(u32),
+    /// A block of a worker.
+    Worker(Ipv4Net),
+}
+
+/// One fact of the policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Entry {
+    /// The address belongs to a task or a service, so connections without a permit are refused.
+    Known(Ipv4Addr),
+    /// The address belongs to a task of this node.
+    Local(Ipv4Addr),
+    /// The client may connect to this address and port, which may be [`ALL_PORTS`].
+    Permit { client: Client, to: SocketAddrV4 },
+    /// The block belongs to a worker.
+    Worker(Ipv4Net),
+    /// The tasks of this group cannot connect to anything outside the cell.
+    Internal(u32),
+    /// While the service has no ready task, the connections of this group are routed to `task`.
+    Fallback { group: u32, service: Ipv4Addr, task: Ipv4Addr },
+}
+
+/// The difference to the entries of the previous update.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct PolicyChanges {
+    pub added: BTreeSet<Entry>,
+    pub removed: BTreeSet<Entry>,
+}
+
+/// The entries that a node has in its packet rules. An update recomputes only the jobs that it affects.
+#[derive(Debug, Default)]
+pub struct Policy {
+    /// The range of service addresses.
+    services: Ipv4Net,
+    /// The TCP port at which other nodes probe whether this machine is up.
+    probe_port: u16,
+    local: LocalServices,
+    peers: Arc<Peers>,
+    /// The groups of the node's tasks, by number.
+    groups: BTreeMap<u32, LocalGroup>,
+    workers: BTreeMap<NodeId, WorkerRights>,
+    /// The entries of each job. `None` has those that belong to no job.
+    parts: BTreeMap<Option<JobKey>, BTreeSet<Entry>>,
+    /// In how many parts each entry is.
+    counts: BTreeMap<Entry, u32>,
+}
+
+#[derive(Debug)]
+struct LocalGroup {
+    group: Arc<Group>,
+    /// When the group is dropped, in monotonic milliseconds, or `None` while it has tasks.
+    expires_ms: Option<u64>,
+}
+
+/// What the tasks on a worker may reach.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct WorkerRights {
+    groups: BTreeSet<Group>,
+    /// A task on the host network counts as a node, which reaches every task.
+    has_host_task: bool,
+}
+
+/// Returns the service address with this number.
+pub fn service_address(range: Ipv4Net, number: u16) -> Ipv4Addr {
+    Ipv4Addr::from_bits(range.network().to_bits() | u32::from(number))
+}
+
+impl Policy {
+    /// Creates a policy without entries. `services` is the range of service addresses. Every worker may connect
+    /// to `probe_port` of this node, to find out whether its machine is up.
+    pub fn new(services: Ipv4Net, probe_port: u16) -> Policy {
+        Policy { services, probe_port, ..Policy::default() }
+    }
+
+    /// Recomputes the entries, and returns the changes.
+    pub fn update(&mut self, local: &LocalServices, peers: &Arc<Peers>, now_ms: u64) -> PolicyChanges {
+        let before = std::mem::replace(&mut self.local, local.clone());
+        let affects_all = *peers != self.peers || local.blocks != before.blocks;
+        self.peers = peers.clone();
+        let changed_groups = self.update_groups(now_ms);
+        let has_new_list = !Arc::ptr_eq(&before.list, &local.list);
+        let has_new_clients =
+            (affects_all || has_new_list) && self.update_workers() || !changed_groups.is_empty();
+
+        let mut affected = local.changed_jobs(&before);
+        affected.extend(local.tasks.keys().filter(|_| affects_all || has_new_clients));
+        affected.extend(before.list.iter().map(|old| &old.job).filter(|job| local.list.get(job).is_none()));
+        for service in local.list.iter() {
+            let is_same = before.list.get(&service.job).is_some_and(|old| Arc::ptr_eq(old, service));
+            if affects_all || !is_same || changed_groups.iter().any(|group| service.admits(group)) {
+                affected.insert(&service.job);
+            }
+        }
+        let mut changes = PolicyChanges::default();
+        for job in affected {
+            self.replace(Some(job.clone()), self.entries_of_job(job), &mut changes);
+        }
+        self.replace(None, self.general_entries(), &mut changes);
+        changes
+    }
+
+    /// When `update` must be called again without a change.
+    pub fn next_ms(&self) -> Option<u64> {
+        self.groups.values().filter_map(|group| group.expires_ms).min()
+    }
+
+    /// Returns the groups that have appeared or expired.
+    fn update_groups(&mut self, now_ms: u64) -> Vec<Arc<Group>> {
+        let mut changed = Vec::new();
+        for group in self.groups.values_mut() {
+            group.expires_ms.get_or_insert(now_ms + GROUP_LINGER_MS);
+        }
+        for task in self.local.all_tasks() {
+            let Some(address) = task.address else { continue };
+            let known =
+                self.groups.insert(address.group, LocalGroup { group: task.group.clone(), expires_ms: None });
+            debug_assert!(
+                known.as_ref().is_none_or(|known| known.group == task.group),
+                "a number has one group"
+            );
+            changed.extend(known.is_none().then(|| task.group.clone()));
+        }
+        let expired = self.groups.extract_if(.., |_, group| group.expires_ms.is_some_and(|at| at <= now_ms));
+        changed.extend(expired.map(|(_, expired)| expired.group));
+        changed
+    }
+
+    /// Returns whether the rights of a worker have changed. The placer lists only tasks that were entrusted to
+    /// their worker, so a worker cannot add to its rights.
+    fn update_workers(&mut self) -> bool {
+        let others = self.peers.iter().filter(|(node, peer)| peer.is_worker && **node != self.local.node);
+        let mut workers: BTreeMap<_, _> = others.map(|(node, _)| (*node, WorkerRights::default())).collect();
+        let has_workers = !workers.is_empty();
+        for service in self.local.list.iter().filter(|_| has_workers) {
+            for node in service.members.iter().map(|member| member.node).collect::<BTreeSet<_>>() {
+                if let Some(rights) = workers.get_mut(&node) {
+                    rights.groups.extend(service.groups.iter().cloned());
+                    rights.has_host_task |= service.host_network;
+                }
+            }
+        }
+        std::mem::replace(&mut self.workers, workers) != self.workers
+    }
+
+    fn blocks_of(&self, node: &NodeId) -> impl Iterator<Item = Ipv4Net> {
+        self.peers.get(node).into_iter().flat_map(|peer| peer.blocks.all())
+    }
+
+    fn general_entries(&self) -> BTreeSet<Entry> {
+        let internal = self.groups.iter().filter(|(_, local)| local.group.internal);
+        let mut entries: BTreeSet<Entry> = internal.map(|(number, _)| Entry::Internal(*number)).collect();
+        let probe = self.local.blocks.mesh_address().map(|own| SocketAddrV4::new(own, self.probe_port));
+        for block in self.workers.keys().flat_map(|node| self.blocks_of(node)) {
+            entries.insert(Entry::Worker(block));
+            entries.extend(probe.map(|to| Entry::Permit { client: Client::Worker(block), to }));
+        }
+        entries
+    }
+
+    fn entries_of_job(&self, job: &JobKey) -> BTreeSet<Entry> {
+        // A task can arrive before the list has its job, or its job's new networks.
+        let unlisted = Service { job: job.clone(), ..Service::default() };
+        let service = self.local.list.get(job).map_or(&unlisted, |service| service);
+        let tasks = self.local.tasks_of(job);
+        let admits = |group: &Group| {
+            service.admits(group) || tasks.iter().any(|task| task.group.shares_network(group))
+        };
+        let own: Vec<Listener<'_>> = tasks.iter().filter_map(|task| self.local.listener(task)).collect();
+
+        let address = service.address.map(|number| service_address(self.services, number));
+        let addresses = self.local.members(service).filter_map(|member| member.address).chain(address);
+        let mut targets: Vec<SocketAddrV4> =
+            addresses.map(|address| SocketAddrV4::new(address, ALL_PORTS)).collect();
+        let remote =
+            service.endpoints.values().filter(|it| it.address.is_none() && it.node != self.local.node);
+        let listeners = remote.filter_map(|endpoint| Listener::of_endpoint(endpoint, &self.peers));
+        targets.extend(listeners.chain(own.iter().copied()).flat_map(Listener::sockets));
+
+        let mut entries: BTreeSet<Entry> = targets.iter().map(|target| Entry::Known(*target.ip())).collect();
+        entries.extend(tasks.iter().filter_map(|task| task.address).map(|address| Entry::Local(address.ip)));
+        let single = address.zip(self.single_task(service));
+        for (&number, LocalGroup { group, .. }) in self.groups.iter().filter(|(_, it)| admits(&it.group)) {
+            entries.extend(targets.iter().map(|&to| Entry::Permit { client: Client::Group(number), to }));
+            let single = single.filter(|_| service.groups.iter().any(|own| own.shares_stack(group)));
+            entries.extend(single.map(|(service, task)| Entry::Fallback { group: number, service, task }));
+        }
+        for (node, rights) in self.workers.iter().filter(|_| !own.is_empty()) {
+            let open: Vec<SocketAddrV4> = match rights.has_host_task || rights.groups.iter().any(admits) {
+                true => own.iter().flat_map(|task| task.sockets()).collect(),
+                // Every node forwards the published ports.
+                false => {
+                    let ports = service.published.iter().map(|published| published.target);
+                    ports
+                        .flat_map(|port| own.iter().filter_map(move |task| task.socket_for(service, port)))
+                        .collect()
+                }
+            };
+            for block in self.blocks_of(node) {
+                entries.extend(open.iter().map(|&to| Entry::Permit { client: Client::Worker(block), to }));
+            }
+        }
+        entries
+    }
+
+    /// Returns the task that the job's stack reaches even while it is not ready. Otherwise a health check that
+    /// needs a quorum of several services would never pass.
+    fn single_task(&self, service: &Service) -> Option<Ipv4Addr> {
+        service.stack.as_ref().filter(|member| member.is_single)?;
+        let is_leaving =
+            self.local.tasks_of(&service.job).iter().any(|it| !it.unnamed && it.phase == Phase::Leaving);
+        let is_usable = |node: NodeId| match node == self.local.node {
+            true => !is_leaving,
+            false => self.peers.get(&node).is_some_and(|peer| peer.alive),
+        };
+        self.local.members(service).find(|member| !member.unnamed && is_usable(member.node))?.address
+    }
+
+    fn replace(&mut self, part: Option<JobKey>, new: BTreeSet<Entry>, changes: &mut PolicyChanges) {
+        let old = self.parts.remove(&part).unwrap_or_default();
+        for entry in old.difference(&new) {
+            match self.counts.remove(entry) {
+                Some(count @ 2..) => _ = self.counts.insert(*entry, count - 1),
+                _ => _ = changes.removed.insert(*entry),
+            }
+        }
+        for entry in new.difference(&old) {
+            let count = self.counts.entry(*entry).or_default();
+            *count += 1;
+            // An address may have passed from one job to another within this update.
+            if *count == 1 && !changes.removed.remove(entry) {
+                changes.added.insert(*entry);
+            }
+        }
+        if !new.is_empty() {
+            self.parts.insert(part, new);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

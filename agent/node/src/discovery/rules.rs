@@ -1,0 +1,199 @@
+//! Feeds the pure cores of `agent_core::services`, and applies their decisions to the packet rules.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{Ipv4Addr, SocketAddrV4},
+    sync::Arc,
+};
+
+use agent_core::services::{
+    ALL_PORTS, LocalServices, Peers,
+    policy::{self, Entry, Policy, service_address},
+    redirects::Redirects,
+    routes::{Routes, ServiceRoutes},
+};
+use agent_member::{cell::Cell, journal::Journal};
+use host::{clock, ticks::instant_at};
+use model::network::{Ipv4Net, range_of};
+use oci_network::{
+    Client, Error, PolicyEntry, PublicPort, Redirect, Resolver, Service, StaleFlows, Topology, Update,
+};
+use tokio::{task::spawn_blocking, time::Instant};
+
+use super::{Settings, connections::Sweeper, published::PublishedPorts};
+use crate::runner::Containers;
+
+const _: () = assert!(ALL_PORTS == oci_network::ALL_PORTS);
+
+pub(super) struct Rules {
+    containers: Arc<Containers>,
+    journal: Journal,
+    /// The configured range of service addresses.
+    service_range: Option<Ipv4Net>,
+    agent_port: u16,
+    routes: Routes,
+    redirects: Redirects,
+    published: PublishedPorts,
+    sweeper: Sweeper,
+    /// What the kernel has, or `None` if that is unknown.
+    written: Option<Written>,
+}
+
+struct Written {
+    topology: Topology,
+    policy: Policy,
+    redirects: BTreeMap<SocketAddrV4, Redirect>,
+    public: Vec<PublicPort>,
+}
+
+impl Rules {
+    pub(super) fn new(containers: Arc<Containers>, journal: Journal, settings: &Settings) -> Rules {
+        Rules {
+            sweeper: Sweeper::start(containers.cell.clone(), journal.clone()),
+            service_range: settings.range,
+            agent_port: settings.addr.port(),
+            routes: Routes::default(),
+            redirects: Redirects::default(),
+            published: PublishedPorts::default(),
+            written: None,
+            containers,
+            journal,
+        }
+    }
+
+    /// When `update` must be called again without a change.
+    pub(super) fn next(&self) -> Option<Instant> {
+        let policy = &self.written.as_ref()?.policy;
+        let due = [self.routes.next_ms(), self.redirects.next_ms(), policy.next_ms()];
+        due.into_iter().flatten().map(instant_at).chain(self.published.retry).min()
+    }
+
+    /// Leaves the rules as they are. The next update writes everything again.
+    pub(super) fn pause(&mut self) {
+        self.written = None;
+    }
+
+    /// Brings the rules up to date in one transaction, and returns the range of service addresses.
+    ///
+    /// # Errors
+    /// Returns a message for the user if the rules or routes cannot be written.
+    pub(super) async fn update(
+        &mut self,
+        local: &LocalServices,
+        peers: &Arc<Peers>,
+        resolver: Option<Resolver>,
+    ) -> Result<Ipv4Net, String> {
+        let before = self.written.take();
+        let topology = self.enable(local, peers, resolver, before.as_ref().map(|it| &it.topology)).await?;
+        let range = topology.services;
+        let is_complete = before.is_none();
+        let mut written = before.unwrap_or_else(|| {
+            self.routes.repeat();
+            let policy = Policy::new(range, self.agent_port);
+            Written { topology: topology.clone(), policy, redirects: BTreeMap::new(), public: Vec::new() }
+        });
+
+        let now_ms = clock::now().mono_ms;
+        let routes = self.routes.update(local, peers, now_ms);
+        let policy = written.policy.update(local, peers, now_ms);
+        let redirects = self.redirects.update(local, peers, now_ms).into_iter();
+        let redirects: BTreeMap<_, _> = redirects
+            .map(|(from, it)| (from, Redirect { to: it.to, only_balanced: it.only_balanced }))
+            .collect();
+        let public = self.published.hold(self.routes.published(), |text| self.journal.warn(text));
+
+        let mut stale = StaleFlows { rerouted: routes.left, ..StaleFlows::default() };
+        stale.rerouted.extend(written.redirects.keys().filter(|from| !redirects.contains_key(from)));
+        stale.rerouted.extend(policy.removed.iter().filter_map(|entry| match entry {
+            Entry::Fallback { task, .. } => Some(SocketAddrV4::new(*task, ALL_PORTS)),
+            _ => None,
+        }));
+        let is_opened =
+            |port: &&PublicPort| port.udp && !port.endpoints.is_empty() && !written.public.contains(port);
+        stale.opened_udp_ports.extend(public.iter().filter(is_opened).map(|port| port.port));
+
+        let update = Update {
+            is_complete,
+            services: routes.services.into_iter().map(|routes| service(range, routes)).collect(),
+            added: policy.added.into_iter().map(policy_entry).collect(),
+            removed: policy.removed.into_iter().map(policy_entry).collect(),
+            redirects: (redirects != written.redirects).then(|| redirects.clone()),
+            public: (public != written.public).then(|| public.clone()),
+        };
+        if update != Update::default() {
+            let containers = self.containers.clone();
+            let applied = spawn_blocking(move || containers.networks.update(&update));
+            applied.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+        }
+        self.sweeper.sweep(stale);
+        routes.lost.into_iter().for_each(|(node, blocks)| self.sweeper.end_when_silent(node, blocks));
+        self.written = Some(Written { topology, redirects, public, ..written });
+        Ok(range)
+    }
+
+    /// Installs the node's topology unless it is the same as `before`, and returns it.
+    async fn enable(
+        &self,
+        local: &LocalServices,
+        peers: &Peers,
+        resolver: Option<Resolver>,
+        before: Option<&Topology>,
+    ) -> Result<Topology, String> {
+        let all_blocks = peers.values().flat_map(|peer| peer.blocks.all()).chain(local.blocks.all());
+        let fixed_range = before.map(|before| before.services).or(self.service_range);
+        let wanted = Topology {
+            address: local.blocks.mesh_address().ok_or("this node has no block of addresses yet")?,
+            blocks: local.blocks.all().collect(),
+            ranges: all_blocks.map(range_of).collect::<BTreeSet<_>>().into_iter().collect(),
+            services: fixed_range.unwrap_or_default(),
+            resolver,
+        };
+        if before == Some(&wanted) {
+            return Ok(wanted);
+        }
+        let containers = self.containers.clone();
+        let candidates = fixed_range.map_or_else(|| default_ranges(&containers.cell), |range| vec![range]);
+        let enabled = spawn_blocking(move || {
+            let mut refused = None;
+            for services in candidates {
+                let topology = Topology { services, ..wanted.clone() };
+                match containers.networks.enable(&topology) {
+                    Ok(()) => return Ok(topology),
+                    Err(error @ Error::ServiceOverlap { .. }) => refused = refused.or(Some(error)),
+                    Err(error) => return Err(error.to_string()),
+                }
+            }
+            Err(refused.map(|error| error.to_string()).unwrap_or_default())
+        });
+        enabled.await.map_err(|e| e.to_string())?
+    }
+}
+
+/// Returns the candidate ranges 240.x.0.0/16. These addresses are reserved for future use, so machines
+/// normally have no routes to them. All nodes use the same x unless one of them has a conflicting route.
+fn default_ranges(cell: &Cell) -> Vec<Ipv4Net> {
+    let id = cell.state().cell.as_ref().map(|cell| cell.id.0.clone()).unwrap_or_default();
+    let first = u8::from_str_radix(id.get(..2).unwrap_or_default(), 16).unwrap_or(0);
+    (0..4).map(|n| Ipv4Net::new_assert(Ipv4Addr::new(240, first.wrapping_add(n), 0, 0), 16)).collect()
+}
+
+fn service(range: Ipv4Net, routes: ServiceRoutes) -> Service {
+    Service { address: service_address(range, routes.address), ports: routes.ports, waiting: routes.waiting }
+}
+
+fn policy_entry(entry: Entry) -> PolicyEntry {
+    match entry {
+        Entry::Known(address) => PolicyEntry::Known(address),
+        Entry::Local(address) => PolicyEntry::Local(address),
+        Entry::Worker(block) => PolicyEntry::Worker(block.network()),
+        Entry::Internal(group) => PolicyEntry::Internal(group),
+        Entry::Fallback { group, service, task } => PolicyEntry::Fallback { group, service, task },
+        Entry::Permit { client, to } => {
+            let client = match client {
+                policy::Client::Group(group) => Client::Group(group),
+                policy::Client::Worker(block) => Client::Worker(block.network()),
+            };
+            PolicyEntry::Permit { client, to }
+        }
+    }
+}
