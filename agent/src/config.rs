@@ -36,14 +36,10 @@ pub struct Config {
     pub capacity: Resources,
     /// The declared devices, as pairs of resource name and path.
     pub devices: Vec<(String, String)>,
-    /// The address range of private networks. Defaults to an unused part of 10.128.0.0/9.
-    pub subnet: Option<oci_network::Subnet>,
     /// What tasks in private networks may access on this node.
     pub private_network: PrivateNetwork,
-    /// The networks outside the cell to which all ports of this node's tasks are open.
-    pub trusted: Vec<oci_network::TrustedNetwork>,
     /// The address range of services. Defaults to 240.x.0.0/16, where x is derived from the cell's ID.
-    pub service_range: Option<oci_network::Subnet>,
+    pub service_range: Option<model::network::Ipv4Net>,
     /// The parent cgroup of all containers, relative to the root of each hierarchy. Defaults to the agent's
     /// own cgroup.
     pub cgroup: Option<PathBuf>,

@@ -450,7 +450,7 @@ pub(crate) struct Logs {
 ///
 /// A task is listed if its health checks succeed or, if it has none, if its ports accept connections. Other
 /// tasks reach the job by its name: `http://web` or `db:5432`. With -f, a line is printed for each change,
-/// which is useful for load balancers. With --json, that line contains the job's complete list.
+/// for a load balancer on a node. With --json, that line contains the job's complete list.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey endpoints web\n  covey endpoints -f --json web")]
 pub(crate) struct Endpoints {

@@ -17,7 +17,7 @@ use model::{
 
 use crate::view::{NodeStatus, NodeView};
 
-/// Nodes assign ports from 20000 to 31999.
+/// Nodes assign ports from 20000 to 31999 to tasks on the host network.
 pub(crate) const MAX_PORTS_PER_NODE: u32 = 12_000;
 
 /// The resource name under which the per-node task limit appears in obstacles and refusals.

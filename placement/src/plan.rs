@@ -109,6 +109,8 @@ impl PlannedOffer {
 
     /// Returns the record that the view keeps once this offer is sent with `generation`.
     pub fn open(&self, generation: Generation) -> OpenOffer {
+        let container = &self.spec.container;
+        let is_host = container.network.is_host();
         OpenOffer {
             job: self.spec.job.clone(),
             generation,
@@ -116,7 +118,8 @@ impl PlannedOffer {
             band: self.spec.band,
             restart_at: self.spec.restart_at,
             limit: self.spec.limit.clone(),
-            ports: self.spec.ports.len() as u32,
+            ports: if is_host { self.spec.ports.len() as u32 } else { 0 },
+            fixed_ports: container.container_ports.values().copied().filter(|_| is_host).collect(),
             beside: self.beside,
             victims: self.victims.clone(),
             alloc: self.spec.alloc.as_ref().map(|alloc| alloc.generation),

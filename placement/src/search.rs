@@ -81,7 +81,7 @@ impl Nodes {
         let digests = digests.chain(image.is_index().then(|| image.digest()));
         let shape = Shape {
             priority: job.priority,
-            demand: self.table.demand(job.band, &task.limit, task.ports.len()),
+            demand: self.table.task_demand(job.band, task),
             image: digests.filter_map(|digest| self.table.digests.get(digest).copied()).collect(),
             require: job.constraints().map(|constraint| constraint.into_owned()).collect(),
             prefer: job.prefer.clone(),

@@ -5,6 +5,7 @@
 //! are tagged with that version, so they never need manual invalidation.
 
 mod labels;
+mod network;
 mod peak;
 mod row_set;
 mod score;
@@ -33,7 +34,7 @@ use self::{
 };
 use crate::{
     feasible::MAX_PORTS_PER_NODE,
-    view::{NodeStatus, NodeView, View},
+    view::{NodeStatus, NodeView, View, host_ports},
 };
 
 pub(crate) use self::{
@@ -44,7 +45,7 @@ pub(crate) use self::{
 };
 
 pub(crate) const MAX_BLOCK_ROWS: usize = u64::BITS as usize;
-/// The column of ports. The resources follow it.
+/// The column of host ports. The resources follow it.
 pub(crate) const PORTS: usize = 0;
 /// Amounts are clamped to this value (4 PiB), so that sums cannot overflow.
 const MAX_AMOUNT: u64 = 1 << 52;
@@ -59,12 +60,23 @@ pub(crate) const PROD: Side = 1;
 const BAND_OF: [Band; 2] = [Band::Batch, Band::Production];
 
 /// A task's resource request, laid out by the columns of one table.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Demand {
     pub(crate) side: Side,
     pub(crate) amounts: Vec<i64>,
     /// Resources that no node has.
     pub(crate) unknown: Resources,
+    /// Whether the task has a private network.
+    pub(crate) needs_address: bool,
+    /// The ports of the node that a task on the host network must have.
+    pub(crate) fixed_ports: Vec<u16>,
+}
+
+/// What `Table::release` has freed.
+pub(crate) struct Released {
+    /// The amounts by column and side.
+    amounts: Vec<[i64; 2]>,
+    ports: Vec<u16>,
 }
 
 /// All nodes of a view.
@@ -107,6 +119,10 @@ pub(crate) struct Row {
     images: BTreeSet<String>,
     is_predicted: bool,
     holders: Vec<Holder>,
+    /// The ports of tasks on the host network. A port is listed once for each copy, offer or reservation.
+    host_ports: Vec<u16>,
+    /// Why the node cannot give tasks an address.
+    network_problem: Option<String>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -119,6 +135,8 @@ pub(crate) struct Block {
     pub(crate) known: u64,
     /// The rows whose nodes have not reported their labels yet.
     pub(crate) expected: u64,
+    /// The rows that have a `network_problem`.
+    without_network: u64,
 }
 
 /// One resource of all rows.
@@ -207,7 +225,7 @@ impl Column {
         if at != PORTS && copy.alloc.is_some() {
             return [0; 2];
         }
-        let limit = if at == PORTS { copy.ports.len() as u64 } else { copy.limit.get(&self.name) };
+        let limit = if at == PORTS { host_ports(copy).count() as u64 } else { copy.limit.get(&self.name) };
         let needed =
             if is_predicted && self.is_reclaimable { copy.reservation.get(&self.name) } else { limit };
         [amount(needed), if copy.band.is_prod() || !self.is_reclaimable { amount(limit) } else { 0 }]
@@ -294,6 +312,7 @@ impl Table {
         self.rows[row].is_predicted = node.allocations.predicted.is_some();
         self.read_images(row, node.info.as_ref().map_or(&BTreeSet::new(), |info| &info.images));
         self.read_holders(row, node);
+        self.read_network(row, node);
         self.changed(row);
     }
 
@@ -341,10 +360,9 @@ impl Table {
         Slot { block, bit: 1 << (row - self.blocks[block].rows.start) }
     }
 
-    pub(crate) fn demand(&self, band: Band, limit: &Resources, ports: usize) -> Demand {
+    pub(crate) fn demand(&self, band: Band, limit: &Resources) -> Demand {
         let side = if band.is_prod() { PROD } else { NON_PROD };
-        let mut demand = Demand { side, amounts: vec![0; self.columns.len()], unknown: Resources::default() };
-        demand.amounts[PORTS] = ports as i64;
+        let mut demand = Demand { side, amounts: vec![0; self.columns.len()], ..Demand::default() };
         for (name, wanted) in limit.0.iter().filter(|(_, wanted)| **wanted > 0) {
             match self.columns.iter().position(|column| column.name == *name) {
                 Some(at) => demand.amounts[at] = amount(*wanted),
@@ -370,10 +388,13 @@ impl Table {
         rows
     }
 
-    /// Returns the first resource that the row is short of, as an obstacle.
+    /// Returns the first thing that the row lacks for the demand, as an obstacle.
     pub(crate) fn shortage(&self, row: usize, demand: &Demand) -> Option<Infeasible> {
         let short = demand.asked().find(|(at, wanted)| self.columns[*at].free[demand.side][row] < *wanted);
-        short.map(|(at, _)| self.insufficient(at, row, demand)).or_else(|| Table::absent(demand).next())
+        short
+            .map(|(at, _)| self.insufficient(at, row, demand))
+            .or_else(|| Table::absent(demand).next())
+            .or_else(|| self.network_obstacle(row, demand))
     }
 
     /// The obstacle of a row that has too little in this column.
@@ -401,6 +422,7 @@ impl Table {
 
     /// Allocates until the end of this plan, as `FreeCapacity::allocate` does.
     pub(crate) fn allocate(&mut self, row: usize, demand: &Demand) {
+        self.rows[row].host_ports.extend(&demand.fixed_ports);
         self.change_free(row, |at, column| {
             let for_prod = demand.side == PROD || !column.is_reclaimable;
             [-demand.amounts[at], if for_prod { -demand.amounts[at] } else { 0 }]
@@ -409,19 +431,21 @@ impl Table {
 
     /// Releases a copy's resources until the end of this plan. Returns the amounts, so that the caller can
     /// undo the release.
-    pub(crate) fn release(&mut self, row: usize, copy: &Report) -> Vec<[i64; 2]> {
+    pub(crate) fn release(&mut self, row: usize, copy: &Report) -> Released {
         let released = self.columns.iter().enumerate().map(|(at, column)| {
             let held = column.held_by(at, copy, self.rows[row].is_predicted);
             [NON_PROD, PROD].map(|side| held[side].min(column.capacity[row] - column.free[side][row]))
         });
-        let released: Vec<[i64; 2]> = released.collect();
-        self.change_free(row, |at, _| released[at]);
-        released
+        let amounts: Vec<[i64; 2]> = released.collect();
+        let ports = self.release_ports(row, host_ports(copy));
+        self.change_free(row, |at, _| amounts[at]);
+        Released { amounts, ports }
     }
 
     /// Undoes `release`.
-    pub(crate) fn undo_release(&mut self, row: usize, released: &[[i64; 2]]) {
-        self.change_free(row, |at, _| released[at].map(|amount| -amount));
+    pub(crate) fn undo_release(&mut self, row: usize, released: &Released) {
+        self.rows[row].host_ports.extend(&released.ports);
+        self.change_free(row, |at, _| released.amounts[at].map(|amount| -amount));
     }
 
     fn change_free(&mut self, row: usize, by: impl Fn(usize, &Column) -> [i64; 2]) {

@@ -158,7 +158,9 @@ pub struct OpenOffer {
     pub band: Band,
     pub restart_at: u64,
     pub limit: Resources,
+    /// How many ports of the node the task needs. `fixed_ports` lists those whose numbers are already known.
     pub ports: u32,
+    pub fixed_ports: Vec<u16>,
     /// The generation of the copy beside which the task starts, if any.
     pub beside: Option<Generation>,
     /// The tasks that this offer preempts.
@@ -205,6 +207,11 @@ pub struct NodeRefusal {
     pub count: u32,
     /// The node had too little free capacity. The refusal ends early when more becomes free.
     pub for_capacity: bool,
+}
+
+/// Returns the ports that a copy has on its node. A task with a private network has none.
+pub(crate) fn host_ports(copy: &Report) -> impl Iterator<Item = u16> {
+    copy.ports.values().copied().filter(move |_| copy.host_network)
 }
 
 impl NodeView {
@@ -271,10 +278,10 @@ impl NodeView {
         (refused.version == version && refused.restart_at >= restart_at).then_some(refused)
     }
 
-    /// Number of ports that are in use or offered.
+    /// Number of host ports that are in use or offered.
     pub(crate) fn used_ports(&self) -> u32 {
         let used: usize =
-            self.tasks.values().filter(|t| t.state.holds_resources()).map(|t| t.ports.len()).sum();
+            self.tasks.values().filter(|t| t.state.holds_resources()).flat_map(host_ports).count();
         self.offers.values().fold(used as u32, |sum, o| sum.saturating_add(o.ports))
     }
 

@@ -268,7 +268,7 @@ fn empty_node(view: &View, like: Option<NodeId>) -> Result<NodeView, Refusal> {
         label != "node" && nodes.iter().all(|(node, _)| node.label(label) == Some(value))
     });
     let (images, volumes, failures) = Default::default();
-    let info = NodeInfo { labels, images, volumes, failures, ..(*info).clone() };
+    let info = NodeInfo { labels, images, volumes, failures, network: Default::default(), ..(*info).clone() };
     let kept = model.allocations.predicted.as_ref().map(|predicted| predicted.kept.clone());
     let predicted = kept.map(|kept| PredictedUsage { kept, ..PredictedUsage::default() });
     let allocations = Allocations { predicted, ..Allocations::default() };

@@ -56,8 +56,8 @@ impl ChangeHandler for calls::SetCell {
     type State = ();
 
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        let calls::SetCell { lost_after_ms, host_network, node_loss, domains } = self.clone();
-        settings::set(cx, Command::Set { lost_after_ms, host_network, node_loss, domains }).await
+        let calls::SetCell { lost_after_ms, range, node_loss, domains } = self.clone();
+        settings::set(cx, Command::Set { lost_after_ms, range, node_loss, domains }).await
     }
 }
 

@@ -3,6 +3,7 @@
 mod deploy;
 mod files;
 mod mounts;
+mod networks;
 mod ports;
 mod process;
 mod unsupported;
@@ -46,8 +47,6 @@ pub(crate) struct Service<'a> {
     pub(crate) published: Vec<ports::Published>,
     /// The container ports from `ports` and `expose`.
     ports: BTreeSet<u16>,
-    /// The container ports that are published on all addresses without a host port number.
-    unnumbered: BTreeSet<u16>,
     /// The covey names of the volumes that the service can share.
     pub(crate) volumes: BTreeSet<String>,
     /// Whether another service depends on this one. `must_succeed` means that the other service also waits
@@ -79,7 +78,7 @@ impl<'a> Project<'a> {
         Ok(())
     }
 
-    /// Looks up an entry in the top-level `volumes`, `secrets` or `configs`.
+    /// Looks up an entry in the top-level `networks`, `volumes`, `secrets` or `configs`.
     fn definition(&self, kind: &str, name: &str, at: &Place) -> Result<&'a Node> {
         let found = self.top.get(kind).and_then(|all| all.declared(name));
         let hint = format!("add it below `{kind}:` at the top level");
@@ -113,7 +112,6 @@ impl<'a> Service<'a> {
             needs: Vec::new(),
             published: Vec::new(),
             ports: BTreeSet::new(),
-            unnumbered: BTreeSet::new(),
             volumes: BTreeSet::new(),
             is_needed: false,
             must_succeed: false,
@@ -122,6 +120,7 @@ impl<'a> Service<'a> {
             Ok(keys) => errors.extend(keys.filter_map(|(key, node)| service.key(key, node, project).err())),
             Err(error) => errors.push(error),
         }
+        errors.extend(service.networks(project).err());
         service
     }
 
@@ -157,7 +156,8 @@ impl<'a> Service<'a> {
             }
             "ports" => node.items()?.iter().try_for_each(|item| self.port(item, project))?,
             "expose" => node.items()?.iter().try_for_each(|item| self.expose(item))?,
-            "networks" => self.networks(node, project)?,
+            // `read` converts this last, because it has a default and depends on `network_mode`.
+            "networks" => {}
             "network_mode" => self.network_mode(node)?,
             "extra_hosts" => self.extra_hosts(node, project)?,
             "sysctls" => {

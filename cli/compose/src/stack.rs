@@ -87,11 +87,7 @@ fn active_services<'a>(input: &Input, project: &mut Project<'a>) -> Result<Vec<(
     let top = project.top;
     for (key, node) in top.keys()? {
         match key {
-            "version" | "name" | "services" | "include" | "volumes" | "secrets" | "configs" => {}
-            "networks" => project.note(
-                &node.at,
-                "`networks` does not separate tasks here: every task of the cell reaches every job; only aliases count",
-            ),
+            "version" | "name" | "services" | "include" | "networks" | "volumes" | "secrets" | "configs" => {}
             _ => {
                 let hint = "services are below `services:`, and keys of your own begin with x-";
                 return node.at.refuse(format!("covey does not know `{key}` at the top of a file"), hint);
@@ -150,10 +146,9 @@ fn check_names(services: &mut [Service<'_>], project: &mut Project<'_>) -> Resul
             );
         }
         for port in &service.published {
-            if let Some(other) = ports.insert((port.outside, port.udp), name) {
-                return Err(port
-                    .at
-                    .says(format!("the port {} is published by `{other}` already", port.outside)));
+            let Some(outside) = port.outside else { continue };
+            if let Some(other) = ports.insert((outside, port.udp), name) {
+                return Err(port.at.says(format!("the port {outside} is published by `{other}` already")));
             }
         }
         service.aliases.retain(|alias, at| {

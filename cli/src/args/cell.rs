@@ -5,7 +5,8 @@ pub(crate) mod recovery;
 pub(crate) mod upgrades;
 
 use clap::{Args, Subcommand};
-use ledger::{HostNetwork, Role, access::grants::RIGHTS};
+use ledger::{Role, access::grants::RIGHTS};
+use model::network::Ipv4Net;
 
 use super::access::TokenVerb;
 use crate::values::{names::LabelChange, times::DurationArg};
@@ -301,8 +302,8 @@ pub(crate) enum CellVerb {
     /// to 24h, default 1s. A longer time avoids moves after brief network failures, and a shorter one
     /// restores tasks sooner.
     ///
-    /// host-network: who may submit jobs that use their nodes' network. The default is all. With granted,
-    /// only admins and users with the right kernel.host_network may. Existing jobs keep running.
+    /// range: the private /16 network from which tasks get their addresses, such as 10.61.0.0/16. Change it if
+    /// it overlaps a network that your nodes use. Running tasks keep their addresses until they restart.
     ///
     /// brake-nodes, brake-rate: if brake-nodes nodes (default 6) are lost within a minute, only brake-rate of
     /// their tasks (default 20) are replaced per second.
@@ -361,7 +362,7 @@ pub(crate) struct Rotate {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Setting {
     LostAfter(DurationArg),
-    HostNetwork(HostNetwork),
+    Range(Ipv4Net),
     BrakeNodes(u32),
     BrakeRate(u32),
     RebalanceAfter(DurationArg),
@@ -393,11 +394,12 @@ impl std::str::FromStr for Setting {
                 .map(Setting::AcmeCa)
                 .map_err(|why| format!("cannot read {value}: {why}")),
             "proxy-image" => Ok(Setting::ProxyImage(value.into())),
-            "host-network" => serde_json::from_value(value.into())
-                .map(Setting::HostNetwork)
-                .map_err(|_| format!("host-network is all or granted, not `{value}`")),
+            "range" => value
+                .parse()
+                .map(Setting::Range)
+                .map_err(|_| format!("range is a network such as 10.61.0.0/16, not `{value}`")),
             other => Err(format!(
-                "unknown setting `{other}`; the settings are: lost-after, host-network, brake-nodes, brake-rate, \
+                "unknown setting `{other}`; the settings are: lost-after, range, brake-nodes, brake-rate, \
                  rebalance-after, recover-after, acme, acme-ca, proxy-image"
             )),
         }

@@ -22,13 +22,13 @@ pub(super) async fn cell(verb: Option<CellVerb>, session: &Session) -> Result<()
         Some(CellVerb::Rotate(args)) => return rotate(args, session).await,
         Some(CellVerb::Set { settings }) => {
             let mut lost_after_ms = None;
-            let mut host_network = None;
+            let mut range = None;
             let mut node_loss = NodeLossSettings::default();
             let mut domains = DomainSettings::default();
             for setting in settings {
                 match setting {
                     Setting::LostAfter(after) => lost_after_ms = Some(after.millis()),
-                    Setting::HostNetwork(who) => host_network = Some(who),
+                    Setting::Range(new) => range = Some(new),
                     Setting::BrakeNodes(nodes) => node_loss.brake_nodes = Some(nodes),
                     Setting::BrakeRate(rate) => node_loss.brake_rate = Some(rate),
                     Setting::Acme(url) => domains.acme = Some(url),
@@ -41,7 +41,7 @@ pub(super) async fn cell(verb: Option<CellVerb>, session: &Session) -> Result<()
                     Setting::RebalanceAfter(after) => node_loss.rebalance_after_ms = Some(after.millis()),
                 }
             }
-            Call::from(calls::SetCell { lost_after_ms, host_network, node_loss, domains })
+            Call::from(calls::SetCell { lost_after_ms, range, node_loss, domains })
         }
     };
     session.out.print(&session.ask(call).await?, output::cell)

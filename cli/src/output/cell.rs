@@ -34,6 +34,12 @@ pub(crate) fn cell(cell: &Cell) -> String {
             line("not ready", printable(&gap.text).into_owned());
         }
     }
+    if !cell.ranges.is_empty() {
+        line("range", joined(&cell.ranges, ", "));
+    }
+    for range in &cell.retired_ranges {
+        line("earlier range", format!("{range}: running tasks keep their addresses until they restart"));
+    }
     // Iterate over the settings by name, so that those of newer versions are shown too.
     for (key, value) in json!(cell.settings).as_object().into_iter().flatten() {
         let (key, value) = match (key.strip_suffix("_ms"), value.as_u64()) {

@@ -10,7 +10,7 @@ use model::{
 };
 
 use super::{
-    full_name, notes, optional, pairs, printable,
+    full_name, joined, notes, optional, pairs, printable,
     table::{RowStyle, Table, paragraph},
     text,
     units::{RESOURCES, amount, bytes},
@@ -26,6 +26,7 @@ pub(crate) fn nodes(list: &List<Node>, wide: bool) -> String {
         })
         .column("ROLE", |node| role(node.placer, node.voter, node.worker))
         .column_if(wide, "ADDRESS", |node| optional(node.addr.as_ref()))
+        .column_if(wide, "BLOCKS", |node| text(joined(&node.blocks, ",")))
         .column(">TASKS", unless_gone(|node| text(node.tasks)));
     for (name, resource, unit) in RESOURCES {
         let amount = |of: &Resources| amount(of, resource, unit);
@@ -43,7 +44,19 @@ pub(crate) fn nodes(list: &List<Node>, wide: bool) -> String {
     let draining = list.items.iter().filter(|node| node.admin.is(AdminState::Draining));
     let drains: String =
         draining.filter_map(|node| Some(drain_notes(&node.name, node.drain.as_ref()?))).collect();
-    table.render("no nodes") + &drains + &kept + &disk_pressure(&list.items) + &notes(&list.coverage)
+    let problems: String = list.items.iter().filter_map(network_problem).collect();
+    table.render("no nodes")
+        + &problems
+        + &drains
+        + &kept
+        + &disk_pressure(&list.items)
+        + &notes(&list.coverage)
+}
+
+/// A note about a node that cannot give tasks an address.
+fn network_problem(node: &Node) -> Option<String> {
+    let problem = node.network_problem.as_ref().filter(|_| !node.state.is(NodeState::Gone))?;
+    Some(paragraph(&format!("{}; {}", printable(&problem.text), printable(&problem.hint))))
 }
 
 /// What blocks a drain, and its deadline.

@@ -23,6 +23,7 @@ fn web_task(index: u32, state: &str) -> Value {
     json!({
         "job": "web", "owner": "root", "index": index, "generation": [1, 7, index], "state": state, "node": "n1", "pid": 4711,
         "ports": {"http": 20000 + index, "admin": 20100}, "restarts": 0, "version": 2, "image": "hello:1@sha256:ab12",
+        "address": format!("10.61.4.{}", 2 + index),
         "healthy": true, "since": "2026-05-04T11:57:00Z", "reason": null, "exit": null,
         "limit": {"cpu_milli": 250, "memory_bytes": 64 << 20},
         "reservation": {"cpu_milli": 250, "memory_bytes": 64 << 20},

@@ -192,7 +192,7 @@ fn the_cell_and_its_settings() {
                 domains: Default::default(),
                 lost_after_ms: Some(5000),
                 node_loss: Default::default(),
-                host_network: None
+                range: None
             })
         ]
     );

@@ -212,7 +212,7 @@ fn about_the_cell() -> Vec<Call> {
             domains: Default::default(),
             lost_after_ms: Some(1000),
             node_loss: Default::default(),
-            host_network: None,
+            range: None,
         }),
         Call::from(calls::CreateToken {
             hash: "ab".repeat(32),

@@ -119,7 +119,8 @@ impl Networks {
     /// Waits briefly while the last run with this address is still sending. The FIN of a closed socket follows
     /// its data, so such a connection still counts as established.
     fn await_unsent_data(&self, host: &mut Socket, address: Ipv4Addr) {
-        let earlier = self.containers.lock().ended.iter().rfind(|it| it.attachment.address == address).cloned();
+        let earlier =
+            self.containers.lock().ended.iter().rfind(|it| it.attachment.address == address).cloned();
         let Some(Ended { attachment, at }) = earlier else { return };
         let is_sending = |flow: &conntrack::Flow| flow.is_established && *flow.endpoint.ip() == address;
         while at.elapsed() < MAX_HANDOVER_DELAY

@@ -76,7 +76,8 @@ pub fn sweep_connections(stale: &StaleFlows) -> Result<usize, Error> {
     };
     let open: Vec<OpenSocket> = flows.iter().filter(|flow| flow.is_open).map(own_end).collect();
     if !open.is_empty() {
-        abort(&open).map_err(Error::diagnosis("end the connections with a lost node", "inet_diag tcp_diag"))?;
+        abort(&open)
+            .map_err(Error::diagnosis("end the connections with a lost node", "inet_diag tcp_diag"))?;
     }
     Ok(flows.len())
 }

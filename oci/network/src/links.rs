@@ -134,8 +134,15 @@ pub(crate) fn route(to: Ipv4Net, attributes: Vec<RouteAttribute>) -> RouteMessag
 
 /// Enables the loopback interface of a namespace.
 pub(crate) fn loopback(inside: &mut Socket) -> Result<(), Error> {
-    let requests = vec![(CHANGE, up(link(LOOPBACK, Vec::new())))];
-    inside.request(requests).map_err(|e| Error::step("enable the loopback interface")(e.source))
+    set_up(inside, LOOPBACK)
+}
+
+/// Enables a link.
+pub(crate) fn set_up(socket: &mut Socket, index: u32) -> Result<(), Error> {
+    let requests = vec![(CHANGE, up(link(index, Vec::new())))];
+    socket
+        .request(requests)
+        .map_err(|e| Error::step(format!("enable the network interface {index}"))(e.source))
 }
 
 /// Creates a pair of links, with the container's end in `namespace`. That end is still down.
@@ -223,7 +230,8 @@ pub(crate) fn index(socket: &mut Socket, name: &str) -> Result<Option<u32>, Erro
 }
 
 fn existing_index(socket: &mut Socket, name: &str) -> Result<u32, Error> {
-    index(socket, name)?.ok_or_else(|| Error::step(format!("find the link {name}"))(io::ErrorKind::NotFound.into()))
+    index(socket, name)?
+        .ok_or_else(|| Error::step(format!("find the link {name}"))(io::ErrorKind::NotFound.into()))
 }
 
 /// Builds a raw request for links. Parsing all attributes of a link would take longer than creating it.

@@ -1,6 +1,9 @@
 //! Node ports that route to the tasks of a service, on whichever node they run.
 
-use std::{collections::BTreeMap, net::{Ipv4Addr, SocketAddrV4}};
+use std::{
+    collections::BTreeMap,
+    net::{Ipv4Addr, SocketAddrV4},
+};
 
 use crate::{
     nftables::elements::{Change, Data, Elements, Set, key},
@@ -23,16 +26,16 @@ pub struct PublicPort {
 
 /// Adds to `change` what is needed to replace all public ports of the node with this mesh address.
 pub(crate) fn change(change: &mut Change, now: &Elements, node: Ipv4Addr, ports: &[PublicPort]) {
-        let mut everywhere = BTreeMap::new();
-        let mut at_one = BTreeMap::new();
-        let mut targets = BTreeMap::new();
-        for PublicPort { port, udp, address, endpoints } in ports {
-            let protocol = [if *udp { libc::IPPROTO_UDP } else { libc::IPPROTO_TCP } as u8];
-            let port = port.to_be_bytes();
-            match address {
-                None => everywhere.insert(key([&protocol, &port]), Data::default()),
-                Some(address) => at_one.insert(key([&protocol, &port, &address.octets()]), Data::default()),
-            };
+    let mut everywhere = BTreeMap::new();
+    let mut at_one = BTreeMap::new();
+    let mut targets = BTreeMap::new();
+    for PublicPort { port, udp, address, endpoints } in ports {
+        let protocol = [if *udp { libc::IPPROTO_UDP } else { libc::IPPROTO_TCP } as u8];
+        let port = port.to_be_bytes();
+        match address {
+            None => everywhere.insert(key([&protocol, &port]), Data::default()),
+            Some(address) => at_one.insert(key([&protocol, &port, &address.octets()]), Data::default()),
+        };
         let slot_key = |slot: &[u8]| key([&protocol, &port, slot]);
         targets.extend(slots(now, Set::Targets, slot_key, &used_endpoints(node, endpoints)));
     }

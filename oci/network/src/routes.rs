@@ -65,7 +65,8 @@ pub(crate) fn plan(host: &mut Socket, node: u64, topology: &Topology) -> Result<
     let routes = list(host)?;
     let foreign = classify(&routes).foreign;
     // A range that is in use stays, even if a conflicting route appears later.
-    let is_routed = |range| routes.iter().any(|route| is_own(route, node) && destination(route) == Some(range));
+    let is_routed =
+        |range| routes.iter().any(|route| is_own(route, node) && destination(route) == Some(range));
     let services = topology.services;
     let overlap = foreign.iter().find(|route| route.contains(&services) || services.contains(*route));
     if let Some(&route) = overlap.filter(|_| !is_routed(services)) {
@@ -106,9 +107,11 @@ pub(crate) fn install(host: &mut Socket, node: u64, topology: &Topology, plan: &
     // The packet rules translate service addresses, so this route only selects a source address and an MTU.
     let mut routes = vec![links::route(topology.services, via(LOOPBACK))];
     let mesh = links::index(host, &links::mesh_device(node))?;
+    mesh.map_or(Ok(()), |index| links::set_up(host, index))?;
     for &range in &plan.ranges {
         // Without this route, packets would leave unencrypted by the default route while the device is missing.
-        let mut fallback = links::route(range, vec![RouteAttribute::Priority(metric(node) | FALLBACK_METRIC)]);
+        let mut fallback =
+            links::route(range, vec![RouteAttribute::Priority(metric(node) | FALLBACK_METRIC)]);
         fallback.header.kind = RouteType::Unreachable;
         fallback.header.scope = RouteScope::Universe;
         routes.push(fallback);
@@ -125,7 +128,12 @@ pub(crate) fn remove(host: &mut Socket, node: u64) -> Result<(), Error> {
     remove_except(host, node, &[], &[])
 }
 
-fn remove_except(host: &mut Socket, node: u64, routed: &[Ipv4Net], addresses: &[Ipv4Addr]) -> Result<(), Error> {
+fn remove_except(
+    host: &mut Socket,
+    node: u64,
+    routed: &[Ipv4Net],
+    addresses: &[Ipv4Addr],
+) -> Result<(), Error> {
     let mut requests = Vec::new();
     for route in list(host)? {
         if is_own(&route, node) && destination(&route).is_some_and(|to| !routed.contains(&to)) {
@@ -135,7 +143,8 @@ fn remove_except(host: &mut Socket, node: u64, routed: &[Ipv4Net], addresses: &[
     let all = host.dump(Message::GetAddress(AddressMessage::default()));
     for message in all.map_err(Error::step("list this machine's addresses"))? {
         let Message::NewAddress(found) = message else { continue };
-        let is_needed = |address: &Ipv4Addr| found.attributes.contains(&AddressAttribute::Local(IpAddr::V4(*address)));
+        let is_needed =
+            |address: &Ipv4Addr| found.attributes.contains(&AddressAttribute::Local(IpAddr::V4(*address)));
         if found.attributes.contains(&label(node)) && !addresses.iter().any(is_needed) {
             requests.push((CHANGE, Message::DelAddress(found)));
         }
@@ -159,7 +168,8 @@ fn label(node: u64) -> AddressAttribute {
 
 fn is_own(route: &RouteMessage, node: u64) -> bool {
     let has_metric = |metric| route.attributes.contains(&RouteAttribute::Priority(metric));
-    route.header.protocol == ROUTE_PROTOCOL && (has_metric(metric(node)) || has_metric(metric(node) | FALLBACK_METRIC))
+    route.header.protocol == ROUTE_PROTOCOL
+        && (has_metric(metric(node)) || has_metric(metric(node) | FALLBACK_METRIC))
 }
 
 /// All IPv4 routes.

@@ -35,7 +35,8 @@ pub(crate) fn change(change: &mut Change, now: &Elements, node: Ipv4Addr, servic
     let by_address = slots(now, Set::Tasks, |slot| key([&address, slot]), &used_endpoints(node, tasks));
     let mut by_port = BTreeMap::new();
     for (&port, endpoints) in &service.ports {
-        let is_implied = endpoints.iter().copied().eq(tasks.iter().map(|task| SocketAddrV4::new(*task.ip(), port)));
+        let is_implied =
+            endpoints.iter().copied().eq(tasks.iter().map(|task| SocketAddrV4::new(*task.ip(), port)));
         if !is_implied {
             let slot_key = |slot: &[u8]| key([&address, &port.to_be_bytes(), slot]);
             by_port.extend(slots(now, Set::Endpoints, slot_key, &used_endpoints(node, endpoints)));
@@ -117,8 +118,7 @@ mod tests {
     fn set(table: &mut Elements, endpoints: Vec<SocketAddrV4>) -> usize {
         let used: BTreeSet<Data> = used_endpoints(NODE, &endpoints).into_iter().map(data).collect();
         assert_eq!(used.len(), endpoints.len().min(256));
-        let service =
-            Service { address: NODE, ports: [(80, endpoints)].into(), waiting: false };
+        let service = Service { address: NODE, ports: [(80, endpoints)].into(), waiting: false };
         let mut written = Change::default();
         change(&mut written, table, NODE, &service);
         table.apply(&written);

@@ -5,9 +5,6 @@
 pub(crate) mod public;
 
 #[cfg(test)]
-pub(crate) mod closed;
-
-#[cfg(test)]
 pub(crate) mod isolation;
 
 #[cfg(test)]

@@ -62,6 +62,10 @@ pub enum Infeasible {
         wanted: u64,
         free: u64,
     },
+    /// The task needs this port of the node, which another task on the host network has.
+    HostPortTaken(u16),
+    /// The node cannot give tasks an address. The text names the node, the cause and the fix.
+    NoTaskNetwork(String),
     /// No node satisfies a constraint of `require`. `values` are the values that the nodes have.
     NoMatchingNode {
         constraint: String,
@@ -252,7 +256,9 @@ impl fmt::Display for Obstacle {
         let many = self.nodes.len() > 1;
         let (is, has) = if many { ("are", "have") } else { ("is", "has") };
         match &self.reason {
-            Infeasible::Job(text) | Infeasible::Alloc(text) => f.write_str(text),
+            Infeasible::Job(text) | Infeasible::Alloc(text) | Infeasible::NoTaskNetwork(text) => {
+                f.write_str(text)
+            }
             Infeasible::AllocNotReady(alloc) => write!(f, "it waits for its alloc {alloc}"),
             Infeasible::Lease { lease_ms } => self.lease(f, *lease_ms),
             Infeasible::Unheard => self.unheard(f),
@@ -277,6 +283,7 @@ impl fmt::Display for Obstacle {
             Infeasible::InsufficientPorts { wanted, free } => {
                 write!(f, "ports: needs {wanted}, {free} free on {nodes}")
             }
+            Infeasible::HostPortTaken(port) => write!(f, "another task has the host port {port} on {nodes}"),
             Infeasible::NoMatchingNode { constraint, label, values } => {
                 no_match(f, constraint, label, values)
             }

@@ -203,9 +203,10 @@ fn update(node: &mut NodeView, key: TaskKey, version: Version, spec: &TaskSpec) 
 
 /// The report of a copy that is ready and has passed its watch.
 fn running(key: TaskKey, generation: Generation, version: Version, spec: &TaskSpec) -> Report {
+    let number = |name: &str| spec.container.container_ports.get(name).copied().unwrap_or(0);
     Report {
         state: State::Running,
-        ports: spec.ports.iter().map(|name| (name.clone(), 0)).collect(),
+        ports: spec.ports.iter().map(|name| (name.clone(), number(name))).collect(),
         healthy: spec.is_checked().then_some(true),
         ready: true,
         watched: true,

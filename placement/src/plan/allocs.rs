@@ -32,6 +32,7 @@ use super::{
 };
 use crate::{
     intent::{DesiredJob, Verdict},
+    table::Table,
     view::NodeView,
     volume_affinity::Affinity,
 };
@@ -41,7 +42,7 @@ type Rooms = BTreeMap<Generation, Resources>;
 
 /// Offers the missing tasks of jobs in alloc sets. Services come first, so that a replaced task gets its
 /// resources back. After that, higher priorities come first.
-pub(super) fn place(jobs: &mut [JobProgress<'_>], plan: &mut Plan) {
+pub(super) fn place(jobs: &mut [JobProgress<'_>], table: &mut Table, plan: &mut Plan) {
     let mut queue = Vec::new();
     for (at, now) in jobs.iter().enumerate() {
         for indexes in &now.missing {
@@ -58,7 +59,7 @@ pub(super) fn place(jobs: &mut [JobProgress<'_>], plan: &mut Plan) {
                 Some((end, obstacles)) => (end, Err(obstacles)),
                 None => (
                     indexes.start + 1,
-                    offer(now, job, indexes.start, &mut rooms).map_err(|why| Vec::from([why])),
+                    offer(now, job, indexes.start, &mut rooms, table).map_err(|why| Vec::from([why])),
                 ),
             };
             let alike = core::mem::replace(&mut indexes.start, end)..end;
@@ -84,7 +85,11 @@ pub(super) fn drop_futile_offers(plan: &mut Plan) {
 
 /// Returns where a copy's successor will run, or why it cannot. Returns `None` if the job is not in an alloc
 /// set.
-pub(super) fn node_of_successor(now: &JobProgress<'_>, copy: &Copy<'_>) -> Option<Result<NodeId, Obstacle>> {
+pub(super) fn node_of_successor(
+    now: &JobProgress<'_>,
+    copy: &Copy<'_>,
+    table: &mut Table,
+) -> Option<Result<NodeId, Obstacle>> {
     let index = copy.report.key.index;
     let job = now.wanted.job_of(index).ok().filter(|job| job.alloc.is_some())?;
     Some(ready_alloc(now, job, index).and_then(|alloc| {
@@ -93,8 +98,25 @@ pub(super) fn node_of_successor(now: &JobProgress<'_>, copy: &Copy<'_>) -> Optio
             &free_in(alloc.node, alloc.report, Some(copy.report)),
             &job.template(index).limit,
         )?;
-        Ok(alloc.id)
+        // The successor may have the ports of the copy that it replaces.
+        let released = table.row_of(copy.id).map(|row| (row, table.release(row, copy.report)));
+        let reserved = reserve_network(job, index, alloc.id, table);
+        if let Some((row, released)) = released {
+            table.undo_release(row, &released);
+        }
+        reserved.map(|()| alloc.id)
     }))
+}
+
+/// Checks that the node of an alloc has the network that a task needs, and reserves the task's host ports.
+fn reserve_network(job: &Job, index: u32, node: NodeId, table: &mut Table) -> Result<(), Obstacle> {
+    let Some(row) = table.row_of(node) else { return Ok(()) };
+    let demand = table.network_demand(job.band, job.template(index));
+    if let Some(reason) = table.shortage(row, &demand) {
+        return Err(Obstacle::on(reason, &table.rows[row].name));
+    }
+    table.allocate(row, &demand);
+    Ok(())
 }
 
 /// Returns the additional node resources needed to update a copy in place to these limits.
@@ -192,7 +214,13 @@ fn fits(alloc: &Report, free: &Resources, limit: &Resources) -> Result<(), Obsta
     )))
 }
 
-fn offer(now: &JobProgress<'_>, job: &Job, index: u32, rooms: &mut Rooms) -> Result<PlannedOffer, Obstacle> {
+fn offer(
+    now: &JobProgress<'_>,
+    job: &Job,
+    index: u32,
+    rooms: &mut Rooms,
+    table: &mut Table,
+) -> Result<PlannedOffer, Obstacle> {
     let Copy { id, node, report: alloc } = ready_alloc(now, job, index)?;
     let key = now.wanted.task(index);
     let version = now.wanted.version(index);
@@ -214,6 +242,7 @@ fn offer(now: &JobProgress<'_>, job: &Job, index: u32, rooms: &mut Rooms) -> Res
     if volumes::renaming_nodes(now.cell, now.wanted, index).contains(&id) {
         return Err(Obstacle::on(Infeasible::RenamingVolumes, &node.name));
     }
+    reserve_network(job, index, id, table)?;
     free.sub(&spec.limit);
     if let Some(link) = &mut spec.alloc {
         link.uid = alloc.key.uid;

@@ -101,7 +101,7 @@ impl Planner {
             in_place::update_in_place(&mut jobs, &mut nodes.table, &mut plan);
             choose::choose(&mut jobs, nodes, &mut plan);
             let with_nodes = plan.offers.len();
-            allocs::place(&mut jobs, &mut plan);
+            allocs::place(&mut jobs, &mut nodes.table, &mut plan);
             let has_offers_in_allocs = plan.offers.len() > with_nodes;
             let budgets = &mut Budgets::new(cell, &mut jobs);
             preempt::end_victims(budgets, &mut plan);

@@ -142,9 +142,10 @@ impl Class {
         }
     }
 
-    /// The rows of a block that satisfy the constraints and accept tasks.
+    /// The rows of a block that satisfy the constraints, accept tasks, and have the network that they need.
     pub(super) fn usable(&self, table: &Table, block: usize) -> u64 {
-        self.allowed.0[block] & table.blocks[block].open[self.shape.demand.side]
+        let demand = &self.shape.demand;
+        self.allowed.0[block] & table.blocks[block].open[demand.side] & !table.network_misfits(block, demand)
     }
 
     pub(super) fn has_place(&mut self, table: &Table) -> bool {

@@ -4,7 +4,7 @@ use alloc::{string::ToString, sync::Arc, vec::Vec};
 
 use model::{
     job::{Constraint, eligibility::untolerated},
-    obstacle::{Infeasible, Obstacle},
+    obstacle::{Infeasible, MAX_NAMED_NODES, Obstacle},
 };
 
 use super::{
@@ -66,6 +66,14 @@ impl Nodes {
         for row in known.clone().and(|block| !tolerated.0[block]).rows(table).map(|row| &table.rows[row]) {
             for taint in untolerated(&search.shape.tolerate, row.taints.as_deref()) {
                 all.add(Infeasible::Taint(taint.into()), Some(&row.name));
+            }
+        }
+        let misfits = known.clone().and(|block| table.network_misfits(block, demand));
+        // Each network problem is a sentence of its own, whereas the nodes with a taken port are only counted.
+        let most = if demand.needs_address { MAX_NAMED_NODES } else { usize::MAX };
+        for row in misfits.rows(table).take(most) {
+            if let Some(reason) = table.network_obstacle(row, demand) {
+                all.add(reason, Some(&table.rows[row].name));
             }
         }
         let absent = Table::absent(demand).filter_map(|reason| table.obstacle(reason, &known));

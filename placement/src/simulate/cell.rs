@@ -45,6 +45,7 @@ impl Node {
             failures: Vec::new(),
             findings: Vec::new(),
             shutting_down: false,
+            network: Default::default(),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Who may change the ledger, and by how much: users, tokens, rights and quota.
 
+pub(crate) mod allowed;
 pub(crate) mod bounds;
 pub mod grants;
 pub(crate) mod identity;

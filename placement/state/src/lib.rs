@@ -38,7 +38,7 @@ use model::{
     error::Refusal,
     ids::{Activation, CellId, JobKey, NodeId, Principal, RequestId, Uid},
     job::{Band, keys::JOB},
-    network::NodeNetwork,
+    network::{Ipv4Net, NodeNetwork},
     shared_map::SharedMap,
 };
 use schemars::JsonSchema;
@@ -47,6 +47,7 @@ use serde_json::Value;
 
 use crate::{
     access::{
+        allowed::AllowReason,
         bounds::BoundsReason,
         grants::GrantReason,
         principals::{AccessReason, NewToken},
@@ -84,7 +85,6 @@ use crate::{
 pub use crate::{
     access::{
         bounds::NewBounds,
-        grants::HostNetwork,
         principals::{Login, MAX_TOKEN_TTL_MS, PrincipalRecord, ROOT, TokenRecord},
         quota::{EarlierQuotas, NewQuota, Quota},
     },
@@ -435,7 +435,7 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         lost_after_ms: Option<u64>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        host_network: Option<HostNetwork>,
+        range: Option<Ipv4Net>,
         #[serde(default, skip_serializing_if = "model::is_default")]
         node_loss: NodeLossSettings,
         #[serde(default, skip_serializing_if = "model::is_default")]
@@ -674,8 +674,8 @@ impl Ledger {
             }
             Command::Login { key_hash, token_hash } => self.login(at, key_hash, token_hash),
             Command::Grant { principal, give, take } => self.grant(principal, give, take),
-            Command::Set { lost_after_ms, host_network, node_loss, domains } => {
-                self.set(*lost_after_ms, *host_network, *node_loss, domains)
+            Command::Set { lost_after_ms, range, node_loss, domains } => {
+                self.set(*lost_after_ms, *range, *node_loss, domains)
             }
             Command::Freeze { for_ms } => self.begin_freeze(at, *for_ms),
             Command::Thaw { until_ms } => Ok(self.thaw(at, *until_ms)),
@@ -690,15 +690,18 @@ impl Ledger {
             Command::Activate { node } => self.activate(at, *node),
             Command::Submit { job, document, images, expect, again, force } => {
                 self.check_against_others(&command.documents(), *force)?;
+                self.check_allowed(&command.documents())?;
                 let before = self.jobs.get(job).cloned();
                 let answer = self.submit(at, job, document, images, expect, *again)?;
                 if matches!(answer, Answer::Done { changed: true, .. }) {
                     self.check_order([job]).inspect_err(|_| self.restore_record(job, before))?;
+                    self.choose_ports([job]);
                 }
                 Ok(answer)
             }
             Command::SubmitAll { jobs, again, force } => {
                 self.check_against_others(&command.documents(), *force)?;
+                self.check_allowed(&command.documents())?;
                 self.submit_all(at, jobs, *again)
             }
             Command::ControlUpdate { job, verb } => self.control_update(at, job, *verb),
@@ -788,6 +791,7 @@ macro_rules! reasons {
 reasons! {
     Access(AccessReason),
     Alloc(AllocReason),
+    Allow(AllowReason),
     Backup(BackupReason),
     Bounds(BoundsReason),
     Cell(CellReason),

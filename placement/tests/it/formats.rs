@@ -303,7 +303,7 @@ fn settings_of_the_cell() {
                 domains: Default::default(),
                 lost_after_ms: Some(500),
                 node_loss: Default::default(),
-                host_network: None,
+                range: None,
             },
             json!({"set": {"lost_after_ms": 500}}),
         ),
@@ -312,7 +312,7 @@ fn settings_of_the_cell() {
                 domains: Default::default(),
                 lost_after_ms: None,
                 node_loss: Default::default(),
-                host_network: None,
+                range: None,
             },
             json!({"set": {}}),
         ),
@@ -321,9 +321,9 @@ fn settings_of_the_cell() {
                 domains: Default::default(),
                 lost_after_ms: None,
                 node_loss: Default::default(),
-                host_network: Some(ledger::HostNetwork::Granted),
+                range: "10.61.0.0/16".parse().ok(),
             },
-            json!({"set": {"host_network": "granted"}}),
+            json!({"set": {"range": "10.61.0.0/16"}}),
         ),
     ]);
 }
@@ -346,7 +346,7 @@ fn access() {
             domains: Default::default(),
             lost_after_ms: Some(500),
             node_loss: Default::default(),
-            host_network: None,
+            range: None,
         },
     ];
     let mut ledger = Ledger::default();
@@ -385,8 +385,7 @@ fn entries_about_the_loss_of_nodes() {
         rebalance_after_ms: Some(1_000),
         recover_after_ms: None,
     };
-    let set =
-        Command::Set { domains: Default::default(), lost_after_ms: None, host_network: None, node_loss };
+    let set = Command::Set { domains: Default::default(), lost_after_ms: None, range: None, node_loss };
     frozen("node_loss", &[set, Command::Rebalancing(true)]);
 }
 

@@ -2,9 +2,9 @@
 
 pub(crate) mod change;
 pub(crate) mod check_host;
-pub(crate) mod closed_ports;
 pub(crate) mod constraints;
 pub(crate) mod cron;
 pub(crate) mod document;
 pub(crate) mod gate;
+pub(crate) mod network;
 pub(crate) mod stacks;

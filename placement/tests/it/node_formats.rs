@@ -46,7 +46,9 @@ fn what_a_node_is_given_and_reports() {
         digest: "sha256:0f".into(),
         pid: Some(4711),
         ports: [("http".to_string(), 20001)].into(),
+        host_network: false,
         address: None,
+        other_address: None,
         restarts: 1,
         restart_at: 8,
         healthy: Some(true),
@@ -130,6 +132,7 @@ fn names_and_amounts() {
         failures: vec![bad],
         findings: Vec::new(),
         shutting_down: false,
+        network: Default::default(),
     };
     let refusal = Refusal::new(ErrorCode::Conflict, "web is at version 2, not at 1", Some("look again"));
     let all = json!({

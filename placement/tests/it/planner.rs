@@ -5,6 +5,7 @@ pub(crate) mod architectures;
 pub(crate) mod contention;
 pub(crate) mod freeze;
 pub(crate) mod kept_state;
+pub(crate) mod network;
 pub(crate) mod node_avoidance;
 pub(crate) mod plan;
 pub(crate) mod plan_copies;

@@ -5,6 +5,7 @@ pub(crate) mod domains;
 pub(crate) mod identity;
 pub(crate) mod index;
 pub(crate) mod monitoring;
+pub(crate) mod network;
 pub(crate) mod owners;
 pub(crate) mod properties;
 pub(crate) mod quota;

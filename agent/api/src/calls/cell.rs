@@ -1,7 +1,7 @@
 //! Calls about the whole cell: its settings, freezes, rotations, recoveries and upgrades.
 
-use ledger::{Binary, DomainSettings, HostNetwork, NodeLossSettings, Release};
-use model::image::Architecture;
+use ledger::{Binary, DomainSettings, NodeLossSettings, Release};
+use model::{image::Architecture, network::Ipv4Net};
 
 use super::{
     declaration::calls,
@@ -50,7 +50,7 @@ calls! {
     /// Changes settings of the cell. Absent settings keep their values.
     pub struct SetCell {
         lost_after_ms: Option<u64>,
-        host_network: Option<HostNetwork>,
+        range: Option<Ipv4Net>,
         #[serde(default, skip_serializing_if = "model::is_default")]
         node_loss: NodeLossSettings,
         #[serde(default, skip_serializing_if = "model::is_default")]
@@ -207,4 +207,4 @@ impl Bounded for Binary {
     }
 }
 
-fixed_size!(HostNetwork, NodeLossSettings, Resolution, RotateCall);
+fixed_size!(Ipv4Net, NodeLossSettings, Resolution, RotateCall);

@@ -9,7 +9,7 @@ pub mod upgrades;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::{Role, Share};
-use model::{ids::CellId, job::Band, resources::Resources};
+use model::{ids::CellId, job::Band, network::Ipv4Net, resources::Resources};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -34,6 +34,12 @@ pub struct Cell {
     /// How many nodes the cell can lose. Absent on a worker, and in the response to `cell set`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tolerance: Option<Tolerance>,
+    /// The ranges from which tasks get their addresses.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ranges: Vec<Ipv4Net>,
+    /// Ranges that `covey cell set range=…` has replaced, and in which tasks may still have addresses.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub retired_ranges: Vec<Ipv4Net>,
     pub settings: CellSettings,
     /// Whether any setting changed. Only present for `cell set`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -47,8 +53,6 @@ pub struct Cell {
 pub struct CellSettings {
     /// How long a node may be silent before its tasks are placed elsewhere.
     pub lost_after_ms: Option<u64>,
-    /// Who may run tasks on the host network.
-    pub host_network: Option<ledger::HostNetwork>,
     #[serde(flatten)]
     pub node_loss: ledger::NodeLossSettings,
     /// The domain settings that differ from their defaults. For `acme_ca`, only the size is shown.

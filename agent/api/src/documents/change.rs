@@ -16,6 +16,9 @@ pub struct Submitted {
     /// The previous version. Null if the job is new.
     pub was: Option<u64>,
     pub changed: bool,
+    /// The published ports that the cell has chosen for the job, as `[ADDRESS:]PORT:TARGET[/udp]`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub chosen_ports: Vec<String>,
     /// What the user should know about the submission, such as volumes that covey has added.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,

@@ -39,9 +39,9 @@ pub struct JobSummary {
     pub reason: Option<String>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// Whether the job's ports accept clients from outside the cell.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub public: bool,
+    /// The ports that the job has on every node, as `[ADDRESS:]PORT:TARGET[/udp]`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub published: Vec<String>,
     /// For a system job, sentences explaining why some nodes have no task.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub excluded: Vec<String>,
@@ -87,6 +87,9 @@ pub struct StackSummary {
     pub count: u32,
     pub running: u32,
     pub jobs: Vec<String>,
+    /// The published ports of the stack's jobs.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub published: Vec<String>,
 }
 
 /// `covey job`: one job with its versions and tasks.

@@ -5,7 +5,11 @@ use std::{
     fmt,
 };
 
-use model::{ids::NodeId, resources::Resources};
+use model::{
+    ids::NodeId,
+    network::{Ipv4Net, NetworkProblem},
+    resources::Resources,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -52,6 +56,12 @@ pub struct Node {
     /// The number of tasks that hold resources on the node.
     pub tasks: u32,
     pub volumes: Vec<NodeVolumes>,
+    /// The blocks in which the node's tasks have their addresses.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub blocks: Vec<Ipv4Net>,
+    /// Why the node gets no new tasks with a private network. Absent if it does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub network_problem: Option<NetworkProblem>,
     /// The state of the drain. Absent unless the node is being drained.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain: Option<Drain>,

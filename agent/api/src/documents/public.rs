@@ -43,7 +43,7 @@ public_fields! {
     Frozen { since, until, by }
     JobSummary {
         name, owner, uid, band, priority, kind, count, running, pending, stopped, version, state, reason,
-        labels, public, excluded, created, changed
+        labels, published, excluded, created, changed
     }
     ReadVersion { uid, version, revision }
     Task {

@@ -31,9 +31,9 @@ pub struct Task {
     pub node: Option<String>,
     /// The host process id of the container's init process.
     pub pid: Option<u32>,
-    /// Port numbers by name.
+    /// The ports on which the task listens, by name.
     pub ports: BTreeMap<String, u16>,
-    /// The task's address in the node's private network.
+    /// The task's address in the cell's network. Null if it uses its node's network or none.
     pub address: Option<String>,
     /// The name of the alloc set that the task runs in.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -57,6 +57,9 @@ pub async fn take(surveyor: &Surveyor, by: &Principal, extra: Extra) -> Result<(
             report.node.id = *number;
             report.voter = false;
             (report.node.addr, report.node.findings) = Default::default();
+            // Only the problem matters for planning. The key and the routes would identify the machine.
+            let problem = std::mem::take(&mut report.node.network).problem;
+            report.node.network.problem = problem;
             true
         });
         let covey_snapshot = SnapshotHeader { format: FORMAT, version: env!("CARGO_PKG_VERSION").into() };

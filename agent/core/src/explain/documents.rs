@@ -118,6 +118,8 @@ pub fn node(row: &NodeRow, seen: &Seen) -> Node {
         short: row.short.clone(),
         tasks: row.tasks,
         volumes: info.map(|i| volumes(&i.volumes)).unwrap_or_default(),
+        blocks: seen.ledger.roster.get(&row.id).into_iter().flat_map(|it| it.network.blocks.all()).collect(),
+        network_problem: info.and_then(|i| i.network.problem.clone()),
     }
 }
 

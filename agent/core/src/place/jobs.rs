@@ -54,6 +54,7 @@ impl Active {
         let waits = |r: &&TaskRow| matches!(r.state, State::Pending | State::Unknown | State::Lost);
         let (state, reason) = self.job_state(wanted, rows);
         let job = wanted.job.as_ref().ok();
+        let published = job.filter(|_| !wanted.record.is_ended()).map(|job| wanted.record.published(job));
         JobSummary {
             name: wanted.key.name.clone(),
             owner: wanted.key.owner.clone(),
@@ -69,7 +70,7 @@ impl Active {
             state: state.into(),
             reason,
             labels: job.map(|j| j.labels.clone()).unwrap_or_default(),
-            public: job.is_some_and(|job| job.public == Some(true)) && !wanted.record.is_ended(),
+            published: published.iter().flatten().map(|port| port.mapping()).collect(),
             excluded: self.excluded(wanted),
             created: rfc3339(wanted.record.created_ms),
             changed: rfc3339(wanted.record.changed_ms),

@@ -146,7 +146,7 @@ impl Script {
             "lost-after" => self.entry(Command::Set {
                 domains: Default::default(),
                 lost_after_ms: Some(words[1].parse().unwrap()),
-                host_network: None,
+                range: None,
                 node_loss: Default::default(),
             }),
             "commit" => {
@@ -359,12 +359,7 @@ impl Script {
 
     fn set(&mut self, json: &str) {
         let node_loss = serde_json::from_str(json).unwrap();
-        self.entry(Command::Set {
-            domains: Default::default(),
-            lost_after_ms: None,
-            host_network: None,
-            node_loss,
-        });
+        self.entry(Command::Set { domains: Default::default(), lost_after_ms: None, range: None, node_loss });
     }
 
     fn entry(&mut self, command: Command) {

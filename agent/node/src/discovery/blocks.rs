@@ -1,6 +1,6 @@
 //! Tells the node's core which blocks the ledger has assigned to it, and what keeps it out of the cell's network.
 
-use std::{sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use agent_core::{addresses::Assignment, event::Event};
 use agent_member::{cell::Cell, node_handle::NodeHandle};
@@ -13,6 +13,7 @@ use crate::runner::Containers;
 
 /// How often the machine's routes and its TUN device are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const RETRY_HINT: &str = "fix the cause; the agent retries every few seconds";
 
 /// Reads this node's blocks from its ledger. Returns `None` if the ledger has none for it yet.
 pub fn assignment(cell: &Cell) -> Option<Assignment> {
@@ -69,7 +70,7 @@ pub fn examine(containers: &Containers) -> NodeNetwork {
     let without_rules = || {
         let failure = containers.network.rules.borrow().failure.clone()?;
         let text = format!("{name} cannot set up the network of tasks: {failure}");
-        Some(NetworkProblem { text, hint: "fix the cause; the agent retries every few seconds".into() })
+        Some(NetworkProblem { text, hint: RETRY_HINT.into() })
     };
     let problem = overlap(&ledger, &name, &routes).or_else(without_mesh).or_else(without_rules);
     // A new cell must not take the range of another cell on the same machine.

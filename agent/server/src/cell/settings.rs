@@ -14,6 +14,7 @@ use crate::request::{connection::Decided, context::Context};
 pub(crate) fn describe(ledger: &Ledger, voters: &BTreeSet<NodeId>) -> Cell {
     let name = |id| ledger.member_name(id);
     let voters: Vec<String> = voters.iter().copied().map(name).collect();
+    let ranges = &ledger.network.ranges;
     let cell = ledger.cell.as_ref();
     Cell {
         id: cell.map(|cell| cell.id.clone()),
@@ -23,6 +24,8 @@ pub(crate) fn describe(ledger: &Ledger, voters: &BTreeSet<NodeId>) -> Cell {
         voters,
         nodes: ledger.roster.len(),
         tolerance: None,
+        ranges: ranges.clone(),
+        retired_ranges: ledger.ranges_in_use().into_iter().filter(|range| !ranges.contains(range)).collect(),
         settings: settings(ledger),
         changed: None,
     }
@@ -33,7 +36,6 @@ fn settings(ledger: &Ledger) -> CellSettings {
     let acme_ca = domains.acme_ca.as_ref().map(|pem| format!("{} bytes", pem.len()));
     CellSettings {
         lost_after_ms: Some(ledger.settings.lost_after_ms),
-        host_network: Some(ledger.settings.host_network),
         node_loss: ledger.settings.node_loss.with_defaults(),
         domains: DomainSettings { acme_ca, ..domains.clone() },
         later: Default::default(),
@@ -45,7 +47,8 @@ pub(crate) async fn set(cx: &Context<'_>, command: Command) -> Decided<Cell> {
     let by = cx.by();
     let (_, changed) = cx.propose(command).await?;
     if changed {
-        let now = json!(settings(&cx.ledger()));
+        let mut now = json!(settings(&cx.ledger()));
+        now["ranges"] = json!(cx.ledger().network.ranges);
         cx.record(of_cell("cell_set", format!("{by} changed the cell's settings to {now}")));
     }
     let cell = describe(&cx.ledger(), &cx.cell.ledger.voters());

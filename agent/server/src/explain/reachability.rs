@@ -1,9 +1,15 @@
-//! Explains, for `covey why`, why a job cannot be reached by its name.
+//! Explains, for `covey why`, why a job cannot be reached by its name or cannot reach others.
 
 use std::collections::BTreeSet;
 
 use agent_control::doctor::{Examiner, examine};
-use agent_core::explain::doctor::{self, Severity};
+use agent_core::{
+    explain::{
+        doctor::{self, Severity},
+        refusals::{refusal_hint, refusal_text},
+    },
+    services::ServiceList,
+};
 use agent_member::peers::REQUEST_TIMEOUT;
 use api::documents::why::{NameProblem, Why};
 use host::clock;
@@ -12,7 +18,7 @@ use model::{
     job::Template,
 };
 use wire::{
-    diagnosis::NodeDiagnosis,
+    diagnosis::{NodeDiagnosis, RefusedConnection},
     peer_request::{PeerRequest, PeerResponse},
     service::Service,
 };
@@ -20,6 +26,8 @@ use wire::{
 /// The maximum number of other nodes to examine. In a cell larger than this, only nodes that run the job are
 /// considered.
 const MAX_EXAMINED: usize = 32;
+/// The maximum number of refused connections to show.
+const MAX_REFUSALS: usize = 20;
 
 /// Finds what keeps others from reaching the job by its name. Returns `None` for a stopped job.
 pub(crate) async fn problems(
@@ -30,40 +38,54 @@ pub(crate) async fn problems(
 ) -> Option<Vec<NameProblem>> {
     let ledger = examiner.cell.state();
     let record = ledger.jobs.get(job).filter(|record| !record.stopped)?;
-    let listed = examiner.local_services.borrow().list.get(job).filter(|job| !job.ports.is_empty()).cloned();
-    let service_job = record
-        .job()
-        .ok()
-        .filter(|job| job.kind == Kind::Service || job.kind == Kind::System && !job.task.ports.is_empty());
-    // If any task has obstacles, those are what the user is asking about.
-    let well_job = service_job.filter(|_| tasks.iter().all(|task| task.obstacles.is_empty()));
+    let list = examiner.local_services.borrow().list.clone();
+    let document = record.job().ok()?;
     let name = if job.owner == asker { job.name.clone() } else { job.to_string() };
-    let mut problems = match &listed {
-        Some(service) => service_problems(service, &name),
-        None if well_job.is_some() => vec![without_ports(&name)],
-        None => Vec::new(),
-    };
-    if let Some(service) = listed {
-        if service.endpoints.is_empty() && well_job.is_some_and(|job| job.task.container.network.is_host()) {
-            problems.extend(service.ports.keys().next().map(|port| not_listening(&name, port)));
+    let listed = list.get(job);
+    let nodes = examine_nodes(examiner, listed.map(|service| &**service)).await;
+    let mut problems = refusals(job, &nodes, &list);
+    let Some(service) = listed else { return Some(problems) };
+    if !service.ports.is_empty() && record.run.is_none() {
+        problems.extend(service_problems(service, &name));
+        // If any task has obstacles, those are what the user is asking about.
+        let is_placed = document.kind.is_service() && tasks.iter().all(|task| task.obstacles.is_empty());
+        if service.endpoints.is_empty() && is_placed && !document.task.is_checked() {
+            problems.extend(not_listening(&name, &document.task));
         }
-        problems.extend(node_problems(&examine_nodes(examiner, &service).await));
+    }
+    if !service.ports.is_empty() || !service.members.is_empty() {
+        problems.extend(node_problems(&nodes));
     }
     Some(problems)
+}
+
+/// Returns the refused connections from and to the job that the policy would still refuse.
+fn refusals(job: &JobKey, nodes: &[NodeDiagnosis], list: &ServiceList) -> Vec<NameProblem> {
+    let all = nodes.iter().filter_map(|node| node.services.as_ref()).flat_map(|services| &services.refused);
+    let own: BTreeSet<&RefusedConnection> = all.filter(|it| it.client == *job || it.server == *job).collect();
+    let still_refused = |refusal: &RefusedConnection| {
+        let server = list.get(&refusal.server).filter(|server| !server.admits(&refusal.group))?;
+        let has_same_group =
+            list.get(&refusal.client).is_none_or(|client| client.groups.contains(&refusal.group));
+        has_same_group.then(|| problem(refusal_text(refusal), refusal_hint(refusal, Some(server))))
+    };
+    own.into_iter().filter_map(still_refused).take(MAX_REFUSALS).collect()
 }
 
 fn problem(text: String, hint: String) -> NameProblem {
     NameProblem { text, nodes: Vec::new(), hint }
 }
 
-fn without_ports(name: &str) -> NameProblem {
-    let text = format!("{name} has no ports, so nobody can connect to it by its name");
-    problem(text, "to accept connections, list its ports in the job file, such as ports = [\"http\"]".into())
-}
-
-fn not_listening(name: &str, port: &str) -> NameProblem {
-    let text = format!("{name} uses the network of its node, so it must listen on ${{PORT_{port}}}");
-    problem(text, format!("for a program with a fixed port: covey set {name} task.network=private"))
+/// Says where a task without health checks has to listen in order to become ready.
+fn not_listening(name: &str, task: &Template) -> Option<NameProblem> {
+    let port = task.ports.first()?;
+    let text = match task.fixed_ports().get(port) {
+        Some(number) => {
+            format!("{name} is ready once it listens on port {number}, and not only on 127.0.0.1")
+        }
+        None => format!("{name} uses the network of its node, so it must listen on ${{PORT_{port}}}"),
+    };
+    Some(problem(text, format!("if the program uses another port, name it: ports = [\"{port}=NUMBER\"]")))
 }
 
 /// Returns the problems that are evident from the job's entry in the service list.
@@ -71,11 +93,11 @@ fn service_problems(service: &Service, name: &str) -> Vec<NameProblem> {
     let mut problems = Vec::new();
     if service.address.is_none() {
         problems.push(problem(
-            format!("{name} has no address yet: a voter of the cell runs a version without names"),
-            "upgrade it; `covey doctor` says which".into(),
+            format!("{name} has no service address, because the cell has used up all of them"),
+            "delete jobs that you no longer need, and submit it again".into(),
         ));
     }
-    if service.ports.values().all(Option::is_none) {
+    if service.host_network && service.ports.values().all(Option::is_none) {
         let port = service.ports.keys().next().map_or("http", String::as_str);
         problems.push(problem(
             format!("no port of {name} has a number that others could use with its name"),
@@ -109,12 +131,13 @@ fn node_problems(nodes: &[NodeDiagnosis]) -> Vec<NameProblem> {
 
 /// Diagnoses all live nodes, since clients may connect from anywhere. In a large cell, diagnoses only this
 /// node and the nodes that run the job.
-async fn examine_nodes(examiner: &Examiner, service: &Service) -> Vec<NodeDiagnosis> {
+async fn examine_nodes(examiner: &Examiner, service: Option<&Service>) -> Vec<NodeDiagnosis> {
     let cell = &examiner.cell;
     let me = examiner.cell.me();
     let mut nodes = cell.peers.alive();
     if nodes.len() > MAX_EXAMINED {
-        let own: BTreeSet<NodeId> = service.endpoints.values().map(|endpoint| endpoint.node).collect();
+        let own: BTreeSet<NodeId> =
+            service.iter().flat_map(|service| &service.members).map(|member| member.node).collect();
         nodes.retain(|node| own.contains(node));
     }
     let others = nodes.into_iter().filter(|node| *node != me).take(MAX_EXAMINED);
@@ -146,6 +169,7 @@ mod tests {
             generation: Generation { cell: 1, activation: 1, seq: 1 },
             version: Version { cell: 1, number: 1 },
             ports: BTreeMap::from([("pg".to_string(), 20000)]),
+            address: None,
             since_ms: 0,
         };
         let well = Service {
@@ -153,13 +177,8 @@ mod tests {
             address: Some(7),
             ports: BTreeMap::from([("pg".to_string(), Some(5432)), ("admin".to_string(), None)]),
             endpoints: BTreeMap::from([(0, endpoint)]),
-            starting: false,
-            unready_since_ms: None,
-            stack: None,
-            published: Vec::new(),
-            moved_ports: Vec::new(),
-            closed: true,
-            reached: Vec::new(),
+            host_network: true,
+            ..Service::default()
         };
         assert_eq!(service_problems(&well, "db"), []);
         let ill = Service {
@@ -174,7 +193,7 @@ mod tests {
         assert_eq!(
             said,
             [
-                "db has no address yet: a voter of the cell runs a version without names",
+                "db has no service address, because the cell has used up all of them",
                 "no port of db has a number that others could use with its name",
                 "no task of db has been ready since 2026-05-04T12:00:00.000Z, so nobody can connect to it by its name",
             ]

@@ -101,8 +101,25 @@ pub(crate) async fn run(cx: &Context<'_>, call: &calls::Run) -> Decided<Submitte
         };
         record_submission(cx, &key, &call.document, text + &remark);
     }
+    let chosen_ports = chosen_ports(cx, &key);
     let JobKey { owner, name } = key;
-    Ok(Submitted { name, owner, uid: Some(uid), version: version.number, was, changed, notes: Vec::new() })
+    Ok(Submitted {
+        name,
+        owner,
+        uid: Some(uid),
+        version: version.number,
+        was,
+        changed,
+        chosen_ports,
+        notes: Vec::new(),
+    })
+}
+
+/// Returns the published ports that the cell has chosen for a job.
+fn chosen_ports(cx: &Context<'_>, key: &JobKey) -> Vec<String> {
+    let ledger = cx.ledger();
+    let ports = ledger.jobs.get(key).into_iter().flat_map(|record| &record.chosen_ports);
+    ports.map(|port| port.mapping()).collect()
 }
 
 /// Records what was submitted. The environment and the command are left out: they may contain passwords.
@@ -170,6 +187,7 @@ pub(crate) async fn run_all(
             version,
             was: was.map(|was| was.version.number),
             changed,
+            chosen_ports: chosen_ports(cx, job),
             notes: Vec::new(),
         }
     };

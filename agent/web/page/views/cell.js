@@ -18,7 +18,7 @@ import { jobTable, shortNodeTable } from '../parts/tables.js';
 
 const MAX_PROBLEMS = 8;
 const MAX_JOBS = 14;
-const FIRST_JOB = 'name = "web"\ntask = { image = "nginx:1.27", network = "private", ports = ["http=80"] }';
+const FIRST_JOB = 'name = "web"\ntask = { image = "nginx:1.27", ports = ["http=80"] }';
 
 function verdictWords({ stale, problems, problem_counts: { broken, waiting } }) {
   if (stale) return problems.some(problem => problem.kind === 'no_majority') ? 'No majority' : 'No placer';

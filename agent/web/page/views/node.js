@@ -43,6 +43,8 @@ function factSections(node, query) {
   const notes = doctor?.items.filter(item => item.severity !== 'wrong' && item.nodes.includes(node.name)) ?? [];
   const list = facts([
     ['address', node.addr && html`<code>${node.addr}</code>`],
+    ['task addresses', node.blocks && html`<code>${node.blocks.join(' ')}</code>`],
+    ['network', node.network_problem && `${node.network_problem.text}; ${node.network_problem.hint}`],
     ['disk free', exam.disk && [amount(MEMORY, exam.disk.free_bytes), ' of ', amount(MEMORY, exam.disk.size_bytes)]],
     ['certificate', exam.certificate_ends && html`${until(exam.certificate_ends)} left`],
     ['clock', exam.clock_ahead_ms != null && `${Math.abs(exam.clock_ahead_ms)} ms off`],

@@ -48,9 +48,11 @@ function exitText({ code, signal, cause }) {
 }
 
 function taskFacts(task, job) {
-  const host = summary().nodes.find(node => node.name === task.node)?.addr?.replace(/:\d+$/, '') ?? task.node;
+  const nodeHost = summary().nodes.find(node => node.name === task.node)?.addr?.replace(/:\d+$/, '') ?? task.node;
+  const host = task.address ?? nodeHost;
   const share = name => percent(task.pressure[`${name}_permille`], 1000);
   return facts([
+    ['address', task.address && html`<code>${task.address}</code>`],
     ...Object.entries(task.ports).map(([name, port]) => [`port ${name}`, html`<code>${host}:${port}</code>`]),
     ['image', task.image
       && html`<code title="${task.image}">${task.image.replace(/@sha256:(.{12}).*/, ' $1')}</code>`],

@@ -24,8 +24,8 @@ use api::{
     recovery::RecoverCall,
     rotation::{DEFAULT_GRACE_MS, RotateCall},
 };
-use ledger::{DomainSettings, HostNetwork, NodeLossSettings};
-use model::{job::Band, resources::Resources};
+use ledger::{DomainSettings, NodeLossSettings};
+use model::{job::Band, network::Ipv4Net, resources::Resources};
 
 use crate::{
     input::{JobFile, JobText},
@@ -122,7 +122,9 @@ pub(super) fn whatif() -> Vec<Route> {
 pub(super) fn changes() -> Vec<Route> {
     vec![
         route!(POST "/v1/cell", "Changes settings of the cell", (
-            lost_after_ms: Option<u64>, host_network: Option<HostNetwork>,
+            lost_after_ms: Option<u64>,
+            /// The private /16 network from which tasks get their addresses.
+            range: Option<Ipv4Net>,
             brake_nodes: Option<u32>, brake_rate: Option<u32>, rebalance_after_ms: Option<u64>,
             /// The delay before automatic recovery. 0 disables it.
             recover_after_ms: Option<u64>,
@@ -132,7 +134,7 @@ pub(super) fn changes() -> Vec<Route> {
         ) -> Cell, |_| {
             let node_loss = NodeLossSettings { brake_nodes, brake_rate, rebalance_after_ms, recover_after_ms };
             let domains = DomainSettings { acme, acme_ca, proxy_image };
-            calls::SetCell { lost_after_ms, host_network, node_loss, domains }
+            calls::SetCell { lost_after_ms, range, node_loss, domains }
         }),
         route!(POST "/v1/cell/freeze", "Suspends the placer's automatic actions", (
             /// How long the freeze lasts. If omitted, it lasts until the cell is thawed.

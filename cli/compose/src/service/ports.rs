@@ -1,4 +1,4 @@
-//! Ports, networks and names.
+//! Ports and names.
 
 use std::{net::Ipv4Addr, ops::RangeInclusive};
 
@@ -17,7 +17,8 @@ const MAX_PORTS: usize = 32;
 /// A port that is published on every node.
 pub(crate) struct Published {
     address: Option<Ipv4Addr>,
-    pub(crate) outside: u16,
+    /// `None` lets the cell choose a free port.
+    pub(crate) outside: Option<u16>,
     inside: u16,
     pub(crate) udp: bool,
     pub(crate) at: Place,
@@ -27,9 +28,6 @@ pub(crate) struct Published {
 fn range(text: &str, at: &Place) -> Result<RangeInclusive<u16>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     match (first.trim().parse::<u16>(), last.trim().parse::<u16>()) {
-        (Ok(first @ 1..), Ok(last)) if (first..=last).len() > MAX_PORTS => {
-            at.refuse(format!("a job has at most {MAX_PORTS} ports"), "for more, use `network_mode: host`")
-        }
         (Ok(first @ 1..), Ok(last)) if first <= last => Ok(first..=last),
         _ => Err(at.says(format!("`{text}` is not a port from 1 to 65535, nor a range of them"))),
     }
@@ -63,6 +61,12 @@ impl Service<'_> {
             Some(other) => return Err(at.says(format!("covey publishes tcp and udp, not {other}"))),
         };
         let inside = range(inside, at)?;
+        if inside.len() > MAX_PORTS {
+            return at.refuse(
+                format!("a job has at most {MAX_PORTS} ports"),
+                "for more, use `network_mode: host`",
+            );
+        }
         self.ports.extend(inside.clone());
         let address = match address.map(|text| (text, text.parse::<Ipv4Addr>())) {
             None | Some(("", _)) => None,
@@ -74,19 +78,16 @@ impl Service<'_> {
             }
             Some((text, _)) => return Err(at.says(format!("`{text}` is not an address"))),
         };
-        let Some(outside) = outside.filter(|text| !["", "0"].contains(text)) else {
-            let note = at.says(format!("{} gets a free port on the task's node", inside.start()));
-            project.notes.push(note.hint(format!("`covey endpoints {}` shows it", self.job.name)));
-            self.unnumbered.extend(inside.filter(|_| address.is_none()));
-            return Ok(());
+        let outside: Vec<Option<u16>> = match outside.filter(|text| !["", "0"].contains(text)) {
+            Some(text) => range(text, at)?.map(Some).collect(),
+            None => vec![None; inside.len()],
         };
-        let outside = range(outside, at)?;
         // If a host range maps to a single container port, its first port is enough, because it routes to all
         // tasks.
         if outside.len() != inside.len() && inside.len() != 1 {
             return Err(at.says("the two port ranges differ in length"));
         }
-        for (outside, inside) in outside.zip(inside) {
+        for (outside, inside) in outside.into_iter().zip(inside) {
             let is_it = |port: &Published| {
                 (port.address, port.outside, port.inside, port.udp) == (address, outside, inside, udp)
             };
@@ -97,36 +98,12 @@ impl Service<'_> {
         Ok(())
     }
 
+    /// Every port is reachable without `expose`. It only tells covey which ports show that the task is ready, so
+    /// the first port of a long range is enough.
     pub(super) fn expose(&mut self, item: &Node) -> Result {
-        self.ports.extend(range(item.text()?.split('/').next().unwrap_or_default(), &item.at)?);
-        Ok(())
-    }
-
-    pub(super) fn networks(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
-        for (_, network) in node.entries()? {
-            if let Some(fixed) = network.get("ipv4_address").or(network.get("ipv6_address")) {
-                let hint = format!("remove it, and let the others use the name {}", self.name);
-                return fixed.at.refuse("covey cannot give a task a fixed address", hint);
-            }
-            project.note_unknown_keys("networks", network, &["aliases"])?;
-            for alias in network.items_of("aliases")? {
-                self.aliases.insert(alias.text()?.to_lowercase(), alias.at.clone());
-            }
-        }
-        Ok(())
-    }
-
-    pub(super) fn network_mode(&mut self, node: &Node) -> Result {
-        match node.text()? {
-            "bridge" | "default" => {}
-            mode @ ("host" | "none") => self.set(&["task", "network"], mode, &node.at),
-            other => {
-                let hint = "remove it, and reach the other service by its name; `[[task.process]]` runs several programs in one task";
-                return node
-                    .at
-                    .refuse(format!("covey cannot share a network: `network_mode: {other}`"), hint);
-            }
-        }
+        let ports = range(item.text()?.split('/').next().unwrap_or_default(), &item.at)?;
+        let count = if self.ports.len() + ports.len() > MAX_PORTS { 1 } else { ports.len() };
+        self.ports.extend(ports.take(count));
         Ok(())
     }
 
@@ -175,51 +152,26 @@ impl Service<'_> {
         let more = exposed.into_iter().flatten().filter(|port| !is_batch && !self.ports.contains(port));
         let room = MAX_PORTS.saturating_sub(self.ports.len());
         let more: Vec<u16> = more.copied().collect();
-        if let Some(port) = more.get(room) {
-            project.note(
-                at,
-                format!("a job has at most {MAX_PORTS} ports: the image's ports from {port} on are omitted"),
-            );
-        }
         self.ports.extend(more.into_iter().take(room));
         for port in self.ports.clone() {
             self.push(&["task", "ports"], format!("p{port}={port}"), at);
         }
-        self.open_unnumbered(at, project);
-        if self.ports.is_empty() && self.is_needed && !is_batch {
-            let known = if exposed.is_some() { "nor has its image" } else { "and its image was not read" };
-            let note = at.says(format!(
-                "others depend on `{name}`, but cannot connect to it: it has no port, {known}"
-            ));
-            project.notes.push(note.hint("add `expose: [PORT]` to it"));
+        if self.job.document["internal"] == true && !self.published.is_empty() {
+            let note =
+                at.says(format!("the ports of `{name}` are not published: all its networks are internal"));
+            project.notes.push(note.hint("to publish them, add a network that is not internal"));
+            return Ok(());
         }
         for Published { address, outside, inside, udp, at } in std::mem::take(&mut self.published) {
-            let address = address.map_or(String::new(), |address| format!("{address}:"));
-            self.push(
-                &["publish"],
-                format!("{address}{outside}:{inside}{}", if udp { "/udp" } else { "" }),
-                &at,
-            );
+            let prefix = match (address, outside) {
+                (Some(address), Some(outside)) => format!("{address}:{outside}:"),
+                (Some(address), None) => format!("{address}::"),
+                (None, Some(outside)) => format!("{outside}:"),
+                (None, None) => String::new(),
+            };
+            self.push(&["publish"], format!("{prefix}{inside}{}", if udp { "/udp" } else { "" }), &at);
         }
         Ok(())
-    }
-
-    /// Makes the job `public` if all its ports are published without a host port number. `public` cannot open
-    /// only some of a job's ports.
-    fn open_unnumbered(&mut self, at: &Place, project: &mut Project<'_>) {
-        let Some(port) = self.unnumbered.first().filter(|_| self.job.document.get("public").is_none()) else {
-            return;
-        };
-        if self.unnumbered == self.ports {
-            self.set(&["public"], true, at);
-            project.note(at, format!("`{}` is public: everybody can connect to its ports", self.name));
-        } else {
-            let note = at.says(format!(
-                "{port} is reachable only within the cell, like the other ports of `{}`",
-                self.name
-            ));
-            project.notes.push(note.hint(format!("give it a published port: \"{port}:{port}\"")));
-        }
     }
 
     /// Routes the job's domains through the proxy, which owns ports 80 and 443 on the nodes. The default
@@ -230,7 +182,7 @@ impl Service<'_> {
             Some(Value::Array(routes)) => routes.clone(),
             Some(route) => vec![route.clone()],
         };
-        let at_80 = self.published.iter().find(|port| port.outside == 80).map(|port| port.inside);
+        let at_80 = self.published.iter().find(|port| port.outside == Some(80)).map(|port| port.inside);
         let usual = at_80.or(self.ports.first().copied().filter(|_| self.ports.len() == 1));
         let with_port = |route: Value| {
             let Some(text) = route.as_str() else { return route };
@@ -240,12 +192,12 @@ impl Service<'_> {
             port.map_or(route.clone(), |port| json!(format!("{name}=p{port}")))
         };
         self.job.document["domain"] = routes.into_iter().map(with_port).collect();
-        for port in self.published.extract_if(.., |port| [80, 443].contains(&port.outside)) {
+        for port in self.published.extract_if(.., |port| matches!(port.outside, Some(80 | 443))) {
             project.note(
                 &port.at,
                 format!(
                     "the port {} is not published: covey's proxy answers there for the domain",
-                    port.outside
+                    port.outside.unwrap_or_default()
                 ),
             );
         }

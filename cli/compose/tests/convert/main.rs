@@ -1,6 +1,7 @@
 //! Tests the conversion of Compose files into documents and messages.
 #![allow(clippy::unwrap_used)]
 
+mod networks;
 mod paths;
 mod variables;
 
@@ -77,7 +78,10 @@ fn commands_and_ports_become_those_of_a_job() {
     assert_converted(&[
         (r#"command: sh -c 'echo $$A "b"'"#, "/task/args", json!(["sh", "-c", "echo $$A \"b\""])),
         (r##"command: "--pass #x 'a #b' -v""##, "/task/args", json!(["--pass", "#x", "a #b", "-v"])),
-        ("ports: [80]", "/public", json!(true)),
+        ("ports: [80, '127.0.0.1::81', '0:53/udp']", "/publish", json!(["80", "127.0.0.1::81", "53/udp"])),
+        ("expose: [7000-8000]", "/task/ports", json!(["p7000=7000"])),
+        ("network_mode: host", "/task/network", json!("host")),
+        ("x-covey: {allow: [bob]}", "/allow", json!(["bob"])),
         ("platform: linux/arm64/v8", "/require", json!(["arch=arm64"])),
         ("entrypoint: [/e], command: [x]", "/task/command", json!(["/e"])),
         ("entrypoint: '', command: [x, 1]", "/task/command", json!(["x", "1"])),
@@ -95,7 +99,7 @@ fn commands_and_ports_become_those_of_a_job() {
         ("ports: ['81-82:91-92', {target: 5, published: 6}]", "/publish", json!(["81:91", "82:92", "6:5"])),
         ("ports: [80, '1:80/udp'], expose: [5432/tcp]", "/task/ports", json!(["p80=80", "p5432=5432"])),
         (
-            "container_name: My_A, hostname: h, networks: {n: {aliases: [x.y]}}",
+            "container_name: My_A, hostname: h, networks: {default: {aliases: [x.y]}}",
             "/aliases",
             json!(["a", "h", "my_a", "x.y"]),
         ),
@@ -218,6 +222,8 @@ fn bad_input_is_refused_with_its_line() {
         (one("user: '${A'"), ":3: `${` has no `}`"),
         (one("imgae: x"), ":3: `imgae` is not a key"),
         (one("privileged: true"), ":3: covey does not support `privileged`; name what it needs"),
+        (one("networks: [back]"), ":3: `back` is not defined"),
+        (one("networks: [default], network_mode: host"), ":3: a service cannot have both"),
         (one("network_mode: 'service:b'"), ":3: covey cannot share a network"),
         (one("networks: {n: {ipv4_address: 10.0.0.2}}"), ":3: covey cannot give a task a fixed address"),
         (one("volumes: ['/var/run/docker.sock:/s']"), ":3: covey runs containers without Docker"),
@@ -298,7 +304,7 @@ services:
 }
 
 #[test]
-fn dependencies_order_the_jobs_and_need_ports() {
+fn dependencies_order_the_jobs() {
     let text = "
 services:
   web:
@@ -328,8 +334,7 @@ services:
         (&json!(["shop-migrate"]), &json!("batch"), &json!(2))
     );
     assert_eq!((&db["aliases"], &db["task"]["ports"]), (&json!(["my_db", "sql"]), &json!(["p5432=5432"])));
-    let note = "c.yaml:9: others depend on `cache`, but cannot connect to it: it has no port, nor has its image; add `expose: [PORT]` to it\n";
-    assert_eq!(notes(&stack), note);
+    assert_eq!(notes(&stack), "");
 }
 
 #[test]

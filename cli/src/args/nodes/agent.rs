@@ -18,7 +18,7 @@ use crate::{
 /// --join and --token, or starts a new cell. With the directory of an existing node it ignores --join and --token, so that a
 /// unit file can repeat them. Containers continue to run when the agent ends; the next agent takes them over.
 ///
-/// The configuration file (--config) is TOML; docs/agent-file.md lists its keys, such as `trusted` and `[registry]`.
+/// The configuration file (--config) is TOML; docs/agent-file.md lists its keys, such as `service_range` and `[registry]`.
 /// Options of the command line override the file. The agent logs to stderr; COVEY_LOG=debug logs more.
 #[derive(Debug, Default, Args)]
 #[command(

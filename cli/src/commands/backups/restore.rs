@@ -124,6 +124,7 @@ mod tests {
     use super::*;
 
     const TABLE: &[KeyChange] = &[
+        KeyChange { since_major: 2, key: "public", kind: KeyChangeKind::Removed },
         KeyChange { since_major: 2, key: "task.pids", kind: KeyChangeKind::Removed },
         KeyChange { since_major: 2, key: "task.volumes[].no_such_key", kind: KeyChangeKind::Removed },
         KeyChange {
@@ -144,7 +145,10 @@ mod tests {
         let plan =
             RestorePlan::new(&snapshot.ledger, &present, false, &::agent::proxy_job(), &changes).unwrap();
 
-        assert_eq!(removed_keys(&plan), [json!({"key": "task.pids", "jobs": ["root/web"]})]);
+        assert_eq!(
+            removed_keys(&plan),
+            ["public", "task.pids"].map(|key| json!({"key": key, "jobs": ["root/web"]}))
+        );
         assert_eq!(
             new_defaults(&plan),
             [

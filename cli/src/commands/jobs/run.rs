@@ -141,12 +141,16 @@ fn about_dropped(names: &[String], stopped: bool) -> String {
 /// Describes the effect of a submission on a job.
 pub(crate) fn report(name: &str, done: &Submitted) -> String {
     let now = output::version(done.version);
-    match done.was {
+    let effect = match done.was {
         _ if !done.changed => format!("{name} {now} is unchanged"),
         None => format!("created {name} {now}"),
         Some(was) if was == done.version => {
             format!("changed the settings of {name}; its tasks stay at {now}")
         }
         Some(was) => format!("changed {name} {} → {now}", output::version(was)),
+    };
+    if done.chosen_ports.is_empty() {
+        return effect;
     }
+    format!("{effect}\n{name} publishes {}", output::joined(&done.chosen_ports, " "))
 }

@@ -225,6 +225,7 @@ fn stacks(jobs: Vec<JobSummary>) -> Vec<StackSummary> {
             count: active().map(|job| job.count).sum(),
             running: active().map(|job| job.running).sum(),
             jobs: jobs.iter().map(|job| job.name.clone()).collect(),
+            published: jobs.iter().flat_map(|job| job.published.clone()).collect(),
         }
     };
     by_stack.into_iter().map(summary).collect()

@@ -6,6 +6,7 @@
 
 mod config_file;
 mod manuals;
+mod network;
 pub(crate) mod package;
 mod service;
 mod tolerance;
@@ -88,14 +89,16 @@ pub(crate) async fn init(args: Init, out: &Output) -> Result<(), Failure> {
             "covey: warning: no other machine can reach {addr}; repeat the command with --advertise IP:{PORT}"
         );
     }
+    let problem = network::check(&node, &session).await;
     if out.is_json() {
         return out.print_json(&json!({
             "cell": identity.cell_name, "node": node.name, "addr": addr, "token": token, "expires": made.expires, "join": line,
+            "network_problem": problem,
         }));
     }
     out.print_text(&format!(
         "{}\n\nTo add a machine, copy the package to it and run this line there, within 24 hours:\n\n  {line}\n\n\
-         Nodes must reach each other on UDP port {PORT} (agents), and on TCP and UDP 20000 to 31999 (tasks).\n\
+         Nodes must reach each other on UDP port {PORT}; no other port has to be open.\n\
          `covey nodes` lists them; `covey token` creates a new token.",
         greeting(&identity, &addr)
     ))
@@ -108,12 +111,15 @@ pub(crate) async fn join(args: Join, out: &Output) -> Result<(), Failure> {
     let options = args::Agent { join: args.hosts, token: Some(token.to_string()), ..options(&args.machine) };
     let (identity, node, session) = set_up(options, &args.machine, Some(&token.cell)).await?;
     let tolerance = tolerance::wait_until_settled(&session).await;
+    let problem = network::check(&node, &session).await;
     let mut text = greeting(&identity, node.addr.as_deref().unwrap_or_default());
     if let Some(tolerance) = &tolerance {
         text = format!("{text}\n{}", output::tolerance(tolerance).trim_end());
     }
-    let document =
-        json!({"cell": identity.cell_name, "node": node.name, "addr": node.addr, "tolerance": tolerance});
+    let document = json!({
+        "cell": identity.cell_name, "node": node.name, "addr": node.addr, "tolerance": tolerance,
+        "network_problem": problem,
+    });
     out.print_either(&document, &text)
 }
 

@@ -12,19 +12,31 @@ pub(crate) fn endpoints(list: &List<Endpoint>) -> String {
     let table = Table::new(&list.items)
         .column("TASK", |item| full_name(&item.owner, &item.job, Some(item.index)))
         .column("PORT", |item| text(&item.name))
-        .column("ADDRESS", |item| format!("{}:{}", text(&item.addr), item.port))
+        .column("ADDRESS", address)
         .column("NODE", |item| text(&item.node))
         .column(">VERSION", |item| version(item.version));
-    table.render("no task with ports is ready") + &notes(&list.coverage)
+    table.render("no task is ready") + &notes(&list.coverage)
 }
 
-/// Formats a service with one line per port, such as `ann/web http: 10.0.0.1:20001 10.0.0.2:20004`.
+/// Formats a service with one line per port, such as `ann/web http: 10.61.4.2:80 10.61.5.2:80`.
 pub(crate) fn service(service: &Service) -> String {
     let line = |name: &String| {
         let of_port = service.endpoints.iter().filter(|endpoint| endpoint.name == *name);
-        let addresses: Vec<String> = of_port.map(|e| format!("{}:{}", text(&e.addr), e.port)).collect();
+        let addresses: Vec<String> = of_port.map(address).collect();
         let addresses = if addresses.is_empty() { "none".to_owned() } else { addresses.join(" ") };
-        format!("{}/{} {}: {addresses}", text(&service.owner), text(&service.job), text(name))
+        let port = if name.is_empty() { String::new() } else { format!(" {}", text(name)) };
+        let stale = if service.stale { " (stale: this node has no contact with a placer)" } else { "" };
+        format!("{}/{}{port}: {addresses}{stale}", text(&service.owner), text(&service.job))
     };
+    if service.ports.is_empty() {
+        return line(&String::new());
+    }
     service.ports.keys().map(line).collect::<Vec<_>>().join("\n")
+}
+
+fn address(endpoint: &Endpoint) -> String {
+    match endpoint.port {
+        0 => text(&endpoint.addr),
+        port => format!("{}:{port}", text(&endpoint.addr)),
+    }
 }

@@ -21,13 +21,15 @@ pub(crate) fn version(number: u64) -> String {
 }
 
 pub(crate) fn stacks(list: &List<StackSummary>) -> String {
+    let has_ports = list.items.iter().any(|stack| !stack.published.is_empty());
     let table = Table::new(&list.items)
         .style(|stack| RowStyle::of_job(&stack.state))
         .column("NAME", |stack| full_name(&stack.owner, &stack.name, None))
         .column("STATE", |stack| text(&stack.state))
         .column(">JOBS", |stack| text(stack.jobs.len()))
         .column(">COUNT", |stack| text(stack.count))
-        .column(">RUNNING", |stack| text(stack.running));
+        .column(">RUNNING", |stack| text(stack.running))
+        .column_if(has_ports, "PUBLISHED", |stack| joined(&stack.published, " "));
     table.render("no stacks; `covey run compose.yaml` creates one") + &notes(&list.coverage)
 }
 
@@ -41,7 +43,7 @@ pub(crate) fn jobs(list: &List<JobSummary>, all: bool) -> String {
         .style(|job| RowStyle::of_job(&job.state))
         .column("NAME", |job| full_name(&job.owner, &job.name, None))
         .column("STATE", state)
-        .column("KIND", kind)
+        .column("KIND", |job| text(&job.kind))
         .column("BAND", |job| text(&job.band))
         .column(">PRIORITY", |job| text(job.priority))
         .column(">COUNT", |job| text(job.count))
@@ -61,10 +63,6 @@ fn state(job: &JobSummary) -> String {
     }
 }
 
-fn kind(job: &JobSummary) -> String {
-    text(&job.kind) + if job.public { ", public" } else { "" }
-}
-
 /// Describes the configuration that a job comes from.
 fn from(origin: &Origin) -> String {
     let Origin { file, digest, arguments, .. } = origin;
@@ -81,10 +79,13 @@ pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
     let name = full_name(&job.owner, &job.name, None);
     let running = format!(", {} of {} running", job.running, job.count);
     let running = if details.schedule.is_some() { "" } else { &running };
-    let class = format!("{}, band {}, priority {}", kind(job), text(&job.band), job.priority);
+    let class = format!("{}, band {}, priority {}", text(&job.kind), text(&job.band), job.priority);
     let mut text = format!("{name}  {}{reason}{running}, {}\n{class}\n", state(job), version(job.version));
     if !job.labels.is_empty() {
         text.push_str(&paragraph(&format!("labels: {}", pairs(&job.labels, " "))));
+    }
+    if !job.published.is_empty() {
+        text.push_str(&paragraph(&format!("published: {}", joined(&job.published, " "))));
     }
     let domain = &details.document["domain"];
     let routes = domain.as_array().map_or(std::slice::from_ref(domain), Vec::as_slice);

@@ -45,7 +45,8 @@ pub(crate) fn task_table<'a>(
         .column("TASK", name)
         .column("STATE", |task| state(task) + if task.healthy == Some(false) { ", unhealthy" } else { "" })
         .column("NODE", |task| optional(task.node.as_ref()))
-        .column("PORTS", |task| text(pairs(&task.ports, ",")))
+        .column("ADDRESS", |task| if wide { optional(task.address.as_ref()) } else { endpoint(task) })
+        .column_if(wide, "PORTS", |task| text(pairs(&task.ports, ",")))
         .column_if(wide, ">CPU", |task| usage_of_limit(task, CPU, cpu))
         .column_if(wide, ">MEMORY", |task| usage_of_limit(task, MEMORY, bytes))
         .column(">RESTARTS", |task| text(task.restarts))
@@ -103,6 +104,17 @@ fn without_stale_values(task: &Task) -> Cow<'_, Task> {
         (task.ports, task.address) = Default::default();
     }
     Cow::Owned(task)
+}
+
+/// Where a task listens, such as `10.61.4.2:80`. A task on the host network has its node's name instead of an
+/// address. `+2` stands for further ports.
+fn endpoint(task: &Task) -> String {
+    let Some(port) = task.ports.values().min() else { return optional(task.address.as_ref()) };
+    let host = optional(task.address.as_ref().or(task.node.as_ref()));
+    match task.ports.len() - 1 {
+        0 => format!("{host}:{port}"),
+        more => format!("{host}:{port}+{more}"),
+    }
 }
 
 fn state(task: &Task) -> String {

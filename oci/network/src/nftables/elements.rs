@@ -112,7 +112,6 @@ impl Elements {
         self.0.range((set, first)..=(set, last)).map(|((_, key), data)| (key, data))
     }
 
-
     pub(crate) fn get(&self, map: Set, key: &Key) -> Option<&Data> {
         self.0.get(&(map, *key))
     }
@@ -145,7 +144,8 @@ impl Change {
     pub(crate) fn replacing(self, now: &Elements, is_replaced: impl Fn(Set) -> bool) -> Change {
         let mut wanted = Elements::default();
         wanted.apply(&self);
-        let gone = now.all().filter(|(set, key, data)| is_replaced(*set) && wanted.get(*set, key) != Some(data));
+        let gone =
+            now.all().filter(|(set, key, data)| is_replaced(*set) && wanted.get(*set, key) != Some(data));
         Change {
             removed: gone.map(|(set, key, _)| (set, key)).collect(),
             added: wanted.all().filter(|(set, key, data)| now.get(*set, key) != Some(data)).collect(),

@@ -233,7 +233,6 @@ pub(crate) fn reset() -> Rule {
     vec![other("reject", &[(1, 1)])]
 }
 
-
 /// Rejects the packet with ICMP port unreachable.
 pub(crate) fn unreachable() -> Rule {
     const PORT_UNREACHABLE: u8 = 3;

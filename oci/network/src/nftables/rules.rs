@@ -14,10 +14,10 @@ use netlink_packet_netfilter::nftables::{InetHookNumber, MetaKey, Operator};
 use super::{
     elements::Set,
     expressions::{
-        ACK, DESTINATION, DESTINATION_PORT, First, RST, Rule, SOURCE, SOURCE_PORT, accept, balance, change_port,
-        discard, dscp_is_not, forged, invalid, is_in, is_reply, joined, jump, linked, local, masquerade, outside,
-        overwrite, ping, protocol, record_in, redirect, reset, set_dscp, source_nat, tcp_flag, to_port, to_ports,
-        translate, translated, unanswered, unassured, unreachable, within,
+        ACK, DESTINATION, DESTINATION_PORT, First, RST, Rule, SOURCE, SOURCE_PORT, accept, balance,
+        change_port, discard, dscp_is_not, forged, invalid, is_in, is_reply, joined, jump, linked, local,
+        masquerade, outside, overwrite, ping, protocol, record_in, redirect, reset, set_dscp, source_nat,
+        tcp_flag, to_port, to_ports, translate, translated, unanswered, unassured, unreachable, within,
     },
 };
 use crate::{
@@ -198,7 +198,8 @@ impl Layout {
         }
         let uninvited = || joined([translated(false), unanswered()]);
         // The sender may also be a container of another cell on this machine.
-        let of_stranger = self.topology.ranges.iter().flat_map(|range| outside(SOURCE, *range)).collect::<Rule>();
+        let of_stranger =
+            self.topology.ranges.iter().flat_map(|range| outside(SOURCE, *range)).collect::<Rule>();
         for link in [links::prefix(self.node), links::mesh_device(self.node)] {
             rules.add(Chain::Forward, [uninvited(), leaves_on(&link), uplink(MetaKey::Iifname), discard()]);
             rules.add(Chain::Forward, [uninvited(), leaves_on(&link), of_stranger.clone(), discard()]);
@@ -215,12 +216,18 @@ impl Layout {
         let permit = |rules: &mut Rules, chain, client, addresses, ports| {
             rules.add(chain, [is_in(addresses, client, &[DESTINATION]), accept()]);
             for number in TCP_AND_UDP {
-                rules.add(chain, [protocol(number), is_in(ports, client, &[DESTINATION, DESTINATION_PORT]), accept()]);
+                rules.add(
+                    chain,
+                    [protocol(number), is_in(ports, client, &[DESTINATION, DESTINATION_PORT]), accept()],
+                );
             }
         };
         rules.add(Chain::Screen, [is_reply(), accept()]);
         for &range in self.topology.ranges.iter().chain([&self.topology.services]) {
-            rules.add(Chain::Screen, [self.sent_by_container(), within(DESTINATION, range), jump(Chain::FromTask)]);
+            rules.add(
+                Chain::Screen,
+                [self.sent_by_container(), within(DESTINATION, range), jump(Chain::FromTask)],
+            );
         }
         for chain in [Chain::FromTask, Chain::Forbidden, Chain::NodePorts] {
             permit(rules, chain, First::Group, Set::Permits, Set::PortPermits);
@@ -240,7 +247,10 @@ impl Layout {
         // Root on a worker can remove the worker's rules, so the receiver checks again. It does not refuse,
         // because it may not have heard of the worker's newest task yet.
         let from_mesh = arrives_on(&links::mesh_device(self.node));
-        rules.add(Chain::Screen, [from_mesh, is_in(Set::Workers, First::SourceBlock, &[]), jump(Chain::FromWorker)]);
+        rules.add(
+            Chain::Screen,
+            [from_mesh, is_in(Set::Workers, First::SourceBlock, &[]), jump(Chain::FromWorker)],
+        );
         permit(rules, Chain::FromWorker, First::SourceBlock, Set::WorkerPermits, Set::WorkerPortPermits);
         rules.add(Chain::FromWorker, [is_in(Set::Known, TO, &[]), discard()]);
         rules.add(Chain::FromWorker, [unanswered(), discard()]);
@@ -253,7 +263,10 @@ impl Layout {
         for network in METADATA.into_iter().filter(|_| !self.access.metadata) {
             // The cloud's name server may be at the same address.
             let not_dns = joined([protocol(libc::IPPROTO_TCP), to_port(DNS_PORT, Operator::NotEqual)]);
-            rules.add(Chain::Guard, [self.sent_by_container(), within(DESTINATION, network), not_dns, reset()]);
+            rules.add(
+                Chain::Guard,
+                [self.sent_by_container(), within(DESTINATION, network), not_dns, reset()],
+            );
         }
         let new = || joined([self.sent_by_container(), translated(false), unanswered()]);
         if let Some(port) = self.access.agent_port {
@@ -278,7 +291,11 @@ impl Layout {
         let Some(resolver) = &self.topology.resolver else { return };
         for number in TCP_AND_UDP {
             let to_resolver = |server| {
-                let query = joined([within(DESTINATION, server), protocol(number), to_port(DNS_PORT, Operator::Equal)]);
+                let query = joined([
+                    within(DESTINATION, server),
+                    protocol(number),
+                    to_port(DNS_PORT, Operator::Equal),
+                ]);
                 joined([query, change_port(resolver.port)])
             };
             rules.add(Chain::Output, [to_resolver(resolver.addresses)]);
@@ -326,7 +343,8 @@ impl Layout {
         for (set, fields) in [(Set::Published, 1), (Set::PublishedAt, 2)] {
             let request = || is_in(set, First::Protocol, &[DESTINATION_PORT, DESTINATION][..fields]);
             let response = is_in(set, First::Protocol, &[SOURCE_PORT, SOURCE][..fields]);
-            let choose = || joined([request(), local(DESTINATION, Operator::Equal), jump(Chain::ChoosePublished)]);
+            let choose =
+                || joined([request(), local(DESTINATION, Operator::Equal), jump(Chain::ChoosePublished)]);
             for _ in 0..2 {
                 // A neighbour could send packets addressed to 127.0.0.1.
                 rules.add(Chain::Prerouting, [outside(DESTINATION, LOOPBACK), choose()]);
@@ -334,9 +352,15 @@ impl Layout {
             }
             // Rewrite the loopback address, because the kernel only routes packets from 127.0.0.1 to a link that
             // has `route_localnet` set. That setting would expose the node's loopback whenever this table is missing.
-            rules.add(Chain::FromLoopback, [localhost(SOURCE), localhost(DESTINATION), request(), overwrite(SOURCE, node)]);
+            rules.add(
+                Chain::FromLoopback,
+                [localhost(SOURCE), localhost(DESTINATION), request(), overwrite(SOURCE, node)],
+            );
             let to_node = within(DESTINATION, node.into());
-            rules.add(Chain::ToLoopback, [localhost(SOURCE), to_node, response, overwrite(DESTINATION, Ipv4Addr::LOCALHOST)]);
+            rules.add(
+                Chain::ToLoopback,
+                [localhost(SOURCE), to_node, response, overwrite(DESTINATION, Ipv4Addr::LOCALHOST)],
+            );
         }
     }
 
@@ -350,7 +374,10 @@ impl Layout {
             rules.add(Chain::Late, [translate(Set::Moved, TO, &[])]);
         }
         for &block in &self.topology.blocks {
-            rules.add(Chain::Prerouting, [within(DESTINATION, block), arrives_on(ALL_LINKS), jump(Chain::Late)]);
+            rules.add(
+                Chain::Prerouting,
+                [within(DESTINATION, block), arrives_on(ALL_LINKS), jump(Chain::Late)],
+            );
             rules.add(Chain::Output, [within(DESTINATION, block), jump(Chain::Late)]);
             // An address without a container is routed to the mesh, like the rest of its range. Old connections
             // get a reset. New ones are dropped, so that they succeed if the task is about to start.

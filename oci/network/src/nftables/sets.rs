@@ -61,7 +61,8 @@ impl Set {
         let key = self.key_fields();
         let data = self.data_fields();
         let mut all = vec![SetAttribute::KeyType(type_id(key)), SetAttribute::KeyLen(length(key) as u32)];
-        let expiring = |flags| [SetAttribute::Flags(flags | SetFlags::Timeout), SetAttribute::Timeout(TIMEOUT_MS)];
+        let expiring =
+            |flags| [SetAttribute::Flags(flags | SetFlags::Timeout), SetAttribute::Timeout(TIMEOUT_MS)];
         match self {
             Set::Waiting => all.extend(expiring(SetFlags::empty())),
             // The kernel limits a set that rules fill to 65,535 elements.

@@ -8,8 +8,8 @@ use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
     nftables::{
         ChainAttribute, ChainMessage, DataAttribute, Hook, ListAttribute, NfTablesMessage, RuleAttribute,
-        RuleMessage, SetAttribute, SetElementAttribute, SetElementList, SetElementMessage,
-        SetMessage, TableAttribute, TableFlags, TableMessage,
+        RuleMessage, SetAttribute, SetElementAttribute, SetElementList, SetElementMessage, SetMessage,
+        TableAttribute, TableFlags, TableMessage,
     },
     none::ControlMessage,
 };
@@ -50,7 +50,8 @@ impl Table {
         let failed = || Error::feature("access the kernel's packet rules", Feature::NFTABLES);
         let socket = Socket::open(NETLINK_NETFILTER).map_err(failed())?;
         let name = format!("{AGENTS}{node:016x}");
-        let mut table = Table { socket, name: name.clone(), handle: None, layout: None, elements: Elements::default() };
+        let mut table =
+            Table { socket, name: name.clone(), handle: None, layout: None, elements: Elements::default() };
         table.handle = table.find().map_err(failed())?;
         let mut found = Elements::default();
         for &set in Set::VARIANTS.iter().filter(|set| **set != Set::Refused) {
@@ -251,7 +252,8 @@ fn message(content: NfTablesMessage) -> NetfilterMessage {
 }
 
 fn new_set(table: &str, id: u32, set: Set) -> NfTablesMessage {
-    let mut attributes = vec![SetAttribute::Table(table.into()), SetAttribute::Name(set.name()), SetAttribute::Id(id)];
+    let mut attributes =
+        vec![SetAttribute::Table(table.into()), SetAttribute::Name(set.name()), SetAttribute::Id(id)];
     attributes.extend(set.definition());
     NfTablesMessage::NewSet(SetMessage { attributes })
 }

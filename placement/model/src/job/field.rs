@@ -213,6 +213,9 @@ impl Keys {
         let names: Vec<&str> = self.known.iter().map(|known| known.name).collect();
         let usual = USUAL_KEYS.iter().find(|(tried, ours)| *tried == key && self.knows(ours));
         let hint = match (others.knows(key), usual.map(|(_, ours)| *ours).or_else(|| nearest(key, &names))) {
+            _ if key == "public" && self.knows("publish") => {
+                "to accept connections from outside the cell, use publish = [\"8080:80\"]".to_string()
+            }
             (true, _) => where_to.to_string(),
             (false, Some(near)) => format!("did you mean `{near}`?"),
             (false, None) => format!("known here: {}", names.join(", ")),

@@ -1,5 +1,6 @@
 //! Published ports and start dependencies for the jobs of a stack (docs/compose.md).
 
+use alloc::{format, string::String};
 use core::{fmt, net::Ipv4Addr, str::FromStr};
 
 use derive_more::Display;
@@ -25,9 +26,10 @@ pub enum Condition {
     Succeeded,
 }
 
-/// A port on every node that forwards to the job: `[ADDRESS:]PORT:TARGET[/udp]`.
+/// A port on every node that forwards to the job: `[[ADDRESS:][PORT]:]TARGET[/udp]`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct Published {
+    /// The port on the nodes. In a job, 0 asks the cell to choose one (see `JobRecord::published`).
     pub port: u16,
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub udp: bool,
@@ -35,11 +37,22 @@ pub struct Published {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<&str>")]
     pub address: Option<Ipv4Addr>,
-    /// The number of one of the job's ports.
+    /// The port of the job to which connections are forwarded.
     pub target: u16,
 }
 
 impl Published {
+    /// Whether the job leaves the choice of the port to the cell.
+    pub fn wants_free_port(&self) -> bool {
+        self.port == 0
+    }
+
+    /// Returns the entry as it is written in `publish`, such as `127.0.0.1:8080:80/udp`.
+    pub fn mapping(&self) -> String {
+        let address = self.address.map(|address| format!("{address}:")).unwrap_or_default();
+        format!("{address}{}:{}{}", self.port, self.target, if self.udp { "/udp" } else { "" })
+    }
+
     /// Returns the port and protocol. Only one job in the cell can publish each combination.
     pub fn key(&self) -> (u16, bool) {
         (self.port, self.udp)
@@ -58,16 +71,19 @@ impl fmt::Display for Published {
 impl FromStr for Published {
     type Err = &'static str;
     fn from_str(text: &str) -> Result<Self, &'static str> {
-        const FORM: &str = "it must be PORT:TARGET, with ports from 1 to 65535";
+        const FORM: &str = "it must be PORT:TARGET or TARGET, with ports from 1 to 65535";
         let (text, udp) = match text.split_once('/') {
             None => (text, false),
             Some((text, protocol @ ("tcp" | "udp"))) => (text, protocol == "udp"),
             Some(_) => return Err("its protocol must be tcp or udp"),
         };
         let mut parts = text.rsplitn(3, ':');
-        let mut number = || parts.next()?.parse::<u16>().ok().filter(|number| *number > 0);
-        let target = number().ok_or(FORM)?;
-        let port = number().ok_or(FORM)?;
+        let number = |text: &str| text.parse::<u16>().ok().filter(|number| *number > 0);
+        let target = parts.next().and_then(number).ok_or(FORM)?;
+        let port = match parts.next() {
+            None | Some("") => 0,
+            Some(text) => number(text).ok_or(FORM)?,
+        };
         let address = parts.next().map(str::parse::<Ipv4Addr>).transpose();
         let address = address.map_err(|_| "its address must be IPv4")?.filter(|at| !at.is_unspecified());
         if address.is_some_and(|at| at.is_loopback() && at != Ipv4Addr::LOCALHOST) {

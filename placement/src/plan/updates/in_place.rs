@@ -46,7 +46,7 @@ pub(crate) fn update_in_place(jobs: &mut [JobProgress<'_>], table: &mut Table, p
                 continue;
             }
         };
-        let demand = table.demand(copy.report.band, &more, 0);
+        let demand = table.demand(copy.report.band, &more);
         // A worker must not get the files of a version that is not for workers.
         let is_barred = copy.node.label(ROLE) == Some(WORKER)
             && wanted.job_of(index).is_ok_and(|job| !job.allows_workers());

@@ -208,7 +208,7 @@ pub(crate) fn reserve_for_successor(
     to: Target,
     nodes: &mut Nodes,
 ) -> Result<Place, Arc<Vec<Obstacle>>> {
-    if let Some(node) = allocs::node_of_successor(now, copy) {
+    if let Some(node) = allocs::node_of_successor(now, copy, &mut nodes.table) {
         let node = node.map_err(|obstacle| Arc::new(Vec::from([obstacle])))?;
         return Ok(Place { row: nodes.table.row_of(node).ok_or_else(Arc::default)?, victims: Vec::new() });
     }

@@ -60,7 +60,11 @@ pub(crate) fn start(wanted: &DesiredJob, copy: &Copy<'_>, table: &mut Table, now
         return Start::Later(Obstacle::on(Infeasible::Refused(refusal.reason.clone()), &copy.node.name));
     }
     let Some(row) = table.row_of(copy.id) else { return Start::StopFirst };
-    let demand = table.demand(job.band, &task.limit, task.ports.len());
+    let demand = table.task_demand(job.band, task);
+    // Two copies cannot share a port of the node, and a node without a network cannot take a second copy.
+    if !demand.fixed_ports.is_empty() || table.network_obstacle(row, &demand).is_some() {
+        return Start::StopFirst;
+    }
     let is_open = table.rows[row].unavailable[demand.side].is_none()
         && job.allows(|label| copy.node.label(label))
         && wanted.unsupported_on(key.index, copy.node).is_none();

@@ -16,7 +16,6 @@ use model::{
         name,
     },
 };
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{Answer, Ledger, Rejection, Role, answer::store, wording::excerpt};
@@ -34,7 +33,7 @@ pub const JOBS: &str = "jobs:";
 const BAND: &str = "band.";
 /// Run containers without a user namespace: root in the container is root on the node.
 const HOST_USERS: &str = "kernel.host_users";
-/// Use a node's network, if the cell's settings restrict that, and forward any of its ports.
+/// Use a node's network, which bypasses the network policy, and forward any of its ports.
 pub const HOST_NETWORK: &str = "kernel.host_network";
 /// Reserve the full limits of tasks, whatever they use.
 const NO_ESTIMATE: &str = "estimate.off";
@@ -64,7 +63,7 @@ pub const RIGHTS: [(&str, &str); 14] = [
     ("estimate.off", "reserve the full limits of tasks, whatever they use"),
     ("grace.long", "let tasks take more than 5 minutes to stop"),
     ("kernel.host_users", "run containers without a user namespace: root inside is root on the node"),
-    ("kernel.host_network", "use the network of nodes if the cell has host-network=granted"),
+    ("kernel.host_network", "use the network of nodes, which reaches their loopback and every task"),
     ("kernel.cap.NAME", "give containers a capability, such as kernel.cap.net_admin; kernel.cap.* for all"),
     ("kernel.device:/dev/NAME", "use a device of the node"),
     ("host.path:/PATH", "read what is below a path of the node"),
@@ -101,7 +100,7 @@ pub fn required_rights(job: &Job) -> BTreeSet<String> {
     if job.templates().any(|task| !task.estimate) {
         needed.insert(NO_ESTIMATE.to_string());
     }
-    if job.publish.iter().any(|published| published.port < 1024) {
+    if job.publish.iter().any(|published| !published.wants_free_port() && published.port < 1024) {
         needed.insert(LOW_PORTS.to_string());
     }
     if job.templates().any(|task| task.grace_ms > MAX_GRACE_MS) {
@@ -122,7 +121,8 @@ pub(crate) fn container_rights(container: &Container) -> Vec<String> {
     });
     let users = privileges.host_users.then(|| HOST_USERS.to_string());
     let sysctls = (!container.sysctls.is_empty()).then(|| format!("{CAPABILITY}net_admin"));
-    capabilities.chain(devices).chain(binds).chain(users).chain(sysctls).collect()
+    let network = container.network.is_host().then(|| HOST_NETWORK.to_string());
+    capabilities.chain(devices).chain(binds).chain(users).chain(network).chain(sysctls).collect()
 }
 
 /// Whether one of `rights` includes the needed one.
@@ -178,11 +178,6 @@ impl Ledger {
     /// The rights that the job's containers need, and the principal lacks.
     pub(crate) fn missing_for_job(&self, principal: &Principal, owner: &str, job: &Job) -> Vec<String> {
         let mut needed = required_rights(job);
-        let uses_nodes =
-            !job.publish.is_empty() || job.templates().any(|task| task.container.network.is_host());
-        if self.settings.host_network == HostNetwork::Granted && uses_nodes {
-            needed.insert(HOST_NETWORK.to_string());
-        }
         let has_quota = self.quotas.get(owner).is_some_and(|bands| bands.contains_key(&job.band));
         if job.band.is_prod() && !has_quota {
             needed.insert(format!("{BAND}{}", job.band));
@@ -214,8 +209,11 @@ impl Ledger {
         let rights = missing.join(" ");
         let message = format_args!("`{who}` lacks rights that the job {} needs: {rights}", job.name);
         let mut hint = format!("an admin can grant it: covey grant {who} {rights}");
-        if missing == [HOST_NETWORK] && job.publish.is_empty() {
-            hint.insert_str(0, "set network = \"private\" in [task], or ");
+        if missing == [HOST_NETWORK] {
+            hint.insert_str(
+                0,
+                "remove network = \"host\" and use `publish` for clients outside the cell, or ",
+            );
         } else if missing.iter().all(|right| right.starts_with(BAND)) {
             let quota = format!("covey quota set {owner} {} cpu=… memory=…", job.band);
             hint = format!(
@@ -252,15 +250,4 @@ impl GrantReason {
             }
         }
     }
-}
-
-/// Who may use a node's network, which includes the services on its loopback address.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Default)]
-#[serde(rename_all = "snake_case")]
-pub enum HostNetwork {
-    /// Every user.
-    #[default]
-    All,
-    /// Only users with the right `kernel.host_network`.
-    Granted,
 }

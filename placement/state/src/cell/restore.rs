@@ -18,15 +18,15 @@ use alloc::{
 use model::{
     error::Refusal,
     ids::{JobKey, NodeId, Principal},
-    job::{Band, backup::MAX_KEPT_BACKUPS},
+    job::{Band, backup::MAX_KEPT_BACKUPS, stack::Published},
     task::{Cause, Exit},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Answer, Completion, Expect, Holder, Lease, Ledger, Member, NewBounds, PrincipalRecord, Quota, Rejection,
-    Role, Settings, Share, Submission, SystemNodes,
+    Answer, Completion, Expect, Holder, Lease, Ledger, Member, MemberNetwork, NewBounds, PrincipalRecord,
+    Quota, Rejection, Role, Settings, Share, Submission, SystemNodes,
     access::bounds::check_owner,
     addons::backups::{BackupReason, BackupStore, SnapshotSchedule},
     answer::CHANGED,
@@ -92,6 +92,9 @@ pub struct RestoredJob {
     /// The indexes that had succeeded. They do not run again, because a success is final (PROTOCOL 24).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub succeeded: Vec<u32>,
+    /// The published ports that the cell had chosen. The job gets them again if they are free.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub chosen_ports: Vec<Published>,
 }
 
 impl Ledger {
@@ -112,7 +115,11 @@ impl Ledger {
             record.versions.iter_mut().for_each(|version| version.node = None);
         }
         let machine = |(id, number): (&NodeId, &NodeId)| {
-            Some((*number, Member { token: None, key_hash: None, addr: None, ..roster.get(id)?.clone() }))
+            let network = MemberNetwork::default();
+            Some((
+                *number,
+                Member { token: None, key_hash: None, addr: None, network, ..roster.get(id)?.clone() },
+            ))
         };
         let lease = |(_, lease): (_, &Lease)| {
             let holder = Holder { node: *numbers.get(&lease.holder.node)?, ..lease.holder.clone() };
@@ -139,15 +146,15 @@ impl Ledger {
                 .map_err(|cause| RestoreReason::Job { job: job.submission.job.clone(), cause })?;
             new.await_restored_volumes(at, &job.submission.job);
         }
+        new.choose_ports(part.jobs.iter().map(|job| &job.submission.job));
         *self = new;
         Ok(CHANGED)
     }
 
     fn restore_cell(&mut self, at: &Context<'_>, cell: &RestoredCell) -> Result<(), Rejection> {
-        let Settings { lost_after_ms, host_network, node_loss, domains, backups, alerts, .. } =
-            &cell.settings;
+        let Settings { lost_after_ms, node_loss, domains, backups, alerts, .. } = &cell.settings;
         (self.settings.node_loss, self.settings.domains) = Default::default();
-        self.set(Some(*lost_after_ms), Some(*host_network), *node_loss, domains)?;
+        self.set(Some(*lost_after_ms), None, *node_loss, domains)?;
         if let Some(schedule) = &backups.snapshots {
             self.schedule_snapshots(Some(schedule))?;
         }
@@ -203,6 +210,7 @@ impl Ledger {
         }
         let uid = record.uid;
         let count = record.count();
+        record.chosen_ports.clone_from(&job.chosen_ports);
         record.queued &= !job.released;
         record.stopped_indexes.extend(job.stopped_indexes.iter().filter(|index| **index < count));
         if let Some(schedule) = &mut record.schedule {

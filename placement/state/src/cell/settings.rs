@@ -2,14 +2,11 @@
 
 use alloc::sync::Arc;
 
-use model::error::Refusal;
+use model::{error::Refusal, network::Ipv4Net};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    AlertSettings, Answer, BackupSettings, DomainSettings, Ledger, Rejection, UnknownFields,
-    access::grants::HostNetwork, answer::store,
-};
+use crate::{AlertSettings, Answer, BackupSettings, DomainSettings, Ledger, Rejection, UnknownFields};
 
 /// The valid range of `lost_after_ms`. Shorter values would move tasks after every network glitch, and longer
 /// ones are probably typos.
@@ -24,9 +21,6 @@ pub struct Settings {
     /// How long after a node was declared dead its tasks are placed elsewhere, in milliseconds (docs/design.md,
     /// Failures).
     pub lost_after_ms: u64,
-    /// Who may submit jobs that use the network of their nodes.
-    #[serde(skip_serializing_if = "model::is_default")]
-    pub host_network: HostNetwork,
     #[serde(default, skip_serializing_if = "model::is_default")]
     pub node_loss: NodeLossSettings,
     #[serde(skip_serializing_if = "model::is_default")]
@@ -93,7 +87,6 @@ impl Default for Settings {
     fn default() -> Self {
         Settings {
             lost_after_ms: 1000,
-            host_network: HostNetwork::All,
             node_loss: NodeLossSettings::default(),
             domains: DomainSettings::default(),
             backups: BackupSettings::default(),
@@ -108,7 +101,7 @@ impl Ledger {
     pub fn set(
         &mut self,
         lost_after_ms: Option<u64>,
-        host_network: Option<HostNetwork>,
+        range: Option<Ipv4Net>,
         node_loss: NodeLossSettings,
         domains: &DomainSettings,
     ) -> Result<Answer, Rejection> {
@@ -120,7 +113,9 @@ impl Ledger {
             }
             new.lost_after_ms = ms;
         }
-        new.host_network = host_network.unwrap_or(new.host_network);
+        if let Some(range) = range {
+            self.check_range(range)?;
+        }
         if node_loss.brake_rate == Some(0) {
             return Err(SettingsReason::BrakeRate.into());
         }
@@ -136,7 +131,10 @@ impl Ledger {
             brake_rate: node_loss.brake_rate.or(new.node_loss.brake_rate),
             rebalance_after_ms: node_loss.rebalance_after_ms.or(new.node_loss.rebalance_after_ms),
         };
-        Ok(store(&mut self.settings, new))
+        let has_moved = range.is_some_and(|range| self.set_range(range));
+        let has_changed = self.settings != new;
+        self.settings = new;
+        Ok(Answer::done(has_moved || has_changed))
     }
 }
 

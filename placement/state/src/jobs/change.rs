@@ -60,6 +60,9 @@ impl Ledger {
                 if record.is_system() {
                     record.nodes = self.inherited_nodes(key);
                 }
+                if let Some(earlier) = self.jobs.get(key) {
+                    record.chosen_ports.clone_from(&earlier.chosen_ports);
+                }
                 let answer = record.answer(true);
                 self.jobs.insert(key.clone(), Arc::new(record));
                 Ok(answer)

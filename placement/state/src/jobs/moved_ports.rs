@@ -20,6 +20,8 @@ impl JobRecord {
         let Some(old) = old.and_then(VersionRecord::job) else { return Vec::new() };
         let published = job.publish.iter().map(|new| {
             let same = old.publish.iter().find(|old| (old.key(), old.address) == (new.key(), new.address));
+            // A chosen port belongs to its target, so it never moves.
+            let same = same.filter(|_| !new.wants_free_port());
             (new.target, same.map(|old| old.target))
         });
         let routed = job.domain.iter().filter_map(|new| Some((new.port_of(&job.task)?, port_in(&old, new))));
@@ -27,7 +29,15 @@ impl JobRecord {
         // All routes to the new port must have targeted the same old port. Otherwise clients could reach a
         // port that was closed to them.
         let unique = all.iter().filter(|(new, _)| all.iter().filter(|(other, _)| other == new).count() == 1);
-        unique.filter_map(|&(new, old)| Some((new, old?))).collect()
+        let moved = unique.filter_map(|&(new, old)| Some((new, old?)));
+        // An undeclared target is the same port in every version.
+        let is_declared = |port: u16| job.has_port(port) || self.newest_version_has_port(port);
+        moved.filter(|&(new, earlier)| is_declared(new) && old.has_port(earlier)).collect()
+    }
+
+    /// Whether the version that was submitted last declares this port, even if it was rolled back.
+    pub fn newest_version_has_port(&self, port: u16) -> bool {
+        self.versions.last().and_then(VersionRecord::job).is_some_and(|job| job.has_port(port))
     }
 
     /// Returns a route's target port. After a rollback, this may be the port with which the old version was

@@ -1,28 +1,98 @@
-//! A published port belongs to one job of the cell (PROTOCOL 181).
+//! A published port belongs to one job of the cell (PROTOCOL 181). If a job names no port, the ledger chooses one.
 
 use alloc::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     format,
     string::{String, ToString},
     vec::Vec,
 };
+use core::ops::RangeInclusive;
 
 use model::{
     error::Refusal,
+    fnv::fnv1a,
     ids::JobKey,
-    job::{document::items, stack::Published},
+    job::{Job, document::items, stack::Published},
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{Ledger, Rejection};
+use crate::{JobRecord, Ledger, Rejection};
 
 /// Limited because each published port needs a socket and packet rules on every node.
 const MAX_PUBLISHED_IN_CELL: usize = 1_000;
 /// Prevents one owner from using up the cell's published ports.
 const MAX_PUBLISHED_OF_OWNER: usize = 250;
+/// The ports from which the cell chooses. They are above those of host tasks and Linux's ephemeral ports, and
+/// there are more of them than `MAX_PUBLISHED_IN_CELL`.
+const FREE_PORTS: RangeInclusive<u16> = 61_000..=65_535;
+
+impl JobRecord {
+    /// Returns the published ports, including those that the cell has chosen. `job` is the current document.
+    pub fn published(&self, job: &Job) -> Vec<Published> {
+        job.publish.iter().filter_map(|written| self.resolve(*written)).collect()
+    }
+
+    fn resolve(&self, written: Published) -> Option<Published> {
+        if !written.wants_free_port() {
+            return Some(written);
+        }
+        self.chosen_ports.iter().copied().find(|chosen| Published { port: 0, ..*chosen } == written)
+    }
+
+    /// The ports that no other job can have. A scheduled run only borrows the chosen ports of its job.
+    fn held_ports(&self) -> impl Iterator<Item = Published> {
+        let is_own = |written: &Published| self.run.is_none() || !written.wants_free_port();
+        published(&self.document).into_iter().filter(is_own).filter_map(|written| self.resolve(written))
+    }
+}
 
 impl Ledger {
+    /// Chooses ports for jobs that were just submitted. An entry keeps its earlier port if that is still free.
+    pub(crate) fn choose_ports<'a>(&mut self, submitted: impl IntoIterator<Item = &'a JobKey>) {
+        let is_concerned = |record: &JobRecord| {
+            !record.chosen_ports.is_empty()
+                || published(&record.document).iter().any(Published::wants_free_port)
+        };
+        let mut jobs: Vec<&JobKey> = submitted.into_iter().collect();
+        jobs.retain(|job| self.jobs.get(*job).is_some_and(|record| is_concerned(record)));
+        if jobs.is_empty() {
+            return;
+        }
+        // A running job goes before a new one that has inherited the same port.
+        jobs.sort_by_key(|job| self.jobs.get(*job).map(|record| record.uid));
+        let mut taken = BTreeSet::new();
+        for (job, record) in self.jobs.iter().filter(|(_, record)| !record.stopped) {
+            taken.extend(published(&record.document).iter().map(Published::key));
+            if !record.chosen_ports.is_empty() && !jobs.contains(&job) {
+                taken.extend(record.held_ports().map(|port| port.key()));
+            }
+        }
+        for &job in &jobs {
+            let Some(record) = self.job_mut(job) else { continue };
+            let written = published(&record.document);
+            record.chosen_ports.retain(|chosen| {
+                written.contains(&Published { port: 0, ..*chosen })
+                    && FREE_PORTS.contains(&chosen.port)
+                    && taken.insert(chosen.key())
+            });
+        }
+        for &job in &jobs {
+            // Each job starts elsewhere, so that a stopped job's port rarely goes to another job.
+            let cell = self.cell.iter().flat_map(|cell| cell.id.0.bytes());
+            let hash = fnv1a(cell.chain(job.owner.bytes()).chain(job.name.bytes()));
+            let first = (hash % FREE_PORTS.len() as u64) as usize;
+            let Some(record) = self.job_mut(job) else { continue };
+            for written in published(&record.document) {
+                if record.resolve(written).is_none() {
+                    let ports = FREE_PORTS.cycle().skip(first).take(FREE_PORTS.len());
+                    let mut candidates = ports.map(|port| Published { port, ..written });
+                    record.chosen_ports.extend(candidates.find(|candidate| taken.insert(candidate.key())));
+                }
+            }
+        }
+    }
+
     /// Rejects a submission that publishes another job's port, unless that job is stopped. A finished job
     /// keeps its ports, because it can be restarted.
     pub(crate) fn check_published(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Rejection> {
@@ -34,12 +104,15 @@ impl Ledger {
         for (job, record) in
             self.jobs.iter().filter(|(job, record)| !record.stopped && !jobs.contains_key(job))
         {
-            taken.extend(published(&record.document).iter().map(|port| (port.key(), job)));
+            taken.extend(record.held_ports().map(|port| (port.key(), job)));
         }
         let has_domain = jobs.values().any(|document| crate::jobs::record::has_routes(document));
+        let mut wanting_free_port = Vec::new();
         for (&job, document) in &jobs {
             for port in published(document) {
-                if let Some(other) = taken.insert(port.key(), job).filter(|other| *other != job) {
+                if port.wants_free_port() {
+                    wanting_free_port.push(job);
+                } else if let Some(other) = taken.insert(port.key(), job).filter(|other| *other != job) {
                     return Err(PortReason::Taken {
                         job: job.clone(),
                         port: port.to_string(),
@@ -56,9 +129,12 @@ impl Ledger {
             return Err(PortReason::NeededByProxy { job: (*job).clone(), port }.into());
         }
         let mut of_owners = BTreeMap::<&str, usize>::new();
-        taken.values().for_each(|job| *of_owners.entry(&job.owner).or_default() += 1);
+        taken
+            .values()
+            .chain(&wanting_free_port)
+            .for_each(|job| *of_owners.entry(&job.owner).or_default() += 1);
         let fits = |job: &&JobKey| of_owners.get(&*job.owner).is_none_or(|n| *n <= MAX_PUBLISHED_OF_OWNER);
-        match taken.len() <= MAX_PUBLISHED_IN_CELL && jobs.keys().all(fits) {
+        match taken.len() + wanting_free_port.len() <= MAX_PUBLISHED_IN_CELL && jobs.keys().all(fits) {
             true => Ok(()),
             false => Err(PortReason::TooMany.into()),
         }

@@ -14,7 +14,7 @@ use alloc::{
 
 use model::{
     ids::{JobKey, NodeId, Principal, TaskKey, Uid, Version},
-    job::{Band, DocumentError, Job, document::MAX_COUNT, domain::Route},
+    job::{Band, DocumentError, Job, document::MAX_COUNT, domain::Route, stack::Published},
     resources::Resources,
     task::Exit,
 };
@@ -77,6 +77,10 @@ pub struct JobRecord {
     /// The position of the job's service address in the cell's range (see `service_address`). Later jobs with
     /// this name inherit it.
     pub service_address: Option<u16>,
+    /// The entries of `publish` that name no port, each with the port that the cell has chosen. Later jobs with
+    /// this name inherit those that are still free.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub chosen_ports: Vec<Published>,
     /// Set once the job has ended and its record has shrunk to a summary.
     pub summary: Option<Summary>,
     /// Fields written by a later version of covey. Preserved.
@@ -160,11 +164,6 @@ impl JobRecord {
         }
         let count = self.document.get("count").map_or(Some(1), Value::as_u64);
         count.and_then(|count| u32::try_from(count).ok()).unwrap_or(0).min(MAX_COUNT)
-    }
-
-    /// Whether the tasks' ports reject clients outside the cell.
-    pub fn is_closed(&self) -> bool {
-        self.document["public"] != true
     }
 
     pub fn is_batch(&self) -> bool {

@@ -85,6 +85,7 @@ impl Ledger {
         self.join_updates(at, &names);
         self.check_order(jobs.iter().map(|submission| &submission.job))
             .inspect_err(|_| (self.jobs, self.last_service_address) = (before, address))?;
+        self.choose_ports(names);
         Ok(Answer::done(changed))
     }
 

@@ -1,5 +1,7 @@
 //! The keys of stacks: published ports, rights, and volumes that keep tasks on a node.
 
+use std::collections::BTreeSet;
+
 use ledger::{Answer, Command, Entry, Expect, Ledger, Submission, access::grants::required_rights};
 use model::{
     job::{Job, document::is_same_version},
@@ -52,6 +54,48 @@ fn a_published_port_belongs_to_one_job_until_that_ends() {
     assert!(is_same_version(&document("a", &["1:80"]), &document("a", &["2:80"])), "no task is restarted");
 }
 
+fn published_port(ledger: &Ledger, job: &str) -> u16 {
+    let record = &ledger.jobs[&key(job)];
+    record.published(&record.job().unwrap())[0].port
+}
+
+#[test]
+fn a_chosen_port_stays_with_its_job_while_no_other_job_has_taken_it() {
+    let mut run = Run::default();
+    run.line("found lab");
+    let ledger = &mut run.ledger;
+    assert_eq!(submit(ledger, &[("ann/a", "80")]), "");
+    let first = published_port(ledger, "ann/a");
+    let same_port = format!("{first}:80");
+    assert!(first >= 61_000);
+    assert!(submit(ledger, &[("bob/b", &same_port)]).ends_with("job ann/a has it"));
+
+    apply(ledger, Command::Stop { job: key("ann/a"), index: None });
+    assert_eq!(submit(ledger, &[("ann/a", "80"), ("ann/b", &same_port)]), "");
+    let second = published_port(ledger, "ann/a");
+    assert_ne!(second, first);
+
+    apply(ledger, Command::Stop { job: key("ann/b"), index: None });
+    let before = ledger.jobs[&key("ann/a")].clone();
+    assert_eq!(submit(ledger, &[("ann/a", "80")]), "");
+    assert_eq!(ledger.jobs[&key("ann/a")], before);
+    apply(ledger, Command::Stop { job: key("ann/a"), index: None });
+    assert_eq!(submit(ledger, &[("ann/a", "80")]), "");
+    assert_eq!(published_port(ledger, "ann/a"), second);
+}
+
+#[test]
+fn chosen_ports_differ_and_count_against_the_owners_limit() {
+    let mut run = Run::default();
+    run.line("found lab");
+    let names: Vec<_> = (0..250).map(|n| format!("ann/a{n}")).collect();
+    let jobs: Vec<_> = names.iter().map(|job| (job.as_str(), "80")).collect();
+    assert_eq!(submit(&mut run.ledger, &jobs), "");
+    let ports: BTreeSet<u16> = names.iter().map(|job| published_port(&run.ledger, job)).collect();
+    assert_eq!(ports.len(), 250);
+    assert!(submit(&mut run.ledger, &[("ann/more", "80")]).ends_with("an owner 250"));
+}
+
 #[test]
 fn one_owner_cannot_take_all_published_ports() {
     let mut run = Run::default();
@@ -76,7 +120,6 @@ fn what_reaches_into_the_node_needs_a_right() {
         ("sysctls", json!({"kernel.core_pattern": "|/x"})),
         ("sysctls", json!({"net.../kernel/core_pattern": "|/x"})),
         ("hosts", json!({"a\nb": "self"})),
-        ("ports", json!(["other=81"])),
         ("volumes", json!([{"image": "site:1", "path": "/a"}])),
     ] {
         let mut bad = job.clone();

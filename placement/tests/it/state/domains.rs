@@ -164,7 +164,7 @@ fn entries_about_domains() {
     let set = |acme: &str| {
         let domains =
             DomainSettings { acme: Some(acme.into()), proxy_image: Some("mine:1".into()), acme_ca: None };
-        Command::Set { lost_after_ms: None, host_network: None, node_loss: Default::default(), domains }
+        Command::Set { lost_after_ms: None, range: None, node_loss: Default::default(), domains }
     };
     let certificate =
         Certificate { chain: "pem".into(), key, server: server.clone(), from_ms: 1, until_ms: 2 };

@@ -140,6 +140,20 @@ fn many_jobs_come_in_parts_and_a_conflict_is_found_before_the_first() {
 }
 
 #[test]
+fn a_chosen_port_survives_an_update_and_a_restore_into_another_cell() {
+    let chosen = |ledger: &Ledger| ledger.jobs[&job("ann", "web")].chosen_ports.clone();
+    let mut saved = cell("old");
+    let mut present = cell("new");
+    apply(&mut saved, submission("web", json!({"publish": ["80", "127.0.0.1::53/udp"]})));
+    let first = chosen(&saved);
+    assert_eq!(first.len(), 2);
+    let changed = json!({"publish": ["127.0.0.1::53/udp", "80"], "task": {"env": {"A": "b"}}});
+    apply(&mut saved, submission("web", changed));
+    restore(&saved, &mut present, 2_000);
+    assert_eq!(chosen(&present), first);
+}
+
+#[test]
 fn a_user_gets_his_rights_back_but_no_login_and_a_removed_one_stays_removed() {
     let mut saved = cell("old");
     let mut present = cell("new");

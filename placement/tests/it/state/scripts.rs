@@ -158,17 +158,11 @@ impl Run {
             ["address", id, addr] => {
                 Command::Address { node: node(id), addr: addr.to_string(), key_hash: None }
             }
-            ["host-network", who] => Command::Set {
-                domains: Default::default(),
-                lost_after_ms: None,
-                node_loss: Default::default(),
-                host_network: serde_json::from_value(json!(who)).unwrap(),
-            },
             ["set", ms] => Command::Set {
                 domains: Default::default(),
                 lost_after_ms: ms.parse().ok(),
                 node_loss: Default::default(),
-                host_network: None,
+                range: None,
             },
             ["drain", id, on] => Command::Drain { node: node(id), on: *on == "on", leaves: false },
             ["remove", id] => Command::Remove { node: node(id), proof: None },

@@ -154,7 +154,7 @@ fn job_row(kind: Kind) -> JobSummary {
     let [task, _] = task_rows();
     JobSummary {
         labels: Default::default(),
-        public: false,
+        published: Vec::new(),
         excluded: Vec::new(),
         name: task.job.name,
         owner: task.job.owner,

@@ -6,8 +6,7 @@ use agent::config::{Config, PrivateNetwork};
 use agent_images::{GcPolicy, registry::Settings};
 use agent_member::settings::{Http, LISTEN, SOCKET};
 use estimate::{Preset, Settings as Estimates};
-use model::resources::Resources;
-use oci_network::{InvalidSubnet, Subnet};
+use model::{network::Ipv4Net, resources::Resources};
 use serde::Deserialize;
 
 use crate::{
@@ -45,14 +44,9 @@ struct ConfigFile {
     token: Option<String>,
     /// An additional destination for this node's audit log: `stdout` or `syslog`.
     audit: Option<String>,
-    /// The address range for private networks, such as `10.50.0.0/20`. Default: an unused part of
-    /// 10.128.0.0/9.
-    subnet: Option<String>,
     /// The address range for services, such as `10.99.0.0/16`. It must be the same on all nodes. Default:
     /// 240.N.0.0/16.
     service_range: Option<String>,
-    /// Addresses and networks outside the cell that may connect to all ports of tasks: `["10.0.0.0/8", "fd00::/8"]`.
-    trusted: Vec<String>,
     /// What tasks in private networks can access on this node.
     private_network: PrivateNetwork,
     /// Settings for serving the page and the HTTP API over the network.
@@ -150,8 +144,7 @@ pub(super) fn config(
         Some(JoinAddresses::List(list)) => parse_hosts(list.iter().map(String::as_str)).map_err(value)?,
         None => Vec::new(),
     };
-    let subnet = file.subnet.map(|text| text.parse().map_err(|why: InvalidSubnet| value(why.to_string())));
-    let service_range = file.service_range.map(|text| Subnet::parse_service_range(&text).map_err(value));
+    let service_range = file.service_range.map(|text| parse_service_range(&text).map_err(value));
     let config = Config {
         registries: Settings {
             default: file.registry.default.filter(|name| !name.is_empty()),
@@ -171,9 +164,7 @@ pub(super) fn config(
         labels,
         capacity,
         devices: devices(&file.device, args.device).map_err(value)?,
-        subnet: subnet.transpose()?,
         private_network: file.private_network,
-        trusted: file.trusted.iter().map(|text| text.parse().map_err(value)).collect::<Result<_, _>>()?,
         service_range: service_range.transpose()?,
         cgroup: args.cgroup,
         exe,
@@ -295,13 +286,24 @@ fn parse_hosts<'a>(texts: impl Iterator<Item = &'a str>) -> Result<Vec<HostPort>
     texts.map(|text| text.trim().parse()).collect()
 }
 
+/// Parses the range of service addresses, which must be a /16 in private or reserved (240.0.0.0/4) space.
+fn parse_service_range(text: &str) -> Result<Ipv4Net, String> {
+    let is_valid = |range: &Ipv4Net| {
+        let is_reserved = (240..255).contains(&range.addr().octets()[0]);
+        range.prefix_len() == 16 && *range == range.trunc() && (range.addr().is_private() || is_reserved)
+    };
+    text.parse().ok().filter(is_valid).ok_or_else(|| {
+        format!("`{text}` is not a valid range of service addresses: use 240.N.0.0/16 or 10.N.0.0/16")
+    })
+}
+
 fn read(path: &PathBuf) -> Result<ConfigFile, ConfigError> {
     let text = fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.clone(), source })?;
     let file: ConfigFile =
         toml::from_str(&text).map_err(|why| ConfigError::Syntax { path: path.clone(), why })?;
     // These tables accept any key, so a misplaced top-level key would go unnoticed.
     let mut keys = file.label.keys().chain(file.registry.mirror.keys()).chain(file.device.keys());
-    match keys.find(|key| ["listen", "advertise", "trusted"].contains(&key.as_str())) {
+    match keys.find(|key| ["listen", "advertise", "service_range"].contains(&key.as_str())) {
         Some(key) => {
             let why =
                 format!("`{key}` has no effect in a table: move it above the first line with [brackets]");

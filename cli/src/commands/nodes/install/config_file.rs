@@ -94,7 +94,7 @@ mod tests {
         let wanted = "audit = 'syslog'\nadvertise = '10.0.0.1:7411'\nlabel = { zone = 'a', rack = 'r1' }";
         assert_eq!(new.parse::<Table>().unwrap(), wanted.parse::<Table>().unwrap());
         assert_eq!(changed(Some(&new), &options).unwrap(), None);
-        assert!(format!("{new}trusted = []").parse::<Table>().unwrap().contains_key("trusted"));
+        assert!(format!("{new}join = []").parse::<Table>().unwrap().contains_key("join"));
 
         let why = changed(Some("data = \"/srv/covey\""), &options).unwrap_err().to_string();
         assert!(why.contains("remove the key `data`"), "{why}");

@@ -58,7 +58,10 @@ pub(super) fn publish(table: &Table<'_>) -> Result<Vec<Published>, DocumentError
     for (text, item) in f.texts("a list such as [\"8080:80\"]", MAX_PUBLISHED)? {
         let new: Published =
             text.parse().map_err(|why| item.error(format_args!("cannot be `{text}`: {why}"), None))?;
-        if all.iter().any(|other| other.key() == new.key()) {
+        if new.wants_free_port() && all.contains(&new) {
+            return Err(item.error(format_args!("repeats `{text}`"), None));
+        }
+        if !new.wants_free_port() && all.iter().any(|other| other.key() == new.key()) {
             return Err(item.error(format_args!("repeats the port {}", new.port), None));
         }
         all.push(new);
@@ -66,9 +69,12 @@ pub(super) fn publish(table: &Table<'_>) -> Result<Vec<Published>, DocumentError
     Ok(all)
 }
 
-/// Checks that each published port targets a port of the job. This runs only at submission, because a
-/// rollback combines the old version with the new version's `publish`.
+/// Checks that each published port targets a declared port, unless the tasks have addresses of their own. This
+/// runs only at submission, because a rollback combines the old version with the new version's `publish`.
 pub(super) fn check_published(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
+    if job.templates().all(|task| task.container.network == Network::Private) {
+        return Ok(());
+    }
     match (table.get("publish"), job.publish.iter().find(|published| !job.has_port(published.target))) {
         (Some(f), Some(Published { target, .. })) => {
             let hint = format!("add it: ports = [\"NAME={target}\"]");
@@ -97,7 +103,7 @@ pub(super) fn read_task_keys(table: &Table<'_>, container: &mut Container) -> Re
         && container.network == Network::Host
         && !container.sysctls.is_empty()
     {
-        return Err(f.hinted("would change settings of the node", "set network = \"private\""));
+        return Err(f.hinted("would change settings of the node", "remove network = \"host\""));
     }
     table.read("stop_signal", &mut container.stop_signal, signal)?;
     table.read("volumes_of", &mut container.volumes_of, label)?;

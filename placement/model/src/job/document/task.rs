@@ -147,7 +147,7 @@ fn ports(f: &Field<'_>, task: &mut Template) -> Result<(), DocumentError> {
         }
         let number = |text: &str| {
             text.parse::<u16>().ok().filter(|n| *n > 0).ok_or_else(|| {
-                let hint = "name=80, or name=80:3000 if the program listens on 3000 in a private network";
+                let hint = "name=80, or name=80:3000 if the program listens on 3000";
                 let message = format_args!("must have a number from 1 to 65535 after `=`, not `{text}`");
                 item.hinted(message, hint)
             })

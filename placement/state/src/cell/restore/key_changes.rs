@@ -9,7 +9,14 @@ use model::{ids::JobKey, version::major};
 use serde_json::Value;
 
 /// The keys of job files that have changed since covey 1.0.0.
-pub const KEY_CHANGES: &[KeyChange] = &[];
+pub const KEY_CHANGES: &[KeyChange] = &[
+    KeyChange { since_major: 2, key: "public", kind: KeyChangeKind::Removed },
+    KeyChange {
+        since_major: 2,
+        key: "task.network",
+        kind: KeyChangeKind::NewDefault { old: "host", new: "private" },
+    },
+];
 
 /// A key of job files that a major version has removed, or given another default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -56,7 +56,8 @@ impl Job<'_> {
         let wanted = self.census.wanted;
         let job = wanted.job.as_ref().ok()?;
         let exists = |port| job.has_port(port) || wanted.moved_ports.iter().any(|(new, _)| *new == port);
-        let port = job.publish.iter().find(|port| !exists(port.target))?;
+        let is_lost = |port| !exists(port) && wanted.record.newest_version_has_port(port);
+        let port = wanted.record.published(job).into_iter().find(|port| is_lost(port.target))?;
         let cause = format!(
             "the published port {} does not answer: the job was rolled back to version {}, which has no port {}",
             port.port, wanted.record.version.number, port.target

@@ -86,8 +86,8 @@ fn registries_and_image_collection_are_configured_in_the_file() {
     assert_eq!(mirror["docker.io"], ["m".parse::<Mirror>().unwrap()]);
     let why = written("[registry]\nmirror = { \"docker.io\" = [\"ftp://m\"] }\n").unwrap_err();
     assert!(why.contains("not the address of a mirror"), "{why}");
-    let why = written("[registry.mirror]\ntrusted = [\"10.0.0.4\"]\n").unwrap_err();
-    assert!(why.contains("`trusted` has no effect in a table"), "{why}");
+    let why = written("[registry.mirror]\nadvertise = [\"10.0.0.4\"]\n").unwrap_err();
+    assert!(why.contains("`advertise` has no effect in a table"), "{why}");
     let unused = Duration::from_secs(36 * 3600);
     assert_eq!(
         config.collect,
@@ -230,5 +230,15 @@ fn invalid_configurations_are_explained() {
     ] {
         fs::write(&path, text).unwrap();
         said(&["--config", file], wanted);
+    }
+}
+
+#[test]
+fn the_service_range_is_a_private_or_reserved_network_of_16_bits() {
+    for good in ["240.7.0.0/16", "10.99.0.0/16"] {
+        assert_eq!(parse_service_range(good).unwrap().to_string(), good);
+    }
+    for bad in ["8.8.0.0/16", "10.99.0.0/24", "10.99.0.1/16", "255.255.0.0/16", "10.99.0.0"] {
+        parse_service_range(bad).unwrap_err();
     }
 }

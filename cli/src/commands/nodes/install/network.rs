@@ -1,0 +1,40 @@
+//! Warns after `covey init` and `covey join` if the new node cannot give tasks an address.
+
+use std::time::Duration;
+
+use api::{
+    calls,
+    documents::{List, node::Node},
+};
+use model::network::NetworkProblem;
+use tokio::time::{sleep, timeout};
+
+use crate::{document, output::printable, session::Session};
+
+/// A node usually gets its first block right after its first report.
+const TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Waits briefly until the node has a block of addresses or a problem. Prints the problem, and returns it.
+pub(super) async fn check(node: &Node, session: &Session) -> Option<NetworkProblem> {
+    let Ok(problem) = timeout(TIMEOUT, poll(node, session)).await else {
+        say!("covey: warning: could not confirm that this node has addresses for tasks; run `covey doctor`");
+        return None;
+    };
+    let problem = problem?;
+    say!("covey: warning: this node gets no tasks with a private network: {}", printable(&problem.text));
+    say!("hint: {}", printable(&problem.hint));
+    Some(problem)
+}
+
+async fn poll(node: &Node, session: &Session) -> Option<NetworkProblem> {
+    loop {
+        let response = session.ask(calls::ListNodes {}).await;
+        let list: Option<List<Node>> = response.ok().and_then(|list| document::read(&list).ok());
+        let own = list.into_iter().flat_map(|list| list.items).find(|other| other.id == node.id);
+        if let Some(own) = own.filter(|own| !own.blocks.is_empty() || own.network_problem.is_some()) {
+            return own.network_problem;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,74 @@
+//! A job's `allow` may only name owners that exist. Otherwise a typo would admit whoever gets that name later.
+
+use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
+
+use model::{
+    error::Refusal,
+    ids::JobKey,
+    job::{document::items, network::Allowed},
+    text::nearest,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::{Ledger, ROOT, Rejection};
+
+impl Ledger {
+    /// Rejects a submission that adds an unknown owner to `allow`. The owners that a job already allows are not
+    /// checked, so that removing a user does not block its updates.
+    pub(crate) fn check_allowed(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Rejection> {
+        let mut cached = None;
+        for &(job, document) in jobs {
+            let before =
+                self.jobs.get(job).map(|record| allowed_owners(&record.document)).unwrap_or_default();
+            let now = allowed_owners(document);
+            for owner in now.difference(&before).filter(|owner| **owner != job.owner) {
+                let known = cached.get_or_insert_with(|| self.known_owners());
+                if !known.contains(owner.as_str()) {
+                    let names: Vec<&str> = known.iter().copied().collect();
+                    let similar = nearest(owner, &names).map(String::from);
+                    return Err(AllowReason::UnknownOwner {
+                        job: job.clone(),
+                        owner: owner.clone(),
+                        similar,
+                    }
+                    .into());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The users, and the teams that have a job or a quota.
+    fn known_owners(&self) -> BTreeSet<&str> {
+        let mut known = BTreeSet::from([ROOT]);
+        known.extend(self.principals.keys().map(|user| user.0.as_str()));
+        known.extend(self.quotas.keys().map(String::as_str));
+        known.extend(self.jobs.keys().map(|job| job.owner.as_str()));
+        known
+    }
+}
+
+fn allowed_owners(document: &Value) -> BTreeSet<String> {
+    let entries = items(document, "allow").filter_map(|text| text.as_str()?.parse::<Allowed>().ok());
+    entries.filter_map(|entry| entry.owner().map(String::from)).collect()
+}
+
+/// Why the ledger rejects a job's `allow`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum AllowReason {
+    UnknownOwner { job: JobKey, owner: String, similar: Option<String> },
+}
+
+impl AllowReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        let Self::UnknownOwner { job, owner, similar } = self;
+        let guess = similar.as_ref().map(|name| format!("did you mean `{name}`? ")).unwrap_or_default();
+        let hint = format!(
+            "{guess}`covey login` makes a user known, and its first job a team; a stack is written as OWNER/STACK"
+        );
+        Refusal::invalid(format_args!("job {job} allows `{owner}`, but this cell has no such owner"))
+            .with_hint(&hint)
+    }
+}
