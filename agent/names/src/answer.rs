@@ -1,6 +1,6 @@
 //! Builds responses to DNS queries from the cell's zone.
 
-use std::{io, net::Ipv4Addr};
+use std::{collections::BTreeSet, io, net::Ipv4Addr};
 
 use domain::{
     base::{
@@ -13,20 +13,22 @@ use domain::{
 };
 
 use crate::{
-    meaning::{Domain, JobName, Meaning},
-    zone::{JobEntry, Stack, TaskEntry},
+    meaning::{Domain, JobName, Meaning, Target, searched_tasks},
+    zone::{Alias, JobEntry, Stack, TaskEntry},
 };
 
 /// How long clients may cache positive and negative responses.
 const TTL: Ttl = Ttl::from_secs(5);
 const NEGATIVE_TTL: Ttl = Ttl::from_secs(1);
+/// The TTL of a task's address, which changes when the task moves.
+const TASK_TTL: Ttl = Ttl::from_secs(1);
 /// The UDP response size limits without and with EDNS. The maximum is small enough to avoid fragmentation.
-const MIN_UDP_BYTES: u16 = 512;
-const MAX_UDP_BYTES: u16 = 1232;
+pub(crate) const MIN_UDP_BYTES: u16 = 512;
+pub(crate) const MAX_UDP_BYTES: u16 = 1232;
 /// The size of the EDNS OPT record, in which both sides advertise their UDP limit.
 const OPT_BYTES: usize = 11;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Transport {
     Udp,
     Tcp,
@@ -49,12 +51,13 @@ pub(crate) enum Reply {
     Nothing,
 }
 
-/// The response to send if the host's resolver provides none.
+/// The responses to send if the host's resolver provides none.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Fallback {
-    pub(crate) answer: Vec<u8>,
-    /// Whether the fallback also replaces an NXDOMAIN response. Set if the name may belong to a job.
-    pub(crate) replaces_unknown: bool,
+    /// A SERVFAIL response.
+    pub(crate) failure: Vec<u8>,
+    /// Replaces NXDOMAIN, an error or a timeout of the host's resolver. Set if the name may belong to a job.
+    pub(crate) if_unknown: Option<Vec<u8>>,
 }
 
 /// The task that sent the query.
@@ -62,6 +65,8 @@ pub(crate) struct Fallback {
 pub(crate) struct Task<'a> {
     pub(crate) owner: &'a str,
     pub(crate) stack: Option<&'a Stack>,
+    /// Whether the task's queries must not leave the node.
+    pub(crate) is_internal: bool,
 }
 
 /// Decides how to respond to `message`. `task` is `None` if the client is unknown.
@@ -85,42 +90,121 @@ pub(crate) fn reply(
     if kind == Rtype::AXFR || kind == Rtype::IXFR {
         return Reply::Answer(writer.error(Rcode::REFUSED));
     }
-    let world =
-        || Reply::Forward(Fallback { answer: writer.error(Rcode::SERVFAIL), replaces_unknown: false });
+    let lookup = Lookup { writer: &writer, kind, task, find: &find };
     if question.qclass() != Class::IN {
-        return world();
+        return lookup.forward(None);
     }
     let labels = question.qname().iter_labels().filter(|label| !label.is_root());
     let labels: Vec<String> =
         labels.map(|label| String::from_utf8_lossy(label.as_slice()).to_ascii_lowercase()).collect();
-    let meaning = Meaning::of(&labels, domain, task.map(|task| task.owner));
-    let aliased = task.and_then(|task| meaning.in_stack(&labels, task.owner, task.stack?));
-    let (meaning, address) = aliased.map_or((meaning, None), |(name, at)| (Meaning::Job(name), at));
-    let about_job = |name: &JobName| -> io::Result<Option<Vec<u8>>> {
-        let job = find(Wanted::Name { owner: &name.owner, job: &name.job })?;
-        let job = job.map(|job| JobEntry { address: address.unwrap_or(job.address), ..job });
-        Ok(job.map(|job| writer.job(&job, name, kind)))
-    };
-    let unknown = || writer.write(Rcode::NXDOMAIN, Records::None);
-    let exists = |records: Records<'_>| Reply::Answer(writer.write(Rcode::NOERROR, records));
-    let world_or = |answer| Reply::Forward(Fallback { answer, replaces_unknown: true });
-    let found = match meaning {
-        Meaning::World => return world(),
-        Meaning::Nothing => Ok(Reply::Answer(unknown())),
-        Meaning::Domain if kind == Rtype::SOA => Ok(exists(Records::Soa)),
-        Meaning::Domain => Ok(exists(Records::None)),
-        Meaning::Address(address) => find(Wanted::Address(address)).map(|job| match job {
-            Some(job) if kind == Rtype::PTR => exists(Records::Pointer(&job)),
-            Some(_) => exists(Records::None),
-            None => world(),
-        }),
-        Meaning::Job(name) => about_job(&name).map(|answer| Reply::Answer(answer.unwrap_or_else(unknown))),
-        Meaning::OwnJob(name) => {
-            about_job(&name).map(|answer| answer.map_or_else(|| world_or(unknown()), Reply::Answer))
+    lookup.name(&labels).unwrap_or_else(|_| Reply::Answer(writer.error(Rcode::SERVFAIL)))
+}
+
+/// Looks up the name of one query in the zone.
+struct Lookup<'a> {
+    writer: &'a Writer<'a>,
+    kind: Rtype,
+    task: Option<Task<'a>>,
+    find: &'a dyn Fn(Wanted<'_>) -> io::Result<Option<JobEntry>>,
+}
+
+impl Lookup<'_> {
+    fn name(&self, labels: &[String]) -> io::Result<Reply> {
+        let domain = self.writer.domain;
+        let Some(Task { owner, .. }) = self.task else {
+            return self.resolve(Meaning::of(labels, domain, None), labels);
+        };
+        // An alias can be any name, even one with dots.
+        let whole = JobName { owner: owner.into(), job: labels.join("."), ..JobName::default() };
+        if self.alias(&whole).is_some() {
+            return self.resolve(Meaning::Job(whole), labels);
         }
-        Meaning::WorldOrJob(name) => about_job(&name).map(|answer| answer.map_or_else(world, world_or)),
-    };
-    found.unwrap_or_else(|_| Reply::Answer(writer.error(Rcode::SERVFAIL)))
+        let reply = self.resolve(Meaning::of(labels, domain, Some(owner)), labels)?;
+        // After a negative response for `3.web`, resolvers go through the search list. Peers that wait for
+        // each other must not depend on the host's resolver for that.
+        if matches!(reply, Reply::Forward(_))
+            && let Some(name) = searched_tasks(labels, domain, owner)
+            && self.job(&name)?.is_some()
+        {
+            return Ok(Reply::Answer(self.unknown()));
+        }
+        Ok(reply)
+    }
+
+    fn resolve(&self, meaning: Meaning, labels: &[String]) -> io::Result<Reply> {
+        Ok(match meaning {
+            Meaning::World => self.forward(None),
+            Meaning::Nothing => Reply::Answer(self.unknown()),
+            Meaning::Domain if self.kind == Rtype::SOA => self.exists(Records::Soa),
+            Meaning::Domain => self.exists(Records::None),
+            Meaning::Address(address) => match (self.find)(Wanted::Address(address))? {
+                Some(job) if self.kind == Rtype::PTR => self.exists(Records::Pointer(&job, address)),
+                Some(_) => self.exists(Records::None),
+                None => self.forward(None),
+            },
+            Meaning::Job(name) => Reply::Answer(self.answer(&name)?.unwrap_or_else(|| self.unknown())),
+            Meaning::OwnJob(name) | Meaning::OwnTasks(name) | Meaning::WorldOrJob(name)
+                if self.alias(&name).is_some() =>
+            {
+                self.resolve(Meaning::Job(name), labels)?
+            }
+            Meaning::OwnJob(name) => match self.answer(&name)? {
+                Some(answer) => Reply::Answer(answer),
+                None if self.is_internal() => self.forward(None),
+                None => self.forward(Some(self.unknown())),
+            },
+            Meaning::OwnTasks(name) => match self.answer(&name)? {
+                Some(answer) => Reply::Answer(answer),
+                // If the owner has no job `bob`, then `tasks.bob` may be bob's job `tasks`.
+                None => self.resolve(Meaning::of(labels, self.writer.domain, None), labels)?,
+            },
+            Meaning::WorldOrJob(name) => self.forward(self.answer(&name)?),
+        })
+    }
+
+    /// Builds the response if the name belongs to a job, or else is the host name of an existing task.
+    fn answer(&self, name: &JobName) -> io::Result<Option<Vec<u8>>> {
+        if let Some(job) = self.job(name)? {
+            return Ok(Some(self.writer.job(&job, name, self.kind)));
+        }
+        let Some(host) = name.as_host_name().filter(|_| self.alias(name).is_none()) else { return Ok(None) };
+        let has_task = |job: &JobEntry| job.tasks.iter().any(|task| host.target == Target::Task(task.index));
+        Ok(self.job(&host)?.filter(has_task).map(|job| self.writer.job(&job, &host, self.kind)))
+    }
+
+    /// Finds a job by its alias or its name.
+    fn job(&self, name: &JobName) -> io::Result<Option<JobEntry>> {
+        let alias = self.alias(name);
+        let wanted = Wanted::Name { owner: &name.owner, job: alias.map_or(&name.job, |alias| &alias.job) };
+        let address = alias.and_then(|alias| alias.address);
+        Ok((self.find)(wanted)?.map(|job| JobEntry { address: address.unwrap_or(job.address), ..job }))
+    }
+
+    /// The search list expands `db` to `db.ann.prod.covey.internal`, so aliases also apply to full names.
+    fn alias(&self, name: &JobName) -> Option<&Alias> {
+        self.task.filter(|task| task.owner == name.owner)?.stack?.aliases.get(&name.job)
+    }
+
+    /// Forwards the query, unless the client is internal.
+    fn forward(&self, if_unknown: Option<Vec<u8>>) -> Reply {
+        let failure = self.writer.error(Rcode::SERVFAIL);
+        if self.is_internal() {
+            return Reply::Answer(if_unknown.unwrap_or(failure));
+        }
+        Reply::Forward(Fallback { failure, if_unknown })
+    }
+
+    fn is_internal(&self) -> bool {
+        self.task.is_some_and(|task| task.is_internal)
+    }
+
+    fn exists(&self, records: Records<'_>) -> Reply {
+        Reply::Answer(self.writer.write(Rcode::NOERROR, records))
+    }
+
+    fn unknown(&self) -> Vec<u8> {
+        self.writer.write(Rcode::NXDOMAIN, Records::None)
+    }
 }
 
 /// The records of a response.
@@ -128,7 +212,9 @@ enum Records<'a> {
     None,
     Soa,
     Address(Ipv4Addr),
-    Pointer(&'a JobEntry),
+    TaskAddresses(Vec<Ipv4Addr>),
+    /// The name of the job, or of its task, that has this address.
+    Pointer(&'a JobEntry, Ipv4Addr),
     Ports(&'a JobEntry, Vec<(&'a TaskEntry, u16)>),
 }
 
@@ -141,14 +227,20 @@ struct Writer<'a> {
 impl Writer<'_> {
     /// Builds the response for an existing job.
     fn job(&self, job: &JobEntry, name: &JobName, kind: Rtype) -> Vec<u8> {
-        let tasks = || job.tasks.iter().filter(|task| name.index.is_none_or(|index| task.index == index));
-        let address = match (name.index, tasks().next()) {
-            (None, _) => job.address,
-            (Some(_), Some(task)) => task.node,
-            (Some(_), None) => return self.write(Rcode::NXDOMAIN, Records::None),
-        };
+        let is_one_task = matches!(name.target, Target::Task(_));
+        let tasks =
+            || job.tasks.iter().filter(|task| !is_one_task || name.target == Target::Task(task.index));
+        if is_one_task && tasks().next().is_none() {
+            return self.write(Rcode::NXDOMAIN, Records::None);
+        }
         let records = match kind {
-            Rtype::A | Rtype::ANY if name.port.is_none() => Records::Address(address),
+            Rtype::A | Rtype::ANY if name.port.is_some() => Records::None,
+            Rtype::A | Rtype::ANY if name.target == Target::Service => Records::Address(job.address),
+            Rtype::A | Rtype::ANY => {
+                // Tasks on a node's network share their address.
+                let addresses: BTreeSet<Ipv4Addr> = tasks().map(|task| task.address).collect();
+                Records::TaskAddresses(addresses.into_iter().collect())
+            }
             Rtype::SRV => {
                 let asked =
                     |port: &str| name.port.as_ref().is_none_or(|asked| port.eq_ignore_ascii_case(asked));
@@ -185,24 +277,46 @@ impl Writer<'_> {
         match records {
             Records::Soa => answer.push(self.soa(&name)).ok()?,
             Records::Address(address) => answer.push((name, TTL, A::new(address))).ok()?,
-            Records::Pointer(job) => answer.push((name, TTL, Ptr::new(self.job_domain(job)?))).ok()?,
+            Records::TaskAddresses(mut addresses) if !addresses.is_empty() => {
+                self.rotate(&mut addresses);
+                for address in addresses {
+                    if answer.push((name, TASK_TTL, A::new(address))).is_err() {
+                        answer.header_mut().set_tc(self.transport == Transport::Udp);
+                        break;
+                    }
+                }
+            }
+            Records::Pointer(job, address) => {
+                let domain = self.job_domain(job)?;
+                match job.tasks.iter().find(|task| task.address == address) {
+                    Some(task) => {
+                        answer.push((name, TASK_TTL, Ptr::new(task_domain(task, &domain)?))).ok()?
+                    }
+                    None => answer.push((name, TTL, Ptr::new(domain))).ok()?,
+                }
+            }
             // Add as many SRV records as fit. Each target is a task name that resolves to an address.
             Records::Ports(job, mut ports) if !ports.is_empty() => {
                 let domain = self.job_domain(job)?;
-                // Rotate the list, so that truncation does not always drop the same tasks.
-                let first = usize::from(self.query.header().id()) % ports.len();
-                ports.rotate_left(first);
+                self.rotate(&mut ports);
                 for (task, port) in ports {
-                    let target: Name<Vec<u8>> = format!("{}.{domain}", task.index).parse().ok()?;
+                    let target = task_domain(task, &domain)?;
                     if answer.push((name, TTL, Srv::new(0, 1, port, target))).is_err() {
                         answer.header_mut().set_tc(self.transport == Transport::Udp);
                         break;
                     }
                 }
             }
-            Records::None | Records::Ports(..) => return Some(self.finish(answer, Some(self.soa(&name)))),
+            Records::None | Records::TaskAddresses(_) | Records::Ports(..) => {
+                return Some(self.finish(answer, Some(self.soa(&name))));
+            }
         }
         Some(self.finish(answer, None))
+    }
+
+    /// Rotates records by the query's id, so that the same tasks are not always first or always cut off.
+    fn rotate<T>(&self, records: &mut [T]) {
+        records.rotate_left(usize::from(self.query.header().id()) % records.len().max(1));
     }
 
     fn finish(&self, answer: AnswerBuilder<StaticCompressor<Vec<u8>>>, soa: Option<SoaRecord>) -> Vec<u8> {
@@ -236,13 +350,13 @@ impl Writer<'_> {
 
     /// Returns a job's full domain name, such as `web.ann.prod.covey.internal`.
     fn job_domain(&self, job: &JobEntry) -> Option<Name<Vec<u8>>> {
-        let Domain { cell, suffix } = self.domain;
+        let Domain { cell, suffix, .. } = self.domain;
         format!("{}.{}.{cell}.{suffix}", job.name, job.owner).parse().ok()
     }
 
     /// Builds the SOA record that sets the negative caching TTL. Its owner name must be a suffix of `name`.
     fn soa(&self, name: &impl ToName) -> SoaRecord {
-        let Domain { cell, suffix } = self.domain;
+        let Domain { cell, suffix, .. } = self.domain;
         let domains = [format!("{cell}.{suffix}"), suffix.to_string()];
         let mut domains = domains.iter().filter_map(|text| text.parse::<Name<Vec<u8>>>().ok());
         let zone = domains.find(|domain| name.ends_with(domain)).unwrap_or_else(Name::root_vec);
@@ -250,6 +364,11 @@ impl Writer<'_> {
         let data = Soa::new(zone.clone(), zone.clone(), Serial(1), refresh, retry, expire, NEGATIVE_TTL);
         Record::new(zone, Class::IN, NEGATIVE_TTL, data)
     }
+}
+
+/// Returns a task's full domain name, such as `3.web.ann.prod.covey.internal`.
+fn task_domain(task: &TaskEntry, job_domain: &Name<Vec<u8>>) -> Option<Name<Vec<u8>>> {
+    format!("{}.{job_domain}", task.index).parse().ok()
 }
 
 type SoaRecord = Record<Name<Vec<u8>>, Soa<Name<Vec<u8>>>>;

@@ -1,5 +1,5 @@
 //! DNS for a node's tasks. A name such as `db` resolves to the job `db`, and all other queries are forwarded
-//! to the host's resolver.
+//! to the host's resolver, whose responses are cached.
 //!
 //! The *responder* is a separate process ([`main()`]) that keeps running while the agent is replaced or down,
 //! because tasks need DNS even to reach the internet. The agent writes the zone to a file ([`Zone::write`]),
@@ -13,6 +13,7 @@
 
 mod answer;
 mod meaning;
+mod overloads;
 mod process;
 pub mod resolv_conf;
 mod responder;
@@ -20,6 +21,7 @@ mod zone;
 mod zone_file;
 
 pub use self::{
+    overloads::overloads,
     process::{Responder, SUBCOMMAND, StartError, main},
     resolv_conf::resolv_conf,
     zone::{Alias, JobEntry, Stack, TaskEntry, Zone},

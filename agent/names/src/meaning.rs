@@ -2,13 +2,13 @@
 
 use std::net::Ipv4Addr;
 
-use crate::zone::Stack;
-
 /// The domain of a cell.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Domain<'a> {
     pub(crate) cell: &'a str,
     pub(crate) suffix: &'a str,
+    /// The host's search domains, separated by whitespace. Tasks try them after their owner's domain.
+    pub(crate) host_search: &'a str,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,10 +17,12 @@ pub(crate) enum Meaning {
     Job(JobName),
     /// A short name such as `db`. A job of the client's owner takes precedence over an external name.
     OwnJob(JobName),
-    /// A name such as `db.ann` or `3.web`. An external name takes precedence over a job, because `web.dev` is
-    /// a real site.
+    /// A name such as `3.web` or `tasks.web`. It is local if the client's owner has that job.
+    OwnTasks(JobName),
+    /// A name such as `db.bob` or `3.web.bob`. An external name takes precedence over a job, because `web.dev`
+    /// is a real site.
     WorldOrJob(JobName),
-    /// A reverse lookup of an address that may belong to a job.
+    /// A reverse lookup of an address that may belong to a job or a task.
     Address(Ipv4Addr),
     /// The cell's domain, or that of an owner in it: it exists, but has no address.
     Domain,
@@ -35,11 +37,30 @@ pub(crate) enum Meaning {
 pub(crate) struct JobName {
     pub(crate) owner: String,
     pub(crate) job: String,
-    /// The task index, as in `3.web`.
-    pub(crate) index: Option<u32>,
+    pub(crate) target: Target,
     /// The port name, as in `_http._tcp.web`. It is empty for `_tcp.web`, which exists only as the parent of
     /// such names.
     pub(crate) port: Option<String>,
+}
+
+/// The addresses of a job that a name stands for.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Target {
+    /// The service address, as in `web`.
+    #[default]
+    Service,
+    /// One task, as in `3.web`.
+    Task(u32),
+    /// All tasks, as in `tasks.web`.
+    AllTasks,
+}
+
+impl JobName {
+    /// Reads the name as a task's default host name, so that `web-3` becomes `3.web`.
+    pub(crate) fn as_host_name(&self) -> Option<JobName> {
+        let (job, index) = self.job.rsplit_once('-').filter(|_| self.target == Target::Service)?;
+        Some(JobName { job: job.into(), target: Target::Task(parse_index(index)?), ..self.clone() })
+    }
 }
 
 impl Meaning {
@@ -55,28 +76,16 @@ impl Meaning {
             None => outside(&labels, owner),
         }
     }
+}
 
-    /// Resolves the name as an alias of `stack`. Returns the job, and the address that overrides the job's,
-    /// if any.
-    ///
-    /// The search list expands `db` to `db.ann.prod.covey.internal`, so aliases also apply to full names.
-    pub(crate) fn in_stack(
-        &self,
-        labels: &[String],
-        owner: &str,
-        stack: &Stack,
-    ) -> Option<(JobName, Option<Ipv4Addr>)> {
-        let whole = JobName { owner: owner.into(), job: labels.join("."), ..JobName::default() };
-        let name = match self {
-            _ if stack.aliases.contains_key(&whole.job) => &whole,
-            Meaning::Job(name) | Meaning::OwnJob(name) | Meaning::WorldOrJob(name) if name.owner == owner => {
-                name
-            }
-            _ => return None,
-        };
-        let alias = stack.aliases.get(&name.job)?;
-        Some((JobName { job: alias.job.clone(), ..name.clone() }, alias.address))
-    }
+/// Recognizes a name such as `3.web` or `tasks.web` to which a resolver has appended one of the host's search
+/// domains.
+pub(crate) fn searched_tasks(labels: &[String], domain: Domain<'_>, owner: &str) -> Option<JobName> {
+    let [target, job, rest @ ..] = labels else { return None };
+    let name = job_name(&[target], job, owner).filter(|name| name.target != Target::Service)?;
+    let rest = rest.join(".");
+    let mut search = domain.host_search.split_whitespace().map(|it| it.trim_end_matches('.'));
+    search.any(|it| !it.is_empty() && it.eq_ignore_ascii_case(&rest)).then_some(name)
 }
 
 /// Interprets the labels that precede the cell's domain.
@@ -95,31 +104,38 @@ fn outside(labels: &[&str], owner: Option<&str>) -> Meaning {
     if let ([start @ .., job], Some(owner)) = (labels, owner)
         && let Some(name) = job_name(start, job, owner)
     {
-        return if name.index.is_none() { Meaning::OwnJob(name) } else { Meaning::WorldOrJob(name) };
+        return if name.target == Target::Service { Meaning::OwnJob(name) } else { Meaning::OwnTasks(name) };
     }
-    if let [start @ .., job, owner] = labels
-        && let Some(name) = job_name(start, job, owner)
+    if let [start @ .., job, job_owner] = labels
+        && let Some(name) = job_name(start, job, job_owner)
     {
-        return Meaning::WorldOrJob(name);
+        let is_own = name.target != Target::Service && Some(*job_owner) == owner;
+        return if is_own { Meaning::OwnTasks(name) } else { Meaning::WorldOrJob(name) };
     }
     Meaning::World
 }
 
-/// Parses a job name. `start` has the labels before the job: a port, an index, both or neither.
+/// Parses a job name. `start` has the labels before the job: a port, a target, both or neither.
 fn job_name(start: &[&str], job: &str, owner: &str) -> Option<JobName> {
     let (port, index) = match start {
         [port, "_tcp" | "_udp", index @ ..] => (Some(port.strip_prefix('_')?.to_string()), index),
         ["_tcp" | "_udp", index @ ..] => (Some(String::new()), index),
         index => (None, index),
     };
-    let index = match index {
-        [] => None,
-        [index] => Some(index.parse().ok().filter(|number: &u32| number.to_string() == *index)?),
+    let target = match index {
+        [] => Target::Service,
+        ["tasks"] => Target::AllTasks,
+        [index] => Target::Task(parse_index(index)?),
         _ => return None,
     };
     // Job and owner names start with a letter, unlike indexes and ports.
     let valid = |name: &str| name.starts_with(|first: char| first.is_ascii_lowercase());
-    (valid(job) && valid(owner)).then(|| JobName { owner: owner.into(), job: job.into(), index, port })
+    (valid(job) && valid(owner)).then(|| JobName { owner: owner.into(), job: job.into(), target, port })
+}
+
+/// Parses a number without a sign or leading zeros.
+fn parse_index(text: &str) -> Option<u32> {
+    text.parse().ok().filter(|number: &u32| number.to_string() == text)
 }
 
 #[cfg(test)]
@@ -128,16 +144,16 @@ mod tests {
 
     #[test]
     fn names_mean_jobs_tasks_ports_or_the_world() {
-        let job = |owner: &str, job: &str, index, port: Option<&str>| JobName {
+        let job = |owner: &str, job: &str, index: Option<u32>, port: Option<&str>| JobName {
             owner: owner.into(),
             job: job.into(),
-            index,
+            target: index.map_or(Target::Service, Target::Task),
             port: port.map(str::to_string),
         };
         let cases = [
             ("db", Meaning::OwnJob(job("ann", "db", None, None))),
             ("_pg._tcp.db", Meaning::OwnJob(job("ann", "db", None, Some("pg")))),
-            ("3.web", Meaning::WorldOrJob(job("ann", "web", Some(3), None))),
+            ("3.web", Meaning::OwnTasks(job("ann", "web", Some(3), None))),
             ("db.bob", Meaning::WorldOrJob(job("bob", "db", None, None))),
             ("3.web.bob", Meaning::WorldOrJob(job("bob", "web", Some(3), None))),
             ("web.dev", Meaning::WorldOrJob(job("dev", "web", None, None))),
@@ -167,7 +183,7 @@ mod tests {
             ("3.2.240.in-addr.arpa", Meaning::World),
             ("x.3.2.240.in-addr.arpa", Meaning::World),
         ];
-        let domain = Domain { cell: "Prod", suffix: "covey.internal" };
+        let domain = Domain { cell: "Prod", suffix: "covey.internal", host_search: "" };
         for (name, expected) in cases {
             let labels: Vec<String> = name.split('.').filter(|l| !l.is_empty()).map(String::from).collect();
             assert_eq!(Meaning::of(&labels, domain, Some("ann")), expected, "{name}");

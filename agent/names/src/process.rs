@@ -19,6 +19,7 @@ use std::{
 use nix::{
     sys::{
         prctl,
+        resource::{Resource, getrlimit, setrlimit},
         signal::{SigSet, Signal, kill},
         signalfd::{SfdFlags, SignalFd},
     },
@@ -27,6 +28,7 @@ use nix::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    overloads::Overloads,
     responder::{Pause, Server, Sockets},
     zone_file::ZoneFile,
 };
@@ -215,14 +217,15 @@ fn serve(dir: &Path) -> io::Result<()> {
     let state =
         State { pid: std::process::id() as i32, port: sockets.port()?, sockets: sockets.descriptors() };
     state.write(&mut file)?;
+    let overloads = Overloads::new(dir, Instant::now());
     close_standard_streams()?;
 
-    let mut server = Server::new(sockets, zone);
+    let mut server = Server::new(sockets, zone, overloads, raise_descriptor_limit());
     loop {
         match server.run(signals.as_fd(), Instant::now() + REMOVAL_CHECK_INTERVAL)? {
             Pause::Drained => return Ok(()),
             Pause::Timeout if file.metadata()?.nlink() == 0 => return Ok(()),
-            Pause::Timeout => {}
+            Pause::Timeout => server.release_memory(),
             Pause::Event => {
                 signals.read_signal()?;
                 file.unlock()?;
@@ -230,6 +233,13 @@ fn serve(dir: &Path) -> io::Result<()> {
             }
         }
     }
+}
+
+/// Raises the limit on open files as far as allowed, and returns it.
+fn raise_descriptor_limit() -> usize {
+    let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return libc::FD_SETSIZE };
+    let limit = setrlimit(Resource::RLIMIT_NOFILE, hard, hard).map_or(soft, |()| hard);
+    usize::try_from(limit).unwrap_or(usize::MAX)
 }
 
 /// Acquires the lock and the sockets, taking them over from a running responder if there is one.

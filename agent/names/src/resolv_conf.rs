@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 
 /// The maximum number of name servers, matching the C library.
-const MAX_SERVERS: usize = 3;
+pub(crate) const MAX_SERVERS: usize = 3;
 const DNS_PORT: u16 = 53;
 
 /// Generates the `resolv.conf` of a task.
@@ -13,19 +13,25 @@ const DNS_PORT: u16 = 53;
 ///   clients query all servers at once, and another server's NXDOMAIN could arrive first.
 /// - `owner`, `cell` and `suffix` form the domain of the owner's jobs.
 pub fn resolv_conf(host: &str, server: Ipv4Addr, owner: &str, cell: &str, suffix: &str) -> String {
-    let mut search = "";
-    let mut options = String::new();
-    for line in host.lines().map(str::trim) {
-        let (keyword, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
-        match keyword {
-            // The last `search` or `domain` line wins.
-            "search" | "domain" => search = rest.trim(),
-            "options" => options.push_str(&format!("options {}\n", rest.trim())),
-            _ => {}
-        }
-    }
-    let search = format!("search {owner}.{cell}.{suffix} {search}");
+    let options = settings(host).filter(|(keyword, _)| *keyword == "options");
+    let options: String = options.map(|(_, value)| format!("options {value}\n")).collect();
+    // The owner's domain comes first, so that the owner's names resolve locally with any value of `ndots`.
+    let search = format!("search {owner}.{cell}.{suffix} {}", search_list(host));
     format!("{}\nnameserver {server}\n{options}", search.trim_end())
+}
+
+/// Returns the search domains, separated by whitespace. The last `search` or `domain` line wins.
+pub(crate) fn search_list(text: &str) -> &str {
+    let lists = settings(text).filter(|(keyword, _)| matches!(*keyword, "search" | "domain"));
+    lists.last().map_or("", |(_, value)| value)
+}
+
+/// Returns the keyword and the value of each line.
+fn settings(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    text.lines().map(str::trim).map(|line| {
+        let (keyword, value) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
+        (keyword, value.trim())
+    })
 }
 
 /// The servers that a host's `resolv.conf` names.

@@ -1,12 +1,13 @@
 //! The responder's single-threaded event loop.
 
-mod forward;
 mod sockets;
 mod stream;
+mod upstream;
 
 use std::{
+    collections::BTreeMap,
     fs, io,
-    net::SocketAddr,
+    net::{Ipv4Addr, SocketAddr},
     os::fd::{AsFd, BorrowedFd},
     time::{Duration, Instant},
 };
@@ -14,10 +15,15 @@ use std::{
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 pub(crate) use self::sockets::Sockets;
-use self::{forward::Forward, sockets::Asker, stream::Stream};
+use self::{
+    sockets::Asker,
+    stream::Stream,
+    upstream::{LinkId, Request, Upstream},
+};
 use crate::{
-    answer::{Fallback, Reply, Task, Wanted, reply},
+    answer::{Reply, Task, Wanted, reply},
     meaning::Domain,
+    overloads::Overloads,
     resolv_conf,
     zone::Header,
     zone_file::ZoneFile,
@@ -25,12 +31,15 @@ use crate::{
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const MAX_RESOLV_CONF_BYTES: u64 = 1 << 16;
-/// The maximum number of forwarded queries in flight, in total and per client. At the limit, the oldest is
-/// abandoned.
-const MAX_FORWARDS: usize = 256;
-const MAX_CLIENT_FORWARDS: usize = 64;
-/// The maximum number of client TCP connections. At the limit, the one that has been idle longest is closed.
-const MAX_CONNECTIONS: usize = 32;
+/// The maximum number of client TCP connections, and of queries that are forwarded over TCP.
+const MAX_CONNECTIONS: usize = 2048;
+const MIN_CONNECTIONS: usize = 32;
+/// The descriptors that TCP must leave for files and UDP sockets.
+const RESERVED_DESCRIPTORS: usize = 512;
+/// The maximum size of the responses that TCP clients have not read yet.
+const MAX_UNSENT_BYTES: usize = 8 << 20;
+/// The number of datagrams or connections to accept before the other sockets get their turn.
+const BATCH: usize = 64;
 /// The maximum number of unanswered queries per connection. At the limit, no more are read.
 const MAX_OPEN_QUESTIONS: usize = 8;
 const MAX_QUESTION_BYTES: usize = 4096;
@@ -42,8 +51,11 @@ pub(crate) struct Server {
     sockets: Sockets,
     zone: ZoneFile,
     connections: Vec<Connection>,
-    /// The forwarded queries in flight, oldest first.
-    forwards: Vec<Forwarded>,
+    max_connections: usize,
+    upstream: Upstream,
+    /// The host's `resolv.conf` at the time of the last external query.
+    host_conf: String,
+    overloads: Overloads,
     random: sockets::Random,
     buffer: Vec<u8>,
     /// The deadline for draining. Once it is set, no new datagrams or connections are accepted.
@@ -52,17 +64,13 @@ pub(crate) struct Server {
 
 struct Connection {
     stream: Stream,
+    /// The address that identifies the client.
+    client: Ipv4Addr,
     from: Asker,
     /// The number of unanswered queries. Ignored messages stay counted, so a client that keeps sending them
     /// has to reconnect.
     open_questions: usize,
     last_used: Instant,
-    ready: bool,
-}
-
-struct Forwarded {
-    forward: Forward,
-    from: Asker,
     ready: bool,
 }
 
@@ -72,7 +80,7 @@ enum Source {
     Udp,
     Listener,
     Connection(usize),
-    Forward(usize),
+    Upstream(LinkId),
 }
 
 /// Why the loop returned.
@@ -84,12 +92,25 @@ pub(crate) enum Pause {
 }
 
 impl Server {
-    pub(crate) fn new(sockets: Sockets, zone: ZoneFile) -> Server {
+    pub(crate) fn new(
+        sockets: Sockets,
+        zone: ZoneFile,
+        overloads: Overloads,
+        max_descriptors: usize,
+    ) -> Server {
+        sockets.enlarge_queues();
+        // A TCP query needs the client's connection, and up to one for each server.
+        let affordable =
+            max_descriptors.saturating_sub(RESERVED_DESCRIPTORS) / (1 + resolv_conf::MAX_SERVERS);
+        let max_connections = affordable.clamp(MIN_CONNECTIONS, MAX_CONNECTIONS);
         Server {
             sockets,
             zone,
             connections: Vec::new(),
-            forwards: Vec::new(),
+            max_connections,
+            upstream: Upstream::new(max_connections),
+            host_conf: String::new(),
+            overloads,
             random: sockets::Random::default(),
             buffer: vec![0; u16::MAX.into()],
             ends: None,
@@ -99,6 +120,14 @@ impl Server {
     /// Stops accepting new queries, because another process has taken over.
     pub(crate) fn drain(&mut self) {
         self.ends = Some(Instant::now() + DRAIN_TIMEOUT);
+    }
+
+    /// Returns the memory of expired responses and past bursts to the system.
+    pub(crate) fn release_memory(&mut self) {
+        self.upstream.remove_expired_responses(Instant::now());
+        self.connections.shrink_to_fit();
+        // SAFETY: no preconditions.
+        unsafe { libc::malloc_trim(0) };
     }
 
     /// Serves queries until `event` is readable, `until` has passed, or draining has finished.
@@ -112,19 +141,28 @@ impl Server {
             for source in &ready {
                 match *source {
                     Source::Connection(index) => self.connections[index].ready = true,
-                    Source::Forward(index) => self.forwards[index].ready = true,
+                    Source::Upstream(link) => {
+                        self.upstream.receive(link, &mut self.buffer, now);
+                        self.send_upstream_responses();
+                    }
                     _ => {}
                 }
             }
-            self.collect_answers(now);
+            self.upstream.handle_timeouts(now);
+            self.send_upstream_responses();
             self.serve_connections(now);
+            self.close_slow_connections(now);
             for source in ready {
                 match source {
                     Source::Event => return Ok(Pause::Event),
                     Source::Udp => self.serve_datagrams(now),
                     Source::Listener => self.accept(now),
-                    Source::Connection(_) | Source::Forward(_) => {}
+                    Source::Connection(_) | Source::Upstream(_) => {}
                 }
+            }
+            // While this process drains, the file belongs to its successor.
+            if self.ends.is_none() {
+                self.overloads.write_if_due(now);
             }
             if now >= until {
                 return Ok(Pause::Timeout);
@@ -135,7 +173,7 @@ impl Server {
     /// Returns whether any client is still waiting for a response.
     fn is_busy(&self) -> bool {
         let waits = |connection: &Connection| connection.open_questions > 0 || !connection.stream.is_idle();
-        !self.forwards.is_empty() || self.connections.iter().any(waits)
+        self.upstream.is_busy() || self.connections.iter().any(waits)
     }
 
     /// Wait for a socket or the next deadline.
@@ -154,10 +192,11 @@ impl Server {
         for (index, connection) in self.connections.iter().enumerate() {
             add(Source::Connection(index), connection.stream.as_fd(), connection.stream.interest());
         }
-        for (index, Forwarded { forward, .. }) in self.forwards.iter().enumerate() {
-            forward.sockets().for_each(|(socket, flags)| add(Source::Forward(index), socket, flags));
+        for (link, socket, flags) in self.upstream.sockets() {
+            add(Source::Upstream(link), socket, flags);
         }
-        let deadlines = self.forwards.iter().map(|forwarded| forwarded.forward.deadline());
+        let next_write = self.overloads.next_write().filter(|_| self.ends.is_none());
+        let deadlines = self.upstream.deadline().into_iter().chain(next_write);
         let deadlines = deadlines.chain(self.connections.iter().map(|c| c.last_used + CONNECTION_TIMEOUT));
         let deadline = deadlines.chain(self.ends).fold(until, Instant::min);
         // Round up, or `poll` would repeatedly return just before the deadline.
@@ -172,8 +211,7 @@ impl Server {
     }
 
     fn serve_datagrams(&mut self, now: Instant) {
-        // Limit the batch, so that the other sockets are not starved.
-        for _ in 0..64 {
+        for _ in 0..BATCH {
             let Ok((length, from)) = self.sockets.receive(&mut self.buffer) else { return };
             if length <= MAX_QUESTION_BYTES {
                 self.answer(self.buffer[..length].to_vec(), from, now);
@@ -182,26 +220,25 @@ impl Server {
     }
 
     fn accept(&mut self, now: Instant) {
-        loop {
+        for _ in 0..BATCH {
             let (socket, client) = match self.sockets.tcp.accept() {
                 Ok(accepted) => accepted,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 // There may be too many open files.
-                Err(_) => return self.close_quietest_connection(),
+                Err(_) => return self.close_quietest_connection(now),
             };
             let (Ok(SocketAddr::V4(asked)), SocketAddr::V4(client)) = (socket.local_addr(), client) else {
                 continue;
             };
             let from = Asker { client, asked: *asked.ip(), connection: Some(self.random.number()) };
-            if !is_allowed_client(&self.zone.current().header, from) {
-                continue;
-            }
+            let Some(client) = identify(&self.zone.current().header, from) else { continue };
             let Ok(stream) = Stream::new(socket, MAX_QUESTION_BYTES) else { continue };
-            if self.connections.len() >= MAX_CONNECTIONS {
-                self.close_quietest_connection();
+            if self.connections.len() >= self.max_connections {
+                self.close_quietest_connection(now);
             }
             self.connections.push(Connection {
                 stream,
+                client,
                 from,
                 open_questions: 0,
                 last_used: now,
@@ -210,10 +247,28 @@ impl Server {
         }
     }
 
-    fn close_quietest_connection(&mut self) {
-        let quietest = self.connections.iter().enumerate().min_by_key(|(_, c)| c.last_used);
-        if let Some((index, _)) = quietest {
+    /// Closes the connection that has been idle longest, of the client that has the most.
+    fn close_quietest_connection(&mut self, now: Instant) {
+        let mut counts = BTreeMap::<Ipv4Addr, usize>::new();
+        for connection in &self.connections {
+            *counts.entry(connection.client).or_default() += 1;
+        }
+        let Some((busiest, _)) = counts.into_iter().max_by_key(|(_, count)| *count) else { return };
+        let candidates = self.connections.iter().enumerate().filter(|(_, it)| it.client == busiest);
+        if let Some((index, _)) = candidates.min_by_key(|(_, it)| it.last_used) {
             self.connections.swap_remove(index);
+            self.overloads.count(busiest, now);
+        }
+    }
+
+    /// Closes the connections with the most unread responses until the rest fit into the limit.
+    fn close_slow_connections(&mut self, now: Instant) {
+        let unsent = |connection: &Connection| connection.stream.unsent_bytes();
+        while self.connections.iter().map(unsent).sum::<usize>() > MAX_UNSENT_BYTES
+            && let Some((index, _)) = self.connections.iter().enumerate().max_by_key(|(_, it)| unsent(it))
+        {
+            let closed = self.connections.swap_remove(index);
+            self.overloads.count(closed.client, now);
         }
     }
 
@@ -254,59 +309,47 @@ impl Server {
     fn answer(&mut self, question: Vec<u8>, from: Asker, now: Instant) {
         let zone = self.zone.current();
         let header = &zone.header;
-        if !is_allowed_client(header, from) {
-            return;
-        }
-        let known =
-            [from.client.ip(), &from.asked].into_iter().find_map(|at| header.clients.get_key_value(at));
-        let task = known.map(|(address, owner)| Task {
+        let Some(client) = identify(header, from) else { return };
+        let task = header.clients.get(&client).map(|owner| Task {
             owner,
-            stack: header.stacks.iter().find(|stack| stack.clients.contains(address)),
+            stack: header.stacks.iter().find(|stack| stack.clients.contains(&client)),
+            is_internal: header.internal.contains(&client),
         });
-        let domain = Domain { cell: &header.cell, suffix: &header.suffix };
         let find = |wanted: Wanted<'_>| match wanted {
             Wanted::Name { owner, job } => zone.job(owner, job),
             Wanted::Address(address) => zone.job_at(address),
         };
-        match reply(&question, from.transport(), task, domain, find) {
+        let decide = |host_conf: &str| {
+            let host_search = resolv_conf::search_list(host_conf);
+            let domain = Domain { cell: &header.cell, suffix: &header.suffix, host_search };
+            reply(&question, from.transport(), task, domain, find)
+        };
+        let mut decision = decide(&self.host_conf);
+        // Only external names are worth the cost of reading the host's file.
+        if matches!(decision, Reply::Forward(_)) {
+            let host_conf = read_resolv_conf();
+            self.upstream.set_servers(resolv_conf::servers(&host_conf));
+            if host_conf != self.host_conf {
+                decision = decide(&host_conf);
+                self.host_conf = host_conf;
+            }
+        }
+        match decision {
             Reply::Answer(answer) => self.send(from, &answer),
-            Reply::Forward(fallback) => self.forward(question, fallback, from, now),
+            Reply::Forward(fallback) => {
+                if let Some(rejected) = self.upstream.ask(&question, Request { from, client, fallback }, now)
+                {
+                    self.overloads.count(rejected, now);
+                }
+                self.send_upstream_responses();
+            }
             Reply::Nothing => {}
         }
     }
 
-    fn forward(&mut self, question: Vec<u8>, fallback: Fallback, from: Asker, now: Instant) {
-        let is_of_client = |forwarded: &Forwarded| forwarded.from.client.ip() == from.client.ip();
-        let oldest = if self.forwards.iter().filter(|it| is_of_client(it)).count() >= MAX_CLIENT_FORWARDS {
-            self.forwards.iter().position(is_of_client)
-        } else {
-            (self.forwards.len() >= MAX_FORWARDS).then_some(0)
-        };
-        if let Some(oldest) = oldest {
-            let mut given_up = self.forwards.remove(oldest);
-            self.send(given_up.from, &given_up.forward.give_up());
-        }
-        let id = (self.random.number() as u16).to_ne_bytes();
-        let servers = resolv_conf::servers(&read_resolv_conf());
-        let mut forward = Forward::new(question, id, from.transport(), fallback, servers, now);
-        match forward.progress(now, &mut self.buffer) {
-            Some(answer) => self.send(from, &answer),
-            None => self.forwards.push(Forwarded { forward, from, ready: false }),
-        }
-    }
-
-    /// Delivers the responses from the host's resolver.
-    fn collect_answers(&mut self, now: Instant) {
-        let mut index = 0;
-        while let Some(forwarded) = self.forwards.get_mut(index) {
-            let due = std::mem::take(&mut forwarded.ready) || now >= forwarded.forward.deadline();
-            match due.then(|| forwarded.forward.progress(now, &mut self.buffer)).flatten() {
-                None => index += 1,
-                Some(answer) => {
-                    let from = self.forwards.remove(index).from;
-                    self.send(from, &answer);
-                }
-            }
+    fn send_upstream_responses(&mut self) {
+        for response in self.upstream.take_responses() {
+            self.send(response.to, &response.message);
         }
     }
 
@@ -323,11 +366,18 @@ impl Server {
     }
 }
 
-/// Returns whether a client is allowed. The socket listens on all addresses, but serves only local tasks and
-/// programs, because an open resolver can be abused for amplification attacks.
-fn is_allowed_client(header: &Header, Asker { asked, client, .. }: Asker) -> bool {
+/// Returns the address that identifies a client, or `None` if the client is not allowed. The socket listens on
+/// all addresses, but serves only local tasks and programs, because an open resolver can be abused for
+/// amplification attacks.
+fn identify(header: &Header, Asker { asked, client, .. }: Asker) -> Option<Ipv4Addr> {
+    if header.clients.contains_key(client.ip()) {
+        return Some(*client.ip());
+    }
     // Check the source too: with `route_localnet`, packets to a loopback address can come from other hosts.
-    (asked.is_loopback() && client.ip().is_loopback()) || header.clients.contains_key(client.ip())
+    if !asked.is_loopback() || !client.ip().is_loopback() {
+        return None;
+    }
+    Some(if header.clients.contains_key(&asked) { asked } else { Ipv4Addr::LOCALHOST })
 }
 
 /// Reads the host's `resolv.conf`. Returns an empty string if it is missing, too large, or not a regular

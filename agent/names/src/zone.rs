@@ -1,7 +1,7 @@
 //! The zone that the responder serves, and the file through which the agent provides it.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, OpenOptions},
     io::{self, BufWriter, Write},
     net::Ipv4Addr,
@@ -29,6 +29,8 @@ pub struct Zone {
     /// A task on the node's network is identified by the address that it queries (in 127.64.0.0/10), and a
     /// task on a private network by its source address.
     pub clients: BTreeMap<Ipv4Addr, String>,
+    /// The clients whose queries are never forwarded. They get SERVFAIL for names outside the cell.
+    pub internal: BTreeSet<Ipv4Addr>,
     /// The stacks that have tasks on this node.
     pub stacks: Vec<Stack>,
     pub jobs: Vec<JobEntry>,
@@ -68,9 +70,11 @@ pub struct JobEntry {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskEntry {
     pub index: u32,
-    /// The address of its node.
-    pub node: Ipv4Addr,
-    /// The task's ports on the node, by name. A task without ports has an address but no SRV record.
+    /// Tasks on a node's network share their address. The alias keeps the zone of an older agent readable
+    /// during an upgrade.
+    #[serde(alias = "node")]
+    pub address: Ipv4Addr,
+    /// The ports by name, if the task is ready. A task without ports has an address but no SRV record.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub ports: BTreeMap<String, u16>,
 }
@@ -81,6 +85,8 @@ pub(crate) struct Header {
     pub(crate) cell: String,
     pub(crate) suffix: String,
     pub(crate) clients: BTreeMap<Ipv4Addr, String>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) internal: BTreeSet<Ipv4Addr>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) stacks: Vec<Stack>,
     /// The number of lines that follow, which is used to detect a truncated file.
@@ -107,18 +113,25 @@ impl Zone {
             cell: self.cell.clone(),
             suffix: self.suffix.clone(),
             clients: self.clients.clone(),
+            internal: self.internal.clone(),
             stacks: self.stacks.clone(),
             jobs: self.jobs.len(),
         };
         write_line(&mut file, &header)?;
         self.jobs.iter().try_for_each(|job| write_line(&mut file, job))?;
         file.into_inner().map_err(io::IntoInnerError::into_error)?;
-        // ext4 writes a file to disk at once when it is renamed over another (`auto_da_alloc`), and a task's start would wait for that.
-        match renameat2(None, &new, None, &path, RenameFlags::RENAME_EXCHANGE) {
-            Ok(()) => fs::remove_file(new),
-            // It is the first zone, or the file system cannot exchange files.
-            Err(_) => fs::rename(new, path),
-        }
+        replace_file(&new, &path)
+    }
+}
+
+/// Atomically moves `new` to `path`.
+pub(crate) fn replace_file(new: &Path, path: &Path) -> io::Result<()> {
+    // ext4 writes a file to disk at once when it is renamed over another (`auto_da_alloc`), and the caller
+    // would wait for that.
+    match renameat2(None, new, None, path, RenameFlags::RENAME_EXCHANGE) {
+        Ok(()) => fs::remove_file(new),
+        // `path` does not exist yet, or the file system cannot exchange files.
+        Err(_) => fs::rename(new, path),
     }
 }
 

@@ -1,5 +1,5 @@
-//! Reads the zone file. Only an index is kept in memory (about 24 bytes per job), and entries are read on
-//! demand.
+//! Reads the zone file. Only an index is kept in memory (about 24 bytes per job and 8 per task), and entries
+//! are read on demand.
 
 use std::{
     fs::{self, File},
@@ -35,7 +35,7 @@ pub(crate) struct OpenZone {
     hasher: RandomState,
     /// Sorted by the hash of owner and name.
     jobs: Vec<Line>,
-    /// Sorted by address; the number is an index of `jobs`.
+    /// The sorted addresses of services and tasks, each with the start of its job's line.
     addresses: Vec<(Ipv4Addr, u32)>,
 }
 
@@ -50,6 +50,14 @@ struct Line {
 struct Key<'a> {
     owner: &'a str,
     name: &'a str,
+    address: Ipv4Addr,
+    #[serde(default)]
+    tasks: Vec<TaskKey>,
+}
+
+#[derive(Deserialize)]
+struct TaskKey {
+    #[serde(alias = "node")]
     address: Ipv4Addr,
 }
 
@@ -105,7 +113,8 @@ impl OpenZone {
             let length @ 1.. = reader.read_until(b'\n', &mut line)? else { break };
             let key: Key = serde_json::from_slice(&line)?;
             let hash = hasher.hash_one((key.owner, key.name));
-            addresses.push((key.address, hash));
+            addresses.push((key.address, start as u32));
+            addresses.extend(key.tasks.iter().map(|task| (task.address, start as u32)));
             jobs.push(Line { hash, start: start as u32, length: length as u32 });
             start += length;
         }
@@ -113,9 +122,9 @@ impl OpenZone {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         jobs.sort_unstable_by_key(|line| line.hash);
-        let position = |hash| jobs.partition_point(|line| line.hash < hash) as u32;
-        let mut addresses: Vec<_> = addresses.into_iter().map(|(at, hash)| (at, position(hash))).collect();
         addresses.sort_unstable();
+        addresses.dedup_by_key(|(address, _)| *address);
+        addresses.shrink_to_fit();
         Ok(OpenZone { header, file: reader.into_inner().into_inner(), hasher, jobs, addresses })
     }
 
@@ -131,10 +140,11 @@ impl OpenZone {
         Ok(None)
     }
 
-    /// The job with this service address.
+    /// Returns the first job that has this service address, or a task at this address.
     pub(crate) fn job_at(&self, address: Ipv4Addr) -> io::Result<Option<JobEntry>> {
         let found = self.addresses.binary_search_by_key(&address, |(at, _)| *at);
-        let line = found.ok().and_then(|index| self.jobs.get(self.addresses[index].1 as usize));
+        let line =
+            found.ok().and_then(|index| self.jobs.iter().find(|line| line.start == self.addresses[index].1));
         line.map(|line| self.read(line)).transpose()
     }
 
@@ -154,7 +164,7 @@ mod tests {
     /// Agent and responder may be of different versions: new fields are optional.
     const ZONE: &str = r#"{"cell":"prod","suffix":"covey.internal","clients":{"127.77.0.1":"ann"},"jobs":2}
 {"owner":"ann","name":"db","address":"240.9.0.2"}
-{"owner":"bob","name":"db","address":"240.9.0.1","tasks":[{"index":3,"node":"10.77.0.1","ports":{"http":20000}}]}
+{"owner":"bob","name":"db","address":"240.9.0.1","tasks":[{"index":3,"address":"10.77.0.1","ports":{"http":20000}}]}
 "#;
 
     #[test]
@@ -162,7 +172,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let task = TaskEntry {
             index: 3,
-            node: Ipv4Addr::new(10, 77, 0, 1),
+            address: Ipv4Addr::new(10, 77, 0, 1),
             ports: [("http".to_string(), 20_000)].into(),
         };
         let job = |owner: &str, last, tasks| JobEntry {
@@ -175,6 +185,7 @@ mod tests {
             cell: "prod".into(),
             suffix: "covey.internal".into(),
             clients: [(Ipv4Addr::new(127, 77, 0, 1), "ann".to_string())].into(),
+            internal: [].into(),
             stacks: Vec::new(),
             jobs: vec![job("ann", 2, vec![]), job("bob", 1, vec![task])],
         };
@@ -188,6 +199,11 @@ mod tests {
         assert_eq!(found.job("bob", "web").unwrap(), None);
         assert_eq!(found.job_at(Ipv4Addr::new(240, 9, 0, 2)).unwrap().as_ref(), Some(&zone.jobs[0]));
         assert_eq!(found.job_at(Ipv4Addr::new(240, 9, 0, 3)).unwrap(), None);
+        assert_eq!(found.job_at(Ipv4Addr::new(10, 77, 0, 1)).unwrap().as_ref(), Some(&zone.jobs[1]));
+
+        fs::write(dir.path().join(ZONE_FILE), ZONE.replace(r#"3,"address""#, r#"3,"node""#)).unwrap();
+        let mut older = ZoneFile::open(dir.path()).unwrap();
+        assert_eq!(older.current().job("bob", "db").unwrap().as_ref(), Some(&zone.jobs[1]));
     }
 
     #[test]

@@ -5,12 +5,13 @@ use proptest::prelude::*;
 
 use super::*;
 
-const DOMAIN: Domain<'static> = Domain { cell: "prod", suffix: "covey.internal" };
+const DOMAIN: Domain<'static> =
+    Domain { cell: "prod", suffix: "covey.internal", host_search: "lan Corp.example." };
 
 fn job(owner: &str, name: &str, last: u8, tasks: u32) -> JobEntry {
     let task = |index| TaskEntry {
         index,
-        node: Ipv4Addr::new(10, 77, 0, index as u8 + 1),
+        address: Ipv4Addr::new(10, 77, 0, index as u8 + 1),
         ports: BTreeMap::from([("http".to_string(), 20_000), ("Admin".to_string(), 20_001)]),
     };
     JobEntry {
@@ -22,10 +23,20 @@ fn job(owner: &str, name: &str, last: u8, tasks: u32) -> JobEntry {
 }
 
 fn find(wanted: Wanted<'_>) -> io::Result<Option<JobEntry>> {
-    let jobs = [job("ann", "web", 1, 2), job("bob", "db", 2, 0), job("bob", "big", 3, 200)];
+    let jobs = [
+        job("ann", "web", 1, 2),
+        job("bob", "db", 2, 0),
+        job("bob", "big", 3, 200),
+        job("ann", "web-0", 4, 0),
+        job("ann", "tasks", 5, 1),
+        job("bob", "tasks", 6, 1),
+        job("web", "tasks", 7, 1),
+    ];
     Ok(jobs.into_iter().find(|entry| match wanted {
         Wanted::Name { owner, job } => entry.owner == owner && entry.name == job,
-        Wanted::Address(address) => entry.address == address,
+        Wanted::Address(address) => {
+            entry.address == address || entry.tasks.iter().any(|task| task.address == address)
+        }
     }))
 }
 
@@ -53,7 +64,10 @@ fn shown(bytes: &[u8]) -> String {
     }
     for record in message.answer().unwrap().limit_to::<domain::rdata::AllRecordData<_, _>>() {
         let record = record.unwrap();
-        assert_eq!(record.ttl(), if record.rtype() == Rtype::SOA { NEGATIVE_TTL } else { TTL });
+        let is_of_task =
+            record.data().to_string().starts_with("10.77.") || record.owner().to_string().contains(".77.10.");
+        let ttl = if is_of_task { TASK_TTL } else { TTL };
+        assert_eq!(record.ttl(), if record.rtype() == Rtype::SOA { NEGATIVE_TTL } else { ttl });
         words.push(format!("{} {}", record.rtype(), record.data()));
     }
     for record in message.authority().unwrap().limit_to::<Soa<_>>() {
@@ -64,12 +78,12 @@ fn shown(bytes: &[u8]) -> String {
     words.join(", ")
 }
 
-const ANN: Option<Task<'static>> = Some(Task { owner: "ann", stack: None });
+const ANN: Option<Task<'static>> = Some(Task { owner: "ann", stack: None, is_internal: false });
 
 fn ask(name: &str, kind: Rtype) -> String {
     match reply(&question(name, kind), Transport::Udp, ANN, DOMAIN, find) {
         Reply::Answer(answer) => shown(&answer),
-        Reply::Forward(Fallback { answer, replaces_unknown: true }) => {
+        Reply::Forward(Fallback { if_unknown: Some(answer), .. }) => {
             format!("world, else {}", shown(&answer))
         }
         Reply::Forward(_) => "world".into(),
@@ -99,10 +113,39 @@ fn questions_have_these_answers() {
         ("1.web.ann.prod.covey.internal", Rtype::A, "A 10.77.0.2"),
         ("1.web.ann.prod.covey.internal", Rtype::AAAA, "soa prod.covey.internal."),
         ("2.web.ann.prod.covey.internal", Rtype::A, "NXDOMAIN, soa prod.covey.internal."),
+        ("1.web", Rtype::A, "A 10.77.0.2"),
+        ("1.web.ann", Rtype::A, "A 10.77.0.2"),
+        ("1.web", Rtype::AAAA, "soa ."),
+        ("2.web", Rtype::A, "NXDOMAIN, soa ."),
+        ("163.com", Rtype::A, "world"),
+        ("tasks.web", Rtype::A, "A 10.77.0.2, A 10.77.0.1"),
+        ("tasks.web.ann", Rtype::A, "A 10.77.0.2, A 10.77.0.1"),
+        ("tasks.web.ann.prod.covey.internal", Rtype::A, "A 10.77.0.2, A 10.77.0.1"),
+        ("tasks.web", Rtype::AAAA, "soa ."),
+        ("tasks.web-0", Rtype::A, "soa ."),
+        ("2.0.77.10.in-addr.arpa", Rtype::PTR, "PTR 1.web.ann.prod.covey.internal."),
+        // The host's search list.
+        ("2.web.corp.example", Rtype::A, "NXDOMAIN, soa ."),
+        ("tasks.web.lan", Rtype::AAAA, "NXDOMAIN, soa ."),
+        ("2.other.corp.example", Rtype::A, "world"),
+        ("web-1.corp.example", Rtype::A, "world"),
+        // Jobs that are called `tasks`.
+        ("tasks", Rtype::A, "A 240.9.0.5"),
+        ("tasks.ann.prod.covey.internal", Rtype::A, "A 240.9.0.5"),
+        ("tasks.tasks", Rtype::A, "A 10.77.0.1"),
+        ("0.tasks", Rtype::A, "A 10.77.0.1"),
+        ("tasks.bob", Rtype::A, "world, else A 240.9.0.6"),
+        ("tasks.web.prod.covey.internal", Rtype::A, "A 240.9.0.7"),
+        // Host names. There is a job called `web-0`.
+        ("web-1", Rtype::A, "A 10.77.0.2"),
+        ("web-1.ann.prod.covey.internal", Rtype::A, "A 10.77.0.2"),
+        ("web-0", Rtype::A, "A 240.9.0.4"),
+        ("web-2", Rtype::A, "world, else NXDOMAIN, soa ."),
+        ("web-01", Rtype::A, "world, else NXDOMAIN, soa ."),
         // These names are tried upstream first.
         ("db.bob", Rtype::A, "world, else A 240.9.0.2"),
         ("db.bob", Rtype::AAAA, "world, else soa ."),
-        ("1.web", Rtype::A, "world, else A 10.77.0.2"),
+        ("1.big.bob", Rtype::A, "world, else A 10.77.0.2"),
         ("web.dev", Rtype::A, "world"),
         ("www.example.com", Rtype::A, "world"),
         // Ports.
@@ -142,16 +185,16 @@ fn questions_have_these_answers() {
 
 #[test]
 fn aliases_count_only_in_their_stack() {
-    let alias = |address| crate::Alias { job: "web".into(), address };
+    let alias = |address| Alias { job: "web".into(), address };
     let aliases = [
         ("my_web", alias(None)),
         ("www.example.com", alias(None)),
-        ("host", alias(Some(Ipv4Addr::new(10, 77, 0, 9)))),
+        ("host", alias(Some(Ipv4Addr::new(10, 78, 0, 9)))),
     ];
     let stack =
         Stack { clients: Vec::new(), aliases: aliases.map(|(name, alias)| (name.into(), alias)).into() };
     let within = |name, kind| {
-        let task = Some(Task { owner: "ann", stack: Some(&stack) });
+        let task = Some(Task { owner: "ann", stack: Some(&stack), is_internal: false });
         match reply(&question(name, kind), Transport::Udp, task, DOMAIN, find) {
             Reply::Answer(answer) => shown(&answer),
             _ => "world".into(),
@@ -162,7 +205,11 @@ fn aliases_count_only_in_their_stack() {
         assert_ne!(ask(name, Rtype::A), ask("web", Rtype::A), "{name}");
     }
     assert_eq!(within("_http._tcp.my_web", Rtype::SRV), ask("_http._tcp.web", Rtype::SRV));
-    assert!(within("host", Rtype::A).contains("10.77.0.9"));
+    for name in ["1.my_web", "my_web-1", "1.host", "my_web-1.ann.prod.covey.internal"] {
+        assert_eq!(within(name, Rtype::A), "A 10.77.0.2", "{name}");
+    }
+    assert_eq!(within("tasks.my_web", Rtype::A), ask("tasks.web", Rtype::A));
+    assert!(within("host", Rtype::A).contains("10.78.0.9"));
     assert!(within("my_web.bob.prod.covey.internal", Rtype::A).starts_with("NXDOMAIN"));
 }
 
@@ -179,6 +226,10 @@ fn an_answer_that_does_not_fit_says_so_and_fits_over_tcp() {
     assert!(bytes <= 512 && truncated);
     let (_, truncated, records) = count(&plain, Transport::Tcp);
     assert_eq!((truncated, records), (false, 200));
+
+    let all = question("tasks.big.bob.prod.covey.internal", Rtype::A);
+    assert!(matches!(count(&all, Transport::Udp), (..=512, true, 20..)));
+    assert!(matches!(count(&all, Transport::Tcp), (_, false, 200)));
 
     let mut with_limit = MessageBuilder::new_vec().question();
     let name: Name<Vec<u8>> = "_http._tcp.big.bob.prod.covey.internal".parse().unwrap();

@@ -8,15 +8,16 @@ use std::{
 };
 
 use nix::sys::socket::{
-    ControlMessage, ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg, sendmsg, setsockopt, sockopt,
+    Backlog, ControlMessage, ControlMessageOwned, MsgFlags, SockaddrIn, listen, recvmsg, sendmsg, setsockopt,
+    sockopt,
 };
 
 use crate::answer::Transport;
 
 /// How many ports to try in search of one that is free for both UDP and TCP.
 const PORT_ATTEMPTS: usize = 64;
-/// Enough for about a thousand queries. The kernel uses this memory only while queries are queued.
-const RECEIVE_BUFFER_BYTES: usize = 1 << 20;
+/// Enough for about ten thousand queries. The kernel uses this memory only while datagrams are queued.
+const BUFFER_BYTES: usize = 4 << 20;
 
 pub(crate) struct Sockets {
     pub(crate) udp: UdpSocket,
@@ -49,8 +50,6 @@ impl Sockets {
         let udp = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))?;
         let tcp = TcpListener::bind((Ipv4Addr::UNSPECIFIED, udp.local_addr()?.port()))?;
         setsockopt(&udp, sockopt::Ipv4PacketInfo, &true)?;
-        // Best effort: a larger buffer makes it harder for one task's queries to crowd out those of others.
-        let _ = setsockopt(&udp, sockopt::RcvBufForce, &RECEIVE_BUFFER_BYTES);
         udp.set_nonblocking(true)?;
         tcp.set_nonblocking(true)?;
         Ok(Sockets { udp, tcp })
@@ -70,6 +69,13 @@ impl Sockets {
         let take =
             |fd: i32| owned(unsafe { libc::syscall(libc::SYS_pidfd_getfd, process.as_raw_fd(), fd, 0) });
         Ok(Sockets { udp: take(udp)?.into(), tcp: take(tcp)?.into() })
+    }
+
+    /// Makes room for bursts of datagrams and connections.
+    pub(super) fn enlarge_queues(&self) {
+        enlarge_buffers(&self.udp);
+        // With a shorter backlog, clients merely have to retry.
+        let _ = listen(&self.tcp, Backlog::MAXCONN);
     }
 
     pub(crate) fn port(&self) -> io::Result<u16> {
@@ -107,6 +113,16 @@ impl Sockets {
         // A failed send is like a lost datagram: the client retries.
         let _ = sendmsg(self.udp.as_raw_fd(), &parts, &control, flags, Some(&SockaddrIn::from(client)));
     }
+}
+
+/// Makes room for a burst. Without the privilege to exceed the system's limits, it settles for those.
+pub(super) fn enlarge_buffers(socket: &UdpSocket) {
+    // With smaller buffers, more datagrams are lost and sent again.
+    let _ = setsockopt(socket, sockopt::RcvBufForce, &BUFFER_BYTES)
+        .or_else(|_| setsockopt(socket, sockopt::RcvBuf, &BUFFER_BYTES));
+    // The same holds for sending.
+    let _ = setsockopt(socket, sockopt::SndBufForce, &BUFFER_BYTES)
+        .or_else(|_| setsockopt(socket, sockopt::SndBuf, &BUFFER_BYTES));
 }
 
 /// Generates unpredictable numbers by hashing a counter with a random per-process key.

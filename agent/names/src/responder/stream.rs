@@ -73,6 +73,7 @@ impl Stream {
                 Err(error) => return Err(error),
             }
         }
+        self.output.shrink_to_fit();
         let mut chunk = [0; 4096];
         while let room @ 1.. = self.room().min(chunk.len()) {
             match self.socket.read(&mut chunk[..room]) {
@@ -108,6 +109,10 @@ impl Stream {
     /// Returns whether the output buffer is full because the peer reads too slowly.
     pub(super) fn is_full(&self) -> bool {
         self.output.len() > MAX_OUTPUT_BYTES
+    }
+
+    pub(super) fn unsent_bytes(&self) -> usize {
+        self.output.len()
     }
 
     pub(super) fn is_idle(&self) -> bool {

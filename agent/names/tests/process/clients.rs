@@ -46,6 +46,23 @@ fn glibc_finds_all_names() {
     // Over TCP, both queries arrive in one segment.
     let (_, text) = world.as_task(ANN, "RES_OPTIONS=use-vc getent ahosts www.example.com");
     assert!(text.starts_with("192.0.2.1 "), "{text}");
+    assert_peers_resolve_locally(&world, "getent ahosts");
+    let _silent = world.manual_upstream("search corp.example");
+    let (_, text) = world.as_task(ANN, "getent hosts 10.77.0.1");
+    assert!(text.contains(" 0.db.ann.prod.covey.internal"), "{text}");
+}
+
+/// Checks that `program` looks up tasks without a query to the host's resolver.
+fn assert_peers_resolve_locally(world: &World, program: &str) {
+    for ndots in [0, 1, 5] {
+        let upstream = world.manual_upstream(&format!("search corp.example\noptions ndots:{ndots}\n"));
+        upstream.set_nonblocking(true).unwrap();
+        for (name, exists) in [("0.db", true), ("tasks.db", true), ("db-0", true), ("7.db", false)] {
+            let (_, text) = world.as_task(ANN, &format!("{program} {name}"));
+            assert_eq!(text.starts_with("10.77.0.1"), exists, "{name}, ndots {ndots}: {text}");
+            assert!(upstream.recv(&mut [0]).is_err(), "{name} was forwarded with ndots {ndots}");
+        }
+    }
 }
 
 #[testing::needs(root, tools)]
@@ -61,6 +78,7 @@ fn musl_finds_all_names() {
         assert_eq!(found, !expected.is_empty(), "{name}: {text}");
         assert!(!found || text.trim() == expected, "{name}: {text}");
     }
+    assert_peers_resolve_locally(&world, shown(&program));
 }
 
 #[testing::needs(root, tools)]

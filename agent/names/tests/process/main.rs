@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod clients;
+mod load;
 mod world;
 
 use std::{
@@ -46,7 +47,7 @@ fn each_owner_has_its_own_names_and_all_have_those_of_the_world() {
     fs::write(&conf, "nameserver 127.0.0.9\nnameserver 127.0.0.53\n").unwrap();
     assert_eq!(ask(ANN, "www.example.com"), "192.0.2.1");
     let silent = UdpSocket::bind("127.0.0.9:53").unwrap();
-    assert_eq!(ask(ANN, "www.example.com"), "192.0.2.1", "the first server does not answer");
+    assert_eq!(ask(ANN, "web.dev"), "192.0.2.2", "the first server does not answer");
     fs::write(&conf, "nameserver 127.0.0.9\n").unwrap();
     assert_eq!(ask(ANN, "db.bob"), "240.9.0.2", "no server answers");
     drop(silent);
@@ -210,7 +211,9 @@ fn thousands_of_jobs_need_little_memory() {
     let mut many = zone(&jobs);
     for job in &mut many.jobs {
         let task = job.tasks[0].clone();
-        job.tasks = (0..5).map(|index| names::TaskEntry { index, ..task.clone() }).collect();
+        let address = |index| Ipv4Addr::from_bits((job.address.to_bits() << 3) + index);
+        job.tasks =
+            (0..5).map(|index| names::TaskEntry { index, address: address(index), ..task.clone() }).collect();
     }
     // Reload several times to check that the memory of earlier zones is freed.
     for _ in 0..3 {
@@ -225,4 +228,17 @@ fn thousands_of_jobs_need_little_memory() {
     let after = world::private_memory(world.responder.pid());
     println!("private memory: {before} kB with one job, {after} kB with 5,000");
     assert!(after - before < 512, "{before} kB with one job, {after} kB with 5,000");
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn an_internal_client_resolves_only_the_names_of_the_cell() {
+    let mut names = zone(&[("ann", "db"), ("bob", "db")]);
+    names.internal.insert(ANN);
+    let _world = World::new(&names);
+    assert_eq!(ask(BOB, "www.example.com"), "192.0.2.1");
+    assert_eq!(ask(ANN, "www.example.com"), "SERVFAIL");
+    assert_eq!(ask(ANN, "gone"), "SERVFAIL");
+    assert_eq!(ask(ANN, "db"), "240.9.0.1");
+    assert_eq!(ask(ANN, "db.bob"), "240.9.0.2");
 }

@@ -21,7 +21,10 @@ use domain::{
     rdata::{A, AllRecordData},
 };
 use names::{JobEntry, Responder, TaskEntry, Zone};
-use nix::sched::{CloneFlags, unshare};
+use nix::{
+    sched::{CloneFlags, unshare},
+    sys::socket::{setsockopt, sockopt},
+};
 
 /// The name server addresses for the tasks of `ann` and of `bob`.
 pub const ANN: Ipv4Addr = Ipv4Addr::new(127, 77, 0, 1);
@@ -79,11 +82,18 @@ impl World {
         run(&format!("nft -f {}/rules", self.dir.path().display()));
     }
 
+    /// Replaces the host's resolver by a socket that the test serves. `settings` are added to `resolv.conf`.
+    pub fn manual_upstream(&self, settings: &str) -> UdpSocket {
+        fs::write(self.dir.path().join("resolv.conf"), format!("nameserver 127.0.0.9\n{settings}")).unwrap();
+        roomy_socket("127.0.0.9:53")
+    }
+
     /// Run a program as a task of `server`'s owner: with its `resolv.conf`.
     pub fn as_task(&self, server: Ipv4Addr, command: &str) -> (bool, String) {
         let conf = self.dir.path().join("task.conf");
         let owner = if server == BOB { "bob" } else { "ann" };
-        fs::write(&conf, names::resolv_conf("", server, owner, "prod", "covey.internal")).unwrap();
+        let host = fs::read_to_string(self.dir.path().join("resolv.conf")).unwrap();
+        fs::write(&conf, names::resolv_conf(&host, server, owner, "prod", "covey.internal")).unwrap();
         let script = format!("mount --bind {} /etc/resolv.conf && {command}", conf.display());
         let output = Command::new("unshare").args(["--mount", "sh", "-c", &script]).output().unwrap();
         (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
@@ -105,7 +115,7 @@ pub fn exe() -> PathBuf {
 pub fn zone(jobs: &[(&str, &str)]) -> Zone {
     let task = TaskEntry {
         index: 0,
-        node: Ipv4Addr::new(10, 77, 0, 1),
+        address: Ipv4Addr::new(10, 77, 0, 1),
         ports: BTreeMap::from([("http".to_string(), 20_000)]),
     };
     let job = |(at, (owner, name)): (usize, &(&str, &str))| JobEntry {
@@ -118,6 +128,7 @@ pub fn zone(jobs: &[(&str, &str)]) -> Zone {
         cell: "prod".into(),
         suffix: "covey.internal".into(),
         clients: BTreeMap::from([(ANN, "ann".to_string()), (BOB, "bob".to_string())]),
+        internal: [].into(),
         stacks: Vec::new(),
         jobs: jobs.iter().enumerate().map(job).collect(),
     }
@@ -216,4 +227,12 @@ pub fn copy_of(exe: &Path, dir: &Path) -> PathBuf {
     let copy = dir.join("another-version");
     fs::copy(exe, &copy).unwrap();
     copy
+}
+
+/// Binds a socket that can hold a burst of datagrams.
+pub fn roomy_socket(address: &str) -> UdpSocket {
+    let socket = UdpSocket::bind(address).unwrap();
+    setsockopt(&socket, sockopt::RcvBufForce, &(16 << 20)).unwrap();
+    socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    socket
 }
