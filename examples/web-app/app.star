@@ -13,7 +13,6 @@ job(
         image = "postgres:17",
         env = {"POSTGRES_PASSWORD": "app"},
         memory = "512MiB",
-        network = "private",
         ports = ["pg=5432"],
         # The data stays with the task on its node, also over updates.
         volumes = [dict(name = "data", path = "/var/lib/postgresql/data")],
@@ -28,7 +27,6 @@ job(
     task = dict(
         image = "redis:7",
         memory = "128MiB",
-        network = "private",
         ports = ["redis=6379"],
         health = dict(tcp = "redis"),
     ),
@@ -44,7 +42,6 @@ job(
         env = {"DATABASE_URL": "postgres://postgres:app@db:5432/postgres", "REDIS_URL": "redis://cache:6379"},
         cpu = 0.5,
         memory = "256MiB",
-        network = "private",
         # Others connect to web:80; the program listens on 8000.
         ports = ["http=80:8000"],
         health = dict(http = "/healthz", port = "http"),

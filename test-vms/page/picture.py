@@ -23,7 +23,7 @@ def main(file, name):
         expect(page.locator(".problems")).to_contain_text("covey promote")
         for job, cores, mib in [("web", 0.06, 30), ("shop", 0.25, 320)]:
             for task in lab.covey("tasks", job)["items"]:
-                url = f"http://{task['node']}:{task['ports']['http']}"
+                url = f"http://{task['address']}:{task['ports']['http']}"
                 wave = f"wave?low={cores / 4}&high={cores}&period={140 + 25 * task['index']}&seconds=3600"
                 lab.control("exec", "h1", "--", "curl", "-fsS", f"{url}/{wave}", f"{url}/alloc?mib={mib}")
         print(f"waiting {FILL_SECONDS} s for the graphs to fill", flush=True)

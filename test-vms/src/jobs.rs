@@ -22,14 +22,27 @@ pub fn idle_job(name: &str, count: usize) -> String {
     format!("count = {count}\n{}cpu = '3m'\nmemory = '16MiB'\n", server_job(name, None))
 }
 
-/// The address of a task's port `http` on its own node.
+/// Where a program on a task's node reaches the task's port `name`.
+///
+/// # Errors
+/// Fails if the task has no such port.
+pub fn port_address(task: &Value, name: &str) -> Result<SocketAddr> {
+    let port = task["ports"][name].as_u64().and_then(|port| u16::try_from(port).ok());
+    let port = port.ok_or_else(|| Error::Missing(format!("the task has no port `{name}`: {task}")))?;
+    let address = match task["address"].as_str() {
+        Some(address) => address.parse::<Ipv4Addr>().map_err(Error::context("parse the task's address"))?,
+        // The task uses its node's network.
+        None => Ipv4Addr::LOCALHOST,
+    };
+    Ok(SocketAddr::from((address, port)))
+}
+
+/// Where a program on a task's node reaches the task's port `http`.
 ///
 /// # Errors
 /// Fails if the task has no such port.
 pub fn local_address(task: &Value) -> Result<SocketAddr> {
-    let port = task["ports"]["http"].as_u64().and_then(|port| u16::try_from(port).ok());
-    let port = port.ok_or_else(|| Error::Missing(format!("the task has no port `http`: {task}")))?;
-    Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
+    port_address(task, "http")
 }
 
 /// The items of a list that `covey` has printed as JSON.

@@ -226,6 +226,14 @@ impl Lab {
         holder.ok_or_else(|| Error::PoweredOff(host.to_owned()))
     }
 
+    /// The PID of a process in the network namespace of the bridge, where all packets between hosts pass.
+    ///
+    /// # Errors
+    /// Fails if the lab has been removed.
+    pub fn bridge_pid(&self) -> Result<i32> {
+        self.network()?.holder().ok_or_else(|| Error::NoLab(self.name.clone()))
+    }
+
     /// All processes of a host. For a virtual machine these are the emulator and virtiofsd.
     ///
     /// # Errors

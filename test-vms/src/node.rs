@@ -39,15 +39,15 @@ pub fn remove_leftovers(dir: &Path) -> Result<()> {
         let name = entry.file_name().to_string_lossy().into_owned();
         if name.starts_with(NAME_PREFIX) {
             Cgroups::find(&name)?.kill_and_remove()?;
-            remove_packet_rules(&entry.path().join(DATA));
+            remove_network(&entry.path().join(DATA));
         }
     }
     Ok(())
 }
 
-/// Removes the packet rules, route and record that a killed agent left on this machine. They are identified
+/// Removes the packet rules, routes, addresses and record that a killed agent left on this machine. They are identified
 /// by the node's id.
-fn remove_packet_rules(data: &Path) {
+fn remove_network(data: &Path) {
     let identity = fs::read(data.join("identity.json")).unwrap_or_default();
     let identity: Value = serde_json::from_slice(&identity).unwrap_or_default();
     let Some((node, number)) =
@@ -55,11 +55,19 @@ fn remove_packet_rules(data: &Path) {
     else {
         return;
     };
-    let remove = r#"rm -f "/run/covey/$0.dir"; nft delete table ip "covey-$0"; nft delete table inet "covey-$0"
-        ip route | grep " metric $1 " | while read -r range _; do ip route del "$range" metric "$1"; done"#;
-    let metric = (number as u32).to_string();
-    // Failure is ignored, because `nft` fails if the agent left no rules.
-    let _ = Command::new("sh").args(["-c", remove, node, &metric]).stderr(Stdio::null()).status();
+    let remove = r#"
+        rm -f "/run/covey/$0.dir"
+        nft delete table ip "covey-$0"
+        ip link delete "cvm$1"
+        for metric in "$2" "$(($2 + 2147483648))"; do
+            ip route | grep " metric $metric " | while read -r route; do ip route delete ${route%% metric *} metric "$metric"; done
+        done
+        ip -4 address flush dev lo label "lo:cv$1"
+    "#;
+    let short_id = format!("{:08x}", number as u32);
+    let metric = ((number as u32) >> 1).to_string();
+    // Failure is ignored, because the agent may have left nothing.
+    let _ = Command::new("sh").args(["-c", remove, node, &short_id, &metric]).stderr(Stdio::null()).status();
 }
 
 /// How a node differs from the default.
@@ -300,6 +308,6 @@ impl Drop for Node {
         }
         // An error cannot be returned from `drop`; tests and benchmarks that count processes detect leftovers.
         let _ = self.cgroups.kill_and_remove();
-        remove_packet_rules(&self.data());
+        remove_network(&self.data());
     }
 }

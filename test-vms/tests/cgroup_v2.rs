@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use test_vms::binary;
+use test_vms::lab::MODULES;
 use test_vms::vm::Vm;
 
 /// Far longer than needed, for a machine that is busy with other tests.
@@ -55,17 +56,17 @@ covey run limited.toml --wait --timeout 240s || give_up "does not run"
 covey task limited/0 --json > /tmp/task
 section task; cat /tmp/task; echo
 pid=$(sed -n 's/.*"pid": *\([0-9]*\).*/\1/p' /tmp/task | head -1)
-port=$(sed -n 's/.*"http": *\([0-9]*\).*/\1/p' /tmp/task | head -1)
+address=$(sed -n 's/.*"address": *"\([0-9.]*\).*/\1/p' /tmp/task | head -1)
 cgroup=/sys/fs/cgroup$(sed -n 's/^0:://p' /proc/$pid/cgroup)
 section cgroup; echo $cgroup
 for file in memory.max cpu.max pids.max; do section $file; cat $cgroup/$file; done
 # The container's own view of its cgroup.
 section inside; cat /proc/$pid/root/sys/fs/cgroup/memory.max /proc/$pid/root/sys/fs/cgroup/cpu.max
 section uid; awk '/^Uid:/ { print $2 }' /proc/$pid/status
-section answer; wget -qO- http://127.0.0.1:$port/healthz
+section answer; wget -qO- http://$address/healthz
 
 # Allocates more than the task's limit.
-wget -qO- "http://127.0.0.1:$port/alloc?mib=256" 2>/dev/null
+wget -qO- "http://$address/alloc?mib=256" 2>/dev/null
 tries=0
 until covey task limited/0 --json | grep -q '"cause": *"oom.limit"'; do
   tries=$((tries + 1)); [ $tries -lt 300 ] || give_up "no cause"
@@ -78,11 +79,11 @@ sed -i 's/64MiB/256MiB/' limited.toml
 covey run limited.toml --wait --timeout 240s >/dev/null 2>&1 || give_up "does not run again"
 covey task limited/0 --json > /tmp/task
 pid=$(sed -n 's/.*"pid": *\([0-9]*\).*/\1/p' /tmp/task | head -1)
-port=$(sed -n 's/.*"http": *\([0-9]*\).*/\1/p' /tmp/task | head -1)
+address=$(sed -n 's/.*"address": *"\([0-9.]*\).*/\1/p' /tmp/task | head -1)
 cgroup=/sys/fs/cgroup$(sed -n 's/^0:://p' /proc/$pid/cgroup)
 section group; cat $cgroup/memory.oom.group
 echo 64M > $cgroup/../memory.max
-wget -qO- "http://127.0.0.1:$port/alloc?mib=128" 2>/dev/null
+wget -qO- "http://$address/alloc?mib=128" 2>/dev/null
 tries=0
 until covey task limited/0 --json | grep -q '"cause": *"oom.host"'; do
   tries=$((tries + 1)); [ $tries -lt 300 ] || { covey task limited/0 --json; give_up "no cause"; }
@@ -125,10 +126,8 @@ fn bands_and_a_limited_container_on_pure_cgroup_v2() {
 /// Starts an agent in a virtual machine and runs these scripts. Returns the sections of their output.
 fn run_in_machine(scripts: &[&str]) -> BTreeMap<String, String> {
     let script = [&[BEGIN], scripts].concat().concat();
-    // A task with ports only starts if its ports can be closed, which needs these modules.
-    let vm =
-        ["nf_tables", "nft_ct", "nft_fib_inet", "nft_reject_inet"].into_iter().fold(Vm::new(), Vm::module);
-    let vm = vm.file(binary::covey().unwrap(), "/usr/bin/covey").module("bfq").script(&script);
+    let vm = MODULES.into_iter().fold(Vm::new(), Vm::module);
+    let vm = vm.file(binary::covey().unwrap(), "/usr/bin/covey").script(&script);
     let vm = match std::env::var_os("COVEY_HELLO") {
         Some(hello) => vm.file(hello, "/small-hello"),
         None => vm,

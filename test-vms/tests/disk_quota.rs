@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use test_vms::binary;
+use test_vms::lab::MODULES;
 use test_vms::vm::Vm;
 
 /// This only guards against a hanging test, because emulation can be very slow.
@@ -59,10 +60,8 @@ fn the_file_system_enforces_the_limit_of_a_writable_layer() {
     let mut mke2fs = Command::new("mke2fs");
     mke2fs.args(["-q", "-t", "ext4", "-O", "quota,project", "-E", "quotatype=prjquota"]);
     assert!(mke2fs.arg(&image).arg("512M").status().unwrap().success());
-    // A task with ports only starts if its ports can be closed, which needs these modules.
-    let vm =
-        ["nf_tables", "nft_ct", "nft_fib_inet", "nft_reject_inet"].into_iter().fold(Vm::new(), Vm::module);
-    let vm = vm.file(binary::covey().unwrap(), "/usr/bin/covey").disk(&image).module("quota_v2");
+    let vm = MODULES.into_iter().fold(Vm::new(), Vm::module);
+    let vm = vm.file(binary::covey().unwrap(), "/usr/bin/covey").disk(&image);
     let output = vm.script(SCRIPT).run(TIMEOUT).unwrap();
     println!("{}\n(took {:?})", output.text, output.took);
     assert_eq!(output.status, 0, "{}\n{}", output.text, output.console);

@@ -305,7 +305,7 @@ fn other_users_cannot_read_a_data_directory_that_was_open_before() {
 fn an_agent_takes_its_port_back_from_a_task() {
     let mut node = support::node::Node::start("cpu=1,memory=1GiB");
     let addr = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-    let command = format!("command = [\"/hello\", \"--listen\", \"{addr}\"]");
+    let command = format!("network = \"host\"\ncommand = [\"/hello\", \"--listen\", \"{addr}\"]");
     node.run_job(&format!("name = \"web\"\n[task]\nimage = \"hello:1\"\nsettle = \"0s\"\n{command}\n"));
     node.until("web/0", |_| std::net::TcpStream::connect(&addr).is_ok());
     kill(&node.agent, Signal::SIGKILL);

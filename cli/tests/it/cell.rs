@@ -33,6 +33,8 @@ impl<'a> Node<'a> {
         token: &str,
         level: u32,
     ) -> Self {
+        // These tests kill agents for good, whose routes and addresses would otherwise stay on this machine.
+        support::own_network();
         let data = dir.join(name);
         let mut node = Node { dir, name, agent: None };
         let mut command = node.command(&["agent", "--listen", listen, "--name", name, "--data"]);

@@ -55,8 +55,12 @@ fn a_snapshot_and_a_volume_backup_of_1_0_0_are_restored() {
     assert_eq!(plan["start"], json!(JOBS.map(|job| format!("root/{job}"))), "{plan}");
     assert_eq!(plan["with_volumes"], json!(["root/db"]));
     // These two grow with `KEY_CHANGES`.
-    assert_eq!(plan["removed_keys"], json!([]));
-    assert_eq!(plan["new_defaults"], json!([]));
+    assert_eq!(plan["removed_keys"], json!([{"key": "public", "jobs": ["root/web"]}]));
+    let jobs = ["root/cache", "root/slots", "root/web"];
+    assert_eq!(
+        plan["new_defaults"],
+        json!([{"key": "task.network", "old": "host", "new": "private", "jobs": jobs}])
+    );
     ok(&node, &[&restore[..], &["--yes"]].concat());
 
     let saved_again = node.dir.path().join("again.json");
@@ -70,7 +74,9 @@ fn a_snapshot_and_a_volume_backup_of_1_0_0_are_restored() {
             let (_, record) = ledger.jobs.iter().find(|(name, _)| name.to_string() == key).unwrap();
             record.document.value()
         };
-        assert_eq!(document(&new), document(&old), "{job}");
+        let mut converted = document(&old);
+        converted.as_object_mut().unwrap().remove("public");
+        assert_eq!(document(&new), converted, "{job}");
     }
     assert_eq!(new["settings"]["lost_after_ms"], 45_000);
     assert_eq!(new["principals"]["ann"]["grants"], json!(["grace.long"]));

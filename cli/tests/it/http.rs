@@ -10,10 +10,7 @@ use std::{
 
 use api::http::Link;
 use ledger::level::LEVEL;
-use nix::{
-    sched::{CloneFlags, unshare},
-    sys::signal::Signal,
-};
+use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::{
@@ -42,12 +39,6 @@ impl Drop for Ui {
     }
 }
 
-/// The processes of this test reach only each other, and can use fixed ports.
-fn own_network() {
-    unshare(CloneFlags::CLONE_NEWNET).unwrap();
-    assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
-}
-
 fn curl() -> Command {
     let mut curl = Command::new("curl");
     curl.args(["--silent", "--show-error", "--noproxy", "*"]);
@@ -57,7 +48,7 @@ fn curl() -> Command {
 #[testing::needs(root, tools)]
 #[test]
 fn every_answer_matches_the_openapi_file() {
-    own_network();
+    support::own_network();
     let node = support::node::Node::start("cpu=2,memory=1GiB");
     let ui = Ui::start(support::command(node.dir.path(), &UI));
     // As in test-vms/scripts/needs.
@@ -92,7 +83,7 @@ fn the_socket_answers_root_as_the_command_line_does_and_refuses_others() {
 #[testing::needs(root, tools)]
 #[test]
 fn a_metrics_token_reads_metrics_and_targets_but_no_jobs() {
-    own_network();
+    support::own_network();
     let temp = tempfile::tempdir().unwrap();
     let options = ["--http", "127.0.0.1:7412"];
     let node = cell::Node::start_version(temp.path(), "n1", "127.0.0.1:7411", &options, "", LEVEL);
@@ -116,7 +107,7 @@ fn a_metrics_token_reads_metrics_and_targets_but_no_jobs() {
 #[testing::needs(root, tools)]
 #[test]
 fn keys_have_the_rights_of_their_maker_and_survive_a_restart_of_the_agent() {
-    own_network();
+    support::own_network();
     let temp = tempfile::tempdir().unwrap();
     let address = "127.0.0.1:7411";
     let start =
@@ -173,7 +164,7 @@ fn keys_have_the_rights_of_their_maker_and_survive_a_restart_of_the_agent() {
 #[testing::needs(root, tools)]
 #[test]
 fn covey_ui_with_a_login_continues_a_stream_through_another_node() {
-    own_network();
+    support::own_network();
     let temp = tempfile::tempdir().unwrap();
     let (mut nodes, addresses) = access::cell(temp.path(), &["n1", "n2", "n3"]);
     let token = nodes[0].json(&["token", "--role", "admin", "--name", "ann", "--json"]);

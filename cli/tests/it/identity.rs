@@ -98,7 +98,7 @@ fn a_task_of_root_is_a_plain_user_in_each_kind_of_container() {
         "Some(0)",
     );
     start(&node, "root", "ctl", "identity = true", "user = '7'\nnetwork = 'none'\nread_only = true");
-    start(&node, "root", "inner", "identity = true\nalloc = 'slots'", "network = 'private'");
+    start(&node, "root", "inner", "identity = true\nalloc = 'slots'", "");
     start(&node, "root", "unwalled", "identity = true", "privileges = { host_users = true }");
     start(&node, "shop", "web", "", "");
     for name in ["ctl", "inner", "unwalled"] {

@@ -96,15 +96,18 @@ fn containers_without_a_data_directory_are_found_and_stopped() {
     end(agent, Signal::SIGTERM);
 }
 
-/// What the node has in the kernel: its table of packet rules, and its route to service addresses.
-fn network(node: &str) -> [bool; 2] {
+/// What the node has in the kernel: its table of packet rules, its routes, and its mesh address.
+fn network(node: &str) -> [bool; 3] {
     let said = |program: &str, args: &[&str]| {
         String::from_utf8(Command::new(program).args(args).output().unwrap().stdout).unwrap()
     };
-    let metric = u64::from_str_radix(node, 16).unwrap() as u32;
+    let short_id = u64::from_str_radix(node, 16).unwrap() as u32;
+    let metrics = [short_id >> 1, (short_id >> 1) + (1 << 31)];
+    let routes = said("ip", &["route"]);
     [
         said("nft", &["list", "tables"]).contains(&format!("covey-{node}")),
-        said("ip", &["route"]).lines().any(|route| route.contains(&format!(" metric {metric} "))),
+        metrics.iter().any(|metric| routes.contains(&format!(" metric {metric} "))),
+        said("ip", &["address", "show", "lo"]).contains(&format!("lo:cv{short_id:08x}")),
     ]
 }
 
@@ -130,13 +133,13 @@ fn packet_rules_are_removed_when_their_data_directory_is_gone() {
     let (dev, _) = support::dev(other.path());
     let prune = || covey(other.path(), &["node", "prune"]);
     assert!(prune().status.success());
-    assert_eq!(network(&node), [true, true], "its agent may come back");
+    assert_eq!(network(&node), [true; 3], "its agent may come back");
     fs::remove_dir_all(&data).unwrap();
     let said = prune();
     assert!(
         String::from_utf8_lossy(&said.stdout).contains(&format!("removed the packet rules of node {node}")),
         "{said:?}"
     );
-    assert_eq!(network(&node), [false, false]);
+    assert_eq!(network(&node), [false; 3]);
     end(dev, Signal::SIGTERM);
 }

@@ -13,8 +13,9 @@ use std::{
 };
 
 use nix::{
+    sched::{CloneFlags, unshare},
     sys::signal::{self, Signal},
-    unistd::Pid,
+    unistd::{Pid, getppid},
 };
 use serde_json::Value;
 
@@ -31,6 +32,16 @@ pub(crate) fn command(dir: &Path, args: &[&str]) -> Command {
     command.args(args).env("COVEY_SOCKET", dir.join("agent.sock")).stdin(Stdio::null());
     command.env("XDG_CONFIG_HOME", dir.join("config"));
     command
+}
+
+/// Moves the test's thread into its own network namespace, unless it is in one already. The processes that it
+/// starts afterwards reach only each other, can use fixed ports, and leave no routes or packet rules behind.
+pub(crate) fn own_network() {
+    let network_of = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).unwrap();
+    if network_of("thread-self") == network_of(&getppid().to_string()) {
+        unshare(CloneFlags::CLONE_NEWNET).unwrap();
+        assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
+    }
 }
 
 /// Starts an agent, and waits until it answers requests.

@@ -133,11 +133,12 @@ impl Drop for Node {
 
 /// Sends a request to `hello`. The response may be incomplete, because some requests kill the server.
 pub(crate) fn get(task: &Value, path: &str) -> String {
+    let address = task["address"].as_str().unwrap_or_else(|| panic!("the task has no address: {task}"));
     let port = u16::try_from(task["ports"]["http"].as_u64().unwrap()).unwrap();
     let began = Instant::now();
     // The task is running before it listens.
     let mut stream = loop {
-        match TcpStream::connect(("127.0.0.1", port)) {
+        match TcpStream::connect((address, port)) {
             Ok(stream) => break stream,
             Err(why) => assert!(began.elapsed() < TIMEOUT, "{why}"),
         }

@@ -48,6 +48,11 @@ impl Network {
         Self(Namespaces::existing(Kind::Network, lab.existing_child(HUB_CGROUP)))
     }
 
+    /// The PID of the process that keeps the namespace alive.
+    pub(super) fn holder(&self) -> Option<i32> {
+        self.0.holder()
+    }
+
     /// Connects a host: a veth pair from a port of the bridge to the host's `eth0`. For a virtual machine a second
     /// bridge connects `eth0` to the emulator's tap device.
     pub(super) fn connect(&self, name: &str, addr: Ipv4Addr, host: &Namespaces, is_vm: bool) -> Result<()> {

@@ -34,9 +34,13 @@ pub fn redis_image() -> ImageLayout {
         add_user(root, "redis", 999, "/data");
         owned_dir(root, "/data", 999);
     });
-    let config = json!({"Entrypoint": ["redis-server"], "Cmd": ["--protected-mode", "no", "--save", "1 1"],
+    // As with the official image, a command may name the program or consist of its arguments only.
+    let entry = tempfile::tempdir().unwrap();
+    let text = "#!/bin/sh\ncase $1 in -* | *.conf) exec redis-server \"$@\" ;; esac\nexec \"$@\"\n";
+    write_script(entry.path(), "usr/local/bin/entrypoint.sh", text);
+    let config = json!({"Entrypoint": ["entrypoint.sh"], "Cmd": ["--protected-mode", "no", "--save", "1 1"],
         "User": "redis", "WorkingDir": "/data", "ExposedPorts": {"6379/tcp": {}}, "Volumes": {"/data": {}}});
-    ImageBuilder::new("redis:7", config).dir(&base()).dir(&app).finish()
+    ImageBuilder::new("redis:7", config).dir(&base()).dir(&app).dir(entry.path()).finish()
 }
 
 /// Builds a Postgres image. Its entry point starts as root, creates a database in a volume, and then switches

@@ -20,7 +20,7 @@ of() { covey task $1/0 --json | sed -n "s/.*\"$2\": *\"\{0,1\}\([a-z0-9.]*\).*/\
 same() { echo $(of $1 pid) $(of $1 restarts); }
 # takes NAME MIB: makes the task allocate memory. If it is killed for that, the request gets no response.
 takes() {
-  wget -qO /dev/null "http://127.0.0.1:$(of $1 http)/alloc?mib=$2" 2>/dev/null &
+  wget -qO /dev/null "http://$(of $1 address)/alloc?mib=$2" 2>/dev/null &
   tries=0
   while kill -0 $! 2>/dev/null; do
     tries=$((tries + 1)); [ $tries -lt 300 ] || { kill $!; break; }

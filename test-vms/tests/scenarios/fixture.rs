@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::fs;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -36,7 +36,27 @@ pub(crate) struct Task {
     pub(crate) generation: Vec<u64>,
     pub(crate) pid: i64,
     pub(crate) restarts: u64,
-    pub(crate) port: u64,
+    /// The task's own address. A task on its node's network has none.
+    pub(crate) address: Option<Ipv4Addr>,
+    /// The number of the port `http`.
+    pub(crate) port: u16,
+}
+
+impl Task {
+    /// Where a program on the task's node reaches the port `http`.
+    pub(crate) fn http(&self) -> SocketAddr {
+        SocketAddr::from((self.address.unwrap_or(Ipv4Addr::LOCALHOST), self.port))
+    }
+
+    /// The path with which bash on the task's node connects to the port `http`.
+    pub(crate) fn bash_socket(&self) -> String {
+        format!("/dev/tcp/{}/{}", self.http().ip(), self.port)
+    }
+
+    /// The PID of the task's first process, in the type that system calls take.
+    pub(crate) fn process(&self) -> i32 {
+        i32::try_from(self.pid).unwrap()
+    }
 }
 
 impl Cell {
@@ -221,30 +241,10 @@ health = {{ http = "/healthz", port = "http", interval = "1s", timeout = "5s" }}
         self.file(&format!("{name}.toml"), &text)
     }
 
-    /// Writes a job file for `count` web servers with private networks, all in one rack, and returns its path. `http`
-    /// is the entry in `ports`, `listen` the port in the container.
-    pub(crate) fn private_network_job(
-        &self,
-        name: &str,
-        count: u32,
-        rack: &str,
-        http: &str,
-        listen: &str,
-    ) -> String {
-        let text = format!(
-            r#"name = "{name}"
-count = {count}
-require = ["rack={rack}"]
-[task]
-image = "hello:1"
-command = ["/hello", "--listen", ":{listen}"]
-cpu = "50m"
-memory = "16MiB"
-network = "private"
-ports = ["{http}"]
-health = {{ http = "/healthz", port = "http", interval = "1s", timeout = "5s" }}
-"#
-        );
+    /// Like [`Cell::web_job`], for servers on their nodes' networks. `keys` are further lines of the job file.
+    pub(crate) fn host_network_job(&self, name: &str, count: u32, keys: &str) -> String {
+        let job = fs::read_to_string(self.web_job(name, count)).unwrap();
+        let text = format!("{keys}\n{job}network = 'host'\n");
         self.file(&format!("{name}.toml"), &text)
     }
 
@@ -282,7 +282,8 @@ health = {{ http = "/healthz", port = "http", interval = "1s", timeout = "5s" }}
                     generation: task["generation"].as_array().into_iter().flatten().map(number).collect(),
                     pid: task["pid"].as_i64().unwrap_or_default(),
                     restarts: number(&task["restarts"]),
-                    port: number(&task["ports"]["http"]),
+                    address: task["address"].as_str().map(|address| address.parse().unwrap()),
+                    port: u16::try_from(number(&task["ports"]["http"])).unwrap(),
                 })
             })
             .collect()
@@ -354,9 +355,9 @@ health = {{ http = "/healthz", port = "http", interval = "1s", timeout = "5s" }}
 
     /// Sends an HTTP request to a task from its own host.
     pub(crate) fn http_get(&self, task: &Task, path: &str) -> String {
-        let script = r#"exec 3<>"/dev/tcp/127.0.0.1/$0"; printf 'GET %s HTTP/1.0\r\n\r\n' "$1" >&3; cat <&3"#;
+        let script = r#"exec 3<>"$0"; printf 'GET %s HTTP/1.0\r\n\r\n' "$1" >&3; cat <&3"#;
         let mut bash = self.exec(&task.node, "/bin/bash").unwrap();
-        stdout_of(bash.args(["-c", script, &task.port.to_string(), path]))
+        stdout_of(bash.args(["-c", script, &task.bash_socket(), path]))
     }
 
     /// Polls until `look` returns a value. Panics after the timeout, with the last state.

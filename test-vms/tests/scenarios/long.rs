@@ -5,7 +5,6 @@
 mod agent_restarts;
 mod allocs;
 mod batch;
-mod closed_ports;
 mod compose;
 mod cycles;
 mod domains;

@@ -1,7 +1,9 @@
 //! Scenarios about how clients and tasks reach each other.
 
-pub(crate) mod closed_ports;
+mod addresses;
+mod bad_input;
 pub(crate) mod domains;
 pub(crate) mod names;
-pub(crate) mod private_network;
+mod policy;
+mod probe;
 pub(crate) mod remote_access;

@@ -1,8 +1,10 @@
 //! Scenarios with real programs from Debian's packages, in images that start like the official ones. They run with default
 //! settings, from files that a user would write.
 
+mod dask;
 mod etcd;
 mod postgres;
+mod redis;
 
 use test_vms::image::ImageLayout;
 

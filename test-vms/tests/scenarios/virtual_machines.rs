@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use crate::scenarios::{
     fixture::{Cell, Task},
-    network::names::{in_task, look_up, private_job},
+    network::names::{in_task, look_up},
 };
 
 /// Two virtual machines with their own kernels and cgroup v2 only. Jobs are found by their names. One machine loses power,
@@ -84,13 +84,14 @@ fn acknowledged_jobs_survive_a_power_loss() {
 /// Debian's kernel and its modules suffice for names: from a task in the node's network, from one in a private network and
 /// from the node, over TCP and UDP, also after another program has removed all packet rules.
 fn names_work(cell: &Cell, web: &BTreeMap<u64, Task>) {
-    cell.run("h1", &private_job(cell, "own", 1, "require = [\"rack=r1\"]"));
+    cell.run("h1", &cell.host_network_job("own", 1, "require = [\"rack=r1\"]"));
     let own = cell.wait_running("h1", "own", 1, &["h1".to_owned()])[&0].clone();
     // The image has no UDP server, but nothing else uses the UDP ports of its tasks.
     for task in web.values() {
         let serve = "alarm 900; $s->send(\"seen\") while defined $s->recv($_, 9)";
         let socket = format!("$s = IO::Socket::INET->new(LocalPort => {}, Proto => \"udp\")", task.port);
-        let script = format!("perl -MIO::Socket::INET -e '{socket}; {serve}' > /dev/null 2>&1 &");
+        let enter = format!("nsenter --net=/proc/{}/ns/net", task.pid);
+        let script = format!("{enter} perl -MIO::Socket::INET -e '{socket}; {serve}' > /dev/null 2>&1 &");
         cell.run_script(&task.node, &script);
     }
     let here = web.values().find(|task| task.node == "h1").unwrap();

@@ -9,6 +9,7 @@ use std::{
 
 use test_vms::{
     image::ImageLayout,
+    jobs::local_address,
     node::Node,
     programs::servers::{postgres_image, redis_image},
 };
@@ -47,8 +48,8 @@ fn the_web_application_runs() {
     }
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/web-app/app.star");
     covey(&["run", &file.display().to_string(), "--set", "count=1", "--wait", "--timeout", "2m"]);
-    let port = node.json(&["task", "web/0"]).unwrap()["ports"]["http"].as_u64().unwrap();
-    let mut stream = TcpStream::connect(("127.0.0.1", port as u16)).unwrap();
+    let address = local_address(&node.json(&["task", "web/0"]).unwrap()).unwrap();
+    let mut stream = TcpStream::connect(address).unwrap();
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).unwrap();

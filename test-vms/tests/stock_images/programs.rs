@@ -39,11 +39,8 @@ fn from_scratch() {
     fs::write(root.path().join("index.html"), "from scratch\n").unwrap();
     let config = json!({"Entrypoint": ["/busybox", "httpd", "-f", "-p"], "Cmd": ["8080"], "WorkingDir": "/"});
     let image = ImageBuilder::new("scratch:1", config).dir(root.path()).finish();
-    let scratch = RunningImage::run(
-        &image,
-        "scratch",
-        "network = \"private\"\nports = [\"http=8080\"]\nhealth = { tcp = \"http\" }",
-    );
+    let scratch =
+        RunningImage::run(&image, "scratch", "ports = [\"http=8080\"]\nhealth = { tcp = \"http\" }");
     scratch.wait_response("http", b"GET /index.html HTTP/1.0\r\n\r\n", "from scratch");
 }
 

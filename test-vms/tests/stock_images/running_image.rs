@@ -3,14 +3,14 @@
 use std::{
     fs,
     io::{Read, Write},
-    net::TcpStream,
+    net::{SocketAddr, TcpStream},
     path::PathBuf,
     process::Output,
     time::{Duration, Instant},
 };
 
 use serde_json::Value;
-use test_vms::node::Node;
+use test_vms::{jobs::port_address, node::Node};
 
 use crate::stock_images::image::ImageLayout;
 
@@ -70,10 +70,10 @@ impl RunningImage {
 
     /// Sends `request` to a port until the response contains `wanted`.
     pub(crate) fn wait_response(&self, port: &str, request: &[u8], wanted: &str) {
-        let number = self.task()["ports"][port].as_u64().unwrap_or_else(|| panic!("{}", self.task()));
+        let address = port_address(&self.task(), port).unwrap();
         let until = Instant::now() + TIMEOUT;
         loop {
-            let answer = exchange(number as u16, request, wanted.len());
+            let answer = exchange(address, request, wanted.len());
             if answer.as_ref().is_ok_and(|answer| answer.contains(wanted)) {
                 return;
             }
@@ -126,8 +126,8 @@ fn kind(task: &str) -> &'static str {
 }
 
 /// Sends a request and reads until `least` bytes have arrived, or no more data arrives.
-fn exchange(port: u16, request: &[u8], least: usize) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect(("127.0.0.1", port))?;
+fn exchange(address: SocketAddr, request: &[u8], least: usize) -> std::io::Result<String> {
+    let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(Duration::from_secs(2)))?;
     stream.write_all(request)?;
     let mut answer = Vec::new();

@@ -11,7 +11,7 @@ use crate::stock_images::{
 
 const GET: &[u8] = b"GET / HTTP/1.0\r\n\r\n";
 
-/// Port 80 in a private network, workers with another user, and SIGQUIT as stop signal.
+/// Port 80 without any option, workers with another user, and SIGQUIT as stop signal.
 #[testing::needs(root, tools)]
 #[test]
 fn nginx() {
@@ -28,11 +28,7 @@ fn nginx() {
     let config = json!({"Cmd": ["nginx", "-g", "daemon off; error_log /dev/stderr info;"], "StopSignal": "SIGQUIT",
         "Env": ["PATH=/usr/sbin:/usr/bin:/sbin:/bin"], "ExposedPorts": {"80/tcp": {}}});
     let image = ImageBuilder::new("nginx:1", config).dir(&base()).dir(&app).finish();
-    let nginx = RunningImage::run(
-        &image,
-        "nginx",
-        "network = \"private\"\nports = [\"http=80\"]\nhealth = { tcp = \"http\" }",
-    );
+    let nginx = RunningImage::run(&image, "nginx", "ports = [\"http\"]");
     nginx.wait_response("http", GET, "from nginx");
     nginx.wait_log("\"GET / HTTP/1.0\" 200");
     let ended = nginx.stop();
@@ -43,11 +39,7 @@ fn nginx() {
 #[test]
 fn redis() {
     let image = redis_image();
-    let redis = RunningImage::run(
-        &image,
-        "redis",
-        "network = \"private\"\nports = [\"redis=6379\"]\nhealth = { tcp = \"redis\" }",
-    );
+    let redis = RunningImage::run(&image, "redis", "ports = [\"redis=6379\"]\nhealth = { tcp = \"redis\" }");
     redis.wait_response("redis", b"SET key kept\r\n", "+OK");
     redis.wait_response("redis", b"GET key\r\n", "kept");
     redis.wait_response("redis", b"SAVE\r\n", "+OK");
@@ -61,7 +53,7 @@ fn redis() {
 fn postgres() {
     let image = postgres_image();
     let ready = "ready = { command = [\"pg_isready\", \"-q\"] }";
-    let task = format!("memory = \"256MiB\"\nnetwork = \"private\"\nports = [\"sql=5432\"]\n{ready}");
+    let task = format!("memory = \"256MiB\"\nports = [\"sql=5432\"]\n{ready}");
     let postgres = RunningImage::run(&image, "postgres", &task);
     let sql = "create table t(x int); insert into t values (41), (1); select sum(x) from t";
     assert!(postgres.exec(&["psql", "-U", "postgres", "-tA", "-c", sql]).contains("42"));
@@ -86,7 +78,7 @@ fn python() {
                   self.send_response(200); self.end_headers(); self.wfile.write(os.environ['GREETING'].encode())\n\
                   http.server.HTTPServer(('', int(os.environ['PORT_http'])), H).serve_forever()\n";
     let image = python_image("python:3", server);
-    // On the host's network, with the port that the node assigns.
+    // The program reads its port from the environment.
     let task = "ports = [\"http\"]\nenv = { GREETING = \"from python\" }\nhealth = { http = \"/\", port = \"http\" }";
     let python = RunningImage::run(&image, "python", task);
     python.wait_response("http", GET, "from python");
@@ -108,11 +100,7 @@ fn node() {
     let config =
         json!({"Entrypoint": ["node"], "Cmd": ["server.js"], "WorkingDir": "/app", "User": "65534:65534"});
     let image = ImageBuilder::new("node:1", config).dir(&base()).dir(&app).dir(with.path()).finish();
-    let node = RunningImage::run(
-        &image,
-        "node",
-        "network = \"private\"\nports = [\"http=3000\"]\nready = { tcp = \"http\" }",
-    );
+    let node = RunningImage::run(&image, "node", "ports = [\"http=3000\"]\nready = { tcp = \"http\" }");
     node.wait_response("http", GET, "from node v");
     let ended = node.stop();
     assert!(ended.contains("code 0"), "{ended}");
@@ -134,7 +122,7 @@ fn haproxy() {
     let config = json!({"Cmd": ["haproxy", "-W", "-db", "-f", "/usr/local/etc/haproxy/haproxy.cfg"], "User": "haproxy",
         "StopSignal": "SIGUSR1"});
     let image = ImageBuilder::new("haproxy:2", config).dir(&base()).dir(&app).finish();
-    let task = "network = \"private\"\nports = [\"http=8080\"]\nhealth = { http = \"/\", port = \"http\" }";
+    let task = "ports = [\"http=8080\"]\nhealth = { http = \"/\", port = \"http\" }";
     let haproxy = RunningImage::run(&image, "haproxy", task);
     haproxy.wait_response("http", GET, "from-haproxy");
     let ended = haproxy.stop();
@@ -148,7 +136,7 @@ fn memcached() {
     let app = layer("memcached", |root| add_user(root, "memcache", 11211, "/"));
     let config = json!({"Cmd": ["memcached", "-m", "16"], "User": "memcache"});
     let image = ImageBuilder::new("memcached:1", config).dir(&base()).dir(&app).finish();
-    let task = "network = \"private\"\nports = [\"mc=11211\"]\nready = { tcp = \"mc\" }";
+    let task = "ports = [\"mc=11211\"]\nready = { tcp = \"mc\" }";
     let memcached = RunningImage::run(&image, "memcached", task);
     memcached.wait_response("mc", b"set k 0 0 4\r\nkept\r\n", "STORED");
     memcached.wait_response("mc", b"get k\r\n", "kept");

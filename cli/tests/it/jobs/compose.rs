@@ -165,7 +165,7 @@ fn a_version_that_publishes_a_closed_port_is_taken_back() {
     assert!(said.contains("is settled"), "{said}");
     let said = run("15480:80", "5s");
     assert!(said.contains("rolled back"), "{said}");
-    assert!(get(&json!({"ports": {"http": 15480}}), "/").starts_with("HTTP/1.1 200"));
+    assert!(get(&json!({"address": "127.0.0.1", "ports": {"http": 15480}}), "/").starts_with("HTTP/1.1 200"));
     // The old version never published this port.
     run("15481:81", "5s");
     let said = text(&node.covey(&["why"]));

@@ -8,7 +8,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nix::sched::{CloneFlags, unshare};
 use serde_json::Value;
 
 use crate::support::{
@@ -18,12 +17,6 @@ use crate::support::{
 
 fn ip(args: &str) {
     assert!(Command::new("ip").args(args.split(' ')).status().unwrap().success(), "ip {args}");
-}
-
-/// The processes of this test reach only each other.
-fn own_network() {
-    unshare(CloneFlags::CLONE_NEWNET).unwrap();
-    ip("link set lo up");
 }
 
 /// Waits until the node is the placer at this address. While the agent restarts, commands fail.
@@ -43,7 +36,7 @@ fn until_placer_at(node: &Node, addr: &str) {
 #[testing::needs(root, tools)]
 #[test]
 fn an_agent_follows_the_address_of_its_machine() {
-    own_network();
+    support::own_network();
     let dir = tempfile::tempdir().unwrap();
     let agent = support::agent(command(dir.path(), &["agent", "--data"]).arg(dir.path().join("data")));
     let node = Node { dir, agent };
@@ -63,7 +56,7 @@ fn an_agent_follows_the_address_of_its_machine() {
 #[testing::needs(root, tools)]
 #[test]
 fn a_registry_without_tls_is_named_with_the_key_that_allows_it() {
-    own_network();
+    support::own_network();
     // Registries on 127.0.0.0/8 need no TLS.
     ip("address add 10.9.0.1/32 dev lo");
     let registry = TcpListener::bind("10.9.0.1:5000").unwrap();

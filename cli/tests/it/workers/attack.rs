@@ -1,12 +1,16 @@
 //! A program with the key and the certificate of the worker w1, in place of its agent.
 
-use std::{collections::BTreeSet, fs, path::Path};
+use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
 use api::PROTOCOL;
 use gossip::{
     peer::Peer,
     tls::{Credentials, Key},
     transport::{Event, Stream, StreamKind, Transport},
+};
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
 };
 use serde_json::{Value, json};
 use tokio::{runtime::Runtime, sync::mpsc::Receiver, time::timeout};
@@ -131,6 +135,19 @@ fn task_of(placer: &Node<'_>, job: &str) -> String {
     format!("{}.0", document(placer, &format!("job {job}"))["uid"].as_str().unwrap())
 }
 
+/// Kills the mesh processes that still hold the UDP port of a killed agent.
+fn free_port(address: &str) {
+    until("the worker's port is free", || {
+        let sockets = Command::new("ss").args(["-Huanp", "src", address]).output().unwrap();
+        let sockets = String::from_utf8(sockets.stdout).unwrap();
+        for holder in sockets.split(',').filter_map(|field| field.strip_prefix("pid=")) {
+            // The process may have ended already.
+            let _ = kill(Pid::from_raw(holder.parse().unwrap()), Signal::SIGKILL);
+        }
+        sockets.is_empty()
+    });
+}
+
 /// Runs the attacks, and finally removes w1. `layer` belongs to an image that no task on w1 uses.
 pub(super) fn with_its_key(dir: &Path, n1: &Node<'_>, address: &str, layer: &str) {
     let identity: Value = serde_json::from_slice(&fs::read(dir.join("w1/identity.json")).unwrap()).unwrap();
@@ -139,6 +156,7 @@ pub(super) fn with_its_key(dir: &Path, n1: &Node<'_>, address: &str, layer: &str
     let credentials = Credentials::new(key, certificate, authority).unwrap();
     let public_key = json!(Key::from_pem(key).unwrap().public());
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    free_port(address);
     let (transport, events) =
         runtime.block_on(async { Transport::bind(address.parse().unwrap(), &credentials) }).unwrap();
     let seen = row(n1, "n1");

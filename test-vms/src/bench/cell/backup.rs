@@ -35,7 +35,6 @@ args = ["postgres", "-c", "shared_buffers=4MB", "-c", "max_wal_size=64MB", "-c",
 cpu = 2
 memory = "2GiB"
 grace = "60s"
-network = "private"
 env = { PGUSER = "postgres" }
 ready = { command = ["pg_isready", "-q"] }
 volumes = [{ name = "data", path = "/var/lib/postgresql/data" }]

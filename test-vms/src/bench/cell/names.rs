@@ -12,7 +12,6 @@ use serde_json::Value;
 use test_vms::{
     Error, Result,
     jobs::{local_address, server_job},
-    programs::domains,
     threads::in_network,
     usage::{private_mib, process_cpu},
 };
@@ -36,7 +35,7 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     let task = cell.json("h1", &["task", "web/0"])?;
     let server = task["pid"].as_u64().and_then(|pid| u32::try_from(pid).ok());
     let server = server.ok_or_else(|| Error::Missing(format!("the task has no process: {task}")))?;
-    let direct = domains::address(&cell, "h1", local_address(&task)?.port())?;
+    let direct = local_address(&task)?;
     let by_name = service_address(&cell)?;
 
     let times = in_network(cell.agent("h1")?, || {

@@ -213,7 +213,7 @@ pub(crate) fn client(address: &str, seconds: &str) -> Result<()> {
     let length = Duration::from_secs(seconds.parse().map_err(Error::context("parse the duration"))?);
     let request = HttpRequest { at, path: "/work?us=1000".to_owned() };
     // Each service has its own seed, so that the clients of different services do not send at the same times.
-    let mut random = Random(0x5eed ^ u64::from(request.at.port()));
+    let mut random = Random(0x5eed ^ u64::from(std::process::id()));
     let answered = poisson(&request, REQUESTS_PER_SECOND, length, &mut random)?;
     answered.failed.iter().for_each(|why| eprintln!("  a request to {address} failed {why}"));
     let result = ClientResult { p99_ms: answered.p99_ms(), failed: answered.failed.len() };

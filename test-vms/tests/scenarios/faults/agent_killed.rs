@@ -45,11 +45,11 @@ fn containers_and_their_connections_survive_all_agents() {
     let all = cell.hosts().unwrap();
     cell.run("h1", &cell.web_job("web", 3));
     let before = cell.wait_running("h1", "web", 3, &all);
-    let script = r#"exec 3<>"/dev/tcp/127.0.0.1/$0"; echo open
+    let script = r#"exec 3<>"$0"; echo open
         while read; do printf 'GET /healthz HTTP/1.1\r\nHost: web\r\n\r\n' >&3; until [[ $line == HTTP* ]]; do read line <&3 || exit; done
         echo $line; line=; done"#;
     let mut client = cell.exec(&before[&0].node, "/bin/bash").unwrap();
-    client.args(["-c", script, &before[&0].port.to_string()]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    client.args(["-c", script, &before[&0].bash_socket()]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut client = client.spawn().unwrap();
     let mut requests = client.stdin.take().unwrap();
     let mut answers = BufReader::new(client.stdout.take().unwrap()).lines();

@@ -50,6 +50,20 @@ fn rolling_replacements_and_drains_cost_no_request() {
     }
 }
 
+/// The two tasks are spread, so the clients reach at least one of them through the mesh.
+#[test]
+#[ignore = "slow: run by make long"]
+fn a_hundred_updates_in_a_row_cost_no_request() {
+    let cell = Cell::new("long-names-updates", 3);
+    let keys = "count = 2\nupdate.watch = '0s'";
+    cell.release("web", keys, 0);
+    let load = cell.clients("h1", &[cell.http_address("web")], REQUESTS_PER_SECOND, Connections::New);
+    for version in 1..=rounds(100) {
+        cell.release("web", keys, version);
+    }
+    assert_nothing_lost(&load.stop(), REQUESTS_PER_SECOND);
+}
+
 #[test]
 #[ignore = "slow: run by make long"]
 fn the_clients_of_a_single_task_wait_briefly_for_its_replacement() {

@@ -15,8 +15,11 @@ const RATE: u32 = 100;
 #[test]
 fn requests_by_name_survive_every_change() {
     let cell = Cell::new("names", 3);
-    let [web, own, one] =
-        [cell.web_job("web", 3), private_job(&cell, "own", 3, ""), private_job(&cell, "one", 1, "")];
+    let [web, own, one] = [
+        cell.host_network_job("web", 3, ""),
+        private_job(&cell, "own", 3, ""),
+        private_job(&cell, "one", 1, ""),
+    ];
     for file in [&web, &own, &one] {
         cell.run("h1", file);
     }
@@ -42,8 +45,7 @@ fn requests_by_name_survive_every_change() {
         let per_second = RATE;
         SteadyLoad::start(&Load { inside, servers, per_second, connections })
     };
-    let loads =
-        [host, i32::try_from(client.pid).unwrap()].map(|inside| start(inside, &servers, Connections::New));
+    let loads = [host, client.process()].map(|inside| start(inside, &servers, Connections::New));
     let kept = start(host, &servers, Connections::Kept);
     for (job, file) in [("web", &web), ("own", &own)] {
         release(&cell, file);
@@ -134,7 +136,8 @@ fn the_stored_list_catches_up_with_a_large_service_that_has_grown() {
         cell.run("h1", &cell.web_job("web", count));
         cell.wait("all endpoints are stored", || {
             let stored = cell.run_script("h1", &read);
-            if stored.matches("\"node\"").count() == count as usize { Ok(()) } else { Err(stored) }
+            // Each task is listed as a member and as an endpoint.
+            if stored.matches("\"node\"").count() == 2 * count as usize { Ok(()) } else { Err(stored) }
         });
     }
 }
@@ -175,7 +178,7 @@ fn connections_of_a_lost_node_end_with_its_machine_and_not_with_its_agent() {
     cell.wait("the server's socket is gone", || if is_open() { Err(peer.clone()) } else { Ok(()) });
 }
 
-/// Writes a job file for web servers with private networks.
+/// Writes a job file for web servers that listen on port 3000. Clients of the job's name use port 80.
 pub(crate) fn private_job(cell: &Cell, name: &str, count: u32, keys: &str) -> String {
     let text = format!(
         r#"name = "{name}"
@@ -186,7 +189,6 @@ image = "hello:1"
 command = ["/hello", "--listen", ":3000"]
 cpu = "50m"
 memory = "16MiB"
-network = "private"
 ports = ["http=80:3000"]
 health = {{ http = "/healthz", port = "http", interval = "1s", timeout = "5s" }}
 "#

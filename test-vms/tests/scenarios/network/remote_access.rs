@@ -7,6 +7,7 @@ use nix::unistd::Pid;
 use serde_json::Value;
 use test_vms::lab;
 
+use super::names::private_job;
 use crate::scenarios::fixture::{Cell, names, stdout_of};
 
 /// Commands, files, ports and logs of a task can be accessed through a node other than the task's own. If that node is
@@ -23,11 +24,11 @@ fn a_task_is_accessible_through_every_node() {
     let sent = commands_and_files(&cell, &name);
     let environment = forwarded(&cell, &name, "http", "/env");
     assert!(environment.contains(&format!("\"COVEY_INDEX\":\"{}\"", remote.index)), "{environment}");
-    // A task with a private network can also be accessed by the port number in the container.
-    let own = cell.private_network_job("own", 1, "r2", "http=80", "80");
+    // A port can also be given by the number on which the task listens.
+    let own = private_job(&cell, "own", 1, "require = ['rack=r2']");
     cell.run("h1", &own);
     cell.wait_running("h1", "own", 1, &names(&["h2"]));
-    for port in ["http", "80"] {
+    for port in ["http", "3000"] {
         assert!(forwarded(&cell, "own/0", port, "/env").contains("\"COVEY_JOB\":\"own\""), "{port}");
     }
     previous_run(&cell, &name, &sent);

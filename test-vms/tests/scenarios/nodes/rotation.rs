@@ -21,13 +21,8 @@ fn two_rotations_touch_no_task_and_a_node_that_was_off_returns_with_a_token() {
             cell.file(&format!("{name}.toml"), &format!("name = '{name}'\n{keys}\n[task]\n{task}\n{more}"));
         cell.run(here, &file);
     };
-    let private = "network = 'private'";
-    job("web", &format!("count = 3\nrequire = ['node!={off}']"), private);
-    job(
-        "db",
-        &format!("require = ['node={off}']"),
-        &format!("{private}\nvolumes = [{{ name = 'data', path = '/data' }}]"),
-    );
+    job("web", &format!("count = 3\nrequire = ['node!={off}']"), "");
+    job("db", &format!("require = ['node={off}']"), "volumes = [{ name = 'data', path = '/data' }]");
     let web = cell.wait_running(here, "web", 3, &rest);
     let db = cell.wait_running(here, "db", 1, &names(&[&off]))[&0].pid;
     cell.covey(here, &["cp", &cell.file("row", "kept"), "db/0:/data/row"]).unwrap();
@@ -55,7 +50,7 @@ fn two_rotations_touch_no_task_and_a_node_that_was_off_returns_with_a_token() {
     assert_eq!(fs::read_to_string(format!("/proc/{db}/root/data/row")).unwrap(), "kept");
 
     // A new task gets the value, which was sealed again twice.
-    job("late", &format!("require = ['node={off}']"), private);
+    job("late", &format!("require = ['node={off}']"), "");
     let late = cell.wait_running(here, "late", 1, &names(&[&off]))[&0].pid;
     assert_eq!(fs::read_to_string(format!("/proc/{late}/root/run/secrets/pw")).unwrap(), "first");
     assert_eq!(cell.wait_running(here, "web", 3, &rest), web);

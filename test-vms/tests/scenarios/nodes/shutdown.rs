@@ -19,7 +19,7 @@ fn start_batch(cell: &Cell, host: &str) -> i64 {
     cell.submit(host, &cell.file("long.toml", &text));
     let task = cell.wait_running(host, "long", 1, &names(&[host])).remove(&0).unwrap();
     // Once it listens, it also handles signals.
-    let probe = format!("bash -c 'exec 3<>/dev/tcp/127.0.0.1/{}' && echo open || true", task.port);
+    let probe = format!("bash -c 'exec 3<>{}' && echo open || true", task.bash_socket());
     cell.wait("the batch task listens", || match cell.run_script(host, &probe) {
         said if said == "open\n" => Ok(()),
         said => Err(said),

@@ -35,8 +35,9 @@ fn prometheus_finds_agents_and_tasks_and_answers_each_query_of_the_dashboard() {
     let token = made["token"].as_str().unwrap();
     cell.run_script("h1", &format!("echo {token} | covey secret set metrics-token"));
     cell.covey("h1", &["image", "load", &image.path().display().to_string(), "--name", &image.name]).unwrap();
-    let keys = "network = 'private'\nmetrics = { http = '/vars?series=3', port = 'http' }";
-    cell.run("h1", &cell.band_job("web", "batch", keys));
+    let keys = "metrics = { http = '/vars?series=3', port = 'http' }";
+    // Prometheus must also reach the tasks of other owners.
+    cell.covey("h1", &["run", &cell.band_job("web", "batch", keys), "--owner", "ann", "--wait"]).unwrap();
     cell.run("h1", &cell.band_job("plain", "free", ""));
     cell.run("h1", &format!("{EXAMPLE}/prometheus.toml"));
     let task = cell.wait_running("h1", "prometheus", 1, &cell.hosts().unwrap()).remove(&0).unwrap();
@@ -44,7 +45,7 @@ fn prometheus_finds_agents_and_tasks_and_answers_each_query_of_the_dashboard() {
         cell.wait(text, || {
             let mut curl = cell.exec(&task.node, "curl").unwrap();
             curl.args(["-s", "--noproxy", "*", "--data-urlencode", &format!("query={text}")]);
-            let said = stdout_of(curl.arg(format!("http://127.0.0.1:{}/api/v1/query", task.port)));
+            let said = stdout_of(curl.arg(format!("http://{}/api/v1/query", task.http())));
             let found = serde_json::from_str::<Value>(&said).unwrap()["data"]["result"]
                 .as_array()
                 .map_or(0, Vec::len);
@@ -53,7 +54,7 @@ fn prometheus_finds_agents_and_tasks_and_answers_each_query_of_the_dashboard() {
     };
     query("up{job='covey',instance=~'h1|h2'} == 1", Some(2));
     query("up{job='tasks'} == 1", Some(2));
-    query("hello_sample2_total{owner='root',job_name='web',index='0',instance='root/web/0'}", Some(1));
+    query("hello_sample2_total{owner='ann',job_name='web',index='0',instance='ann/web/0'}", Some(1));
     let dashboard: Value =
         serde_json::from_slice(&fs::read(format!("{EXAMPLE}/dashboard.json")).unwrap()).unwrap();
     for target in

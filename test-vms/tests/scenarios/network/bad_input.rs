@@ -1,0 +1,102 @@
+//! Machines and files that do not fit the cell's network. covey handles each case, or names it with its fix.
+
+use test_vms::programs::domains::address;
+
+use super::probe::{assert_reaches, server_job, task_of, wait_output};
+use crate::scenarios::fixture::Cell;
+
+/// Adds h2 to a cell, after a script has changed that machine.
+fn join_after(cell: &Cell, script: &str) {
+    cell.add_host("h2").unwrap();
+    cell.run_script("h2", script);
+    cell.start_and_join("h2", "h1", &cell.create_token("h1", 1).unwrap()).unwrap();
+    cell.wait_alive("h1", &["h1", "h2"]);
+}
+
+#[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
+#[test]
+fn a_node_without_a_tun_device_is_named_and_runs_only_tasks_on_its_own_network() {
+    let cell = Cell::new("no-tun", 1);
+    join_after(&cell, "mount -t tmpfs empty /dev/net");
+    wait_output(&cell, "covey doctor --json", &["task_network", "h2 has no /dev/net/tun"]);
+    cell.submit("h1", &server_job(&cell, "web", "node=h2", ""));
+    wait_output(&cell, "covey why web", &["/dev/net/tun"]);
+    cell.run("h1", &server_job(&cell, "on-host", "node=h2", "task.network = 'host'"));
+    assert_eq!(cell.tasks("h1", "web").unwrap()[0].state, "pending");
+}
+
+#[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
+#[test]
+fn a_route_that_overlaps_the_range_is_named_and_another_range_fixes_it() {
+    let cell = Cell::new("overlap", 1);
+    cell.run("h1", &server_job(&cell, "old", "node=h1", ""));
+    let old = task_of(&cell, "old");
+    let octets = old.address.unwrap().octets();
+    let route = format!("{}.{}.0.0/16", octets[0], octets[1]);
+    join_after(&cell, &format!("ip route add {route} dev eth0"));
+    wait_output(&cell, "covey doctor --json", &["task_network", &route, "covey cell set range="]);
+    cell.submit("h1", &server_job(&cell, "web", "node=h2", ""));
+    wait_output(&cell, "covey why web", &[&route]);
+
+    // A cell never chooses this range by itself.
+    cell.covey("h1", &["cell", "set", "range=10.200.0.0/16"]).unwrap();
+    let web = task_of(&cell, "web");
+    assert_eq!(web.address.unwrap().octets()[..2], [10, 200]);
+    assert_reaches(&cell, cell.holder_pid("h1").unwrap(), web.http(), "web");
+    assert_eq!(task_of(&cell, "old"), old, "a running task keeps its address");
+    assert_reaches(&cell, cell.holder_pid("h1").unwrap(), old.http(), "old");
+}
+
+#[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
+#[test]
+fn an_unknown_owner_in_allow_is_rejected() {
+    let cell = Cell::new("allow-unknown", 1);
+    let file = server_job(&cell, "db", "node=h1", "allow = ['bobb']");
+    let refused = cell.refused("h1", &["run", &file]);
+    assert!(refused.contains("allows `bobb`, but this cell has no such owner"), "{refused}");
+}
+
+#[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
+#[test]
+fn endpoints_are_marked_as_stale_while_the_node_is_cut_off() {
+    let cell = Cell::new("endpoints-stale", 2);
+    cell.run("h1", &server_job(&cell, "web", "node=h1", ""));
+    let web = task_of(&cell, "web").http().ip().to_string();
+    let wait_current = || {
+        cell.wait("h2 lists the task's address", || {
+            let list = cell.json("h2", &["endpoints", "web"])?;
+            let is_current = list["stale"] == false && list["items"][0]["addr"] == web;
+            if is_current { Ok(()) } else { Err(list.to_string()) }
+        });
+    };
+    wait_current();
+    cell.cut(&["h1"], &["h2"], false).unwrap();
+    cell.wait("h2 marks its list as stale", || {
+        let list = cell.json("h2", &["endpoints", "web"])?;
+        if list["stale"] == true { Ok(()) } else { Err(list.to_string()) }
+    });
+    cell.heal().unwrap();
+    wait_current();
+}
+
+#[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
+#[test]
+fn a_compose_port_without_a_host_port_is_published_on_a_free_one() {
+    let cell = Cell::new("free-port", 1);
+    cell.add_host("h2").unwrap();
+    for stack in ["shop", "blog"] {
+        let service = "{ image: 'hello:1', command: '--listen :80', ports: ['80'] }";
+        cell.run("h1", &cell.file("compose.yaml", &format!("name: {stack}\nservices:\n  web: {service}\n")));
+    }
+    for job in ["shop-web", "blog-web"] {
+        let details = cell.json("h1", &["job", job]).unwrap();
+        let published = details["published"][0].as_str().unwrap_or_else(|| panic!("{details}"));
+        let port = published.strip_suffix(":80").unwrap().parse().unwrap();
+        assert_reaches(&cell, cell.holder_pid("h2").unwrap(), address(&cell, "h1", port).unwrap(), job);
+    }
+}
