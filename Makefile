@@ -53,7 +53,7 @@ help:
 	  'make fuzz [SECONDS=60]          run each fuzz target for that long' \
 	  'make picture, make recording    take the picture of the page and the recording for the README'
 
-BENCHES := submit idle many logs history render cell-submit cell-crash cell-placer compose names pull backup beside hog reclaimed placement packing submissions agents
+BENCHES := submit idle many logs history render cell-submit cell-crash cell-placer compose names mesh pull backup beside hog reclaimed placement packing submissions agents
 
 build:
 	$(needs) build
@@ -91,7 +91,7 @@ test-deb: deb
 test-programs:
 	$(needs) test
 	$(needs) build
-	cargo build --locked --workspace --tests --example shim --example responder --example hello
+	cargo build --locked --workspace --tests --example shim --example responder --example mesh_process --example hello
 
 # Nothing follows the test runner's summary, which scripts read.
 test: test-programs

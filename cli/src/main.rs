@@ -1,5 +1,5 @@
 //! The `covey` binary. It is the command-line client, the agent, the containers' shim and supervisor, the tasks'
-//! DNS responder, and (under the name `hello`) the test server of the image `hello:1`.
+//! DNS responder, the mesh, and (under the name `hello`) the test server of the image `hello:1`.
 
 use std::{env, ffi::OsStr, path::Path, process::ExitCode};
 
@@ -18,6 +18,7 @@ fn main() -> ExitCode {
     match env::args_os().nth(1).as_deref().and_then(OsStr::to_str) {
         Some("shim") => oci::shim::main(env::args_os().skip(2)),
         Some(names::SUBCOMMAND) => names::main(env::args_os().skip(2)),
+        Some(mesh::SUBCOMMAND) => mesh::main(env::args_os().skip(2)),
         Some(render::child::SUBCOMMAND) => render::child::main(),
         Some(query::child::SUBCOMMAND) => query::child::main(),
         Some(backup::child::SUBCOMMAND) => backup::child::main(),

@@ -6,7 +6,7 @@ mod state_sync;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    net::SocketAddr,
+    net::{SocketAddr, UdpSocket},
     thread::{self, JoinHandle},
     time::Duration,
 };
@@ -97,6 +97,13 @@ enum DriverCommand {
 
 /// Opens the port and starts the thread.
 pub fn start(settings: Settings) -> Result<Driver, StartError> {
+    let addr = settings.listen;
+    let socket = UdpSocket::bind(addr).map_err(|source| BindError::Port { addr, source })?;
+    start_with_socket(settings, socket)
+}
+
+/// Starts the thread with a socket that is already bound to `settings.listen`.
+pub fn start_with_socket(settings: Settings, socket: UdpSocket) -> Result<Driver, StartError> {
     let (commands, command_receiver) = mpsc::unbounded_channel();
     let (changes, change_receiver) = mpsc::channel(MAX_EVENTS);
     let (members, members_receiver) = watch::channel(BTreeMap::new());
@@ -109,7 +116,7 @@ pub fn start(settings: Settings) -> Result<Driver, StartError> {
             Err(error) => return drop(ready.send(Err(StartError::Thread(error)))),
         };
         runtime.block_on(async move {
-            let (transport, events) = match Transport::bind(settings.listen, &settings.me) {
+            let (transport, events) = match Transport::with_socket(socket, settings.listen, &settings.me) {
                 Ok(bound) => bound,
                 Err(error) => return drop(ready.send(Err(error.into()))),
             };

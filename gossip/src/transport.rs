@@ -21,7 +21,7 @@ mod workers;
 use std::{
     collections::BTreeMap,
     io,
-    net::SocketAddr,
+    net::{SocketAddr, UdpSocket},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -187,8 +187,17 @@ impl Transport {
     /// The returned receiver delivers events and applies backpressure if it is not read. It closes when the
     /// transport stops accepting connections.
     pub fn bind(addr: SocketAddr, me: &Credentials) -> Result<(Transport, mpsc::Receiver<Event>), BindError> {
+        let socket = UdpSocket::bind(addr).map_err(|source| BindError::Port { addr, source })?;
+        Transport::with_socket(socket, addr, me)
+    }
+
+    /// Like [`Transport::bind`], with a socket that is already bound to `addr`.
+    pub(crate) fn with_socket(
+        socket: UdpSocket,
+        addr: SocketAddr,
+        me: &Credentials,
+    ) -> Result<(Transport, mpsc::Receiver<Event>), BindError> {
         let port = |source| BindError::Port { addr, source };
-        let socket = std::net::UdpSocket::bind(addr).map_err(port)?;
         // The kernel may grant less (`net.core.rmem_max`), which only causes more packet loss and
         // retransmissions.
         let _ = UdpSocketState::new((&socket).into())
@@ -199,6 +208,8 @@ impl Transport {
         let reset = hmac::Key::new(hmac::HMAC_SHA256, me.derive_secret("covey quic reset").as_ref());
         let mut config = EndpointConfig::new(Arc::new(reset));
         config.cid_generator(|| Box::new(RandomIds));
+        // Peers must always set QUIC's fixed bit, which tells their packets from those of the mesh on the same port.
+        config.grease_quic_bit(false);
         let endpoint = Endpoint::new(config, Some(server(me)?), socket, runtime).map_err(port)?;
         let (teller, receiver) = mpsc::channel(1024);
         let shared = Shared {

@@ -40,7 +40,7 @@ use tokio::{
     time::Instant,
 };
 use wire::{
-    diagnosis::{BlockingFirewall, DiskState, NodeDiagnosis, Reachability},
+    diagnosis::{BlockingFirewall, DiskState, MeshDiagnosis, NodeDiagnosis, Reachability},
     peer_request::{PeerRequest, PeerResponse},
 };
 
@@ -204,6 +204,7 @@ pub(crate) async fn examine_with(
     let cell = &examiner.cell;
     let me = cell.me();
     let ledger = cell.state();
+    let mesh = examine_mesh(examiner, peers.clone()).await;
     let mut reaching: JoinSet<_> =
         peers.into_iter().map(|node| measure_reachability(cell.peers.clone(), node)).collect();
     let alive = cell.peers.alive();
@@ -261,7 +262,13 @@ pub(crate) async fn examine_with(
         removed: examiner.identity.identity().removed.is_some(),
         orphans,
         services: discovery,
+        mesh,
     }
+}
+
+async fn examine_mesh(examiner: &Examiner, pinged: BTreeSet<NodeId>) -> Option<MeshDiagnosis> {
+    let containers = examiner.containers.clone();
+    spawn_blocking(move || containers.mesh.diagnose(&containers.cell, &pinged)).await.ok().flatten()
 }
 
 /// Measures the round-trip time and the clock offset of another node.

@@ -1,5 +1,6 @@
 //! The parts of a task's network that both the runner and service discovery use.
 
 pub(crate) mod accept_queue;
+pub mod mesh;
 pub mod status;
 pub mod task_dns;

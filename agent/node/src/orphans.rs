@@ -1,5 +1,5 @@
 //! Finds and ends orphaned containers on this host: those of a node whose data directory is gone, or now
-//! holds another node. Also removes the packet rules, the route and the DNS responder of such a node.
+//! holds another node. Also removes the packet rules, the routes, the mesh and the DNS responder of such a node.
 //!
 //! The name of a cgroup tree contains the id of its node, and each shim in the tree leads to the data
 //! directory of that node (`container::shim` of `oci`). So does a record on this machine (`record`), also without
@@ -184,9 +184,10 @@ pub async fn end(
 
 fn end_one(found: &Found) -> Result<(), String> {
     if let Some(tree) = &found.tree {
-        // The DNS responder is in these cgroups, too.
+        // The DNS responder and the mesh are in these cgroups, too.
         tree.terminate(GRACE_PERIOD).map_err(|error| error.to_string())?;
     }
+    // The mesh is not looked up by its directory, which may belong to another node by now.
     remove_network(found.orphan.node)?;
     let data = Path::new(&found.orphan.dir);
     match throw_away::is_left(data) {

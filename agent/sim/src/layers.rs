@@ -15,6 +15,7 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
     ("raft", &["agent-core", "gossip", "oci-image"]),
     ("query", &["gossip", "history", "oci-image", "tokio"]),
     ("names", &["model", "oci-image", "tokio", "tracing"]),
+    ("mesh", &["model", "gossip", "oci-network"]),
     ("oci-image", &["oci-network", "libcontainer"]),
     ("oci-network", &["oci-image", "libcontainer"]),
     ("oci", &["model", "tokio"]),

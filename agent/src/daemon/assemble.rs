@@ -232,7 +232,7 @@ fn node_access(config: &Config) -> NodeAccess {
 
 fn containers(
     config: &Config,
-    Opened { dir, identity, cell, tree, store, warnings, .. }: &mut Opened,
+    Opened { dir, identity, cell, tree, store, mesh, warnings, .. }: &mut Opened,
     images: Images,
     files: TaskFiles,
 ) -> Result<Arc<Containers>, AgentError> {
@@ -265,6 +265,7 @@ fn containers(
         networks: Networks::new(identity.node.0, node_access(config)),
         network: NetworkStatus::default(),
         dns: TaskDns::new(store.clone(), identity.node, identity.cell_name.clone()),
+        mesh: mesh.clone(),
         spares: NamespacePool::default(),
         limited_starts: Notify::default(),
         deadlines: agent_node::runner::Deadlines::default(),

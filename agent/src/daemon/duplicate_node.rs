@@ -17,6 +17,7 @@ use agent_member::{
     identity::Identity,
     settings::SOCKET,
 };
+use agent_node::network::mesh;
 use gossip::transport;
 use model::ids::NodeId;
 
@@ -34,7 +35,7 @@ pub(super) async fn refuse(dir: &DataDir, identity: &Identity) -> Result<(), Age
     let Some(last) = dir::read_json::<SocketAddr>(&path(dir), "an address").ok().flatten() else {
         return Ok(());
     };
-    if is_free(last) {
+    if is_free(last) || is_held_by_own_mesh(dir, last) {
         return Ok(());
     }
     match transport::duplicate_at(last, &identity.credentials()?).await {
@@ -50,6 +51,14 @@ pub(super) async fn refuse(dir: &DataDir, identity: &Identity) -> Result<(), Age
 /// Whether this is an address of this machine on which no process listens.
 fn is_free(addr: SocketAddr) -> bool {
     UdpSocket::bind(addr).is_ok()
+}
+
+/// Whether this directory's mesh keeps the address open. No agent responds there, because this process has locked
+/// the directory.
+fn is_held_by_own_mesh(dir: &DataDir, addr: SocketAddr) -> bool {
+    let Some(held) = mesh::held_address(dir.path()) else { return false };
+    let is_local = is_free(SocketAddr::new(addr.ip(), 0));
+    held == addr || (held.ip().is_unspecified() && held.port() == addr.port() && is_local)
 }
 
 /// Stores the address to check at the next start: either this agent's own, or that of the duplicate node that

@@ -135,6 +135,7 @@ impl Running {
                 if !stays {
                     containers.end_all(DEV_GRACE_PERIOD);
                 }
+                containers.mesh.stop();
                 discovery::clear(&containers.networks, &data);
                 record::remove(me);
             });

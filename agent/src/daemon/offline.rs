@@ -7,7 +7,7 @@ use agent_member::{
     dir::{DataDir, IDENTITY, read_json},
     identity::Identity,
 };
-use agent_node::{orphans, runner::TaskFiles};
+use agent_node::{network::mesh, orphans, runner::TaskFiles};
 use oci::{
     bundle::{Bundle, bundles_in},
     cgroup::OtherNode,
@@ -32,7 +32,9 @@ pub fn node_in(data: &Path) -> Result<Option<Identity>, AgentError> {
 /// The port is in use, the cell refuses the node, or another agent has its key.
 pub async fn enter_cell(config: &Config, dir: &DataDir) -> Result<Identity, AgentError> {
     // Check the port before using the token, or the cell would gain a member that cannot start.
-    UdpSocket::bind(config.listen).map_err(|source| AgentError::Port { addr: config.listen, source })?;
+    if mesh::held_address(dir.path()).is_none_or(|held| held.port() != config.listen.port()) {
+        UdpSocket::bind(config.listen).map_err(|source| AgentError::Port { addr: config.listen, source })?;
+    }
     let identity = open::enter(config, dir).await?;
     duplicate_node::refuse(dir, &identity).await?;
     Ok(identity)
@@ -44,7 +46,7 @@ pub fn live_runs(dir: &DataDir) -> Vec<Bundle> {
 }
 
 /// Stops the node's containers, and removes everything that the node has outside its directory: cgroups, the
-/// DNS responder, packet rules, and files in `/run`. To the next agent, this looks like a power failure.
+/// DNS responder, the mesh, packet rules, and files in `/run`. To the next agent, this looks like a power failure.
 ///
 /// Blocks, and returns the number of containers.
 ///
@@ -62,6 +64,7 @@ pub fn end_tasks(dir: &DataDir) -> Result<usize, String> {
     let removed =
         runs.iter().try_for_each(Bundle::remove_exit_record).and_then(|()| TaskFiles::remove_all(node));
     removed.map_err(|error| format!("cannot remove the files of runs: {error}"))?;
+    mesh::stop(dir.path());
     orphans::remove_network(node)?;
     duplicate_node::EpochFile::remove(node);
     Ok(runs.len())

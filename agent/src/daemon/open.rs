@@ -20,7 +20,7 @@ use agent_member::{
     session,
     store::{Store, StoredState},
 };
-use agent_node::{machine::limits, measure, recording};
+use agent_node::{machine::limits, measure, network::mesh::MeshHandle, recording};
 use agent_server::listeners::socket;
 use gossip::{
     driver::{self, Driver, Settings},
@@ -73,6 +73,7 @@ pub(super) struct Opened {
     pub(super) node: NodeHandle,
     pub(super) inbox: UnboundedReceiver<NodeMsg>,
     pub(super) driver: Driver,
+    pub(super) mesh: MeshHandle,
     pub(super) addr: SocketAddr,
     /// The last known addresses of other nodes.
     pub(super) seeds: Vec<SocketAddr>,
@@ -119,7 +120,10 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
     let (store, state) = open_store(config, &dir, &identity, node.clone(), &mut warnings)?;
     warnings.extend(own_ports::take_back(config, &tree));
     let seeds = seeds(config, &dir, &identity);
-    let (driver, addr) = driver(config, &identity, seeds.clone(), state.epoch)?;
+    let (mesh, quic_socket) =
+        MeshHandle::open(&identity, &config.exe, dir.path(), tree.shim_cgroups(), config.listen)
+            .map_err(|source| AgentError::Port { addr: config.listen, source })?;
+    let (driver, addr) = driver(config, &identity, quic_socket, seeds.clone(), state.epoch)?;
     let peers = Peers::new(identity.node, driver.transport.clone(), driver.members.clone())
         .with_suspects(driver.suspects.clone());
     peers.remember(identity.node, addr);
@@ -144,6 +148,7 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
         node,
         inbox,
         driver,
+        mesh,
         addr,
         seeds,
         cell,
@@ -259,10 +264,11 @@ fn seeds(config: &Config, dir: &DataDir, identity: &Identity) -> Vec<SocketAddr>
     seeds
 }
 
-/// Opens the UDP port, and contacts the other nodes at the addresses `greet`.
+/// Serves QUIC on `socket`, and contacts the other nodes at the addresses `greet`.
 fn driver(
     config: &Config,
     identity: &Identity,
+    socket: UdpSocket,
     greet: Vec<SocketAddr>,
     epoch: u64,
 ) -> Result<(Driver, SocketAddr), AgentError> {
@@ -275,7 +281,8 @@ fn driver(
         seed: session::random_nonce(),
         seeds: greet,
     };
-    let driver = driver::start(settings).map_err(|source| AgentError::Listen { source })?;
+    let driver =
+        driver::start_with_socket(settings, socket).map_err(|source| AgentError::Listen { source })?;
     let port = driver.transport.local_addr().map_or(advertise.port(), |bound| bound.port());
     let addr = SocketAddr::new(advertise.ip(), if advertise.port() == 0 { port } else { advertise.port() });
     Ok((driver, addr))

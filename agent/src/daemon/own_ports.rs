@@ -8,16 +8,18 @@ use std::{
     path::PathBuf,
 };
 
+use agent_node::network::mesh;
 use oci::cgroup::Tree;
 
 use crate::config::Config;
 
 /// Kills the runs that have one of the ports open. Returns a warning for each.
 pub(super) fn take_back(config: &Config, tree: &Tree) -> Vec<String> {
-    let udp = ("udp", config.listen, UdpSocket::bind(config.listen).map(drop));
+    let is_held_by_mesh = mesh::held_address(&config.data) == Some(config.listen);
+    let udp = (!is_held_by_mesh).then(|| ("udp", config.listen, UdpSocket::bind(config.listen).map(drop)));
     let tcp = config.http.listen.map(|addr| ("tcp", addr, TcpListener::bind(addr).map(drop)));
     let mut warnings = Vec::new();
-    for (protocol, addr, bound) in [udp].into_iter().chain(tcp) {
+    for (protocol, addr, bound) in udp.into_iter().chain(tcp) {
         if !bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse) {
             continue;
         }

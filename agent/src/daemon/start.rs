@@ -68,6 +68,9 @@ impl Agent {
         let discovery = supervisor.spawn("service discovery", discovery.run(local_services, withdrawals));
         supervisor.spawn("node", node_loop.run(first, inbox));
         supervisor.spawn("placer", placer.run());
+        let routed = containers.clone();
+        let restore_routes = move || routed.networks.restore();
+        supervisor.spawn("mesh", containers.mesh.clone().maintain(cell.clone(), restore_routes));
 
         let (news, arrived) = driver.take_receivers();
         supervisor.spawn(

@@ -80,6 +80,37 @@ pub struct NodeDiagnosis {
     /// The state of service discovery. `None` if the diagnosis was derived from the node's report to the
     /// placer instead of a direct query.
     pub services: Option<ServiceDiagnosis>,
+    /// What is wrong with the traffic between the node's tasks and those of other nodes, if anything.
+    pub mesh: Option<MeshDiagnosis>,
+}
+
+/// The state of a node's mesh. The counts of rejected packets return to zero after ten minutes without one.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct MeshDiagnosis {
+    /// The first few live nodes that do not respond to handshakes.
+    pub unanswered: Vec<NodeId>,
+    /// The first few paths on which large packets are fragmented.
+    pub narrow_paths: Vec<NarrowPath>,
+    /// If the mesh has recently used a whole core and dropped packets, their share in percent.
+    pub dropped_percent: Option<u64>,
+    /// Packets that were malformed or failed authentication.
+    pub forged: u64,
+    pub replayed: u64,
+    /// Packets from strangers and removed nodes.
+    pub unknown_sender: u64,
+    /// Packets with a source outside the sender's blocks, or a destination outside the node's.
+    pub wrong_address: u64,
+    /// Handshakes beyond the rate limit.
+    pub rate_limited: u64,
+}
+
+/// A path to another node whose MTU is too small for the mesh's largest packets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NarrowPath {
+    pub node: NodeId,
+    pub mtu: u32,
+    pub needed_mtu: u32,
 }
 
 /// Whether jobs can be reached by name on a node.

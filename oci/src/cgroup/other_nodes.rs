@@ -85,7 +85,7 @@ impl OtherNode {
             std::thread::sleep(POLL_INTERVAL);
         }
         self.kill(OtherNode::processes)?;
-        // Kill any remaining waiters, and the DNS responder, which outlives its agent.
+        // Kill any remaining waiters, and the DNS responder and the mesh, which outlive their agent.
         self.kill(OtherNode::shims)?;
         self.dirs.iter().try_for_each(|dir| remove_tree(dir))
     }

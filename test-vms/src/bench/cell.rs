@@ -3,6 +3,7 @@
 pub(crate) mod backup;
 pub(crate) mod compose;
 pub(crate) mod crash;
+pub(crate) mod mesh;
 pub(crate) mod names;
 pub(crate) mod placer;
 pub(crate) mod pull;

@@ -107,6 +107,12 @@ const BENCHMARKS: &[Benchmark] = &[
         run: cell::names::run,
     },
     Benchmark {
+        name: "mesh",
+        about: "the CPU time of a gigabit between nodes, and the start of a private task, in N rounds",
+        count: 5,
+        run: cell::mesh::run,
+    },
+    Benchmark {
         name: "pull",
         about: "five nodes pull an image of N MiB from a slow registry",
         count: 256,

@@ -6,6 +6,7 @@ mod backups;
 mod brake;
 mod domains;
 mod memory;
+mod mesh;
 mod network;
 mod node;
 mod own;
@@ -135,6 +136,7 @@ pub fn diagnose(facts: &CellFacts) -> Vec<Finding> {
     facts.examined.values().for_each(|node| node::node_findings(facts, node, &mut found));
     found.extend(facts.examined.values().flat_map(name_findings));
     found.extend(node::versions(facts.examined.values().map(|node| (&*node.name, &*node.version))));
+    found.extend(facts.examined.values().flat_map(|node| mesh::mesh_findings(facts, node)));
     node::warnings(facts, &mut found);
     brake::brake(facts, &mut found);
     volumes::unavailable(facts, &mut found);

@@ -64,7 +64,12 @@ pub fn examine(containers: &Containers) -> NodeNetwork {
 
     let without_mesh = || {
         let clause = containers.mesh.problem().filter(|_| ledger.roster.len() > 1)?;
-        let hint = match Path::new("/dev/net/tun").exists() { true => RETRY_HINT.into(), false => format!("on {name}, run `modprobe tun`; if it is a container, give it the device /dev/net/tun"), };
+        let hint = match Path::new("/dev/net/tun").exists() {
+            true => RETRY_HINT.into(),
+            false => format!(
+                "on {name}, run `modprobe tun`; if it is a container, give it the device /dev/net/tun"
+            ),
+        };
         Some(NetworkProblem { text: format!("{name} {clause}"), hint })
     };
     let without_rules = || {

@@ -47,6 +47,7 @@ pub struct Containers {
     pub tree: Tree,
     pub host: oci::spec::HostFeatures,
     pub networks: Networks,
+    pub mesh: crate::network::mesh::MeshHandle,
     /// The DNS servers of tasks.
     pub dns: TaskDns,
     pub network: NetworkStatus,

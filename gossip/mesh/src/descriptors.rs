@@ -1,0 +1,54 @@
+//! The descriptors that the agent, the parent and the worker share.
+
+use std::{
+    fs::File,
+    io,
+    os::fd::{FromRawFd as _, OwnedFd, RawFd},
+};
+
+use nix::{
+    fcntl::{FcntlArg, fcntl},
+    unistd::dup2,
+};
+
+use crate::{port::Port, process::Process};
+
+/// The numbers that the agent's socket, the mesh's socket, the status and the device have in the parent. Agents of
+/// later versions look for them there.
+const NUMBERS: [RawFd; 4] = [3, 4, 5, 6];
+const FIRST_UNUSED: RawFd = 7;
+
+pub(crate) struct Descriptors {
+    pub(crate) port: Port,
+    pub(crate) status: File,
+    pub(crate) device: OwnedFd,
+}
+
+impl Descriptors {
+    /// Duplicates the descriptors of a running parent.
+    pub(crate) fn of(parent: &Process) -> io::Result<Descriptors> {
+        Descriptors::collect(|number| parent.duplicate(number))
+    }
+
+    /// Moves inherited descriptors to their [`NUMBERS`], and closes all others except the standard streams.
+    ///
+    /// # Safety
+    /// Nothing in this process may own a descriptor yet.
+    pub(crate) unsafe fn inherit(inherited: [RawFd; 4]) -> io::Result<Descriptors> {
+        // They are copied out of the way first, because one may have the number that another needs.
+        let copies = inherited.map(|number| fcntl(number, FcntlArg::F_DUPFD(FIRST_UNUSED)));
+        for (copy, number) in copies.into_iter().zip(NUMBERS) {
+            dup2(copy?, number)?;
+        }
+        // SAFETY: nothing owns these descriptors.
+        unsafe { libc::syscall(libc::SYS_close_range, FIRST_UNUSED, libc::c_uint::MAX, 0) };
+        // SAFETY: each number was opened above, and is used once.
+        Descriptors::collect(|number| Ok(unsafe { OwnedFd::from_raw_fd(number) }))
+    }
+
+    fn collect(get: impl Fn(RawFd) -> io::Result<OwnedFd>) -> io::Result<Descriptors> {
+        let [agent, mesh, status, device] = NUMBERS.map(get);
+        let port = Port { agent: agent?.into(), mesh: mesh?.into() };
+        Ok(Descriptors { port, status: status?.into(), device: device? })
+    }
+}

@@ -1,0 +1,164 @@
+//! The parent process. It holds the descriptors while no agent runs, and restarts the worker. It has no timer, and
+//! never reads a packet.
+
+use std::{
+    ffi::{CStr, OsString},
+    fs::{self, OpenOptions},
+    io,
+    os::fd::{AsFd as _, AsRawFd as _, RawFd},
+    path::{Path, PathBuf},
+    process::{self, ExitCode},
+    time::{Duration, Instant},
+};
+
+use nix::{
+    errno::Errno,
+    poll::{PollFd, PollFlags, PollTimeout, poll},
+    sys::{
+        inotify::{AddWatchFlags, InitFlags, Inotify},
+        prctl,
+        signal::{SigSet, Signal, kill},
+        signalfd::{SfdFlags, SignalFd},
+        wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid},
+    },
+    unistd::{ForkResult, Pid, chdir, dup2, fork, getpid, getppid, setsid},
+};
+
+use crate::{descriptors::Descriptors, peers::PEERS_FILE, process::Lock, status::Status, worker};
+
+/// The first argument of the mesh's processes.
+pub const SUBCOMMAND: &str = "mesh-process";
+/// The name of both processes, as shown in `/proc/PID/comm`.
+const PROCESS_NAME: &CStr = c"covey-mesh";
+/// The minimum time between two starts of a worker, so that one that keeps failing does not occupy a core.
+const START_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Run as `covey mesh-process DIRECTORY DESCRIPTORS CGROUP…`, with the arguments after the first. Must be called
+/// before any thread exists or any file is opened.
+pub fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
+    let dir = args.next().map(PathBuf::from);
+    let numbers = args.next().and_then(|list| serde_json::from_slice(list.as_encoded_bytes()).ok());
+    let Some((dir, numbers)) = dir.zip(numbers) else {
+        eprintln!("covey {SUBCOMMAND} is started by the agent");
+        return ExitCode::from(2);
+    };
+    // The agent waits for this process only; the parent itself is a child of init.
+    // SAFETY: there is one thread.
+    let served = match unsafe { fork() } {
+        Ok(ForkResult::Parent { .. }) => Ok(()),
+        Ok(ForkResult::Child) => detach(args.map(PathBuf::from)).and_then(|()| serve(&dir, numbers)),
+        Err(error) => Err(error.into()),
+    };
+    served.inspect_err(|error| eprintln!("{error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+/// Detaches the process from the agent's session, working directory and cgroups.
+fn detach(cgroups: impl Iterator<Item = PathBuf>) -> io::Result<()> {
+    setsid()?;
+    chdir("/")?;
+    prctl::set_name(PROCESS_NAME)?;
+    for dir in cgroups {
+        // If a hierarchy refuses, the process stays in the agent's cgroup there.
+        let _ = fs::write(dir.join("cgroup.procs"), "0");
+    }
+    Ok(())
+}
+
+fn serve(dir: &Path, numbers: [RawFd; 4]) -> io::Result<()> {
+    // SAFETY: this process has opened nothing that is still open.
+    let descriptors = unsafe { Descriptors::inherit(numbers) }?;
+    let awaited = Signal::SIGTERM | Signal::SIGCHLD;
+    awaited.thread_block()?;
+    let signals = SignalFd::with_flags(&awaited, SfdFlags::SFD_NONBLOCK)?;
+    let changes = watch(dir)?;
+    let lock = Lock::acquire(dir)?;
+    close_standard_streams()?;
+
+    let mut worker: Option<Child> = None;
+    let mut next_start = Instant::now();
+    while !lock.is_lost(dir) {
+        let has_peers = dir.join(PEERS_FILE).try_exists().unwrap_or(true);
+        worker = worker.filter(|worker| has_peers && worker.is_running());
+        if !has_peers {
+            Status::default().write(&descriptors.status);
+        } else if worker.is_none() && Instant::now() >= next_start {
+            next_start = Instant::now() + START_INTERVAL;
+            worker = Child::start(dir, &descriptors).inspect_err(|error| report(&descriptors, error)).ok();
+        }
+        let timeout = match has_peers && worker.is_none() {
+            true => worker::timeout_until(next_start),
+            false => PollTimeout::NONE,
+        };
+        let mut sources = [signals.as_fd(), changes.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+        match poll(&mut sources, timeout) {
+            Ok(_) | Err(Errno::EINTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+        if signals.read_signal()?.is_some_and(|signal| signal.ssi_signo == Signal::SIGTERM as u32) {
+            break;
+        }
+        if changes.read_events().is_ok()
+            && let Some(worker) = &worker
+        {
+            kill(worker.0, worker::RELOAD)?;
+        }
+    }
+    Ok(())
+}
+
+/// Watches for a new or deleted file in `dir`, and for a move of `dir` or a directory above it.
+fn watch(dir: &Path) -> io::Result<Inotify> {
+    let changes = Inotify::init(InitFlags::IN_NONBLOCK)?;
+    changes
+        .add_watch(dir, AddWatchFlags::IN_MOVE | AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVE_SELF)?;
+    for above in dir.ancestors().skip(1) {
+        changes.add_watch(above, AddWatchFlags::IN_MOVE_SELF)?;
+    }
+    Ok(changes)
+}
+
+/// Tells the agent that the parent is ready.
+fn close_standard_streams() -> io::Result<()> {
+    let null = OpenOptions::new().read(true).write(true).open("/dev/null")?;
+    (0..=2).try_for_each(|fd| dup2(null.as_raw_fd(), fd).map(drop))?;
+    Ok(())
+}
+
+/// Tells the agent why no worker is running.
+fn report(descriptors: &Descriptors, error: &io::Error) {
+    let status = Status { failure: Some(error.to_string()), ..Status::read(&descriptors.status) };
+    status.write(&descriptors.status);
+}
+
+/// A worker process, which is killed and reaped when this is dropped.
+struct Child(Pid);
+
+impl Child {
+    fn start(dir: &Path, descriptors: &Descriptors) -> io::Result<Child> {
+        let parent = getpid();
+        // The worker inherits the mask, so an early signal waits until the worker asks for it.
+        SigSet::from(worker::RELOAD).thread_block()?;
+        // SAFETY: there is one thread.
+        if let ForkResult::Parent { child } = unsafe { fork() }? {
+            return Ok(Child(child));
+        }
+        // A worker without a parent would compete for packets with the worker of the next parent.
+        if prctl::set_pdeathsig(Signal::SIGKILL).is_ok() && getppid() == parent {
+            let Err(error) = worker::run(dir, descriptors);
+            report(descriptors, &error);
+        }
+        process::exit(1)
+    }
+
+    fn is_running(&self) -> bool {
+        let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
+        waitid(Id::Pid(self.0), flags) == Ok(WaitStatus::StillAlive)
+    }
+}
+
+impl Drop for Child {
+    fn drop(&mut self) {
+        // Neither call can fail for a child that has not been reaped.
+        let _ = kill(self.0, Signal::SIGKILL).and_then(|()| waitpid(self.0, None));
+    }
+}

@@ -1,0 +1,269 @@
+//! Decides what happens to each packet. The router does no I/O and is told the time, although gotatun reads the
+//! clock for WireGuard's own timers.
+
+mod directory;
+mod gate;
+mod path;
+#[cfg(test)]
+mod tests;
+mod tunnel;
+
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    mem,
+    net::{Ipv4Addr, SocketAddr},
+    time::{Duration, Instant},
+};
+
+use gotatun::{
+    noise::errors::WireGuardError,
+    packet::{Packet, WgKind},
+};
+
+use self::{
+    directory::Directory,
+    gate::Gate,
+    path::Path,
+    tunnel::{Local, Tunnel},
+};
+use crate::{
+    keys::PublicKey,
+    peers::Peers,
+    status::{REPORT_TIME, Rejected, Status},
+};
+
+/// The interval of the timers while there are tunnels, and while one of them waits for a handshake.
+const TICK: Duration = Duration::from_secs(1);
+const HANDSHAKE_TICK: Duration = Duration::from_millis(250);
+const IPV4_HEADER_BYTES: usize = 20;
+
+/// Takes the packets that leave the router.
+pub(crate) trait Output {
+    /// Sends a datagram to another machine.
+    fn transmit(&mut self, to: SocketAddr, datagram: &[u8]);
+    /// Passes a decrypted packet to this machine's kernel.
+    fn deliver(&mut self, packet: &[u8]);
+}
+
+/// Why a datagram was dropped. See [`Rejected`].
+enum Rejection {
+    Forged,
+    Replayed,
+    UnknownSender,
+    WrongAddress,
+    RateLimited,
+}
+
+impl From<WireGuardError> for Rejection {
+    fn from(error: WireGuardError) -> Rejection {
+        match error {
+            WireGuardError::DuplicateCounter
+            | WireGuardError::InvalidCounter
+            | WireGuardError::WrongTai64nTimestamp
+            | WireGuardError::UnexpectedPacket => Rejection::Replayed,
+            _ => Rejection::Forged,
+        }
+    }
+}
+
+pub(crate) struct Router {
+    directory: Directory,
+    local: Local,
+    gate: Gate,
+    /// Only peers with recent traffic have a tunnel, because each takes about 20 KiB.
+    tunnels: BTreeMap<PublicKey, Box<Tunnel>>,
+    has_new_tunnel: bool,
+    next_tick: Instant,
+    rejected: Rejected,
+    last_rejection: Option<Instant>,
+}
+
+impl Router {
+    pub(crate) fn new(peers: Peers, now: Instant) -> Router {
+        let gate = Gate::new(&peers.private_key, now);
+        Router {
+            local: Local::new(peers.private_key.clone(), gate.limiter()),
+            gate,
+            directory: Directory::new(peers),
+            tunnels: BTreeMap::new(),
+            has_new_tunnel: false,
+            next_tick: now,
+            rejected: Rejected::default(),
+            last_rejection: None,
+        }
+    }
+
+    /// Applies a new peers file. The sessions of removed peers end at once, and all others continue.
+    pub(crate) fn set_peers(&mut self, peers: Peers, now: Instant, output: &mut impl Output) {
+        if peers.private_key != self.local.key {
+            *self = Router::new(peers, now);
+            return;
+        }
+        let before = mem::replace(&mut self.directory, Directory::new(peers));
+        self.tunnels.retain(|key, tunnel| {
+            let Some(peer) = self.directory.peer(key) else { return false };
+            tunnel.path = Path::to(peer);
+            if before.peer(key).is_some_and(|old| old.epoch < peer.epoch) {
+                tunnel.peer_restarted(&mut self.local, now, output);
+            }
+            true
+        });
+    }
+
+    /// Begins a handshake with a peer that may be using a session that this router does not have.
+    pub(crate) fn greet(&mut self, peer: PublicKey, now: Instant, output: &mut impl Output) {
+        self.with_tunnel(peer, now, |tunnel, local| tunnel.greet(local, now, output));
+    }
+
+    /// Handles a packet from the device. It is dropped unless a peer has its destination.
+    pub(crate) fn send(&mut self, packet: &[u8], now: Instant, output: &mut impl Output) {
+        if let Some(peer) = Header::parse(packet).and_then(|header| self.directory.owner(header.destination))
+        {
+            self.with_tunnel(peer, now, |tunnel, local| tunnel.send(packet, local, now, output));
+        }
+    }
+
+    /// Handles a datagram from the network.
+    pub(crate) fn receive(
+        &mut self,
+        from: SocketAddr,
+        datagram: &[u8],
+        now: Instant,
+        output: &mut impl Output,
+    ) {
+        let Err(rejection) = self.accept(from, datagram, now, output) else { return };
+        let counter = match rejection {
+            Rejection::Forged => &mut self.rejected.forged,
+            Rejection::Replayed => &mut self.rejected.replayed,
+            Rejection::UnknownSender => &mut self.rejected.unknown_sender,
+            Rejection::WrongAddress => &mut self.rejected.wrong_address,
+            Rejection::RateLimited => &mut self.rejected.rate_limited,
+        };
+        *counter += 1;
+        self.last_rejection = Some(now);
+    }
+
+    fn accept(
+        &mut self,
+        from: SocketAddr,
+        datagram: &[u8],
+        now: Instant,
+        output: &mut impl Output,
+    ) -> Result<(), Rejection> {
+        match datagram {
+            [1..=4, 0, 0, 0, ..] => {}
+            // These types are reserved for probes and relays, which a newer version may send.
+            [5..=15, 0, 0, 0, ..] => return Ok(()),
+            _ => return Err(Rejection::Forged),
+        }
+        let message = Packet::copy_from(datagram).try_into_wg().map_err(|_| Rejection::Forged)?;
+        if let WgKind::HandshakeInit(_) | WgKind::HandshakeResp(_) = message {
+            self.gate.admit(from, self.directory.peer_at(from), datagram, now, output)?;
+        }
+        let sender = match &message {
+            WgKind::HandshakeInit(initiation) => Some(self.local.initiator(initiation)?),
+            WgKind::HandshakeResp(response) => self.local.peer_of(response.receiver_idx.get()),
+            WgKind::CookieReply(reply) => self.local.peer_of(reply.receiver_idx.get()),
+            WgKind::Data(data) => self.local.peer_of(data.header.receiver_idx.get()),
+        };
+        let Some(sender) = sender else {
+            // The peer would need seconds to notice that this node has lost the session, for example in a reboot.
+            let peer = self.directory.peer_at(from).ok_or(Rejection::UnknownSender)?;
+            self.greet(peer, now, output);
+            return Ok(());
+        };
+        let received =
+            self.with_tunnel(sender, now, |tunnel, local| tunnel.receive(message, local, now, output));
+        if let Some(packet) = received.ok_or(Rejection::UnknownSender)?? {
+            let header = Header::parse(&packet).ok_or(Rejection::Forged)?;
+            if self.directory.owner(header.source) != Some(sender)
+                || !self.directory.is_own(header.destination)
+            {
+                return Err(Rejection::WrongAddress);
+            }
+            output.deliver(&packet[..header.packet_bytes]);
+        }
+        Ok(())
+    }
+
+    /// Calls `act` with the peer's tunnel, which is created if necessary. Returns `None` for an unknown peer.
+    fn with_tunnel<T>(
+        &mut self,
+        peer: PublicKey,
+        now: Instant,
+        act: impl FnOnce(&mut Tunnel, &mut Local) -> T,
+    ) -> Option<T> {
+        let tunnel = match self.tunnels.entry(peer) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                let path = Path::to(self.directory.peer(&peer)?);
+                self.has_new_tunnel = true;
+                entry.insert(Box::new(Tunnel::new(peer, path, &self.local, now)))
+            }
+        };
+        let result = act(tunnel, &mut self.local);
+        if tunnel.is_waiting() {
+            self.next_tick = self.next_tick.min(now + HANDSHAKE_TICK);
+        }
+        Some(result)
+    }
+
+    /// When [`Router::tick`] must be called next. An idle router needs no timer.
+    pub(crate) fn next_tick(&self) -> Option<Instant> {
+        match self.tunnels.is_empty() {
+            true => self.last_rejection.map(|last| self.next_tick.max(last + REPORT_TIME)),
+            false => Some(self.next_tick),
+        }
+    }
+
+    /// Runs the timers if they are due, and returns whether they were.
+    pub(crate) fn tick(&mut self, now: Instant, output: &mut impl Output) -> bool {
+        if now < self.next_tick {
+            return false;
+        }
+        self.tunnels.retain(|_, tunnel| !tunnel.is_idle(now));
+        for tunnel in self.tunnels.values_mut() {
+            tunnel.tick(&mut self.local, now, output);
+        }
+        self.local.forget_ended_sessions();
+        if self.last_rejection.take_if(|last| now >= *last + REPORT_TIME).is_some() {
+            self.rejected = Rejected::default();
+        }
+        let is_waiting = self.tunnels.values().any(|tunnel| tunnel.is_waiting());
+        self.next_tick = now + if is_waiting { HANDSHAKE_TICK } else { TICK };
+        true
+    }
+
+    /// Whether a tunnel was created since the last call.
+    pub(crate) fn take_has_new_tunnel(&mut self) -> bool {
+        mem::take(&mut self.has_new_tunnel)
+    }
+
+    pub(crate) fn status(&self, now: Instant) -> Status {
+        let unanswered = self.tunnels.iter().filter(|(_, tunnel)| tunnel.is_unanswered(now));
+        Status {
+            active: self.tunnels.keys().copied().collect(),
+            unanswered: unanswered.map(|(key, _)| *key).collect(),
+            rejected: self.rejected,
+            ..Status::default()
+        }
+    }
+}
+
+/// The fields of an IPv4 header that the router needs.
+struct Header {
+    source: Ipv4Addr,
+    destination: Ipv4Addr,
+    /// The length of the packet without WireGuard's padding.
+    packet_bytes: usize,
+}
+
+impl Header {
+    fn parse(packet: &[u8]) -> Option<Header> {
+        let header: &[u8; IPV4_HEADER_BYTES] = packet.first_chunk()?;
+        let address = |at: usize| Ipv4Addr::new(header[at], header[at + 1], header[at + 2], header[at + 3]);
+        let packet_bytes = usize::from(u16::from_be_bytes([header[2], header[3]]));
+        let is_valid = header[0] >> 4 == 4 && (IPV4_HEADER_BYTES..=packet.len()).contains(&packet_bytes);
+        is_valid.then(|| Header { source: address(12), destination: address(16), packet_bytes })
+    }
+}

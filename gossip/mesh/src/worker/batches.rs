@@ -1,0 +1,137 @@
+//! Collects the router's output, so that one system call carries dozens of packets.
+
+use std::{
+    io,
+    net::{SocketAddr, UdpSocket},
+};
+
+use nix::sys::socket::{setsockopt, sockopt};
+use quinn_udp::{Transmit, UdpSocketState};
+use tun_rs::{GROTable, SyncDevice, VIRTIO_NET_HDR_LEN};
+
+use crate::{port::set_option, router::Output};
+
+const SOCKET_BUFFER_BYTES: usize = 4 << 20;
+/// A batch must fit into one IP packet, together with its headers.
+const MAX_BATCH_BYTES: usize = 65_000;
+/// The maximum number of packets that wait for the device.
+const MAX_PACKETS: usize = 64;
+
+pub(super) struct Batches<'a> {
+    socket: &'a UdpSocket,
+    pub(super) udp: UdpSocketState,
+    /// The limit at the start. quinn-udp lowers its own for good when a single path refuses a batch.
+    max_datagrams: usize,
+    /// Datagrams for `destination`. All except the last have `datagram_bytes` bytes.
+    datagrams: Vec<u8>,
+    datagram_bytes: usize,
+    destination: SocketAddr,
+    pub(super) device: SyncDevice,
+    flows: GROTable,
+    /// The first `packet_count` buffers wait for the device. tun-rs merges packets into their spare capacity.
+    packets: Vec<Vec<u8>>,
+    packet_count: usize,
+}
+
+impl<'a> Batches<'a> {
+    pub(super) fn new(socket: &'a UdpSocket, device: SyncDevice) -> io::Result<Batches<'a>> {
+        let udp = UdpSocketState::new(socket.into())?;
+        allow_fragments(socket)?;
+        // In a user namespace, only sizes up to the system's limit are allowed.
+        setsockopt(socket, sockopt::RcvBufForce, &SOCKET_BUFFER_BYTES)
+            .or_else(|_| setsockopt(socket, sockopt::RcvBuf, &SOCKET_BUFFER_BYTES))?;
+        setsockopt(socket, sockopt::SndBufForce, &SOCKET_BUFFER_BYTES)
+            .or_else(|_| setsockopt(socket, sockopt::SndBuf, &SOCKET_BUFFER_BYTES))?;
+        Ok(Batches {
+            socket,
+            max_datagrams: udp.max_gso_segments(),
+            udp,
+            datagrams: Vec::new(),
+            datagram_bytes: 0,
+            destination: socket.local_addr()?,
+            device,
+            flows: GROTable::default(),
+            packets: vec![Vec::new(); MAX_PACKETS],
+            packet_count: 0,
+        })
+    }
+
+    pub(super) fn flush(&mut self) {
+        self.flush_datagrams();
+        self.flush_packets();
+    }
+
+    fn flush_datagrams(&mut self) {
+        if self.datagrams.len() <= self.datagram_bytes || self.is_batch_refused() {
+            for datagram in self.datagrams.chunks(self.datagram_bytes.max(1)) {
+                // Like any router, the mesh drops what it cannot send.
+                let _ = self.socket.send_to(datagram, self.destination);
+            }
+        }
+        self.datagrams.clear();
+    }
+
+    /// Tries to send all datagrams at once. The kernel refuses if they need to be fragmented, or if the network
+    /// card cannot compute checksums.
+    fn is_batch_refused(&self) -> bool {
+        let batch = Transmit {
+            destination: self.destination,
+            ecn: None,
+            contents: &self.datagrams,
+            segment_size: Some(self.datagram_bytes),
+            src_ip: None,
+        };
+        let sent = self.udp.try_send(self.socket.into(), &batch);
+        sent.is_err_and(|error| {
+            matches!(error.raw_os_error(), Some(libc::EMSGSIZE | libc::EINVAL | libc::EIO))
+        })
+    }
+
+    fn flush_packets(&mut self) {
+        let packets = &mut self.packets[..self.packet_count];
+        // The kernel may refuse a malformed packet. A deleted device is noticed by the next read.
+        let _ = self.device.send_multiple(&mut self.flows, packets, VIRTIO_NET_HDR_LEN);
+        self.packet_count = 0;
+    }
+
+    fn can_append(&self, to: SocketAddr, bytes: usize) -> bool {
+        let used = self.datagrams.len();
+        used > 0
+            && to == self.destination
+            && bytes <= self.datagram_bytes
+            && used.is_multiple_of(self.datagram_bytes)
+            && used + bytes <= MAX_BATCH_BYTES.min(self.max_datagrams * self.datagram_bytes)
+    }
+}
+
+impl Output for Batches<'_> {
+    fn transmit(&mut self, to: SocketAddr, datagram: &[u8]) {
+        if !self.can_append(to, datagram.len()) {
+            self.flush_datagrams();
+            self.destination = to;
+            self.datagram_bytes = datagram.len();
+        }
+        self.datagrams.extend_from_slice(datagram);
+    }
+
+    fn deliver(&mut self, packet: &[u8]) {
+        if self.packet_count == MAX_PACKETS {
+            self.flush_packets();
+        }
+        let buffer = &mut self.packets[self.packet_count];
+        buffer.clear();
+        buffer.reserve_exact(MAX_BATCH_BYTES);
+        buffer.resize(VIRTIO_NET_HDR_LEN, 0);
+        buffer.extend_from_slice(packet);
+        self.packet_count += 1;
+    }
+}
+
+/// Undoes quinn-udp's ban on fragments, so that the mesh also works over links with a small MTU.
+fn allow_fragments(socket: &UdpSocket) -> io::Result<()> {
+    if socket.local_addr()?.is_ipv6() {
+        set_option(socket, libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER, &libc::IPV6_PMTUDISC_WANT)?;
+        set_option(socket, libc::IPPROTO_IPV6, libc::IPV6_DONTFRAG, &0)?;
+    }
+    set_option(socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, &libc::IP_PMTUDISC_DONT)
+}
