@@ -79,7 +79,7 @@ REPLACE = [
     # `make test-deb` installs the package.
     (r": apt install \./covey\.deb && ", "apt install ./covey.deb && ", ""),
     (r"^between-machines\.md: covey join", "TOKEN", "$(cat token)"),
-    (r"^(api|metrics|service-discovery)\.md: .*curl ", "curl ", "curl --fail "),
+    (r"^(api|metrics|networking|service-discovery)\.md: .*curl ", "curl ", "curl --fail "),
     (r"^service-discovery\.md: curl", "curl ", "covey run curl:1 -- curl "),
     (r"^api\.md: covey ui --key$", "--key", "--key --json > >(tee ui.json)"),
     (r"^api\.md: curl -H", "$KEY", "$(jq -r .key ui.json)"),
@@ -152,7 +152,7 @@ AFTER = {
     "moving-volumes.md": ["covey stop notes"],
     "users.md": ["covey quota rm shop production", "covey quota rm ann production || true"],
     "metrics.md": ["covey secret rm metrics-token"],
-    "nodes.md": ["covey undrain n2", "covey cell set host-network=all lost-after=1s"],
+    "nodes.md": ["covey undrain n2", "covey cell set lost-after=1s"],
 }
 
 # This page removes nodes.
