@@ -3,6 +3,8 @@
 //! The placer sends each node what has changed. When a session opens, the node sends digests of the parts of its list, and
 //! the placer sends only the parts that differ: after a change of placer that is almost nothing.
 
+#[cfg(test)]
+mod fixtures;
 pub mod policy;
 pub mod redirects;
 pub mod routes;
@@ -388,6 +390,46 @@ mod tests {
             endpoints: (0..endpoints).map(|n| (n, endpoint(n))).collect(),
             ..Service::default()
         }
+    }
+
+    #[test]
+    fn only_the_changed_tasks_of_a_large_service_are_sent() {
+        let old = fixtures::service(&Vec::from_iter((2..12).map(|host| (2, host))));
+        let mut new = fixtures::service(&Vec::from_iter((3..13).map(|host| (2, host))));
+        new.endpoints.get_mut(&5).unwrap().since_ms = 1;
+        let mut placer = ServiceList::from_iter([old.clone()]);
+        let mut node = placer.clone();
+        let changes = placer.update([(new.job.clone(), new.clone())].into());
+        let tasks = TaskChanges {
+            job: new.job.clone(),
+            joined: vec![new.members[9]],
+            left: vec![old.members[0]],
+            ready: [5, 12].map(|index| (index, new.endpoints[&index].clone())).into(),
+            unready: vec![2],
+        };
+        assert_eq!(changes, ServiceChanges { tasks: vec![tasks], ..ServiceChanges::default() });
+        node.apply(changes);
+        assert_eq!(node, ServiceList::from_iter([new.clone()]));
+        assert_eq!(node, placer);
+        // Any other change sends the whole service.
+        new.count += 1;
+        assert_eq!(placer.update([(new.job.clone(), new.clone())].into()).changed, [new]);
+    }
+
+    #[test]
+    fn new_tasks_of_a_large_service_can_wait_but_not_its_first_endpoints_or_one_that_leaves() {
+        let with = |members: u8, ready: u32| {
+            let mut service = fixtures::service(&Vec::from_iter((0..members).map(|host| (2, host))));
+            service.endpoints.retain(|index, _| *index < ready);
+            service
+        };
+        let can_wait =
+            |old: Service, new: Service| ServiceList::from_iter([old]).before_growth(&new).is_some();
+        assert!(can_wait(with(8, 0), with(9, 0)));
+        assert!(can_wait(with(9, 8), with(9, 9)));
+        assert!(!can_wait(with(7, 0), with(8, 0)));
+        assert!(!can_wait(with(9, 0), with(9, 1)));
+        assert!(!can_wait(with(9, 9), with(9, 8)));
     }
 
     #[test]

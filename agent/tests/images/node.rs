@@ -256,6 +256,7 @@ fn read_only_node(id: NodeId, name: &str) -> NodeHandle {
         failures: Vec::new(),
         findings: Vec::new(),
         shutting_down: false,
+        network: Default::default(),
     };
     let config = NodeConfig {
         node,
@@ -269,6 +270,7 @@ fn read_only_node(id: NodeId, name: &str) -> NodeHandle {
         devices: Vec::new(),
         estimator: None,
         services: Default::default(),
+        addresses: Default::default(),
     };
     let (core, _) = NodeCore::restore(config, Vec::new(), BTreeMap::new(), clock::now());
     tokio::spawn(async move {

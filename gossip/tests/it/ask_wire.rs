@@ -129,6 +129,7 @@ fn told() -> Vec<PeerResponse> {
         volumes: Default::default(),
         failures: Vec::new(),
         shutting_down: false,
+        network: Default::default(),
         findings: vec![model::node::NodeFinding {
             severity: Default::default(),
             kind: "no_connection".into(),

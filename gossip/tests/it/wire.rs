@@ -59,6 +59,7 @@ fn spec() -> TaskSpec {
     TaskSpec {
         job: job(),
         kind: Kind::Service,
+        count: 3,
         band: Band::Production,
         priority: 250,
         image: "hello:1".into(),
@@ -94,6 +95,8 @@ fn report() -> Report {
     Report {
         state: State::Running,
         pid: Some(99),
+        address: Some([10, 64, 1, 2].into()),
+        other_address: Some([10, 64, 1, 3].into()),
         ports: BTreeMap::from([("http".into(), 20_000)]),
         restarts: 1,
         healthy: Some(true),
@@ -154,6 +157,7 @@ fn reports() -> Vec<FromAgent> {
         failures: Vec::new(),
         findings: Vec::new(),
         shutting_down: false,
+        network: Default::default(),
     };
     let delta = || Delta {
         allocations: allocations.clone(),

@@ -23,3 +23,49 @@ pub fn refusal_hint(refusal: &RefusedConnection, server: Option<&Service>) -> St
         false => format!("add allow = [\"{entry}\"] to {name}"),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use model::{
+        ids::JobKey,
+        job::{
+            container::Container,
+            network::{Allowed, Group},
+        },
+    };
+
+    use super::*;
+
+    fn refused(group: Group) -> RefusedConnection {
+        let client = JobKey { owner: group.owner.clone(), name: "api".into() };
+        RefusedConnection { client, group, server: JobKey { owner: "ann".into(), name: "db".into() } }
+    }
+
+    fn in_stack(stack: &str, network: &str) -> Group {
+        Group::of(
+            "ann",
+            &Container {
+                stack: Some(stack.into()),
+                networks: [network.into()].into(),
+                ..Container::default()
+            },
+        )
+    }
+
+    #[test]
+    fn the_hint_for_another_owner_keeps_what_is_already_allowed() {
+        let refusal = refused(Group::of("bob", &Container::default()));
+        assert_eq!(refusal_text(&refusal), "bob/api was refused at ann/db");
+        assert_eq!(refusal_hint(&refusal, None), r#"add allow = ["bob"] to db"#);
+        let server = Service { allow: vec![Allowed::Owner("eve".into())], ..Service::default() };
+        assert_eq!(refusal_hint(&refusal, Some(&server)), r#"add "bob" to the `allow` of db"#);
+    }
+
+    #[test]
+    fn the_hint_names_a_network_only_within_one_stack() {
+        let server = Service { groups: [in_stack("shop", "back")].into(), ..Service::default() };
+        let hint = |stack: &str| refusal_hint(&refused(in_stack(stack, "front")), Some(&server));
+        assert_eq!(hint("shop"), r#"add "back" to the `networks` of api"#);
+        assert_eq!(hint("blog"), r#"add allow = ["ann/blog"] to db"#);
+    }
+}

@@ -36,7 +36,6 @@ impl NodeCore {
         }
         let used: BTreeSet<u16> = core.tasks.values().flat_map(|t| t.record.host_ports()).collect();
         core.ports.resume(&used);
-        core.restore_addresses();
         let (ours, strays): (BTreeMap<_, _>, BTreeMap<_, _>) = found.into_iter().partition(|(id, found)| {
             let task = core.tasks.get(&id.copy());
             *found != FoundRun::NeverStarted && task.is_some_and(|t| t.record.run == id.run)
@@ -47,6 +46,8 @@ impl NodeCore {
         for (id, found) in ours {
             core.adopt_run(id.copy(), found);
         }
+        // This needs the runs, because a task that has ended keeps its address until its container is removed.
+        core.restore_addresses();
         core.restore_trials();
         core.finish_interrupted_shutdown();
         core.defer_victims();

@@ -164,7 +164,11 @@ impl Active {
                 }
             }
         }
-        services.values_mut().for_each(|service| service.members.sort_unstable());
+        for service in services.values_mut() {
+            service.members.sort_unstable();
+            // On the host network, a task is equal to that of an earlier job with the same name.
+            service.members.dedup();
+        }
         for (job, service) in services.iter_mut().filter(|(_, service)| service.endpoints.is_empty()) {
             service.starting = self
                 .intent

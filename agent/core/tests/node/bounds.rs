@@ -100,10 +100,23 @@ fn a_published_port_is_not_allotted() {
     let mut node = Node::new();
     let service = serde_json::json!({
         "job": {"owner": "bob", "name": "shop"}, "ports": {}, "endpoints": {}, "published": [{"port": 20000, "target": 80}],
+        "count": 1, "groups": [],
     });
     let mut message = ToAgent::new(node.session, PlacerCommand::Heartbeat);
     message.services.changed.push(serde_json::from_value(service).unwrap());
     node.tell(Event::Command(message));
     node.offer_spec(1, 0, TaskSpec { ports: vec!["http".into()], ..spec("web", Kind::Service) });
     assert_eq!(node.core.reports()[0].ports["http"], 20001);
+}
+
+#[test]
+fn a_node_asks_for_another_block_when_three_quarters_of_its_addresses_are_taken() {
+    let mut node = Node::new();
+    let mut private = spec("web", Kind::Service);
+    private.container.network = model::job::container::Network::Private;
+    private.limit.set(model::resources::CPU, 1);
+    (0..189).for_each(|index| node.offer_spec(1, index, private.clone()));
+    assert_eq!(node.core.node_info().network.wanted_blocks, 0);
+    node.offer_spec(1, 189, private);
+    assert_eq!(node.core.node_info().network.wanted_blocks, 2);
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use agent_core::{
+    addresses::TaskAddress,
     event::{Action, Event, RunId, StoreChange},
     node::NodeCore,
     record::{CheckResults, Preemption, Stopping, TaskRecord, Trial},
@@ -68,6 +69,7 @@ fn record() -> TaskRecord {
 #[test]
 fn record_golden() {
     let mut record = record();
+    record.address = Some(TaskAddress { ip: [10, 64, 1, 2].into(), group: 10_000 });
     record.run = 3;
     record.restarts = 2;
     record.restart_at = 40;
@@ -150,7 +152,10 @@ fn a_run_gets_its_identity_in_variables() {
     let start = start.unwrap();
     let env: BTreeMap<&str, &str> = start.env.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
     let want = [
+        // A task on the host network has the mesh address of its node.
+        ("COVEY_ADDRESS", "10.64.1.1"),
         ("COVEY_CELL", "lab"),
+        ("COVEY_COUNT", "3"),
         ("COVEY_GENERATION", "1.3.4"),
         ("COVEY_GRACE_MS", "10000"),
         ("COVEY_INDEX", "2"),

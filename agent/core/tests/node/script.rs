@@ -9,20 +9,23 @@ use std::{
 };
 
 use agent_core::{
+    addresses::{AddressBook, Assignment},
     event::{Action, ContainerExit, Event, Eviction, Fault, FoundRun, RunEvent, RunId, StoreChange},
     node::{NodeConfig, NodeCore},
     record::TaskRecord,
+    services::Phase,
 };
 use api::PROTOCOL;
 use model::{
     ids::{Activation, Generation, NodeId, TaskKey, Version},
     job::Check,
+    network::Blocks,
     node::NodeInfo,
     resources::{CPU, DISK, MEMORY, Resources},
     task::{Cause, Report},
     time::Now,
 };
-use wire::{Hello, Offer, PlacerCommand, SessionId, ToAgent, Welcome};
+use wire::{Hello, Offer, PlacerCommand, SessionId, ToAgent, Welcome, service::Service};
 
 use crate::node::{
     show,
@@ -30,7 +33,7 @@ use crate::node::{
 };
 
 /// Number of scripts, so that none can vanish unnoticed.
-const SCRIPTS: usize = 105;
+const SCRIPTS: usize = 110;
 
 #[test]
 fn scripts() {
@@ -59,10 +62,16 @@ fn scripts() {
 fn play(script: &str) -> String {
     let mut stage = Stage::new();
     let mut out = String::new();
+    let mut answer = String::new();
     for line in script.lines() {
         if let Some(event) = line.strip_prefix("> ") {
             writeln!(out, "{line}").unwrap();
-            stage.line(event, &mut out);
+            answer.clear();
+            stage.line(event, &mut answer);
+            out += &answer;
+        } else if let Some(wanted) = line.strip_prefix("? ") {
+            assert!(answer.contains(wanted), "the last answer lacks `{wanted}`:\n{out}");
+            writeln!(out, "{line}").unwrap();
         } else if line.is_empty() || line.starts_with('#') {
             writeln!(out, "{line}").unwrap();
         }
@@ -96,6 +105,7 @@ pub(crate) fn config() -> NodeConfig {
             failures: Vec::new(),
             findings: Vec::new(),
             shutting_down: false,
+            network: Default::default(),
         },
         cell: "lab".into(),
         epoch: 1,
@@ -107,6 +117,7 @@ pub(crate) fn config() -> NodeConfig {
         devices: Vec::new(),
         estimator: None,
         services: Default::default(),
+        addresses: AddressBook::new(vec!["10.64.1.0/24".parse().unwrap()]),
     }
 }
 
@@ -135,6 +146,7 @@ impl Stage {
                 for word in &words[1..] {
                     match word.split_once('=').unwrap() {
                         ("after_boot", value) => self.config.after_boot = value == "yes",
+                        ("blocks", "none") => self.config.addresses = AddressBook::default(),
                         ("claims", value) => self.config.restored_from_backup = value == "yes",
                         ("cpu", value) => self.config.node.capacity.set(CPU, value.parse().unwrap()),
                         (name, value) => self.config.node.capacity.set(name, value.parse().unwrap()),
@@ -160,12 +172,7 @@ impl Stage {
                 }
                 return;
             }
-            "services" => {
-                for ((job, index), endpoint) in self.core.local_services().own {
-                    writeln!(out, "    {job}/{index}: {} {:?}", endpoint.generation, endpoint.ports).unwrap();
-                }
-                return;
-            }
+            "services" => return self.endpoints(out),
             _ => {
                 let event = self.event(&words, line);
                 self.core.handle(event, self.now)
@@ -180,6 +187,15 @@ impl Stage {
             }
         }
         self.states(out);
+    }
+
+    fn endpoints(&self, out: &mut String) {
+        for (job, tasks) in self.core.local_services().tasks {
+            for task in tasks.iter().filter(|task| task.serves && task.phase == Phase::Ready) {
+                let address = task.address.map(|address| format!(" at {}", address.ip)).unwrap_or_default();
+                writeln!(out, "    {job}/{}: {:?}{address}", task.index, task.ports).unwrap();
+            }
+        }
     }
 
     fn states(&mut self, out: &mut String) {
@@ -300,6 +316,17 @@ impl Stage {
                     self.apply(changes);
                 }
                 Event::Stored { ticket, result }
+            }
+            "blocks" => {
+                let blocks = |name| Vec::from_iter(option(words, name).map(|block| block.parse().unwrap()));
+                let blocks = Blocks { active: blocks("active"), retired: blocks("retired") };
+                Event::BlocksAssigned(Assignment { blocks, ..Assignment::default() })
+            }
+            "scaled" => {
+                let mut message = ToAgent::new(*self.sessions.last().unwrap(), PlacerCommand::Heartbeat);
+                let count = words[1].parse().unwrap();
+                message.services.changed.push(Service { job: offered(&[]).job, count, ..Service::default() });
+                Event::Command(message)
             }
             "woke" => Event::TimerFired,
             "stop-here" => {

@@ -27,7 +27,17 @@ pub(crate) fn action(action: &Action) -> String {
             let lease = start
                 .kill_at_ms
                 .map(|at| format!(", token {}, killed at {at}", start.env["COVEY_FENCING_TOKEN"]));
-            format!("start {}{}{}", start.run, ports.concat(), lease.unwrap_or_default())
+            let private = start.address.map(|address| {
+                assert_eq!(start.env["COVEY_ADDRESS"], address.ip.to_string());
+                format!(" at {}, one of {}", address.ip, start.env["COVEY_COUNT"])
+            });
+            format!(
+                "start {}{}{}{}",
+                start.run,
+                ports.concat(),
+                private.unwrap_or_default(),
+                lease.unwrap_or_default()
+            )
         }
         Action::Update(amend) => {
             format!("change {} to v{}: {}", amend.run, amend.version.number, amounts(&amend.to.limit))
@@ -141,10 +151,15 @@ fn refusal(refused: &OfferRefusal) -> String {
 }
 
 fn delta(delta: &Delta) -> String {
-    let node = delta.node.as_ref().map(|n| format!(" [capacity {}{}]", amounts(&n.capacity), bad(n)));
+    let node =
+        delta.node.as_ref().map(|n| format!(" [capacity {}{}{}]", amounts(&n.capacity), bad(n), blocks(n)));
     let gone: String = delta.gone.iter().map(|key| format!(" -{key}")).collect();
     let node = node.unwrap_or_default();
     format!("{node}{}{gone}{}", states(&delta.tasks), sums(&delta.allocations))
+}
+
+fn blocks(node: &NodeInfo) -> String {
+    node.network.emptied_blocks.iter().map(|block| format!("; gives back {block}")).collect()
 }
 
 fn bad(node: &NodeInfo) -> String {
@@ -191,6 +206,8 @@ pub(crate) fn task(task: &Report) -> String {
     for (name, port) in &task.ports {
         text += &format!(" {name}={port}");
     }
+    text.extend(task.address.map(|address| format!(" at {address}")));
+    text.extend(task.other_address.map(|address| format!(" (other copy at {address})")));
     if task.version.number > 1 {
         text += &format!(" v{}", task.version.number);
     }

@@ -6,7 +6,7 @@ use model::{
     ids::JobKey,
     job::{
         Band, Health, Kind, Probe,
-        container::{Process, ProcessKind},
+        container::{Container, Network, Process, ProcessKind},
         stack::Condition,
         update::Gate,
     },
@@ -15,10 +15,12 @@ use model::{
     task::{InAlloc, TaskSpec},
 };
 
+/// A task on the host network, whose ports the node allocates.
 pub(crate) fn spec(job: &str, kind: Kind) -> TaskSpec {
     TaskSpec {
         job: JobKey { owner: "ann".into(), name: job.into() },
         kind,
+        count: 3,
         band: Band::Batch,
         priority: 150,
         image: "hello:1".into(),
@@ -32,7 +34,7 @@ pub(crate) fn spec(job: &str, kind: Kind) -> TaskSpec {
         health: None,
         ready: None,
         startup: None,
-        container: Default::default(),
+        container: Container { network: Network::Host, ..Container::default() },
         estimate: true,
         restart_at: 0,
         retries: 0,
@@ -52,6 +54,7 @@ pub(crate) fn offered(words: &[&str]) -> TaskSpec {
             None if matches!(*word, "remark" | "alternatives") => {}
             Some(("beside" | "version" | "victims", _)) => {}
             None if *word == "batch" => spec.kind = Kind::Batch,
+            None if *word == "private" => spec.container.network = Network::Private,
             None if *word == "production" => spec.band = Band::Production,
             None if *word == "health" => {
                 spec.health = health(Probe::Http { http: "/healthz".into(), port: "http".into(), host: None })
@@ -69,6 +72,11 @@ pub(crate) fn offered(words: &[&str]) -> TaskSpec {
             Some(("cpu", amount)) => spec.limit.set(CPU, amount.parse().unwrap()),
             Some(("memory", amount)) => spec.limit.set(MEMORY, amount.parse().unwrap()),
             Some(("ports", names)) => spec.ports = names.split(',').map(String::from).collect(),
+            Some(("port", port)) => {
+                let (name, number) = port.split_once(':').unwrap();
+                spec.ports.push(name.into());
+                spec.container.container_ports.insert(name.into(), number.parse().unwrap());
+            }
             Some(("priority", n)) => spec.priority = n.parse().unwrap(),
             Some(("retries", n)) => spec.retries = n.parse().unwrap(),
             Some(("settle", ms)) => spec.settle_ms = ms.parse().unwrap(),

@@ -54,7 +54,8 @@ fn the_first_nodes_of_a_large_cell_keep_the_endpoints_on_those_that_have_not_rep
         node: NodeId(2),
         generation,
         version,
-        ports: [("http".into(), 20_000)].into(),
+        address: Some([10, 64, 2, 2].into()),
+        ports: [("http".into(), 80)].into(),
         since_ms: 0,
     };
     let earlier = Service {
@@ -62,13 +63,7 @@ fn the_first_nodes_of_a_large_cell_keep_the_endpoints_on_those_that_have_not_rep
         address: None,
         ports: [("http".into(), None)].into(),
         endpoints: [(0, endpoint.clone())].into(),
-        starting: false,
-        unready_since_ms: None,
-        stack: None,
-        published: Vec::new(),
-        moved_ports: Vec::new(),
-        closed: false,
-        reached: Vec::new(),
+        ..Service::default()
     };
     let node = NodeId(1);
     let session = SessionId { placer: 1, agent: 1 };

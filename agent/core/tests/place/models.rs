@@ -1,10 +1,11 @@
 //! A node model for scripts: its tasks, open offers and reports.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use agent_core::services::ServiceList;
 use model::{
     ids::{JobKey, NodeId, TaskKey},
+    job::container::Network,
     node::{Allocations, FailureRecord, NodeInfo},
     resources::Resources,
     task::{Cause, Exit, Report, State},
@@ -20,6 +21,8 @@ pub(crate) struct NodeModel {
     pub(crate) amends: BTreeMap<TaskKey, Offer>,
     /// Resources under pressure, with the amount that is kept for prod.
     pub(crate) short: Resources,
+    /// The address of the newest task. Each node has room for 1,024.
+    last_address: Ipv4Addr,
 }
 
 impl NodeModel {
@@ -37,6 +40,7 @@ impl NodeModel {
             failures: Vec::new(),
             findings: Vec::new(),
             shutting_down: false,
+            network: Default::default(),
         };
         NodeModel {
             info,
@@ -44,6 +48,7 @@ impl NodeModel {
             offers: BTreeMap::new(),
             amends: BTreeMap::new(),
             short: Resources::default(),
+            last_address: Ipv4Addr::from_bits((10 << 24) | ((id.0 % (1 << 14)) << 10) as u32),
         }
     }
 
@@ -87,7 +92,10 @@ impl NodeModel {
         let offer = self.offers.remove(&key)?;
         let spec = &offer.spec;
         let ports = spec.ports.iter().cloned().zip(20_000..).collect();
-        let report = Report { ports, ..Report::starting(key, offer.generation, offer.version, spec) };
+        self.last_address = Ipv4Addr::from_bits(self.last_address.to_bits() + 1);
+        let address = (spec.container.network == Network::Private).then_some(self.last_address);
+        let report =
+            Report { ports, address, ..Report::starting(key, offer.generation, offer.version, spec) };
         self.tasks.insert(key, report);
         Some(offer)
     }

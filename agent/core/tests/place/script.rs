@@ -10,7 +10,10 @@ use std::{
     sync::Arc,
 };
 
-use agent_core::place::{PlacerAction, PlacerConfig, PlacerCore, PlacerEvent, RolloutStatus};
+use agent_core::{
+    place::{PlacerAction, PlacerConfig, PlacerCore, PlacerEvent, RolloutStatus},
+    services::ServiceList,
+};
 use ledger::{Answer, Command, Entry, Expect, Ledger};
 use model::{
     ids::{Activation, CellId, Generation, JobKey, NodeId, TaskKey, Uid},
@@ -78,6 +81,8 @@ struct Script {
     proposed: VecDeque<Command>,
     /// Names of all jobs, also of deleted ones.
     names: BTreeMap<Uid, JobKey>,
+    /// The service list that each node has received.
+    services: BTreeMap<NodeId, ServiceList>,
     wake: Option<u64>,
     answers: Vec<String>,
 }
@@ -94,6 +99,7 @@ impl Script {
             last: BTreeMap::new(),
             proposed: VecDeque::new(),
             names: BTreeMap::new(),
+            services: BTreeMap::new(),
             wake: None,
             answers: Vec::new(),
         }
@@ -386,7 +392,15 @@ impl Script {
         for action in self.core.handle(now, event) {
             let text = match action {
                 PlacerAction::ViewChanged => continue,
-                PlacerAction::Send { node, message: order } => self.order(node, order),
+                PlacerAction::Send { node, mut message } => {
+                    if !message.services.is_empty() {
+                        message.services = self.shown_changes(node, message.services);
+                        if message.services.is_empty() {
+                            continue;
+                        }
+                    }
+                    self.order(node, message)
+                }
                 PlacerAction::CloseSession { node, session } => {
                     let name = self.name(node);
                     self.sessions.retain(|_, (mine, _)| *mine != session);

@@ -95,6 +95,8 @@ impl Rules {
 
         let now_ms = clock::now().mono_ms;
         let routes = self.routes.update(local, peers, now_ms);
+        // A loss is reported only once, so it must not depend on the write below.
+        routes.lost.into_iter().for_each(|(node, blocks)| self.sweeper.end_when_silent(node, blocks));
         let policy = written.policy.update(local, peers, now_ms);
         let redirects = self.redirects.update(local, peers, now_ms).into_iter();
         let redirects: BTreeMap<_, _> = redirects
@@ -126,7 +128,6 @@ impl Rules {
             applied.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
         }
         self.sweeper.sweep(stale);
-        routes.lost.into_iter().for_each(|(node, blocks)| self.sweeper.end_when_silent(node, blocks));
         self.written = Some(Written { topology, redirects, public, ..written });
         Ok(range)
     }

@@ -8,6 +8,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use agent_core::{
+    addresses::AddressBook,
     event::{Action, Event, RunEvent},
     node::{NodeConfig, NodeCore},
 };
@@ -83,6 +84,8 @@ impl World {
             after_boot: after_boot && self.disabled_rule != Some(Rule::KeepAfterLoss),
             estimator: None,
             services: Default::default(),
+            // The saved book is always lost, so the records alone must keep the addresses apart.
+            addresses: AddressBook::new(vec![format!("10.64.{}.0/24", id.0).parse().unwrap()]),
         };
         let records = machine.store.records.values().cloned().collect();
         let found = if self.disabled_rule == Some(Rule::Scan) { BTreeMap::new() } else { machine.scan() };

@@ -2,6 +2,7 @@
 //! check's name.
 
 pub(super) mod acked;
+mod addresses;
 mod capacity;
 mod copies;
 pub(super) mod disruption_limit;
@@ -124,6 +125,7 @@ impl Checks {
         self.record("first_task", verdict);
         let verdict = self.label_stage.check_machine(id, machine, &self.intent);
         self.record("label_stage", verdict);
+        self.record("addresses", addresses::check_distinct(id, machine));
     }
 
     /// Records the task reports that a node sends to its placer.

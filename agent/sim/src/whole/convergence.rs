@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use agent_core::place::RolloutStatus;
+use agent_core::{place::RolloutStatus, services::Phase};
 use ledger::{Ledger, UpdateState};
 use model::{
     ids::{JobKey, NodeId, TaskKey},
@@ -191,11 +191,14 @@ pub(super) fn has_converged(simulation: &Simulation) -> Result<(), String> {
 
 /// Checks that the endpoints known to each node are exactly the ready service tasks.
 fn services_are_known(world: &World, ledger: &Ledger) -> Result<(), String> {
-    let ready = world.agents.iter().flat_map(|(id, agent)| {
-        let own = agent.core.local_services().own;
-        own.into_keys().map(|(job, index)| (job, index, *id)).collect::<Vec<_>>()
-    });
-    let ready: BTreeSet<_> = ready.filter(|(job, ..)| ledger.jobs.contains_key(job)).collect();
+    let mut ready = BTreeSet::new();
+    for (id, agent) in &world.agents {
+        let own = agent.core.local_services().tasks;
+        for (job, tasks) in own.iter().filter(|(job, _)| ledger.jobs.contains_key(*job)) {
+            let serving = tasks.iter().filter(|task| task.serves && task.phase == Phase::Ready);
+            ready.extend(serving.map(|task| (job.clone(), task.index, *id)));
+        }
+    }
     for (id, agent) in &world.agents {
         let list = agent.core.local_services().list;
         let known = list.iter().flat_map(|service| {

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
+    net::{Ipv4Addr, SocketAddr},
 };
 
 use agent_core::event::{ContainerExit, FoundRun, RunId};
@@ -93,6 +93,7 @@ pub(super) struct Machine {
 /// A container, until its bundle is removed.
 #[derive(Debug, Clone)]
 pub(super) struct Container {
+    pub(super) address: Option<Ipv4Addr>,
     pub(super) job: JobKey,
     pub(super) batch: bool,
     pub(super) version: Version,
@@ -134,6 +135,7 @@ impl Machine {
             failures: Vec::new(),
             findings: Vec::new(),
             shutting_down: false,
+            network: Default::default(),
         };
         Machine {
             power: None,

@@ -54,6 +54,7 @@ impl World {
         let restart_at = record.restart_at;
         let epoch = machine.epoch;
         let container = Container {
+            address: start.address.map(|address| address.ip),
             lease: ShimLease::of(&start),
             job: record.spec.job.clone(),
             batch,

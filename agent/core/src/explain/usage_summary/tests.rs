@@ -29,7 +29,9 @@ pub fn report(job: &str, index: u32, band: Band, state: State, of: [u64; 3]) -> 
         digest: String::new(),
         pid: None,
         ports: BTreeMap::new(),
+        host_network: false,
         address: None,
+        other_address: None,
         restarts: 0,
         restart_at: 0,
         healthy: None,
@@ -69,6 +71,7 @@ pub fn part(id: u64, tasks: Vec<Report>, ended: Vec<EndedRuns>) -> NodeSnapshot 
         failures: Vec::new(),
         findings: Vec::new(),
         shutting_down: false,
+        network: Default::default(),
     };
     let books = Allocations::default();
     let usage = Resources::default();

@@ -116,6 +116,7 @@ impl Checks {
         let reports: BTreeMap<TaskKey, Report> = core.reports().into_iter().map(|r| (r.key, r)).collect();
         self.books(core, core.node_info());
         self.ports(&reports);
+        self.addresses(core);
         self.edges(&reports);
         self.copies(core, &reports);
         if self.session.is_some() && self.number > 0 {
@@ -147,6 +148,13 @@ impl Checks {
             for port in report.ports.values() {
                 assert!(ports.insert(port), "port {port} is handed twice");
             }
+        }
+    }
+
+    fn addresses(&self, core: &NodeCore) {
+        let mut taken = BTreeSet::new();
+        for address in core.local_services().all_tasks().filter_map(|task| task.address) {
+            assert!(taken.insert(address.ip), "two tasks have the address {}", address.ip);
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::PROTOCOL;
 use model::{
     ids::{Activation, Generation, NodeId, TaskKey, Uid, Version},
-    job::{Health, Kind, Probe},
+    job::{Health, Kind, Probe, container::Network},
     resources::CPU,
     task::{Report, State, TaskSpec},
 };
@@ -50,6 +50,8 @@ fn task_spec(job: usize) -> TaskSpec {
             failures: 2,
             start_ms: 5,
         });
+    } else {
+        spec.container.network = Network::Private;
     }
     spec
 }

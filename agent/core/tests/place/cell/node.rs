@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use agent_core::{
+    addresses::AddressBook,
     event::{
         Action, ContainerExit, Event, Fault, FoundRun, RunEvent, RunId, Signal, StoreChange, Ticket,
         UpdateRun,
@@ -82,6 +83,7 @@ pub(crate) fn config(id: NodeId, capacity: Resources) -> NodeConfig {
         failures: Vec::new(),
         findings: Vec::new(),
         shutting_down: false,
+        network: Default::default(),
     };
     NodeConfig {
         node,
@@ -95,6 +97,7 @@ pub(crate) fn config(id: NodeId, capacity: Resources) -> NodeConfig {
         devices: Vec::new(),
         estimator: None,
         services: Default::default(),
+        addresses: AddressBook::new(vec![format!("10.64.{}.0/24", id.0).parse().unwrap()]),
     }
 }
 

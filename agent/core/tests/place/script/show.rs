@@ -8,6 +8,18 @@ use wire::{PlacerCommand, ToAgent, service::ServiceChanges};
 use super::Script;
 
 impl Script {
+    /// Applies the changes to the node's list, and returns those that scripts show: the lost nodes, and the jobs
+    /// with ports.
+    pub(super) fn shown_changes(&mut self, node: NodeId, changes: ServiceChanges) -> ServiceChanges {
+        let list = self.services.entry(node).or_default();
+        let ServiceChanges { mut changed, tasks, mut removed, lost_nodes, .. } = changes.clone();
+        removed.retain(|job| list.get(job).is_some_and(|service| !service.ports.is_empty()));
+        list.apply(changes);
+        changed.extend(tasks.iter().map(|tasks| (**list.get(&tasks.job).unwrap()).clone()));
+        changed.retain(|service| !service.ports.is_empty());
+        ServiceChanges { changed, removed, lost_nodes, ..ServiceChanges::default() }
+    }
+
     pub(super) fn order(&mut self, node: NodeId, order: ToAgent) -> String {
         let name = self.name(node);
         let open = self.sessions.get(&name).map(|(session, _)| *session);
