@@ -1,6 +1,6 @@
 //! Creates the state of each group of handlers. Only the listeners and the dispatcher see all of it.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::sync::Arc;
 
 use agent_control::{
     Control, backups::Backups, doctor::Examiner, recovery::Recovery, upgrades::Upgrades,
@@ -32,8 +32,6 @@ pub struct Parts {
     pub scraper: Arc<Scraper>,
     /// The endpoints of all jobs, as this node knows them.
     pub local_services: watch::Receiver<LocalServices>,
-    /// This node's address in the cell.
-    pub addr: SocketAddr,
     /// Notified when this node has left the cell. The agent then stops and ends all remaining containers.
     pub left: Arc<Notify>,
 }
@@ -64,9 +62,9 @@ pub struct Server {
 impl Server {
     /// Creates the server. It accepts no connections until [`start`](crate::start()) is called.
     pub fn new(handles: &Handles, parts: Parts) -> Server {
-        let Parts { common, control, audit, https, containers, scraper, local_services, addr, left } = parts;
+        let Parts { common, control, audit, https, containers, scraper, local_services, left } = parts;
         let images = containers.storage.images.clone();
-        let directory = Arc::new(Directory::new(handles, containers.clone(), local_services, addr));
+        let directory = Arc::new(Directory::new(handles, containers.clone(), local_services));
         let queries = Arc::new(Queries::new(handles));
         Server {
             intake: Intake::default(),

@@ -128,7 +128,6 @@ pub(super) fn assemble(config: &Config, opened: &mut Opened) -> Result<Agent, Ag
         containers: containers.clone(),
         scraper: scraper.clone(),
         local_services: published.clone(),
-        addr: *addr,
         left: left.clone(),
     };
     let server = Arc::new(Server::new(&handles, parts));

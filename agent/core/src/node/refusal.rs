@@ -6,6 +6,7 @@ use wire::{OfferRefusal, UpdateRefusal};
 pub(crate) fn offer_refusal(refused: &OfferRefusal) -> String {
     match refused {
         OfferRefusal::Short { resource, wanted, free } => shortage_text(resource, *wanted, *free),
+        OfferRefusal::NoPort { free: 0 } => "the ports of the node that it needs are in use".to_string(),
         OfferRefusal::NoPort { free } => format!("it needs more ports than the {free} that are free"),
         OfferRefusal::Stale { seen } => format!("the node has already seen generation {seen}"),
         OfferRefusal::Busy { generation } => format!("generation {generation} is still on the node"),

@@ -1,12 +1,7 @@
 //! `covey endpoints` shows where the ready tasks of jobs listen. This node responds from its own list, even
 //! without a placer.
 
-use std::{
-    collections::BTreeMap,
-    net::{Ipv4Addr, SocketAddr},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc, time::Duration};
 
 use agent_core::{
     explain::documents,
@@ -25,15 +20,13 @@ use crate::request::{connection::Answered, sink::Sink};
 /// How often `covey endpoints -f` checks whether this node has lost contact with the placer.
 const STALE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The addresses of nodes and ready tasks, as this node knows them.
+/// The addresses of ready tasks, as this node knows them.
 pub(crate) struct Directory {
     cell: Cell,
     node: NodeHandle,
     containers: Arc<Containers>,
     /// The endpoints of all jobs, as this node knows them.
     pub(crate) local_services: watch::Receiver<LocalServices>,
-    /// This node's address in the cell.
-    addr: SocketAddr,
 }
 
 impl Directory {
@@ -41,9 +34,8 @@ impl Directory {
         handles: &Handles,
         containers: Arc<Containers>,
         local_services: watch::Receiver<LocalServices>,
-        addr: SocketAddr,
     ) -> Self {
-        Directory { cell: handles.cell.clone(), node: handles.node.clone(), containers, local_services, addr }
+        Directory { cell: handles.cell.clone(), node: handles.node.clone(), containers, local_services }
     }
 
     /// The address at which nodes reach a ready task.
@@ -59,14 +51,6 @@ impl Directory {
         let is_acting =
             |placer| if placer == cell.me() { cell.has_quorum() } else { cell.peers.is_alive(placer) };
         !cell.placer().is_some_and(is_acting) || self.node.read(|core| core.has_session()).await != Some(true)
-    }
-
-    /// The address of a node, or its last one if it is not alive.
-    pub(crate) fn address(&self, node: NodeId) -> Option<SocketAddr> {
-        match node == self.cell.me() {
-            true => Some(self.addr),
-            false => self.cell.peers.address(node),
-        }
     }
 }
 
