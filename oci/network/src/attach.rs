@@ -131,6 +131,16 @@ impl Networks {
         }
     }
 
+    /// Gives the routes to all containers this mesh address as their source, and restores missing ones. The kernel
+    /// removes a route together with its source address.
+    pub(crate) fn reroute_containers(&self, host: &mut Socket, node: Ipv4Addr) -> Result<(), Error> {
+        let containers = self.containers.lock();
+        containers
+            .attached
+            .values()
+            .try_for_each(|it| links::reroute(host, &self.link_name(it), it.address, node))
+    }
+
     /// Returns the address of an attached run.
     pub fn address(&self, run: &str) -> Option<Ipv4Addr> {
         self.containers.lock().attached.get(run).map(|attachment| attachment.address)

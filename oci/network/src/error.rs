@@ -67,7 +67,7 @@ impl Feature {
     pub(crate) const NFTABLES: Feature = Feature::private("nftables", "nf_tables");
     pub(crate) const RULES: Feature = Feature::private(
         "nftables with NAT, hashes and rejections",
-        "nf_tables nft_chain_nat nft_nat nft_masq nft_ct nft_fib_ipv4 nft_hash nft_redir nft_reject_ipv4",
+        "nf_tables nft_chain_nat nft_nat nft_masq nft_ct nft_fib_ipv4 nft_hash nft_reject_ipv4",
     );
 
     /// Describes a feature that private networks need.

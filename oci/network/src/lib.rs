@@ -141,6 +141,7 @@ impl Networks {
         table.write(layout, &change)?;
         forwarded.iter().try_for_each(|link| forwarding::enable(link))?;
         routes::install(&mut host, self.node, &topology, &plan)?;
+        self.reroute_containers(&mut host, topology.address)?;
         rules.topology = Some(topology);
         Ok(())
     }

@@ -189,13 +189,31 @@ pub(crate) fn connect(host: &mut Socket, pair: &Link, namespace: &mut Namespace)
     })?;
 
     let outer = existing_index(host, &pair.name)?;
-    let via = vec![RouteAttribute::Oif(outer), RouteAttribute::PrefSource(RouteAddress::Inet(pair.node))];
     // The link of the task's previous run may still have the route.
     let requests = vec![
         (REPLACE, neighbour(outer, own, pair.container_mac())),
-        (REPLACE, Message::NewRoute(route(own.into(), via))),
+        (REPLACE, container_route(outer, own, pair.node)),
     ];
     host.request(requests).map_err(|refused| Error::step(format!("add a route to {own}"))(refused.source))
+}
+
+fn container_route(index: u32, container: Ipv4Addr, node: Ipv4Addr) -> Message {
+    let via = vec![RouteAttribute::Oif(index), RouteAttribute::PrefSource(RouteAddress::Inet(node))];
+    Message::NewRoute(route(container.into(), via))
+}
+
+/// Writes the route to a container again, with `node` as its source. Does nothing if the link is missing or down.
+pub(crate) fn reroute(
+    host: &mut Socket,
+    name: &str,
+    container: Ipv4Addr,
+    node: Ipv4Addr,
+) -> Result<(), Error> {
+    let Some(index) = index(host, name)? else { return Ok(()) };
+    let written = host.request(vec![(REPLACE, container_route(index, container, node))]);
+    tolerate(libc::ENETDOWN, tolerate(libc::ENODEV, written.map_err(|refused| refused.source)))
+        .map(drop)
+        .map_err(Error::step(format!("add a route to {container}")))
 }
 
 /// Removes a link together with its peer. A missing link is not an error.
@@ -205,14 +223,16 @@ pub(crate) fn remove(host: &mut Socket, name: &str) -> Result<(), Error> {
     tolerate(libc::ENODEV, removed).map(drop).map_err(|e| Error::step(format!("remove the link {name}"))(e))
 }
 
+/// Reads the name from a message about a link.
+pub(crate) fn name_in(message: &[u8]) -> Option<String> {
+    let name = attribute(message.get(LINK_HEADER_BYTES..)?, &[libc::IFLA_IFNAME])?;
+    Some(String::from_utf8_lossy(name).trim_end_matches('\0').to_string())
+}
+
 /// The names of all links.
 pub(crate) fn names(host: &mut Socket) -> Result<Vec<String>, Error> {
-    let name = |link: Raw| {
-        let name = attribute(link.content.get(LINK_HEADER_BYTES..)?, &[libc::IFLA_IFNAME])?;
-        Some(String::from_utf8_lossy(name).trim_end_matches('\0').to_string())
-    };
     let mut names = Vec::new();
-    host.ask(get_link(), NLM_F_DUMP, |link| names.extend(name(link)))
+    host.ask(get_link(), NLM_F_DUMP, |link| names.extend(name_in(&link.content)))
         .map_err(Error::step("list this machine's links"))?;
     Ok(names)
 }

@@ -42,21 +42,25 @@ impl Socket {
         // exceed the system's buffer limit, fall back to what the limit allows.
         setsockopt(&inner.as_fd(), sockopt::SndBufForce, &(32 << 20))
             .or_else(|_| setsockopt(&inner.as_fd(), sockopt::SndBuf, &(1 << 20)))?;
+        // Each message of a batch may get its own error.
+        setsockopt(&inner.as_fd(), sockopt::RcvBufForce, &(8 << 20))
+            .or_else(|_| setsockopt(&inner.as_fd(), sockopt::RcvBuf, &(1 << 20)))?;
         Ok(Socket { inner, sequence: 0 })
     }
 
-    /// Send the requests as one datagram, and wait for the acknowledgements. A request with flags 0 gets none, but
-    /// errors are reported for it, too.
+    /// Sends the requests as one datagram, and returns the first error. Only the last request that has flags is
+    /// acknowledged, because a few hundred acknowledgements can overflow the socket.
     pub(crate) fn request<M: NetlinkSerializable>(&mut self, requests: Vec<(u16, M)>) -> Result<(), Refused> {
         let first = self.sequence.wrapping_add(1);
         let mut datagram = Vec::new();
         let mut waiting = Vec::new();
+        let last = requests.iter().rposition(|(flags, _)| *flags != 0);
         for (at, (flags, message)) in requests.into_iter().enumerate() {
-            waiting.push(flags != 0);
+            waiting.push(Some(at) == last);
             let sequence = first.wrapping_add(u32::try_from(at).unwrap_or(u32::MAX));
             self.sequence = sequence;
-            let ack = if flags != 0 { NLM_F_ACK } else { 0 };
-            datagram.extend(serialized(message, flags | ack | NLM_F_REQUEST, sequence));
+            let flags = if Some(at) == last { flags | NLM_F_ACK } else { flags & !NLM_F_ACK };
+            datagram.extend(serialized(message, flags | NLM_F_REQUEST, sequence));
         }
         let failed = |source| Refused { at: 0, source };
         self.send(&datagram).map_err(failed)?;

@@ -30,6 +30,8 @@ pub(crate) fn change(change: &mut Change, now: &Elements, redirects: &BTreeMap<S
             pinned.insert(key([&from.ip().octets()]), Data::default());
         }
     }
+    let stopping = ports.keys().map(|from| (*from, Data::default())).collect();
+    change.replace(now, Set::StoppingPorts, &[], &stopping);
     for (set, wanted) in [(Set::Moved, addresses), (Set::MovedPorts, ports), (Set::Pinned, pinned)] {
         change.replace(now, set, &[], &wanted);
     }

@@ -9,7 +9,7 @@ use ipnet::Ipv4Net;
 use netlink_packet_route::{
     AddressFamily, RouteNetlinkMessage as Message,
     address::{AddressAttribute, AddressMessage},
-    route::{RouteAddress, RouteAttribute, RouteMessage, RouteMetric, RouteScope, RouteType},
+    route::{RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteMetric, RouteScope, RouteType},
 };
 
 use crate::{
@@ -17,7 +17,7 @@ use crate::{
     host_socket,
     links::{self, CHANGE, LOOPBACK, MTU, NEW, REPLACE, ROUTE_PROTOCOL},
     netlink::Socket,
-    settings::{Topology, gateway},
+    settings::{Topology, gateway, mesh_next_hop},
 };
 
 /// Wider routes are pieces of a split default route, as VPNs install them.
@@ -115,7 +115,13 @@ pub(crate) fn install(host: &mut Socket, node: u64, topology: &Topology, plan: &
         fallback.header.kind = RouteType::Unreachable;
         fallback.header.scope = RouteScope::Universe;
         routes.push(fallback);
-        routes.extend(mesh.map(|mesh| links::route(range, via(mesh))));
+        if let Some(mesh) = mesh {
+            let mut route = links::route(range, via(mesh));
+            route.attributes.push(RouteAttribute::Gateway(RouteAddress::Inet(mesh_next_hop(range))));
+            route.header.scope = RouteScope::Universe;
+            route.header.flags = RouteFlags::Onlink;
+            routes.push(route);
+        }
     }
     let routed: Vec<Ipv4Net> = routes.iter().filter_map(destination).collect();
     host.request(routes.into_iter().map(|route| (REPLACE, Message::NewRoute(route))).collect())

@@ -41,6 +41,12 @@ pub struct Resolver {
     pub port: u16,
 }
 
+/// Returns the next hop of a range's route to the mesh device. No host has this address, and the device ignores it.
+/// It lets the packet rules recognise the route.
+pub(crate) fn mesh_next_hop(range: Ipv4Net) -> Ipv4Addr {
+    range.network()
+}
+
 /// The netmask of a block.
 pub(crate) const BLOCK_MASK: [u8; 4] = [255, 255, 255, 0];
 

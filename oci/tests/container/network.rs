@@ -2,7 +2,7 @@
 
 use std::{
     io::Read as _,
-    net::{Ipv4Addr, SocketAddr, TcpStream},
+    net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpStream},
     os::unix::fs::PermissionsExt as _,
     time::{Duration, Instant},
 };
@@ -10,7 +10,7 @@ use std::{
 use nix::sched::{CloneFlags, unshare};
 use oci::container;
 use oci_network::{
-    Namespace, NamespacePool, Networks, Published,
+    Namespace, NamespacePool, Networks, NodeAccess, PublicPort, Topology, Update,
     files::{EtcFiles, NetworkMode},
 };
 
@@ -70,10 +70,25 @@ fn a_private_network_is_published_and_goes_with_the_container() {
     let up = std::process::Command::new("ip").args(["link", "set", "lo", "up"]).status();
     assert!(up.unwrap().success());
     let world = World::new();
-    let networks = Networks::new(7, None);
+    let topology = Topology {
+        address: Ipv4Addr::new(10, 61, 0, 1),
+        blocks: vec!["10.61.0.0/24".parse().unwrap()],
+        ranges: vec!["10.61.0.0/16".parse().unwrap()],
+        services: "240.3.0.0/16".parse().unwrap(),
+        resolver: None,
+    };
+    let networks = Networks::new(7, NodeAccess::default());
+    networks.enable(&topology).unwrap();
     let mut namespace = Namespace::create().unwrap();
-    let ports = vec![Published { port: 20000, inside: 80 }];
-    let attachment = networks.attach("web", &mut namespace, ports, 20000).unwrap();
+    let address = Ipv4Addr::new(10, 61, 0, 2);
+    let port = PublicPort {
+        port: 20000,
+        udp: false,
+        address: None,
+        endpoints: vec![SocketAddrV4::new(address, 80)],
+    };
+    networks.update(&Update { public: Some(vec![port]), ..Update::default() }).unwrap();
+    let attachment = networks.attach("web", &mut namespace, address, 1).unwrap();
     let script = format!(
         "{LINKS}; cat /proc/net/route | wc -l; ls /proc/sys/net/ipv4/conf | grep -c cv; \
          while :; do busybox nc -l -p 80 -e echo from $(hostname); done"
@@ -90,17 +105,22 @@ fn a_private_network_is_published_and_goes_with_the_container() {
     assert_eq!(running.bundle.config().unwrap().network, Some(attachment));
 
     // The next agent finds the attachment in the bundle, and connections survive.
-    let later = Networks::new(7, None);
+    let later = Networks::new(7, NodeAccess::default());
     let found = running.bundle.config().unwrap().network.unwrap();
-    later.adopt([("web".into(), found, true)]).unwrap();
+    later.adopt([("web".into(), found)]).unwrap();
+    later.enable(&topology).unwrap();
     assert_eq!(hear(20000), "from box\n");
 
     container::remove(&running.bundle).unwrap();
-    later.detach("web").unwrap();
+    later.detach("web");
+    // The kernel removes the link together with the namespace, in the background.
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while std::fs::read_to_string("/proc/thread-self/net/dev").unwrap().contains("cv") {
+        assert!(Instant::now() < deadline, "the link has outlived its container");
+        std::thread::sleep(Duration::from_millis(10));
+    }
     let to = SocketAddr::from((Ipv4Addr::LOCALHOST, 20000));
     assert!(TcpStream::connect_timeout(&to, Duration::from_secs(5)).is_err());
-    let left = std::fs::read_to_string("/proc/thread-self/net/dev").unwrap();
-    assert!(!left.contains("cv"), "{left}");
 }
 
 #[testing::needs(root, tools)]

@@ -22,6 +22,8 @@ pub(crate) enum Set {
     Moved,
     /// Address and port of a task that is stopping → endpoint of its sibling.
     MovedPorts,
+    /// The keys of `MovedPorts`. Before Linux 6.5, a rule cannot use a map as a set.
+    StoppingPorts,
     /// The addresses whose direct connections are not redirected.
     Pinned,
     /// The address of each local container, as both source and destination.

@@ -1,4 +1,4 @@
-//! The parts of nftables rules. `netlink-packet-netfilter` lacks some expressions (`fib`, `ct`, `nat`, `masq`, `redir`,
+//! The parts of nftables rules. `netlink-packet-netfilter` lacks some expressions (`fib`, `ct`, `nat`, `masq`, `rt`,
 //! `hash`, `reject`), which are encoded here with the numbers of `nf_tables.h`.
 
 use netlink_packet_core::DefaultNla;
@@ -129,6 +129,12 @@ pub(crate) fn forged() -> Rule {
     vec![other("fib", &[(1, 1), (2, 1), (3, 1 | 8)]), compare(Operator::Equal, [0; 4])]
 }
 
+/// Matches packets whose route has this next hop.
+pub(crate) fn routed_via(next_hop: std::net::Ipv4Addr) -> Rule {
+    const NEXT_HOP: u32 = 1;
+    vec![other("rt", &[(1, 1), (2, NEXT_HOP)]), compare(Operator::Equal, next_hop.octets())]
+}
+
 pub(crate) fn ping() -> Rule {
     const ECHO_REQUEST: u8 = 8;
     joined([
@@ -194,9 +200,9 @@ pub(crate) fn masquerade() -> Rule {
     vec![other("masq", &[])]
 }
 
-/// Redirects the packet to this node.
-pub(crate) fn redirect() -> Rule {
-    vec![other("redir", &[])]
+/// Translates only the address of the destination.
+pub(crate) fn change_address(address: std::net::Ipv4Addr) -> Rule {
+    vec![value(Register::Reg1, address.octets()), other("nat", &[(1, 1), (2, 2), (3, 1)])]
 }
 
 fn value(to: Register, value: impl AsRef<[u8]>) -> Expressions {

@@ -15,14 +15,15 @@ use super::{
     elements::Set,
     expressions::{
         ACK, DESTINATION, DESTINATION_PORT, First, RST, Rule, SOURCE, SOURCE_PORT, accept, balance,
-        change_port, discard, dscp_is_not, forged, invalid, is_in, is_reply, joined, jump, linked, local,
-        masquerade, outside, overwrite, ping, protocol, record_in, redirect, reset, set_dscp, source_nat,
-        tcp_flag, to_port, to_ports, translate, translated, unanswered, unassured, unreachable, within,
+        change_address, change_port, discard, dscp_is_not, forged, invalid, is_in, is_reply, joined, jump,
+        linked, local, masquerade, outside, overwrite, ping, protocol, record_in, reset, routed_via,
+        set_dscp, source_nat, tcp_flag, to_port, to_ports, translate, translated, unanswered, unassured,
+        unreachable, within,
     },
 };
 use crate::{
     links::{self, ALL_LINKS, ALL_MESH_DEVICES},
-    settings::{NodeAccess, Topology, gateway},
+    settings::{NodeAccess, Topology, gateway, mesh_next_hop},
 };
 
 /// Up to this number of endpoints, each has one slot.
@@ -64,12 +65,16 @@ pub(crate) enum Chain {
     Forward,
     /// Limits what containers reach on the node.
     ToNode,
+    /// Translates the sources of packets for the node's own programs.
+    Input,
     ToLoopback,
     FromLoopback,
     /// Like `Prerouting`, for the node's own programs.
     Output,
     /// Like `Unserved`, for the node's own programs.
     UnservedLocal,
+    /// Sees each packet together with the link on which it really leaves.
+    Leaving,
     /// Translates sources.
     Postrouting,
     /// The policy for a packet from a local container to the cell.
@@ -115,10 +120,12 @@ impl Chain {
             Chain::Unserved => filter(InetHookNumber::PreRouting, -90),
             Chain::Forward => filter(InetHookNumber::Forward, 0),
             Chain::ToNode => filter(InetHookNumber::LocalIn, 0),
+            Chain::Input => nat(InetHookNumber::LocalIn, 90),
             Chain::ToLoopback => filter(InetHookNumber::LocalIn, 200),
             Chain::FromLoopback => filter(InetHookNumber::LocalOut, -300),
             Chain::Output => nat(InetHookNumber::LocalOut, -110),
             Chain::UnservedLocal => filter(InetHookNumber::LocalOut, 0),
+            Chain::Leaving => filter(InetHookNumber::PostRouting, 0),
             Chain::Postrouting => nat(InetHookNumber::PostRouting, 90),
             _ => None,
         }
@@ -204,8 +211,18 @@ impl Layout {
             rules.add(Chain::Forward, [uninvited(), leaves_on(&link), uplink(MetaKey::Iifname), discard()]);
             rules.add(Chain::Forward, [uninvited(), leaves_on(&link), of_stranger.clone(), discard()]);
         }
-        let to_task = is_in(Set::Known, TO, &[]);
-        rules.add(Chain::Forward, [arrives_on(ALL_LINKS), uplink(MetaKey::Oifname), to_task, discard()]);
+        // Services and redirects would translate its packets, which then count as invited.
+        for &network in self.topology.blocks.iter().chain([&self.topology.services]) {
+            let from_other_cell = joined([arrives_on(ALL_LINKS), of_stranger.clone()]);
+            rules
+                .add(Chain::Screen, [unanswered(), within(DESTINATION, network), from_other_cell, discard()]);
+        }
+        // One of the machine's own routes may cover the address of a task.
+        let is_astray = || joined([uplink(MetaKey::Oifname), is_in(Set::Known, TO, &[])]);
+        rules.add(Chain::Forward, [arrives_on(ALL_LINKS), is_astray(), discard()]);
+        rules.add(Chain::Leaving, [within(SOURCE, self.topology.address.into()), is_astray(), discard()]);
+        // Invalid packets are not masqueraded.
+        rules.add(Chain::Forward, [invalid(), self.sent_by_container(), uplink(MetaKey::Oifname), discard()]);
         // The uplinks did not forward unrelated traffic before covey enabled forwarding.
         rules.add(Chain::Forward, [uninvited(), is_in(Set::Uplinks, First::Link, &[]), discard()]);
     }
@@ -232,7 +249,12 @@ impl Layout {
         for chain in [Chain::FromTask, Chain::Forbidden, Chain::NodePorts] {
             permit(rules, chain, First::Group, Set::Permits, Set::PortPermits);
         }
-        // `ToNode` decides about the node's own addresses.
+        // `ToNode` decides about the node's own addresses, but it does not check redirected connections.
+        for number in TCP_AND_UDP {
+            let is_stopping = joined([protocol(number), is_in(Set::StoppingPorts, TO, &[DESTINATION_PORT])]);
+            let to_node = local(DESTINATION, Operator::Equal);
+            rules.add(Chain::FromTask, [unanswered(), is_stopping, to_node, jump(Chain::NodePorts)]);
+        }
         rules.add(Chain::FromTask, [local(DESTINATION, Operator::Equal), accept()]);
         // An invalid packet may be a late reply, which must not reset its connection.
         rules.add(Chain::FromTask, [invalid(), discard()]);
@@ -278,6 +300,10 @@ impl Layout {
         // with a reset.
         rules.add(Chain::ToNode, [self.sent_by_container(), invalid(), discard()]);
         rules.add(Chain::ToNode, [new(), jump(Chain::NodePorts)]);
+        // An open connection to a task on the host network ends with its permit, too.
+        rules.add(Chain::ToNode, [is_reply(), accept()]);
+        let to_task = joined([translated(false), is_in(Set::Known, TO, &[])]);
+        rules.add(Chain::ToNode, [self.sent_by_container(), to_task, jump(Chain::NodePorts)]);
         for ports in self.access.ports.iter().chain([&(DNS_PORT..=DNS_PORT)]) {
             for number in TCP_AND_UDP {
                 rules.add(Chain::NodePorts, [protocol(number), to_ports(ports), accept()]);
@@ -315,7 +341,7 @@ impl Layout {
             }
         }
         for chain in [Chain::Prerouting, Chain::Output] {
-            rules.add(chain, [to_service(), ping(), redirect()]);
+            rules.add(chain, [to_service(), ping(), change_address(self.topology.address)]);
             for choose in [Chain::ChooseByPort, Chain::ChooseByPort, Chain::Choose, Chain::Choose] {
                 rules.add(chain, [to_service(), jump(choose)]);
             }
@@ -366,6 +392,9 @@ impl Layout {
 
     /// Handles the packets for tasks of this node that are stopping or have ended.
     fn route_late_connections(&self, rules: &mut Rules) {
+        // A NAT chain would not see a SYN that is sent again.
+        let to_mesh = leaves_on(&links::mesh_device(self.node));
+        rules.add(Chain::Leaving, [unanswered(), translated(true), to_mesh, set_dscp(BALANCED_DSCP)]);
         rules.add(Chain::Late, [is_in(Set::Pinned, TO, &[]), dscp_is_not(BALANCED_DSCP), accept()]);
         for number in [TCP_AND_UDP, TCP_AND_UDP].concat() {
             rules.add(Chain::Late, [protocol(number), translate(Set::MovedPorts, TO, &[DESTINATION_PORT])]);
@@ -385,6 +414,11 @@ impl Layout {
             rules.add(Chain::Forward, [is_vacant(), tcp_flag(ACK), reset()]);
             rules.add(Chain::Forward, [is_vacant(), discard()]);
             rules.add(Chain::UnservedLocal, [is_vacant(), translated(false), jump(Chain::Refuse)]);
+            // After a translation, this hook still reports the link of the original destination.
+            for &range in self.topology.ranges.iter().filter(|range| range.contains(&block)) {
+                let is_vacant = joined([within(DESTINATION, block), routed_via(mesh_next_hop(range))]);
+                rules.add(Chain::UnservedLocal, [is_vacant, tcp_flag(ACK), reset()]);
+            }
         }
     }
 
@@ -393,13 +427,20 @@ impl Layout {
     fn translate_sources(&self, rules: &mut Rules) {
         let node = self.topology.address;
         let to_mesh = || leaves_on(&links::mesh_device(self.node));
-        rules.add(Chain::Postrouting, [to_mesh(), translated(true), set_dscp(BALANCED_DSCP)]);
         // A task has connected to its own service address, and was chosen.
         let is_hairpin = is_in(Set::Hairpins, First::Packet(SOURCE), &[DESTINATION]);
         rules.add(Chain::Postrouting, [is_hairpin, source_nat(node)]);
         for &block in &self.topology.blocks {
             rules.add(Chain::Postrouting, [within(SOURCE, block), uplink(MetaKey::Oifname), masquerade()]);
             rules.add(Chain::Postrouting, [within(SOURCE, block), accept()]);
+            rules.add(Chain::Input, [within(SOURCE, block), accept()]);
+        }
+        // A UDP server on the host network that is bound to all addresses replies from the one that faces its
+        // client. The reply is only recognised if that is the mesh address.
+        rules.add(Chain::Input, [arrives_on(&links::mesh_device(self.node)), accept()]);
+        for chain in [Chain::Input, Chain::Postrouting] {
+            let to_host_task = joined([within(DESTINATION, node.into()), translated(true)]);
+            rules.add(chain, [protocol(libc::IPPROTO_UDP), to_host_task, source_nat(node)]);
         }
         // Other nodes accept only packets from this node's blocks.
         rules.add(Chain::Postrouting, [to_mesh(), source_nat(node)]);

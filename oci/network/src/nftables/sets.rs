@@ -25,7 +25,7 @@ impl Set {
             Set::Endpoints => &[Address, Port, Slot],
             Set::Tasks => &[Address, Slot],
             Set::Waiting | Set::Moved | Set::Pinned | Set::Known | Set::Workers => &[Address],
-            Set::MovedPorts => &[Address, Port],
+            Set::MovedPorts | Set::StoppingPorts => &[Address, Port],
             Set::Hairpins | Set::WorkerPermits | Set::Refused => &[Address, Address],
             Set::WorkerPortPermits => &[Address, Address, Port],
             Set::Permits | Set::Fallbacks => &[Group, Address],

@@ -1,141 +1,221 @@
-//! What containers do not reach, and what a node does not forward.
-#![allow(clippy::unwrap_used)]
+//! What containers and neighbours do not reach, and what does not leave the cell.
 
-use std::{
-    fs,
-    io::ErrorKind::{ConnectionRefused, TimedOut},
-    net::UdpSocket,
-    time::Duration,
-};
+use std::{io::ErrorKind, net::Ipv4Addr};
 
-use super::{
-    services::{Node, ask_udp_at, ask_within, command, nodes, ping, serve},
-    within,
-};
+use super::{cell::*, traffic::*};
 use crate::*;
-
-const TIMEOUT: Duration = Duration::from_secs(5);
-
-fn is_set(node: &Node, setting: &str) -> bool {
-    within(&node.path, || fs::read_to_string(format!("/proc/sys/net/ipv4/{setting}")).unwrap() == "1\n")
-}
-
-/// A machine with a server, on another link of the node. The caller has a route to it through the node.
-fn behind(node: &Node, link: &str, at: Ipv4Addr) -> Namespace {
-    let mut machine = Namespace::create().unwrap();
-    let gateway = Ipv4Addr::from_bits(at.to_bits() + 1);
-    node.agent(|_| links::connect(&mut host_socket()?, link, &mut machine, gateway, at, 1500)).unwrap();
-    command("ip", &format!("route add {at} via {}", node.address));
-    serve(&machine.path(), 80, 'm');
-    machine
-}
 
 #[testing::needs(root, tools)]
 #[test]
 fn a_container_reaches_only_the_open_ports_of_its_node_and_no_agent() {
-    let [mut node, other] = nodes();
-    let access = NodeAccess { ports: vec![20000..=31999], agent_port: Some(25000), metadata: false };
-    node.networks = Networks::new(1, None).with_access(access);
-    let container = node.container("task", 20001);
-    let gateway = node.networks.state.lock().attached["task"].gateway();
-    for (port, open) in [(53, true), (19999, false), (20000, true), (31999, true), (32000, false)] {
-        serve(&node.path, port, 'n');
-        let errors = within(&container.path(), || {
-            [
-                ask_within(TIMEOUT, (node.address, port)),
-                ask_within(TIMEOUT, (gateway, port)),
-                ask_udp_at((gateway, port)),
-            ]
-        });
-        assert_eq!(errors.map(Result::err), [(!open).then_some(ConnectionRefused); 3], "{port}");
+    let cell = Cell::new();
+    let one = cell.node(1);
+    let two = cell.node(2);
+    let task = one.task(2);
+    for (port, is_open) in [(7399, false), (7400, true), (7499, true), (7500, false)] {
+        one.serve(port);
+        let expected = if is_open { one.sees(&task) } else { REFUSED };
+        assert_eq!(task.ask(one.port(port)), expected);
+        assert_eq!(task.ask_tcp(at(one.uplink(), port)), expected);
     }
-    for node in [&node, &other] {
-        serve(&node.path, 25000, 'a');
-        assert!(ask_udp_at((node.address, 25000)).is_ok());
-        within(&container.path(), || {
-            assert_eq!(ask_udp_at((node.address, 25000)), Err(ConnectionRefused));
-            ping(node.address);
-        });
+    for node in [&one, &two] {
+        node.serve(7411);
+        assert!(cell.outside.ask_udp(at(node.uplink(), 7411)).is_ok());
+        assert_eq!(task.ask_udp(at(node.uplink(), 7411)), REFUSED);
+        task.ping(node.uplink()).unwrap();
     }
-    let ipv6 =
-        within(&node.path, || fs::read_to_string("/proc/thread-self/net/if_inet6").unwrap_or_default());
-    assert!(!ipv6.contains("cv"), "{ipv6}");
+    assert_eq!(task.ask_udp(one.port(7411)), REFUSED);
+    task.is_ignored(two.port(7411));
+    let link = one.ip(&format!("addr show dev {}0001", links::prefix(one.id())));
+    assert!(!link.contains("inet6"), "{link}");
 }
 
 #[testing::needs(root, tools)]
 #[test]
-fn a_container_cannot_send_as_its_neighbour() {
-    let [node] = nodes();
-    let server = node.agent(|_| {
-        for links in ["all", "default"] {
-            forwarding::set(&format!("net/ipv4/conf/{links}/rp_filter"), "0").unwrap();
+fn a_container_reaches_no_metadata_service() {
+    let cell = Cell::new();
+    let one = cell.node(1);
+    let task = one.task(2);
+    let metadata = Ipv4Addr::new(169, 254, 169, 254);
+    cell.outside.ip(&format!("addr add {metadata} dev lo"));
+    cell.outside.serve(80);
+    cell.outside.serve(53);
+    assert!(one.ask_tcp(at(metadata, 80)).is_ok());
+    assert_eq!(task.ask_tcp(at(metadata, 80)), REFUSED);
+    assert!(task.ask_tcp(at(metadata, 53)).is_ok(), "a cloud's name server");
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_container_can_neither_forge_its_source_nor_reach_the_nodes_loopback() {
+    let cell = Cell::new();
+    let one = cell.node(1);
+    one.set("conf/all/rp_filter", "0");
+    one.set("conf/all/route_localnet", "1");
+    let task = one.task(2);
+    let server = one.udp(7400);
+    for from in [one.task(3).address, Ipv4Addr::new(10, 61, 2, 2), cell.outside.address] {
+        task.send_as(from, one.port(7400));
+    }
+    task.set("conf/eth0/route_localnet", "1");
+    task.ip("addr del 127.0.0.1/8 dev lo");
+    task.send_as(task.address, at(Ipv4Addr::LOCALHOST, 7400));
+    assert_silent(&server);
+    task.send_as(task.address, one.port(7400));
+    server.recv(&mut [0]).unwrap();
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_neighbour_can_neither_route_into_the_cell_nor_forge_its_addresses() {
+    let cell = Cell::new();
+    let one = cell.node(1);
+    let two = cell.node(2);
+    let near = one.task(2);
+    let stopping = one.task(3);
+    let far = two.task(2);
+    one.set("conf/all/rp_filter", "0");
+    // As with Docker, so that the rule for uplinks does not help.
+    one.set("ip_forward", "1");
+    one.agent(Networks::restore);
+    one.set_service(db(&[&near]));
+    one.redirect(stopping.port(ALL_PORTS), near.port(ALL_PORTS), false);
+    one.publish(8080, near.port(90));
+    let servers = [&near, &stopping, &far, &one].map(|host| host.udp(90));
+    let outside = &cell.outside;
+    outside.ip(&format!("route add default via {}", one.uplink()));
+    for to in [near.address, stopping.address, far.address, one.address, DB] {
+        outside.send_as(outside.address, at(to, 90));
+        outside.send_as(two.address, at(to, 90));
+    }
+    outside.send_as(far.address, at(one.uplink(), 90));
+    outside.send_as(far.address, at(one.uplink(), 8080));
+    servers.iter().for_each(assert_silent);
+    outside.send_as(outside.address, at(one.uplink(), 8080));
+    servers[0].recv(&mut [0]).unwrap();
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn nothing_leaves_in_plain_text_while_the_mesh_device_is_missing() {
+    let cell = Cell::new();
+    let one = cell.node(1);
+    let two = cell.node(2);
+    let client = one.task(2);
+    let server = two.task(2);
+    one.allow(&[server.address, DB]);
+    one.set_service(db(&[&server]));
+    cell.outside.ip(&format!("addr add {} dev lo", server.address));
+    let spy = cell.outside.udp(80);
+    one.ip(&format!("link del {}", mesh_device(one.id())));
+    assert_eq!(one.ask(server.port(80)), Err(ErrorKind::HostUnreachable));
+    for host in [&client, &one] {
+        for to in [server.address, DB] {
+            let _ = host.udp(0).send_to(b"?", at(to, 80));
         }
-        UdpSocket::bind("0.0.0.0:53").unwrap()
-    });
-    let containers = [node.container("a", 20001), node.container("b", 20002)];
-    let [own, neighbour] = ["a", "b"].map(|run| node.networks.address(run).unwrap());
-    within(&containers[0].path(), || {
-        ping(node.address);
-        command("ip", &format!("addr add {neighbour}/32 dev lo"));
-        for from in [neighbour, own] {
-            UdpSocket::bind((from, 0)).unwrap().send_to(b"?", (node.address, 53)).unwrap();
-        }
-    });
-    server.set_read_timeout(Some(TIMEOUT)).unwrap();
-    assert_eq!(server.recv_from(&mut [0]).unwrap().1.ip(), own);
+    }
+    assert_silent(&spy);
+
+    let mut monitor = one.agent(|_| Monitor::new());
+    cell.add_mesh_device(&one);
+    assert!(monitor.take_changes().unwrap());
+    one.agent(Networks::restore);
+    assert_eq!(client.ask(server.port(80)), server.sees(&client));
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_narrow_route_inside_the_range_works_but_gets_no_packets_for_tasks() {
+    let cell = Cell::new();
+    let one = cell.node(1);
+    let task = one.task(2);
+    let printer = Ipv4Addr::new(10, 61, 200, 5);
+    cell.outside.ip(&format!("addr add {printer} dev lo"));
+    cell.outside.serve(80);
+    let mut monitor = one.agent(|_| Monitor::new());
+    one.ip(&format!("route add 10.61.200.0/24 via {}", cell.outside.address));
+    assert!(monitor.take_changes().unwrap());
+    one.agent(Networks::restore);
+    task.ask_tcp(at(printer, 80)).unwrap();
+
+    // A task of another node gets the same address.
+    one.allow(&[printer, DB]);
+    one.set_service(db_at(at(printer, 80)));
+    task.is_ignored(at(printer, 80));
+    task.is_ignored(at(DB, 80));
+    one.is_ignored(at(DB, 80));
+    one.ask_tcp(at(printer, 80)).unwrap();
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn two_cells_on_one_machine_are_apart() {
+    let cell = Cell::new();
+    let one = cell.node(1);
+    let mut other = Node::new(one.host.clone(), 2);
+    other.topology.address = Ipv4Addr::new(10, 62, 0, 1);
+    other.topology.blocks = vec![net("10.62.0.0/24")];
+    other.topology.ranges = vec![net("10.62.0.0/16")];
+    other.topology.services = net("240.4.0.0/16");
+    other.enable().unwrap();
+    let server = one.task(2);
+    let friend = one.task(3);
+    // It has the same group number.
+    let stranger = other.task(2);
+    one.allow(&[server.address, DB]);
+    one.set_service(db(&[&server]));
+    one.redirect(friend.port(ALL_PORTS), server.port(ALL_PORTS), false);
+    one.publish(8080, server.port(80));
+    for to in [server.address, friend.address, DB] {
+        stranger.is_ignored(at(to, 80));
+    }
+    assert_eq!(friend.ask(at(DB, 80)), server.sees(&friend));
+    assert_eq!(stranger.ask(at(one.uplink(), 8080)), server.sees(&stranger));
+    assert!(other.ask(stranger.port(80)).is_ok());
+    assert_eq!(one.agent(|_| machine_routes()).of_cells, [net("10.61.0.0/16"), net("10.62.0.0/16")].into());
 }
 
 #[testing::needs(root, tools)]
 #[test]
 fn only_coveys_packets_are_forwarded_as_long_as_nobody_else_wants_forwarding() {
-    let [mut node] = nodes();
-    let container = node.container("task", 20001);
-    serve(&container.path(), 80, 'c');
+    let cell = Cell::new();
+    let one = cell.node(1);
+    let task = one.task(2);
     // A link that is added later, such as Docker's.
-    let at = Ipv4Addr::new(10, 88, 0, 1);
-    let _machine = behind(&node, "lan", at);
-    node.agent(Networks::restore).unwrap();
-    let only_own = |node: &Node| {
-        assert!(!is_set(node, "ip_forward"));
-        assert!(within(&container.path(), || ask_within(TIMEOUT, (at, 80))).is_ok());
-        assert!(ask_within(TIMEOUT, (node.address, 20001)).is_ok());
-        assert_eq!(ask_within(Duration::from_millis(300), (at, 80)), Err(TimedOut));
+    let behind = Host::new(Ipv4Addr::new(172, 17, 0, 2));
+    one.ip(&format!(
+        "link add lan up type veth peer name eth0 netns {}
+         addr add 172.17.0.1/16 dev lan",
+        behind.namespace.path().display()
+    ));
+    behind.ip("link set eth0 up\naddr add 172.17.0.2/16 dev eth0\nroute add default via 172.17.0.1");
+    behind.serve(80);
+    cell.outside.ip(&format!("route add default via {}", one.uplink()));
+    one.agent(Networks::restore);
+    let forwards_only_own = || {
+        assert!(!one.is_set("ip_forward"));
+        task.ask(behind.port(80)).unwrap();
+        cell.outside.is_ignored(behind.port(80));
     };
-    only_own(&node);
-
-    // The next agent knows it, too.
-    let attached = node.networks.state.lock().attached["task"].clone();
-    node.networks = Networks::new(1, None);
-    node.agent(|networks| networks.adopt([("task".into(), attached, true)])).unwrap();
-    only_own(&node);
+    forwards_only_own();
+    let later = one.successor();
+    later.enable().unwrap();
+    later.update(Update { is_complete: true, ..Update::default() });
+    forwards_only_own();
 
     let others_set = |value| {
-        node.agent(|networks| {
-            let mut monitor = Monitor::new().unwrap();
-            forwarding::set("net/ipv4/ip_forward", value).unwrap();
-            monitor.wait().unwrap();
-            networks.restore().unwrap();
-        })
+        let mut monitor = later.agent(|_| Monitor::new());
+        later.set("ip_forward", value);
+        monitor.wait().unwrap();
+        later.agent(Networks::restore);
     };
     others_set("1");
-    assert!(ask_within(TIMEOUT, (at, 80)).is_ok());
+    cell.outside.ask(behind.port(80)).unwrap();
+    task.ask(behind.port(80)).unwrap();
+    behind.is_ignored(task.port(80));
     others_set("0");
-    only_own(&node);
+    forwards_only_own();
     others_set("1");
-    node.agent(|networks| networks.detach("task")).unwrap();
-    assert!(ask_within(TIMEOUT, (at, 80)).is_ok());
-}
-
-#[testing::needs(root, tools)]
-#[test]
-fn the_last_agent_of_a_machine_disables_forwarding() {
-    let [node] = nodes();
-    let _container = node.container("task", 20001);
-    let second = Networks::new(2, None);
-    let mut namespace = Namespace::create().unwrap();
-    node.agent(|_| second.attach("task", &mut namespace, Vec::new(), 0)).unwrap();
-    node.agent(|first| first.detach("task")).unwrap();
-    assert!(is_set(&node, "conf/eth0/forwarding"));
-    node.agent(|_| second.detach("task")).unwrap();
-    assert!(!is_set(&node, "conf/eth0/forwarding"));
+    later.agent(Networks::disable);
+    cell.outside.ask(behind.port(80)).unwrap();
 }

@@ -1,0 +1,141 @@
+//! Which tasks may connect to which.
+
+use std::io::ErrorKind;
+
+use super::{cell::*, traffic::*};
+use crate::*;
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_connection_without_a_permit_is_refused_and_recorded() {
+    let cell = Cell::new();
+    let one = cell.node(1);
+    let two = cell.node(2);
+    let near = two.task(2);
+    let far = one.task(2);
+    let stranger = two.container(3, STRANGERS);
+    two.allow(&[near.address, far.address, DB]);
+    two.set_service(db(&[&far]));
+    assert_eq!(near.ask(far.port(80)), far.sees(&near));
+    assert_eq!(two.agent(Networks::refusals), []);
+    for server in [near.address, far.address, DB] {
+        assert_eq!(stranger.ask(at(server, 80)), REFUSED);
+        assert_eq!(stranger.ping(server).unwrap_err().kind(), ErrorKind::ConnectionRefused);
+        assert!(two.agent(Networks::refusals).contains(&Refusal { client: stranger.address, server }));
+    }
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_connection_to_an_unknown_address_waits_for_its_permit() {
+    let cell = Cell::new();
+    let one = cell.node(1);
+    let two = cell.node(2);
+    let client = one.task(2);
+    let server = two.task(2);
+    let held = [server.address, DB].map(|to| client.is_ignored(at(to, 80)));
+    assert_eq!(one.agent(Networks::refusals), []);
+    one.set_service(db(&[&server]));
+    one.allow(&[server.address, DB]);
+    for stream in held {
+        assert_eq!(read(&stream), server.sees(&client));
+    }
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn an_open_connection_ends_with_its_permit_but_not_with_the_listing_of_its_server() {
+    let cell = Cell::new();
+    let one = cell.node(1);
+    let two = cell.node(2);
+    let client = one.task(2);
+    let near = one.task(3);
+    let far = two.task(2);
+    one.set_service(db(&[&far]));
+    let cases = [
+        (&near, near.port(ALL_PORTS)),
+        (&far, far.port(ALL_PORTS)),
+        (&far, at(DB, ALL_PORTS)),
+        (&*one, one.port(93)),
+        (&*two, two.port(94)),
+    ];
+    for (port, (server, to)) in (90..).zip(cases) {
+        let known = PolicyEntry::Known(*to.ip());
+        one.add(&[known, permit(to)]);
+        let open = Connection::open(&client, at(*to.ip(), port), &server.listen(port));
+        one.remove(&[known, permit(to)]);
+        open.assert_works();
+        one.add(&[known, permit(to)]);
+        one.remove(&[permit(to)]);
+        open.assert_is_reset();
+    }
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn an_internal_task_connects_only_within_the_cell() {
+    let cell = Cell::new();
+    let one = cell.node(1);
+    let two = cell.node(2);
+    let task = one.task(2);
+    let server = two.task(2);
+    let outside = &cell.outside;
+    outside.serve(80);
+    outside.serve(81);
+    assert_eq!(task.ask(outside.port(80)), Ok(format!("{} sees {}", outside.address, one.uplink())));
+    one.add(&[PolicyEntry::Internal(GROUP)]);
+    one.allow(&[server.address]);
+    one.publish(8080, task.port(80));
+    assert_eq!(task.ask(outside.port(81)), REFUSED);
+    assert_eq!(task.ask(server.port(80)), server.sees(&task));
+    assert_eq!(outside.ask(at(one.uplink(), 8080)), task.sees(outside));
+    assert!(one.container(3, STRANGERS).ask(outside.port(80)).is_ok());
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_worker_reaches_only_what_its_block_is_permitted() {
+    let cell = Cell::new();
+    let one = cell.node(1);
+    let worker = cell.node(2);
+    let open = one.task(2);
+    let published = one.task(3);
+    let client = Client::Worker(worker.block().addr());
+    one.add(&[
+        PolicyEntry::Worker(worker.block().addr()),
+        PolicyEntry::Permit { client, to: open.port(ALL_PORTS) },
+        PolicyEntry::Permit { client, to: published.port(80) },
+    ]);
+    let task = worker.task(2);
+    worker.nft("flush ruleset");
+    for client in [&task, &worker] {
+        assert_eq!(client.ask(open.port(80)), open.sees(client));
+        assert_eq!(client.ask(published.port(80)), published.sees(client));
+    }
+    assert_eq!(one.ask(task.port(80)), task.sees(&one), "replies pass");
+
+    one.set_service(db(&[&published]));
+    worker.ip(&format!("route add {DB} dev {} src {}", mesh_device(worker.id()), worker.address));
+    cell.mesh.ip(&format!("route add {DB} dev {}", mesh_device(one.id())));
+    for to in [published.port(81), one.port(22), at(DB, 81)] {
+        worker.is_ignored(to);
+    }
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_redirect_does_not_bypass_the_policy() {
+    let cell = Cell::new();
+    let one = cell.node(1);
+    let two = cell.node(2);
+    let stopping = one.task(2);
+    let friend = one.task(3);
+    let stranger = one.container(4, STRANGERS);
+    two.serve(20002);
+    for from in [stopping.port(80), one.port(20001)] {
+        one.add(&[PolicyEntry::Known(*from.ip()), permit(from)]);
+        one.redirect(from, two.port(20002), false);
+        assert_eq!(friend.ask(from), two.sees(&friend));
+        assert_eq!(stranger.ask(from), REFUSED);
+    }
+}
