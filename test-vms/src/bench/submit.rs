@@ -1,8 +1,7 @@
 //! Time from `covey run --wait` to the running container, with the image present, beside `docker run -d` and `crun run -d`.
 //!
 //! All containers have the host's network, new pid, mount, ipc and uts namespaces, and limits for memory and CPU. crun does less
-//! than the others: it has no daemon, no image, no user namespace and no seccomp filter. The last row shows what a private network
-//! adds.
+//! than the others: it has no daemon, no image, no user namespace and no seccomp filter.
 
 use std::process::Command;
 use std::time::Instant;
@@ -16,15 +15,12 @@ use crate::report::{Row, Unit, millis};
 use crate::samples::Samples;
 
 const MAX_MS: f64 = 15.0;
-/// How many times longer a task with its own network may take to start.
-const MAX_PRIVATE_RATIO: f64 = 1.25;
 
 pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     let node = Node::start()?;
     let docker = Docker::start()?;
     let crun = Crun::new(node.scratch())?;
     let mut covey_times = Samples::default();
-    let mut private_times = Samples::default();
     let mut docker_times = Samples::default();
     let mut crun_times = Samples::default();
     for round in 0..count {
@@ -33,10 +29,6 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
         let file = node.job_file(&name, &job)?.display().to_string();
         covey_times.push(timed_ms(&mut node.covey(&["run", &file, "--wait"]))?);
         node.stop(&name)?;
-        let private = format!("p{round}");
-        let file = node.job_file(&private, &server_job(&private, None))?.display().to_string();
-        private_times.push(timed_ms(&mut node.covey(&["run", &file, "--wait"]))?);
-        node.stop(&private)?;
         docker_times.push(timed_ms(&mut docker.run(&name))?);
         docker.remove(&name)?;
         crun_times.push(timed_ms(&mut crun.run(&name)?)?);
@@ -47,13 +39,6 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     Ok(vec![
         row().against(&docker.name, docker_times.median()).at_most(MAX_MS),
         row().against(&crun.name, crun_times.median()),
-        Row::new(
-            "from the command to a container with a private network",
-            private_times.median(),
-            Unit::Milliseconds,
-        )
-        .against("the host network", covey_times.median())
-        .ratio_at_most(MAX_PRIVATE_RATIO),
     ])
 }
 

@@ -57,7 +57,7 @@ const LOG_LINES: usize = 30;
 
 /// Kernel modules for the root, the disk and the network, then those for containers, which a stock system would load on
 /// demand.
-pub const MODULES: [&str; 29] = [
+pub const MODULES: [&str; 28] = [
     "virtio_pci",
     "virtio_blk",
     "virtio_net",
@@ -74,7 +74,6 @@ pub const MODULES: [&str; 29] = [
     "nft_chain_nat",
     "nft_nat",
     "nft_masq",
-    "nft_redir",
     "nft_ct",
     "nft_fib_inet",
     "nft_reject_inet",

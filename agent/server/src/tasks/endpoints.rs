@@ -11,7 +11,7 @@ use agent_member::{cell::Cell, handles::Handles, node_handle::NodeHandle};
 use agent_node::runner::Containers;
 use api::documents::{Coverage, List, endpoint};
 use host::{clock, ticks::tick};
-use model::ids::{JobKey, NodeId};
+use model::ids::JobKey;
 use tokio::sync::watch;
 use wire::service::{Endpoint, Service};
 
