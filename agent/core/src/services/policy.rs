@@ -205,10 +205,12 @@ impl Policy {
         let listeners = remote.filter_map(|endpoint| Listener::of_endpoint(endpoint, &self.peers));
         targets.extend(listeners.chain(own.iter().copied()).flat_map(Listener::sockets));
 
-        // A node's address stays unknown. Its other ports have other owners, and the open connections of a task on
-        // the host network must outlast that task's readiness.
-        let whole = targets.iter().filter(|target| target.port() == ALL_PORTS);
-        let mut entries: BTreeSet<Entry> = whole.map(|target| Entry::Known(*target.ip())).collect();
+        // The address of another node stays unknown, so that the open connections of its tasks on the host network
+        // outlast their readiness.
+        let is_known =
+            |target: &&SocketAddrV4| target.port() == ALL_PORTS || self.local.blocks.contains(*target.ip());
+        let mut entries: BTreeSet<Entry> =
+            targets.iter().filter(is_known).map(|target| Entry::Known(*target.ip())).collect();
         entries.extend(tasks.iter().filter_map(|task| task.address).map(|address| Entry::Local(address.ip)));
         let single = address.zip(self.single_task(service));
         for (&number, LocalGroup { group, .. }) in self.groups.iter().filter(|(_, it)| admits(&it.group)) {
