@@ -13,13 +13,7 @@ mod published;
 mod rules;
 pub mod stored;
 
-use std::{
-    net::SocketAddr,
-    path::{Path, PathBuf},
-    sync::Arc,
-    thread,
-    time::Duration,
-};
+use std::{net::SocketAddr, path::PathBuf, sync::Arc, thread, time::Duration};
 
 use agent_core::{
     event::{Event, RunEvent, RunId},
@@ -28,12 +22,13 @@ use agent_core::{
 use agent_member::{cell::Cell, journal::Journal, node_handle::NodeHandle};
 use host::sync::send_if_changed;
 use model::network::Ipv4Net;
-use oci_network::{Monitor, Networks, Resolver};
+use oci_network::{Monitor, Resolver};
 use tokio::{
     sync::{mpsc::UnboundedReceiver, watch},
     time::{Instant, sleep_until},
 };
 
+pub use self::dns::stop_responder;
 use self::{
     dns::{Dns, DnsChange},
     rules::Rules,
@@ -264,12 +259,4 @@ fn restore_rules(containers: &Containers, journal: &Journal) {
             journal.node("rules_restored", text.to_string());
         }
     }
-}
-
-/// Removes the packet rules, the routes and the DNS responder from a node that has no running tasks left.
-pub fn clear(networks: &Networks, dir: &Path) {
-    if let Err(error) = networks.disable() {
-        tracing::debug!("cannot remove the node's packet rules and routes: {error}");
-    }
-    dns::stop(dir);
 }

@@ -132,11 +132,15 @@ impl Running {
             let containers = containers.clone();
             let data = dir.path().to_path_buf();
             let cleared = spawn_blocking(move || {
+                // These processes are in the cgroups that `end_all` removes.
+                containers.mesh.stop();
+                discovery::stop_responder(&data);
                 if !stays {
                     containers.end_all(DEV_GRACE_PERIOD);
                 }
-                containers.mesh.stop();
-                discovery::clear(&containers.networks, &data);
+                if let Err(error) = containers.networks.disable() {
+                    tracing::debug!("cannot remove the node's packet rules and routes: {error}");
+                }
                 record::remove(me);
             });
             // This fails only if the cleanup panicked, and the agent is exiting anyway.

@@ -2,6 +2,8 @@
 //! are lost only when a session ends; agents crash, machines lose power, members are declared dead, rightly or not. The checks
 //! run after each event; at the end, without faults, everything must be as users asked for. `SEED=n` runs and prints one seed,
 //! `SEEDS=n` sets the number of seeds.
+//!
+//! The jobs have no network. Otherwise most random steps would go into delivering the service list.
 
 mod allocs;
 mod checks;
@@ -156,7 +158,7 @@ impl Cell {
                 let cpu = [300, 400, 1500][self.dice.below(3)];
                 let document = json!({
                     "name": job.name, "kind": kinds[at], "count": count,
-                    "task": {"image": "hello:1", "cpu": format!("{cpu}m"), "env": {"A": if self.dice.chance(40) { "b" } else { "c" }}},
+                    "task": {"image": "hello:1", "network": "none", "cpu": format!("{cpu}m"), "env": {"A": if self.dice.chance(40) { "b" } else { "c" }}},
                 });
                 let images = BTreeMap::from([("hello:1".to_string(), "sha256:00".to_string())]);
                 Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false }

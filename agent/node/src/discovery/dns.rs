@@ -84,7 +84,7 @@ pub(super) fn directory(data: &Path) -> PathBuf {
 }
 
 /// Ends the responder of the node with this data directory.
-pub(super) fn stop(data: &Path) {
+pub fn stop_responder(data: &Path) {
     if let Some(responder) = Responder::find(&directory(data)) {
         responder.stop();
     }

@@ -24,6 +24,8 @@ const PUBLIC: [&str; 2] = ["h2", "h3"];
 /// A job that reports the client and its request, and forwards WebSockets to [`serve_echo`].
 const API: &str = r#"name = "api"
 domain = "example.org/api"
+# A task cannot connect to the ports of its own node.
+require = ["node!=h1"]
 [task]
 image = "caddy:2.11.4-alpine"
 command = ["caddy", "run", "--config", "/Caddyfile"]
