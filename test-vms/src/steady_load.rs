@@ -253,7 +253,9 @@ fn get(stream: &mut Stream, connections: Connections) -> Result<(), Failure> {
             break;
         }
     }
-    io::copy(&mut stream.by_ref().take(length), &mut io::sink())?;
+    if io::copy(&mut stream.by_ref().take(length), &mut io::sink())? < length {
+        return Err(Failure::Other(io::Error::other("the response was truncated")));
+    }
     if connections == Connections::New {
         io::copy(stream, &mut io::sink())?;
     }
