@@ -126,7 +126,13 @@ fn states(tasks: &[&Why]) -> String {
     let line = |same: &[&Why]| {
         let name = full_name(&same[0].owner, &same[0].job, Some(same[0].index));
         let state = state(same[0]);
+        // A task "is pending", but it "failed". The reason for a failure often says that already.
+        let is_past = state.starts_with("failed") || state.starts_with("succeeded");
+        let state =
+            state.strip_prefix("failed: ").filter(|reason| reason.starts_with("failed ")).unwrap_or(&state);
         match same.len() - 1 {
+            0 if is_past => format!("{name} {state}\n"),
+            more if is_past => format!("{name} and {more} more {state}\n"),
             0 => format!("{name} is {state}\n"),
             more => format!("{name} and {more} more are {state}\n"),
         }
