@@ -6,7 +6,7 @@ use agent_core::{addresses::Assignment, event::Event};
 use agent_member::{cell::Cell, node_handle::NodeHandle};
 use host::ticks::next_tick;
 use ledger::Ledger;
-use model::network::{Ipv4Net, MAX_ROUTES, NetworkProblem, NodeNetwork, overlaps};
+use model::network::{Blocks, Ipv4Net, MAX_ROUTES, NetworkProblem, NodeNetwork, overlaps};
 use tokio::{task::spawn_blocking, time::sleep_until};
 
 use crate::runner::Containers;
@@ -86,16 +86,51 @@ pub fn examine(containers: &Containers) -> NodeNetwork {
     NodeNetwork { mesh_key: containers.mesh.public_key(), routes, problem, ..NodeNetwork::default() }
 }
 
+/// Returns the node's problem for `covey doctor`. That includes one that does not keep new tasks away: after a
+/// change of the range, tasks that have not restarted yet still have addresses that this node cannot reach.
+pub(super) fn diagnose(containers: &Containers) -> Option<NetworkProblem> {
+    let found = examine(containers);
+    found.problem.or_else(|| {
+        let ledger = containers.cell.state();
+        let Overlap { node, block, route } = find_overlap(&ledger, &found.routes, |blocks| &blocks.retired)?;
+        let name = containers.cell.own_name();
+        Some(NetworkProblem {
+            text: format!(
+                "tasks on {node} still have addresses in {block}, which the route {route} of {name} overlaps"
+            ),
+            hint: "find their jobs with `covey tasks`, and give them new addresses with `covey restart JOB`"
+                .into(),
+        })
+    })
+}
+
+struct Overlap<'a> {
+    /// The name of the block's node.
+    node: &'a str,
+    block: Ipv4Net,
+    route: Ipv4Net,
+}
+
+fn find_overlap<'a>(
+    ledger: &'a Ledger,
+    routes: &[Ipv4Net],
+    select: fn(&Blocks) -> &[Ipv4Net],
+) -> Option<Overlap<'a>> {
+    ledger.roster.values().find_map(|member| {
+        select(&member.network.blocks).iter().find_map(|&block| {
+            let route = *routes.iter().find(|route| overlaps(**route, block))?;
+            Some(Overlap { node: &member.name, block, route })
+        })
+    })
+}
+
 /// Finds a route of the node `name` that overlaps the addresses of any node's tasks.
 fn overlap(ledger: &Ledger, name: &str, routes: &[Ipv4Net]) -> Option<NetworkProblem> {
-    let (member, route) = ledger.roster.values().find_map(|member| {
-        let blocks = &member.network.blocks.active;
-        Some((member, routes.iter().find(|route| blocks.iter().any(|block| overlaps(**route, *block)))?))
-    })?;
+    let Overlap { node, route, .. } = find_overlap(ledger, routes, |blocks| &blocks.active)?;
     let free = ledger.free_range().filter(|free| routes.iter().all(|route| !overlaps(*route, *free)));
     let free = free.map_or_else(|| "NETWORK/16".to_string(), |free| free.to_string());
     Some(NetworkProblem {
-        text: format!("the route {route} of {name} overlaps the addresses of the tasks on {}", member.name),
+        text: format!("the route {route} of {name} overlaps the addresses of the tasks on {node}"),
         hint: format!("move the cell to other addresses: covey cell set range={free}"),
     })
 }

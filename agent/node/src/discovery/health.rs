@@ -21,32 +21,62 @@ pub fn diagnose(containers: &Containers, firewalls: Option<Vec<BlockingFirewall>
     };
     ServiceDiagnosis {
         problem: containers.dns.problem(),
-        network_problem: blocks::examine(containers).problem,
+        network_problem: blocks::diagnose(containers),
         refused: containers.network.refusals(),
         tracked_connections: setting("nf_conntrack_count").unwrap_or(0),
         max_connections: setting("nf_conntrack_max").unwrap_or(0),
         idle_timeout_s: setting("nf_conntrack_tcp_timeout_established"),
         firewalls: firewalls
-            .unwrap_or_else(|| [ufw(), firewalld(), nftables()].into_iter().flatten().collect()),
+            .unwrap_or_else(|| [iptables(), firewalld(), nftables()].into_iter().flatten().collect()),
     }
 }
 
-fn ufw() -> Option<BlockingFirewall> {
-    let enabled =
-        fs::read_to_string("/etc/ufw/ufw.conf").ok()?.lines().any(|line| line.trim() == "ENABLED=yes");
-    let rules = enabled.then(|| output("iptables", &["-w", "-S"])).flatten()?;
-    ufw_lacks(&rules)
+/// A way that the packets of tasks take through a firewall.
+struct Passage {
+    /// The netfilter hook.
+    hook: &'static str,
+    /// How iptables, nft and ufw select the link.
+    iptables: &'static str,
+    nft: &'static str,
+    ufw: &'static str,
 }
 
-/// Returns the ufw commands that are still needed, given the output of `iptables -S`.
-fn ufw_lacks(rules: &str) -> Option<BlockingFirewall> {
+/// Tasks need the input hook for DNS, and to reach tasks on the host network.
+const PASSAGES: [Passage; 3] = [
+    Passage { hook: "input", iptables: "-i", nft: "iifname", ufw: "allow in" },
+    Passage { hook: "forward", iptables: "-i", nft: "iifname", ufw: "route allow in" },
+    Passage { hook: "forward", iptables: "-o", nft: "oifname", ufw: "route allow out" },
+];
+
+fn iptables() -> Option<BlockingFirewall> {
+    let ufw = fs::read_to_string("/etc/ufw/ufw.conf").unwrap_or_default();
+    iptables_lacks(&output("iptables", &["-w", "-S"])?, ufw.lines().any(|line| line.trim() == "ENABLED=yes"))
+}
+
+/// Returns the commands that are still needed, given the output of `iptables -S` and whether ufw manages it.
+fn iptables_lacks(rules: &str, has_ufw: bool) -> Option<BlockingFirewall> {
     let mut commands = Vec::new();
-    if !rules.lines().any(|rule| rule.contains("ufw-") && rule.contains(LINKS) && rule.contains("ACCEPT")) {
-        commands.push(format!("ufw allow in on {LINKS}"));
-        commands.push(format!("ufw route allow in on {LINKS}"));
-        commands.push(format!("ufw route allow out on {LINKS}"));
+    for Passage { hook, iptables, ufw, .. } in PASSAGES {
+        let chain = hook.to_uppercase();
+        let catch_alls =
+            [format!("-P {chain} DROP"), format!("-A {chain} -j DROP"), format!("-A {chain} -j REJECT")];
+        let drops = rules.lines().any(|rule| catch_alls.iter().any(|catch_all| rule.starts_with(catch_all)));
+        let accepts_in = |chain: &str| {
+            let start = format!("-A {chain} {iptables} {LINKS} ");
+            rules.lines().any(|rule| rule.starts_with(&start) && rule.ends_with("-j ACCEPT"))
+        };
+        let accepts = accepts_in(&chain)
+            || accepts_in(&format!("ufw-user-{hook}"))
+            || hook == "forward" && accepts_in("DOCKER-USER");
+        if drops && !accepts {
+            commands.push(match has_ufw {
+                true => format!("ufw {ufw} on {LINKS}"),
+                false => format!("iptables -I {chain} {iptables} {LINKS} -j ACCEPT"),
+            });
+        }
     }
-    (!commands.is_empty()).then(|| BlockingFirewall { name: "ufw".into(), commands })
+    let name = if has_ufw { "ufw" } else { "iptables" };
+    (!commands.is_empty()).then(|| BlockingFirewall { name: name.into(), commands })
 }
 
 fn firewalld() -> Option<BlockingFirewall> {
@@ -63,24 +93,29 @@ fn firewalld() -> Option<BlockingFirewall> {
 }
 
 fn nftables() -> Option<BlockingFirewall> {
-    let rules = |table: &str| output("nft", &["--terse", "list", "table", table]);
+    let rules = |chain: &str| output("nft", &["--terse", "list", "chain", chain]);
     nftables_lacks(&output("nft", &["--json", "list", "chains"])?, rules)
 }
 
-/// Finds chains that drop forwarded packets in tables that do not mention the tasks' links. `rules` returns
-/// the rules of a table.
+/// Finds chains that drop packets by default and do not mention the tasks' links. `rules` returns the rules of
+/// a chain.
 fn nftables_lacks(chains: &str, rules: impl Fn(&str) -> Option<String>) -> Option<BlockingFirewall> {
     let chains: Value = serde_json::from_str(chains).ok()?;
     let mut commands = Vec::new();
     for chain in chains["nftables"].as_array()?.iter().map(|item| &item["chain"]) {
         let [family, table, name] =
             ["family", "table", "name"].map(|key| chain[key].as_str().unwrap_or_default());
-        let drops =
-            ["ip", "inet"].contains(&family) && chain["hook"] == "forward" && chain["policy"] == "drop";
-        // `FORWARD` belongs to iptables, and so to ufw or Docker.
-        if drops && name != "FORWARD" && !rules(&format!("{family} {table}"))?.contains("\"cv*\"") {
-            let accept = |packets| format!("nft 'insert rule {family} {table} {name} {packets} accept'");
-            commands.extend(["iifname \"cv*\"", "oifname \"cv*\"", "ct status dnat"].map(accept));
+        let is_of_iptables = ["INPUT", "FORWARD"].contains(&name) && family == "ip";
+        if !["ip", "inet"].contains(&family) || chain["policy"] != "drop" || is_of_iptables {
+            continue;
+        }
+        let path = format!("{family} {table} {name}");
+        let Some(rules) = rules(&path) else { continue };
+        for passage in PASSAGES.iter().filter(|passage| chain["hook"] == passage.hook) {
+            let packets = format!("{} \"cv*\"", passage.nft);
+            if !rules.contains(&packets) {
+                commands.push(format!("nft 'insert rule {path} {packets} accept'"));
+            }
         }
     }
     (!commands.is_empty()).then(|| BlockingFirewall { name: "nftables".into(), commands })
@@ -114,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chain_that_drops_forwarded_packets_needs_the_links_of_tasks() {
+    fn a_chain_that_drops_packets_needs_the_links_of_tasks() {
         let first = |hook: &str, policy: &str, rules: &str| {
             let chain = serde_json::json!({"family": "inet", "table": "own", "name": "pass", "hook": hook, "policy": policy});
             let chains = serde_json::json!({"nftables": [{"metainfo": {}}, {"chain": chain}]});
@@ -122,15 +157,24 @@ mod tests {
         };
         let command = r#"nft 'insert rule inet own pass iifname "cv*" accept'"#;
         assert_eq!(first("forward", "drop", "").as_deref(), Some(command));
-        assert_eq!(first("forward", "drop", r#"iifname "cv*" accept"#), None);
-        assert_eq!([first("forward", "accept", ""), first("input", "drop", "")], [None, None]);
+        assert_eq!(first("input", "drop", "").as_deref(), Some(command));
+        assert_eq!(first("input", "drop", r#"iifname "cv*" accept"#), None);
+        assert!(first("forward", "drop", r#"iifname "cv*" accept"#).is_some_and(|it| it.contains("oifname")));
+        assert_eq!([first("forward", "accept", ""), first("output", "drop", "")], [None, None]);
     }
 
     #[test]
-    fn ufw_needs_the_links_of_tasks() {
-        let commands = |rules: &str| ufw_lacks(rules).map(|firewall| firewall.commands.len());
-        assert_eq!(commands("-P INPUT DROP\n-A ufw-user-input -p tcp -m tcp --dport 22 -j ACCEPT"), Some(3));
-        assert_eq!(commands("-A DOCKER-USER -i cv+ -j ACCEPT"), Some(3));
-        assert_eq!(commands("-A ufw-user-forward -i cv+ -j ACCEPT"), None);
+    fn iptables_and_ufw_need_each_of_three_rules() {
+        let commands =
+            |rules: &str, has_ufw| iptables_lacks(rules, has_ufw).map(|it| it.commands).unwrap_or_default();
+        let closed = "-P INPUT DROP\n-P FORWARD DROP\n";
+        assert_eq!(commands(closed, true).len(), 3);
+        let routed =
+            format!("{closed}-A ufw-user-forward -i cv+ -j ACCEPT\n-A DOCKER-USER -o cv+ -j ACCEPT\n");
+        assert_eq!(commands(&routed, true), ["ufw allow in on cv+"]);
+        assert!(commands(&format!("{routed}-A ufw-user-input -i cv+ -j ACCEPT"), true).is_empty());
+        let rejecting = "-P INPUT ACCEPT\n-A INPUT -j REJECT --reject-with icmp-host-prohibited";
+        assert_eq!(commands(rejecting, false), ["iptables -I INPUT -i cv+ -j ACCEPT"]);
+        assert!(commands("-P INPUT ACCEPT\n-P FORWARD ACCEPT", false).is_empty());
     }
 }

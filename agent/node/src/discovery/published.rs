@@ -52,7 +52,9 @@ impl PublishedPorts {
                 // The address belongs to another node.
                 Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => None,
                 Err(error) => {
-                    warn(format!("the published port {published} does not answer on this node: {error}"));
+                    warn(format!(
+                        "the published port {published} cannot be opened on this node: {error}; publish another port, or stop the program that uses it"
+                    ));
                     None
                 }
             };

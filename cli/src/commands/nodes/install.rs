@@ -99,6 +99,7 @@ pub(crate) async fn init(args: Init, out: &Output) -> Result<(), Failure> {
     out.print_text(&format!(
         "{}\n\nTo add a machine, copy the package to it and run this line there, within 24 hours:\n\n  {line}\n\n\
          Nodes must reach each other on UDP port {PORT}; no other port has to be open.\n\
+         If a machine runs a firewall, `covey doctor` prints the rules that its tasks need.\n\
          `covey nodes` lists them; `covey token` creates a new token.",
         greeting(&identity, &addr)
     ))

@@ -2,7 +2,7 @@
 
 use test_vms::programs::domains::address;
 
-use super::probe::{assert_reaches, server_job, task_of, wait_output};
+use super::probe::{assert_reaches, output_of, server_job, task_of, wait_output};
 use crate::scenarios::fixture::Cell;
 
 /// Adds h2 to a cell, after a script has changed that machine.
@@ -14,7 +14,6 @@ fn join_after(cell: &Cell, script: &str) {
 }
 
 #[testing::needs(root, tools)]
-#[ignore = "slow: run by make long"]
 #[test]
 fn a_node_without_a_tun_device_is_named_and_runs_only_tasks_on_its_own_network() {
     let cell = Cell::new("no-tun", 1);
@@ -27,7 +26,6 @@ fn a_node_without_a_tun_device_is_named_and_runs_only_tasks_on_its_own_network()
 }
 
 #[testing::needs(root, tools)]
-#[ignore = "slow: run by make long"]
 #[test]
 fn a_route_that_overlaps_the_range_is_named_and_another_range_fixes_it() {
     let cell = Cell::new("overlap", 1);
@@ -47,10 +45,17 @@ fn a_route_that_overlaps_the_range_is_named_and_another_range_fixes_it() {
     assert_reaches(&cell, cell.holder_pid("h1").unwrap(), web.http(), "web");
     assert_eq!(task_of(&cell, "old"), old, "a running task keeps its address");
     assert_reaches(&cell, cell.holder_pid("h1").unwrap(), old.http(), "old");
+
+    wait_output(&cell, "covey doctor --json", &["tasks on h1 still have addresses", "covey restart"]);
+    cell.covey("h1", &["restart", "old"]).unwrap();
+    cell.wait("the old range is given back", || {
+        let found = output_of(&cell, "covey doctor --json");
+        if found.contains("task_network") { Err(found) } else { Ok(()) }
+    });
+    assert_reaches(&cell, web.process(), task_of(&cell, "old").http(), "old");
 }
 
 #[testing::needs(root, tools)]
-#[ignore = "slow: run by make long"]
 #[test]
 fn an_unknown_owner_in_allow_is_rejected() {
     let cell = Cell::new("allow-unknown", 1);
@@ -60,7 +65,6 @@ fn an_unknown_owner_in_allow_is_rejected() {
 }
 
 #[testing::needs(root, tools)]
-#[ignore = "slow: run by make long"]
 #[test]
 fn endpoints_are_marked_as_stale_while_the_node_is_cut_off() {
     let cell = Cell::new("endpoints-stale", 2);
@@ -84,7 +88,6 @@ fn endpoints_are_marked_as_stale_while_the_node_is_cut_off() {
 }
 
 #[testing::needs(root, tools)]
-#[ignore = "slow: run by make long"]
 #[test]
 fn a_compose_port_without_a_host_port_is_published_on_a_free_one() {
     let cell = Cell::new("free-port", 1);

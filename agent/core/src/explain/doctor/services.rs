@@ -19,7 +19,7 @@ pub fn name_findings(node: &NodeDiagnosis) -> Vec<Finding> {
     let mut found = Vec::new();
     if let Some(problem) = &services.network_problem {
         let means =
-            "it gets no new tasks with a private network, and its tasks may not reach those of other nodes";
+            &format!("private tasks cannot start on {name}, or cannot reach all other tasks from there");
         found.push(finding("task_network", vec![name.clone()], problem.text.clone(), means, &problem.hint));
     } else if let Some(problem) = problem {
         let text = format!("job names do not work on {name}: {problem}");
@@ -46,7 +46,7 @@ pub fn name_findings(node: &NodeDiagnosis) -> Vec<Finding> {
     }
     for firewall in firewalls {
         let text = format!("the firewall {} on {name} drops connections to tasks", firewall.name);
-        let means = "other nodes cannot reach its tasks, by name or by address";
+        let means = "tasks on that node cannot resolve names, or cannot reach other tasks";
         let hint = firewall.commands.join("; ");
         found.push(finding("firewall", vec![name.clone()], text, means, &hint));
     }
