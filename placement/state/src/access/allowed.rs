@@ -66,7 +66,7 @@ impl AllowReason {
         let Self::UnknownOwner { job, owner, similar } = self;
         let guess = similar.as_ref().map(|name| format!("did you mean `{name}`? ")).unwrap_or_default();
         let hint = format!(
-            "{guess}`covey login` makes a user known, and its first job a team; a stack is written as OWNER/STACK"
+            "{guess}a user is known after their first login, and a team after its first job; a stack is written as OWNER/STACK"
         );
         Refusal::invalid(format_args!("job {job} allows `{owner}`, but this cell has no such owner"))
             .with_hint(&hint)

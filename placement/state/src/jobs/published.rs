@@ -122,6 +122,7 @@ impl Ledger {
                 }
             }
         }
+        self.check_host_ports(&jobs)?;
         if let Some((port, job)) =
             [80, 443].into_iter().find_map(|port| Some((port, taken.get(&(port, false))?)))
             && (has_domain || self.index().with_domain.keys().any(|job| !jobs.contains_key(job)))
@@ -138,6 +139,39 @@ impl Ledger {
             true => Ok(()),
             false => Err(PortReason::TooMany.into()),
         }
+    }
+
+    /// Rejects publishing a port on which another owner's job listens in the host network. The publisher would get
+    /// that job's clients whenever its task is not running.
+    fn check_host_ports(&self, jobs: &BTreeMap<&JobKey, &Value>) -> Result<(), Rejection> {
+        let uses_host = |document: &Value| {
+            items(document, "override").chain([&document["task"]]).any(|task| task["network"] == "host")
+        };
+        for (other, record) in
+            self.jobs.iter().filter(|(_, record)| !record.stopped && uses_host(&record.document))
+        {
+            let Ok(parsed) = record.job() else { continue };
+            let on_host = parsed.templates().filter(|task| task.container.network.is_host());
+            let held: Vec<u16> = on_host.flat_map(|task| task.fixed_ports().into_values()).collect();
+            for (&job, document) in jobs.iter().filter(|(job, _)| job.owner != other.owner) {
+                // A job that had the port first must remain able to change.
+                let current = self.jobs.get(job).filter(|record| !record.stopped);
+                let is_new = |port: &Published| {
+                    current.is_none_or(|it| it.held_ports().all(|own| own.key() != port.key()))
+                };
+                for port in published(document) {
+                    if held.contains(&port.port) && is_new(&port) {
+                        return Err(PortReason::Taken {
+                            job: job.clone(),
+                            port: port.to_string(),
+                            other: other.clone(),
+                        }
+                        .into());
+                    }
+                }
+            }
+        }
+        Ok(())
     }
 }
 

@@ -54,6 +54,27 @@ fn a_published_port_belongs_to_one_job_until_that_ends() {
     assert!(is_same_version(&document("a", &["1:80"]), &document("a", &["2:80"])), "no task is restarted");
 }
 
+#[test]
+fn nobody_publishes_the_host_port_of_another_owner() {
+    let mut run = Run::default();
+    run.line("found lab");
+    let ledger = &mut run.ledger;
+    assert_eq!(submit(ledger, &[("bob/first", "6379:80")]), "");
+    let task = json!({"image": "hello:1", "network": "host", "ports": ["pg=5432", "redis=6379"]});
+    let on_host = Command::Submit {
+        job: key("ann/db"),
+        document: json!({"name": "db", "task": task}),
+        images: [("hello:1".into(), "sha256:1".into())].into(),
+        expect: Expect::Any,
+        again: false,
+        force: false,
+    };
+    assert_eq!(apply(ledger, on_host), "");
+    assert!(submit(ledger, &[("eve/grab", "5432:80")]).ends_with("job ann/db has it"));
+    assert_eq!(submit(ledger, &[("bob/first", "6379:81")]), "");
+    assert_eq!(submit(ledger, &[("ann/proxy", "5432:80")]), "");
+}
+
 fn published_port(ledger: &Ledger, job: &str) -> u16 {
     let record = &ledger.jobs[&key(job)];
     record.published(&record.job().unwrap())[0].port
