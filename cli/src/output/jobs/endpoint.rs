@@ -1,7 +1,7 @@
 //! Endpoints (`covey endpoints`).
 
 use api::documents::{
-    List,
+    Coverage, List,
     endpoint::{Endpoint, Service},
 };
 
@@ -15,7 +15,9 @@ pub(crate) fn endpoints(list: &List<Endpoint>) -> String {
         .column("ADDRESS", address)
         .column("NODE", |item| text(&item.node))
         .column(">VERSION", |item| version(item.version));
-    table.render("no task is ready") + &notes(&list.coverage)
+    let stale = "note: this list may be stale, because this node has no contact with a placer\n";
+    let others = notes(&Coverage { stale: false, ..list.coverage.clone() });
+    table.render("no task is ready") + if list.coverage.stale { stale } else { "" } + &others
 }
 
 /// Formats a service with one line per port, such as `ann/web http: 10.61.4.2:80 10.61.5.2:80`.
