@@ -331,9 +331,15 @@ impl World {
         let raft = self.agents[&id].placer.raft.clone();
         let mut entry = Entry::new(None, self.machines[&id].now().wall_ms, command);
         let after = self.act_before_entry(id, &entry);
+        // A step that is only late rarely meets another update, but a late duplicate does.
+        let is_duplicated = self.disabled_rule == Some(Rule::StepNumbers);
         let world = self.weak();
         spawn_in(self.agents[&id].group, async move {
             if !after.is_zero() {
+                if is_duplicated {
+                    // The duplicate follows whether or not this succeeds.
+                    let _ = propose(&raft, &entry).await;
+                }
                 sleep(after).await;
                 let Some(world) = world.upgrade() else { return };
                 world.lock().unwrap().renumber_step(&mut entry.command);

@@ -198,10 +198,11 @@ impl World {
                 ledger.apply(ledger.applied + 1, entry);
                 let event = PlacerEvent::Ledger(Arc::new(ledger));
                 let group = self.agents[&id].group;
-                self.schedule(group, Duration::ZERO, move |w| w.queue_placer_event(id, event));
+                // The placer may respond with another release, so time must pass for the run to end.
+                self.schedule(group, Duration::from_millis(1), move |w| w.queue_placer_event(id, event));
                 Duration::from_millis(random_in(100..3_000))
             }
-            Some(Rule::StepNumbers) => Duration::from_millis(random_in(1..1_500)),
+            Some(Rule::StepNumbers) if releases => Duration::from_millis(random_in(1..10_000)),
             _ => Duration::ZERO,
         }
     }
