@@ -5,6 +5,8 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     net::{Ipv4Addr, SocketAddrV4, UdpSocket},
+    thread,
+    time::Duration,
 };
 
 use ipnet::Ipv4Net;
@@ -19,11 +21,15 @@ use crate::{
     sockets,
 };
 
+/// How long a TCP handshake gets before it counts as unanswered. The endpoint may still respond, and a connection
+/// that loses its entry just after the response is reset.
+const HANDSHAKE_TIME: Duration = Duration::from_millis(100);
+
 /// Describes the flows that [`sweep_connections`] deals with.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StaleFlows {
     /// Endpoints that have left their service, or that are no longer redirected. A port may be [`ALL_PORTS`].
-    /// Their UDP flows and incomplete TCP handshakes are routed anew. Open connections are not affected.
+    /// Their UDP flows and unanswered TCP handshakes are routed anew. Open connections are not affected.
     pub rerouted: BTreeSet<SocketAddrV4>,
     /// The blocks of lost nodes. Connections to and from them are aborted, so that programs get an error at once.
     /// Otherwise a database would keep the locks of a vanished client for hours.
@@ -67,9 +73,15 @@ impl StaleFlows {
 /// Deals with all stale flows in one pass over the kernel's table, and returns how many there were. Call this
 /// after the rules have been updated. A pass takes at least 10 ms of CPU, so callers should batch their changes.
 pub fn sweep_connections(stale: &StaleFlows) -> Result<usize, Error> {
-    let flows = conntrack::find(|flow| stale.includes(flow))
-        .and_then(|flows| conntrack::forget(&flows).map(|()| flows))
-        .map_err(Error::diagnosis("remove records of connections", "nf_conntrack_netlink"))?;
+    let failed = || Error::diagnosis("remove records of connections", "nf_conntrack_netlink");
+    let found = conntrack::find(|flow| stale.includes(flow)).map_err(failed())?;
+    let (flows, handshakes): (Vec<_>, Vec<_>) =
+        found.into_iter().partition(|flow| flow.is_udp || flow.is_open);
+    conntrack::forget(&flows).map_err(failed())?;
+    if !handshakes.is_empty() {
+        thread::sleep(HANDSHAKE_TIME);
+    }
+    let stuck = conntrack::forget_unchanged(&handshakes).map_err(failed())?;
     let own_end = |flow: &Flow| match stale.is_lost(flow.client) {
         true => OpenSocket { local: flow.endpoint, remote: flow.client },
         false => OpenSocket { local: flow.client, remote: flow.server },
@@ -79,7 +91,7 @@ pub fn sweep_connections(stale: &StaleFlows) -> Result<usize, Error> {
         abort(&open)
             .map_err(Error::diagnosis("end the connections with a lost node", "inet_diag tcp_diag"))?;
     }
-    Ok(flows.len())
+    Ok(flows.len() + stuck)
 }
 
 /// One end of a TCP connection, as its program sees it.

@@ -20,7 +20,7 @@ pub(crate) struct Flow {
     /// Where this node routes the flow. It differs from `server` if the destination is translated.
     pub(crate) endpoint: SocketAddrV4,
     pub(crate) is_udp: bool,
-    /// A TCP connection that has completed its handshake.
+    /// A TCP connection whose server has responded, so that the client counts it as connected.
     pub(crate) is_open: bool,
     /// An open connection on which neither side has sent its FIN.
     pub(crate) is_established: bool,
@@ -58,13 +58,31 @@ pub(crate) fn find(is_meant: impl Fn(&Flow) -> bool) -> io::Result<Vec<Flow>> {
 /// Deletes the entries of these flows, so that their next packets are routed by the current rules.
 pub(crate) fn forget(flows: &[Flow]) -> io::Result<()> {
     let mut socket = Socket::open(NETLINK_NETFILTER)?;
+    flows.iter().try_for_each(|flow| ask_about(&mut socket, DELETE, flow).map(drop))
+}
+
+/// Like [`forget`], but keeps the flows whose state has changed since they were found. Returns the number of
+/// deleted entries.
+pub(crate) fn forget_unchanged(flows: &[Flow]) -> io::Result<usize> {
+    let mut socket = Socket::open(NETLINK_NETFILTER)?;
+    let mut count = 0;
     for flow in flows {
-        let mut delete = message(DELETE);
-        add_attribute(&mut delete.content, ORIGINAL | NESTED, &flow.tuple);
-        // The flow may have ended in the meantime.
-        tolerate(libc::ENOENT, socket.ask(delete, NLM_F_ACK, |_| {}))?;
+        if ask_about(&mut socket, GET, flow)?.as_ref() == Some(flow) {
+            ask_about(&mut socket, DELETE, flow)?;
+            count += 1;
+        }
     }
-    Ok(())
+    Ok(count)
+}
+
+/// Sends a request about one entry, and returns the flow in the response, if there is one.
+fn ask_about(socket: &mut Socket, kind: u8, flow: &Flow) -> io::Result<Option<Flow>> {
+    let mut request = message(kind);
+    add_attribute(&mut request.content, ORIGINAL | NESTED, &flow.tuple);
+    let mut found = None;
+    let asked = socket.ask(request, NLM_F_ACK, |entry| found = entry.content.get(4..).and_then(parse));
+    // The flow may have ended in the meantime.
+    tolerate(libc::ENOENT, asked).map(|_| found)
 }
 
 const GET: u8 = 1;
@@ -91,8 +109,8 @@ fn parse(entry: &[u8]) -> Option<Flow> {
         server: tuple_address(original, 2)?,
         endpoint: tuple_address(attribute(entry, &[REPLY])?, 1)?,
         is_udp: attribute(original, &[2, 1])?.first() == Some(&(libc::IPPROTO_UDP as u8)),
-        // States 3 to 6 range from ESTABLISHED to LAST_ACK.
-        is_open: matches!(state, Some(3..=6)),
+        // States 2 to 6 range from SYN_RECV to LAST_ACK.
+        is_open: matches!(state, Some(2..=6)),
         is_established: state == Some(&3),
         tuple: original.to_vec(),
     })

@@ -2,7 +2,8 @@
 
 use std::{
     io::{ErrorKind, Write as _},
-    net::{Ipv4Addr, Shutdown, TcpListener},
+    net::{Ipv4Addr, Shutdown, TcpListener, TcpStream},
+    process::Command,
     sync::atomic::{AtomicUsize, Ordering},
     thread,
 };
@@ -247,4 +248,27 @@ fn udp_clients_move_on_from_a_stopped_endpoint_and_tcp_connections_stay() {
     assert_eq!(one.sweep(&leaving(old.port(ALL_PORTS))), 1);
     assert_eq!(exchange(&client, at(DB, 80)), new.sees(&one));
     open.assert_works();
+}
+
+/// A sweep comes up to a second late, when the address may serve again, or redirect to a sibling.
+#[testing::needs(root, tools)]
+#[test]
+fn a_sweep_leaves_the_handshakes_with_a_responding_endpoint_alone() {
+    let cell = Cell::new();
+    let one = cell.node(1);
+    let task = one.task(2);
+    one.set_service(db(&[&task]));
+    let listener = task.listen(90);
+    let leaving = StaleFlows { rerouted: [task.port(ALL_PORTS)].into(), ..StaleFlows::default() };
+    // The server has responded, so the client is connected. Its node never sees the last step of the handshake.
+    let hold = "add table ip held; add chain ip held out { type filter hook output priority -400; }; \
+                add rule ip held out tcp dport 90 tcp flags ack drop";
+    let nft = |rules: &str| assert!(one.run(|| Command::new("nft").arg(rules).status()).unwrap().success());
+    nft(hold);
+    let mut client = one.run(|| TcpStream::connect(at(DB, 90))).unwrap();
+    assert_eq!(one.sweep(&leaving), 0);
+    nft("delete table ip held");
+    client.write_all(b"x").unwrap();
+    drop(client);
+    assert_eq!(read(&listener.accept().unwrap().0).as_deref(), Ok("x"));
 }
