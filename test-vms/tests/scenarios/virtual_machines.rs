@@ -29,6 +29,7 @@ fn acknowledged_jobs_survive_a_power_loss() {
         assert!(limits[2].parse::<u32>().is_ok(), "a number of processes: {limits:?}");
     }
 
+    tasks_reach_each_other(&cell, &before);
     names_work(&cell, &before);
 
     // With two nodes there is one voter, which is also the placer. The other node's agent is killed and restarted in
@@ -79,6 +80,20 @@ fn acknowledged_jobs_survive_a_power_loss() {
     cell.wait_settled(&victim, &all);
     cell.wait_running(&victim, "next", 2, &all);
     cell.wait_running(&placer, "web", 2, &all);
+}
+
+/// The mesh works on Debian's kernel: each of two tasks on different machines connects to the other's own address.
+fn tasks_reach_each_other(cell: &Cell, web: &BTreeMap<u64, Task>) {
+    assert_ne!(web[&0].node, web[&1].node);
+    for (client, server) in [(&web[&0], &web[&1]), (&web[&1], &web[&0])] {
+        let address = server.http();
+        let request =
+            format!("curl -s -m 20 -o /dev/null -w '%{{http_code}}' http://{address}/healthz || true");
+        cell.wait(&format!("the task on {} reaches {address}", client.node), || {
+            let status = in_task(cell, client, &request);
+            if status == "200" { Ok(()) } else { Err(status) }
+        });
+    }
 }
 
 /// Debian's kernel and its modules suffice for names: from a task in the node's network, from one in a private network and
