@@ -64,8 +64,14 @@ impl Cell {
     pub(crate) fn new(story: &str, hosts: u32) -> Self {
         match std::env::var_os("COVEY_LAB_VM") {
             Some(_) => Self::with_vms(story, hosts),
-            None => Self::create(LabConfig::new, story, hosts, TIMEOUT),
+            None => Self::with_namespaces(story, hosts),
         }
+    }
+
+    /// Creates a cell whose hosts are always namespaces. A scenario needs this if it enters or signals the hosts'
+    /// processes itself, because a PID of a virtual machine means another process on this machine.
+    pub(crate) fn with_namespaces(story: &str, hosts: u32) -> Self {
+        Self::create(LabConfig::new, story, hosts, TIMEOUT)
     }
 
     /// Creates a cell with a memory limit for each host, in bytes.

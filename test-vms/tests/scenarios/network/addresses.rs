@@ -55,7 +55,7 @@ ready = { command = ["/busybox", "false"] }
 #[testing::needs(root, tools)]
 #[test]
 fn tasks_reach_each_other_on_all_ports_through_one_encrypted_port_of_their_nodes() {
-    let cell = Cell::new("addresses", 2);
+    let cell = Cell::with_namespaces("addresses", 2);
     let hosts = cell.hosts().unwrap();
     cell.covey("h1", &["cell", "set", "lost-after=10m"]).unwrap();
     for host in &hosts {

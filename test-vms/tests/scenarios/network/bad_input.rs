@@ -28,7 +28,7 @@ fn a_node_without_a_tun_device_is_named_and_runs_only_tasks_on_its_own_network()
 #[testing::needs(root, tools)]
 #[test]
 fn a_route_that_overlaps_the_range_is_named_and_another_range_fixes_it() {
-    let cell = Cell::new("overlap", 1);
+    let cell = Cell::with_namespaces("overlap", 1);
     cell.run("h1", &server_job(&cell, "old", "node=h1", ""));
     let old = task_of(&cell, "old");
     let octets = old.address.unwrap().octets();
@@ -90,7 +90,7 @@ fn endpoints_are_marked_as_stale_while_the_node_is_cut_off() {
 #[testing::needs(root, tools)]
 #[test]
 fn a_compose_port_without_a_host_port_is_published_on_a_free_one() {
-    let cell = Cell::new("free-port", 1);
+    let cell = Cell::with_namespaces("free-port", 1);
     cell.add_host("h2").unwrap();
     for stack in ["shop", "blog"] {
         let service = "{ image: 'hello:1', command: '--listen :80', ports: ['80'] }";

@@ -14,7 +14,7 @@ const RATE: u32 = 100;
 #[ignore = "slow: run by make long"]
 #[test]
 fn requests_by_name_survive_every_change() {
-    let cell = Cell::new("names", 3);
+    let cell = Cell::with_namespaces("names", 3);
     let [web, own, one] = [
         cell.host_network_job("web", 3, ""),
         private_job(&cell, "own", 3, ""),

@@ -56,7 +56,7 @@ impl Server {
 #[testing::needs(root, tools)]
 #[test]
 fn a_task_is_reached_only_by_its_networks_and_by_those_whom_it_allows() {
-    let cell = &Cell::new("policy", 2);
+    let cell = &Cell::with_namespaces("policy", 2);
     cell.covey("h1", &["cell", "set", "lost-after=10m"]).unwrap();
     cell.add_host("h3").unwrap();
     log_in(cell, "ann");
