@@ -76,7 +76,8 @@ fn output_after_the_first_process_is_not_waited_for() {
 #[testing::needs(root, tools)]
 #[test]
 fn a_full_disk_loses_only_log_bytes() {
-    let world = World::new();
+    let mut world = World::new();
+    world.leave_mounts();
     let mut run = world.run("full", &format!("yes {} | head -c 8000000; echo end >&2; exit 5", LINE.trim()));
     run.config.run = "disk/full".into();
     run.config.cgroup = world.tree.placement(oci::cgroup::Band::Batch, "full");
