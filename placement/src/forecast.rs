@@ -6,14 +6,15 @@
 
 mod nodes;
 
-use alloc::{collections::BTreeSet, vec::Vec};
+use alloc::{collections::BTreeSet, sync::Arc, vec::Vec};
 
-use ledger::{Command, Ledger, UpdateState, UpdateStep};
+use ledger::{Command, CurrentDocument, Ledger, UpdateState, UpdateStep};
 use model::{
     error::Refusal,
     ids::{Generation, NodeId},
-    job::update::Stage,
+    job::{Job, update::Stage},
 };
+use serde_json::Value;
 
 use crate::{
     intent::{DesiredJob, Intent},
@@ -41,6 +42,12 @@ pub struct Forecast {
     next: Generation,
     /// Index of the last entry of the real ledger.
     copied_at: u64,
+    /// The documents of the question, which commands need not parse again.
+    pub documents: Vec<CurrentDocument>,
+}
+
+fn find_job(documents: &[CurrentDocument], json: &Value) -> Option<Arc<Job>> {
+    documents.iter().find(|document| document["name"] == json["name"] && ***document == *json)?.job().ok()
 }
 
 impl Forecast {
@@ -49,7 +56,12 @@ impl Forecast {
     pub fn new(ledger: Ledger, intent: &Intent, view: View) -> Forecast {
         let intent = Intent::read(&ledger, intent);
         let next = Generation { cell: intent.cell, activation: ledger.applied + 1, seq: 0 };
-        Forecast { copied_at: ledger.applied, ledger, intent, view, next }
+        Forecast { copied_at: ledger.applied, ledger, intent, view, next, documents: Vec::new() }
+    }
+
+    /// Returns the job of one of the `documents`.
+    pub fn parsed_job(&self, json: &Value) -> Option<Arc<Job>> {
+        find_job(&self.documents, json)
     }
 
     /// Applies a command to the ledger as if an admin had issued it.
@@ -57,7 +69,8 @@ impl Forecast {
     /// # Errors
     /// Fails if the ledger rejects the command.
     pub fn apply(&mut self, command: Command) -> Result<(), Refusal> {
-        self.ledger.try_command(self.view.wall_ms, command.clone())?;
+        self.ledger
+            .try_parsed(self.view.wall_ms, command.clone(), &|json| find_job(&self.documents, json))?;
         if let Command::Drain { node, .. } | Command::DrainWithin { node, .. } | Command::Label { node, .. } =
             &command
         {

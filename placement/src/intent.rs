@@ -18,7 +18,7 @@ use model::{
     change::Change,
     ids::{JobKey, NodeId, TaskKey, Uid, Version},
     image::is_same_value,
-    job::{Job, Kind, Template, document::with_job_settings, update::Stage},
+    job::{Job, Kind, Template, update::Stage},
     task::{Report, TaskSpec},
 };
 
@@ -213,8 +213,8 @@ impl DesiredJob {
             Arc::make_mut(job).count = 0;
         }
         let settled = record.rollback_target().map(|old| {
-            let document = with_job_settings(&old.document.value(), &record.document);
-            let job = Job::from_document(&document).map(Arc::new).map_err(|error| error.to_string());
+            let job = old.document.job().and_then(|old| Ok(Arc::new(old.with_settings_of(&*record.job()?))));
+            let job = job.map_err(|error| error.to_string());
             let changes = changes(key, record, old.version, &job, &old.images);
             SettledVersion { version: old.version, images: old.images.clone(), job, changes }
         });

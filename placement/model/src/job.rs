@@ -297,6 +297,25 @@ impl Job {
         }
     }
 
+    /// Returns this version with the job settings of `now`: what [`document::with_job_settings`] does to documents.
+    pub fn with_settings_of(&self, now: &Job) -> Job {
+        Job {
+            count: now.count,
+            labels: now.labels.clone(),
+            max_unavailable: now.max_unavailable,
+            update: now.update.clone(),
+            alerts: now.alerts.clone(),
+            after: now.after.clone(),
+            rebalance: now.rebalance,
+            domain: now.domain.clone(),
+            allow: now.allow.clone(),
+            backup: now.backup.clone(),
+            aliases: now.aliases.clone(),
+            publish: now.publish.clone(),
+            ..self.clone()
+        }
+    }
+
     /// Returns how many of the job's tasks covey may take down at once, for any reason.
     pub fn disruption_limit(&self) -> u32 {
         self.max_unavailable.unwrap_or(DEFAULT_MAX_UNAVAILABLE).of(self.count)

@@ -53,8 +53,18 @@ impl Ledger {
 
     /// Applies a command as the next entry. Use this only on a scratch copy of the ledger.
     pub fn try_command(&mut self, at_ms: u64, command: Command) -> Result<Answer, Rejection> {
+        self.try_parsed(at_ms, command, &|_| None)
+    }
+
+    /// Like [`Self::try_command`], with jobs that are already parsed, as in [`Self::apply_parsed`].
+    pub fn try_parsed(
+        &mut self,
+        at_ms: u64,
+        command: Command,
+        parsed: FindParsed<'_>,
+    ) -> Result<Answer, Rejection> {
         self.applied += 1;
-        self.command(self.applied, &Entry::new(None, at_ms, command), &|_| None)
+        self.command(self.applied, &Entry::new(None, at_ms, command), parsed)
     }
 
     fn command(&mut self, index: u64, entry: &Entry, parsed: FindParsed<'_>) -> Result<Answer, Rejection> {

@@ -692,7 +692,7 @@ impl Ledger {
                 self.check_against_others(&command.documents(), *force)?;
                 self.check_allowed(&command.documents())?;
                 let before = self.jobs.get(job).cloned();
-                let answer = self.submit(at, job, document, images, expect, *again)?;
+                let answer = self.submit(at, job, &at.document(document), images, expect, *again)?;
                 if matches!(answer, Answer::Done { changed: true, .. }) {
                     self.check_order([job]).inspect_err(|_| self.restore_record(job, before))?;
                     self.choose_ports([job]);

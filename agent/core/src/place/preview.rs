@@ -40,7 +40,9 @@ pub fn preview_jobs(
     let mut ledger = cell.ledger.clone();
     let command = Command::SubmitAll { jobs, again: false, force: false };
     let entry = Entry::new(None, cell.view.wall_ms, command);
-    if let Answer::Refused(refusal) = ledger.apply(ledger.applied + 1, &entry) {
+    if let Answer::Refused(refusal) =
+        ledger.apply_parsed(ledger.applied + 1, &entry, &|json| cell.parsed_job(json))
+    {
         return Err(refusal.into());
     }
     Ok(names.into_iter().map(move |job| preview_job(cell, &ledger, &job)))

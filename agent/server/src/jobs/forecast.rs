@@ -21,7 +21,7 @@ use api::{
     },
 };
 use gossip::frame::MAX_FRAME_BYTES;
-use ledger::{Command, Expect, RequestStamp, RunTime, Submission};
+use ledger::{Command, CurrentDocument, Expect, RequestStamp, RunTime, Submission};
 use model::{
     error::{ErrorCode, Refusal},
     ids::{JobKey, NodeId},
@@ -98,10 +98,10 @@ impl Question {
         Ok(WhyJob { list: list(seen, coverage, self.why_each(job, cell, rows, true)), names: None, excluded })
     }
 
-    pub(crate) fn diff(&self, call: &DiffJobs, cell: Forecast) -> Result<Diff, Refusal> {
+    pub(crate) fn diff(&self, call: &DiffJobs, mut cell: Forecast) -> Result<Diff, Refusal> {
         let DiffJobs { documents, owner, .. } = call;
         let has_time = time_limit();
-        let jobs = documents.iter().map(|document| self.submission(&cell, document, owner.as_ref()));
+        let jobs = documents.iter().map(|document| self.submission(&mut cell, document, owner.as_ref()));
         let jobs = jobs.collect::<Result<Vec<_>, _>>()?;
         // A user with read-only access may still compare the jobs with a file.
         if jobs.iter().any(|new| cell.ledger.may_change(&self.stamp.principal, &new.job.owner)) {
@@ -120,7 +120,7 @@ impl Question {
     pub(crate) fn whatif(
         &self,
         call: &WhatIfCall,
-        cell: Forecast,
+        mut cell: Forecast,
         seen: &Seen,
         has_time: HasTime<'_>,
     ) -> Result<WhatIf, Refusal> {
@@ -132,8 +132,10 @@ impl Question {
                 Scenario::AddNodes { count: *count, like, capacity: capacity.clone(), labels: labels.clone() }
             }
             WhatIfCall::Run { documents, owner } => {
-                let jobs = documents.iter().map(|document| self.submission(&cell, document, owner.as_ref()));
-                Scenario::Commands(vec![self.submit(&cell, jobs.collect::<Result<_, _>>()?)?])
+                let jobs =
+                    documents.iter().map(|document| self.submission(&mut cell, document, owner.as_ref()));
+                let jobs = jobs.collect::<Result<_, _>>()?;
+                Scenario::Commands(vec![self.submit(&cell, jobs)?])
             }
             WhatIfCall::Job { job, verb } => {
                 Scenario::Commands(vec![job_command(job_key(&self.stamp, job), *verb, seen.now.wall_ms)])
@@ -161,7 +163,7 @@ impl Question {
         let job = match of {
             MoreOf::Existing { job } => job_key(&self.stamp, job),
             MoreOf::New { document, owner } => {
-                let mut new = self.submission(&cell, document, owner.as_ref())?;
+                let mut new = self.submission(&mut cell, document, owner.as_ref())?;
                 // Pick an unused name, so that an existing job of this name keeps running alongside the new
                 // one.
                 for number in 1.. {
@@ -183,7 +185,7 @@ impl Question {
     /// Builds the submission for a document. If the query has no digests, the job keeps its current ones.
     fn submission(
         &self,
-        cell: &Forecast,
+        cell: &mut Forecast,
         document: &JobDocument,
         owner: Option<&String>,
     ) -> Result<Submission, Refusal> {
@@ -193,13 +195,14 @@ impl Question {
         let job = JobKey { owner: owner_of(&self.stamp, owner)?, name: new.name.clone() };
         let images = self.images.as_ref().or_else(|| Some(&cell.ledger.jobs.get(&job)?.images));
         let images = images.map(|all| digests_of(&new, all)).unwrap_or_default();
+        cell.documents.push(CurrentDocument::with_job(document.json().clone(), Some(new)));
         Ok(Submission { job, document: document.json().clone(), images, expect: Expect::Any, origin: None })
     }
 
     /// Builds the command for `covey run`, and checks that the caller is authorized to issue it.
     fn submit(&self, cell: &Forecast, jobs: Vec<Submission>) -> Result<Command, Refusal> {
         let command = Command::SubmitAll { jobs, again: false, force: false };
-        cell.ledger.authorize(&self.stamp.principal, &command)?;
+        cell.ledger.authorize_parsed(&self.stamp.principal, &command, &|json| cell.parsed_job(json))?;
         Ok(command)
     }
 }

@@ -11,7 +11,7 @@ use agent_node::metrics::task_metrics::Scraper;
 use api::{Call, PROTOCOL, Request, calls, documents::node::Node, observe::monitoring::TaskMetrics};
 use gossip::token::Token;
 use host::clock;
-use ledger::{CurrentDocument, Ledger, ROOT};
+use ledger::{Ledger, ROOT};
 use model::{
     error::{ErrorCode, Refusal},
     ids::{JobKey, Principal, RequestId},
@@ -154,7 +154,7 @@ fn targets(exporter: &Exporter, ledger: &Ledger, service: &Service) -> Vec<Value
     let Some(record) = ledger.jobs.get(key) else { return all };
     let in_use = |version| service.endpoints.values().any(|endpoint| endpoint.version == version);
     let older = record.versions.iter().filter(|old| old.version != record.version && in_use(old.version));
-    let older = older.map(|old| (old.version, CurrentDocument::from(old.document.value())));
+    let older = older.map(|old| (old.version, old.document.load()));
     for (version, document) in older.chain([(record.version, record.document.clone())]) {
         let Some(job) = has_metrics(&document).then(|| document.job().ok()).flatten() else {
             continue;

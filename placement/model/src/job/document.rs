@@ -31,7 +31,7 @@ use alloc::{
     sync::Arc,
     vec::Vec,
 };
-use core::{cell::OnceCell, ops::RangeInclusive};
+use core::ops::RangeInclusive;
 
 use serde_json::{Map, Value};
 
@@ -182,39 +182,6 @@ pub fn merge(target: &mut Value, patch: Value) {
         }
     }
     *target = fields.into();
-}
-
-/// Whether two documents describe the same job, however they are written. Documents that this build cannot read are
-/// compared as they are.
-pub fn is_equivalent(a: &Value, b: &Value) -> bool {
-    a == b || matches!((Job::from_document(a), Job::from_document(b)), (Ok(a), Ok(b)) if a == b)
-}
-
-/// Whether two documents describe the same version of a job: their tasks are equal, whatever the settings of the job.
-pub fn is_same_version(a: &Value, b: &Value) -> bool {
-    VersionContent::of(a).is_same_as(b)
-}
-
-/// A document without the job settings. It can be compared with many versions, and is parsed at most once.
-pub struct VersionContent {
-    document: Value,
-    job: OnceCell<Option<Job>>,
-}
-
-impl VersionContent {
-    pub fn of(document: &Value) -> VersionContent {
-        VersionContent { document: with_job_settings(document, &Value::Null), job: OnceCell::new() }
-    }
-
-    /// Whether `other` describes the same tasks. Documents that this build cannot parse must be equal as they are written.
-    pub fn is_same_as(&self, other: &Value) -> bool {
-        let other = VersionContent::of(other);
-        self.document == other.document || self.job().is_some_and(|job| other.job() == Some(job))
-    }
-
-    fn job(&self) -> Option<&Job> {
-        self.job.get_or_init(|| Job::from_document(&self.document).ok()).as_ref()
-    }
 }
 
 /// Returns the document of `version` with the job settings from the current document `now`.

@@ -238,8 +238,7 @@ impl Ledger {
             let what = format!("version {} of the job {key}", known.version.number);
             self.require(principal, &what, identity_in(&document).unwrap_or_default())?;
             if principal.is_task() {
-                let is_current = document == *record.document;
-                let job = if is_current { record.job()? } else { Job::from_document(&document)?.into() };
+                let job = known.document.job()?;
                 self.require(principal, &what, self.missing_for_job(principal, &key.owner, &job))?;
                 job.templates().try_for_each(|task| check_no_links(&what, &task.container))?;
             }

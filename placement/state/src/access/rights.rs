@@ -122,7 +122,7 @@ impl Ledger {
             // If the band has a quota, even an expired one, the quota check decides instead of the band
             // right.
             if self.quotas.get(&key.owner).is_some_and(|bands| bands.contains_key(&job.band)) {
-                job.band = Band::Batch;
+                Arc::make_mut(&mut job).band = Band::Batch;
             }
             Some(job)
         };

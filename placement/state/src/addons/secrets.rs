@@ -142,7 +142,7 @@ impl JobRecord {
     /// Whether any stored version needs the secret. A task of any version may still be running.
     pub fn has_needed_secret(&self, name: &str) -> bool {
         let needs = |document: &CurrentDocument| secrets_in(document).iter().any(|needed| needed == name);
-        needs(&self.document) || self.versions.iter().rev().any(|old| needs(&old.document.value().into()))
+        needs(&self.document) || self.versions.iter().rev().any(|old| needs(&old.document.load()))
     }
 
     /// Returns the names of the secrets that the job needs now or would need after a rollback. The list may
@@ -152,9 +152,7 @@ impl JobRecord {
             return Vec::new();
         }
         let old = self.rollback_target().into_iter();
-        old.flat_map(|old| secrets_in(&old.document.value().into()))
-            .chain(secrets_in(&self.document))
-            .collect()
+        old.flat_map(|old| secrets_in(&old.document.load())).chain(secrets_in(&self.document)).collect()
     }
 
     /// The indexes that a new value of the secret restarts (PROTOCOL 163).

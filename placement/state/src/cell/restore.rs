@@ -202,7 +202,7 @@ impl Ledger {
     fn restore_job(&mut self, at: &Context<'_>, job: &RestoredJob) -> Result<(), Rejection> {
         let Submission { job: key, document, images, expect, origin } = &job.submission;
         check_owner(&key.owner)?;
-        self.submit(at, key, document, images, expect, true)?;
+        self.submit(at, key, &at.document(document), images, expect, true)?;
         let Some(record) = self.job_mut(key) else { return Ok(()) };
         record.set_origin(origin.as_ref());
         if *expect != Expect::Absent {

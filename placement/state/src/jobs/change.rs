@@ -41,12 +41,11 @@ impl Ledger {
         &mut self,
         at: &Context<'_>,
         key: &JobKey,
-        document: &Value,
+        document: &CurrentDocument,
         images: &BTreeMap<String, String>,
         expect: &Expect,
         again: bool,
     ) -> Result<Answer, Rejection> {
-        let document = &CurrentDocument::with_job(document.clone(), (at.parsed)(document));
         let images = check(key, document, images)?;
         check_expected(expect, key, self.jobs.get(key).map(|r| &**r))?;
         let schedule = self.next_schedule(at, key, document)?;

@@ -6,10 +6,15 @@ use core::{
     ops::{Deref, DerefMut},
 };
 
-use model::job::{DocumentError, Job, document::expands_when_parsed};
+use model::job::{
+    DocumentError, Job,
+    document::{expands_when_parsed, set_count, with_job_settings},
+};
 use once_cell::race::OnceBox;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+
+use crate::context::Context;
 
 /// A job's current document. It dereferences to its JSON, and only the JSON is stored and compared.
 ///
@@ -24,17 +29,35 @@ pub struct CurrentDocument(Arc<Shared>);
 struct Shared {
     json: Value,
     #[serde(skip)]
-    job: OnceBox<Arc<Job>>,
+    job: ParsedJob,
 }
+
+/// The result of parsing a document, which all forms of that document share.
+pub(super) type ParsedJob = Arc<OnceBox<Arc<Job>>>;
 
 impl CurrentDocument {
     /// Creates a document that reuses `job`, if the caller has already parsed the JSON.
-    pub(crate) fn with_job(json: Value, job: Option<Arc<Job>>) -> CurrentDocument {
+    pub fn with_job(json: Value, job: Option<Arc<Job>>) -> CurrentDocument {
         let document = CurrentDocument::from(json);
         if let Some(job) = job.filter(|job| !expands_when_parsed(&document, job)) {
             document.0.job.get_or_init(|| Box::new(job));
         }
         document
+    }
+
+    pub(super) fn sharing(json: Value, job: ParsedJob) -> CurrentDocument {
+        CurrentDocument(Arc::new(Shared { json, job }))
+    }
+
+    pub(super) fn parsed_job(&self) -> ParsedJob {
+        self.0.job.clone()
+    }
+
+    /// Returns the document with this count written in it.
+    pub(super) fn with_count(&self, count: u32) -> CurrentDocument {
+        let mut json = self.value();
+        set_count(&mut json, count);
+        CurrentDocument::with_job(json, self.job().ok().filter(|job| job.count == count))
     }
 
     /// Returns a copy of the JSON.
@@ -58,14 +81,30 @@ impl CurrentDocument {
     }
 
     /// Whether both documents describe the same job, however they are written.
-    pub(crate) fn is_equivalent(&self, other: &CurrentDocument) -> bool {
+    pub fn is_equivalent(&self, other: &CurrentDocument) -> bool {
         self == other || self.job().is_ok_and(|job| other.job() == Ok(job))
+    }
+
+    /// Whether both documents describe the same tasks, whatever their job settings. Documents that this build cannot parse
+    /// must be written the same way.
+    pub fn is_same_version(&self, other: &CurrentDocument) -> bool {
+        match (self.job(), other.job()) {
+            (Ok(own), Ok(other)) => own.with_settings_of(&other) == *other,
+            _ => with_job_settings(self, other) == **other,
+        }
+    }
+}
+
+impl Context<'_> {
+    /// Returns a submitted document, with its job if this process has already parsed it.
+    pub(crate) fn document(&self, json: &Value) -> CurrentDocument {
+        CurrentDocument::with_job(json.clone(), (self.parsed)(json))
     }
 }
 
 impl From<Value> for CurrentDocument {
     fn from(json: Value) -> Self {
-        CurrentDocument(Arc::new(Shared { json, job: OnceBox::new() }))
+        CurrentDocument(Arc::new(Shared { json, job: ParsedJob::default() }))
     }
 }
 
@@ -80,7 +119,7 @@ impl Deref for CurrentDocument {
 impl DerefMut for CurrentDocument {
     fn deref_mut(&mut self) -> &mut Value {
         let shared = Arc::make_mut(&mut self.0);
-        shared.job = OnceBox::new();
+        shared.job = ParsedJob::default();
         &mut shared.json
     }
 }
@@ -106,7 +145,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{Expect, Ledger, context::Context};
+    use crate::{Expect, Ledger};
 
     fn web() -> CurrentDocument {
         json!({"name": "web", "count": 9, "task": {"image": "a"}}).into()
@@ -124,6 +163,7 @@ mod tests {
             ledger.submit(&at, &key, &document, &images, &Expect::Any, false).unwrap();
             let record = &ledger.jobs[&key];
             let checked = record.document.0.job.get().unwrap();
+            assert!(Arc::ptr_eq(checked, &record.versions.last().unwrap().job().unwrap()));
             assert!(Arc::ptr_eq(checked, &record.versions_in_use().last().unwrap()));
         }
     }

@@ -43,7 +43,7 @@ impl JobRecord {
     /// Returns a route's target port. After a rollback, this may be the port with which the old version was
     /// submitted.
     pub(crate) fn port_of_route(&self, job: &Job, route: &Route) -> Option<u16> {
-        route.port_of(&job.task).or_else(|| port_in(&self.version_record(self.version)?.job()?, route))
+        route.port_of(&job.task).or_else(|| port_in(&*self.version_record(self.version)?.job()?, route))
     }
 }
 

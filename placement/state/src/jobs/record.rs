@@ -130,8 +130,8 @@ pub struct Completion {
 
 impl VersionRecord {
     /// Returns the job as submitted, or `None` if its document cannot be parsed.
-    pub fn job(&self) -> Option<Job> {
-        Job::from_document(&self.document.value()).ok()
+    pub fn job(&self) -> Option<Arc<Job>> {
+        self.document.job().ok()
     }
 }
 
@@ -154,7 +154,7 @@ impl JobRecord {
 
     /// Returns the open update's rollback target and the current version, skipping any that cannot be parsed.
     pub(crate) fn versions_in_use(&self) -> impl Iterator<Item = Arc<Job>> {
-        self.rollback_target().and_then(VersionRecord::job).map(Arc::new).into_iter().chain(self.job().ok())
+        self.rollback_target().and_then(VersionRecord::job).into_iter().chain(self.job().ok())
     }
 
     /// Returns the number of task indexes.

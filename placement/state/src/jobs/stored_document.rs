@@ -1,26 +1,33 @@
-//! Stores a version's document as text. A job keeps up to 20 versions, which are rarely read and would take
-//! ten times the memory if parsed.
+//! Stores a version's document as text. A job keeps up to 20 versions, whose JSON is rarely read and would
+//! take ten times the memory as a tree of values.
 
 use alloc::{string::ToString, sync::Arc};
 
 use derive_more::Display;
-use model::job::document::memory_bytes;
+use model::job::{DocumentError, Job, document::memory_bytes};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
+use super::current_document::{CurrentDocument, ParsedJob};
+
 /// A job's document as JSON text, shared between clones. It serializes as the document itself, not as a
 /// string.
-#[derive(Debug, Clone, PartialEq, Eq, Display)]
+#[derive(Debug, Clone, Display)]
 #[display("{text}")]
 pub struct StoredDocument {
     text: Arc<str>,
+    job: ParsedJob,
     /// The size charged against the owner's bounds, as computed by `memory_bytes`.
     pub(crate) charged_bytes: usize,
 }
 
 impl StoredDocument {
-    pub fn new(document: &Value) -> StoredDocument {
-        StoredDocument { text: document.to_string().into(), charged_bytes: memory_bytes(document) }
+    pub fn new(document: &CurrentDocument) -> StoredDocument {
+        StoredDocument {
+            text: document.to_string().into(),
+            job: document.parsed_job(),
+            charged_bytes: memory_bytes(document),
+        }
     }
 
     /// Whether the JSON contains this text. This is cheaper than parsing the document.
@@ -28,10 +35,26 @@ impl StoredDocument {
         self.text.contains(text)
     }
 
-    /// Parses the document.
+    /// Returns the document as JSON, together with its job if that was already parsed.
+    pub fn load(&self) -> CurrentDocument {
+        CurrentDocument::sharing(self.value(), self.job.clone())
+    }
+
+    /// Like [`CurrentDocument::job`].
+    pub fn job(&self) -> Result<Arc<Job>, DocumentError> {
+        self.job.get().cloned().map_or_else(|| self.load().job(), Ok)
+    }
+
+    /// Returns the document as JSON.
     pub fn value(&self) -> Value {
         // Parsing cannot fail, because the text was serialized from a parsed value.
         serde_json::from_str(&self.text).unwrap_or_default()
+    }
+}
+
+impl PartialEq for StoredDocument {
+    fn eq(&self, other: &Self) -> bool {
+        self.text == other.text
     }
 }
 
@@ -43,6 +66,6 @@ impl Serialize for StoredDocument {
 
 impl<'de> Deserialize<'de> for StoredDocument {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Ok(StoredDocument::new(&Value::deserialize(deserializer)?))
+        Ok(StoredDocument::new(&CurrentDocument::deserialize(deserializer)?))
     }
 }

@@ -61,6 +61,7 @@ impl Ledger {
         let mut changed = false;
         for (part, Submission { job, document, images, expect, origin }) in (0..).zip(jobs) {
             let at = &Context { part, ..*at };
+            let document = &at.document(document);
             // A migration that has succeeded must not run again just because the jobs submitted with it
             // changed.
             let done = self.jobs.get(job).is_some_and(|record| {

@@ -9,10 +9,10 @@ use alloc::{
 };
 use core::cmp::Reverse;
 
-use model::{error::Refusal, ids::JobKey, image::has_same_images, job::document::is_equivalent, text::hex};
+use model::{error::Refusal, ids::JobKey, image::has_same_images, text::hex};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::index::Age;
@@ -51,10 +51,10 @@ fn hash(document: &CurrentDocument, images: &BTreeMap<String, String>) -> String
 
 impl JobRecord {
     /// Whether the job has, or had, this document with these images.
-    pub(crate) fn is_made_of(&self, document: &Value, images: &BTreeMap<String, String>) -> bool {
+    pub(crate) fn is_made_of(&self, document: &CurrentDocument, images: &BTreeMap<String, String>) -> bool {
         match &self.summary {
-            Some(summary) => summary.hash == hash(&document.clone().into(), images),
-            None => has_same_images(images, &self.images) && is_equivalent(&self.document, document),
+            Some(summary) => summary.hash == hash(document, images),
+            None => has_same_images(images, &self.images) && self.document.is_equivalent(document),
         }
     }
 

@@ -21,11 +21,10 @@ use model::{
     error::Refusal,
     ids::{Generation, JobKey, NodeId, Uid, Version},
     image::has_same_images,
-    job::document::{VersionContent, set_count, with_job_settings},
+    job::document::with_job_settings,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::submit_all::first_state;
 use crate::{
@@ -351,13 +350,12 @@ impl JobRecord {
         images: BTreeMap<String, String>,
         again: bool,
     ) -> Result<Answer, Rejection> {
-        let mut settings = document.clone();
-        if !self.is_system() && document.get("count").is_none() {
-            set_count(&mut settings, self.count());
-        }
-        let submitted = VersionContent::of(document);
-        let same = |other: &Value, theirs: &BTreeMap<String, String>| {
-            theirs.len() == images.len() && has_same_images(theirs, &images) && submitted.is_same_as(other)
+        let keeps_count = !self.is_system() && document.get("count").is_none();
+        let settings = if keeps_count { document.with_count(self.count()) } else { document.clone() };
+        let same = |other: &CurrentDocument, theirs: &BTreeMap<String, String>| {
+            theirs.len() == images.len()
+                && has_same_images(theirs, &images)
+                && document.is_same_version(other)
         };
         if same(&self.document, &self.images) {
             let changed = !self.document.is_equivalent(&settings);
@@ -371,7 +369,7 @@ impl JobRecord {
         let open = self.open_update().map(|update| (update.from, update.to, update.given_up.clone()));
         let by = at.by.map_or("covey", |by| by.0.as_str());
         if let Some((from, ..)) = open
-            && self.version_record(from).is_some_and(|old| same(&old.document.value(), &old.images))
+            && self.version_record(from).is_some_and(|old| same(&old.document.load(), &old.images))
         {
             self.roll_back_update(at.ms, &UpdateCause::Resubmitted { by: by.into() });
             self.document = with_job_settings(&self.document, &settings).into();
@@ -379,7 +377,7 @@ impl JobRecord {
             return Ok(self.answer(true));
         }
         let failed = self.versions.iter().rev().find(|old| {
-            old.went_back.is_some() && old.version != self.version && same(&old.document.value(), &old.images)
+            old.went_back.is_some() && old.version != self.version && same(&old.document.load(), &old.images)
         });
         if let (false, Some(failed)) = (again, failed)
             && let Some(cause) = &failed.went_back

@@ -1,10 +1,12 @@
 //! Parsing of job documents: valid ones, error messages, and that no input causes a panic.
 
+use ledger::CurrentDocument;
 use model::{
     ids::JobKey,
     job::{
         Band, Job, Kind, PathSegment,
-        document::{is_equivalent, set_count},
+        document::{set_count, with_job_settings},
+        keys::JOB,
     },
     resources::{CPU, DISK, MEMORY},
 };
@@ -15,6 +17,27 @@ use crate::{golden, world};
 
 fn read(document: &Value) -> Job {
     Job::from_document(document).unwrap_or_else(|e| panic!("{e} in {document}"))
+}
+
+fn is_equivalent(a: &Value, b: &Value) -> bool {
+    CurrentDocument::from(a.clone()).is_equivalent(&b.clone().into())
+}
+
+pub(crate) fn is_same_version(a: &Value, b: &Value) -> bool {
+    CurrentDocument::from(a.clone()).is_same_version(&b.clone().into())
+}
+
+#[test]
+fn a_parsed_job_has_the_settings_that_the_table_of_keys_declares() {
+    let old = json!({"name": "web", "stack": "shop", "task": {"image": "old"}});
+    let now = json!({"name": "web", "stack": "shop", "task": {"image": "new"}, "require": ["a=b"],
+        "count": 3, "labels": {"a": "b"}, "max_unavailable": 2, "update": {"watch": "1s"},
+        "alert": [{"name": "high", "metric": "m", "above": 1}], "after": ["db"], "rebalance": false, "domain": "a.org",
+        "allow": ["bob"], "backup": {"keep": 2}, "before_backup": ["sync"], "aliases": ["w"], "publish": ["80:80"]});
+    for key in JOB.known.iter().filter(|key| key.is_job_setting) {
+        assert!(now.get(key.name).is_some(), "add `{}` to this test", key.name);
+    }
+    assert_eq!(read(&old).with_settings_of(&read(&now)), read(&with_job_settings(&old, &now)));
 }
 
 #[test]

@@ -3,14 +3,12 @@
 use std::collections::BTreeSet;
 
 use ledger::{Answer, Command, Entry, Expect, Ledger, Submission, access::grants::required_rights};
-use model::{
-    job::{Job, document::is_same_version},
-    node::IndexVolumes,
-};
+use model::{job::Job, node::IndexVolumes};
 use placement::view::NodeStatus;
 use serde_json::{Value, json};
 
 use crate::{
+    jobs::document::is_same_version,
     state::scripts::{Run, key},
     world::{World, three},
 };

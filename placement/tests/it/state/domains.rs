@@ -6,13 +6,14 @@ use ledger::{
 };
 use model::{
     ids::{CellId, Principal},
-    job::{Job, document::is_same_version},
+    job::Job,
 };
 use placement::intent::DesiredJob;
 use serde_json::{Value, json};
 
 use crate::{
     formats::frozen,
+    jobs::document::is_same_version,
     state::scripts::{Run, key},
 };
 

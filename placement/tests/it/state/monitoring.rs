@@ -8,7 +8,6 @@ use model::{
     ids::{CellId, Principal},
     job::{
         Job,
-        document::is_same_version,
         monitoring::{AlertFile, AlertSeverity, ReceiverKind},
     },
 };
@@ -16,6 +15,7 @@ use serde_json::{Value, json};
 
 use crate::{
     formats::frozen,
+    jobs::document::is_same_version,
     world::{World, job, three},
 };
 

@@ -71,7 +71,7 @@ impl RestorePlan {
                 }
             }
             let counts = |now: &JobRecord| !now.is_ended() || now.is_finished() && now.all_succeeded();
-            if now.is_some_and(|now| counts(now) && now.is_made_of(document, images)) {
+            if now.is_some_and(|now| counts(now) && now.is_made_of(&document.clone().into(), images)) {
                 plan.unchanged += 1;
                 continue;
             }
