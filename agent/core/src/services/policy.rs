@@ -67,7 +67,8 @@ pub struct Policy {
     peers: Arc<Peers>,
     /// The groups of the node's tasks, by number.
     groups: BTreeMap<u32, LocalGroup>,
-    workers: BTreeMap<NodeId, WorkerRights>,
+    /// The groups of the tasks on each worker, including those on its host network.
+    workers: BTreeMap<NodeId, BTreeSet<Group>>,
     /// The entries of each job. `None` has those that belong to no job.
     parts: BTreeMap<Option<JobKey>, BTreeSet<Entry>>,
     /// In how many parts each entry is.
@@ -79,14 +80,6 @@ struct LocalGroup {
     group: Arc<Group>,
     /// When the group is dropped, in monotonic milliseconds, or `None` while it has tasks.
     expires_ms: Option<u64>,
-}
-
-/// What the tasks on a worker may reach.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct WorkerRights {
-    groups: BTreeSet<Group>,
-    /// A task on the host network counts as a node, which reaches every task.
-    has_host_task: bool,
 }
 
 /// Returns the service address with this number.
@@ -158,13 +151,12 @@ impl Policy {
     /// their worker, so a worker cannot add to its rights.
     fn update_workers(&mut self) -> bool {
         let others = self.peers.iter().filter(|(node, peer)| peer.is_worker && **node != self.local.node);
-        let mut workers: BTreeMap<_, _> = others.map(|(node, _)| (*node, WorkerRights::default())).collect();
+        let mut workers: BTreeMap<_, _> = others.map(|(node, _)| (*node, BTreeSet::new())).collect();
         let has_workers = !workers.is_empty();
         for service in self.local.list.iter().filter(|_| has_workers) {
             for node in service.members.iter().map(|member| member.node).collect::<BTreeSet<_>>() {
-                if let Some(rights) = workers.get_mut(&node) {
-                    rights.groups.extend(service.groups.iter().cloned());
-                    rights.has_host_task |= service.host_network;
+                if let Some(groups) = workers.get_mut(&node) {
+                    groups.extend(service.groups.iter().cloned());
                 }
             }
         }
@@ -218,8 +210,8 @@ impl Policy {
             let single = single.filter(|_| service.groups.iter().any(|own| own.shares_stack(group)));
             entries.extend(single.map(|(service, task)| Entry::Fallback { group: number, service, task }));
         }
-        for (node, rights) in self.workers.iter().filter(|_| !own.is_empty()) {
-            let open: Vec<SocketAddrV4> = match rights.has_host_task || rights.groups.iter().any(admits) {
+        for (node, groups) in self.workers.iter().filter(|_| !own.is_empty()) {
+            let open: Vec<SocketAddrV4> = match groups.iter().any(admits) {
                 true => own.iter().flat_map(|task| task.sockets()).collect(),
                 // Every node forwards the published ports.
                 false => {

@@ -119,6 +119,25 @@ fn a_worker_reaches_published_ports_and_what_its_tasks_may_reach() {
     assert_eq!(open(Service { published, ..service(&[]) }), [probe, at(1, 10, PG)]);
 }
 
+#[test]
+fn a_task_on_the_host_network_of_a_worker_opens_only_what_its_group_may_reach() {
+    let mut peers = peers(&[]);
+    Arc::make_mut(&mut peers).get_mut(&NodeId(3)).unwrap().is_worker = true;
+    let reaches = |owner: &str| {
+        let on_worker = Service {
+            job: JobKey { owner: owner.into(), name: "exporter".into() },
+            groups: [group(owner)].into(),
+            ..on_host(service(&[(3, 30)]), 9100)
+        };
+        let mut known = local(&[own(10)], &service(&[]));
+        known.list = Arc::new([service(&[]), on_worker].into_iter().collect());
+        permitted(entries(&known, &peers), Client::Worker(block_of(ip(3, 0)))).contains(&at(1, 10, ALL_PORTS))
+    };
+    assert!(reaches("ann"));
+    assert!(!reaches("bob"));
+    assert!(!reaches("root"));
+}
+
 fn single_of_stack() -> Box<StackMember> {
     Box::new(StackMember { stack: "shop".into(), aliases: Vec::new(), is_single: true, node: None })
 }
