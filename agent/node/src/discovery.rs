@@ -185,7 +185,7 @@ impl Discovery {
             Ok(range) => {
                 // Do not wait for the zone to be written. The packet rules must keep up even on a slow or full
                 // disk, because a stopping task waits only briefly for them.
-                self.dns.follow(services, peers, &self.containers.cell, range);
+                self.dns.follow(services, peers, range);
                 if self.containers.dns.service_range().is_none() {
                     // Tasks start as soon as DNS is on, and query it immediately.
                     let failure = self.dns.finish_write().await;

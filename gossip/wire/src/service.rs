@@ -87,7 +87,7 @@ pub struct StackMember {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_single: bool,
     /// Set if the job listens on ports of its own choice in a node's host network. Its names then resolve to
-    /// that node's address.
+    /// that node's mesh address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
 }

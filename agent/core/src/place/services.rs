@@ -217,7 +217,12 @@ fn dependencies(wanted: &DesiredJob) -> impl Iterator<Item = JobKey> {
 fn note_task(service: &mut Service, wanted: &DesiredJob, node: NodeId, report: &Report, counts: bool) {
     let Some(condition) = reached(report.state, report.ready) else { return };
     let uses_node = wanted.template(report.key.index).is_some_and(|task| task.container.network.is_host());
-    if let Some(member) = service.stack.as_mut().filter(|_| uses_node && report.ports.is_empty()) {
+    // A single task may bind to its own name, or check it before it is ready. A service address allows neither.
+    let keeps_ports =
+        || report.ports.iter().all(|(name, port)| service.ports.get(name) == Some(&Some(*port)));
+    if let Some(member) = service.stack.as_mut().filter(|_| uses_node)
+        && (report.ports.is_empty() || member.is_single && keeps_ports())
+    {
         member.node.get_or_insert(node);
     }
     if counts {

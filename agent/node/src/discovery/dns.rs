@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::Ipv4Addr,
     path::{Path, PathBuf},
     sync::Arc,
     thread,
@@ -10,13 +10,8 @@ use std::{
 };
 
 use agent_core::services::{LocalServices, Peers, policy::service_address};
-use agent_member::cell::Cell;
 use host::{private_files, sync::send_if_changed};
-use model::{
-    ids::{JobKey, NodeId},
-    job::network::Group,
-    network::Ipv4Net,
-};
+use model::{ids::JobKey, job::network::Group, network::Ipv4Net};
 use names::{Alias, JobEntry, Responder, Stack, TaskEntry, Zone};
 use oci_network::Resolver;
 use tokio::{
@@ -60,8 +55,6 @@ pub(super) struct Dns {
     data: PathBuf,
     dir: PathBuf,
     cgroups: Vec<PathBuf>,
-    /// The address at which other nodes reach this agent.
-    own: SocketAddr,
     written: LocalServices,
     peers: Arc<Peers>,
     /// The write that is under way.
@@ -99,7 +92,6 @@ impl Dns {
             data: settings.dir.clone(),
             dir: directory(&settings.dir),
             cgroups: containers.tree.shim_cgroups(),
-            own: settings.addr,
             written: LocalServices::default(),
             peers: Arc::default(),
             writing: None,
@@ -165,13 +157,7 @@ impl Dns {
 
     /// Begins to write the zone if a change is due, and does not wait for the disk. After a failure, such as a full disk, the
     /// responder answers from the last zone.
-    pub(super) fn follow(
-        &mut self,
-        services: &LocalServices,
-        peers: &Arc<Peers>,
-        cell: &Cell,
-        range: Ipv4Net,
-    ) {
+    pub(super) fn follow(&mut self, services: &LocalServices, peers: &Arc<Peers>, range: Ipv4Net) {
         // The names of tasks on the host network resolve to the mesh addresses of their nodes.
         if self.writing.is_none() && !Arc::ptr_eq(peers, &self.peers) {
             self.peers = peers.clone();
@@ -189,7 +175,7 @@ impl Dns {
             self.next_store.take_if(|_| data.is_some());
             let write = Write {
                 zone: self.zone(services, range),
-                stacks: self.stacks(services, cell),
+                stacks: self.stacks(services),
                 services: services.clone(),
                 tasks: self.tasks.clone(),
                 status: self.status.clone(),
@@ -217,12 +203,12 @@ impl Dns {
 
     /// The aliases that the groups of this node's tasks see: those of their own stack, and those of the jobs with
     /// which they share a network of the owner. Their clients are not filled in.
-    fn stacks(&self, services: &LocalServices, cell: &Cell) -> Stacks {
+    fn stacks(&self, services: &LocalServices) -> Stacks {
         let mut stacks: Stacks =
             services.all_tasks().map(|task| (task.group.clone(), Stack::default())).collect();
         for service in services.list.iter() {
             let Some(member) = &service.stack else { continue };
-            let address = member.node.and_then(|id| self.node_address(cell, id));
+            let address = member.node.and_then(|id| self.peers.get(&id)?.blocks.mesh_address());
             let alias = Alias { job: service.job.name.clone(), address };
             for (group, stack) in &mut stacks {
                 let is_own = service.groups.iter().any(|other| other.shares_stack(group));
@@ -236,13 +222,6 @@ impl Dns {
         }
         stacks.retain(|_, stack| !stack.aliases.is_empty());
         stacks
-    }
-
-    fn node_address(&self, cell: &Cell, id: NodeId) -> Option<Ipv4Addr> {
-        match cell.peers.address(id).or((id == cell.me()).then_some(self.own))?.ip() {
-            IpAddr::V4(address) => Some(address),
-            IpAddr::V6(_) => None,
-        }
     }
 
     fn zone(&self, services: &LocalServices, range: Ipv4Net) -> Zone {

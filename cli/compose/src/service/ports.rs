@@ -98,8 +98,8 @@ impl Service<'_> {
         Ok(())
     }
 
-    /// Every port is reachable without `expose`. It only tells covey which ports show that the task is ready, so
-    /// the first port of a long range is enough.
+    /// Every port of a private task is reachable without `expose`. It only tells covey which ports show that the
+    /// task is ready, so the first port of a long range is enough.
     pub(super) fn expose(&mut self, item: &Node) -> Result {
         let ports = range(item.text()?.split('/').next().unwrap_or_default(), &item.at)?;
         let count = if self.ports.len() + ports.len() > MAX_PORTS { 1 } else { ports.len() };
@@ -134,11 +134,21 @@ impl Service<'_> {
         let at = &service.get("ports").or(service.get("expose")).unwrap_or(service).at;
         let exposed = project.facts.images.get(&self.job.image).map(|image| &image.ports);
         if self.job.document["task"]["network"] != "private" {
-            if !self.ports.is_empty() {
+            let is_host = self.job.document["task"]["network"] == "host";
+            if is_host {
+                // The image's ports are left out: on this node, they may belong to other programs.
+                self.declare_ports(at);
+                if !self.published.is_empty() {
+                    project.note(
+                        at,
+                        "with `network_mode: host`, `ports` publishes nothing and acts like `expose`",
+                    );
+                }
+            } else if !self.ports.is_empty() {
                 project.note(at, "`ports` and `expose` have no effect with this `network_mode`");
             }
             let low = self.ports.iter().chain(exposed.into_iter().flatten()).find(|port| **port < 1024);
-            if let Some(port) = low.copied().filter(|_| self.job.document["task"]["network"] == "host") {
+            if let Some(port) = low.copied().filter(|_| is_host) {
                 self.set(&["task", "privileges", "host_users"], true, at);
                 project.note(
                     at,
@@ -153,9 +163,7 @@ impl Service<'_> {
         let room = MAX_PORTS.saturating_sub(self.ports.len());
         let more: Vec<u16> = more.copied().collect();
         self.ports.extend(more.into_iter().take(room));
-        for port in self.ports.clone() {
-            self.push(&["task", "ports"], format!("p{port}={port}"), at);
-        }
+        self.declare_ports(at);
         if self.job.document["internal"] == true && !self.published.is_empty() {
             let note =
                 at.says(format!("the ports of `{name}` are not published: all its networks are internal"));
@@ -172,6 +180,12 @@ impl Service<'_> {
             self.push(&["publish"], format!("{prefix}{inside}{}", if udp { "/udp" } else { "" }), &at);
         }
         Ok(())
+    }
+
+    fn declare_ports(&mut self, at: &Place) {
+        for port in self.ports.clone() {
+            self.push(&["task", "ports"], format!("p{port}={port}"), at);
+        }
     }
 
     /// Routes the job's domains through the proxy, which owns ports 80 and 443 on the nodes. The default

@@ -81,6 +81,7 @@ fn commands_and_ports_become_those_of_a_job() {
         ("ports: [80, '127.0.0.1::81', '0:53/udp']", "/publish", json!(["80", "127.0.0.1::81", "53/udp"])),
         ("expose: [7000-8000]", "/task/ports", json!(["p7000=7000"])),
         ("network_mode: host", "/task/network", json!("host")),
+        ("network_mode: host, expose: [8001]", "/task/ports", json!(["p8001=8001"])),
         ("x-covey: {allow: [bob]}", "/allow", json!(["bob"])),
         ("platform: linux/arm64/v8", "/require", json!(["arch=arm64"])),
         ("entrypoint: [/e], command: [x]", "/task/command", json!(["/e"])),

@@ -32,7 +32,7 @@ services:
     depends_on: { my_db: { condition: service_healthy }, migrate: { condition: service_completed_successfully } }
     x-covey: { require: [node=h1], update: { watch: 0s } }
   migrate: { <<: *hello, command: --exit-after 1 }
-  tool: { <<: *hello, command: "--listen :8001", network_mode: host, volumes: ["./data:/shared:ro"] }
+  tool: { <<: *hello, command: "--listen :8001", network_mode: host, expose: [8001], volumes: ["./data:/shared:ro"] }
 "#;
 const BLOG: &str = "services: { my_db: { image: 'hello:1', command: '--listen :8000', expose: [8000] } }";
 
@@ -83,6 +83,9 @@ fn compose_files_run_on_three_hosts() {
         expect(job, &|| in_task(&cell, client, &ask(url)));
     }
     let address = |host: &str| -> Ipv4Addr { cell.state().unwrap().hosts[host].addr };
+    let resolved = in_task(&cell, &web, "curl -s -m 5 -o /dev/null -w %{remote_ip} http://tool:8001/");
+    let [a, b, c, _] = db.http().ip().to_string().parse::<Ipv4Addr>().unwrap().octets();
+    assert_eq!(resolved, Ipv4Addr::new(a, b, c, 1).to_string(), "the mesh address of h2");
     for (from, to) in [("h1", "h2"), ("h2", "h3"), ("h3", "h1")] {
         let at = address(to);
         for (url, job) in [
