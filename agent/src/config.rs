@@ -64,7 +64,7 @@ pub struct Config {
 #[derive(Debug, Clone, Default, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct PrivateNetwork {
-    /// The TCP and UDP ports of the node's own services that tasks may reach. Published ports and DNS are
+    /// The TCP and UDP ports of all nodes that this node's tasks may reach. Published ports and DNS are
     /// always open.
     pub allow_ports: Vec<u16>,
     /// Whether tasks reach a cloud's metadata service.

@@ -5,6 +5,7 @@
 
 #[cfg(test)]
 mod fixtures;
+pub mod machines;
 pub mod policy;
 pub mod redirects;
 pub mod routes;
@@ -233,6 +234,8 @@ pub enum Phase {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Peer {
     pub blocks: Blocks,
+    /// The addresses of the node's machine, apart from those in its blocks.
+    pub addresses: BTreeSet<Ipv4Addr>,
     pub is_worker: bool,
     /// Whether local membership sees the node as alive. This works without a placer.
     pub alive: bool,

@@ -8,7 +8,7 @@ use model::{
     ids::{JobKey, NodeId},
     image::ARCH,
     job::Band,
-    network::MAX_ROUTES,
+    network::{MAX_MACHINE_ADDRESSES, MAX_ROUTES},
     node::{Allocations, NodeFinding, NodeInfo, Severity},
     resources::{CPU, MEMORY, Resources},
     task::Report,
@@ -131,6 +131,7 @@ impl Belief {
         let network = &mut info.network;
         network.mesh_key = truncate(std::mem::take(&mut network.mesh_key), MAX_TEXT_BYTES);
         network.routes.truncate(MAX_ROUTES);
+        network.addresses.truncate(MAX_MACHINE_ADDRESSES);
         network.emptied_blocks.truncate(self.member.network.blocks.retired.len());
         for text in network.problem.iter_mut().flat_map(|problem| [&mut problem.text, &mut problem.hint]) {
             *text = truncate(std::mem::take(text), MAX_TEXT_BYTES);

@@ -101,14 +101,15 @@ impl Discovery {
         let containers = self.containers.clone();
         let journal = self.journal.clone();
         thread::spawn(move || restore_rules(&containers, &journal));
+        let peers = watch::Sender::new(peers(&self.containers.cell));
         let incidents = incidents::Reporter {
             containers: self.containers.clone(),
             node: self.node.clone(),
             journal: self.journal.clone(),
             services: services.clone(),
+            peers: peers.subscribe(),
             responder_dir: dns::directory(&self.dir),
         };
-        let peers = watch::Sender::new(peers(&self.containers.cell));
         tokio::select! {
             () = blocks::follow(self.containers.clone(), self.node.clone()) => {}
             () = stored::save_addresses(self.dir.clone(), self.node.clone(), services.clone()) => {}
@@ -232,7 +233,15 @@ fn peers(cell: &Cell) -> Arc<Peers> {
     let suspects = cell.peers.suspects().borrow().clone();
     let mut all = Peers::new();
     for (node, member) in cell.state().roster.iter() {
+        // A worker could otherwise cut all tasks off from any server, by reporting that server's address.
+        let is_trusted = member.worker.is_none() || *node == cell.me();
+        let reported = member.network.addresses.iter().copied().filter(|_| is_trusted);
+        let advertised = match cell.peers.address(*node).or_else(|| member.addr.as_ref()?.parse().ok()) {
+            Some(SocketAddr::V4(socket)) if !socket.ip().is_loopback() => Some(*socket.ip()),
+            _ => None,
+        };
         let peer = Peer {
+            addresses: reported.chain(advertised).collect(),
             blocks: member.network.blocks.clone(),
             is_worker: member.worker.is_some(),
             alive: *node == cell.me() || alive.contains_key(node),

@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use crate::{
     ALL_PORTS, Networks, Update,
     error::Error,
-    nftables::elements::{Change, Data, Elements, Key, Set, address_at, data, key},
+    nftables::elements::{Change, Data, Elements, Key, Set, address_at, data, endpoint_key, key, port_at},
 };
 
 /// The senders to which a permit applies.
@@ -27,6 +27,10 @@ pub enum PolicyEntry {
     Known(Ipv4Addr),
     /// The address belongs to a container of this node.
     Local(Ipv4Addr),
+    /// The address belongs to a machine of the cell, and is not a mesh address.
+    Machine(Ipv4Addr),
+    /// A task on the host network listens here, so connections without a permit are refused.
+    HostPort(SocketAddrV4),
     /// The client may connect to this address and port, which may be [`ALL_PORTS`].
     Permit { client: Client, to: SocketAddrV4 },
     /// The block with this first address belongs to a node that is not trusted to enforce the policy.
@@ -43,6 +47,8 @@ impl PolicyEntry {
         match *self {
             PolicyEntry::Known(address) => member(Set::Known, key([&address.octets()])),
             PolicyEntry::Local(address) => member(Set::Hairpins, key([&address.octets(), &address.octets()])),
+            PolicyEntry::Machine(address) => member(Set::Machines, key([&address.octets()])),
+            PolicyEntry::HostPort(socket) => member(Set::HostPorts, endpoint_key(socket)),
             PolicyEntry::Worker(block) => member(Set::Workers, key([&block.octets()])),
             PolicyEntry::Internal(group) => member(Set::Internal, key([&group.to_ne_bytes()])),
             PolicyEntry::Permit { client, to } => {
@@ -74,8 +80,8 @@ pub(crate) fn change(change: &mut Change, now: &Elements, update: &Update) {
 pub struct Refusal {
     /// The address of a container of this node.
     pub client: Ipv4Addr,
-    /// The address of a task or a service.
-    pub server: Ipv4Addr,
+    /// The address of a task or a service with [`ALL_PORTS`], or a port of a task on the host network.
+    pub server: SocketAddrV4,
 }
 
 impl Networks {
@@ -83,8 +89,15 @@ impl Networks {
     pub fn refusals(&self) -> Result<Vec<Refusal>, Error> {
         let mut rules = self.rules.lock();
         let Some(table) = &mut rules.table else { return Ok(Vec::new()) };
-        let found = table.read_set(Set::Refused).map_err(Error::step("read the refused connections"))?;
-        let refusal = |key: Key| Some(Refusal { client: address_at(&key, 0)?, server: address_at(&key, 1)? });
-        Ok(found.all().filter_map(|(_, key, _)| refusal(key)).collect())
+        let refusal = |key: Key| {
+            let server = SocketAddrV4::new(address_at(&key, 1)?, port_at(&key, 2)?);
+            Some(Refusal { client: address_at(&key, 0)?, server })
+        };
+        let mut all = Vec::new();
+        for set in Set::REFUSALS {
+            let found = table.read_set(set).map_err(Error::step("read the refused connections"))?;
+            all.extend(found.all().filter_map(|(_, key, _)| refusal(key)));
+        }
+        Ok(all)
     }
 }

@@ -20,26 +20,33 @@ pub struct PublicPort {
     /// If set, the port is only open on this address of the node. 127.0.0.1 is the only supported loopback
     /// address.
     pub address: Option<Ipv4Addr>,
+    /// If false, this node only routes its containers' connections to this port of other machines.
+    pub is_open_here: bool,
     /// Where the ready tasks listen.
     pub endpoints: Vec<SocketAddrV4>,
 }
 
 /// Adds to `change` what is needed to replace all public ports of the node with this mesh address.
 pub(crate) fn change(change: &mut Change, now: &Elements, node: Ipv4Addr, ports: &[PublicPort]) {
-    let mut everywhere = BTreeMap::new();
-    let mut at_one = BTreeMap::new();
-    let mut targets = BTreeMap::new();
-    for PublicPort { port, udp, address, endpoints } in ports {
+    let sets = [Set::Published, Set::PublishedAt, Set::PublishedInCell, Set::PublishedInCellAt, Set::Targets];
+    let mut wanted = BTreeMap::from(sets.map(|set| (set, BTreeMap::new())));
+    for PublicPort { port, udp, address, is_open_here, endpoints } in ports {
         let protocol = [if *udp { libc::IPPROTO_UDP } else { libc::IPPROTO_TCP } as u8];
         let port = port.to_be_bytes();
-        match address {
-            None => everywhere.insert(key([&protocol, &port]), Data::default()),
-            Some(address) => at_one.insert(key([&protocol, &port, &address.octets()]), Data::default()),
+        let (here, in_cell, element) = match address {
+            None => (Set::Published, Set::PublishedInCell, key([&protocol, &port])),
+            Some(address) => {
+                (Set::PublishedAt, Set::PublishedInCellAt, key([&protocol, &port, &address.octets()]))
+            }
         };
+        for set in is_open_here.then_some(here).into_iter().chain([in_cell]) {
+            wanted.entry(set).or_default().insert(element, Data::default());
+        }
         let slot_key = |slot: &[u8]| key([&protocol, &port, slot]);
+        let targets = wanted.entry(Set::Targets).or_default();
         targets.extend(slots(now, Set::Targets, slot_key, &used_endpoints(node, endpoints)));
     }
-    for (set, wanted) in [(Set::Published, everywhere), (Set::PublishedAt, at_one), (Set::Targets, targets)] {
-        change.replace(now, set, &[], &wanted);
+    for (set, elements) in wanted {
+        change.replace(now, set, &[], &elements);
     }
 }

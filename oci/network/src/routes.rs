@@ -24,6 +24,8 @@ use crate::{
 const MIN_PREFIX: u8 = 8;
 /// Added to a node's metric for the routes that apply while its mesh device is missing.
 const FALLBACK_METRIC: u32 = 1 << 31;
+/// Begins the label of each address that an agent adds.
+const LABEL_PREFIX: &str = "lo:cv";
 
 /// The networks to which this machine has routes, apart from default routes.
 #[derive(Debug, Default)]
@@ -32,11 +34,21 @@ pub struct MachineRoutes {
     pub foreign: BTreeSet<Ipv4Net>,
     /// The ranges of all cells that have a node on this machine.
     pub of_cells: BTreeSet<Ipv4Net>,
+    /// The machine's own addresses, apart from loopback addresses and those that covey has added.
+    pub addresses: BTreeSet<Ipv4Addr>,
 }
 
 /// Lists the routes of this machine.
 pub fn machine_routes() -> Result<MachineRoutes, Error> {
-    Ok(classify(&list(&mut host_socket()?)?))
+    let mut host = host_socket()?;
+    let mut found = classify(&list(&mut host)?);
+    let is_coveys = |it: &AddressAttribute| matches!(it, AddressAttribute::Label(label) if label.starts_with(LABEL_PREFIX));
+    for added in list_addresses(&mut host)?.iter().filter(|it| it.attributes.iter().any(is_coveys)) {
+        found
+            .addresses
+            .retain(|address| !added.attributes.contains(&AddressAttribute::Local(IpAddr::V4(*address))));
+    }
+    Ok(found)
 }
 
 fn classify(routes: &[RouteMessage]) -> MachineRoutes {
@@ -46,9 +58,11 @@ fn classify(routes: &[RouteMessage]) -> MachineRoutes {
         match (route.header.protocol == ROUTE_PROTOCOL, route.header.kind) {
             (true, RouteType::Unreachable) => found.of_cells.insert(to),
             (false, RouteType::Unicast) => found.foreign.insert(to),
+            (false, RouteType::Local) if to.prefix_len() == 32 => found.addresses.insert(to.addr()),
             _ => continue,
         };
     }
+    found.addresses.retain(|address| !address.is_loopback());
     found
 }
 
@@ -146,9 +160,7 @@ fn remove_except(
             requests.push((CHANGE, Message::DelRoute(route)));
         }
     }
-    let all = host.dump(Message::GetAddress(AddressMessage::default()));
-    for message in all.map_err(Error::step("list this machine's addresses"))? {
-        let Message::NewAddress(found) = message else { continue };
+    for found in list_addresses(host)? {
         let is_needed =
             |address: &Ipv4Addr| found.attributes.contains(&AddressAttribute::Local(IpAddr::V4(*address)));
         if found.attributes.contains(&label(node)) && !addresses.iter().any(is_needed) {
@@ -169,13 +181,19 @@ fn metric(node: u64) -> u32 {
 }
 
 fn label(node: u64) -> AddressAttribute {
-    AddressAttribute::Label(format!("lo:cv{:08x}", node as u32))
+    AddressAttribute::Label(format!("{LABEL_PREFIX}{:08x}", node as u32))
 }
 
 fn is_own(route: &RouteMessage, node: u64) -> bool {
     let has_metric = |metric| route.attributes.contains(&RouteAttribute::Priority(metric));
     route.header.protocol == ROUTE_PROTOCOL
         && (has_metric(metric(node)) || has_metric(metric(node) | FALLBACK_METRIC))
+}
+
+fn list_addresses(host: &mut Socket) -> Result<Vec<AddressMessage>, Error> {
+    let all = host.dump(Message::GetAddress(AddressMessage::default()));
+    let address = |message| if let Message::NewAddress(address) = message { Some(address) } else { None };
+    Ok(all.map_err(Error::step("list this machine's addresses"))?.into_iter().filter_map(address).collect())
 }
 
 /// All IPv4 routes.

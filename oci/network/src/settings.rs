@@ -4,11 +4,11 @@ use std::{net::Ipv4Addr, ops::RangeInclusive};
 
 use ipnet::Ipv4Net;
 
-/// What containers may reach on their node besides published ports, service addresses, DNS and ping. The default is
-/// nothing.
+/// What containers may reach on the cell's machines besides published ports, service addresses, DNS and ping.
+/// The default is nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeAccess {
-    /// Ports of the node, for TCP and UDP.
+    /// Ports of the machines, for TCP and UDP.
     pub ports: Vec<RangeInclusive<u16>>,
     /// The agent's UDP port. It is blocked regardless of `ports`, including on other machines.
     pub agent_port: Option<u16>,

@@ -83,6 +83,7 @@ fn a_private_network_is_published_and_goes_with_the_container() {
     let address = Ipv4Addr::new(10, 61, 0, 2);
     let port = PublicPort {
         port: 20000,
+        is_open_here: true,
         udp: false,
         address: None,
         endpoints: vec![SocketAddrV4::new(address, 80)],

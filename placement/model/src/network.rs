@@ -20,6 +20,8 @@ pub const TASKS_PER_BLOCK: usize = 253;
 pub const MAX_BLOCKS: usize = 16;
 /// The maximum number of routes that a node reports.
 pub const MAX_ROUTES: usize = 64;
+/// The maximum number of its machine's addresses that a node reports.
+pub const MAX_MACHINE_ADDRESSES: usize = 64;
 
 /// Returns the block that contains `address`.
 pub fn block_of(address: Ipv4Addr) -> Ipv4Net {
@@ -82,6 +84,10 @@ pub struct NodeNetwork {
     /// The machine's own routes to private networks, which new blocks must not overlap. At most [`MAX_ROUTES`].
     #[schemars(with = "Vec<String>")]
     pub routes: Vec<Ipv4Net>,
+    /// The machine's own addresses, at which the network policy restricts tasks. At most [`MAX_MACHINE_ADDRESSES`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "Vec<String>")]
+    pub addresses: Vec<Ipv4Addr>,
     /// How many active blocks the node needs. Every node gets at least one.
     pub wanted_blocks: usize,
     /// The retired blocks in which the node has no task left, and which it gives back.

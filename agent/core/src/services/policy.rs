@@ -17,7 +17,10 @@ use model::{
 };
 use wire::service::Service;
 
-use super::{ALL_PORTS, Listener, LocalServices, Peers, Phase};
+use super::{
+    ALL_PORTS, Listener, LocalServices, Peers, Phase,
+    machines::{Machines, is_proxy},
+};
 
 /// How long a group keeps its permits after its last task has left. The kernel may still be sending that task's
 /// last data.
@@ -39,6 +42,10 @@ pub enum Entry {
     Known(Ipv4Addr),
     /// The address belongs to a task of this node.
     Local(Ipv4Addr),
+    /// The address belongs to a machine of the cell, and is not a mesh address.
+    Machine(Ipv4Addr),
+    /// A task on the host network listens here, so connections without a permit are refused.
+    HostPort(SocketAddrV4),
     /// The client may connect to this address and port, which may be [`ALL_PORTS`].
     Permit { client: Client, to: SocketAddrV4 },
     /// The block belongs to a worker.
@@ -65,14 +72,22 @@ pub struct Policy {
     probe_port: u16,
     local: LocalServices,
     peers: Arc<Peers>,
+    machines: Machines,
     /// The groups of the node's tasks, by number.
     groups: BTreeMap<u32, LocalGroup>,
     /// The groups of the tasks on each worker, including those on its host network.
     workers: BTreeMap<NodeId, BTreeSet<Group>>,
-    /// The entries of each job. `None` has those that belong to no job.
-    parts: BTreeMap<Option<JobKey>, BTreeSet<Entry>>,
+    parts: BTreeMap<Part, BTreeSet<Entry>>,
     /// In how many parts each entry is.
     counts: BTreeMap<Entry, u32>,
+}
+
+/// Names the entries that are recomputed together.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Part {
+    Job(JobKey),
+    Machines,
+    General,
 }
 
 #[derive(Debug)]
@@ -99,6 +114,12 @@ impl Policy {
         let before = std::mem::replace(&mut self.local, local.clone());
         let affects_all = *peers != self.peers || local.blocks != before.blocks;
         self.peers = peers.clone();
+        let mut changes = PolicyChanges::default();
+        if affects_all {
+            self.machines = Machines::new(peers);
+            let addresses = peers.values().flat_map(|peer| &peer.addresses);
+            self.replace(Part::Machines, addresses.copied().map(Entry::Machine).collect(), &mut changes);
+        }
         let changed_groups = self.update_groups(now_ms);
         let has_new_list = !Arc::ptr_eq(&before.list, &local.list);
         let has_new_clients =
@@ -109,15 +130,16 @@ impl Policy {
         affected.extend(before.list.iter().map(|old| &old.job).filter(|job| local.list.get(job).is_none()));
         for service in local.list.iter() {
             let is_same = before.list.get(&service.job).is_some_and(|old| Arc::ptr_eq(old, service));
-            if affects_all || !is_same || changed_groups.iter().any(|group| service.admits(group)) {
+            let has_other_clients =
+                changed_groups.iter().any(|group| service.admits(group) || is_proxy(service));
+            if affects_all || !is_same || has_other_clients {
                 affected.insert(&service.job);
             }
         }
-        let mut changes = PolicyChanges::default();
         for job in affected {
-            self.replace(Some(job.clone()), self.entries_of_job(job), &mut changes);
+            self.replace(Part::Job(job.clone()), self.entries_of_job(job), &mut changes);
         }
-        self.replace(None, self.general_entries(), &mut changes);
+        self.replace(Part::General, self.general_entries(), &mut changes);
         changes
     }
 
@@ -192,18 +214,22 @@ impl Policy {
         let addresses = self.local.members(service).filter_map(|member| member.address).chain(address);
         let mut targets: Vec<SocketAddrV4> =
             addresses.map(|address| SocketAddrV4::new(address, ALL_PORTS)).collect();
-        let remote =
-            service.endpoints.values().filter(|it| it.address.is_none() && it.node != self.local.node);
-        let listeners = remote.filter_map(|endpoint| Listener::of_endpoint(endpoint, &self.peers));
-        targets.extend(listeners.chain(own.iter().copied()).flat_map(Listener::sockets));
+        targets.extend(own.iter().copied().flat_map(Listener::sockets));
 
         // The address of another node stays unknown, so that the open connections of its tasks on the host network
         // outlast their readiness.
-        let is_known =
-            |target: &&SocketAddrV4| target.port() == ALL_PORTS || self.local.blocks.contains(*target.ip());
-        let mut entries: BTreeSet<Entry> =
-            targets.iter().filter(is_known).map(|target| Entry::Known(*target.ip())).collect();
+        let mut entries: BTreeSet<Entry> = targets.iter().map(|target| Entry::Known(*target.ip())).collect();
         entries.extend(tasks.iter().filter_map(|task| task.address).map(|address| Entry::Local(address.ip)));
+        let mut host_ports = self.machines.host_ports(&self.local, service);
+        // A node must not get permits for a service address by claiming it.
+        host_ports.retain(|socket| !self.services.contains(socket.ip()));
+        entries.extend(host_ports.iter().copied().map(Entry::HostPort));
+        targets.extend(host_ports);
+        for to in self.machines.proxy_ports(service) {
+            entries.extend(
+                self.groups.keys().map(|&number| Entry::Permit { client: Client::Group(number), to }),
+            );
+        }
         let single = address.zip(self.single_task(service));
         for (&number, LocalGroup { group, .. }) in self.groups.iter().filter(|(_, it)| admits(&it.group)) {
             entries.extend(targets.iter().map(|&to| Entry::Permit { client: Client::Group(number), to }));
@@ -241,7 +267,7 @@ impl Policy {
         self.local.members(service).find(|member| !member.unnamed && is_usable(member.node))?.address
     }
 
-    fn replace(&mut self, part: Option<JobKey>, new: BTreeSet<Entry>, changes: &mut PolicyChanges) {
+    fn replace(&mut self, part: Part, new: BTreeSet<Entry>, changes: &mut PolicyChanges) {
         let old = self.parts.remove(&part).unwrap_or_default();
         for entry in old.difference(&new) {
             match self.counts.remove(entry) {

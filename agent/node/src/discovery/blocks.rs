@@ -6,7 +6,9 @@ use agent_core::{addresses::Assignment, event::Event};
 use agent_member::{cell::Cell, node_handle::NodeHandle};
 use host::ticks::next_tick;
 use ledger::Ledger;
-use model::network::{Blocks, Ipv4Net, MAX_ROUTES, NetworkProblem, NodeNetwork, overlaps};
+use model::network::{
+    Blocks, Ipv4Net, MAX_MACHINE_ADDRESSES, MAX_ROUTES, NetworkProblem, NodeNetwork, overlaps,
+};
 use tokio::{task::spawn_blocking, time::sleep_until};
 
 use crate::runner::Containers;
@@ -50,7 +52,7 @@ pub(super) async fn follow(containers: Arc<Containers>, node: NodeHandle) {
     }
 }
 
-/// Returns the node's mesh key, its routes, and its problem if it has one. Blocks briefly.
+/// Returns the node's mesh key, its routes and addresses, and its problem if it has one. Blocks briefly.
 pub fn examine(containers: &Containers) -> NodeNetwork {
     let ledger = containers.cell.state();
     let name = containers.cell.own_name();
@@ -83,7 +85,14 @@ pub fn examine(containers: &Containers) -> NodeNetwork {
         routes.extend(machine.of_cells);
     }
     routes.truncate(MAX_ROUTES);
-    NodeNetwork { mesh_key: containers.mesh.public_key(), routes, problem, ..NodeNetwork::default() }
+    let addresses = machine.addresses.into_iter().take(MAX_MACHINE_ADDRESSES).collect();
+    NodeNetwork {
+        mesh_key: containers.mesh.public_key(),
+        routes,
+        addresses,
+        problem,
+        ..NodeNetwork::default()
+    }
 }
 
 /// Returns the node's problem for `covey doctor`. That includes one that does not keep new tasks away: after a

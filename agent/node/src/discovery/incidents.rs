@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::Ipv4Addr,
+    net::{Ipv4Addr, SocketAddrV4},
     path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
@@ -12,7 +12,7 @@ use agent_core::{
     addresses::Holder,
     event::of_job,
     explain::refusals::{refusal_hint, refusal_text},
-    services::{LocalServices, policy::service_address},
+    services::{ALL_PORTS, LocalServices, Peers, machines::Machines, policy::service_address},
 };
 use agent_member::{journal::Journal, node_handle::NodeHandle};
 use host::ticks::tick;
@@ -32,6 +32,7 @@ pub(super) struct Reporter {
     pub(super) node: NodeHandle,
     pub(super) journal: Journal,
     pub(super) services: watch::Receiver<LocalServices>,
+    pub(super) peers: watch::Receiver<Arc<Peers>>,
     pub(super) responder_dir: PathBuf,
 }
 
@@ -72,17 +73,21 @@ impl Reporter {
 
     async fn report_refusals(&self, refusals: &[Refusal]) {
         let holders = self.holders(refusals.iter().map(|refusal| refusal.client).collect()).await;
-        let mut clients: BTreeMap<Ipv4Addr, Vec<&Holder>> = BTreeMap::new();
+        let mut clients: BTreeMap<SocketAddrV4, Vec<&Holder>> = BTreeMap::new();
         for refusal in refusals {
             clients.entry(refusal.server).or_default().extend(holders.get(&refusal.client));
         }
         let local = self.services.borrow().clone();
+        let peers = self.peers.borrow().clone();
+        let machines = Machines::new(&peers);
         let range = self.containers.dns.service_range();
         let mut found = BTreeSet::new();
         for service in local.list.iter() {
             let shared = range.zip(service.address).map(|(range, number)| service_address(range, number));
             let addresses = local.members(service).filter_map(|member| member.address).chain(shared);
-            let refused = addresses.filter_map(|address| clients.get(&address)).flatten();
+            let sockets = addresses.map(|address| SocketAddrV4::new(address, ALL_PORTS));
+            let sockets = sockets.chain(machines.host_ports(&local, service));
+            let refused = sockets.filter_map(|socket| clients.get(&socket)).flatten();
             found.extend(refused.filter(|client| !service.admits(&client.group)).map(|client| {
                 RefusedConnection {
                     client: client.job.clone(),

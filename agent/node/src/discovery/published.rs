@@ -26,7 +26,7 @@ pub(super) struct PublishedPorts {
 }
 
 impl PublishedPorts {
-    /// Reserves the wanted ports, and returns those that this node serves. Calls `warn` once for each port
+    /// Reserves the wanted ports, and marks those that this node serves. Calls `warn` once for each port
     /// that cannot be reserved.
     pub(super) fn hold(
         &mut self,
@@ -40,7 +40,7 @@ impl PublishedPorts {
         self.held = wanted.iter().filter_map(|(published, _)| before.remove_entry(&key(published))).collect();
         drop(before);
         let is_due = self.retry.take_if(|at| *at <= Instant::now()).is_some();
-        let mut served = Vec::new();
+        let mut ports = Vec::new();
         for (published, endpoints) in wanted {
             let socket = self.held.entry(key(&published)).and_modify(|socket| {
                 if socket.is_none() && is_due {
@@ -59,12 +59,13 @@ impl PublishedPorts {
                 }
             };
             let Published { port, udp, address, .. } = published;
-            match socket.or_insert_with(first_try) {
-                Some(_) => served.push(PublicPort { port, udp, address, endpoints }),
-                None => self.retry = self.retry.or(Some(Instant::now() + RETRY_INTERVAL)),
+            let is_open_here = socket.or_insert_with(first_try).is_some();
+            if !is_open_here {
+                self.retry.get_or_insert(Instant::now() + RETRY_INTERVAL);
             }
+            ports.push(PublicPort { port, udp, address, is_open_here, endpoints });
         }
-        served
+        ports
     }
 }
 
@@ -98,7 +99,11 @@ mod tests {
         let warnings = Cell::new(0);
         let mut served = |wanted: &[_]| {
             ports.retry = Some(Instant::now());
-            ports.hold(wanted.to_vec(), |_| warnings.set(warnings.get() + 1)).len()
+            ports
+                .hold(wanted.to_vec(), |_| warnings.set(warnings.get() + 1))
+                .iter()
+                .filter(|it| it.is_open_here)
+                .count()
         };
         assert_eq!((served(&wanted), served(&wanted), warnings.get()), (0, 0, 1));
         drop(program);

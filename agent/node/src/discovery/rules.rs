@@ -110,8 +110,9 @@ impl Rules {
             Entry::Fallback { task, .. } => Some(SocketAddrV4::new(*task, ALL_PORTS)),
             _ => None,
         }));
-        let is_opened =
-            |port: &&PublicPort| port.udp && !port.endpoints.is_empty() && !written.public.contains(port);
+        let is_opened = |port: &&PublicPort| {
+            port.udp && port.is_open_here && !port.endpoints.is_empty() && !written.public.contains(port)
+        };
         stale.opened_udp_ports.extend(public.iter().filter(is_opened).map(|port| port.port));
 
         let update = Update {
@@ -186,6 +187,8 @@ fn policy_entry(entry: Entry) -> PolicyEntry {
     match entry {
         Entry::Known(address) => PolicyEntry::Known(address),
         Entry::Local(address) => PolicyEntry::Local(address),
+        Entry::Machine(address) => PolicyEntry::Machine(address),
+        Entry::HostPort(socket) => PolicyEntry::HostPort(socket),
         Entry::Worker(block) => PolicyEntry::Worker(block.network()),
         Entry::Internal(group) => PolicyEntry::Internal(group),
         Entry::Fallback { group, service, task } => PolicyEntry::Fallback { group, service, task },

@@ -30,6 +30,10 @@ pub(crate) enum Set {
     Hairpins,
     /// The addresses of all tasks and services.
     Known,
+    /// The addresses that the cell's machines have outside its ranges.
+    Machines,
+    /// The addresses and ports at which tasks on the host network listen.
+    HostPorts,
     /// A group, and an address to which it may connect.
     Permits,
     /// A group, and an address and port to which it may connect.
@@ -44,17 +48,26 @@ pub(crate) enum Set {
     Internal,
     /// Source and destination of refused connections. The kernel fills this set, so it is not mirrored.
     Refused,
+    /// Like `Refused`, followed by the port, for connections to `HostPorts`.
+    RefusedPorts,
     /// The links that forward packets only because covey has enabled that.
     Uplinks,
     /// Protocol and number of the public ports.
     Published,
     /// Protocol, number and address of the public ports that are open on one address only.
     PublishedAt,
+    /// Like `Published`, including the ports that are open only on other nodes.
+    PublishedInCell,
+    /// Like `PublishedAt`, including the ports that are open only on other nodes.
+    PublishedInCellAt,
     /// Protocol, public port and slot → endpoint.
     Targets,
 }
 
 impl Set {
+    /// The sets that the kernel fills.
+    pub(crate) const REFUSALS: [Set; 2] = [Set::Refused, Set::RefusedPorts];
+
     /// The set's name in the kernel.
     pub(crate) fn name(self) -> String {
         <&str>::from(self).to_string()
@@ -84,6 +97,11 @@ pub(crate) fn data(to: SocketAddrV4) -> Data {
 /// Reads the address in a field of a key.
 pub(crate) fn address_at(key: &Key, field: usize) -> Option<Ipv4Addr> {
     Some(Ipv4Addr::from(*key.get(4 * field..)?.first_chunk()?))
+}
+
+/// Reads the port in a field of a key.
+pub(crate) fn port_at(key: &Key, field: usize) -> Option<u16> {
+    Some(u16::from_be_bytes(*key.get(4 * field..)?.first_chunk()?))
 }
 
 /// The key of a set of endpoints.

@@ -323,14 +323,14 @@ pub(crate) fn is_in(set: Set, first: First, others: &[Field]) -> Rule {
     joined([load_key(first, others), vec![lookup]])
 }
 
-/// Adds the packet's source and destination to a set, or renews their timeout.
-pub(crate) fn record_in(set: Set) -> Rule {
+/// Adds the packet's source and its `others` fields to a set, or renews their timeout.
+pub(crate) fn record_in(set: Set, others: &[Field]) -> Rule {
     const UPDATE: u32 = 1;
     let name = DefaultNla::new(1, [set.name().as_bytes(), &[0]].concat());
     let timeout = DefaultNla::new(6, TIMEOUT_MS.to_be_bytes().to_vec());
     let attributes = vec![name, word(3, UPDATE), word(4, 1), timeout];
     let update = Expressions::Other { expression_type: "dynset".into(), attributes };
-    joined([load_key(First::Packet(SOURCE), &[DESTINATION]), vec![update]])
+    joined([load_key(First::Packet(SOURCE), others), vec![update]])
 }
 
 /// Translates the destination to the value that `map` has for the packet's key. Without an entry, evaluation

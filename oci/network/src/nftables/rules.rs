@@ -91,6 +91,11 @@ pub(crate) enum Chain {
     ChoosePublished,
     /// Redirects a connection to a task that is stopping.
     Late,
+    /// Translates a container's connection to a port that another machine of the cell publishes.
+    PublishedElsewhere,
+    /// Limits what containers reach on the cell's other machines.
+    ToMachine,
+    /// The policy for a packet from a local container to a machine of the cell.
     NodePorts,
     /// Responds as a closed port does.
     Refuse,
@@ -164,6 +169,15 @@ fn uplink(which: MetaKey) -> Rule {
     joined([ALL_LINKS, LOOPBACK_LINK].map(|prefix| linked(which, prefix, Operator::NotEqual)))
 }
 
+/// Matches packets of this protocol for a task on the host network.
+fn to_host_port(number: i32) -> Rule {
+    joined([protocol(number), is_in(Set::HostPorts, TO, &[DESTINATION_PORT])])
+}
+
+fn record_refused_port() -> Rule {
+    record_in(Set::RefusedPorts, &[DESTINATION, DESTINATION_PORT])
+}
+
 fn slot_counts() -> impl Iterator<Item = u32> {
     (1..=MAX_EXACT_SLOTS).chain([MANY_SLOTS])
 }
@@ -177,6 +191,7 @@ impl Layout {
         self.guard_the_cell(&mut rules);
         self.enforce_policy(&mut rules);
         self.guard_the_node(&mut rules);
+        self.guard_other_machines(&mut rules);
         self.route_dns(&mut rules);
         self.route_services(&mut rules);
         self.route_public_ports(&mut rules);
@@ -246,7 +261,9 @@ impl Layout {
                 [self.sent_by_container(), within(DESTINATION, range), jump(Chain::FromTask)],
             );
         }
-        for chain in [Chain::FromTask, Chain::Forbidden, Chain::NodePorts] {
+        for chain in
+            [Chain::FromTask, Chain::Forbidden, Chain::NodePorts, Chain::ToMachine, Chain::PublishedElsewhere]
+        {
             permit(rules, chain, First::Group, Set::Permits, Set::PortPermits);
         }
         // `ToNode` decides about the node's own addresses, but it does not check redirected connections.
@@ -262,8 +279,12 @@ impl Layout {
         for &network in &self.exempt {
             rules.add(Chain::FromTask, [within(DESTINATION, network), accept()]);
         }
+        for number in TCP_AND_UDP {
+            rules.add(Chain::FromTask, [to_host_port(number), record_refused_port()]);
+            rules.add(Chain::FromTask, [to_host_port(number), jump(Chain::Forbidden)]);
+        }
         rules.add(Chain::FromTask, [unanswered(), discard()]);
-        rules.add(Chain::Forbidden, [record_in(Set::Refused)]);
+        rules.add(Chain::Forbidden, [record_in(Set::Refused, &[DESTINATION])]);
         rules.add(Chain::Forbidden, [jump(Chain::Refuse)]);
 
         // Root on a worker can remove the worker's rules, so the receiver checks again. It does not refuse,
@@ -304,13 +325,46 @@ impl Layout {
         rules.add(Chain::ToNode, [is_reply(), accept()]);
         let to_task = joined([translated(false), is_in(Set::Known, TO, &[])]);
         rules.add(Chain::ToNode, [self.sent_by_container(), to_task, jump(Chain::NodePorts)]);
+        self.accept_open_ports(rules, Chain::NodePorts);
+        rules.add(Chain::NodePorts, [ping(), accept()]);
+        for number in TCP_AND_UDP {
+            let to_task = joined([translated(false), to_host_port(number)]);
+            rules.add(Chain::ToNode, [self.sent_by_container(), to_task, jump(Chain::NodePorts)]);
+            rules.add(Chain::NodePorts, [to_host_port(number), record_refused_port()]);
+        }
+        rules.add(Chain::NodePorts, [jump(Chain::Refuse)]);
+    }
+
+    /// Containers reach the cell's other machines only as they reach their own. The receiver cannot check that,
+    /// because their packets arrive with the address of this machine.
+    fn guard_other_machines(&self, rules: &mut Rules) {
+        let to_machine = || joined([self.sent_by_container(), is_in(Set::Machines, TO, &[])]);
+        rules.add(Chain::Forward, [to_machine(), uplink(MetaKey::Oifname), jump(Chain::ToMachine)]);
+        rules.add(Chain::ToMachine, [is_reply(), accept()]);
+        rules.add(Chain::ToMachine, [unanswered(), jump(Chain::NodePorts)]);
+        for number in TCP_AND_UDP {
+            rules.add(Chain::ToMachine, [to_host_port(number), jump(Chain::NodePorts)]);
+        }
+
+        // This node picks the task behind a published port. If it let the packet pass instead, a user could
+        // publish the port of a program on the other machine, and so reach that program.
+        let is_remote = local(DESTINATION, Operator::NotEqual);
+        rules.add(Chain::Prerouting, [to_machine(), is_remote, jump(Chain::PublishedElsewhere)]);
+        // Nor may that user take over the connections that are allowed to reach the program.
+        self.accept_open_ports(rules, Chain::PublishedElsewhere);
+        for (set, fields) in [(Set::PublishedInCell, 1), (Set::PublishedInCellAt, 2)].repeat(2) {
+            let request = is_in(set, First::Protocol, &[DESTINATION_PORT, DESTINATION][..fields]);
+            rules.add(Chain::PublishedElsewhere, [request, jump(Chain::ChoosePublished)]);
+        }
+    }
+
+    /// Accepts packets for the ports of a machine that every container may reach.
+    fn accept_open_ports(&self, rules: &mut Rules, chain: Chain) {
         for ports in self.access.ports.iter().chain([&(DNS_PORT..=DNS_PORT)]) {
             for number in TCP_AND_UDP {
-                rules.add(Chain::NodePorts, [protocol(number), to_ports(ports), accept()]);
+                rules.add(chain, [protocol(number), to_ports(ports), accept()]);
             }
         }
-        rules.add(Chain::NodePorts, [ping(), accept()]);
-        rules.add(Chain::NodePorts, [jump(Chain::Refuse)]);
     }
 
     fn route_dns(&self, rules: &mut Rules) {

@@ -24,16 +24,16 @@ impl Set {
         match self {
             Set::Endpoints => &[Address, Port, Slot],
             Set::Tasks => &[Address, Slot],
-            Set::Waiting | Set::Moved | Set::Pinned | Set::Known | Set::Workers => &[Address],
-            Set::MovedPorts | Set::StoppingPorts => &[Address, Port],
+            Set::Waiting | Set::Moved | Set::Pinned | Set::Known | Set::Machines | Set::Workers => &[Address],
+            Set::MovedPorts | Set::StoppingPorts | Set::HostPorts => &[Address, Port],
             Set::Hairpins | Set::WorkerPermits | Set::Refused => &[Address, Address],
-            Set::WorkerPortPermits => &[Address, Address, Port],
+            Set::WorkerPortPermits | Set::RefusedPorts => &[Address, Address, Port],
             Set::Permits | Set::Fallbacks => &[Group, Address],
             Set::PortPermits => &[Group, Address, Port],
             Set::Internal => &[Group],
             Set::Uplinks => &[LinkName],
-            Set::Published => &[Protocol, Port],
-            Set::PublishedAt => &[Protocol, Port, Address],
+            Set::Published | Set::PublishedInCell => &[Protocol, Port],
+            Set::PublishedAt | Set::PublishedInCellAt => &[Protocol, Port, Address],
             Set::Targets => &[Protocol, Port, Slot],
         }
     }
@@ -66,7 +66,7 @@ impl Set {
         match self {
             Set::Waiting => all.extend(expiring(SetFlags::empty())),
             // The kernel limits a set that rules fill to 65,535 elements.
-            Set::Refused => all.extend(expiring(SetFlags::Eval)),
+            Set::Refused | Set::RefusedPorts => all.extend(expiring(SetFlags::Eval)),
             _ if data.is_empty() => {}
             _ => all.extend([
                 SetAttribute::Flags(SetFlags::Map),

@@ -54,7 +54,7 @@ impl Table {
             Table { socket, name: name.clone(), handle: None, layout: None, elements: Elements::default() };
         table.handle = table.find().map_err(failed())?;
         let mut found = Elements::default();
-        for &set in Set::VARIANTS.iter().filter(|set| **set != Set::Refused) {
+        for &set in Set::VARIANTS.iter().filter(|set| !Set::REFUSALS.contains(set)) {
             table.read(&name, set, &mut found).map_err(failed())?;
         }
         Ok(Table { elements: found, ..table })

@@ -162,8 +162,13 @@ impl Node {
 
     /// Routes a port of the node to an endpoint, for TCP and UDP.
     pub(super) fn publish(&self, port: u16, endpoint: SocketAddrV4) {
-        let ports =
-            [false, true].map(|udp| PublicPort { port, udp, address: None, endpoints: vec![endpoint] });
+        let ports = [false, true].map(|udp| PublicPort {
+            port,
+            is_open_here: true,
+            udp,
+            address: None,
+            endpoints: vec![endpoint],
+        });
         self.update(Update { public: Some(ports.to_vec()), ..Update::default() });
     }
 

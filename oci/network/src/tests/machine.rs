@@ -26,6 +26,8 @@ fn fill(node: &Node, task: &Host) {
     let mut added = vec![
         PolicyEntry::Worker(block),
         PolicyEntry::Internal(GROUP),
+        PolicyEntry::Machine(node.uplink()),
+        PolicyEntry::HostPort(node.port(5432)),
         PolicyEntry::Fallback { group: GROUP, service: DB, task: task.address },
     ];
     let mut redirects = BTreeMap::new();
@@ -36,6 +38,7 @@ fn fill(node: &Node, task: &Host) {
     }
     let public = [None, Some(Ipv4Addr::LOCALHOST)].map(|address| PublicPort {
         port: 8080,
+        is_open_here: true,
         udp: false,
         address,
         endpoints: vec![task.port(80)],

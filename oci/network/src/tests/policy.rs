@@ -21,7 +21,10 @@ fn a_connection_without_a_permit_is_refused_and_recorded() {
     for server in [near.address, far.address, DB] {
         assert_eq!(stranger.ask(at(server, 80)), REFUSED);
         assert_eq!(stranger.ping(server).unwrap_err().kind(), ErrorKind::ConnectionRefused);
-        assert!(two.agent(Networks::refusals).contains(&Refusal { client: stranger.address, server }));
+        assert!(
+            two.agent(Networks::refusals)
+                .contains(&Refusal { client: stranger.address, server: at(server, ALL_PORTS) })
+        );
     }
 }
 
@@ -137,5 +140,65 @@ fn a_redirect_does_not_bypass_the_policy() {
         one.redirect(from, two.port(20002), false);
         assert_eq!(friend.ask(from), two.sees(&friend));
         assert_eq!(stranger.ask(from), REFUSED);
+    }
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_container_reaches_another_machine_only_as_it_reaches_its_own() {
+    let cell = Cell::new();
+    let one = cell.node(1);
+    let two = cell.node(2);
+    let task = one.task(2);
+    assert_eq!(two.agent(|_| machine_routes()).addresses, [two.uplink()].into());
+    for node in [&one, &two] {
+        one.add(&[PolicyEntry::Machine(node.uplink())]);
+        node.serve(22);
+        node.serve(7400);
+        assert_eq!(task.ask(at(node.uplink(), 22)), REFUSED);
+        task.ask_tcp(at(node.uplink(), 7400)).unwrap();
+        task.ping(node.uplink()).unwrap();
+        for server in [at(node.uplink(), 90), node.port(91)] {
+            one.add(&[PolicyEntry::HostPort(server), permit(server)]);
+            let open = Connection::open(&task, server, &node.listen(server.port()));
+            open.assert_works();
+            one.remove(&[permit(server)]);
+            open.assert_is_reset();
+            assert!(one.agent(Networks::refusals).contains(&Refusal { client: task.address, server }));
+        }
+    }
+    one.ask(at(two.uplink(), 22)).unwrap();
+    one.publish(8080, task.port(80));
+    two.ask(at(one.uplink(), 8080)).unwrap();
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn publishing_the_port_of_a_program_on_another_machine_neither_opens_it_nor_takes_its_clients() {
+    let cell = Cell::new();
+    let one = cell.node(1);
+    let two = cell.node(2);
+    let friend = one.task(2);
+    let stranger = one.container(3, STRANGERS);
+    let publisher = two.task(2);
+    let program = at(two.uplink(), 5432);
+    let opened = at(two.uplink(), 7400);
+    two.serve(program.port());
+    two.serve(opened.port());
+    let from_program = one.ask_tcp(program);
+    one.add(&[PolicyEntry::Machine(one.uplink()), PolicyEntry::Machine(two.uplink()), permit(program)]);
+    for address in [None, Some(two.uplink())] {
+        let ports = [program, opened].map(|to| PublicPort {
+            port: to.port(),
+            udp: false,
+            address,
+            is_open_here: false,
+            endpoints: vec![publisher.port(80)],
+        });
+        one.update(Update { public: Some(ports.to_vec()), ..Update::default() });
+        assert_eq!(stranger.ask_tcp(program), publisher.sees(&stranger));
+        assert_eq!(stranger.ask_tcp(at(one.uplink(), program.port())), REFUSED);
+        assert_eq!(stranger.ask_tcp(opened), from_program);
+        assert_eq!(friend.ask_tcp(program), from_program);
     }
 }

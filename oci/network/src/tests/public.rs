@@ -14,7 +14,13 @@ fn a_public_port_answers_on_every_node_but_only_at_its_address_and_for_its_proto
     let one = cell.node(1);
     let two = cell.node(2);
     let task = two.task(2);
-    let port = |port, udp, address| PublicPort { port, udp, address, endpoints: vec![task.port(80)] };
+    let port = |port, udp, address| PublicPort {
+        port,
+        is_open_here: true,
+        udp,
+        address,
+        endpoints: vec![task.port(80)],
+    };
     let idle = PublicPort { endpoints: Vec::new(), ..port(8083, false, None) };
     let ports = [port(8080, false, None), port(8081, true, None), port(8082, false, Some(LOCALHOST)), idle];
     for node in [&one, &two] {

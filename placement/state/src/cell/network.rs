@@ -8,7 +8,8 @@ use model::{
     fnv::fnv1a,
     ids::NodeId,
     network::{
-        BLOCK_PREFIX, Blocks, Ipv4Net, MAX_BLOCKS, MAX_ROUTES, NodeNetwork, RANGE_PREFIX, overlaps, range_of,
+        BLOCK_PREFIX, Blocks, Ipv4Net, MAX_BLOCKS, MAX_MACHINE_ADDRESSES, MAX_ROUTES, NodeNetwork,
+        RANGE_PREFIX, overlaps, range_of,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -42,6 +43,9 @@ pub struct MemberNetwork {
     /// The machine's own routes, which new blocks avoid.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<Ipv4Net>,
+    /// The machine's own addresses, at which the network policy restricts tasks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<Ipv4Addr>,
 }
 
 impl Ledger {
@@ -56,6 +60,7 @@ impl Ledger {
         let Some(own) = self.roster.get(&node).map(|member| &member.network) else { return false };
         let is_new = own.mesh_key != report.mesh_key
             || own.routes != reported_routes(report)
+            || own.addresses != reported_addresses(report)
             || own.blocks.retired.iter().any(|block| report.emptied_blocks.contains(block))
             || own.blocks.active.len() < wanted_blocks(report) && self.free_block().is_some();
         is_new && self.is_usable_key(node, &report.mesh_key)
@@ -69,7 +74,7 @@ impl Ledger {
             && self.roster.iter().all(|(id, member)| *id == node || member.network.mesh_key != key)
     }
 
-    /// Records a node's key and routes, and assigns the blocks that it needs.
+    /// Records a node's key, routes and addresses, and assigns the blocks that it needs.
     pub(crate) fn record_network(&mut self, node: NodeId, report: &NodeNetwork) -> Result<Answer, Rejection> {
         if !self.is_network_news(node, report) {
             return Ok(UNCHANGED);
@@ -77,6 +82,7 @@ impl Ledger {
         let own = &mut self.roster.get_mut(&node).ok_or_else(|| no_node(node))?.network;
         own.mesh_key.clone_from(&report.mesh_key);
         own.routes = reported_routes(report).to_vec();
+        own.addresses = reported_addresses(report).to_vec();
         own.blocks.retired.retain(|block| !report.emptied_blocks.contains(block));
         for _ in own.blocks.active.len()..wanted_blocks(report) {
             self.assign_block(node);
@@ -197,6 +203,10 @@ fn wanted_blocks(report: &NodeNetwork) -> usize {
 
 fn reported_routes(report: &NodeNetwork) -> &[Ipv4Net] {
     report.routes.get(..MAX_ROUTES).unwrap_or(&report.routes)
+}
+
+fn reported_addresses(report: &NodeNetwork) -> &[Ipv4Addr] {
+    report.addresses.get(..MAX_MACHINE_ADDRESSES).unwrap_or(&report.addresses)
 }
 
 /// Why the ledger rejects a range.

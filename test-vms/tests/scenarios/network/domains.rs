@@ -15,6 +15,7 @@ use test_vms::{
     steady_load::enter_network,
 };
 
+use super::probe::{task_of, wait_connected};
 use crate::scenarios::fixture::Cell;
 
 const SITE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/site/site.toml");
@@ -24,7 +25,7 @@ const PUBLIC: [&str; 2] = ["h2", "h3"];
 /// A job that reports the client and its request, and forwards WebSockets to [`serve_echo`].
 const API: &str = r#"name = "api"
 domain = "example.org/api"
-# A task cannot connect to the ports of its own node.
+# The task runs beside one of the proxies.
 require = ["node!=h1"]
 [task]
 image = "caddy:2.11.4-alpine"
@@ -59,7 +60,7 @@ services:
 #[testing::needs(root, tools)]
 #[test]
 fn a_domain_has_https_on_all_public_nodes() {
-    let cell = Cell::new("domains", 3);
+    let cell = Cell::with_config("domains", 3, "[private_network]\nallow_ports = [9000]\n");
     load_caddy(&cell).unwrap();
     let leads =
         [(NAME, "h2"), ("www.example.org", "h3"), ("new.example.org", "h2"), ("else.example.org", "h1")];
@@ -78,6 +79,7 @@ fn a_domain_has_https_on_all_public_nodes() {
         wait_for(&cell, &client, host, "www.example.org", "/", "It runs on covey");
         wait_for(&cell, &client, host, NAME, "/", "It runs on covey");
         wait_for(&cell, &client, host, NAME, "/api/x", &forwarded);
+        wait_connected(&cell, task_of(&cell, "api").process(), at(host, 443));
     }
     assert_eq!(client.get(at("h2", 443), NAME, "/apiary").unwrap().status, 404);
     assert!(TcpStream::connect(at("h1", 443)).is_err());

@@ -96,6 +96,38 @@ fn a_task_is_reached_only_by_its_networks_and_by_those_whom_it_allows() {
     a_worker_reaches_only_what_its_tasks_may_until_it_is_removed(cell, &near, &db.task);
 }
 
+#[testing::needs(root, tools)]
+#[test]
+fn the_addresses_of_its_machine_do_not_open_a_host_task_to_other_owners() {
+    let cell = &Cell::with_namespaces("machines", 2);
+    let first = address(cell, "h2", 0).unwrap().ip();
+    let second = IpAddr::from([192, 0, 2, 2]);
+    cell.run_script("h2", &format!("ip address add {second} dev lo"));
+    cell.run_script("h1", &format!("ip route add {second} via {first}"));
+    log_in(cell, "bob");
+    cell.run("h1", &server_job(cell, "db", "node=h2", "task.network = 'host'"));
+    run_as(cell, "bob", &[server_job(cell, "api", "node=h1", "")]);
+    let db = task_of(cell, "root/db");
+    let api = task_of(cell, "bob/api");
+    let sockets = [first, second].map(|address| SocketAddr::new(address, db.port));
+
+    assert!(connect(api.process(), sockets[0]).is_err(), "bob has reached root/db at {first}");
+    // h2 has to report its new address first.
+    wait_unreachable(cell, &api, sockets[1]);
+    cell.wait("`why` shows the refusal", || {
+        assert!(sockets.iter().all(|to| connect(api.process(), *to).is_err()));
+        let output = output_of(cell, "covey why bob/api");
+        if output.contains("bob/api was refused at root/db") { Ok(()) } else { Err(output) }
+    });
+
+    cell.covey("h1", &["set", "db", r#"allow=["bob"]"#]).unwrap();
+    let _program = inside(cell.holder_pid("h2").unwrap(), || TcpListener::bind("0.0.0.0:9000")).unwrap();
+    for to in sockets {
+        assert_reaches(cell, api.process(), to, "db");
+        assert!(connect(api.process(), SocketAddr::new(to.ip(), 9000)).is_err());
+    }
+}
+
 /// The beginning of a shell command that runs `covey` with a user's contexts.
 fn covey_as(cell: &Cell, user: &str) -> String {
     format!("XDG_CONFIG_HOME={} covey", lab::directory(cell.name()).join(user).display())

@@ -89,6 +89,52 @@ fn a_task_on_the_host_network_does_not_open_the_other_ports_of_its_node() {
     assert_eq!(open, [at(1, 99, ALL_PORTS), at(2, 1, 20_002), SocketAddrV4::new(DB, ALL_PORTS)]);
 }
 
+const DOCKER_BRIDGE: Ipv4Addr = Ipv4Addr::new(172, 17, 0, 1);
+
+fn on_lan(node: u8, port: u16) -> SocketAddrV4 {
+    SocketAddrV4::new(Ipv4Addr::new(192, 168, 0, node), port)
+}
+
+fn peers_with_addresses() -> Arc<Peers> {
+    let mut peers = peers(&[]);
+    for (node, peer) in (1..).zip(Arc::make_mut(&mut peers).values_mut()) {
+        peer.addresses = [*on_lan(node, 0).ip(), DOCKER_BRIDGE].into();
+    }
+    peers
+}
+
+#[test]
+fn a_permit_covers_the_addresses_that_only_the_machine_of_a_host_task_has() {
+    let mut peers = peers_with_addresses();
+    let claimed = [ip(3, 30), Ipv4Addr::new(240, 1, 0, 8)];
+    Arc::make_mut(&mut peers).get_mut(&NodeId(2)).unwrap().addresses.extend(claimed);
+    let open = |owner| {
+        let all = entries(&with_client(group(owner), &on_host(service(&[(2, 20)]), PG)), &peers);
+        assert!(
+            all.contains(&Entry::Machine(DOCKER_BRIDGE)) && all.contains(&Entry::HostPort(on_lan(2, PG)))
+        );
+        Vec::from_iter(permitted(all, Client::Group(CLIENT)).into_iter().filter(|to| to.port() == PG))
+    };
+    assert_eq!(open("ann"), [at(2, 1, PG), on_lan(2, PG)]);
+    assert_eq!(open("bob"), []);
+}
+
+#[test]
+fn a_new_task_of_any_owner_reaches_the_domains_of_the_proxy() {
+    let open = |owner: &str| {
+        let job = JobKey { owner: owner.into(), name: "covey-proxy".into() };
+        let proxy = Service { job, ..on_host(service(&[(2, 20)]), 20_000) };
+        let known = with_client(group("bob"), &proxy);
+        let peers = peers_with_addresses();
+        let mut policy = policy();
+        policy.update(&LocalServices { tasks: BTreeMap::new(), ..known.clone() }, &peers, 0);
+        permitted(policy.update(&known, &peers, 0).added, Client::Group(CLIENT))
+    };
+    let itself = at(1, 99, ALL_PORTS);
+    assert_eq!(open("root"), [itself, at(2, 1, 80), at(2, 1, 443), on_lan(2, 80), on_lan(2, 443)]);
+    assert_eq!(open("ann"), [itself]);
+}
+
 #[test]
 fn a_group_keeps_its_entries_for_a_while_after_its_last_task() {
     let mut policy = policy();
