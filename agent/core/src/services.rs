@@ -231,16 +231,18 @@ pub enum Phase {
 }
 
 /// What a node knows about a member of the cell, which may be the node itself.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
     pub blocks: Blocks,
     /// The addresses of the node's machine, apart from those in its blocks.
     pub addresses: BTreeSet<Ipv4Addr>,
     pub is_worker: bool,
     /// Whether local membership sees the node as alive. This works without a placer.
+    #[serde(skip)]
     pub alive: bool,
     /// The node is alive but missed a probe. The verdict can take seconds, so new connections avoid it
     /// meanwhile (PROTOCOL 48).
+    #[serde(skip)]
     pub suspected: bool,
 }
 

@@ -75,7 +75,7 @@ pub enum DirError {
 
 /// The files that tie the directory to a node in a cell. The identity is removed first, because the other
 /// files are not used without it.
-const OF_THE_CELL: [&str; 20] = [
+const OF_THE_CELL: [&str; 21] = [
     HTTP_KEYS,
     "identity.copy",
     IDENTITY,
@@ -94,6 +94,7 @@ const OF_THE_CELL: [&str; 20] = [
     "agent.redb",
     "audit.redb",
     "registries.json",
+    "network-peers.json",
     "services.json",
     "task-addresses.json",
 ];

@@ -101,7 +101,7 @@ impl Discovery {
         let containers = self.containers.clone();
         let journal = self.journal.clone();
         thread::spawn(move || restore_rules(&containers, &journal));
-        let peers = watch::Sender::new(peers(&self.containers.cell));
+        let peers = watch::Sender::new(peers(&self.containers.cell, || stored::read_peers(&self.dir)));
         let incidents = incidents::Reporter {
             containers: self.containers.clone(),
             node: self.node.clone(),
@@ -113,6 +113,7 @@ impl Discovery {
         tokio::select! {
             () = blocks::follow(self.containers.clone(), self.node.clone()) => {}
             () = stored::save_addresses(self.dir.clone(), self.node.clone(), services.clone()) => {}
+            () = stored::save_peers(self.dir.clone(), peers.subscribe()) => {}
             () = incidents.run() => {}
             () = follow_peers(self.containers.cell.clone(), &peers) => {}
             () = self.follow(services, peers.subscribe(), withdrawals) => {}
@@ -162,7 +163,9 @@ impl Discovery {
         if self.retry.take_if(|at| *at <= Instant::now()).is_some() {
             self.resolver.take_if(|resolver| resolver.is_err());
         }
-        if !self.is_needed || services.blocks.mesh_address().is_none() {
+        // Without the members, new rules would treat every worker as a full node.
+        let knows_members = peers.contains_key(&services.node);
+        if !self.is_needed || !knows_members || services.blocks.mesh_address().is_none() {
             self.rules.pause();
             return self.dns.pause();
         }
@@ -216,10 +219,8 @@ async fn follow_peers(cell: Cell, out: &watch::Sender<Arc<Peers>>) {
     let mut suspects = cell.peers.suspects();
     let mut applied = cell.ledger.applied_index();
     loop {
-        // A ledger without this node is being fetched again, and does not mean that all others were removed.
-        if cell.state().roster.contains_key(&cell.me()) {
-            send_if_changed(out, peers(&cell));
-        }
+        let newest = peers(&cell, || Peers::clone(&out.borrow()));
+        send_if_changed(out, newest);
         tokio::select! {
             change = members.changed() => if change.is_err() { return },
             Ok(()) = suspects.changed() => {}
@@ -228,9 +229,20 @@ async fn follow_peers(cell: Cell, out: &watch::Sender<Arc<Peers>>) {
     }
 }
 
-fn peers(cell: &Cell) -> Arc<Peers> {
+/// Returns the members and their liveness. A ledger without this node is being fetched again, and does not mean
+/// that all others were removed, so the members are then those of `last_known`.
+fn peers(cell: &Cell, last_known: impl FnOnce() -> Peers) -> Arc<Peers> {
     let alive = cell.peers.members();
     let suspects = cell.peers.suspects().borrow().clone();
+    let mut all = Some(roster(cell)).filter(|all| all.contains_key(&cell.me())).unwrap_or_else(last_known);
+    for (node, peer) in &mut all {
+        peer.alive = *node == cell.me() || alive.contains_key(node);
+        peer.suspected = suspects.contains(node);
+    }
+    Arc::new(all)
+}
+
+fn roster(cell: &Cell) -> Peers {
     let mut all = Peers::new();
     for (node, member) in cell.state().roster.iter() {
         // A worker could otherwise cut all tasks off from any server, by reporting that server's address.
@@ -244,12 +256,11 @@ fn peers(cell: &Cell) -> Arc<Peers> {
             addresses: reported.chain(advertised).collect(),
             blocks: member.network.blocks.clone(),
             is_worker: member.worker.is_some(),
-            alive: *node == cell.me() || alive.contains_key(node),
-            suspected: suspects.contains(node),
+            ..Peer::default()
         };
         all.insert(*node, peer);
     }
-    Arc::new(all)
+    all
 }
 
 /// Restores the packet rules when another program removes them, for example with `nft flush ruleset`.

@@ -279,6 +279,7 @@ fn files_that_cannot_be_read_are_quarantined_and_named() {
         "copy.redb",
         "level.json",
         "members.json",
+        "network-peers.json",
         "services.json",
     ];
     fs::create_dir(temp.path().join("n1/binaries")).unwrap();

@@ -1,14 +1,16 @@
-//! The service list and the address book on disk, so that an agent that starts without a placer knows them.
+//! The service list, the members and the address book on disk, so that an agent that starts without a placer
+//! knows them.
 
 use std::{
     io::{self, Write as _},
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
 use agent_core::{
     addresses::AddressBook,
-    services::{LocalServices, ServiceList, StoredServices},
+    services::{LocalServices, Peers, ServiceList, StoredServices},
 };
 use agent_member::node_handle::NodeHandle;
 use host::private_files;
@@ -16,6 +18,7 @@ use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 use wire::service::Service;
 
 const SERVICES: &str = "services.json";
+const PEERS: &str = "network-peers.json";
 const ADDRESSES: &str = "task-addresses.json";
 /// The time for which changes of the address book are batched.
 const SAVE_DELAY: Duration = Duration::from_secs(1);
@@ -63,10 +66,49 @@ pub(super) async fn save_addresses(
     }
 }
 
+/// Reads the members that an earlier agent has stored. None of them is marked as alive.
+pub(super) fn read_peers(dir: &Path) -> Peers {
+    serde_json::from_slice(&std::fs::read(dir.join(PEERS)).unwrap_or_default()).unwrap_or_default()
+}
+
+/// Saves the members after each change, for an agent that finds its ledger damaged. Returns when the sender is gone.
+pub(super) async fn save_peers(dir: PathBuf, mut peers: watch::Receiver<Arc<Peers>>) {
+    let mut saved = Vec::new();
+    loop {
+        let content = serde_json::to_vec(&**peers.borrow_and_update()).unwrap_or_default();
+        if content != saved {
+            let path = dir.join(PEERS);
+            // An outdated file could lack a worker, so it is worse than no file.
+            let written = spawn_blocking(move || {
+                replace(&path, &content).inspect_err(|_| _ = std::fs::remove_file(&path)).map(|()| content)
+            });
+            saved = written.await.unwrap_or_else(|error| Err(error.into())).unwrap_or_else(|error| {
+                tracing::debug!("cannot save {PEERS}; the next change retries: {error}");
+                Vec::new()
+            });
+        }
+        if peers.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
 fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let new = path.with_extension("json.new");
     let mut file = private_files::open_file(&new)?;
     file.set_len(0)?;
     file.write_all(content)?;
     std::fs::rename(new, path)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn the_stored_members_keep_their_format() {
+        let text = r#"{"0000000000000003":{"blocks":{"active":["10.64.3.0/24"]},"addresses":["192.168.0.3"],"is_worker":true}}"#;
+        assert_eq!(serde_json::to_string(&serde_json::from_str::<Peers>(text).unwrap()).unwrap(), text);
+    }
 }

@@ -128,6 +128,32 @@ fn the_addresses_of_its_machine_do_not_open_a_host_task_to_other_owners() {
     }
 }
 
+/// h1 is the only full node, so its ledger does not come back.
+#[testing::needs(root, tools)]
+#[test]
+fn a_node_that_has_lost_its_ledger_still_checks_workers() {
+    let cell = &Cell::with_namespaces("no-ledger", 1);
+    cell.add_host("h2").unwrap();
+    let token = cell.covey("h1", &["token", "--role", "worker"]).unwrap();
+    cell.start_and_join("h2", "h1", token.trim()).unwrap();
+    cell.wait_alive("h1", &["h1", "h2"]);
+    cell.run("h1", &server_job(cell, "db", "node=h1", ""));
+    cell.run("h1", &server_job(cell, "site", "node=h1", "publish = ['8080:80']"));
+    let db = task_of(cell, "db");
+    let site = task_of(cell, "site");
+    let worker = cell.holder_pid("h2").unwrap();
+    assert_reaches(cell, worker, site.http(), "site");
+    let data = cell.dir("h1").join("data").display().to_string();
+    wait_output(cell, &format!("cat {data}/task-addresses.json"), &["site"]);
+
+    cell.kill_agent("h1").unwrap();
+    cell.run_script("h1", &format!("truncate -s 8192 {data}/ledger.redb; nft flush ruleset"));
+    cell.start_agent("h1").unwrap();
+    wait_output(cell, "nft list ruleset", &["tcp . 8080"]);
+    assert_reaches(cell, worker, site.http(), "site");
+    assert_nothing_arrives(worker, &db, db.http().ip());
+}
+
 /// The beginning of a shell command that runs `covey` with a user's contexts.
 fn covey_as(cell: &Cell, user: &str) -> String {
     format!("XDG_CONFIG_HOME={} covey", lab::directory(cell.name()).join(user).display())
