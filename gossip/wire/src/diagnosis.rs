@@ -3,7 +3,7 @@
 
 use model::{
     ids::{JobKey, NodeId},
-    job::network::Group,
+    job::{network::Group, stack::Published},
     network::NetworkProblem,
     resources::Resources,
     task::OomKills,
@@ -132,6 +132,17 @@ pub struct ServiceDiagnosis {
     /// The connections of the node's tasks that the network policy has refused within the last hour.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<RefusedConnection>,
+    /// The published ports that the node cannot open.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub failed_ports: Vec<FailedPort>,
+}
+
+/// A published port that a node cannot open.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub struct FailedPort {
+    pub port: Published,
+    /// The operating system's message.
+    pub error: String,
 }
 
 /// A connection that the network policy has refused.

@@ -3,6 +3,7 @@
 
 use std::{fs, path::Path, process::Command};
 
+use host::sync::locked;
 use serde_json::Value;
 use wire::diagnosis::{BlockingFirewall, ServiceDiagnosis};
 
@@ -23,6 +24,7 @@ pub fn diagnose(containers: &Containers, firewalls: Option<Vec<BlockingFirewall>
         problem: containers.dns.problem(),
         network_problem: blocks::diagnose(containers),
         refused: containers.network.refusals(),
+        failed_ports: locked(&containers.network.failed_ports).clone(),
         tracked_connections: setting("nf_conntrack_count").unwrap_or(0),
         max_connections: setting("nf_conntrack_max").unwrap_or(0),
         idle_timeout_s: setting("nf_conntrack_tcp_timeout_established"),

@@ -14,14 +14,17 @@ use std::{
 use model::job::stack::Published;
 use oci_network::PublicPort;
 use tokio::{net::TcpSocket, time::Instant};
+use wire::diagnosis::FailedPort;
 
 /// The delay before a port that could not be reserved is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct PublishedPorts {
-    /// The sockets by port, protocol and address. `None` marks a port that could not be reserved.
-    held: BTreeMap<(u16, bool, Option<Ipv4Addr>), Option<OwnedFd>>,
+    /// The sockets by port, protocol and address.
+    held: BTreeMap<(u16, bool, Option<Ipv4Addr>), io::Result<OwnedFd>>,
+    /// The ports that should be open on this node, but are not.
+    pub(super) failed: Vec<FailedPort>,
     pub(super) retry: Option<Instant>,
 }
 
@@ -40,26 +43,28 @@ impl PublishedPorts {
         self.held = wanted.iter().filter_map(|(published, _)| before.remove_entry(&key(published))).collect();
         drop(before);
         let is_due = self.retry.take_if(|at| *at <= Instant::now()).is_some();
+        let reported = std::mem::take(&mut self.failed);
         let mut ports = Vec::new();
         for (published, endpoints) in wanted {
             let socket = self.held.entry(key(&published)).and_modify(|socket| {
-                if socket.is_none() && is_due {
-                    *socket = bind(published).ok();
+                if socket.is_err() && is_due {
+                    *socket = bind(published);
                 }
             });
-            let first_try = || match bind(published) {
-                Ok(socket) => Some(socket),
-                // The address belongs to another node.
-                Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => None,
-                Err(error) => {
+            let socket = socket.or_insert_with(|| bind(published));
+            // An address that is not available belongs to another node.
+            if let Err(error) = socket
+                && error.kind() != io::ErrorKind::AddrNotAvailable
+            {
+                if reported.iter().all(|failed| failed.port != published) {
                     warn(format!(
                         "the published port {published} cannot be opened on this node: {error}; publish another port, or stop the program that uses it"
                     ));
-                    None
                 }
-            };
+                self.failed.push(FailedPort { port: published, error: error.to_string() });
+            }
             let Published { port, udp, address, .. } = published;
-            let is_open_here = socket.or_insert_with(first_try).is_some();
+            let is_open_here = socket.is_ok();
             if !is_open_here {
                 self.retry.get_or_insert(Instant::now() + RETRY_INTERVAL);
             }

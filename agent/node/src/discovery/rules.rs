@@ -13,7 +13,7 @@ use agent_core::services::{
     routes::{Routes, ServiceRoutes},
 };
 use agent_member::{cell::Cell, journal::Journal};
-use host::{clock, ticks::instant_at};
+use host::{clock, sync::locked, ticks::instant_at};
 use model::network::{Ipv4Net, range_of};
 use oci_network::{
     Client, Error, PolicyEntry, PublicPort, Redirect, Resolver, Service, StaleFlows, Topology, Update,
@@ -103,6 +103,7 @@ impl Rules {
             .map(|(from, it)| (from, Redirect { to: it.to, only_balanced: it.only_balanced }))
             .collect();
         let public = self.published.hold(self.routes.published(), |text| self.journal.warn(text));
+        locked(&self.containers.network.failed_ports).clone_from(&self.published.failed);
 
         let mut stale = StaleFlows { rerouted: routes.left, ..StaleFlows::default() };
         stale.rerouted.extend(written.redirects.keys().filter(|from| !redirects.contains_key(from)));

@@ -10,7 +10,7 @@ use std::{
 use agent_core::addresses::TaskAddress;
 use host::sync::locked;
 use tokio::{sync::watch, time::timeout};
-use wire::diagnosis::RefusedConnection;
+use wire::diagnosis::{FailedPort, RefusedConnection};
 
 /// How long a start waits for the task's packet rules. They are nearly always in place already.
 const RULES_TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,6 +28,8 @@ pub struct NetworkStatus {
     pub(crate) rules: Arc<watch::Sender<RulesState>>,
     /// The addresses of the local tasks that the last write of the DNS zone has covered.
     pub(crate) named: Arc<watch::Sender<BTreeSet<Ipv4Addr>>>,
+    /// The published ports that this node cannot open.
+    pub(crate) failed_ports: Arc<Mutex<Vec<FailedPort>>>,
     /// Each refusal with the time of its last attempt.
     refused: Arc<Mutex<BTreeMap<RefusedConnection, Instant>>>,
 }

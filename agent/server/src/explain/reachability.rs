@@ -1,6 +1,6 @@
 //! Explains, for `covey why`, why a job cannot be reached by its name or cannot reach others.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use agent_control::doctor::{Examiner, examine};
 use agent_core::{
@@ -18,7 +18,7 @@ use model::{
     job::Template,
 };
 use wire::{
-    diagnosis::{NodeDiagnosis, RefusedConnection},
+    diagnosis::{FailedPort, NodeDiagnosis, RefusedConnection},
     peer_request::{PeerRequest, PeerResponse},
     service::Service,
 };
@@ -45,6 +45,7 @@ pub(crate) async fn problems(
     let nodes = examine_nodes(examiner, listed.map(|service| &**service)).await;
     let mut problems = refusals(job, &nodes, &list);
     let Some(service) = listed else { return Some(problems) };
+    problems.extend(failed_ports(service, &nodes));
     if !service.ports.is_empty() && record.run.is_none() {
         problems.extend(service_problems(service, &name));
         // If any task has obstacles, those are what the user is asking about.
@@ -70,6 +71,24 @@ fn refusals(job: &JobKey, nodes: &[NodeDiagnosis], list: &ServiceList) -> Vec<Na
         has_same_group.then(|| problem(refusal_text(refusal), refusal_hint(refusal, Some(server))))
     };
     own.into_iter().filter_map(still_refused).take(MAX_REFUSALS).collect()
+}
+
+/// Returns the job's published ports that nodes cannot open.
+fn failed_ports(service: &Service, nodes: &[NodeDiagnosis]) -> Vec<NameProblem> {
+    let mut failures: BTreeMap<&FailedPort, Vec<String>> = BTreeMap::new();
+    for node in nodes {
+        let all = node.services.iter().flat_map(|services| &services.failed_ports);
+        for failed in all.filter(|failed| service.published.contains(&failed.port)) {
+            failures.entry(failed).or_default().push(node.name.clone());
+        }
+    }
+    let mut problems = Vec::new();
+    for (FailedPort { port, error }, nodes) in failures {
+        let text = format!("the published port {port} cannot be opened on {}: {error}", nodes.join(", "));
+        let hint = "publish another port, or stop the program that uses it".into();
+        problems.push(NameProblem { text, nodes, hint });
+    }
+    problems
 }
 
 fn problem(text: String, hint: String) -> NameProblem {

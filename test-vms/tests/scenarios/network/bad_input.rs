@@ -1,8 +1,10 @@
 //! Machines and files that do not fit the cell's network. covey handles each case, or names it with its fix.
 
+use std::net::TcpListener;
+
 use test_vms::programs::domains::address;
 
-use super::probe::{assert_reaches, output_of, server_job, task_of, wait_output};
+use super::probe::{assert_reaches, inside, output_of, server_job, task_of, wait_output};
 use crate::scenarios::fixture::Cell;
 
 /// Adds h2 to a cell, after a script has changed that machine.
@@ -102,4 +104,16 @@ fn a_compose_port_without_a_host_port_is_published_on_a_free_one() {
         let port = published.strip_suffix(":80").unwrap().parse().unwrap();
         assert_reaches(&cell, cell.holder_pid("h2").unwrap(), address(&cell, "h1", port).unwrap(), job);
     }
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn why_names_a_published_port_as_long_as_another_program_has_it() {
+    let cell = Cell::with_namespaces("busy-port", 2);
+    let program = inside(cell.holder_pid("h2").unwrap(), || TcpListener::bind("0.0.0.0:8080")).unwrap();
+    cell.run("h1", &server_job(&cell, "site", "node=h1", "publish = ['8080:80']"));
+    wait_output(&cell, "covey why site", &["the published port 8080 cannot be opened on h2"]);
+    drop(program);
+    assert_reaches(&cell, cell.holder_pid("h1").unwrap(), address(&cell, "h2", 8080).unwrap(), "site");
+    assert!(!output_of(&cell, "covey why site").contains("cannot be opened"));
 }
