@@ -116,7 +116,7 @@ fn nothing_fits(cell: &mut Cell, random: &mut Random) {
         let run = |_| {
             let submit = |at| {
                 let (owner, mut job) = generated::job(format!("large{at}"), random);
-                job.task.limit =
+                job.task.request =
                     Resources::new(63_700 + random.below(300), (255 << 30) + (random.below(1024) << 20));
                 cell.submit(&owner, Job { count: 50, band, priority, ..job })
             };
@@ -137,7 +137,7 @@ fn one_preemptor(cell: &mut Cell, random: &mut Random) {
     let mut run = || {
         let request = || {
             let (owner, mut job) = generated::job(format!("urgent{}", cell.intent.applied), random);
-            job.task.limit.add(&random.limit());
+            job.task.request.add(&random.limit());
             let uid = cell
                 .submit(&owner, Job { band: Band::Batch, priority: 100 + random.below(100) as u32, ..job });
             let (plan, ms) = timed(cell);
@@ -173,7 +173,7 @@ fn packing(random: &mut Random) {
     let tasks = |(_, job): &(String, Job)| {
         let task = Task {
             name: String::new(),
-            limit: job.task.limit.clone(),
+            limit: job.task.request.clone(),
             band: job.band,
             priority: job.priority,
         };
@@ -183,7 +183,7 @@ fn packing(random: &mut Random) {
     generated::fill(&mut jobs, &nodes, 0.95);
     print("tight", jobs.iter().flat_map(tasks).collect());
     // 1 to 16 GiB for each core, and the jobs take turns.
-    jobs.iter_mut().for_each(|(_, job)| job.task.limit = random.limit_between(1.0, 16.0));
+    jobs.iter_mut().for_each(|(_, job)| job.task.request = random.limit_between(1.0, 16.0));
     let mut mixed: Vec<Task> = jobs.iter().flat_map(tasks).collect();
     mixed.sort_by_cached_key(|_| random.below(u64::MAX));
     print("mixed", mixed);

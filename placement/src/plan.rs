@@ -117,7 +117,7 @@ impl PlannedOffer {
             version: self.version,
             band: self.spec.band,
             restart_at: self.spec.restart_at,
-            limit: self.spec.limit.clone(),
+            request: self.spec.request.clone(),
             ports: if is_host { self.spec.ports.len() as u32 } else { 0 },
             fixed_ports: container.container_ports.values().copied().filter(|_| is_host).collect(),
             beside: self.beside,

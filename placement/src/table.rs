@@ -225,7 +225,7 @@ impl Column {
         if at != PORTS && copy.alloc.is_some() {
             return [0; 2];
         }
-        let limit = if at == PORTS { host_ports(copy).count() as u64 } else { copy.limit.get(&self.name) };
+        let limit = if at == PORTS { host_ports(copy).count() as u64 } else { copy.request.get(&self.name) };
         let needed =
             if is_predicted && self.is_reclaimable { copy.reservation.get(&self.name) } else { limit };
         [amount(needed), if copy.band.is_prod() || !self.is_reclaimable { amount(limit) } else { 0 }]

@@ -157,7 +157,7 @@ pub struct OpenOffer {
     pub version: Version,
     pub band: Band,
     pub restart_at: u64,
-    pub limit: Resources,
+    pub request: Resources,
     /// How many ports of the node the task needs. `fixed_ports` lists those whose numbers are already known.
     pub ports: u32,
     pub fixed_ports: Vec<u16>,
@@ -220,7 +220,7 @@ impl NodeView {
     pub fn free_capacity(&self) -> FreeCapacity {
         let Some(info) = &self.info else { return FreeCapacity::default() };
         let mut free = self.allocations.free_capacity(&info.capacity);
-        self.offers.values().filter(|o| o.alloc.is_none()).for_each(|o| free.allocate(o.band, &o.limit));
+        self.offers.values().filter(|o| o.alloc.is_none()).for_each(|o| free.allocate(o.band, &o.request));
         self.sent_updates.values().for_each(|a| free.allocate(a.band, &a.added));
         free
     }

@@ -315,7 +315,7 @@ fn health_obstacle(wanted: &DesiredJob, node: &str, copy: &Report, name: &str) -
         (State::Running, Some(false)) => "it is running, but not healthy".to_string(),
         (State::Running, None) if checked => "it is running, but its health is not known yet".to_string(),
         (State::Running, _) => {
-            let kills = copy.oom_kills.filter(|kills| kills.may_recur(&copy.limit))?;
+            let kills = copy.oom_kills.filter(|kills| kills.may_recur(&copy.request))?;
             // The number is left out, so that tasks with the same obstacle are shown together.
             let text = format!("it is running, but the kernel killed processes of it: {}", kills.why());
             return Some(Obstacle::on(Infeasible::Unhealthy(text), node));

@@ -85,11 +85,11 @@ impl Belief {
         let mut least = Allocations::default();
         for copy in copies.filter(|copy| copy.state.holds_resources()) {
             let Some(task) = self.entrusted.tasks.get(&copy.key) else { continue };
-            least.add(task.band, &task.limit, &Resources::default());
+            least.add(task.band, &task.request, &Resources::default());
         }
         for (band, sums) in &least.bands {
-            let limit = &mut allocations.bands.entry(*band).or_default().limit;
-            sums.limit.0.iter().for_each(|(name, amount)| limit.set(name, limit.get(name).max(*amount)));
+            let limit = &mut allocations.bands.entry(*band).or_default().request;
+            sums.request.0.iter().for_each(|(name, amount)| limit.set(name, limit.get(name).max(*amount)));
         }
         if let Some(predicted) = &mut allocations.predicted {
             let floor = |name| least.limits().get(name) / MAX_OVERCOMMIT;

@@ -238,7 +238,7 @@ impl NodeState {
         if self.session.is_none() {
             return;
         }
-        self.model.tasks.values_mut().for_each(|task| task.usage = task.limit.clone());
+        self.model.tasks.values_mut().for_each(|task| task.usage = task.request.clone());
         let all: Vec<_> = self.model.tasks.keys().copied().collect();
         self.report(AgentReport::Delta(self.model.delta(&all)));
     }

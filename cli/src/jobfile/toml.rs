@@ -59,7 +59,11 @@ fn table(map: &Map<String, Value>, keys: Option<&Keys>) -> Result<toml::Table, S
     entries.sort_by_key(|(is_table, place, ..)| (*is_table, *place));
     let entry = |(_, place, key, value): (bool, Option<usize>, &String, &Value)| {
         let below = match place.map(|at| known[at].form) {
-            Some(Form::Table(keys) | Form::List(&Form::Table(keys) | &Form::Named(keys))) => Some(keys),
+            Some(
+                Form::Table(keys)
+                | Form::AmountOr(keys)
+                | Form::List(&Form::Table(keys) | &Form::Named(keys)),
+            ) => Some(keys),
             _ => None,
         };
         Ok((key.clone(), item(value, below)?))

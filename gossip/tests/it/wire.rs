@@ -66,7 +66,7 @@ fn spec() -> TaskSpec {
         digest: format!("sha256:{}", "ab".repeat(32)),
         command: Some(vec!["/hello".into()]),
         env: BTreeMap::from([("A".into(), "b".into())]),
-        limit: Resources::new(250, 64 << 20),
+        request: Resources::new(250, 64 << 20),
         ports: vec!["http".into()],
         grace_ms: 10_000,
         settle_ms: 3_000,

@@ -8,7 +8,8 @@ use alloc::{
 };
 
 use crate::{
-    job::container::Class, job::signal::Signal, obstacle::format_amount, resources::Resources, task::TaskSpec,
+    job::container::Class, job::signal::Signal, obstacle::format_amount, resources::Resources, sizing::Size,
+    task::TaskSpec,
 };
 
 /// The difference between two specifications of an index, by increasing disruption.
@@ -25,12 +26,16 @@ pub enum Change {
     Restart,
 }
 
-/// Returns the change needed to get from `old` to `new`. It ignores `restart_at`, `count` and the fields that only
-/// matter to job updates.
+/// Returns the change needed to get from `old` to `new`. It ignores `restart_at`, `count`, automatic requests
+/// and the fields that only matter to job updates.
 pub fn required_change(old: &TaskSpec, new: &TaskSpec) -> Change {
     let mut bare = new.clone();
     bare.restart_at = old.restart_at;
     bare.count = old.count;
+    if new.sizing.automatic == old.sizing.automatic {
+        bare.sizing = old.sizing;
+        old.sizing.automatic.resize(&mut bare.request, Size::of(&old.request));
+    }
     bare.watch_ms = old.watch_ms;
     bare.gate.clone_from(&old.gate);
     if old.alloc.as_ref().zip(new.alloc.as_ref()).is_some_and(|(old, new)| old.set == new.set) {
@@ -49,10 +54,11 @@ pub fn required_change(old: &TaskSpec, new: &TaskSpec) -> Change {
         return Change::Metadata;
     }
     // Countable resources may be devices, which a container only gets when it starts.
-    if old.limit.countable().ne(new.limit.countable()) {
+    if old.request.countable().ne(new.request.countable()) {
         return Change::Restart;
     }
-    bare.limit.clone_from(&old.limit);
+    bare.request.clone_from(&old.request);
+    bare.sizing = old.sizing;
     bare.grace_ms = old.grace_ms;
     bare.settle_ms = old.settle_ms;
     bare.retries = old.retries;
@@ -72,13 +78,13 @@ pub fn required_change(old: &TaskSpec, new: &TaskSpec) -> Change {
 /// new run are omitted.
 pub fn describe(old: &TaskSpec, new: &TaskSpec) -> String {
     let mut words = Vec::new();
-    let names: BTreeSet<&String> = old.limit.0.keys().chain(new.limit.0.keys()).collect();
+    let names: BTreeSet<&String> = old.request.0.keys().chain(new.request.0.keys()).collect();
     for name in names {
-        let from = old.limit.get(name);
-        let to = new.limit.get(name);
+        let from = written_amount(old, name);
+        let to = written_amount(new, name);
         if from != to {
             let short = name.strip_suffix("_milli").or(name.strip_suffix("_bytes")).unwrap_or(name);
-            words.push(format!("{short} {} → {}", format_amount(name, from), format_amount(name, to)));
+            words.push(format!("{short} {from} → {to}"));
         }
     }
     let mut number = |name: &str, from: String, to: String| {
@@ -115,6 +121,16 @@ pub fn describe(old: &TaskSpec, new: &TaskSpec) -> String {
         words.push("its files".into());
     }
     words.join(", ")
+}
+
+/// Describes what the job file says about a resource: `512MiB`, or `automatic up to 4GiB`.
+fn written_amount(spec: &TaskSpec, resource: &str) -> String {
+    let Some(range) = spec.sizing.automatic.get(resource) else {
+        return format_amount(resource, spec.request.get(resource));
+    };
+    let min = range.min.map(|min| format!(" from {}", format_amount(resource, min))).unwrap_or_default();
+    let max = range.max.map(|max| format!(" up to {}", format_amount(resource, max))).unwrap_or_default();
+    format!("automatic{min}{max}")
 }
 
 /// Returns how much `new` exceeds `old` for each resource.

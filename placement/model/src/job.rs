@@ -38,7 +38,11 @@ use self::{
     container::Container,
     update::{DEFAULT_MAX_UNAVAILABLE, Share, UpdatePolicy},
 };
-use crate::{ids::BadId, resources::Resources};
+use crate::{
+    ids::BadId,
+    resources::Resources,
+    sizing::{Automatic, INITIAL_REQUEST},
+};
 
 pub use self::field::{DocumentError, PathSegment};
 pub use self::health::{Check, Health, Probe};
@@ -155,7 +159,9 @@ pub struct Template {
     /// The command, or `None` to use the image's. `${VAR}` references are not expanded yet.
     pub command: Option<Vec<String>>,
     pub env: BTreeMap<String, String>,
-    pub limit: Resources,
+    /// The written limits, and the initial requests of the automatic resources.
+    pub request: Resources,
+    pub automatic: Automatic,
     pub ports: Vec<String>,
     /// The numbers that clients use with the job's service address, by port name. Ports without a number are found by
     /// their name (SRV).
@@ -246,7 +252,8 @@ impl Template {
     fn new(image: String) -> Template {
         Template {
             image,
-            limit: Resources::new(100, 128 << 20),
+            request: Resources::new(INITIAL_REQUEST.cpu_milli, INITIAL_REQUEST.memory_bytes),
+            automatic: Automatic::all(),
             grace_ms: 10_000,
             settle_ms: DEFAULT_SETTLE_MS,
             estimate: true,
@@ -291,7 +298,11 @@ impl Job {
             band,
             priority: band.default_priority(),
             count: 1,
-            task: Template { limit, ..Template::new(String::new()) },
+            task: Template {
+                request: limit,
+                automatic: Automatic::default(),
+                ..Template::new(String::new())
+            },
             rebalance: true,
             ..Job::default()
         }

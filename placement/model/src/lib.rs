@@ -23,6 +23,7 @@ pub mod open_enum;
 pub mod preemption;
 pub mod resources;
 pub mod shared_map;
+pub mod sizing;
 pub mod task;
 pub mod text;
 pub mod time;

@@ -199,7 +199,7 @@ impl FailureRecord {
 /// Sums over the tasks of a band that hold resources.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct BandAllocation {
-    pub limit: Resources,
+    pub request: Resources,
     pub reservation: Resources,
 }
 
@@ -247,13 +247,13 @@ impl Allocations {
     /// Adds a task's limit and reservation to its band's totals.
     pub fn add(&mut self, band: Band, limit: &Resources, reservation: &Resources) {
         let sums = self.bands.entry(band).or_default();
-        sums.limit.add(limit);
+        sums.request.add(limit);
         sums.reservation.add(reservation);
     }
 
     /// The sum of all limits.
     pub fn limits(&self) -> Resources {
-        self.bands.values().map(|band| &band.limit).sum()
+        self.bands.values().map(|band| &band.request).sum()
     }
 
     /// The sum of all reservations.
@@ -266,7 +266,7 @@ impl Allocations {
         let mut free = FreeCapacity::new(capacity);
         free.set_reserved_for_prod(&self.reserved_for_prod);
         for (band, sums) in &self.bands {
-            free.allocate(*band, &sums.limit);
+            free.allocate(*band, &sums.request);
         }
         if let Some(predicted) = &self.predicted {
             let mut held = predicted.peak.clone();
@@ -280,7 +280,7 @@ impl Allocations {
     /// Removes a task, as if it had ended.
     pub fn remove(&mut self, band: Band, limit: &Resources, reservation: &Resources) {
         if let Some(sums) = self.bands.get_mut(&band) {
-            sums.limit.sub(limit);
+            sums.request.sub(limit);
             sums.reservation.sub(reservation);
         }
         if let Some(predicted) = self.predicted.as_mut() {

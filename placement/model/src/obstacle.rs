@@ -17,6 +17,7 @@ use crate::{
     ids::Generation,
     image::Architecture,
     job::{eligibility::ROLE, quantity::format_duration},
+    sizing::MAX_UNMEASURED_TASKS,
     volume::UnavailableVolume,
 };
 
@@ -90,6 +91,12 @@ pub enum Infeasible {
     MaxPer {
         label: String,
         most: u32,
+    },
+    /// The node has as many tasks of the job as it gets before the job's memory use is known.
+    Unmeasured,
+    /// This job of the task's `depends_on` has no node yet, and may need the room.
+    Dependency {
+        job: String,
     },
     /// Lower-priority prod tasks hold the resources that the task needs, but prod never evicts prod.
     ProdIsNotEvicted,
@@ -217,6 +224,8 @@ impl Infeasible {
                 | Infeasible::Lease { .. }
                 | Infeasible::RecordingCompletion
                 | Infeasible::Untried
+                | Infeasible::Unmeasured
+                | Infeasible::Dependency { .. }
                 | Infeasible::DisruptionLimit { .. }
                 | Infeasible::DrainWaitsForPlace { .. }
         )
@@ -307,6 +316,11 @@ impl fmt::Display for Obstacle {
             Infeasible::MaxPer { label, most } => {
                 write!(f, "`max_per` {label} = {most} is reached on {nodes}")
             }
+            Infeasible::Unmeasured => write!(
+                f,
+                "its memory use is unknown, so at most {MAX_UNMEASURED_TASKS} tasks start on {nodes} until one has been measured"
+            ),
+            Infeasible::Dependency { job } => write!(f, "it depends on {job}, which is placed first"),
             Infeasible::Gone => write!(f, "{nodes} {is} gone"),
             Infeasible::Draining => write!(f, "{nodes} {is} being drained"),
             Infeasible::ShuttingDown => write!(f, "{nodes} {is} shutting down"),

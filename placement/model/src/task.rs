@@ -19,6 +19,7 @@ use crate::{
     },
     preemption::Victim,
     resources::Resources,
+    sizing::Sizing,
 };
 
 /// The prefix that a node adds to the reason for a stop in its report.
@@ -160,7 +161,10 @@ pub struct TaskSpec {
     pub command: Option<Vec<String>>,
     #[serde(default)]
     pub env: BTreeMap<String, String>,
-    pub limit: Resources,
+    /// What the placer and the quota count for the task. [`Self::limit`] returns what the kernel enforces.
+    pub request: Resources,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub sizing: Sizing,
     /// The names of the ports. `container.container_ports` has their numbers, unless the node allocates them.
     #[serde(default)]
     pub ports: Vec<String>,
@@ -212,6 +216,11 @@ fn is_ms<const MS: u64>(ms: &u64) -> bool {
 }
 
 impl TaskSpec {
+    /// Returns the task's limits. A resource without a limit is absent.
+    pub fn limit(&self) -> Resources {
+        self.sizing.limit(&self.request)
+    }
+
     /// The image, from which the node takes the manifest for its architecture.
     pub fn pinned(&self) -> Pinned<'_> {
         Pinned(&self.digest)
@@ -287,7 +296,10 @@ pub struct Report {
     pub reason: Option<String>,
     #[serialize_always]
     pub exit: Option<Exit>,
-    pub limit: Resources,
+    /// What the placer and the quota count for the task. [`Self::limit`] returns what the kernel enforces.
+    pub request: Resources,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub sizing: Sizing,
     pub reservation: Resources,
     pub usage: Resources,
     /// The resource pressure, once it has been measured.
@@ -321,6 +333,11 @@ pub struct Report {
 }
 
 impl Report {
+    /// Returns the task's limits. A resource without a limit is absent.
+    pub fn limit(&self) -> Resources {
+        self.sizing.limit(&self.request)
+    }
+
     /// The report of a copy that was just accepted, and has no ports yet.
     pub fn starting(key: TaskKey, generation: Generation, version: Version, spec: &TaskSpec) -> Report {
         Report {
@@ -335,8 +352,9 @@ impl Report {
             image: spec.image.clone(),
             digest: spec.pinned().digest().into(),
             restart_at: spec.restart_at,
-            limit: spec.limit.clone(),
-            reservation: spec.limit.clone(),
+            request: spec.request.clone(),
+            sizing: spec.sizing,
+            reservation: spec.request.clone(),
             alloc: spec.alloc.clone(),
             host_network: spec.container.network.is_host(),
             ..Report::default()

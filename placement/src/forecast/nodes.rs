@@ -165,7 +165,7 @@ fn start(node: &mut NodeView, copy: Report) {
         info.images.insert(copy.digest.clone());
     }
     if copy.alloc.is_none() {
-        node.allocations.add(copy.band, &copy.limit, &copy.reservation);
+        node.allocations.add(copy.band, &copy.request, &copy.reservation);
         node.allocations.predicted.iter_mut().for_each(|predicted| predicted.peak.add(&copy.reservation));
     }
     node.tasks.insert(copy.key, copy);
@@ -176,7 +176,7 @@ fn end(node: &mut NodeView, key: TaskKey) {
         let inside: Vec<_> = node.tasks_in(&copy).map(|task| task.key).collect();
         inside.into_iter().for_each(|task| end(node, task));
         if copy.state.holds_resources() && copy.alloc.is_none() {
-            node.allocations.remove(copy.band, &copy.limit, &copy.reservation);
+            node.allocations.remove(copy.band, &copy.request, &copy.reservation);
         }
         node.refusals.retain(|_, refusal| !refusal.for_capacity);
     }
@@ -187,10 +187,10 @@ fn end(node: &mut NodeView, key: TaskKey) {
 fn update(node: &mut NodeView, key: TaskKey, version: Version, spec: &TaskSpec) {
     let Some(copy) = node.tasks.get_mut(&key) else { return };
     // A node reserves no more than the limit.
-    let unreserved = growth(&spec.limit, &copy.reservation);
-    let added = growth(&copy.limit, &spec.limit);
+    let unreserved = growth(&spec.request, &copy.reservation);
+    let added = growth(&copy.request, &spec.request);
     if copy.alloc.is_none() {
-        node.allocations.remove(copy.band, &growth(&spec.limit, &copy.limit), &unreserved);
+        node.allocations.remove(copy.band, &growth(&spec.request, &copy.request), &unreserved);
         node.allocations.add(copy.band, &added, &added);
         node.allocations.predicted.iter_mut().for_each(|predicted| predicted.peak.add(&added));
     }
@@ -198,7 +198,7 @@ fn update(node: &mut NodeView, key: TaskKey, version: Version, spec: &TaskSpec) 
     copy.reservation.add(&added);
     copy.version = version;
     copy.priority = spec.priority;
-    copy.limit = spec.limit.clone();
+    copy.request = spec.request.clone();
 }
 
 /// The report of a copy that is ready and has passed its watch.

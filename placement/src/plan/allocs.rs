@@ -96,7 +96,7 @@ pub(super) fn node_of_successor(
         fits(
             alloc.report,
             &free_in(alloc.node, alloc.report, Some(copy.report)),
-            &job.template(index).limit,
+            &job.template(index).request,
         )?;
         // The successor may have the ports of the copy that it replaces.
         let released = table.row_of(copy.id).map(|row| (row, table.release(row, copy.report)));
@@ -124,7 +124,7 @@ fn reserve_network(job: &Job, index: u32, node: NodeId, table: &mut Table) -> Re
 /// # Errors
 /// Fails if the copy's alloc is too small.
 pub(super) fn growth_on_node(copy: &Copy<'_>, limit: &Resources) -> Result<Resources, Obstacle> {
-    let Some(alloc) = copy.node.alloc_of(copy.report) else { return Ok(growth(&copy.report.limit, limit)) };
+    let Some(alloc) = copy.node.alloc_of(copy.report) else { return Ok(growth(&copy.report.request, limit)) };
     fits(alloc, &free_in(copy.node, alloc, Some(copy.report)), limit).map(|()| Resources::default())
 }
 
@@ -198,10 +198,13 @@ fn ready_alloc<'a>(now: &JobProgress<'a>, job: &Job, index: u32) -> Result<Copy<
 
 /// Returns the resources that an alloc's tasks and open offers leave free, ignoring the copy `without`.
 fn free_in(node: &NodeView, alloc: &Report, without: Option<&Report>) -> Resources {
-    let mut free = alloc.limit.clone();
+    let mut free = alloc.request.clone();
     let tasks = node.tasks_in(alloc).filter(|task| without.is_none_or(|copy| copy.key != task.key));
     let offers = node.offers.values().filter(|offer| offer.alloc == Some(alloc.generation));
-    tasks.map(|task| &task.limit).chain(offers.map(|offer| &offer.limit)).for_each(|limit| free.sub(limit));
+    tasks
+        .map(|task| &task.request)
+        .chain(offers.map(|offer| &offer.request))
+        .for_each(|limit| free.sub(limit));
     free
 }
 
@@ -225,7 +228,7 @@ fn offer(
     let key = now.wanted.task(index);
     let version = now.wanted.version(index);
     let free = rooms.entry(alloc.generation).or_insert_with(|| free_in(node, alloc, None));
-    fits(alloc, free, &job.template(index).limit)?;
+    fits(alloc, free, &job.template(index).request)?;
     let mut spec = now.wanted.spec(index).map_err(|why| Obstacle::everywhere(Infeasible::Job(why)))?;
     if let Some(refusal) = node.refusal(key, version, spec.restart_at, now.cell.view.now_ms) {
         return Err(Obstacle::on(Infeasible::Refused(refusal.reason.clone()), &node.name));
@@ -243,7 +246,7 @@ fn offer(
         return Err(Obstacle::on(Infeasible::RenamingVolumes, &node.name));
     }
     reserve_network(job, index, id, table)?;
-    free.sub(&spec.limit);
+    free.sub(&spec.request);
     if let Some(link) = &mut spec.alloc {
         link.uid = alloc.key.uid;
         link.generation = alloc.generation;

@@ -113,7 +113,7 @@ fn next_use(was: NodeUse, node: &NodeView, wanted: &DesiredJob, intent: &Intent)
 
 /// Returns why the job could not run on the node even if the node were empty.
 fn misfits(job: &Job, images: &Images, node: &NodeView) -> impl Iterator<Item = Infeasible> {
-    let short = node.info.as_ref().and_then(|info| info.capacity.first_shortage(&job.task.limit));
+    let short = node.info.as_ref().and_then(|info| info.capacity.first_shortage(&job.task.request));
     let unmet = unmet_on(job, node).chain(missing_variant(&job.task, images, node));
     unmet.chain(short.map(|(name, wanted, capacity)| Infeasible::InsufficientResource {
         resource: name.into(),

@@ -121,8 +121,8 @@ impl Cell {
         let holders = node
             .tasks
             .values()
-            .filter(|copy| !copy.band.is_prod() && copy.alloc.is_none() && copy.limit.get(short) > 0);
-        let victim = holders.min_by_key(|copy| (copy.priority, Reverse(copy.limit.get(short))))?;
+            .filter(|copy| !copy.band.is_prod() && copy.alloc.is_none() && copy.request.get(short) > 0);
+        let victim = holders.min_by_key(|copy| (copy.priority, Reverse(copy.request.get(short))))?;
         let key = victim.key;
         let generation = victim.generation;
         let stop = PlannedStop { node: id, key, generation, reason: String::new(), if_down: false };

@@ -15,7 +15,7 @@ use crate::view::{NodeView, host_ports};
 impl Table {
     /// Returns the demand of a whole task: its limits and its network.
     pub(crate) fn task_demand(&self, band: Band, task: &Template) -> Demand {
-        with_network(self.demand(band, &task.limit), task)
+        with_network(self.demand(band, &task.request), task)
     }
 
     /// Returns what a task in an alloc needs from the node. Its limits count against the alloc.

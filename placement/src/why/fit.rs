@@ -55,7 +55,7 @@ fn fit(node: &NodeView, band: Band, evicts: bool) -> Option<Fit> {
     let mut free = node.free_capacity();
     if evicts {
         let victims = holders(node).filter(|copy| may_preempt(priority, copy.band, copy.priority));
-        victims.for_each(|copy| free.release(copy.band, &copy.limit, &copy.reservation));
+        victims.for_each(|copy| free.release(copy.band, &copy.request, &copy.reservation));
     }
     let mut limit = free.all_available(band);
     limit.0.iter_mut().for_each(|(name, amount)| *amount -= *amount % unit(name));

@@ -203,11 +203,11 @@ impl Question<'_> {
     /// Suggests more memory for a running task whose processes are OOM-killed at its limit.
     fn more_memory(&self, index: u32) -> Option<Fix> {
         let copy = copy_of(self.cell, self.wanted.task(index))?;
-        let memory = copy.oom_kills?.higher_limit(&copy.limit)?;
+        let memory = copy.oom_kills?.higher_limit(&copy.request)?;
         let (submit, command) = self.set(&[(self.key_of("memory"), json!(memory))]);
         let after = self.after([submit])?;
-        let new = copy_of(&after.cell, copy.key).filter(|new| new.limit != copy.limit)?;
-        let old = format_amount(MEMORY, copy.limit.get(MEMORY));
+        let new = copy_of(&after.cell, copy.key).filter(|new| new.request != copy.request)?;
+        let old = format_amount(MEMORY, copy.request.get(MEMORY));
         let how = if new.generation == copy.generation { ", without a restart" } else { "" };
         Some(Fix { command, text: format!("each task may use {memory} instead of {old}{how}"), cost: 5 })
     }

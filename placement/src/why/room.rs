@@ -67,7 +67,7 @@ impl<'a> Site<'a> {
             free: node.free_capacity(),
         };
         for copy in holders(node).filter(|copy| is_alike(copy.key)) {
-            site.free.release(copy.band, &copy.limit, &copy.reservation);
+            site.free.release(copy.band, &copy.request, &copy.reservation);
             if waiting.contains(&copy.key) { site.is_left = true } else { site.own.push(copy) }
         }
         site
@@ -95,12 +95,12 @@ impl<'a> Site<'a> {
         let mut free = self.free.clone();
         for copy in holders(self.node).filter(|copy| Some(copy.key.uid) != self.uid) {
             if is_stopped(copy) || may_preempt(priority, copy.band, copy.priority) {
-                free.release(copy.band, &copy.limit, &copy.reservation);
+                free.release(copy.band, &copy.request, &copy.reservation);
             }
         }
         let by_usage = !band.is_prod() && self.node.allocations.predicted.is_some();
         let held = |copy: &Report, name: &str| {
-            if by_usage && is_reclaimable(name) { copy.reservation.get(name) } else { copy.limit.get(name) }
+            if by_usage && is_reclaimable(name) { copy.reservation.get(name) } else { copy.request.get(name) }
         };
         let available = free.all_available(band);
         let of = |name: &str| {

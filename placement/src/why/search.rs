@@ -144,7 +144,7 @@ impl<'a> Search<'a> {
         };
         let nodes = cell.view.nodes.iter().filter(is_usable);
         let sites = nodes.map(|(id, node)| Site::new(*id, node, job, &waiting, is_alike)).collect();
-        Some(Search { question, job, limit: &job.template(index).limit, waiting, failing, sites })
+        Some(Search { question, job, limit: &job.template(index).request, waiting, failing, sites })
     }
 
     /// The search abandons a set once room for this many tasks was not enough.
@@ -228,7 +228,7 @@ impl<'a> Search<'a> {
         for site in self.sites.iter().filter(|site| site.lacks(&[]).next().is_none()) {
             for copy in holders(site.node) {
                 let sum = held.entry(copy.key.uid).or_default();
-                *sum = sum.saturating_add(copy.limit.get(MEMORY));
+                *sum = sum.saturating_add(copy.request.get(MEMORY));
             }
         }
         let mut others = Vec::new();

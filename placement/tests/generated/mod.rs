@@ -94,10 +94,10 @@ pub(crate) fn jobs(tasks: u32, largest: u32, random: &mut Random) -> Vec<(String
 pub(crate) fn fill(jobs: &mut [(String, Job)], nodes: &[Node], share: f64) {
     for (name, unit) in [(CPU, 1), (MEMORY, 1 << 20)] {
         let capacity: u64 = nodes.iter().map(|node| node.capacity.get(name)).sum();
-        let asked: u64 = jobs.iter().map(|(_, job)| job.task.limit.get(name) * u64::from(job.count)).sum();
+        let asked: u64 = jobs.iter().map(|(_, job)| job.task.request.get(name) * u64::from(job.count)).sum();
         for (_, job) in &mut *jobs {
-            let amount = job.task.limit.get(name) as f64 * share * capacity as f64 / asked as f64;
-            job.task.limit.set(name, amount as u64 / unit * unit);
+            let amount = job.task.request.get(name) as f64 * share * capacity as f64 / asked as f64;
+            job.task.request.set(name, amount as u64 / unit * unit);
         }
     }
 }

@@ -402,7 +402,7 @@ fn workers_and_their_entries() {
         generation,
         version: Default::default(),
         band: model::job::Band::Batch,
-        limit: limit.clone(),
+        request: limit.clone(),
         grace_ms: 10_000,
         lease_ms: Some(5_000),
         secrets: ["pw".into()].into(),

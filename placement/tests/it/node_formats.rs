@@ -57,7 +57,7 @@ fn what_a_node_is_given_and_reports() {
         since_ms: 1_700_000_000_000,
         reason: None,
         exit: None,
-        limit: Resources::new(100, 128 << 20),
+        request: Resources::new(100, 128 << 20),
         reservation: Resources::new(100, 128 << 20),
         usage: Resources::default(),
         pressure: None,

@@ -79,7 +79,7 @@ pub(crate) fn report(world: &World, key: TaskKey, job: &JobKey, generation: u64,
         since_ms: 0,
         reason: None,
         exit: None,
-        limit: spec.map_or(Resources::new(100, G / 8), |s| s.limit),
+        request: spec.map_or(Resources::new(100, G / 8), |s| s.request),
         reservation: Resources::default(),
         usage: Resources::default(),
         pressure: None,
@@ -209,7 +209,7 @@ impl World {
     /// Adds a copy to a node and to its allocations.
     pub(crate) fn put(&mut self, node: u64, report: Report) {
         if report.state.holds_resources() {
-            self.node(node).allocations.add(report.band, &report.limit, &report.limit);
+            self.node(node).allocations.add(report.band, &report.request, &report.request);
         }
         self.node(node).tasks.insert(report.key, report);
     }
@@ -222,7 +222,7 @@ impl World {
 
     pub(crate) fn offer(&mut self, node: u64, owner: &str, name: &str, index: u32) {
         let key = self.key(owner, name, index);
-        let limit = self.intent().by_uid(key.uid).unwrap().template(index).unwrap().limit.clone();
+        let limit = self.intent().by_uid(key.uid).unwrap().template(index).unwrap().request.clone();
         self.seq += 1;
         let offer = OpenOffer {
             job: job(owner, name),
@@ -230,7 +230,7 @@ impl World {
             version: Version::default(),
             band: model::job::Band::Batch,
             restart_at: 0,
-            limit,
+            request: limit,
             ports: 0,
             fixed_ports: Vec::new(),
             beside: None,
@@ -261,7 +261,7 @@ impl World {
             let node = self.node(amend.node.0);
             let copy = node.tasks.get_mut(&amend.key).unwrap();
             copy.version = amend.version;
-            copy.limit = amend.spec.limit.clone();
+            copy.request = amend.spec.request.clone();
             count(node);
         }
         for offer in &plan.offers {
@@ -379,7 +379,7 @@ impl World {
 fn count(node: &mut NodeView) {
     node.allocations = Allocations::default();
     for copy in node.tasks.values().filter(|t| t.state.holds_resources()) {
-        node.allocations.add(copy.band, &copy.limit, &copy.limit);
+        node.allocations.add(copy.band, &copy.request, &copy.request);
     }
 }
 

@@ -34,6 +34,7 @@ fn value(form: Form) -> Value {
         Form::Texts => json!({"type": ["string", "array"], "items": {"type": "string"}}),
         Form::FlagOrTexts => json!({"type": ["boolean", "array"], "items": {"type": "string"}}),
         Form::Named(keys) => json!({"anyOf": [{"type": "string"}, table(keys)]}),
+        Form::AmountOr(keys) => json!({"anyOf": [value(Form::Amount), table(keys)]}),
         Form::Table(keys) => table(keys),
         Form::Map(item) => json!({"type": "object", "additionalProperties": value(*item)}),
     }

@@ -229,7 +229,7 @@ fn the_proxy_keeps_what_an_admin_has_set() {
     let found = diagnose(&CellFacts { domains: domains.clone(), ..CellFacts::default() });
     assert!(found.iter().any(|it| it.text.ends_with("does not have the image mine:1 yet")), "{found:?}");
     let task = Job::from_submission(&document).unwrap().task;
-    assert_eq!((task.image.as_str(), task.limit.get(model::resources::CPU)), ("mine:1", 2000));
+    assert_eq!((task.image.as_str(), task.request.get(model::resources::CPU)), ("mine:1", 2000));
     assert_eq!(change(&mut domains, |it| it.stopped = true), None);
     domains.routes.clear();
     assert_eq!(proxy::change(&domains), Some(Change::Remove));

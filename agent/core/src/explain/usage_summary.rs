@@ -213,7 +213,7 @@ fn share<'a>(reports: impl IntoIterator<Item = &'a Report>) -> Share {
     let mut usage = Resources::default();
     for report in reports {
         tasks += 1;
-        limit.add(&report.limit);
+        limit.add(&report.request);
         reservation.add(&report.reservation);
         usage.add(&report.usage);
     }

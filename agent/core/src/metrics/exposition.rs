@@ -136,7 +136,7 @@ fn bands(page: &mut Page, node: &Labels, own: &NodeSnapshot) {
         // Skip tasks in an alloc, whose usage is already included in the alloc's.
         let usage = of(band).filter(|task| task.alloc.is_none()).map(|task| &task.usage).sum();
         let held = own.allocations.bands.get(&band).cloned().unwrap_or_default();
-        (labels(band), [usage, held.reservation, held.limit])
+        (labels(band), [usage, held.reservation, held.request])
     });
     for (at, what) in ["usage", "reservation", "limit"].into_iter().enumerate() {
         let items: Vec<_> = sums.iter().map(|(labels, all)| (labels.clone(), &all[at])).collect();
@@ -176,7 +176,7 @@ fn tasks(page: &mut Page, node: &Labels, own: &NodeSnapshot) {
     };
     add_amounts("usage", "Current usage of the task.", |task| &task.usage);
     add_amounts("reservation", "Predicted resource needs of the task.", |task| &task.reservation);
-    add_amounts("limit", "Resource limit of the task.", |task| &task.limit);
+    add_amounts("limit", "Resource limit of the task.", |task| &task.request);
     let pressure: Vec<_> =
         tasks.iter().filter_map(|(labels, task)| Some((labels.clone(), task.pressure?))).collect();
     page.add_pressure("task", &pressure);

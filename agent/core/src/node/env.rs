@@ -49,7 +49,7 @@ impl NodeCore {
         let spec = &task.record.spec;
         let mut env: BTreeMap<_, _> = self.devices_of(task).flat_map(|device| device.env.clone()).collect();
         env.extend(spec.env.clone());
-        for (name, _) in spec.limit.countable() {
+        for (name, _) in spec.request.countable() {
             let devices = self.devices_of(task).filter(|device| device.resource == name);
             let paths: Vec<&str> = devices.map(|device| &*device.path).collect();
             env.extend(

@@ -93,7 +93,7 @@ impl NodeCore {
     pub fn running_containers(&self) -> Vec<(RunId, Band, Option<u64>)> {
         let of = |task: &Task| {
             let (run, _) = task.running_container()?;
-            let disk = Some(task.record.spec.limit.get(DISK)).filter(|most| *most > 0);
+            let disk = Some(task.record.spec.request.get(DISK)).filter(|most| *most > 0);
             Some((run, task.record.spec.band, disk))
         };
         self.tasks.values().filter_map(of).collect()
@@ -129,7 +129,7 @@ impl NodeCore {
     pub fn allocations(&self) -> Allocations {
         let mut books = Allocations::default();
         for task in self.tasks.values().filter(|t| t.is_allocated()) {
-            books.add(task.record.spec.band, &task.counted_limits(), &task.reservation());
+            books.add(task.record.spec.band, &task.counted_request(), &task.reservation());
         }
         books.predicted = self.predicted();
         books.reserved_for_prod = self.min_free_disk.iter().map(|kept| (DISK, *kept)).collect();
@@ -216,7 +216,7 @@ fn event_details(kind: &str, spec: &model::task::TaskSpec) -> Vec<(&'static str,
     let usual = || vec![("band", json!(spec.band)), ("image", json!(spec.image))];
     match kind {
         "accepted" => {
-            [usual(), vec![("priority", json!(spec.priority)), ("limit", json!(spec.limit))]].concat()
+            [usual(), vec![("priority", json!(spec.priority)), ("limit", json!(spec.request))]].concat()
         }
         "started" | "start_failed" | "exited" | "restarting" | "evicted" | "preempted" | "oom_kill" => {
             usual()
@@ -254,9 +254,9 @@ impl Task {
             since_ms: record.since_ms,
             reason: self.write_error.clone().or_else(|| record.reason.clone()),
             exit: record.exit.clone(),
-            limit: record.spec.limit.clone(),
+            request: record.spec.request.clone(),
             reservation: match self.holds_resources() {
-                true => self.need.reservation(&record.spec.limit),
+                true => self.need.reservation(&record.spec.request),
                 false => Resources::default(),
             },
             usage: self.usage.clone(),

@@ -171,7 +171,7 @@ impl NodeCore {
         let spec = &task.record.spec;
         let band = spec.band;
         let job = spec.job.clone();
-        let limit = spec.limit.clone();
+        let limit = spec.request.clone();
         run.stage = Stage::Ended { removing: false };
         task.usage = Default::default();
         task.need.ended();

@@ -350,10 +350,10 @@ impl Task {
 
     /// Returns the limits that count in the allocations. During an update in place, the larger value of each
     /// resource applies.
-    pub(crate) fn counted_limits(&self) -> Resources {
-        let mut held = self.record.spec.limit.clone();
+    pub(crate) fn counted_request(&self) -> Resources {
+        let mut held = self.record.spec.request.clone();
         if let Some(next) = &self.record.pending_update {
-            held.add(&growth(&held, &next.spec.limit));
+            held.add(&growth(&held, &next.spec.request));
         }
         held
     }
@@ -365,7 +365,7 @@ impl Task {
 
     /// Returns the task's current reservation, which is what it is expected to need.
     pub(crate) fn reservation(&self) -> Resources {
-        self.need.reservation(&self.counted_limits())
+        self.need.reservation(&self.counted_request())
     }
 
     /// Determines why the run ended. An exit before SIGTERM was the task's own. An exit in the same

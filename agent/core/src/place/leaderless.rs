@@ -105,7 +105,7 @@ mod tests {
         };
         let tasks: Vec<Report> = copies.iter().map(report).collect();
         let mut books = Allocations::default();
-        tasks.iter().for_each(|task| books.add(task.band, &task.limit, &task.reservation));
+        tasks.iter().for_each(|task| books.add(task.band, &task.request, &task.reservation));
         NodeSnapshot { allocations: books, applied: ledger.applied, ..tests::part(id, tasks, Vec::new()) }
     }
 

@@ -64,7 +64,7 @@ impl Node {
     fn offer(&mut self, job: u64, index: u32, kind: Kind, band: Band) {
         let mut spec = spec(&format!("j{job}"), kind);
         spec.band = band;
-        spec.limit = Resources::new(0, 1);
+        spec.request = Resources::new(0, 1);
         self.offer_spec(job, index, spec);
     }
 
@@ -114,7 +114,7 @@ fn a_node_asks_for_another_block_when_three_quarters_of_its_addresses_are_taken(
     let mut node = Node::new();
     let mut private = spec("web", Kind::Service);
     private.container.network = model::job::container::Network::Private;
-    private.limit.set(model::resources::CPU, 1);
+    private.request.set(model::resources::CPU, 1);
     (0..189).for_each(|index| node.offer_spec(1, index, private.clone()));
     assert_eq!(node.core.node_info().network.wanted_blocks, 0);
     node.offer_spec(1, 189, private);

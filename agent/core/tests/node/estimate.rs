@@ -101,7 +101,7 @@ impl Node {
         let mut spec = spec(job, Kind::Service);
         spec.band = band;
         spec.estimate = estimate;
-        spec.limit = Resources::new(LIMIT[0], LIMIT[1]);
+        spec.request = Resources::new(LIMIT[0], LIMIT[1]);
         let uid = Uid { cell: 1, index: 10 + u64::from(job.as_bytes()[0]), part: 0 };
         let offer = Offer::new(
             TaskKey { uid, index },
@@ -149,7 +149,7 @@ fn a_reservation_starts_at_the_limit_falls_slowly_and_rises_at_once() {
     let [cpu, memory] = node.reservation(0);
     assert!((20..40).contains(&cpu) && (40 * MIB..60 * MIB).contains(&memory), "{cpu} {memory}");
     let band = node.books.bands[&Band::Production].clone();
-    assert_eq!([band.limit.get(CPU), band.reservation.get(CPU)], [LIMIT[0], cpu], "the placer knows");
+    assert_eq!([band.request.get(CPU), band.reservation.get(CPU)], [LIMIT[0], cpu], "the placer knows");
     let confidence = node.books.predicted.as_ref().unwrap().confidence_permille.get(CPU);
     assert!((500..=1000).contains(&confidence), "{confidence}");
     // One measurement is enough.

@@ -40,7 +40,7 @@ pub(crate) fn action(action: &Action) -> String {
             )
         }
         Action::Update(amend) => {
-            format!("change {} to v{}: {}", amend.run, amend.version.number, amounts(&amend.to.limit))
+            format!("change {} to v{}: {}", amend.run, amend.version.number, amounts(&amend.to.request))
         }
         Action::Signal { run, signal: Signal::Term } => format!("SIGTERM {run}"),
         Action::Signal { run, signal: Signal::Kill } => format!("SIGKILL {run}"),

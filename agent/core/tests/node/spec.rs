@@ -27,7 +27,7 @@ pub(crate) fn spec(job: &str, kind: Kind) -> TaskSpec {
         digest: "sha256:00".into(),
         command: None,
         env: BTreeMap::new(),
-        limit: Resources::new(100, 1 << 20),
+        request: Resources::new(100, 1 << 20),
         ports: Vec::new(),
         grace_ms: 10_000,
         settle_ms: 0,
@@ -69,8 +69,8 @@ pub(crate) fn offered(words: &[&str]) -> TaskSpec {
                 spec.alloc = Some(Box::new(InAlloc { set: "slots".into(), uid: key.uid, generation }));
             }
             Some(("job", name)) => spec.job.name = name.into(),
-            Some(("cpu", amount)) => spec.limit.set(CPU, amount.parse().unwrap()),
-            Some(("memory", amount)) => spec.limit.set(MEMORY, amount.parse().unwrap()),
+            Some(("cpu", amount)) => spec.request.set(CPU, amount.parse().unwrap()),
+            Some(("memory", amount)) => spec.request.set(MEMORY, amount.parse().unwrap()),
             Some(("ports", names)) => spec.ports = names.split(',').map(String::from).collect(),
             Some(("port", port)) => {
                 let (name, number) = port.split_once(':').unwrap();
@@ -99,7 +99,7 @@ pub(crate) fn offered(words: &[&str]) -> TaskSpec {
             Some(("stop_after", ms)) => spec.stop_after_ms = ms.parse().ok(),
             Some(("needs", job)) => _ = spec.container.depends_on.insert(job.into(), Condition::Ready),
             Some(("grace", ms)) => spec.grace_ms = ms.parse().unwrap(),
-            Some((name, amount)) => spec.limit.set(name, amount.parse().unwrap()),
+            Some((name, amount)) => spec.request.set(name, amount.parse().unwrap()),
             None => panic!("unknown word: {word}"),
         }
     }

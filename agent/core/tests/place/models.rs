@@ -62,7 +62,7 @@ impl NodeModel {
     pub(crate) fn books(&self) -> Allocations {
         let mut books = Allocations { reserved_for_prod: self.short.clone(), ..Allocations::default() };
         for task in self.tasks.values().filter(|t| t.state.holds_resources() && t.alloc.is_none()) {
-            books.add(task.band, &task.limit, &task.limit);
+            books.add(task.band, &task.request, &task.request);
         }
         books
     }
@@ -148,7 +148,7 @@ impl NodeModel {
             "changed" => {
                 let task = self.tasks.get_mut(&key)?;
                 task.version = version;
-                task.limit = spec.limit;
+                task.request = spec.request;
                 task.priority = spec.priority;
                 return Some(AgentReport::Delta(self.delta(&[key])));
             }

@@ -233,5 +233,5 @@ fn an_index_that_moves_and_a_new_sibling_begin_where_the_job_had_settled() {
     });
     cell.run(MINUTE);
     let report = find_task(&cell.nodes[&other], &stranger, 0).unwrap();
-    assert_eq!(report.reservation, report.limit, "other people's job of the same name");
+    assert_eq!(report.reservation, report.request, "other people's job of the same name");
 }

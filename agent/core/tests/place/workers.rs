@@ -212,7 +212,7 @@ fn a_worker_that_claims_to_be_large_and_empty_gets_no_more_than_fits() {
     cell.submit("web", json!({"count": 10, "band": "production", "task": {"cpu": 1}}));
     cell.commit();
     assert_eq!(cell.accept().len(), 2);
-    cell.worker.tasks.values_mut().for_each(|task| task.limit = Resources::default());
+    cell.worker.tasks.values_mut().for_each(|task| task.request = Resources::default());
     cell.connect();
     cell.commit();
     assert_eq!(cell.accept(), []);

@@ -266,14 +266,17 @@ pub(super) fn signal_number(name: &str) -> Option<i32> {
 /// The quota of a task's writable layer in bytes, for file systems with quotas: the task's disk limit minus
 /// the maximum size of its logs, but at least half of the limit. The logs are subtracted because a quota
 /// cannot stop them.
-pub(super) fn layer_quota(TaskSpec { limit, container, .. }: &TaskSpec) -> Option<u64> {
+pub(super) fn layer_quota(TaskSpec { request: limit, container, .. }: &TaskSpec) -> Option<u64> {
     let all = limit.get(DISK);
     let logs = 2 * container.log_bytes.unwrap_or(DEFAULT_MAX_LOG_BYTES);
     (all > 0).then(|| all.saturating_sub(logs).max(all / 2))
 }
 
 /// The resource limits of a container.
-pub(super) fn limits(containers: &Containers, TaskSpec { band, limit, container, .. }: &TaskSpec) -> Limits {
+pub(super) fn limits(
+    containers: &Containers,
+    TaskSpec { band, request: limit, container, .. }: &TaskSpec,
+) -> Limits {
     let some = |name| limit.0.get(name).copied().filter(|n| *n > 0);
     let io = container.io;
     let disk = if io.is_unlimited() { None } else { Disk::containing(&containers.bundles) };

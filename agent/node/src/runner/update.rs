@@ -28,7 +28,7 @@ impl Runner {
                     let limited = containers.tree.limit_group(
                         cgroup_band(to.band),
                         &run.generation.to_string(),
-                        to.limit.get(CPU),
+                        to.request.get(CPU),
                     );
                     return limited.map_err(|e| e.to_string()).inspect_err(|e| tracing::warn!("{run}: {e}"));
                 }

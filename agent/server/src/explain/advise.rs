@@ -92,14 +92,14 @@ fn advise_job(
     now_ms: u64,
 ) -> Option<JobAdvice> {
     let job = record.job().ok()?;
-    let limit = &job.task.limit;
+    let limit = &job.task.request;
     let none = JobProfile::default();
     let found = advice::advise(history.unwrap_or(&none), limit, wish, now_ms);
     // An index with its own limits keeps them.
     let same = |name: &str| {
         let all = (0..record.count())
             .filter(|index| !record.finished.contains_key(index) && !record.nodes.is_inactive(*index));
-        all.filter(|index| job.template(*index).limit.get(name) == limit.get(name)).count() as i64
+        all.filter(|index| job.template(*index).request.get(name) == limit.get(name)).count() as i64
     };
     let saved = |of: &advice::LimitAdvice, name: &str| (of.limit as i64 - of.advised as i64) * same(name);
     Some(JobAdvice {

@@ -136,7 +136,7 @@ fn record_submission(cx: &Context<'_>, key: &JobKey, document: &JobDocument, tex
             ("priority", json!(job.priority)),
             ("image", json!(job.task.image)),
             ("digest", json!(record.images.get(&job.task.image).map(|it| Pinned(it).digest()))),
-            ("limit", json!(job.task.limit)),
+            ("limit", json!(job.task.request)),
         ];
         event.detail.extend(detail.map(|(name, value)| (name.to_string(), value)));
     }

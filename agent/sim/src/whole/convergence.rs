@@ -66,7 +66,7 @@ fn desired_job(agent: &Agent, key: TaskKey) -> Option<&DesiredJob> {
 /// Returns the permanent defect of the program that the task should run, if it has one.
 fn defect(agent: &Agent, key: TaskKey) -> Option<Defect> {
     let template = desired_job(agent, key)?.template(key.index)?;
-    Defect::of(&template.env, &template.limit).filter(|defect| defect.is_lasting())
+    Defect::of(&template.env, &template.request).filter(|defect| defect.is_lasting())
 }
 
 /// Whether the task is waiting because the node with its volume is gone or drained.

@@ -59,10 +59,10 @@ impl World {
             job: record.spec.job.clone(),
             batch,
             version: record.version,
-            defect: Defect::of(&start.env, &start.spec.limit),
+            defect: Defect::of(&start.env, &start.spec.request),
             told_to_end: false,
             band: record.spec.band,
-            limit: start.spec.limit,
+            limit: start.spec.request,
             volumes: volume_names(&start.spec.container),
             stage: Stage::Starting,
             removing: false,
@@ -142,7 +142,7 @@ impl World {
             let text = format!("n{} changes {run}, whose record is not on disk (rule 19)", id.0);
             return self.checks.fail("flushed", text);
         }
-        let kills = to.limit.get(MEMORY) < MEMORY_USE;
+        let kills = to.request.get(MEMORY) < MEMORY_USE;
         let refused =
             kills && self.disabled_rule != Some(Rule::LimitBelowUse) || !self.faults_stopped && chance(100);
         self.schedule(group, millis(1..300), move |w| {
@@ -155,7 +155,7 @@ impl World {
                 if !kills && this.limit.get(MEMORY) < MEMORY_USE {
                     this.defect = None;
                 }
-                this.limit = to.limit;
+                this.limit = to.request;
                 this.version = version;
             }
             let is_killed = kills && result.is_ok();

@@ -48,16 +48,17 @@ fn section(text: &mut String, title: &str, keys: &Keys) {
         match key.form {
             // `override` needs no section, because its other keys are the same as the task's.
             Form::List(Form::Table(_)) if key.name == "override" => {}
-            Form::Table(keys) => below.push((key.name, keys)),
+            Form::Table(keys) | Form::AmountOr(keys) => below.push((key.name, keys)),
             Form::List(Form::Table(keys) | Form::Named(keys)) => below.push((key.name, *keys)),
             _ => {}
         }
     }
     for (name, keys) in below {
-        // `health`, `ready` and `startup` have the same keys, so they share a section.
+        // Tables with the same keys share a section.
         let title = match name {
             "health" => "`health`, `ready` and `startup`".to_owned(),
-            "ready" | "startup" => continue,
+            "cpu" => "Automatic `cpu` and `memory`".to_owned(),
+            "ready" | "startup" | "memory" => continue,
             name => format!("`{name}`"),
         };
         section(text, &title, keys);
@@ -79,6 +80,7 @@ fn shown(form: Form) -> String {
         Form::Texts => "text, or list of texts".into(),
         Form::FlagOrTexts => "`true`, `false`, or list of texts".into(),
         Form::Named(_) => "name or table".into(),
+        Form::AmountOr(_) => "number, text or table".into(),
         Form::Table(_) => "table".into(),
         Form::Map(item) => format!("table: {}", shown(*item)),
     }

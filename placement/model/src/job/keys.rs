@@ -46,6 +46,8 @@ pub enum Form {
     Whole,
     /// A number, or a string with a unit or `%`.
     Amount,
+    /// An amount, or a table.
+    AmountOr(&'static Keys),
     /// A duration such as `10s`.
     Time,
     Choice(&'static [&'static str]),
@@ -94,7 +96,7 @@ impl Keys {
 impl Form {
     fn level_of(self, value: &Value) -> u32 {
         let highest = match (self, value) {
-            (Form::Table(keys) | Form::Named(keys), _) => Some(keys.level_of(value)),
+            (Form::Table(keys) | Form::Named(keys) | Form::AmountOr(keys), _) => Some(keys.level_of(value)),
             (Form::List(form), Value::Array(items)) => items.iter().map(|item| form.level_of(item)).max(),
             (Form::Map(form), Value::Object(items)) => items.values().map(|item| form.level_of(item)).max(),
             _ => None,
@@ -123,8 +125,16 @@ pub static TASK: Keys = Keys {
             Form::Map(&Form::Text),
             "Environment variables. covey adds `COVEY_CELL`, `_OWNER`, `_JOB`, `_INDEX`, `_GENERATION`, `_NODE` and `_GRACE_MS`.",
         ),
-        key("cpu", Form::Amount, "CPU limit in cores: `0.25` or `\"250m\"`. Default 0.1."),
-        key("memory", Form::Amount, "Memory limit: `\"512MiB\"`. Default 128 MiB."),
+        key(
+            "cpu",
+            Form::AmountOr(&REQUEST_RANGE),
+            "A number is the CPU limit in cores: `0.25` or `\"250m\"`. Default: automatic, with no limit.",
+        ),
+        key(
+            "memory",
+            Form::AmountOr(&REQUEST_RANGE),
+            "An amount is the memory limit: `\"512MiB\"`. Default: automatic, with half of the node as the limit.",
+        ),
         key("disk", Form::Amount, "Disk limit for written files and logs. Default: none."),
         key("io", Form::Table(&IO), "Disk I/O limits."),
         key("pids", Form::Whole, "Maximum number of processes and threads."),
@@ -333,6 +343,10 @@ const fn task_subtable(known: &'static [Key]) -> Keys {
     Keys { known, elsewhere: (&TASK, "it belongs below [task] itself") }
 }
 
+pub(super) static REQUEST_RANGE: Keys = task_subtable(&[
+    key("min", Form::Amount, "The lowest request. Above it, the request follows the measured use."),
+    key("max", Form::Amount, "The limit that the kernel enforces. Only the request takes up room and quota."),
+]);
 pub(super) static IO: Keys = task_subtable(&[
     key("iops", Form::Whole, "Operations per second, for reads and writes separately."),
     key("bandwidth", Form::Amount, "Bytes per second, for reads and writes separately: `\"20MiB\"`."),

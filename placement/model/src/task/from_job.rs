@@ -6,6 +6,7 @@ use super::{InAlloc, TaskSpec};
 use crate::{
     ids::JobKey,
     job::{Job, Kind, UnresolvedImage},
+    sizing::Sizing,
 };
 
 impl Job {
@@ -36,7 +37,8 @@ impl Job {
             image: task.image,
             command: task.command,
             env: task.env,
-            limit: task.limit,
+            request: task.request,
+            sizing: Sizing::new(task.automatic),
             ports: task.ports,
             grace_ms: task.grace_ms,
             settle_ms: task.settle_ms,

@@ -39,7 +39,7 @@ pub(crate) fn update_in_place(jobs: &mut [JobProgress<'_>], table: &mut Table, p
                 continue;
             }
         };
-        let more = match allocs::growth_on_node(&copy, &spec.limit) {
+        let more = match allocs::growth_on_node(&copy, &spec.request) {
             Ok(more) => more,
             Err(obstacle) => {
                 plan.block(key, obstacle);

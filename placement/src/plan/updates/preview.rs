@@ -112,7 +112,7 @@ impl TaskDiff {
 
     /// Finds what happens to a running copy.
     fn changes(&mut self, copy: &Copy<'_>, now: &mut JobProgress<'_>, nodes: &mut Nodes) -> TaskChange {
-        let more = now.wanted.template(self.index).and_then(|task| growth_on_node(copy, &task.limit).ok());
+        let more = now.wanted.template(self.index).and_then(|task| growth_on_node(copy, &task.request).ok());
         let more = more.map(|more| nodes.table.demand(copy.report.band, &more));
         let here = nodes
             .table

@@ -113,7 +113,7 @@ impl JobRecord {
             for job in &jobs {
                 let task = index.map_or(&job.task, |index| job.template(index));
                 let greatest = of_index.entry(job.band).or_default();
-                for (name, amount) in &task.limit.0 {
+                for (name, amount) in &task.request.0 {
                     greatest.set(name, greatest.get(name).max(*amount));
                 }
             }
@@ -225,9 +225,10 @@ impl Ledger {
         let special = special.map(|index| (old.template(*index), new.template(*index)));
         for (was, is) in special.chain([(&old.task, &new.task)]) {
             for name in quota.limits.0.keys() {
-                if new.band != old.band || new.alloc.is_some() || is.limit.get(name) < was.limit.get(name) {
+                if new.band != old.band || new.alloc.is_some() || is.request.get(name) < was.request.get(name)
+                {
                     let highest = Arc::make_mut(record).earlier_limits.entry(old.band).or_default();
-                    highest.set(name, highest.get(name).max(was.limit.get(name)));
+                    highest.set(name, highest.get(name).max(was.request.get(name)));
                 }
             }
         }

@@ -65,7 +65,7 @@ pub struct EntrustedTask {
     pub version: Version,
     /// The band and limit come from the last offer. The limit is empty for a task in an alloc.
     pub band: Band,
-    pub limit: Resources,
+    pub request: Resources,
     pub grace_ms: u64,
     /// The longest lease, if the task is a strict singleton.
     pub lease_ms: Option<u64>,
@@ -111,7 +111,7 @@ impl EntrustedTask {
             generation,
             version,
             band: spec.band,
-            limit: if spec.alloc.is_some() { Resources::default() } else { spec.limit.clone() },
+            request: if spec.alloc.is_some() { Resources::default() } else { spec.request.clone() },
             grace_ms: spec.grace_ms,
             lease_ms: spec.lease_ms,
             secrets: container.files.secret_names().into_iter().map(Into::into).collect(),
@@ -125,7 +125,7 @@ impl EntrustedTask {
         self.generation >= other.generation
             && self.version >= other.version
             && self.lease_ms >= other.lease_ms
-            && (self.band, &self.limit) == (other.band, &other.limit)
+            && (self.band, &self.request) == (other.band, &other.request)
             && self.secrets.is_superset(&other.secrets)
             && self.images.is_superset(&other.images)
     }

@@ -64,7 +64,7 @@ impl Ledger {
         let Some(quota) = self.quotas.get(&key.owner).and_then(|bands| bands.get(&old.band)) else {
             return Ok(());
         };
-        let shrinks = |name: &&String| new.task.limit.get(name) < old.task.limit.get(name);
+        let shrinks = |name: &&String| new.task.request.get(name) < old.task.request.get(name);
         let Some(name) = quota.limits.0.keys().find(shrinks) else { return Ok(()) };
         Err(AllocReason::ShrinksUnderQuota { key: key.clone(), name: name.clone() }.into())
     }
@@ -92,7 +92,7 @@ impl Ledger {
             .into());
         }
         let needed = required_resources(&jobs);
-        let Some((resource, needed, held)) = set.task.limit.first_shortage(&needed) else { return Ok(()) };
+        let Some((resource, needed, held)) = set.task.request.first_shortage(&needed) else { return Ok(()) };
         // Deduplicate, because scheduled runs share their schedule's name.
         let names: BTreeSet<&str> = jobs.iter().map(|job| job.name.as_str()).collect();
         Err(AllocReason::TooSmall {
@@ -114,7 +114,7 @@ fn required_resources(jobs: &[Arc<Job>]) -> Resources {
     for job in jobs {
         let mut service = Resources::default();
         let largest = if job.kind == Kind::Batch { &mut batch } else { &mut service };
-        let mut tasks: Vec<_> = job.templates().map(|task| &task.limit).collect();
+        let mut tasks: Vec<_> = job.templates().map(|task| &task.request).collect();
         tasks.dedup();
         tasks.into_iter().for_each(|limit| largest.add(&growth(largest, limit)));
         sum.add(&service);

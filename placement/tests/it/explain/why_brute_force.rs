@@ -120,7 +120,7 @@ fn cost_if_it_works(before: &World, lines: &str) -> Option<u32> {
     }
     let old = web(before);
     let new = web(&world);
-    for (was, now) in [CPU, MEMORY].map(|name| (old.task.limit.get(name), new.task.limit.get(name))) {
+    for (was, now) in [CPU, MEMORY].map(|name| (old.task.request.get(name), new.task.request.get(name))) {
         cost += if now < was { 10 + 2 * (20 * (was - now)).div_ceil(was) as u32 } else { 0 };
     }
     cost += if new.priority > old.priority { raise_cost(&old, new.priority) } else { 0 };
@@ -170,8 +170,8 @@ fn changes(world: &World) -> Vec<Vec<(u32, String)>> {
         (1..=20).map(cut).collect()
     };
     let mut all: Vec<Vec<_>> = vec![
-        cuts("cpu", web.task.limit.get(CPU), "m"),
-        cuts("memory", web.task.limit.get(MEMORY) >> 20, "MiB"),
+        cuts("cpu", web.task.request.get(CPU), "m"),
+        cuts("memory", web.task.request.get(MEMORY) >> 20, "MiB"),
     ];
     let raise =
         |new: u32| (raise_cost(&web, new), format!("covey set web band={} priority={new}", band(new)));

@@ -137,9 +137,9 @@ fn the_whole_document_of_the_manual() {
     assert_eq!(job.task.env["GREETING"], "hi");
     assert_eq!(job.template(2).env["GREETING"], "hello");
     assert_eq!(job.template(2).env["A"], "1");
-    assert_eq!(job.template(2).limit.get(CPU), 2000);
-    assert_eq!(job.template(1).limit.get(CPU), 250);
-    assert_eq!(job.template(2).limit.get(MEMORY), 64 << 20);
+    assert_eq!(job.template(2).request.get(CPU), 2000);
+    assert_eq!(job.template(1).request.get(CPU), 250);
+    assert_eq!(job.template(2).request.get(MEMORY), 64 << 20);
     assert_eq!(job.images().into_iter().collect::<Vec<_>>(), ["hello:1", "hello:2"]);
 
     let key = JobKey { owner: "ann".into(), name: "web".into() };
@@ -162,7 +162,7 @@ fn all_that_a_container_can_be() {
         "privileges": {"capabilities": ["CAP_NET_ADMIN"], "devices": ["/dev/kvm"], "host_users": true},
     }, "override": [{"index": [1], "network": "host", "ports": ["sql"]}]}));
     let container = &job.task.container;
-    assert_eq!((job.task.limit.get(DISK), job.task.limit.get("gpu")), (1 << 30, 1));
+    assert_eq!((job.task.request.get(DISK), job.task.request.get("gpu")), (1 << 30, 1));
     assert_eq!(
         (job.task.ports.len(), container.container_ports["sql"], container.pids),
         (1, 5432, Some(100))
@@ -193,7 +193,7 @@ fn all_that_a_container_can_be() {
 fn defaults() {
     let job = read(&json!({"name": "web", "task": {"image": "hello:1"}}));
     assert_eq!((job.kind, job.band, job.priority, job.count), (Kind::Service, Band::Batch, 150, 1));
-    assert_eq!((job.task.limit.get(CPU), job.task.limit.get(MEMORY)), (100, 128 << 20));
+    assert_eq!((job.task.request.get(CPU), job.task.request.get(MEMORY)), (100, 128 << 20));
     assert_eq!((job.task.grace_ms, job.task.command, job.spread.len()), (10_000, None, 0));
     for (band, middle) in [("free", 50), ("production", 250), ("monitoring", 350)] {
         assert_eq!(read(&json!({"name": "a", "band": band, "task": {"image": "b"}})).priority, middle);
@@ -206,13 +206,13 @@ fn amounts_in_every_form() {
         [(json!("250m"), 250), (json!(2), 2000), (json!("2"), 2000), (json!("0.5"), 500), (json!(0.1), 100)]
     {
         let job = read(&json!({"name": "a", "task": {"image": "b", "cpu": cpu}}));
-        assert_eq!(job.task.limit.get(CPU), milli, "{cpu}");
+        assert_eq!(job.task.request.get(CPU), milli, "{cpu}");
     }
     for (memory, bytes) in
         [(json!("64MiB"), 64 << 20), (json!(1 << 20), 1 << 20), (json!("2GB"), 2_000_000_000)]
     {
         let job = read(&json!({"name": "a", "task": {"image": "b", "memory": memory}}));
-        assert_eq!(job.task.limit.get(MEMORY), bytes, "{memory}");
+        assert_eq!(job.task.request.get(MEMORY), bytes, "{memory}");
     }
 }
 
@@ -376,7 +376,7 @@ proptest! {
         prop_assert!(is_equivalent(&document, &back));
         prop_assert_eq!(&job.name, document["name"].as_str().unwrap());
         if let Some(cpu) = document["task"]["cpu"].as_str() {
-            prop_assert_eq!(model::job::quantity::format_cpu(job.task.limit.get(CPU)), cpu);
+            prop_assert_eq!(model::job::quantity::format_cpu(job.task.request.get(CPU)), cpu);
         }
     }
 }

@@ -32,12 +32,12 @@ fn job(name: &str, priority: u32, count: u32, limit: Resources) -> Job {
 /// `Some(None)` if no preemption is needed.
 fn oracle(node: &NodeView, job: &Job) -> Option<Option<u32>> {
     let fits_without = |up_to: &Option<u32>| {
-        job.task.limit.0.iter().all(|(name, wanted)| {
+        job.task.request.0.iter().all(|(name, wanted)| {
             // Prod does not count the CPU and memory of other bands.
             let counts = |copy: &&Report| {
                 copy.band.is_prod() || Some(copy.priority) > *up_to && (name == "gpu" || !job.band.is_prod())
             };
-            let held: u64 = node.tasks.values().filter(counts).map(|copy| copy.limit.get(name)).sum();
+            let held: u64 = node.tasks.values().filter(counts).map(|copy| copy.request.get(name)).sum();
             held + wanted <= node.info.as_ref().unwrap().capacity.get(name)
         })
     };
@@ -127,7 +127,7 @@ fn the_victims_are_the_lowest_then_the_fewest_then_the_smallest() {
         let offer = cell.plan().offers.remove(0);
         let victims = offer.victims.iter().map(|victim| &cell.view.nodes[&offer.node].tasks[&victim.key]);
         assert_eq!(
-            victims.map(|copy| (copy.priority, copy.limit.get(CPU) / 1000)).collect::<Vec<_>>(),
+            victims.map(|copy| (copy.priority, copy.request.get(CPU) / 1000)).collect::<Vec<_>>(),
             wanted
         );
     }

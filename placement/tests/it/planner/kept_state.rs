@@ -141,10 +141,10 @@ fn check_choices(cell: &mut Cell, job: &Job) {
                 chosen.iter().filter(|at| nodes[**at].label(label) == node.label(label)).count()
             };
             let mut after = free.clone();
-            after.allocate(job.band, &job.task.limit);
+            after.allocate(job.band, &job.task.request);
             let order = (
                 unmet,
-                free.first_shortage(Band::Free, &job.task.limit).is_some(),
+                free.first_shortage(Band::Free, &job.task.request).is_some(),
                 labels.iter().map(beside).collect::<Vec<_>>(),
             );
             let band = if order.1 { job.band } else { Band::Free };
@@ -157,7 +157,7 @@ fn check_choices(cell: &mut Cell, job: &Job) {
                 |label| chosen.iter().filter(|at| nodes[**at].label(label) == node.label(label)).count();
             node.unavailable(job.band, free).is_none()
                 && job.allows(|label| node.label(label))
-                && free.first_shortage(job.band, &job.task.limit).is_none()
+                && free.first_shortage(job.band, &job.task.request).is_none()
                 && job.max_per.iter().all(|(label, most)| beside(label) < *most as usize)
         };
         let best = (0..nodes.len()).filter(fits).map(rank).min_by(|a, b| a.partial_cmp(b).unwrap());
@@ -167,7 +167,7 @@ fn check_choices(cell: &mut Cell, job: &Job) {
         let at = offer.node.0 as usize;
         let taken = rank(at);
         assert!(fits(&at) && taken.0 == best.0 && taken.1 - best.1 < 1e-6, "{taken:?}, not {best:?}");
-        free[at].allocate(job.band, &job.task.limit);
+        free[at].allocate(job.band, &job.task.request);
         chosen.push(at);
     }
 }

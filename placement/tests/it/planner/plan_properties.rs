@@ -139,7 +139,7 @@ fn build(sketch: &Sketch) -> World {
         let mut copy = report(of, key, &job(owner, name), *seq, state);
         copy.exit = state.is_final().then(|| ended(i32::from(state == State::Failed))).flatten();
         let id = node(*at);
-        let fits = world.node(id).free_capacity().first_shortage(copy.band, &copy.limit).is_none();
+        let fits = world.node(id).free_capacity().first_shortage(copy.band, &copy.request).is_none();
         if !fits || world.node(id).tasks.contains_key(&key) {
             continue;
         }
@@ -217,8 +217,8 @@ fn enough(node: &NodeView, claims: &[Claim<'_>]) -> Result<(), TestCaseError> {
         let limit = |prod: bool| -> u64 {
             let bands = node.allocations.bands.iter().filter(|(band, _)| band.is_prod() == prod);
             let amended = node.sent_updates.values().filter(|a| a.band.is_prod() == prod).map(|a| &a.added);
-            let open = node.offers.values().filter(|o| o.band.is_prod() == prod).map(|o| &o.limit);
-            bands.map(|(_, book)| &book.limit).chain(amended).chain(open).map(|of| of.get(resource)).sum()
+            let open = node.offers.values().filter(|o| o.band.is_prod() == prod).map(|o| &o.request);
+            bands.map(|(_, book)| &book.request).chain(amended).chain(open).map(|of| of.get(resource)).sum()
         };
         let mut prod = limit(true);
         let limits = limit(true) + limit(false);
@@ -226,7 +226,7 @@ fn enough(node: &NodeView, claims: &[Claim<'_>]) -> Result<(), TestCaseError> {
         let mut all = node.allocations.predicted.as_ref().map_or(limits, |p| p.peak.get(resource) + open);
         for Claim { band, amounts, victims } in claims {
             let amount = amounts.get(resource);
-            let freed: u64 = victims.iter().map(|victim| node.tasks[&victim.key].limit.get(resource)).sum();
+            let freed: u64 = victims.iter().map(|victim| node.tasks[&victim.key].request.get(resource)).sum();
             all = all.saturating_sub(freed) + amount;
             prod += if band.is_prod() { amount } else { 0 };
             let held = if band.is_prod() { prod } else { all };
@@ -245,7 +245,7 @@ fn check(world: &World, plan: &Plan) -> Result<(), TestCaseError> {
         let offers = plan.offers.iter().filter(|offer| offer.node == *id);
         let offers = offers.map(|offer| Claim {
             band: offer.spec.band,
-            amounts: &offer.spec.limit,
+            amounts: &offer.spec.request,
             victims: &offer.victims,
         });
         enough(node, &updates.chain(offers).collect::<Vec<_>>())?;

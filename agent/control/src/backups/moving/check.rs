@@ -213,12 +213,12 @@ impl Needs<'_> {
             .iter()
             .filter(|it| it.state.holds_resources() && may_preempt(priority, it.band, it.priority))
         {
-            free.release(victim.band, &victim.limit, &victim.reservation);
+            free.release(victim.band, &victim.request, &victim.reservation);
         }
         for band in tasks().map(|task| task.job.band).collect::<BTreeSet<_>>() {
             // Tasks in higher bands claim their resources first.
             let counted = tasks().filter(|task| task.job.band >= band);
-            let limits: Resources = counted.map(|task| &task.job.template(task.index).limit).sum();
+            let limits: Resources = counted.map(|task| &task.job.template(task.index).request).sum();
             if let Some((resource, wanted, has)) = free.first_shortage(band, &limits) {
                 let message = format!(
                     "{}/{} needs {} {}, and {} has room for {}",

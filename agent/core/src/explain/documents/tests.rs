@@ -91,7 +91,7 @@ fn task_rows() -> [TaskRow; 2] {
         version: report.version,
         reason: report.reason.clone(),
         exit: report.exit.clone(),
-        limit: report.limit.clone(),
+        limit: report.request.clone(),
         image: report.image.clone(),
         digest: report.digest.clone(),
         report: Some(report),

@@ -287,7 +287,7 @@ impl<'a> Job<'a> {
             _ => None,
         };
         if let Some(resource) = exceeded {
-            let doubled = report.limit.get(resource).saturating_mul(2);
+            let doubled = report.request.get(resource).saturating_mul(2);
             found.fix(self.set_limit(resource, doubled), "doubles the limit");
         }
         let previous = if report.restarts > 1 && !report.state.is_final() { "--previous " } else { "" };
@@ -338,7 +338,7 @@ impl<'a> Job<'a> {
     fn loses_processes(&self) -> Option<Found> {
         let kills = |task: &Counted<'_>| {
             let report = task.copy.filter(|_| task.condition == Condition::Running)?.report;
-            report.oom_kills.filter(|kills| kills.may_recur(&report.limit))
+            report.oom_kills.filter(|kills| kills.may_recur(&report.request))
         };
         let verbs = ["has lost processes", "have lost processes"];
         let (mut found, task) = self.select(ProblemKind::Restarting, verbs, |task| kills(task).is_some())?;

@@ -49,7 +49,7 @@ pub(super) fn by_name(counts: &Counts) -> Conditions {
 fn add_copy(sums: &mut Sums, report: &Report) {
     sums.usage += (&report.usage).into();
     sums.reservation += (&report.reservation).into();
-    sums.limit += (&report.limit).into();
+    sums.limit += (&report.request).into();
 }
 
 impl Tally {

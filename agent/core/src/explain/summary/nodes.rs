@@ -60,7 +60,7 @@ pub(super) fn summary(core: &PlacerCore, view: &View, seen: &Seen) -> CellSummar
         sums.usage += (&node.usage).into();
         for band in node.allocations.bands.values() {
             sums.reservation += (&band.reservation).into();
-            sums.limit += (&band.limit).into();
+            sums.limit += (&band.request).into();
         }
     }
     let live = view.nodes.values().filter(|node| node.status == NodeStatus::Live);

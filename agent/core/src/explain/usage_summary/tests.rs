@@ -40,7 +40,7 @@ pub fn report(job: &str, index: u32, band: Band, state: State, of: [u64; 3]) -> 
         since_ms: 0,
         reason: None,
         exit: None,
-        limit,
+        request: limit,
         reservation,
         usage,
         pressure: None,

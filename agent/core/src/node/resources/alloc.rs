@@ -57,16 +57,16 @@ impl NodeCore {
     /// Returns the sum of the limits of the tasks in an alloc.
     pub(crate) fn held_in(&self, alloc: CopyId) -> Resources {
         let mut held = Resources::default();
-        self.tasks_in(alloc).for_each(|task| held.add(&task.counted_limits()));
+        self.tasks_in(alloc).for_each(|task| held.add(&task.counted_request()));
         held
     }
 
     /// Returns the free resources of an alloc. During a resize, the smaller limit of each resource applies.
     pub(crate) fn free_in(&self, alloc: CopyId) -> Resources {
         let Some(Task { record, .. }) = self.tasks.get(&alloc) else { return Resources::default() };
-        let mut free = record.spec.limit.clone();
+        let mut free = record.spec.request.clone();
         if let Some(next) = &record.pending_update {
-            free.0.iter_mut().for_each(|(name, amount)| *amount = next.spec.limit.get(name).min(*amount));
+            free.0.iter_mut().for_each(|(name, amount)| *amount = next.spec.request.get(name).min(*amount));
         }
         free.sub(&self.held_in(alloc));
         free
@@ -75,7 +75,7 @@ impl NodeCore {
     /// Returns the maximum CPU that a task can use, in thousandths of a core. A task in an alloc can use the
     /// alloc's entire limit.
     pub(crate) fn cpu_quota(&self, task: &Task) -> u64 {
-        task.alloc().and_then(|alloc| self.tasks.get(&alloc)).unwrap_or(task).record.spec.limit.get(CPU)
+        task.alloc().and_then(|alloc| self.tasks.get(&alloc)).unwrap_or(task).record.spec.request.get(CPU)
     }
 
     /// Whether the alloc that an offer names, if any, can take the task.
@@ -88,7 +88,7 @@ impl NodeCore {
                 && (&own.job.owner, own.band) == (&spec.job.owner, spec.band)
         };
         self.tasks.get(&alloc).filter(takes_it).ok_or(OfferRefusal::NoAlloc)?;
-        let shortage = self.free_in(alloc).first_shortage(&spec.limit);
+        let shortage = self.free_in(alloc).first_shortage(&spec.request);
         let Some((resource, wanted, free)) = shortage else { return Ok(()) };
         Err(OfferRefusal::Short { resource: resource.into(), wanted, free })
     }

@@ -87,7 +87,7 @@ impl NodeCore {
         let is_free = |device: &&Device| !holders().any(|other| other.record.devices.contains(&device.path));
         let mut paths = Vec::new();
         for (name, wanted) in
-            task.record.spec.limit.countable().filter(|(name, _)| self.device_resources.contains(*name))
+            task.record.spec.request.countable().filter(|(name, _)| self.device_resources.contains(*name))
         {
             let mut free =
                 self.config.devices.iter().filter(|device| device.resource == name).filter(is_free);

@@ -154,7 +154,7 @@ impl NodeCore {
         let mut snapshot = Snapshot::default();
         for task in self.tasks.values() {
             if task.record.spec.band.is_prod() && task.is_allocated() {
-                snapshot.prod_limits += task.counted_limits().get(MEMORY);
+                snapshot.prod_limits += task.counted_request().get(MEMORY);
             }
             snapshot.gates.extend(task.gate_source());
             snapshot.metrics.extend(task.metrics_source());
@@ -168,7 +168,7 @@ impl NodeCore {
             let spec = &task.record.spec;
             let reserved = task.reservation().get(MEMORY);
             if spec.band.is_prod() {
-                let limit = spec.limit.0.get(MEMORY).copied();
+                let limit = spec.request.0.get(MEMORY).copied();
                 let memory = reserved.min(limit.unwrap_or(u64::MAX));
                 snapshot.protected.push(Protected { run: id, band: spec.band, memory });
                 snapshot.signals.extend(self.signal_of(task));

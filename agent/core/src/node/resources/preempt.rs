@@ -36,7 +36,7 @@ fn copy_of(victim: &Victim) -> CopyId {
 /// Returns the free capacity after the `leaving` allocations are released.
 fn free_without(free: &FreeCapacity, leaving: &Allocations) -> FreeCapacity {
     let mut free = free.clone();
-    leaving.bands.iter().for_each(|(band, sums)| free.release(*band, &sums.limit, &sums.reservation));
+    leaving.bands.iter().for_each(|(band, sums)| free.release(*band, &sums.request, &sums.reservation));
     free
 }
 
@@ -85,14 +85,14 @@ impl NodeCore {
         }
         let free = self.allocations().free_capacity(&self.config.node.capacity);
         let candidates = self.candidates(spec, named);
-        let reserved = free.reserved_from(spec.band).map(|(name, _)| (name, spec.limit.get(name), 0));
-        let short = free_without(&free, &self.held_by(&candidates)).first_shortage(spec.band, &spec.limit);
+        let reserved = free.reserved_from(spec.band).map(|(name, _)| (name, spec.request.get(name), 0));
+        let short = free_without(&free, &self.held_by(&candidates)).first_shortage(spec.band, &spec.request);
         if let Some((resource, wanted, free)) = reserved.or(short) {
             return Err(OfferRefusal::Short { resource: resource.to_string(), wanted, free });
         }
         let ports = self.allocate_ports(spec, &candidates)?;
         let victims = self.required_victims(spec, &ports, &free, &candidates).unwrap_or(candidates);
-        let shortage = match free.first_shortage(spec.band, &spec.limit) {
+        let shortage = match free.first_shortage(spec.band, &spec.request) {
             _ if victims.is_empty() => return Ok((ports, None)),
             Some((resource, wanted, free)) => shortage_text(resource, wanted, free),
             None => format!("ports: needs {}", ports.len()),
@@ -146,7 +146,7 @@ impl NodeCore {
     fn held_by(&self, victims: &[Victim]) -> Allocations {
         let mut held = Allocations::default();
         for task in victims.iter().filter_map(|victim| self.present(victim)) {
-            held.add(task.record.spec.band, &task.counted_limits(), &task.reservation());
+            held.add(task.record.spec.band, &task.counted_request(), &task.reservation());
         }
         held
     }
@@ -194,14 +194,14 @@ impl NodeCore {
         candidates: &[Victim],
     ) -> Option<Vec<Victim>> {
         let fits = |leaving: &Allocations| {
-            free_without(free, leaving).first_shortage(spec.band, &spec.limit).is_none()
+            free_without(free, leaving).first_shortage(spec.band, &spec.request).is_none()
         };
         let mut leaving = Some(self.held_by(candidates)).filter(fits)?;
         let mut needed = Vec::new();
         for victim in candidates.iter().rev() {
             let Some(task) = self.present(victim) else { continue };
             let band = task.record.spec.band;
-            let held = task.counted_limits();
+            let held = task.counted_request();
             let reservation = task.reservation();
             let has_its_port = spec.container.network.is_host()
                 && task.record.host_ports().any(|port| ports.values().any(|own| *own == port));
@@ -270,7 +270,7 @@ impl NodeCore {
         let spec = &task.record.spec;
         let ports = &task.record.ports;
         let mut free = self.allocations().free_capacity(&self.config.node.capacity);
-        free.release(spec.band, &spec.limit, &spec.limit);
+        free.release(spec.band, &spec.request, &spec.request);
         let candidates = self.candidates(spec, &present);
         let all_allowed = present.iter().all(|v| candidates.iter().any(|c| copy_of(c) == copy_of(v)));
         self.required_victims(spec, ports, &free, &candidates).filter(|_| all_allowed).unwrap_or(present)

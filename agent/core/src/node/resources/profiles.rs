@@ -85,7 +85,7 @@ impl NodeCore {
             let Some(measured) = self.history.jobs().get(&spec.job.base()) else { continue };
             let Some(usual) = measured.usual() else { continue };
             let age_ms = now.wall_ms.saturating_sub(measured.last_seen_ms());
-            let profile = export(spec.job.base(), &usual, &spec.limit, age_ms);
+            let profile = export(spec.job.base(), &usual, &spec.request, age_ms);
             if own.sent_profiles.get(&spec.job).is_some_and(|sent| !has_changed(sent, &profile)) {
                 continue;
             }

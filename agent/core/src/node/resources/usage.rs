@@ -34,7 +34,7 @@ impl NodeCore {
     pub(crate) fn on_measured(&mut self, usage: BTreeMap<RunId, Resources>) {
         for (id, usage) in usage {
             if let Some(task) = self.tasks.get_mut(&id.copy()).filter(|task| task.run_id() == Some(id)) {
-                if usage_changed(&task.reported_usage, &usage, &task.record.spec.limit) {
+                if usage_changed(&task.reported_usage, &usage, &task.record.spec.request) {
                     self.dirty.insert(id.key);
                 }
                 self.history.record_usage(id, &task.record.spec.job.base(), &usage, self.now.wall_ms);
@@ -45,7 +45,7 @@ impl NodeCore {
         }
         for (copy, usage) in self.usage_of_allocs() {
             let Some(alloc) = self.tasks.get_mut(&copy) else { continue };
-            if usage_changed(&alloc.reported_usage, &usage, &alloc.record.spec.limit) {
+            if usage_changed(&alloc.reported_usage, &usage, &alloc.record.spec.request) {
                 self.dirty.insert(copy.key);
             }
             alloc.need.add_measurement(&usage);
@@ -80,10 +80,10 @@ impl NodeCore {
     pub fn measured_tasks(&self) -> Vec<(Subject, Measured)> {
         let row = |task: &Task| {
             let spec = &task.record.spec;
-            let reservation = task.need.reservation(&spec.limit);
+            let reservation = task.need.reservation(&spec.request);
             let [cpu, memory] = [CPU, MEMORY].map(|name| {
                 let usage = task.usage.get(name);
-                let limit = spec.limit.get(name);
+                let limit = spec.request.get(name);
                 Figures { usage, peak: usage, reservation: reservation.get(name), limit }
             });
             let owner = spec.job.owner.clone();
@@ -112,7 +112,7 @@ impl NodeCore {
     fn enforce_disk_limit(&mut self, copy: CopyId) {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         let used = task.usage.get(DISK);
-        let allowed = task.record.spec.limit.get(DISK);
+        let allowed = task.record.spec.request.get(DISK);
         if allowed == 0 || used <= allowed || task.goal != Goal::Run {
             return;
         }

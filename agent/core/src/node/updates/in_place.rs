@@ -69,13 +69,13 @@ impl NodeCore {
         if required_change(&task.record.spec, spec) == Asked::Restart {
             return Err(UpdateRefusal::NeedsRestart { why: "the change needs a restart".into() });
         }
-        let more = growth(&task.counted_limits(), &spec.limit);
+        let more = growth(&task.counted_request(), &spec.request);
         let room = self.allocations().free_capacity(&self.config.node.capacity);
         let inside = self.held_in(copy);
         let shortage = match task.alloc() {
             Some(alloc) => self.free_in(alloc).first_shortage(&more),
             // An alloc does not shrink below the limits of its tasks.
-            None => room.first_shortage(spec.band, &more).or(spec.limit.first_shortage(&inside)),
+            None => room.first_shortage(spec.band, &more).or(spec.request.first_shortage(&inside)),
         };
         let Some((resource, wanted, free)) = shortage else { return Ok(()) };
         Err(UpdateRefusal::Short { resource: resource.to_string(), wanted, free })
@@ -159,8 +159,8 @@ impl NodeCore {
         // An evicted task did not fail: it waits for capacity, which no update provides.
         let other_limits =
             task.evicted_for.is_none() && required_change(&task.record.spec, &spec) == Asked::InPlace;
-        let memory = task.record.spec.limit.get(MEMORY);
-        let raised = spec.limit.get(MEMORY);
+        let memory = task.record.spec.request.get(MEMORY);
+        let raised = spec.request.get(MEMORY);
         if let Some(run) = task.run.as_mut().filter(|_| raised > memory) {
             run.raised_from = Some((memory, self.now.mono_ms + OOM_REPORT_DELAY_MS));
         }

@@ -37,7 +37,7 @@ const JOBS: [&str; 3] = ["web", "api", "etl"];
 
 fn task_spec(job: usize) -> TaskSpec {
     let mut spec = spec(JOBS[job], if job == 2 { Kind::Batch } else { Kind::Service });
-    spec.limit.set(CPU, 300);
+    spec.request.set(CPU, 300);
     spec.grace_ms = 20;
     spec.settle_ms = 30;
     spec.watch_ms = 50;
@@ -192,7 +192,7 @@ impl Placer {
         let job = JOBS.iter().position(|name| **name == copy.job.name)?;
         let mut spec = task_spec(job);
         spec.retries = (copy.generation.seq % 2) as u32;
-        spec.limit.set(CPU, [200, 300, 400, 900][dice.below(4)]);
+        spec.request.set(CPU, [200, 300, 400, 900][dice.below(4)]);
         if dice.chance(10) {
             spec.env.insert("A".into(), "b".into());
         }

@@ -187,7 +187,7 @@ impl World {
                 let healthy = false;
                 let removing = false;
                 let stage = Stage::Starting;
-                let limit = start.spec.limit;
+                let limit = start.spec.request;
                 let run = Run { job, batch, ports, limit, stage, told, killed, probed, healthy, removing };
                 self.runs.insert(start.run, run);
             }
@@ -233,11 +233,11 @@ impl World {
         let refused = !self.settling && self.dice.chance(20);
         let Some(run) = self.runs.get_mut(&id).filter(|run| run.lives()) else { return };
         if self.settling {
-            assert!(run.limit == from.limit || run.limit == to.limit, "{id} has {:?}", run.limit);
+            assert!(run.limit == from.request || run.limit == to.request, "{id} has {:?}", run.limit);
         }
         let result = if refused { Err("luck".to_string()) } else { Ok(()) };
         if !refused {
-            run.limit = to.limit;
+            run.limit = to.request;
         }
         self.news.push_back(Event::Run { run: id, event: RunEvent::Updated { version, result } });
     }
@@ -416,7 +416,10 @@ impl World {
             assert!(fine, "at rest, yet {report:?} (stopped: {stopped})");
             if report.state == State::Running {
                 let (run, pid) = self.core.running_container(report.key).unwrap();
-                assert_eq!(self.runs[&run].limit, report.limit, "{run} has other limits than it is said to");
+                assert_eq!(
+                    self.runs[&run].limit, report.request,
+                    "{run} has other limits than it is said to"
+                );
                 let there = &self.runs[&run].stage;
                 assert!(matches!(there, Stage::Running { pid: p, .. } if *p == pid), "{run} is {there:?}");
             }

@@ -72,8 +72,8 @@ fn check(cell: &Cell) -> usize {
             let mut sum = Resources::default();
             let own =
                 inside.extract_if(.., |task| task.alloc.as_ref().unwrap().generation == alloc.generation);
-            own.for_each(|task| sum.add(&task.limit));
-            assert_eq!(alloc.limit.first_shortage(&sum), None);
+            own.for_each(|task| sum.add(&task.request));
+            assert_eq!(alloc.request.first_shortage(&sum), None);
         }
         assert!(inside.is_empty(), "without an alloc: {inside:?}");
     }

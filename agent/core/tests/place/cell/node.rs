@@ -150,7 +150,7 @@ impl Node {
                     let run = Run {
                         job: record.spec.job.clone(),
                         batch: record.spec.kind == Kind::Batch,
-                        limit: start.spec.limit.clone(),
+                        limit: start.spec.request.clone(),
                         stage: Stage::Starting,
                         told: false,
                         removing: false,
@@ -163,7 +163,7 @@ impl Node {
                     // Some containers cannot be updated. The task's index decides which.
                     let result = if id.key.index > 0 { Err("luck".to_string()) } else { Ok(()) };
                     if let Some(run) = self.runs.get_mut(&id).filter(|_| result.is_ok()) {
-                        run.limit = to.limit;
+                        run.limit = to.request;
                     }
                     self.news.push_back(Event::Run { run: id, event: RunEvent::Updated { version, result } });
                 }

@@ -59,7 +59,7 @@ impl Script {
                     self.task(amend.key),
                     amend.generation,
                     amend.version.number,
-                    amend.spec.limit.get("cpu_milli"),
+                    amend.spec.request.get("cpu_milli"),
                 );
                 self.nodes.get_mut(&name).unwrap().amends.insert(amend.key, *amend);
                 text

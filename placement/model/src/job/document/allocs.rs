@@ -20,6 +20,7 @@ pub(super) fn base(kind: Kind) -> Option<Template> {
     (kind == Kind::Alloc).then(|| {
         let mut task = Template::new(String::new());
         task.container.network = Network::None;
+        task.automatic = Default::default();
         task
     })
 }
@@ -30,6 +31,13 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
         let message = "is not for an alloc set, which only holds resources";
         let hint = "move it to a job that names this one in `alloc`";
         let task = table.required("task", "")?.entries("a table", MAX_ITEMS)?;
+        if let Some((_, f)) =
+            task.iter().find(|(key, f)| ["cpu", "memory"].contains(key) && f.value.is_object())
+        {
+            return Err(
+                f.hinted("cannot be automatic in an alloc set", "write the amount that each alloc holds")
+            );
+        }
         return match task.iter().find(|(key, _)| !ALLOC_KEYS.contains(key)) {
             Some((_, f)) => Err(f.key_error(message, hint)),
             None => table.refuse(&["alloc", "update", "override", "stop_after", "identity"], message, hint),

@@ -81,7 +81,7 @@ pub(super) fn check_job(root: &Field<'_>, job: &Job) -> Result<(), DocumentError
         ("bytes in `prefer`", text_bytes(&root.value["prefer"]), MAX_CONSTRAINT_BYTES),
         (
             "resources for a task",
-            tasks.iter().map(|task| task.limit.0.len()).max().unwrap_or(0),
+            tasks.iter().map(|task| task.request.0.len()).max().unwrap_or(0),
             MAX_RESOURCES,
         ),
         ("bytes in the names of `ports`", ports.iter().map(|name| name.len()).sum(), MAX_PORT_NAME_BYTES),

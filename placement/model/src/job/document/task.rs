@@ -13,9 +13,12 @@ use crate::{
     job::{
         Template, expand,
         field::{DocumentError, Field, Table},
+        keys::REQUEST_RANGE,
         name, quantity,
     },
+    obstacle::format_amount,
     resources::{CPU, DISK, MEMORY, Resources},
+    sizing::{INITIAL_REQUEST, RequestRange},
 };
 
 const MAX_PORTS: usize = 32;
@@ -40,17 +43,17 @@ pub(super) fn template(table: &Table<'_>, base: Option<&Template>) -> Result<Tem
         task.env.extend(env(&f)?);
     }
     if let Some(f) = table.get("cpu") {
-        let milli = quantity::parse_cpu(&f.scalar("a number of cores")?).map_err(|bad| f.invalid(bad))?;
-        task.limit.set(CPU, within(&f, milli, 1..=MAX_CPU_MILLI, quantity::format_cpu)?);
+        task.automatic.cpu = limit_or_range(&f, CPU, &mut task.request, cores)?;
     }
     if let Some(f) = table.get("memory") {
-        task.limit.set(MEMORY, bytes(&f, "64MiB", MIN_MEMORY..=MAX_MEMORY)?);
+        let amount = |f: &Field<'_>| bytes(f, "64MiB", MIN_MEMORY..=MAX_MEMORY);
+        task.automatic.memory = limit_or_range(&f, MEMORY, &mut task.request, amount)?;
     }
     if let Some(f) = table.get("disk") {
-        task.limit.set(DISK, bytes(&f, "1GiB", MIN_DISK..=MAX_DISK)?);
+        task.request.set(DISK, bytes(&f, "1GiB", MIN_DISK..=MAX_DISK)?);
     }
     if let Some(f) = table.get("resources") {
-        countable(&f, &mut task.limit)?;
+        countable(&f, &mut task.request)?;
     }
     if let Some(f) = table.get("ports") {
         ports(&f, &mut task)?;
@@ -69,6 +72,38 @@ pub(super) fn template(table: &Table<'_>, base: Option<&Template>) -> Result<Tem
     super::monitoring::metrics(table, &mut task)?;
     consistency::check(table, &task)?;
     Ok(task)
+}
+
+fn cores(f: &Field<'_>) -> Result<u64, DocumentError> {
+    let milli = quantity::parse_cpu(&f.scalar("a number of cores")?).map_err(|bad| f.invalid(bad))?;
+    within(f, milli, 1..=MAX_CPU_MILLI, quantity::format_cpu)
+}
+
+/// Reads `cpu` or `memory` into `request`. Returns the range if the resource is automatic.
+fn limit_or_range(
+    f: &Field<'_>,
+    resource: &str,
+    request: &mut Resources,
+    amount: fn(&Field<'_>) -> Result<u64, DocumentError>,
+) -> Result<Option<RequestRange>, DocumentError> {
+    if !f.value.is_object() {
+        request.set(resource, amount(f)?);
+        return Ok(None);
+    }
+    let table = f.table(&REQUEST_RANGE)?;
+    let mut range = RequestRange::default();
+    table.read("min", &mut range.min, amount)?;
+    table.read("max", &mut range.max, amount)?;
+    if let Some((min, max)) = range.min.zip(range.max).filter(|(min, max)| min > max) {
+        let min = format_amount(resource, min);
+        let max = format_amount(resource, max);
+        let message = format_args!("has a `min` of {min}, which is above its `max` of {max}");
+        return Err(
+            f.hinted(message, "a task cannot request more than its limit: lower `min`, or raise `max`")
+        );
+    }
+    request.set(resource, range.clamp(INITIAL_REQUEST.get(resource)));
+    Ok(Some(range))
 }
 
 /// Reads a contract such as `"orders/3"`, or a list of them.

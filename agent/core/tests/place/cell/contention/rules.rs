@@ -138,7 +138,7 @@ impl Contention {
                     offer.victims.clear();
                 } else if rule == Rule::WaitForVictims {
                     let mut larger = node.config.node.capacity.clone();
-                    larger.add(&offer.spec.limit);
+                    larger.add(&offer.spec.request);
                     before.push(Event::CapacityChanged(larger));
                     after.push(node.resize(false));
                 }
@@ -148,7 +148,7 @@ impl Contention {
                 match (rule, node.core.report(*key).filter(|task| !task.waits_for.is_empty())) {
                     (Some(Rule::StopWhileWaiting), Some(_)) => return Vec::new(),
                     (Some(Rule::PromiseEnds), Some(task)) => {
-                        self.promised.entry(node.config.node.id).or_default().add(&task.limit)
+                        self.promised.entry(node.config.node.id).or_default().add(&task.request)
                     }
                     _ => {}
                 }
