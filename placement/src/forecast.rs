@@ -90,6 +90,7 @@ impl Forecast {
     /// which lists what is still waiting, or `None` if time ran out. `observe` is called with each plan
     /// before it is executed.
     pub fn settle(&mut self, has_time: HasTime<'_>, mut observe: impl FnMut(&Plan)) -> Option<Plan> {
+        self.view.ramps_up = false;
         nodes::finish_orders(&mut self.view, &self.intent);
         let mut planner = Planner::default();
         // Stops take longer than orders and ledger entries, and starts take longer still, so the placer sees

@@ -3,6 +3,7 @@
 mod after;
 mod changes;
 mod indexes;
+mod sizing;
 mod system;
 pub(crate) mod variants;
 
@@ -23,6 +24,8 @@ use model::{
 };
 
 use self::changes::changes;
+
+pub use self::sizing::Predecessor;
 
 /// The reason given for leaving a task alone when its job was lost in a recovery.
 pub const HELD: &str = "held after a recovery: see `covey doctor`";
@@ -333,6 +336,7 @@ impl DesiredJob {
         let job = self.job_of(index).map_err(Clone::clone)?;
         let mut spec =
             job.task_spec(index, &self.key, images, self.restart_at(index)).map_err(|e| e.to_string())?;
+        self.size(index, &mut spec);
         spec.env.extend(self.record.run.iter().flat_map(|run| run.variables()));
         let gate = spec.gate.clone().filter(|_| self.is_judged(self.version(index)));
         Ok(TaskSpec { gate, ..spec })

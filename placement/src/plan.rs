@@ -9,6 +9,7 @@ mod allocs;
 mod budgets;
 mod choose;
 mod copies;
+mod dependencies;
 mod directory;
 mod disruption;
 mod freeze;

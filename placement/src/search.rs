@@ -11,9 +11,9 @@ mod spread;
 use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
 
 use model::{
-    image::Pinned,
     job::{Job, Template},
     preemption::Victim,
+    task::TaskSpec,
 };
 
 use self::{
@@ -75,13 +75,14 @@ impl Nodes {
     }
 
     /// Begins a search for tasks with this image.
-    pub(crate) fn search(&self, job: &Job, task: &Template, image: Pinned<'_>) -> Search {
+    pub(crate) fn search(&self, job: &Job, task: &Template, spec: &TaskSpec) -> Search {
+        let image = spec.pinned();
         // Nodes report manifests, and a forecast adds the digests of tasks.
         let digests = image.manifests().map(|(_, manifest)| manifest);
         let digests = digests.chain(image.is_index().then(|| image.digest()));
         let shape = Shape {
             priority: job.priority,
-            demand: self.table.task_demand(job.band, task),
+            demand: self.table.task_demand(job.band, task, &spec.request),
             image: digests.filter_map(|digest| self.table.digests.get(digest).copied()).collect(),
             require: job.constraints().map(|constraint| constraint.into_owned()).collect(),
             prefer: job.prefer.clone(),

@@ -17,8 +17,10 @@ use model::{
     node::{Allocations, NodeFinding, NodeInfo, SLOW_NODE},
     preemption::Victim,
     resources::Resources,
-    task::Report,
+    task::{Cause, Report},
 };
+
+use crate::intent::Predecessor;
 
 /// All nodes of the roster, as one placer sees them at one time.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -41,6 +43,10 @@ pub struct View {
     /// left. A task returns to that node if no other can take it, as can happen when several nodes drain at
     /// once.
     pub moving: BTreeMap<TaskKey, NodeId>,
+    /// What the tasks in `moving` inherit from their last copies.
+    pub predecessors: BTreeMap<TaskKey, Predecessor>,
+    /// Whether a job starts only a few tasks until it has been measured. Simulated nodes measure nothing.
+    pub ramps_up: bool,
     /// The tasks in `moving` that were preempted. They never return to a draining node.
     pub preempted: BTreeSet<TaskKey>,
     /// The destination reserved for each task that leaves a draining node, until the task is offered. If the
@@ -80,6 +86,24 @@ pub struct SentStep {
 }
 
 impl View {
+    /// Notes that a task leaves this node, and is to be placed again.
+    pub fn begin_move(&mut self, key: TaskKey, from: NodeId) {
+        self.moving.insert(key, from);
+        let Some(copy) = self.nodes.get(&from).and_then(|node| node.tasks.get(&key)) else { return };
+        let was_evicted = !copy.band.is_prod()
+            && copy.pid.is_none()
+            && copy.exit.as_ref().is_some_and(|exit| exit.cause == Cause::Reclaimed);
+        self.predecessors
+            .insert(key, if was_evicted { Predecessor::leaving(copy) } else { Predecessor::staying(copy) });
+    }
+
+    /// Notes that a task has a node again.
+    pub fn end_move(&mut self, key: TaskKey) {
+        self.moving.remove(&key);
+        self.preempted.remove(&key);
+        self.predecessors.remove(&key);
+    }
+
     /// Whether every member has reported to this placer or is gone (PROTOCOL 11, 26).
     pub fn all_reported(&self) -> bool {
         self.nodes.values().all(|n| n.status != NodeStatus::NotReported)

@@ -41,7 +41,9 @@ use model::{
 use wire::{AgentReport, PlacerCommand, ToAgent};
 
 use self::{
-    resources::{estimate::Estimation, history::History, ports::Ports, slowness::SlownessDetector},
+    resources::{
+        estimate::Estimation, history::History, ports::Ports, sizing::Vacancy, slowness::SlownessDetector,
+    },
     session::{Opening, Session},
     task::{Run, Stored, Task, Writing},
 };
@@ -118,6 +120,7 @@ pub struct NodeCore {
     /// Monotonic time at which each failure record of the node expires.
     failures_expire: BTreeMap<TaskKey, u64>,
     estimation: Estimation,
+    vacancies: BTreeMap<TaskKey, Vacancy>,
     /// Resource pressure by band.
     band_pressure: BTreeMap<Band, ResourcePressure>,
     slowness: SlownessDetector<RunId>,
@@ -156,6 +159,7 @@ impl NodeCore {
             min_free_disk: None,
             failures_expire: BTreeMap::new(),
             estimation: Estimation::new(config.estimator.take()),
+            vacancies: BTreeMap::new(),
             band_pressure: BTreeMap::new(),
             slowness: SlownessDetector::default(),
             history: History::default(),
@@ -261,6 +265,9 @@ impl NodeCore {
             PlacerCommand::Lease { key, generation, token, asked_ms } => {
                 self.on_lease(CopyId { key, generation }, token, asked_ms)
             }
+            PlacerCommand::SetQuotaShare { key, generation, share } => {
+                self.on_quota_share(CopyId { key, generation }, share)
+            }
             PlacerCommand::EndGate { key, generation } => self.on_end_gate(CopyId { key, generation }),
         }
     }
@@ -365,7 +372,9 @@ impl NodeCore {
 
     /// Removes a copy, and queues a report of the task's remaining copy or of its disappearance.
     fn remove_copy(&mut self, copy: CopyId) {
-        self.tasks.remove(&copy);
+        if let Some(task) = self.tasks.remove(&copy) {
+            self.keep_room_of(&task);
+        }
         let left = self.copies(copy.key).next().map(|task| task.record.copy_id());
         match left.and_then(|left| self.tasks.get_mut(&left)) {
             Some(left) => {

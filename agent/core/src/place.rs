@@ -25,6 +25,7 @@ mod rebalance;
 mod schedules;
 mod services;
 mod session;
+mod sizing;
 pub(crate) mod status;
 mod strict;
 mod timeouts;
@@ -171,6 +172,7 @@ struct Active {
     last_unwanted: BTreeSet<TaskKey>,
     /// The usage profiles of jobs, merged from the nodes' reports. They are kept only in memory.
     profiles: BTreeMap<JobKey, profiles::MergedProfile>,
+    sizes: sizing::SizeReviews,
     services: services::Sharing,
     timers: schedules::Timers,
     /// Completions that were proposed and are not yet applied.
@@ -278,6 +280,7 @@ impl PlacerCore {
         }
         active.grant_leases(now);
         active.propose_timed(now);
+        active.review_sizes(now);
         active.mark_rebalancing(now);
         active.share_services(now);
         active.record_volumes(now);
@@ -292,7 +295,8 @@ impl PlacerCore {
 
 impl Active {
     fn new(config: PlacerConfig, activation: Activation, ledger: Arc<Ledger>, now: Now) -> Active {
-        let view = View { older_jobs: ledger.jobs.keys().cloned().collect(), ..View::default() };
+        let view =
+            View { older_jobs: ledger.jobs.keys().cloned().collect(), ramps_up: true, ..View::default() };
         let returns = rebalance::Returns::new(&ledger, now);
         let mut active =
             Active { config, activation, since_ms: now.mono_ms, view, returns, ..Active::default() };
@@ -356,6 +360,7 @@ impl Active {
         self.view.moving.retain(|key, _| intent.verdict(*key) == Verdict::Wanted);
         self.view.destinations.retain(|key, _| self.view.moving.contains_key(key));
         self.move_reasons.retain(|key, _| self.view.moving.contains_key(key));
+        self.view.predecessors.retain(|key, _| self.view.moving.contains_key(key));
         self.view.preempted.retain(|key| self.view.moving.contains_key(key));
         self.view.sent_steps.retain(|uid, sent| {
             let Some(wanted) = intent.by_uid(*uid) else { return false };
@@ -377,6 +382,7 @@ impl Active {
             }
         }
         self.forget_profiles(&changed);
+        self.note_quotas(&ledger, &changed);
         self.timers.wake_ms = Some(0);
         self.ledger = ledger;
     }

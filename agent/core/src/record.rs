@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use estimate::request::MemoryPeaks;
 use model::{
     ids::{Generation, JobKey, TaskKey, Version},
     job::Kind,
@@ -68,6 +69,9 @@ pub struct TaskRecord {
     pub preemption: Option<Box<Preemption>>,
     /// An update in place that has not been applied yet.
     pub pending_update: Option<Box<PendingUpdate>>,
+    /// The memory use on which an automatic request is based.
+    #[serde(default, skip_serializing_if = "model::is_default")]
+    pub memory_peaks: MemoryPeaks,
     /// Health check results of the newest run.
     pub check_results: Option<CheckResults>,
     /// The number of the first run that has not opened its ports yet, or `None` if readiness does not depend

@@ -8,6 +8,7 @@
 //! - `need` defines the estimate, `Need`. `docs/overcommit.md` explains it for operators.
 //! - `profile` defines `JobProfile`, the past usage of a job's tasks. It seeds the estimate of new tasks on
 //!   any node, and [`advice`] uses it to recommend limits.
+//! - [`request`] recommends the request of a task whose job file has no limits.
 
 pub mod advice;
 mod baseline;
@@ -18,6 +19,7 @@ mod oracle;
 mod policy;
 mod profile;
 pub mod replay;
+pub mod request;
 mod saved_state;
 mod series;
 #[cfg(test)]

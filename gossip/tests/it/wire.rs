@@ -67,6 +67,7 @@ fn spec() -> TaskSpec {
         command: Some(vec!["/hello".into()]),
         env: BTreeMap::from([("A".into(), "b".into())]),
         request: Resources::new(250, 64 << 20),
+        sizing: Default::default(),
         ports: vec!["http".into()],
         grace_ms: 10_000,
         settle_ms: 3_000,

@@ -5,6 +5,7 @@ use model::{
     node::{Allocations, NodeInfo},
     preemption::Victim,
     resources::Resources,
+    sizing::QuotaShare,
     task::{Exit, Report, TaskSpec},
 };
 use schemars::JsonSchema;
@@ -107,6 +108,8 @@ pub enum PlacerCommand {
     CancelSuccessor { key: TaskKey, generation: Generation },
     /// Stop reading this copy's gate metrics, because the update that needed them is over.
     EndGate { key: TaskKey, generation: Generation },
+    /// The owner's quota now allows this copy a different automatic request. `None` means that there is no quota.
+    SetQuotaShare { key: TaskKey, generation: Generation, share: Option<QuotaShare> },
     /// Grants a lease in response to `AskLease`. The lease is measured from `asked_ms`, the time of the
     /// request (PROTOCOL 27).
     Lease { key: TaskKey, generation: Generation, token: u64, asked_ms: u64 },

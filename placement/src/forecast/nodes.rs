@@ -40,6 +40,7 @@ pub(super) fn finish_stop(view: &mut View, id: NodeId, key: TaskKey) {
 
 /// Like [`carry_out`], but the [`stopped`] copies keep their resources until [`finish_stop`].
 pub(super) fn begin_orders(view: &mut View, plan: &Plan, next: &mut Generation) -> BTreeSet<NodeId> {
+    plan.stops.iter().for_each(|stop| view.begin_move(stop.key, stop.node));
     let mut changed = BTreeSet::new();
     let mut on = |id: NodeId, order: &dyn Fn(&mut NodeView)| {
         changed.insert(id);
@@ -47,7 +48,6 @@ pub(super) fn begin_orders(view: &mut View, plan: &Plan, next: &mut Generation) 
     };
     for stop in &plan.stops {
         on(stop.node, &|node| node.stops.extend([(stop.key, stop.generation)]));
-        view.moving.insert(stop.key, stop.node);
     }
     view.destinations.extend(plan.destinations.iter().copied());
     for (id, key) in &plan.forgets {
@@ -76,6 +76,7 @@ pub(super) fn begin_orders(view: &mut View, plan: &Plan, next: &mut Generation) 
         }
         on(offer.node, &|node| start(node, running(offer.key, *next, offer.version, &offer.spec)));
         view.moving.remove(&offer.key);
+        view.predecessors.remove(&offer.key);
         view.destinations.remove(&offer.key);
         view.preempted.remove(&offer.key);
         next.seq += 1;
@@ -199,6 +200,9 @@ fn update(node: &mut NodeView, key: TaskKey, version: Version, spec: &TaskSpec) 
     copy.version = version;
     copy.priority = spec.priority;
     copy.request = spec.request.clone();
+    if copy.sizing.automatic != spec.sizing.automatic {
+        copy.sizing = spec.sizing;
+    }
 }
 
 /// The report of a copy that is ready and has passed its watch.

@@ -87,7 +87,14 @@ fn place_first<'a>(
     let key = wanted.task(index);
     let mut request = match kept.take() {
         Some(request) => request,
-        None => Box::new(Request::new(now, index, None, nodes)?),
+        None => {
+            let mut request = Request::new(now, index, None, nodes)?;
+            let (_, is_new) = waiting.order;
+            if is_new {
+                request.limit_unmeasured(now, &nodes.table);
+            }
+            Box::new(request)
+        }
     };
     let view = now.cell.view;
     let destination = view.destinations.get(&key).and_then(|id| nodes.table.row_of(*id));

@@ -8,8 +8,12 @@ use alloc::{
 };
 use core::ops::RangeInclusive;
 
-use model::ids::{JobKey, NodeId, TaskKey, Uid};
+use model::{
+    ids::{JobKey, NodeId, TaskKey, Uid},
+    sizing::Size,
+};
 
+use super::moves::overflow;
 use crate::view::{NodeStatus, NodeView};
 
 /// An inverted index of the view.
@@ -22,6 +26,8 @@ pub(super) struct Directory {
     pub(super) not_reported: BTreeSet<NodeId>,
     pub(super) gone: BTreeSet<NodeId>,
     pub(super) slow: BTreeSet<NodeId>,
+    /// The nodes that production's requests have outgrown, and by how much.
+    pub(super) overflowing: BTreeMap<NodeId, Size>,
     pub(super) failures: NodesBy<Uid>,
     pub(super) refusals: NodesBy<TaskKey>,
     /// The nodes that have volumes, by `OWNER/NAME` and index.
@@ -52,6 +58,8 @@ impl Directory {
         mark(&mut self.not_reported, status == Some(NodeStatus::NotReported));
         mark(&mut self.gone, status == Some(NodeStatus::Gone));
         mark(&mut self.slow, node.and_then(NodeView::slowness).is_some());
+        self.overflowing.remove(&id);
+        self.overflowing.extend(node.and_then(overflow::excess).map(|excess| (id, excess)));
         let info = || node.and_then(|node| node.info.as_ref()).into_iter();
         self.failures.set(id, info().flat_map(|info| &info.failures).map(|failure| failure.key.uid));
         self.refusals.set(id, node.into_iter().flat_map(|node| node.refusals.keys().copied()));

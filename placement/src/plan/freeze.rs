@@ -50,6 +50,8 @@ pub(super) fn hold_copies(jobs: &mut [JobProgress<'_>], plan: &mut Plan) {
         hold(&mut now.restart, FrozenStep::Restart, true);
         hold(&mut now.failing, FrozenStep::Move, true);
         hold(&mut now.on_slow_nodes, FrozenStep::Move, false);
+        hold(&mut now.on_full_nodes, FrozenStep::Move, false);
+        hold(&mut now.before_dependencies, FrozenStep::Move, false);
         hold(&mut now.preempting, FrozenStep::Preemption, false);
     }
 }

@@ -7,7 +7,7 @@ use core::ops::Range;
 use model::obstacle::{FrozenStep, Infeasible, Obstacle};
 
 use super::{
-    Pending, Plan, disruption::DownCause, freeze, settle::JobProgress, strict,
+    Pending, Plan, dependencies, disruption::DownCause, freeze, settle::JobProgress, strict,
     updates::update_step::waits_for, volumes,
 };
 
@@ -90,6 +90,9 @@ fn must_wait(now: &mut JobProgress<'_>, index: u32) -> Option<Pending> {
     } else if let Some(obstacle) = volumes::being_renamed(cell, wanted, index) {
         now.down.add(index, DownCause::Ordered);
         Some(Pending::because(obstacle))
+    } else if let Some(job) = dependencies::unplaced(cell, wanted, index).next() {
+        now.down.add(index, DownCause::Unplaced);
+        everywhere(Infeasible::Dependency { job: job.key.name.clone() })
     } else {
         cell.view.gathering.then(|| unheard(Infeasible::NotReported))
     }

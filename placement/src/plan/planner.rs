@@ -10,16 +10,17 @@ use alloc::{
 };
 use core::ops::Range;
 
-use model::ids::{JobKey, NodeId, Uid};
+use model::ids::{JobKey, NodeId, TaskKey, Uid};
 
 use super::{
     Plan, allocs,
     budgets::Budgets,
     choose,
     copies::Cell,
+    dependencies,
     directory::{Directory, Locations},
     freeze,
-    moves::{rebalance, slow_nodes},
+    moves::{overflow, rebalance, slow_nodes},
     preempt,
     settle::{self, JobProgress},
     system::{self, SystemJobs},
@@ -107,6 +108,8 @@ impl Planner {
             preempt::end_victims(budgets, &mut plan);
             replace::replace(budgets, nodes, &mut plan);
             slow_nodes::leave(budgets.open, nodes, &mut plan);
+            overflow::relieve(budgets.open, nodes, &mut plan);
+            dependencies::make_room(budgets.open, &mut plan);
             rebalance::rebalance(budgets, nodes, &mut plan);
             if has_offers_in_allocs {
                 allocs::drop_futile_offers(&mut plan);
@@ -126,6 +129,11 @@ impl Planner {
             "stops are sent only to known nodes"
         );
         plan
+    }
+
+    /// The copies and offers of a job, as of the last plan.
+    pub fn locations(&self, job: &JobKey) -> impl Iterator<Item = (TaskKey, NodeId)> {
+        self.directory.locations(job).keys().map(|&(index, uid, node)| (TaskKey { uid, index }, node))
     }
 
     /// The nodes with a failure record of this job, as of the last plan.

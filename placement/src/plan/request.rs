@@ -1,17 +1,19 @@
 //! A placement request: a search that is narrowed by one index's volumes, the nodes that refused it, and the
 //! stage of its update.
 
-use alloc::{string::String, sync::Arc, vec::Vec};
+use alloc::{collections::BTreeMap, string::String, sync::Arc, vec::Vec};
 
 use model::{
     image::ARCH,
     job::Job,
     obstacle::{FrozenStep, Infeasible, Obstacle},
+    sizing::{INITIAL_REQUEST, MAX_UNMEASURED_TASKS, Size},
     task::TaskSpec,
 };
 
 use super::{moves::node_avoidance, settle::JobProgress, volumes};
 use crate::{
+    intent::Predecessor,
     search::{Nodes, Place, Search},
     table::{Labels, RowSet, Table},
     volume_affinity::Affinity,
@@ -24,6 +26,8 @@ pub(crate) struct Request<'a> {
     index: u32,
     /// For each entry of `max_per`, the rows on which that limit is reached.
     full: Vec<RowSet>,
+    /// The number of the job's tasks on each row, while that number is limited because the job is not measured yet.
+    unmeasured: Option<BTreeMap<usize, usize>>,
     pub(super) spec: Arc<TaskSpec>,
     pub(super) search: Search,
     /// A remark for the owner if the task starts without its data.
@@ -32,6 +36,28 @@ pub(crate) struct Request<'a> {
     scope: Option<RowSet>,
     /// The obstacles that are specific to this request, in addition to those of its class.
     obstacles: Vec<Obstacle>,
+}
+
+/// Builds the specification of the next copy of an index. `must_leave` means that it cannot run where its present copy is.
+fn sized_spec(now: &JobProgress<'_>, index: u32, must_leave: bool) -> Result<TaskSpec, String> {
+    let key = now.wanted.task(index);
+    let mut spec = now.wanted.spec(index)?;
+    if spec.sizing.automatic.is_empty() {
+        return Ok(spec);
+    }
+    let inherit = if must_leave { Predecessor::leaving } else { Predecessor::staying };
+    let present = now.cell.newest(now.locations, key).map(|copy| inherit(copy.report));
+    let has_data = || matches!(volumes::affinity(now.cell, now.wanted, index), Affinity::Node(..));
+    match present.or_else(|| now.cell.view.predecessors.get(&key).copied()) {
+        Some(predecessor) => predecessor.pass_on(&mut spec),
+        // The task has no choice of node. It had better start small than wait for room that may never come.
+        None if has_data() => {
+            let size = Size::from_fn(|name| spec.request.get(name).min(INITIAL_REQUEST.get(name)));
+            spec.sizing.automatic.resize(&mut spec.request, size);
+        }
+        None => {}
+    }
+    Ok(spec)
 }
 
 impl<'a> Request<'a> {
@@ -51,13 +77,14 @@ impl<'a> Request<'a> {
         let wanted = now.wanted;
         let table = &nodes.table;
         let unusable = |why| Arc::new(Vec::from([Obstacle::everywhere(Infeasible::Job(why))]));
-        let spec = Arc::new(wanted.spec(index).map_err(unusable)?);
+        let spec = Arc::new(sized_spec(now, index, failed_on.is_some()).map_err(unusable)?);
         let job = wanted.job_of(index).map_err(|why| unusable(why.clone()))?;
         let key = wanted.task(index);
         let task = job.template(index);
-        let search = nodes.search(job, task, spec.pinned());
+        let search = nodes.search(job, task, &spec);
         let (full, data_loss, scope, obstacles) = Default::default();
-        let mut request = Request { job, index, full, spec, search, data_loss, scope, obstacles };
+        let mut request =
+            Request { job, index, full, unmeasured: None, spec, search, data_loss, scope, obstacles };
         let located = |id| table.row_of(id).zip(cell.view.nodes.get(&id));
 
         request.limit_scope(now, table);
@@ -117,6 +144,30 @@ impl<'a> Request<'a> {
                 self.scope = Some(RowSet::of(table, None));
                 self.obstacles.push(obstacle);
             }
+        }
+    }
+
+    /// Keeps a job whose memory use is unknown from filling nodes with tasks that may turn out to be huge.
+    pub(super) fn limit_unmeasured(&mut self, now: &JobProgress<'_>, table: &Table) {
+        let is_measured = now.wanted.record.measured.is_some_and(|measured| measured.recommended.is_measured);
+        let is_small = self.job.count as usize <= MAX_UNMEASURED_TASKS;
+        if is_measured || is_small || !now.cell.view.ramps_up || self.spec.sizing.automatic.memory.is_none() {
+            return;
+        }
+        self.unmeasured = Some(BTreeMap::new());
+        let is_automatic =
+            |index: u32| now.wanted.template(index).is_some_and(|task| task.automatic.memory.is_some());
+        let present = now.locations.iter().filter(|((index, ..), is_live)| **is_live && is_automatic(*index));
+        for row in present.filter_map(|((.., id), _)| table.row_of(*id)).chain(now.placed.iter().copied()) {
+            self.count_unmeasured(row, table);
+        }
+    }
+
+    fn count_unmeasured(&mut self, row: usize, table: &Table) {
+        let Some(tasks) = self.unmeasured.as_mut().map(|rows| rows.entry(row).or_default()) else { return };
+        *tasks += 1;
+        if *tasks == MAX_UNMEASURED_TASKS {
+            self.exclude(table, RowSet::of(table, [row]), Infeasible::Unmeasured);
         }
     }
 
@@ -190,6 +241,7 @@ impl<'a> Request<'a> {
         now.placed.push(place.row);
         now.occupancy.add(self.index, place.row);
         self.index += 1;
+        self.count_unmeasured(place.row, &nodes.table);
         self.exclude_full(now, &nodes.table);
         if let Some((_, spread)) = &mut now.spread {
             spread.add(place.row, 1);

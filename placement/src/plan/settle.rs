@@ -15,11 +15,12 @@ use model::{
 use super::{
     Pending, Plan, PlannedKeep, PlannedStop,
     copies::{Cell, Copy, KeyCopies, Offered},
+    dependencies,
     directory::Locations,
     disruption::{self, Disruptions, DownCause},
     max_per::Occupancy,
     missing,
-    moves::{node_avoidance, shutdown, slow_nodes},
+    moves::{node_avoidance, overflow, shutdown, slow_nodes},
     planner::OpenJob,
     updates::start_first,
 };
@@ -48,6 +49,10 @@ pub(crate) struct JobProgress<'a> {
     pub(super) failing: Vec<Copy<'a>>,
     /// Copies that should leave a node that has become slow.
     pub(super) on_slow_nodes: Vec<Copy<'a>>,
+    /// Copies that could make room on a node that production's requests have outgrown.
+    pub(super) on_full_nodes: Vec<Copy<'a>>,
+    /// Copies that wait for a dependency that has no node.
+    pub(super) before_dependencies: Vec<Copy<'a>>,
     /// Copies that have no data on their node, which is shutting down.
     pub(super) evacuating: Vec<Copy<'a>>,
     /// Copies that are stopping, and whose successors have no place yet.
@@ -77,6 +82,8 @@ impl<'a> JobProgress<'a> {
             restart: Vec::new(),
             failing: Vec::new(),
             on_slow_nodes: Vec::new(),
+            on_full_nodes: Vec::new(),
+            before_dependencies: Vec::new(),
             evacuating: Vec::new(),
             stopping: Vec::new(),
             ended: Vec::new(),
@@ -89,9 +96,19 @@ impl<'a> JobProgress<'a> {
 
     /// Returns the number of copies that need some action.
     fn listed(&self) -> usize {
-        let lists =
-            [&self.update, &self.outdated, &self.restart, &self.failing, &self.stopping, &self.preempting];
-        lists.iter().map(|list| list.len()).sum::<usize>() + self.on_slow_nodes.len() + self.evacuating.len()
+        let lists = [
+            &self.update,
+            &self.outdated,
+            &self.restart,
+            &self.failing,
+            &self.stopping,
+            &self.preempting,
+            &self.on_slow_nodes,
+            &self.on_full_nodes,
+            &self.before_dependencies,
+            &self.evacuating,
+        ];
+        lists.iter().map(|list| list.len()).sum()
     }
 
     pub(super) fn needs_nodes(&self) -> bool {
@@ -401,8 +418,14 @@ fn settle_staying<'a>(
         now.restart.push(*copy);
     } else if !update && !copy.is_settled(checked) && node_avoidance::is_unwanted(copy, now.wanted) {
         now.failing.push(*copy);
-    } else if !update && only && !restarting && slow_nodes::should_leave(copy, now.wanted) {
-        now.on_slow_nodes.push(*copy);
+    } else if !update && only && !restarting {
+        if dependencies::is_waiting(now, copy) {
+            now.before_dependencies.push(*copy);
+        } else if slow_nodes::should_leave(copy, now.wanted) {
+            now.on_slow_nodes.push(*copy);
+        } else if overflow::could_leave(now, copy) {
+            now.on_full_nodes.push(*copy);
+        }
     }
 }
 

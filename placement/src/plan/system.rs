@@ -128,7 +128,7 @@ fn misfits(job: &Job, images: &Images, node: &NodeView) -> impl Iterator<Item = 
 pub(super) fn reserve(changes: &Changes<'_>, view: &View, table: &mut Table) {
     for (wanted, nodes) in changes.values() {
         let Ok(job) = &wanted.job else { continue };
-        let demand = table.task_demand(job.band, &job.task);
+        let demand = table.task_demand(job.band, &job.task, &job.task.request);
         let lacks_task =
             |node: &NodeView| node.tasks.range(wanted.task(0)..=wanted.task(u32::MAX)).next().is_none();
         for (id, used) in nodes {

@@ -13,9 +13,9 @@ use super::{Demand, PORTS, Table, mask_of, row_set::Slot};
 use crate::view::{NodeView, host_ports};
 
 impl Table {
-    /// Returns the demand of a whole task: its limits and its network.
-    pub(crate) fn task_demand(&self, band: Band, task: &Template) -> Demand {
-        with_network(self.demand(band, &task.request), task)
+    /// Returns the demand of a whole task: its request and its network.
+    pub(crate) fn task_demand(&self, band: Band, task: &Template, request: &Resources) -> Demand {
+        with_network(self.demand(band, request), task)
     }
 
     /// Returns what a task in an alloc needs from the node. Its limits count against the alloc.

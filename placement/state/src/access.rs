@@ -4,6 +4,7 @@ pub(crate) mod allowed;
 pub(crate) mod bounds;
 pub mod grants;
 pub(crate) mod identity;
+pub(crate) mod measured;
 pub(crate) mod principals;
 pub(crate) mod quota;
 pub(crate) mod removal;

@@ -85,6 +85,7 @@ use crate::{
 pub use crate::{
     access::{
         bounds::NewBounds,
+        measured::{Measured, Resize},
         principals::{Login, MAX_TOKEN_TTL_MS, PrincipalRecord, ROOT, TokenRecord},
         quota::{EarlierQuotas, NewQuota, Quota},
     },
@@ -500,6 +501,10 @@ pub enum Command {
     StepTimed {
         steps: Vec<TimedStep>,
     },
+    /// The placer records what the tasks of these jobs should request.
+    Resize {
+        jobs: Vec<Resize>,
+    },
     /// A user starts a run of a job with a schedule.
     Trigger {
         job: JobKey,
@@ -708,6 +713,7 @@ impl Ledger {
             Command::StepUpdate { uid, update, seq, step } => {
                 Ok(self.step_update(at, *uid, *update, *seq, step))
             }
+            Command::Resize { jobs } => Ok(self.resize(jobs)),
             Command::StepTimed { .. } if self.freeze.is_some() => Ok(UNCHANGED),
             Command::StepTimed { steps } => Ok(self.step_timed(at, steps)),
             Command::Trigger { job, time } => self.trigger(at, job, time),

@@ -58,6 +58,7 @@ fn what_a_node_is_given_and_reports() {
         reason: None,
         exit: None,
         request: Resources::new(100, 128 << 20),
+        sizing: Default::default(),
         reservation: Resources::new(100, 128 << 20),
         usage: Resources::default(),
         pressure: None,

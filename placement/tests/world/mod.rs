@@ -79,6 +79,7 @@ pub(crate) fn report(world: &World, key: TaskKey, job: &JobKey, generation: u64,
         since_ms: 0,
         reason: None,
         exit: None,
+        sizing: spec.as_ref().map(|s| s.sizing).unwrap_or_default(),
         request: spec.map_or(Resources::new(100, G / 8), |s| s.request),
         reservation: Resources::default(),
         usage: Resources::default(),
@@ -244,7 +245,7 @@ impl World {
     pub(crate) fn obey(&mut self, plan: &Plan) {
         for stop in &plan.stops {
             self.end(stop.node, stop.key);
-            self.view.moving.insert(stop.key, stop.node);
+            self.view.begin_move(stop.key, stop.node);
             self.node(stop.node.0).offers.remove(&stop.key);
         }
         for (node, key) in &plan.forgets {
@@ -266,7 +267,7 @@ impl World {
         }
         for offer in &plan.offers {
             offer.victims.iter().for_each(|victim| self.end(offer.node, victim.key));
-            self.view.moving.remove(&offer.key);
+            self.view.end_move(offer.key);
             self.seq += 1;
             let mut new = report(self, offer.key, &offer.spec.job, self.seq, State::Running);
             new.version = offer.version;

@@ -67,6 +67,7 @@ impl NodeCore {
             stopping: None,
             preemption,
             pending_update: None,
+            memory_peaks: Default::default(),
             check_results: None,
             awaited_run: None,
             watched: false,
@@ -84,6 +85,8 @@ impl NodeCore {
         task.need.profile = profile;
         task.not_before = self.successor_backoff(&task.record).unwrap_or(task.not_before);
         self.tasks.insert(copy, task);
+        self.vacancies.remove(&key);
+        self.choose_memory_limit(copy);
         // Without a free address, the task is accepted anyway, and its start waits for one.
         self.allocate_address(copy);
         if let Some(session) = self.session.as_mut() {

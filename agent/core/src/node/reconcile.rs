@@ -196,6 +196,7 @@ impl NodeCore {
         if task.stored != Stored::NextRun || task.unsaved {
             task.record.run += u32::from(task.stored != Stored::NextRun);
             task.record.machine_lost = false;
+            self.choose_memory_limit(copy);
             return self.write(copy, Writing::Save);
         }
         if task.lacks_lease(self.now.mono_ms) {

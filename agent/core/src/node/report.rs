@@ -216,7 +216,7 @@ fn event_details(kind: &str, spec: &model::task::TaskSpec) -> Vec<(&'static str,
     let usual = || vec![("band", json!(spec.band)), ("image", json!(spec.image))];
     match kind {
         "accepted" => {
-            [usual(), vec![("priority", json!(spec.priority)), ("limit", json!(spec.request))]].concat()
+            [usual(), vec![("priority", json!(spec.priority)), ("limit", json!(spec.limit()))]].concat()
         }
         "started" | "start_failed" | "exited" | "restarting" | "evicted" | "preempted" | "oom_kill" => {
             usual()
@@ -255,6 +255,7 @@ impl Task {
             reason: self.write_error.clone().or_else(|| record.reason.clone()),
             exit: record.exit.clone(),
             request: record.spec.request.clone(),
+            sizing: record.spec.sizing,
             reservation: match self.holds_resources() {
                 true => self.need.reservation(&record.spec.request),
                 false => Resources::default(),

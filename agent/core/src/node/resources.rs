@@ -10,5 +10,6 @@ pub(crate) mod oom;
 pub(crate) mod ports;
 pub(crate) mod preempt;
 pub(crate) mod profiles;
+pub(crate) mod sizing;
 pub mod slowness;
 pub(crate) mod usage;

@@ -171,7 +171,8 @@ impl NodeCore {
         let spec = &task.record.spec;
         let band = spec.band;
         let job = spec.job.clone();
-        let limit = spec.request.clone();
+        // A kill at an automatic limit says nothing about what the job needs.
+        let limit = if spec.sizing.automatic.memory.is_some() { Default::default() } else { spec.limit() };
         run.stage = Stage::Ended { removing: false };
         task.usage = Default::default();
         task.need.ended();
@@ -182,6 +183,7 @@ impl NodeCore {
         let goal = task.goal;
         let run = copy.run(number);
         self.stop_probes(run);
+        self.resize_after_exit(copy, cause);
         let how = match (ended.reason, over) {
             (Some(why), _) if matches!(cause, Cause::Exited | Cause::ShimLost) => {
                 truncate(why, MAX_REASON_BYTES)

@@ -13,7 +13,10 @@ use wire::SessionId;
 
 use super::{
     health::Checks,
-    resources::{estimate::TaskNeed, oom::Killed},
+    resources::{
+        oom::Killed,
+        {estimate::TaskNeed, sizing::SizingTimers},
+    },
     serve::Withdrawal,
     strict::LeaseState,
     updates::gate::GateState,
@@ -136,6 +139,7 @@ pub(crate) struct Task {
     /// The estimator's name for the copy: OWNER/NAME and the index; if it was started beside another copy, also the generation.
     pub(crate) id: Arc<str>,
     pub(crate) need: TaskNeed,
+    pub(crate) sizing_timers: SizingTimers,
     /// Resource pressure of the current run, as last measured.
     pub(crate) pressure: Option<ResourcePressure>,
     pub(crate) lease: LeaseState,
@@ -249,6 +253,7 @@ impl Task {
                 Some(_) => format!("{}/{}/{}", record.spec.job, record.key.index, record.generation).into(),
             },
             need: TaskNeed::default(),
+            sizing_timers: SizingTimers::default(),
             pressure: None,
             lease: LeaseState::default(),
             goal: match record.outcome.is_none() && record.stopping.is_some() {
@@ -348,7 +353,7 @@ impl Task {
         self.stored != Stored::Outcome || self.run.is_some()
     }
 
-    /// Returns the limits that count in the allocations. During an update in place, the larger value of each
+    /// Returns the request that counts in the allocations. During an update in place, the larger value of each
     /// resource applies.
     pub(crate) fn counted_request(&self) -> Resources {
         let mut held = self.record.spec.request.clone();

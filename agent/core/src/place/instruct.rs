@@ -52,7 +52,7 @@ impl Active {
                 self.sent_stops.insert((stop.node, stop.key));
             }
             if self.intent.verdict(stop.key) == Verdict::Wanted {
-                self.view.moving.insert(stop.key, stop.node);
+                self.view.begin_move(stop.key, stop.node);
             }
             if self.view.destinations.contains_key(&stop.key) {
                 self.move_reasons.insert(stop.key, stop.reason.clone());
@@ -80,7 +80,8 @@ impl Active {
             self.update_view(node, |node| node.sent_restarts.insert(key, at));
             self.send(node, PlacerCommand::Restart { key, generation, at, if_down });
         }
-        for PlannedUpdate { node, key, generation, version, spec, added } in plan.updates {
+        for PlannedUpdate { node, key, generation, version, mut spec, added } in plan.updates {
+            spec.sizing.quota = self.quota_share(&spec);
             let open = OpenUpdate { generation, version, band: spec.band, added };
             self.update_view(node, |node| node.sent_updates.insert(key, open));
             let offer = Offer::new(key, generation, version, spec);
@@ -124,7 +125,8 @@ impl Active {
         let profile = self.profile_for(&planned.spec.job, now).map(Box::new);
         let moved = self.describe_move(planned.key, planned.node);
         let PlannedOffer { node, key, version, spec, remark, beside, victims, alternatives } = planned;
-        let spec = Arc::unwrap_or_clone(spec);
+        let mut spec = Arc::unwrap_or_clone(spec);
+        spec.sizing.quota = self.quota_share(&spec);
         let offer =
             Offer { key, generation, version, spec, remark, moved, beside, profile, victims, alternatives };
         self.send_or_hold(node, Box::new(offer));

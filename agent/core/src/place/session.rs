@@ -98,6 +98,7 @@ impl Active {
         link.traffic_ms = now.mono_ms;
 
         self.sanitize_worker_report(id, &mut from, now);
+        self.note_sizes(id, &from.report);
         let has_node_info = matches!(from.report, AgentReport::Full { .. })
             || delta_of(&from.report).is_some_and(|delta| delta.node.is_some());
         let effect = self.apply_report(id, from.session, from.report, now);
@@ -191,13 +192,14 @@ impl Active {
     /// Notes which tasks are being stopped so that a successor can start, also by an earlier placer, and which run again.
     fn update_moving(&mut self, id: NodeId) {
         let Some(node) = self.view.nodes.get(&id) else { return };
+        let mut arrived = Vec::new();
+        let mut leaving = Vec::new();
         for report in node.tasks.values().filter(|report| report.state.holds_resources()) {
             let key = report.key;
             if report.state != State::Stopping && !node.is_stopping(key, report.generation) {
-                self.view.moving.remove(&key);
-                self.view.preempted.remove(&key);
+                arrived.push(key);
             } else if self.intent.verdict(key) == Verdict::Wanted {
-                self.view.moving.insert(key, id);
+                leaving.push(key);
                 self.view.preempted.extend(report.preempted_by.is_some().then_some(key));
             }
         }
@@ -211,10 +213,10 @@ impl Active {
                     && self.intent.verdict(report.key) == Verdict::Wanted
                     && last().is_some_and(|(_, last)| last.generation == report.generation)
             };
-            let stopped: Vec<_> =
-                node.tasks.values().filter(was_stopped).map(|report| (report.key, id)).collect();
-            self.view.moving.extend(stopped);
+            leaving.extend(node.tasks.values().filter(was_stopped).map(|report| report.key));
         }
+        arrived.into_iter().for_each(|key| self.view.end_move(key));
+        leaving.into_iter().for_each(|key| self.view.begin_move(key, id));
     }
 }
 
@@ -336,6 +338,7 @@ fn differs(before: &Report, after: &Report) -> bool {
     let bare = |r: &Report| {
         let mut r = r.clone();
         (r.usage, r.reservation, r.pressure, r.oom_kills) = Default::default();
+        r.sizing.recommended.iter_mut().for_each(|recommended| recommended.peak = Default::default());
         r
     };
     bare(before) != bare(after)

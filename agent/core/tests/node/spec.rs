@@ -28,6 +28,7 @@ pub(crate) fn spec(job: &str, kind: Kind) -> TaskSpec {
         command: None,
         env: BTreeMap::new(),
         request: Resources::new(100, 1 << 20),
+        sizing: Default::default(),
         ports: Vec::new(),
         grace_ms: 10_000,
         settle_ms: 0,

@@ -14,6 +14,7 @@ use crate::{
         Plan, PlannedStop,
         budgets::Budgets,
         copies::{Cell, Copy},
+        disruption::{DownCause, Purpose},
         request::Request,
         settle::JobProgress,
     },
@@ -99,9 +100,40 @@ fn better_place<'a>(
     (spread.crowd(table, place.row) < spread.crowd(table, from)).then_some((request, place))
 }
 
+/// Moves a copy to another node, if one has room and the job's disruption limit allows it. `cause` completes the sentence
+/// "it moves, since". Returns whether the copy moves.
+pub(super) fn try_move(
+    now: &mut JobProgress<'_>,
+    copy: &Copy<'_>,
+    cause: &str,
+    nodes: &mut Nodes,
+    plan: &mut Plan,
+) -> bool {
+    let key = copy.report.key;
+    let limit = now.wanted.job.as_deref().map_or(1, Job::disruption_limit);
+    let is_allowed = now.cell.knows_copies(now.wanted)
+        && copy.is_connected()
+        && now.down.blocker(key.index, Purpose::Move, limit).is_none();
+    let Some(from) = nodes.table.row_of(copy.id).filter(|_| is_allowed) else { return false };
+    let Some((mut request, place)) = other_place(now, from, copy, nodes) else { return false };
+    request.take(&place, now, nodes);
+    let to = &nodes.table.rows[place.row];
+    now.down.add(key.index, DownCause::Ordered);
+    plan.destinations.push((key, to.id));
+    let reason = format!("it moves to {}, since {cause}", to.name);
+    plan.stops.push(PlannedStop {
+        node: copy.id,
+        key,
+        generation: copy.report.generation,
+        reason,
+        if_down: false,
+    });
+    true
+}
+
 /// Finds the best other row, provided that it has room, is not slow, and satisfies every preference that the
 /// current row does.
-pub(crate) fn other_place<'a>(
+fn other_place<'a>(
     now: &mut JobProgress<'a>,
     from: usize,
     copy: &Copy<'_>,

@@ -1,18 +1,11 @@
 //! Moves latency-sensitive tasks off slow nodes, within their job's disruption limit (docs/placement.md).
 
-use alloc::format;
-
 use model::job::{Job, Kind};
 
 use super::rebalance;
 use crate::{
     intent::DesiredJob,
-    plan::{
-        Plan, PlannedStop,
-        copies::Copy,
-        disruption::{DownCause, Purpose},
-        settle::JobProgress,
-    },
+    plan::{Plan, copies::Copy, settle::JobProgress},
     search::Nodes,
 };
 
@@ -28,30 +21,11 @@ pub(crate) fn should_leave(copy: &Copy<'_>, wanted: &DesiredJob) -> bool {
 }
 
 pub(crate) fn leave(jobs: &mut [JobProgress<'_>], nodes: &mut Nodes, plan: &mut Plan) {
-    for now in jobs.iter_mut().filter(|now| now.cell.knows_copies(now.wanted)) {
-        let limit = now.wanted.job.as_deref().map_or(1, Job::disruption_limit);
+    for now in jobs {
         for copy in core::mem::take(&mut now.on_slow_nodes) {
-            if copy.is_connected() && now.down.blocker(copy.report.key.index, Purpose::Move, limit).is_none()
-            {
-                move_copy(now, &copy, nodes, plan);
+            if let Some(finding) = copy.node.slowness() {
+                rebalance::try_move(now, &copy, &finding.text, nodes, plan);
             }
         }
     }
-}
-
-/// Moves a copy to a node that is not slow. Returns `None` and leaves the copy alone if there is no such
-/// place.
-fn move_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, plan: &mut Plan) -> Option<()> {
-    let from = nodes.table.row_of(copy.id)?;
-    let finding = copy.node.slowness()?;
-    let (mut request, place) = rebalance::other_place(now, from, copy, nodes)?;
-    request.take(&place, now, nodes);
-    let key = copy.report.key;
-    let generation = copy.report.generation;
-    let to = &nodes.table.rows[place.row];
-    now.down.add(key.index, DownCause::Ordered);
-    plan.destinations.push((key, to.id));
-    let reason = format!("it moves to {}, since {}", to.name, finding.text);
-    plan.stops.push(PlannedStop { node: copy.id, key, generation, reason, if_down: false });
-    Some(())
 }

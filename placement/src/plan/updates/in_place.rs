@@ -10,6 +10,7 @@ use model::{
 };
 
 use crate::{
+    intent::Predecessor,
     plan::{Plan, PlannedUpdate, allocs, settle::JobProgress},
     table::Table,
 };
@@ -32,13 +33,14 @@ pub(crate) fn update_in_place(jobs: &mut [JobProgress<'_>], table: &mut Table, p
         let Some(row) = table.row_of(copy.id) else { continue };
         let key = copy.report.key;
         let version = wanted.version(index);
-        let spec = match wanted.spec(index) {
+        let mut spec = match wanted.spec(index) {
             Ok(spec) => spec,
             Err(why) => {
                 plan.block(key, Obstacle::everywhere(Infeasible::Job(why)));
                 continue;
             }
         };
+        Predecessor::staying(copy.report).pass_on(&mut spec);
         let more = match allocs::growth_on_node(&copy, &spec.request) {
             Ok(more) => more,
             Err(obstacle) => {

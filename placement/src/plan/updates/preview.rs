@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::replace::{Target, reserve_for_successor};
 use crate::{
-    intent::{Intent, Verdict},
+    intent::{Intent, Predecessor, Verdict},
     plan::{Planner, allocs::growth_on_node, copies::Copy, settle::JobProgress},
     search::Nodes,
     view::View,
@@ -112,7 +112,10 @@ impl TaskDiff {
 
     /// Finds what happens to a running copy.
     fn changes(&mut self, copy: &Copy<'_>, now: &mut JobProgress<'_>, nodes: &mut Nodes) -> TaskChange {
-        let more = now.wanted.template(self.index).and_then(|task| growth_on_node(copy, &task.request).ok());
+        let more = now.wanted.spec(self.index).ok().and_then(|mut spec| {
+            Predecessor::staying(copy.report).pass_on(&mut spec);
+            growth_on_node(copy, &spec.request).ok()
+        });
         let more = more.map(|more| nodes.table.demand(copy.report.band, &more));
         let here = nodes
             .table

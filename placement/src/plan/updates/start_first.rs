@@ -12,7 +12,7 @@ use model::{
 };
 
 use crate::{
-    intent::DesiredJob,
+    intent::{DesiredJob, Predecessor},
     plan::{PlannedOffer, copies::Copy},
     table::Table,
 };
@@ -41,7 +41,8 @@ pub(crate) fn may_restart(wanted: &DesiredJob) -> bool {
 pub(crate) fn start(wanted: &DesiredJob, copy: &Copy<'_>, table: &mut Table, now_ms: u64) -> Start {
     let key = copy.report.key;
     let report = copy.report;
-    let (Ok(settings), Ok(job), Ok(spec)) = (&wanted.job, wanted.job_of(key.index), wanted.spec(key.index))
+    let (Ok(settings), Ok(job), Ok(mut spec)) =
+        (&wanted.job, wanted.job_of(key.index), wanted.spec(key.index))
     else {
         return Start::StopFirst;
     };
@@ -60,7 +61,8 @@ pub(crate) fn start(wanted: &DesiredJob, copy: &Copy<'_>, table: &mut Table, now
         return Start::Later(Obstacle::on(Infeasible::Refused(refusal.reason.clone()), &copy.node.name));
     }
     let Some(row) = table.row_of(copy.id) else { return Start::StopFirst };
-    let demand = table.task_demand(job.band, task);
+    Predecessor::staying(report).pass_on(&mut spec);
+    let demand = table.task_demand(job.band, task, &spec.request);
     // Two copies cannot share a port of the node, and a node without a network cannot take a second copy.
     if !demand.fixed_ports.is_empty() || table.network_obstacle(row, &demand).is_some() {
         return Start::StopFirst;

@@ -73,7 +73,7 @@ impl Quota {
         EarlierQuotas { since_ms: earlier.since_ms, highest }
     }
 
-    fn has_expired(&self, now_ms: u64) -> bool {
+    pub(super) fn has_expired(&self, now_ms: u64) -> bool {
         self.until_ms.is_some_and(|until| until <= now_ms)
     }
 }
@@ -92,7 +92,16 @@ pub struct NewQuota {
 }
 
 impl JobRecord {
-    /// Sums the limits of all tasks that should run, by band. A system job counts once for each of the
+    /// Returns the indexes that count against the quota, in a cell with this many members.
+    pub(super) fn charged_indexes(&self, members: usize) -> BTreeSet<u32> {
+        match self.schedule {
+            Some(_) if !self.stopped => (0..self.count()).collect(),
+            None if self.is_system() && !self.stopped => (0..members as u32).collect(),
+            _ => self.desired_indexes().collect(),
+        }
+    }
+
+    /// Sums the requests of all tasks that should run, by band. A system job counts once for each of the
     /// `members`.
     ///
     /// During an update, each index is charged for the larger of its two versions. Otherwise other jobs could
@@ -100,11 +109,7 @@ impl JobRecord {
     pub fn demand(&self, members: usize) -> BTreeMap<Band, Resources> {
         // For a job in an alloc set, that set is charged instead.
         let jobs: Vec<Arc<Job>> = self.versions_in_use().filter(|job| job.alloc.is_none()).collect();
-        let desired: BTreeSet<u32> = match self.schedule {
-            Some(_) if !self.stopped => (0..self.count()).collect(),
-            None if self.is_system() && !self.stopped => (0..members as u32).collect(),
-            _ => self.desired_indexes().collect(),
-        };
+        let desired = self.charged_indexes(members);
         let special = jobs.iter().flat_map(|job| job.overrides.keys());
         let special: BTreeSet<u32> = special.copied().filter(|index| desired.contains(index)).collect();
         let mut demand: BTreeMap<Band, Resources> = BTreeMap::new();
@@ -113,7 +118,7 @@ impl JobRecord {
             for job in &jobs {
                 let task = index.map_or(&job.task, |index| job.template(index));
                 let greatest = of_index.entry(job.band).or_default();
-                for (name, amount) in &task.request.0 {
+                for (name, amount) in &self.charged_request(task).0 {
                     greatest.set(name, greatest.get(name).max(*amount));
                 }
             }
@@ -224,11 +229,12 @@ impl Ledger {
         let special = old.overrides.keys().chain(new.overrides.keys());
         let special = special.map(|index| (old.template(*index), new.template(*index)));
         for (was, is) in special.chain([(&old.task, &new.task)]) {
+            let was = before.charged_request(was);
+            let is = record.charged_request(is);
             for name in quota.limits.0.keys() {
-                if new.band != old.band || new.alloc.is_some() || is.request.get(name) < was.request.get(name)
-                {
+                if new.band != old.band || new.alloc.is_some() || is.get(name) < was.get(name) {
                     let highest = Arc::make_mut(record).earlier_limits.entry(old.band).or_default();
-                    highest.set(name, highest.get(name).max(was.request.get(name)));
+                    highest.set(name, highest.get(name).max(was.get(name)));
                 }
             }
         }

@@ -18,6 +18,7 @@ use model::{
         eligibility::{ROLE, WORKER},
     },
     resources::Resources,
+    sizing::{INITIAL_REQUEST, Size},
     task::TaskSpec,
 };
 use schemars::JsonSchema;
@@ -63,7 +64,7 @@ pub struct EntrustedTask {
     /// The highest generation that the worker was offered.
     pub generation: Generation,
     pub version: Version,
-    /// The band and limit come from the last offer. The limit is empty for a task in an alloc.
+    /// The band and request come from the last offer. The request is empty for a task in an alloc.
     pub band: Band,
     pub request: Resources,
     pub grace_ms: u64,
@@ -106,12 +107,18 @@ impl EntrustedTask {
         let own = (!spec.digest.is_empty()).then(|| (spec.image.as_str(), spec.pinned().0));
         let images = own.into_iter().chain(container.images());
         let has_volumes = container.kept_volumes().next().is_some();
+        // The worker may lower an automatic request later, and its report must then be believed.
+        let mut request = spec.request.clone();
+        spec.sizing.automatic.resize(
+            &mut request,
+            Size::from_fn(|name| INITIAL_REQUEST.get(name).min(spec.request.get(name))),
+        );
         EntrustedTask {
             job: spec.job.clone(),
             generation,
             version,
             band: spec.band,
-            request: if spec.alloc.is_some() { Resources::default() } else { spec.request.clone() },
+            request: if spec.alloc.is_some() { Resources::default() } else { request },
             grace_ms: spec.grace_ms,
             lease_ms: spec.lease_ms,
             secrets: container.files.secret_names().into_iter().map(Into::into).collect(),

@@ -23,8 +23,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    BatchFailure, CurrentDocument, Ledger, Origin, ScheduleState, ScheduledRun, StoredDocument, Summary,
-    SystemNodes, UnknownFields, Update, UpdateCause,
+    BatchFailure, CurrentDocument, Ledger, Measured, Origin, ScheduleState, ScheduledRun, StoredDocument,
+    Summary, SystemNodes, UnknownFields, Update, UpdateCause,
 };
 
 /// A job, as the ledger stores it.
@@ -70,6 +70,8 @@ pub struct JobRecord {
     /// For a batch job under a quota, the highest per-task limits that later versions have lowered, by band.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub earlier_limits: BTreeMap<Band, Resources>,
+    /// The size of the automatic resources, once a node has reported it.
+    pub measured: Option<Measured>,
     /// Why the placer has failed the indexes that had not ended.
     pub failure: Option<BatchFailure>,
     pub created_ms: u64,

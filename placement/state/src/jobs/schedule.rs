@@ -321,6 +321,7 @@ impl Ledger {
         let mut run = JobRecord::new(at, run_document(&parent.document).into(), parent.images.clone(), None);
         run.run = Some(ScheduledRun { number, time: time.clone(), manual });
         run.version = parent.version;
+        run.measured = parent.measured;
         run.chosen_ports.clone_from(&parent.chosen_ports);
         run.versions.iter_mut().for_each(|first| first.version = parent.version);
         let name = key.run(number);

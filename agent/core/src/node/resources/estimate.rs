@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use estimate::{Amounts, Estimator, EstimatorClock, EstimatorState, PresentTask, SavedState, Settings};
+use estimate::{
+    Amounts, Estimator, EstimatorClock, EstimatorState, PresentTask, Preset, SavedState, Settings,
+};
 use model::{
     ids::JobKey,
     node::PredictedUsage,
@@ -181,6 +183,12 @@ impl Estimation {
         Estimation { active: own, ..Estimation::default() }
     }
 
+    /// The estimator's settings, or the default ones if estimation is disabled.
+    pub(crate) fn settings(&self) -> Settings {
+        const DAY_MS: u64 = 86_400_000;
+        self.active.as_ref().map_or_else(|| Settings::for_preset(Preset::Normal, DAY_MS), |own| own.settings)
+    }
+
     /// Whether a report is needed although no task has changed.
     pub(crate) fn has_news(&self) -> bool {
         self.forecast_changed || !self.profiles_to_send.is_empty()
@@ -203,7 +211,7 @@ impl NodeCore {
     pub(crate) fn sample_usage(&mut self) {
         let now_ms = self.now.mono_ms;
         let Some(own) = self.estimation.active.as_mut() else { return };
-        let short = |task: &Task| task.need.is_exceeded(amounts(&task.counted_request()));
+        let short = |task: &Task| task.need.is_exceeded(amounts(&task.expected_peak()));
         if now_ms < own.sampled_ms + SAMPLE_INTERVAL_MS && !self.tasks.values().any(short) {
             return;
         }
@@ -226,7 +234,7 @@ impl NodeCore {
     pub(crate) fn update_task_list(&mut self) {
         let Some(own) = self.estimation.active.as_mut() else { return };
         let held = || self.tasks.values().filter(|task| task.is_allocated());
-        let is_listed = |task: &Task| task.need.listed == Some(amounts(&task.counted_request()));
+        let is_listed = |task: &Task| task.need.listed == Some(amounts(&task.expected_peak()));
         if held().count() == own.task_count && held().all(is_listed) {
             return;
         }
@@ -246,7 +254,7 @@ impl NodeCore {
                 continue;
             }
             listed += 1;
-            let limit = amounts(&task.counted_request());
+            let limit = amounts(&task.expected_peak());
             let is_new = task.need.listed.replace(limit).is_none();
             if task.is_estimated() {
                 let measured = self.history.jobs().get(&task.record.spec.job.base());
@@ -270,7 +278,7 @@ impl NodeCore {
         let mut used = 0;
         let mut present_cpu = 0.0;
         for (copy, task) in self.tasks.iter_mut().filter(|(_, task)| task.is_allocated()) {
-            let limit = amounts(&task.counted_request());
+            let limit = amounts(&task.expected_peak());
             let known = if task.is_estimated() { own.estimator.reservation(&task.id) } else { None };
             // Prod tasks count with their current CPU, because they can reclaim more immediately. The others
             // compete with each other, so they count with their peaks.

@@ -138,7 +138,9 @@ impl History {
         if ending.cause == Cause::OomLimit && most > 0 {
             history.memory.add(most as f64 * OOM_PEAK_FACTOR, 1.0, now_ms);
             history.record_oom_kill(now_ms);
-        } else if let Some(window) = window.filter(|window| window.peak > 0) {
+        } else if let Some(window) =
+            window.filter(|window| window.peak > 0 && ending.cause != Cause::OomLimit)
+        {
             // The window is incomplete, so weight it by the fraction that has elapsed.
             let lived_ms = now_ms.saturating_sub(window.from_ms).min(MEMORY_WINDOW_MS);
             history.memory.add(window.peak as f64, lived_ms as f64 / MEMORY_WINDOW_MS as f64, now_ms);

@@ -6,7 +6,8 @@ use model::{
     job::Band,
     obstacle::format_amount,
     resources::{CPU, DISK, MEMORY, Resources},
-    task::{Cause, ResourcePressure},
+    sizing::INITIAL_REQUEST,
+    task::{Cause, ResourcePressure, TaskSpec},
 };
 use wire::{
     diagnosis::SlowPart,
@@ -23,7 +24,7 @@ use crate::{
     record::CopyId,
 };
 
-/// Usage is reported when it has changed by more than the limit divided by this value.
+/// Usage is reported when it has changed by more than the request divided by this value.
 const MIN_CHANGE_DIVISOR: u64 = 20;
 /// The usage of a resource without a limit is reported when it has changed by more than this.
 const MIN_CHANGE_UNLIMITED: u64 = 64 << 20;
@@ -34,7 +35,7 @@ impl NodeCore {
     pub(crate) fn on_measured(&mut self, usage: BTreeMap<RunId, Resources>) {
         for (id, usage) in usage {
             if let Some(task) = self.tasks.get_mut(&id.copy()).filter(|task| task.run_id() == Some(id)) {
-                if usage_changed(&task.reported_usage, &usage, &task.record.spec.request) {
+                if usage_changed(&task.reported_usage, &usage, &task.record.spec) {
                     self.dirty.insert(id.key);
                 }
                 self.history.record_usage(id, &task.record.spec.job.base(), &usage, self.now.wall_ms);
@@ -45,12 +46,13 @@ impl NodeCore {
         }
         for (copy, usage) in self.usage_of_allocs() {
             let Some(alloc) = self.tasks.get_mut(&copy) else { continue };
-            if usage_changed(&alloc.reported_usage, &usage, &alloc.record.spec.request) {
+            if usage_changed(&alloc.reported_usage, &usage, &alloc.record.spec) {
                 self.dirty.insert(copy.key);
             }
             alloc.need.add_measurement(&usage);
             alloc.usage = usage;
         }
+        self.resize_tasks();
         self.sample_usage();
     }
 
@@ -137,11 +139,15 @@ fn pressure_changed(from: &ResourcePressure, to: &ResourcePressure) -> bool {
     shares(from).into_iter().zip(shares(to)).any(worth)
 }
 
-fn usage_changed(from: &Resources, to: &Resources, limit: &Resources) -> bool {
+fn usage_changed(from: &Resources, to: &Resources, spec: &TaskSpec) -> bool {
     to.0.iter().any(|(name, now)| {
-        let worth = match limit.get(name) {
+        let worth = match spec.request.get(name) {
             0 => MIN_CHANGE_UNLIMITED,
-            limit => limit / MIN_CHANGE_DIVISOR,
+            // The automatic request of an idle task is so small that every health check would count.
+            request if name == CPU && spec.sizing.automatic.cpu.is_some() => {
+                request.max(INITIAL_REQUEST.cpu_milli) / MIN_CHANGE_DIVISOR
+            }
+            request => request / MIN_CHANGE_DIVISOR,
         };
         now.abs_diff(from.get(name)) > worth
     })

@@ -28,7 +28,7 @@ const OOM_REPORT_DELAY_MS: u64 = 5_000;
 
 impl NodeCore {
     pub(crate) fn on_update(&mut self, update: Offer) {
-        let Offer { key, generation, version, spec, .. } = update;
+        let Offer { key, generation, version, mut spec, .. } = update;
         let copy = CopyId { key, generation };
         let Some(task) = self.tasks.get(&copy) else {
             // The next report serves as the response.
@@ -48,6 +48,7 @@ impl NodeCore {
             // This update is already in progress, and is reported when it completes.
             return;
         }
+        self.keep_size(task, &mut spec);
         self.update_task_list();
         if let Err(why) = self.may_update(copy, &spec) {
             return self.refuse_update(copy, version, why);
@@ -159,8 +160,8 @@ impl NodeCore {
         // An evicted task did not fail: it waits for capacity, which no update provides.
         let other_limits =
             task.evicted_for.is_none() && required_change(&task.record.spec, &spec) == Asked::InPlace;
-        let memory = task.record.spec.request.get(MEMORY);
-        let raised = spec.request.get(MEMORY);
+        let memory = task.record.spec.limit().get(MEMORY);
+        let raised = spec.limit().get(MEMORY);
         if let Some(run) = task.run.as_mut().filter(|_| raised > memory) {
             run.raised_from = Some((memory, self.now.mono_ms + OOM_REPORT_DELAY_MS));
         }

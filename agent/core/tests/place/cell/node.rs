@@ -344,6 +344,7 @@ pub(crate) fn word(order: &PlacerCommand) -> &'static str {
         PlacerCommand::Restart { .. } => "restart",
         PlacerCommand::UpdateInPlace(_) => "amend",
         PlacerCommand::CancelSuccessor { .. } => "cancel",
+        PlacerCommand::SetQuotaShare { .. } => "quota share",
         PlacerCommand::EndGate { .. } => "end gate",
         PlacerCommand::Lease { .. } => "lease",
         PlacerCommand::Heartbeat => "beat",

@@ -49,6 +49,7 @@ impl Script {
             PlacerCommand::Lease { key, generation, token, .. } => {
                 format!("lease {} {generation}, token {token}", self.task(key))
             }
+            PlacerCommand::SetQuotaShare { key, share, .. } => format!("quota share {key} {share:?}"),
             PlacerCommand::EndGate { key, generation } => format!("end gate {key} {generation}"),
             PlacerCommand::CancelSuccessor { key, generation } => {
                 format!("cancel {} {generation}", self.task(key))
