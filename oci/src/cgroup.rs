@@ -14,6 +14,7 @@ mod group;
 mod hierarchies;
 mod memory_monitor;
 mod memory_protection;
+mod memory_usage;
 mod oom;
 mod other_nodes;
 mod parent;
@@ -43,6 +44,7 @@ pub(crate) use exec_cgroup::ExecCgroup;
 pub use block_io::{Disk, IoLimits};
 pub use memory_monitor::{MemoryMonitor, MemorySample};
 pub use memory_protection::MemoryProtection;
+pub use memory_usage::MemoryUsage;
 pub use oom::{KernelLog, OutOfMemory};
 pub use other_nodes::OtherNode;
 pub use preemptible_limit::PreemptibleLimit;
@@ -166,10 +168,16 @@ impl Band {
 /// Resource limits of a container; `None` is no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// Thousandths of a CPU: the quota, and the weight among the runs of the band.
+    /// The CPU quota, in thousandths of a CPU.
     pub cpu_milli: Option<u64>,
     /// Memory in bytes, without swap.
     pub memory_bytes: Option<u64>,
+    /// Determines the weight among the runs of the band. Defaults to the quota.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpu_request_milli: Option<u64>,
+    /// The memory of a production run that the kernel reclaims last. Defaults to the limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_request_bytes: Option<u64>,
     /// Processes and threads.
     pub pids: Option<u64>,
     /// Block IO.

@@ -134,7 +134,8 @@ pub enum Event {
     TimerFired,
 }
 
-/// A batch or free run must end because production needs the resource.
+/// A batch or free run must end because production needs the resource, or a production run because memory has run out
+/// and it uses more than its automatic request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Eviction {
     pub run: RunId,

@@ -1,5 +1,5 @@
 //! Evicts batch and free tasks when the node runs short of resources, before production suffers and before
-//! the kernel's OOM killer steps in.
+//! the kernel's OOM killer steps in. As a last resort, it kills a production task that is above its automatic request.
 //!
 //! There are three evictors: `memory`, `disk`, and `signals` for the health metrics that production tasks
 //! report. Each reads the machine's state and the latest `Snapshot` of the tasks, consults its policy, and
@@ -15,7 +15,7 @@ use agent_core::eviction::{
     snapshot::{Preemptible, Snapshot},
     victims::Candidate,
 };
-use oci::cgroup::Tree;
+use oci::cgroup::{MemoryUsage, Tree};
 use tokio::sync::watch;
 
 use crate::machine::cgroup_band;
@@ -28,7 +28,7 @@ pub type Snapshots = watch::Receiver<Arc<Snapshot>>;
 fn memory_candidates<'a>(tree: &Tree, tasks: impl Iterator<Item = &'a Preemptible>) -> Vec<Candidate> {
     let measured = |task: &Preemptible| {
         let cgroup = tree.placement(cgroup_band(task.band), &task.run.to_string());
-        task.memory_candidate(cgroup.memory_working_set().unwrap_or(task.reserved))
+        task.memory_candidate(cgroup.memory_usage().map_or(task.reserved, MemoryUsage::occupied))
     };
     tasks.map(measured).collect()
 }

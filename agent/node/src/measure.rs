@@ -1,5 +1,5 @@
 //! Measures what tasks use: CPU and memory from their cgroups, disk from the files that they have written. It
-//! also updates the time index of their logs.
+//! also updates the time index of their logs, and keeps their CPU weights in line with their requests.
 //!
 //! A node may have hundreds of tasks, most of them idle. So a single file shows whether a run has used any
 //! CPU, and the rest is measured only if it has.
@@ -18,6 +18,7 @@ use std::{
 
 use agent_core::{
     event::{Event, RunEvent, RunId},
+    eviction::snapshot::RunningContainer,
     node::NodeCore,
 };
 use agent_member::{journal::Journal, node_handle::NodeHandle};
@@ -25,9 +26,10 @@ use host::{clock, ticks::tick};
 use model::{
     job::Band,
     resources::{CPU, DISK, MEMORY, Resources},
+    sizing::Size,
     task::ResourcePressure,
 };
-use oci::cgroup::{KernelLog, Placement, Tree};
+use oci::cgroup::{KernelLog, MemoryUsage, Placement, Tree};
 use tokio::task::spawn_blocking;
 
 use self::{
@@ -42,6 +44,8 @@ use crate::{
 
 /// Interval between measurements.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
+/// The measurement interval while any task has automatic resources, whose requests follow the measurements.
+const AUTOMATIC_INTERVAL: Duration = Duration::from_secs(1);
 /// The measurement interval while any task has a disk limit. It is short because the task can exceed its
 /// limit between measurements.
 const DISK_LIMIT_INTERVAL: Duration = Duration::from_millis(500);
@@ -69,6 +73,8 @@ struct Seen {
     oom_kills: u64,
     /// The last measurement of its pressure.
     counted: Option<Counted>,
+    /// The request that was last written to its cgroup. `None` if it has never had automatic resources.
+    request: Option<Size>,
 }
 
 /// The results of earlier measurements.
@@ -102,9 +108,7 @@ pub async fn run(containers: Arc<Containers>, node: NodeHandle, journal: Journal
         tick(pause).await;
         let look = |core: &NodeCore| (core.running_containers(), core.has_allocs());
         let Some((running, has_allocs)) = node.read(look).await else { return };
-        let limited = running.iter().any(|(.., disk)| disk.is_some());
-        pause = (if limited { DISK_LIMIT_INTERVAL } else { MEASURE_INTERVAL })
-            .max(MIN_INTERVAL_PER_TASK * running.len() as u32);
+        pause = interval(&running);
         let containers = containers.clone();
         let measured = spawn_blocking(move || (known.measure(&containers, &running, has_allocs), known));
         let Ok((events, now)) = measured.await else { return };
@@ -113,23 +117,39 @@ pub async fn run(containers: Arc<Containers>, node: NodeHandle, journal: Journal
     }
 }
 
-/// A run, its band, and its disk limit in bytes.
-type Running = (RunId, Band, Option<u64>);
+/// Returns the time until the next round of measurements.
+fn interval(running: &[RunningContainer]) -> Duration {
+    let wanted = if running.iter().any(|container| container.disk.is_some()) {
+        DISK_LIMIT_INTERVAL
+    } else if running.iter().any(|container| !container.automatic.is_empty()) {
+        AUTOMATIC_INTERVAL
+    } else {
+        MEASURE_INTERVAL
+    };
+    wanted.max(MIN_INTERVAL_PER_TASK * running.len() as u32)
+}
 
 impl Known {
     /// One round of measurements. Returns the events for the node's core.
-    fn measure(&mut self, containers: &Containers, running: &[Running], has_allocs: bool) -> Vec<Event> {
+    fn measure(
+        &mut self,
+        containers: &Containers,
+        running: &[RunningContainer],
+        has_allocs: bool,
+    ) -> Vec<Event> {
         let mut events = Vec::new();
         let mut usage = BTreeMap::new();
         let mut strain = BTreeMap::new();
         let mut before = std::mem::take(&mut self.runs);
         let log = KernelLog::default();
-        self.disks.begin(&containers.bundles, running.iter().map(|(run, ..)| *run));
-        self.marks.retain_runs(running.iter().map(|(run, ..)| *run));
-        for &(run, on, disk) in running {
-            let cgroup = containers.tree.placement(cgroup_band(on), &run.to_string());
+        self.disks.begin(&containers.bundles, running.iter().map(|container| container.run));
+        self.marks.retain_runs(running.iter().map(|container| container.run));
+        for container in running {
+            let RunningContainer { run, band, disk, .. } = *container;
+            let cgroup = containers.tree.placement(cgroup_band(band), &run.to_string());
             let last = before.remove(&run);
-            let mut now = Seen::look(&cgroup, last.as_ref(), clock::now().mono_ms);
+            let mut now = Seen::look(&cgroup, container, last.as_ref(), clock::now().mono_ms);
+            now.follow_request(&cgroup, container);
             let figures = self.machine.figures(last.as_ref().map(Seen::cpu), now.cpu(), now.memory);
             if figures.iter().any(Result::is_err) && !cgroup.exists() {
                 // The run has ended in the meantime.
@@ -154,7 +174,7 @@ impl Known {
             self.marks.update(run, &bundle.log(), now.cpu_us, clock::now());
             self.runs.insert(run, now);
         }
-        let on: BTreeSet<Band> = running.iter().map(|(_, on, _)| *on).collect();
+        let on: BTreeSet<Band> = running.iter().map(|container| container.band).collect();
         let bands = self.look_at_bands(&containers.tree, &on, clock::now().mono_ms);
         events.extend((!strain.is_empty()).then_some(Event::PressureMeasured(strain)));
         events.extend(bands.map(Event::BandPressureMeasured));
@@ -186,16 +206,43 @@ impl Known {
 }
 
 impl Seen {
-    fn look(cgroup: &Placement, last: Option<&Seen>, at_ms: u64) -> Seen {
+    fn look(cgroup: &Placement, container: &RunningContainer, last: Option<&Seen>, at_ms: u64) -> Seen {
         let cpu_us = cgroup.cpu_us();
         let still = |last: &&Seen| {
             cpu_us.is_some() && last.cpu_us == cpu_us && at_ms < last.memory_at_ms + MEMORY_INTERVAL_MS
         };
+        let read_memory = || match container.automatic.memory {
+            // Under a generous limit, nothing makes the kernel drop the cache of a file that was read twice.
+            Some(_) => cgroup.memory_usage().map(MemoryUsage::without_cache),
+            None => cgroup.memory_working_set(),
+        };
         let (memory, memory_at_ms, oom_kills) = match last.filter(still) {
             Some(last) => (last.memory, last.memory_at_ms, last.oom_kills),
-            None => (cgroup.memory_working_set(), at_ms, cgroup.oom_kills()),
+            None => (read_memory(), at_ms, cgroup.oom_kills()),
         };
-        Seen { cpu_us, at_ms, memory, memory_at_ms, oom_kills, counted: None }
+        Seen {
+            cpu_us,
+            at_ms,
+            memory,
+            memory_at_ms,
+            oom_kills,
+            counted: None,
+            request: last.and_then(|last| last.request),
+        }
+    }
+
+    /// Writes a changed request to the cgroup. This goes on after an update to written limits, because a round that overlapped
+    /// with the update may have written the old request.
+    fn follow_request(&mut self, cgroup: &Placement, container: &RunningContainer) {
+        let request = container.request;
+        if self.request == Some(request) || self.request.is_none() && container.automatic.is_empty() {
+            return;
+        }
+        match cgroup.change_request(request.cpu_milli, request.memory_bytes) {
+            Ok(()) => self.request = Some(request),
+            // Most likely, the task has exited in the meantime.
+            Err(error) => tracing::debug!("{}: {error}", container.run),
+        }
     }
 
     fn cpu(&self) -> CpuCounter {

@@ -19,13 +19,13 @@ impl Placement {
     /// skipped, since [`super::Tree::open`] has warned about them.
     pub fn apply(&self, limits: &Limits) -> Result<(), Error> {
         if let Some(hierarchy) = self.controller_dir("cpu") {
-            set_cpu_priority(&hierarchy, limits.cpu_milli, limits.yields)?;
+            set_cpu_priority(&hierarchy, limits.cpu_request_milli.or(limits.cpu_milli), limits.yields)?;
             set_cpu_quota(&hierarchy, limits.cpu_milli.filter(|_| !self.is_in_group()))?;
         }
         if let Some(hierarchy) = self.controller_dir("memory") {
             set_memory_limit(&hierarchy, limits.memory_bytes)?;
             if self.band.is_prod() {
-                set_memory_low(&hierarchy, limits.memory_bytes)?;
+                set_memory_low(&hierarchy, limits.memory_request_bytes.or(limits.memory_bytes))?;
             }
         }
         if let Some(Hierarchy::V1(dir) | Hierarchy::V2(dir)) = self.controller_dir("pids") {
@@ -109,7 +109,7 @@ fn set_memory_limit(hierarchy: &Hierarchy, bytes: Option<u64>) -> Result<(), Err
                 let source = io::Error::from_raw_os_error(libc::EBUSY);
                 return Err(Error::MemoryTooSmall { limit, path: dir.join("memory.limit_in_bytes"), source });
             }
-            // Enable the OOM killer. The preemptible bands disable it, and a task that inherited their
+            // Enable the OOM killer. An ancestor may have disabled it, and a task that inherited that
             // setting would hang forever at its own limit.
             write_if_exists(&dir.join("memory.oom_control"), "0")?;
             let text = bytes.map_or("-1".to_string(), |b| b.to_string());

@@ -22,10 +22,30 @@ impl Placement {
         Err(Error::MemoryInUse { limit, used: self.memory_in_use().unwrap_or(limit) })
     }
 
-    /// Set a CPU quota below the run's limit, or restore the limit. The weight does not change.
-    pub fn throttle_cpu(&self, cpu_milli: u64) -> Result<(), Error> {
-        self.controller_dir("cpu")
-            .map_or(Ok(()), |hierarchy| apply::set_cpu_quota(&hierarchy, Some(cpu_milli)))
+    /// Set a CPU quota below the run's limit, or restore the limit. `None` removes the quota. The weight does not change.
+    pub fn throttle_cpu(&self, cpu_milli: Option<u64>) -> Result<(), Error> {
+        self.controller_dir("cpu").map_or(Ok(()), |hierarchy| apply::set_cpu_quota(&hierarchy, cpu_milli))
+    }
+
+    /// Adapts the CPU weight and the protection from reclaim to a new request. The limits do not change.
+    pub fn change_request(&self, cpu_milli: u64, memory_bytes: u64) -> Result<(), Error> {
+        if let Some(memory) = self.controller_dir("memory").filter(|_| self.band.is_prod()) {
+            apply::set_memory_low(&memory, Some(memory_bytes))?;
+        }
+        let Some(cpu) = self.controller_dir("cpu") else { return Ok(()) };
+        let (Hierarchy::V1(dir) | Hierarchy::V2(dir)) = &cpu;
+        if read_number(&dir.join("cpu.idle")) == Some(1) {
+            return Ok(());
+        }
+        apply::set_cpu_weight(matches!(cpu, Hierarchy::V2(_)), dir, cpu_milli / 10)
+    }
+
+    /// Sets the OOM score adjustment of the run's processes.
+    pub fn change_oom_score(&self, score: i32) {
+        for pid in self.processes() {
+            // The process may have exited.
+            let _ = fs::write(format!("/proc/{pid}/oom_score_adj"), score.to_string());
+        }
     }
 
     fn memory_in_use(&self) -> Option<u64> {

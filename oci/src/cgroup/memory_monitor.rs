@@ -1,25 +1,29 @@
-//! Samples the memory usage of a node by band, many times a second. The files stay open, and the expensive ones
-//! (`memory.stat`) are read only when it matters.
+//! Samples the memory usage of a node by band, many times a second. The files stay open.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
-use super::{Band, PREEMPTIBLE, Tree, UNIFIED, field, read_number, reread, stalled};
+use super::{Band, MemoryUsage, PREEMPTIBLE, Tree, UNIFIED, field, read_number, reread, stalled};
 
-/// One sample, in bytes. Page cache that can be dropped at once counts as available, not as used.
+/// One sample, in bytes. Page cache counts as available, unless it is protected or [`MemoryUsage::occupied`] includes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemorySample {
     /// Memory available without eviction: the minimum across the machine and every ancestor cgroup that has a
     /// limit.
     pub available: u64,
-    /// Memory used by the monitoring and production bands.
+    /// Like `available`, but regardless of the configured capacity, which the kernel does not enforce.
+    pub physically_available: u64,
+    /// Like `available`, but after the kernel has reclaimed all page cache.
+    pub available_after_reclaim: u64,
+    /// The active page cache of the monitoring and production bands, whether protected or not.
+    pub prod_cache: u64,
+    /// Memory used by the monitoring and production bands, without `prod_cache`.
     pub prod: u64,
     /// Memory used by the batch and free bands.
     pub preemptible: u64,
     /// Memory used by the free band.
     pub free_band: u64,
-    /// A preemptible task waits for memory at the bands' limit ([`super::PreemptibleLimit`]).
+    /// A preemptible task waits for memory at the bands' limit ([`super::PreemptibleLimit`]). Only on cgroup v2.
     pub limit_reached: bool,
     /// Total time for which tasks of production waited for memory, in microseconds (PSI); 0 if the kernel has no PSI.
     pub stalled_us: u64,
@@ -38,15 +42,7 @@ pub struct MemoryMonitor {
     /// Events for the combined limit of the preemptible bands, and for the limit of the free band.
     waiting: Vec<LimitEvents>,
     pressure: Option<File>,
-    /// When the size of the page cache was last read, and whether memory was low then.
-    fresh: Option<Instant>,
-    tight: bool,
 }
-
-/// `memory.stat` is expensive: while memory is not low, it is read only this often.
-const CACHE_SIZE_INTERVAL: Duration = Duration::from_millis(500);
-/// Memory is low when less than this part of the capacity is available (a sixth).
-const LOW_MEMORY_DIVISOR: u64 = 6;
 
 /// The file names of cgroup v1 or v2.
 #[derive(Debug)]
@@ -54,25 +50,12 @@ struct FileNames {
     unified: bool,
     limit: &'static str,
     usage: &'static str,
-    inactive: &'static str,
-    events: &'static str,
 }
 
-const V1: FileNames = FileNames {
-    unified: false,
-    limit: "memory.limit_in_bytes",
-    usage: "memory.usage_in_bytes",
-    inactive: "total_inactive_file",
-    events: "memory.oom_control",
-};
+const V1: FileNames =
+    FileNames { unified: false, limit: "memory.limit_in_bytes", usage: "memory.usage_in_bytes" };
 
-const V2: FileNames = FileNames {
-    unified: true,
-    limit: "memory.max",
-    usage: "memory.current",
-    inactive: "inactive_file",
-    events: "memory.events",
-};
+const V2: FileNames = FileNames { unified: true, limit: "memory.max", usage: "memory.current" };
 
 /// A higher number means that there is no limit: no machine has this much memory.
 const NO_LIMIT: u64 = 1 << 60;
@@ -80,33 +63,24 @@ const NO_LIMIT: u64 = 1 << 60;
 /// The usage of one cgroup.
 #[derive(Debug)]
 struct UsageFiles {
-    inactive: &'static str,
     usage: Option<File>,
     stat: Option<File>,
-    /// The droppable page cache in bytes, as last read.
-    dropped: u64,
 }
 
 impl UsageFiles {
     fn open(words: &FileNames, dir: &Path) -> UsageFiles {
         let open = |name: &str| File::open(dir.join(name)).ok();
-        UsageFiles {
-            inactive: words.inactive,
-            usage: open(words.usage),
-            stat: open("memory.stat"),
-            dropped: 0,
-        }
+        UsageFiles { usage: open(words.usage), stat: open("memory.stat") }
     }
 
-    /// Returns the usage minus droppable page cache, which is only reread if `fresh` is set. Returns `None`
-    /// if the file is gone or holds no number.
-    fn get(&mut self, fresh: bool) -> Option<u64> {
-        let used: u64 = reread(self.usage.as_ref()?)?.trim().parse().ok()?;
-        if fresh {
-            let inactive = self.stat.as_ref().and_then(reread).and_then(|text| field(&text, self.inactive));
-            self.dropped = inactive.unwrap_or(0);
-        }
-        Some(used.saturating_sub(self.dropped))
+    /// Returns `None` if the usage file is gone or holds no number. The size of the cache is read each time, because a
+    /// leak that displaces cache does not change the total.
+    fn get(&self) -> Option<MemoryUsage> {
+        let total = || reread(self.usage.as_ref()?)?.trim().parse::<u64>().ok();
+        // Cache that is added or deleted between the reads must not look like a shortage.
+        let before = total()?;
+        let stat = self.stat.as_ref().and_then(reread).unwrap_or_default();
+        Some(MemoryUsage::parse(before.min(total()?), &stat))
     }
 }
 
@@ -118,15 +92,12 @@ struct LimitEvents {
 }
 
 impl LimitEvents {
-    fn open(words: &FileNames, dir: &Path) -> LimitEvents {
-        LimitEvents { file: File::open(dir.join(words.events)).ok(), before: u64::MAX }
+    fn open(dir: &Path) -> LimitEvents {
+        LimitEvents { file: File::open(dir.join("memory.events")).ok(), before: u64::MAX }
     }
 
-    fn is_waiting(&mut self, unified: bool) -> bool {
+    fn is_waiting(&mut self) -> bool {
         let Some(text) = self.file.as_ref().and_then(reread) else { return false };
-        if !unified {
-            return field(&text, "under_oom") == Some(1);
-        }
         let now = field(&text, "high").unwrap_or(0);
         let before = std::mem::replace(&mut self.before, now);
         now > before
@@ -148,11 +119,9 @@ impl Tree {
             tree: of(&tree),
             prod: [Band::Monitoring, Band::Production].iter().map(|band| of(&band.dir(&tree))).collect(),
             free_band: of(&Band::Free.dir(&tree)),
-            waiting: [&preemptible, &Band::Free.dir(&tree)].map(|dir| LimitEvents::open(words, dir)).into(),
+            waiting: [&preemptible, &Band::Free.dir(&tree)].map(|dir| LimitEvents::open(dir)).into(),
             preemptible: of(&preemptible),
             pressure,
-            fresh: None,
-            tight: false,
         };
         monitor.reload_limits(self);
         Some(monitor)
@@ -174,33 +143,44 @@ impl MemoryMonitor {
             Some((limit, UsageFiles::open(self.names, dir)))
         });
         self.limits_above = limited.collect();
-        self.fresh = None;
     }
 
-    /// Discards cached values, so that the next sample rereads everything.
-    pub fn invalidate(&mut self) {
-        self.fresh = None;
-    }
+    /// Takes a sample. `capacity` is the memory that the node may use. Up to `protected_cache` bytes of production's active
+    /// page cache count as used. Returns `None` when an essential file cannot be read.
+    pub fn sample(&mut self, capacity: u64, protected_cache: u64) -> Option<MemorySample> {
+        // The bands are read first, so that memory which a dying task releases meanwhile is not missed on both sides.
+        let preemptible = self.preemptible.get()?.occupied();
+        let free_band = self.free_band.get()?.occupied();
+        let prod_bands = self.prod.iter().map(UsageFiles::get).collect::<Option<Vec<_>>>()?;
+        let prod_cache: u64 = prod_bands.iter().map(|band| band.active_cache()).sum();
+        let protected_cache = protected_cache.min(prod_cache);
+        let prod = prod_bands.iter().map(|band| band.occupied()).sum::<u64>();
 
-    /// Take a sample. `capacity` is the memory that the node may use. `None` when an essential file cannot be read.
-    pub fn sample(&mut self, capacity: u64) -> Option<MemorySample> {
-        let fresh = self.tight || self.fresh.is_none_or(|at| at.elapsed() >= CACHE_SIZE_INTERVAL);
-        if fresh {
-            self.fresh = Some(Instant::now());
-        }
         let machine = field(&reread(self.machine.as_ref()?)?, "MemAvailable:")? * 1024;
-        let mut free = machine.min(capacity.saturating_sub(self.tree.get(fresh)?));
-        for (limit, used) in &mut self.limits_above {
-            free = free.min(limit.saturating_sub(used.get(fresh)?));
+        let tree = self.tree.get()?;
+        let mut physically_available = machine;
+        let mut available_after_reclaim = machine.min(capacity.saturating_sub(tree.unreclaimable()));
+        for (limit, files) in &self.limits_above {
+            let usage = files.get()?;
+            physically_available =
+                physically_available.min(limit.saturating_sub(usage.occupied() + protected_cache));
+            available_after_reclaim =
+                available_after_reclaim.min(limit.saturating_sub(usage.unreclaimable()));
         }
-        let prod = self.prod.iter_mut().map(|used| used.get(fresh)).sum::<Option<u64>>()?;
-        let preemptible = self.preemptible.get(fresh)?;
-        let free_band = self.free_band.get(fresh)?;
-        self.tight = free < capacity / LOW_MEMORY_DIVISOR;
-        let limit_reached =
-            self.waiting.iter_mut().map(|w| w.is_waiting(self.names.unified)).fold(false, |a, b| a | b);
+        let available = physically_available.min(capacity.saturating_sub(tree.occupied() + protected_cache));
+        let limit_reached = self.waiting.iter_mut().map(LimitEvents::is_waiting).fold(false, |a, b| a | b);
         let stalled_us = self.pressure.as_ref().and_then(reread).and_then(|text| stalled(&text)).unwrap_or(0);
-        Some(MemorySample { available: free, prod, preemptible, free_band, limit_reached, stalled_us })
+        Some(MemorySample {
+            available,
+            physically_available,
+            available_after_reclaim,
+            prod_cache,
+            prod,
+            preemptible,
+            free_band,
+            limit_reached,
+            stalled_us,
+        })
     }
 }
 
@@ -224,10 +204,10 @@ mod tests {
     fn invalid_files_give_no_usage() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("memory.current"), "many\n").unwrap();
-        assert_eq!(UsageFiles::open(&V2, dir.path()).get(true), None);
+        assert_eq!(UsageFiles::open(&V2, dir.path()).get().map(MemoryUsage::occupied), None);
         std::fs::write(dir.path().join("memory.current"), "4096\n").unwrap();
-        assert_eq!(UsageFiles::open(&V2, dir.path()).get(true), Some(4096));
+        assert_eq!(UsageFiles::open(&V2, dir.path()).get().map(MemoryUsage::occupied), Some(4096));
         std::fs::write(dir.path().join("memory.stat"), "inactive_file 8192\n").unwrap();
-        assert_eq!(UsageFiles::open(&V2, dir.path()).get(true), Some(0));
+        assert_eq!(UsageFiles::open(&V2, dir.path()).get().map(MemoryUsage::occupied), Some(0));
     }
 }

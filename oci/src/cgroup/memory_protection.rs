@@ -1,6 +1,6 @@
 //! Protects production memory from reclaim on cgroup v2. v1 has no equivalent.
 //!
-//! `memory.low`, which is set to a production run's limit, makes the kernel reclaim elsewhere first. Once
+//! `memory.low`, which is set to a production run's request, makes the kernel reclaim elsewhere first. Once
 //! nothing is left there, the kernel reclaims from production anyway, which then stalls while its programs
 //! are paged back in. `memory.min` prevents this: the kernel has to kill instead, and the OOM scores make it
 //! pick a preemptible task.

@@ -1,10 +1,9 @@
 //! The combined memory limit of the batch and free bands, which is continuously adjusted to what production
 //! leaves unused.
 //!
-//! The kernel must not kill at this limit, because it would choose the victim by size. On v1 the limit is
-//! hard, so the OOM killer is disabled for these cgroups, and a task that needs more memory waits until the
-//! agent evicts a task. On v2, `memory.high` throttles such a task. A task's own limit still triggers OOM
-//! kills as usual.
+//! On v2, `memory.high` throttles a task at this limit until the agent has evicted one. On v1 the limit is hard, and the
+//! kernel kills a preemptible task there, so the agent must evict earlier. Disabling the OOM killer is no alternative: only
+//! page faults would wait, while system calls such as `read` and `write` would fail with EFAULT or ENOMEM.
 //!
 //! The two bands also have a fixed limit on their number of processes.
 
@@ -60,7 +59,8 @@ impl Tree {
         let places = [tree.join(PREEMPTIBLE), Band::Free.dir(&tree)];
         if file == "memory.limit_in_bytes" {
             for dir in &places {
-                write(&dir.join("memory.oom_control"), "1")?;
+                // The cgroup may have inherited a disabled OOM killer, or kept one from an older agent.
+                write(&dir.join("memory.oom_control"), "0")?;
             }
         }
         Ok(Some(PreemptibleLimit { file, usage, limits: places.map(|dir| (dir, None)) }))
@@ -68,8 +68,13 @@ impl Tree {
 }
 
 impl PreemptibleLimit {
+    /// Whether the kernel kills at this limit instead of throttling.
+    pub fn is_hard(&self) -> bool {
+        self.file == "memory.limit_in_bytes"
+    }
+
     /// Set the limits of both bands together and of the free band. Nothing is reclaimed but page cache: a limit below
-    /// the usage leaves the old one in force.
+    /// the usage leaves the old one in force, and is tried again by the next call.
     pub fn set(&mut self, both: u64, free_band: u64) -> Result<(), Error> {
         for ((dir, now), bytes) in self.limits.iter_mut().zip([both, free_band]) {
             let mut bytes = bytes & !(STEP_BYTES - 1);
@@ -81,7 +86,7 @@ impl PreemptibleLimit {
                     .max(read_number(&dir.join(self.usage)).unwrap_or(0).saturating_sub(MAX_RECLAIM_BYTES));
             }
             match write(&dir.join(self.file), &bytes.to_string()) {
-                Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::ResourceBusy => {}
+                Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::ResourceBusy => continue,
                 done => done?,
             }
             *now = Some(bytes);

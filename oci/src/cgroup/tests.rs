@@ -118,6 +118,25 @@ fn limits_on_v2() {
 }
 
 #[test]
+fn the_weight_and_the_protection_follow_the_request_and_the_limits_do_not() {
+    let dir = tempfile::tempdir().unwrap();
+    let (placement, run) = v2_run(dir.path(), "cpu memory\n");
+    let files = ["cpu.max", "cpu.weight", "memory.max", "memory.low"];
+    files.iter().for_each(|file| fs::write(run.join(file), "").unwrap());
+    let written = || files.map(|file| fs::read_to_string(run.join(file)).unwrap());
+    let limits = Limits {
+        memory_bytes: Some(9000),
+        cpu_request_milli: Some(100),
+        memory_request_bytes: Some(1000),
+        ..Limits::default()
+    };
+    placement.apply(&limits).unwrap();
+    assert_eq!(written(), ["max 100000", "10", "9000", "1000"]);
+    placement.change_request(700, 2000).unwrap();
+    assert_eq!(written(), ["max 100000", "70", "9000", "2000"]);
+}
+
+#[test]
 fn usage_on_v2() {
     let dir = tempfile::tempdir().unwrap();
     let (placement, run) = v2_run(dir.path(), "memory\n");

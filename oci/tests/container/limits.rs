@@ -55,6 +55,37 @@ fn on_cgroup_v1_an_exit_for_another_reason_is_not_blamed_on_an_earlier_oom_kill(
     assert!(said.contains("held 8\n"), "{said}");
 }
 
+/// With the OOM killer disabled, this `read` would fail with EFAULT or come back short, and nothing would record why.
+#[testing::needs(root, tools, cgroup_v1)]
+#[test]
+fn on_cgroup_v1_a_system_call_does_not_fail_at_the_common_limit() {
+    let world = World::new();
+    world.tree.preemptible_limit().unwrap().unwrap().set(32 << 20, 32 << 20).unwrap();
+    let run = world.program("reader", &["dd", "if=/dev/zero", "of=/dev/null", "bs=48M", "count=1"]);
+    let control = read(tree_of(&run.config.cgroup, "memory").join("memory.oom_control"));
+    assert!(control.contains("oom_kill_disable 0"), "the reader could hang: {control}");
+    let running = run.start();
+    let end = running.wait();
+    assert_eq!((end.signal, end.oom), (Some(libc::SIGKILL), true));
+}
+
+#[testing::needs(root, tools, cgroup_v1)]
+#[test]
+fn on_cgroup_v1_a_common_limit_below_the_usage_is_set_once_it_fits() {
+    let world = World::new();
+    let mut limit = world.tree.preemptible_limit().unwrap().unwrap();
+    let run =
+        world.run("holder", "dd if=/dev/zero bs=20M count=1 | (head -c 1 >/dev/null; echo held; sleep 1000)");
+    let file = tree_of(&run.config.cgroup, "memory").join("memory.limit_in_bytes");
+    let running = run.start();
+    running.wait_for("held");
+    limit.set(16 << 20, 16 << 20).unwrap();
+    assert_ne!(read(&file), format!("{}\n", 16 << 20));
+    container::remove(&running.bundle).unwrap();
+    limit.set(16 << 20, 16 << 20).unwrap();
+    assert_eq!(read(&file), format!("{}\n", 16 << 20));
+}
+
 #[testing::needs(root, tools)]
 #[test]
 fn cpu_has_a_ceiling_and_a_weight() {

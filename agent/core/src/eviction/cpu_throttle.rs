@@ -40,6 +40,11 @@ impl CpuThrottle {
         }
     }
 
+    /// The CPU quota to set for a task. A task without a quota of its own has one only while its band is throttled.
+    pub fn quota_milli(&self, band: Band, cpu_milli: u64, has_quota: bool) -> Option<u64> {
+        Some(self.allowed_milli(band, cpu_milli)).filter(|allowed| has_quota || *allowed < cpu_milli)
+    }
+
     /// The part of its CPU limit that a task of a band may use, in thousandths of a core.
     pub fn allowed_milli(&self, band: Band, cpu_milli: u64) -> u64 {
         let share = match band {
@@ -54,6 +59,17 @@ impl CpuThrottle {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_task_without_a_quota_has_one_only_while_it_is_throttled() {
+        let mut throttle = CpuThrottle::default();
+        throttle.step(true);
+        assert_eq!(throttle.quota_milli(Band::Free, 800, false), Some(400));
+        assert_eq!(throttle.quota_milli(Band::Batch, 800, false), None);
+        (0..5).for_each(|_| throttle.step(false));
+        assert_eq!(throttle.quota_milli(Band::Free, 800, false), None);
+        assert_eq!(throttle.quota_milli(Band::Free, 800, true), Some(800));
+    }
 
     #[test]
     fn free_gives_way_first_and_is_given_back_last() {

@@ -166,6 +166,7 @@ mod tests {
                     priority: band.min_priority(),
                     used: used * MIB,
                     reserved: 0,
+                    above_request: 0,
                     since_ms: 0,
                 }
             };

@@ -3,6 +3,7 @@
 //!
 //! Some memory (`headroom`) is always kept free, more while production grows. Preemptible tasks have a common limit that leaves
 //! the headroom free. When production uses the headroom, or tasks wait for memory at that limit, tasks are evicted.
+//! Where the kernel kills at that limit (cgroup v1), the limit is only a backstop beyond the point of eviction.
 
 use model::{obstacle::format_amount, resources::MEMORY};
 
@@ -36,6 +37,15 @@ const IDLE_INTERVAL_MS: u64 = 500;
 /// too much to use up in one interval.
 const TRIGGER_INTERVAL_MS: u64 = 1_000;
 const TRIGGER_AVAILABLE_DIVISOR: u64 = 3;
+/// Where nothing throttles a growing task, the next check comes before this rate (2 GiB/s) would reach the headroom.
+const FASTEST_BYTES_PER_MS: u64 = 2 << 20;
+/// How far a hard common limit may exceed a configured capacity, which gives the evictor time to act first.
+const BACKSTOP_SLACK: u64 = 128 << 20;
+/// Production is expected to grow up to its requests, or by the capacity divided by this number. Automatic limits are so high
+/// that each short burst would otherwise evict all preemptible tasks.
+const UNREQUESTED_GROWTH_DIVISOR: u64 = 8;
+/// The time allowed for noticing a leak and killing it.
+const KILL_AHEAD_MS: u64 = 150;
 
 /// One reading of the node's memory, in bytes. Page cache that the kernel can drop at once counts as available.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -43,6 +53,10 @@ pub struct MemorySample {
     /// The memory that can be allocated without reclaiming from a task, considering the machine and every
     /// ancestor cgroup with a limit.
     pub available: u64,
+    /// Like `available`, but regardless of the configured capacity, which the kernel does not enforce.
+    pub physically_available: u64,
+    /// Like `available`, but after the kernel has reclaimed all page cache.
+    pub available_after_reclaim: u64,
     /// The memory used by the monitoring and production bands.
     pub prod: u64,
     /// The memory used by the batch and free bands.
@@ -62,8 +76,27 @@ pub struct NodeMemory {
     pub capacity: u64,
     /// Sum of production's limits.
     pub prod_limits: u64,
+    /// Sum of production's requests. It is below the limits if tasks have automatic memory.
+    pub prod_requests: u64,
+    /// Whether there are batch or free tasks. Their bands can account for memory even if there are none.
+    pub has_preemptible: bool,
+    /// The kernel kills at the common limit instead of throttling.
+    pub has_hard_limit: bool,
     /// The kernel wakes the evictor when a task waits for memory (PSI trigger).
     pub has_trigger: bool,
+}
+
+impl NodeMemory {
+    /// How much production may still grow in the near future, if it uses `prod` bytes now.
+    fn growth_left(&self, prod: u64) -> u64 {
+        let expected =
+            self.prod_requests.saturating_sub(prod).max(self.capacity / UNREQUESTED_GROWTH_DIVISOR);
+        expected.min(self.prod_limits.saturating_sub(prod))
+    }
+
+    fn can_exceed_requests(&self) -> bool {
+        self.prod_limits > self.prod_requests
+    }
 }
 
 /// The result of one check.
@@ -72,6 +105,8 @@ pub struct MemoryDecision {
     /// Memory limits of batch and free together, and of free alone.
     pub limits: (u64, u64),
     pub shortage: Option<Shortage>,
+    /// Memory runs out even without the preemptible tasks, so a production task above its request must be killed.
+    pub is_exhausted: bool,
     /// Time until the next check.
     pub next_check_ms: u64,
 }
@@ -93,12 +128,22 @@ pub(crate) fn min_headroom(capacity: u64) -> u64 {
     (capacity / HEADROOM_DIVISOR).max(MIN_HEADROOM.min(capacity / MAX_HEADROOM_DIVISOR))
 }
 
+/// How much preemptible tasks may grow before the kernel kills one of them. That must happen before the machine runs out of
+/// memory, because the kernel could then choose a production task.
+fn room_below_backstop(memory: &MemorySample, node: &NodeMemory) -> u64 {
+    let base = min_headroom(node.capacity);
+    // While an eviction is far off, the limit keeps the page cache of these tasks out of the headroom.
+    let kept = if memory.physically_available > 4 * base { base } else { base / 4 };
+    let room = memory.physically_available.saturating_sub(kept).max(base / 4);
+    room.min(memory.available.saturating_add(BACKSTOP_SLACK))
+}
+
 impl MemoryPressurePolicy {
     /// Memory that is kept free now.
     pub fn headroom(&self, memory: &MemorySample, node: &NodeMemory) -> u64 {
         let base = min_headroom(node.capacity);
         // Production cannot grow beyond its limits.
-        let more = node.prod_limits.saturating_sub(memory.prod);
+        let more = node.growth_left(memory.prod);
         base + (self.pace.0.saturating_mul(GROWTH_AHEAD_MS) / 1000).min(more)
     }
 
@@ -120,26 +165,38 @@ impl MemoryPressurePolicy {
         // Free tasks reach their limit before they take memory from batch tasks.
         let between = (headroom / 4).min(16 << 20);
         let batch = memory.preemptible.saturating_sub(memory.free_band);
-        let limits = (both, both.saturating_sub(batch + between).max(memory.free_band));
+        let limits = if node.has_hard_limit {
+            let room = room_below_backstop(memory, node);
+            (memory.preemptible + room, memory.free_band + room - between.min(room / 4))
+        } else {
+            (both, both.saturating_sub(batch + between).max(memory.free_band))
+        };
 
         // Scales the headroom by `quarters / 4`. No margin is needed beyond production's limits, which it
         // cannot exceed.
         let with_margin = |quarters: u64| {
-            let more = node.prod_limits.saturating_sub(memory.prod);
+            let more = node.growth_left(memory.prod);
             (headroom / 4 * quarters).min(more.saturating_add(min_headroom(node.capacity) / 4 * quarters))
         };
         // A production task at its own limit stalls too, but an eviction would not help it.
         let stalls = self.stalls && memory.available < with_margin(8);
-        let waits = self.waiting_since.is_some_and(|since| at_ms >= since + MAX_LIMIT_WAIT_MS);
+        // Page cache reaches the common limit too, but the kernel reclaims it.
+        let waits = memory.available < 2 * headroom
+            && self.waiting_since.is_some_and(|since| at_ms >= since + MAX_LIMIT_WAIT_MS);
         let low = memory.available < headroom / 4 * 3;
-        let shortage = (memory.preemptible >= EMPTY_CGROUP_BYTES && (low || waits || stalls)).then(|| {
+        // Nothing would hold these tasks back from the hard limit during a grace period.
+        let overruns = node.has_hard_limit
+            && was.available >= headroom / 4 * 3
+            && memory.preemptible.saturating_sub(was.preemptible) > memory.prod.saturating_sub(was.prod);
+        let is_exhausted = self.is_exhausted(memory, node);
+        let shortage = (memory.preemptible >= EMPTY_CGROUP_BYTES && (low || waits || stalls || is_exhausted)).then(|| {
             // The margin keeps the next check from evicting again.
             let wanted = with_margin(if stalls { 8 } else { 5 });
             let exhausted_ms = memory.available.saturating_mul(1000).checked_div(shrinks).unwrap_or(u64::MAX);
             Shortage {
                 resource: MEMORY,
                 needed_bytes: wanted.saturating_sub(memory.available).max(1),
-                urgent: waits || stalls || exhausted_ms < URGENT_MS || memory.available < headroom / 3,
+                urgent: waits || overruns || is_exhausted || stalls || exhausted_ms < URGENT_MS || memory.available < headroom / 3,
                 reason: match low || stalls {
                     true => {
                         let free = format_amount(MEMORY, memory.available);
@@ -153,7 +210,7 @@ impl MemoryPressurePolicy {
                 },
             }
         });
-        let close = shortage.is_some() || self.waiting_since.is_some() || memory.available < 2 * headroom;
+        let close = shortage.is_some() || memory.available < 2 * headroom;
         let ample = memory.available > node.capacity / TRIGGER_AVAILABLE_DIVISOR;
         let pause_ms = match memory.preemptible {
             0..EMPTY_CGROUP_BYTES if node.has_trigger => TRIGGER_INTERVAL_MS,
@@ -163,7 +220,21 @@ impl MemoryPressurePolicy {
             _ if memory.available > 4 * headroom => AMPLE_INTERVAL_MS,
             _ => NORMAL_INTERVAL_MS,
         };
-        MemoryDecision { limits, shortage, next_check_ms: pause_ms }
+        let is_unthrottled = node.can_exceed_requests() || node.has_hard_limit && node.has_preemptible;
+        let next_check_ms = match is_unthrottled {
+            true => pause_ms.min(room / FASTEST_BYTES_PER_MS).max(PRESSURE_INTERVAL_MS),
+            false => pause_ms,
+        };
+        MemoryDecision { limits, shortage, is_exhausted, next_check_ms }
+    }
+
+    /// Whether memory is about to run out, even if all page cache is reclaimed and all preemptible tasks are evicted.
+    fn is_exhausted(&self, memory: &MemorySample, node: &NodeMemory) -> bool {
+        let base = min_headroom(node.capacity);
+        let growth =
+            (self.pace.0.saturating_mul(KILL_AHEAD_MS) / 1000).min(base).min(node.growth_left(memory.prod));
+        let evictable = if node.has_preemptible { memory.preemptible } else { 0 };
+        node.can_exceed_requests() && memory.available_after_reclaim + evictable < base / 2 + growth
     }
 
     /// Tracks how long tasks have been waiting at the common limit, and whether production is stalling.

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use model::{
     ids::JobKey,
     job::{Band, monitoring::Metrics, signal::Signal, update::Gate},
+    sizing::{Automatic, Size},
 };
 
 use super::victims::Candidate;
-use crate::event::RunId;
+use crate::{event::RunId, record::CopyId};
 
 /// The tasks of a node that have a container or are getting one.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -20,11 +21,24 @@ pub struct Snapshot {
     pub protected: Vec<Protected>,
     /// Sum of the memory limits of monitoring and production, in bytes.
     pub prod_limits: u64,
+    /// Sum of their memory requests, in bytes.
+    pub prod_requests: u64,
     pub signals: Vec<SignalSource>,
     /// The tasks whose metrics gate an update. Used to produce `Event::GateRead`, not by the evictors.
     pub gates: Vec<GateSource>,
     /// The tasks whose metrics the node scrapes. Not used by the evictors.
     pub metrics: Vec<MetricsSource>,
+}
+
+/// What the measuring loop needs to know about a container.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct RunningContainer {
+    pub run: RunId,
+    pub band: Band,
+    /// The disk limit in bytes.
+    pub disk: Option<u64>,
+    pub request: Size,
+    pub automatic: Automatic,
 }
 
 /// A running task with the key `metrics`.
@@ -58,8 +72,14 @@ pub struct Preemptible {
     pub reserved: u64,
     /// The task's last measured disk usage, in bytes.
     pub disk: u64,
-    /// Its CPU limit, in thousandths of a core.
+    /// Its CPU limit, or its request if it has no limit, in thousandths of a core.
     pub cpu_milli: u64,
+    /// Whether its own cgroup has a CPU quota while it is not throttled.
+    pub has_cpu_quota: bool,
+    /// Its memory request in bytes, if that follows its use.
+    pub automatic_request: Option<u64>,
+    /// The memory that it would request on a node with unlimited room, in bytes.
+    pub wanted: u64,
     /// The monotonic time at which the container started, or `None` if it is still starting.
     pub since_ms: Option<u64>,
 }
@@ -68,12 +88,23 @@ impl Preemptible {
     /// Returns the task as a candidate for memory eviction. `used` is its current memory usage in bytes.
     pub fn memory_candidate(&self, used: u64) -> Candidate {
         let Preemptible { run, band, priority, reserved, since_ms, .. } = *self;
-        Candidate { run, band, priority, used, reserved, since_ms: since_ms.unwrap_or(u64::MAX) }
+        // A slow leak may still be within the last request that it was granted, but it already wants a higher one.
+        let above_request =
+            self.automatic_request.map_or(0, |request| used.max(self.wanted).saturating_sub(request));
+        Candidate {
+            run,
+            band,
+            priority,
+            used,
+            reserved,
+            above_request,
+            since_ms: since_ms.unwrap_or(u64::MAX),
+        }
     }
 
     /// Returns the task as a candidate for disk eviction. There are no reservations for disk space.
     pub fn disk_candidate(&self) -> Candidate {
-        Candidate { reserved: 0, ..self.memory_candidate(self.disk) }
+        Candidate { reserved: 0, above_request: 0, ..self.memory_candidate(self.disk) }
     }
 }
 
@@ -84,6 +115,16 @@ pub struct Protected {
     pub band: Band,
     /// The memory that the task is expected to need, in bytes.
     pub memory: u64,
+    /// Its memory request in bytes, or `None` if it has a written limit.
+    pub automatic_request: Option<u64>,
+    pub alloc: Option<AllocMemory>,
+}
+
+/// The alloc in which a task runs, and its size.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct AllocMemory {
+    pub id: CopyId,
+    pub bytes: u64,
 }
 
 /// A production task that reports its own health (`task.signal`).

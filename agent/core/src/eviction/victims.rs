@@ -1,7 +1,9 @@
 //! Chooses the tasks to evict when memory runs out.
 //!
-//! The lowest priority goes first. Ties go to the task furthest above its reservation, and then to the
-//! youngest. As few tasks as possible are evicted, and never production tasks. This module uses no I/O and no
+//! The lowest priority goes first. Ties go to the task furthest above its automatic request, then to the one furthest above
+//! its reservation, and then to the youngest.
+//!
+//! As few tasks as possible are evicted, and never production tasks. This module uses no I/O and no
 //! clock.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +36,8 @@ pub struct Candidate {
     /// Usage and reservation of the resource that is short, in bytes.
     pub used: u64,
     pub reserved: u64,
+    /// How much more memory it needs than its automatic request, in bytes. 0 for a written limit.
+    pub above_request: u64,
     /// Monotonic time of its start.
     pub since_ms: u64,
 }
@@ -86,7 +90,7 @@ impl VictimSelector {
             }
             let here = candidates.iter().filter(|t| (t.band, t.priority) == (band, priority) && t.used > 0);
             let mut order: Vec<&Candidate> = here.filter(|t| !self.going.contains_key(&t.run)).collect();
-            order.sort_by_key(|t| std::cmp::Reverse((t.excess(), t.since_ms, t.run)));
+            order.sort_by_key(|t| std::cmp::Reverse((t.above_request, t.excess(), t.since_ms, t.run)));
             for candidate in fewest(need, order) {
                 need = need.saturating_sub(candidate.used);
                 let run = candidate.run;
@@ -94,6 +98,12 @@ impl VictimSelector {
                 self.going.insert(run, PendingEviction { bytes, since_ms: at_ms, hard: urgent });
                 let used = format_amount(resource, candidate.used);
                 let over = match candidate.excess() {
+                    _ if candidate.above_request > 0 => {
+                        format!(
+                            " and needed {} more than its request",
+                            format_amount(MEMORY, candidate.above_request)
+                        )
+                    }
                     above if above > 0 => {
                         format!(", {} above its reservation", format_amount(MEMORY, above))
                     }
@@ -119,8 +129,11 @@ fn fewest(need: u64, order: Vec<&Candidate>) -> Vec<&Candidate> {
         sum += candidate.used;
         chosen.push(candidate);
     }
-    let mut by_size: Vec<&Candidate> =
-        chosen.iter().copied().filter(|candidate| candidate.excess() == 0).collect();
+    let mut by_size: Vec<&Candidate> = chosen
+        .iter()
+        .copied()
+        .filter(|candidate| candidate.excess() == 0 && candidate.above_request == 0)
+        .collect();
     by_size.sort_by_key(|candidate| candidate.used);
     for candidate in by_size {
         if sum - candidate.used >= need {

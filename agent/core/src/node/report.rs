@@ -12,6 +12,7 @@ use model::{
     },
     node::{Allocations, NodeInfo},
     resources::{DISK, Resources},
+    sizing::Size,
     task::{Report, State},
     volume::VolumeKey,
 };
@@ -23,6 +24,7 @@ use super::{
 };
 use crate::{
     event::{Action, RunId, about_task, of_cell, of_node},
+    eviction::snapshot::RunningContainer,
     node::resources::history::History,
     record::CopyId,
 };
@@ -89,12 +91,19 @@ impl NodeCore {
         self.tasks.get(&copy).map(|task| task.record.ports.clone()).unwrap_or_default()
     }
 
-    /// All runs whose containers exist now, with their bands and disk limits.
-    pub fn running_containers(&self) -> Vec<(RunId, Band, Option<u64>)> {
+    /// All runs whose containers exist now.
+    pub fn running_containers(&self) -> Vec<RunningContainer> {
         let of = |task: &Task| {
             let (run, _) = task.running_container()?;
             let disk = Some(task.record.spec.request.get(DISK)).filter(|most| *most > 0);
-            Some((run, task.record.spec.band, disk))
+            let spec = &task.record.spec;
+            Some(RunningContainer {
+                run,
+                band: spec.band,
+                disk,
+                request: Size::of(&spec.request),
+                automatic: spec.sizing.automatic,
+            })
         };
         self.tasks.values().filter_map(of).collect()
     }

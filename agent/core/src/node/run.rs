@@ -188,7 +188,7 @@ impl NodeCore {
             (Some(why), _) if matches!(cause, Cause::Exited | Cause::ShimLost) => {
                 truncate(why, MAX_REASON_BYTES)
             }
-            (_, Some(why)) if matches!(cause, Cause::Disk | Cause::Reclaimed) => {
+            (_, Some(why)) if matches!(cause, Cause::Disk | Cause::Reclaimed | Cause::OomHost) => {
                 format!("{exit}: {why}")
             }
             _ if cause == Cause::Shutdown && ended.before_boot => {
@@ -222,6 +222,8 @@ impl NodeCore {
                 self.tasks.entry(copy).and_modify(|task| task.schedule_restart(now.mono_ms));
             }
             Goal::Restart(Cause::Reclaimed) if cause == Cause::Reclaimed => self.after_eviction(copy, &how),
+            // The node has killed the task for being above its request.
+            Goal::Restart(Cause::OomHost) => self.after_failure(copy, Fault::Task, ran_ms, &how),
             // The task is not to blame for a lost shim (usually a power failure) or for the node running out
             // of memory.
             Goal::Run | Goal::Restart(_) => {

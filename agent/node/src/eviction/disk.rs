@@ -181,6 +181,7 @@ mod tests {
             priority: 100,
             used: 9,
             reserved: 0,
+            above_request: 0,
             since_ms: 0,
         };
         let mut candidates = runs.map(candidate);

@@ -12,6 +12,7 @@ use agent_core::{
     event::Event,
     eviction::{
         memory_pressure::{MemoryPressurePolicy, MemorySample, NodeMemory},
+        prod_victims::{ProdUsage, ProdVictims},
         snapshot::{Protected, Snapshot},
         victims::VictimSelector,
     },
@@ -20,7 +21,7 @@ use agent_member::{journal::Journal, node_handle::NodeHandle};
 use host::clock;
 use model::resources::{MEMORY, Resources};
 use oci::cgroup::{
-    Band, MemoryMonitor, MemoryProtection, PreemptibleLimit, PressureTrigger, Tree, TriggerEvent,
+    Band, MemoryMonitor, MemoryProtection, MemoryUsage, PreemptibleLimit, PressureTrigger, Tree, TriggerEvent,
 };
 
 use super::{Snapshots, memory_candidates};
@@ -33,6 +34,8 @@ const UPDATE_INTERVAL: Duration = Duration::from_secs(2);
 const NICE: i32 = -10;
 /// Free memory is reported to the core when it has changed by more than the capacity divided by this number.
 const REPORT_FRACTION: u64 = 20;
+/// Less page cache than the capacity divided by this number is not worth reading the cgroup of each task.
+const MIN_CACHE_DIVISOR: u64 = 100;
 
 /// The dependencies of the memory evictor.
 pub struct Parts {
@@ -96,6 +99,11 @@ struct MemoryEvictor {
     trigger: Option<PressureTrigger>,
     policy: MemoryPressurePolicy,
     victims: VictimSelector,
+    prod_victims: ProdVictims,
+    /// Production's active page cache in bytes, as last sampled.
+    prod_cache: u64,
+    /// The part of `prod_cache` that belongs to tasks with written limits, and is therefore not lent to lower bands.
+    protected_cache: u64,
     about: NodeMemory,
     capacity: Resources,
     updated: Option<Instant>,
@@ -118,15 +126,19 @@ impl MemoryEvictor {
         });
         let protection = tree.memory_protection();
         let trigger = tree.pressure_trigger();
+        let has_hard_limit = limit.as_ref().is_some_and(PreemptibleLimit::is_hard);
         Some(MemoryEvictor {
             parts,
             monitor,
             limit,
             protection,
-            about: NodeMemory { has_trigger: trigger.is_some(), ..NodeMemory::default() },
+            about: NodeMemory { has_trigger: trigger.is_some(), has_hard_limit, ..NodeMemory::default() },
             trigger,
             policy: MemoryPressurePolicy::default(),
             victims: VictimSelector::default(),
+            prod_victims: ProdVictims::default(),
+            prod_cache: 0,
+            protected_cache: 0,
             capacity: Resources::default(),
             updated: None,
             reported_free: None,
@@ -141,15 +153,23 @@ impl MemoryEvictor {
         if self.updated.is_none_or(|at| at.elapsed() >= UPDATE_INTERVAL) {
             self.update();
         }
-        let Some(sample) = self.monitor.sample(self.about.capacity) else {
+        // The snapshot is taken first, so that the sample includes no memory of a task that is no longer listed.
+        let tasks = self.parts.tasks.borrow().clone();
+        self.about.prod_limits = tasks.prod_limits;
+        self.about.prod_requests = tasks.prod_requests;
+        self.about.has_preemptible = !tasks.preemptible.is_empty();
+        let Some(sample) = self.monitor.sample(self.about.capacity, self.protected_cache) else {
             // The limits stay as they are.
             self.warn(
                 "the node's memory use cannot be read from its cgroups: batch and free tasks get no additional memory",
             );
             return Some(UPDATE_INTERVAL);
         };
+        self.prod_cache = sample.prod_cache;
         let sample = MemorySample {
             available: sample.available,
+            physically_available: sample.physically_available,
+            available_after_reclaim: sample.available_after_reclaim,
             prod: sample.prod,
             preemptible: sample.preemptible,
             free_band: sample.free_band,
@@ -164,10 +184,17 @@ impl MemoryEvictor {
             self.warn(&format!("the common memory limit of batch and free cannot be changed: {error}"));
         }
         if let Some(shortage) = &step.shortage {
-            let tasks = self.parts.tasks.borrow().clone();
             let candidates = memory_candidates(&self.parts.tree, tasks.preemptible.iter());
             for eviction in self.victims.select(now, shortage, &candidates) {
                 self.parts.node.tell(Event::Evict(eviction));
+            }
+        }
+        if step.is_exhausted {
+            let measure =
+                |task: &Protected| ProdUsage { task: task.clone(), used: self.usage_of(task).anonymous() };
+            let usage: Vec<ProdUsage> = tasks.protected.iter().map(measure).collect();
+            if let Some(kill) = self.prod_victims.select(now, &usage) {
+                self.parts.node.tell(Event::Evict(kill));
             }
         }
         let change = self.about.capacity / REPORT_FRACTION;
@@ -186,8 +213,7 @@ impl MemoryEvictor {
         }
         match self.trigger.as_ref().map(|trigger| trigger.wait(pause)) {
             None => thread::sleep(pause),
-            Some(TriggerEvent::Timeout) => {}
-            Some(TriggerEvent::Pressure) => self.monitor.invalidate(),
+            Some(TriggerEvent::Timeout | TriggerEvent::Pressure) => {}
             Some(TriggerEvent::Closed) => (self.trigger, self.about.has_trigger) = (None, false),
         }
     }
@@ -203,7 +229,11 @@ impl MemoryEvictor {
             self.parts.node.tell(Event::CapacityChanged(capacity));
         }
         let tasks = self.parts.tasks.borrow().clone();
-        self.about.prod_limits = tasks.prod_limits;
+        self.protected_cache = 0;
+        if self.prod_cache > self.about.capacity / MIN_CACHE_DIVISOR {
+            let written = tasks.protected.iter().filter(|task| task.automatic_request.is_none());
+            self.protected_cache = written.map(|task| self.usage_of(task).active_cache()).sum();
+        }
         let Some(protection) = &mut self.protection else { return };
         let of = |task: &Protected| {
             (cgroup_band(task.band), self.parts.tree.path_of(&task.run.to_string()), task.memory)
@@ -212,6 +242,12 @@ impl MemoryEvictor {
         if let Err(error) = protection.set(&runs, self.about.capacity) {
             self.warn(&format!("production's memory cannot be protected: {error}"));
         }
+    }
+
+    /// Reads a task's memory usage, which is zero while the task has no cgroup.
+    fn usage_of(&self, task: &Protected) -> MemoryUsage {
+        let cgroup = self.parts.tree.placement(cgroup_band(task.band), &task.run.to_string());
+        cgroup.memory_usage().unwrap_or_default()
     }
 
     fn warn(&mut self, text: &str) {

@@ -60,6 +60,10 @@ impl Signals {
         let mut throttle = CpuThrottle::default();
         let mut victims = VictimSelector::default();
         let mut announced = false;
+        // An earlier agent may have ended while tasks were throttled.
+        let adopted = self.tasks.borrow().clone();
+        let tree = self.tree.clone();
+        let _ = spawn_blocking(move || apply(&tree, &adopted.preemptible, &CpuThrottle::default())).await;
         while self.tasks.has_changed().is_ok() {
             tick(CHECK_INTERVAL).await;
             let tasks = self.tasks.borrow().clone();
@@ -172,7 +176,9 @@ fn largest(text: &str, metric: &str) -> Option<f64> {
 fn apply(tree: &Tree, tasks: &[Preemptible], throttle: &CpuThrottle) {
     for task in tasks {
         let cgroup = tree.placement(cgroup_band(task.band), &task.run.to_string());
-        if let Err(error) = cgroup.throttle_cpu(throttle.allowed_milli(task.band, task.cpu_milli)) {
+        if let Err(error) =
+            cgroup.throttle_cpu(throttle.quota_milli(task.band, task.cpu_milli, task.has_cpu_quota))
+        {
             // Most likely, the task has exited in the meantime.
             tracing::debug!("{}: {error}", task.run);
         }

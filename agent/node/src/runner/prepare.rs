@@ -186,7 +186,7 @@ fn bundle(
         hostname: start.hostname.clone(),
         idmap,
         read_only: container.read_only,
-        oom_score_adj: oom_score(start.spec.band),
+        oom_score_adj: oom_score(&start.spec),
         network: wired.namespace.as_ref().map(Namespace::path),
         etc,
         capabilities: surroundings.capabilities,
@@ -273,29 +273,35 @@ pub(super) fn layer_quota(TaskSpec { request: limit, container, .. }: &TaskSpec)
 }
 
 /// The resource limits of a container.
-pub(super) fn limits(
-    containers: &Containers,
-    TaskSpec { band, request: limit, container, .. }: &TaskSpec,
-) -> Limits {
+pub(super) fn limits(containers: &Containers, spec: &TaskSpec) -> Limits {
+    let TaskSpec { band, request, container, sizing, .. } = spec;
+    let limit = spec.limit();
     let some = |name| limit.0.get(name).copied().filter(|n| *n > 0);
     let io = container.io;
     let disk = if io.is_unlimited() { None } else { Disk::containing(&containers.bundles) };
     Limits {
         cpu_milli: some(CPU),
         memory_bytes: some(MEMORY),
+        cpu_request_milli: sizing.automatic.cpu.map(|_| request.get(CPU)),
+        memory_request_bytes: sizing.automatic.memory.map(|_| request.get(MEMORY)),
         pids: Some(container.pids.unwrap_or(DEFAULT_MAX_PIDS)),
         io: IoLimits { iops: io.iops, bandwidth: io.bandwidth, disk },
         yields: band.is_prod() && container.class == Some(Class::Batch),
     }
 }
 
-/// The OOM score adjustment: if the kernel runs out of memory, it kills tasks of the lowest band first. All
-/// values are positive, because an agent may be unable to lower its own score.
-fn oom_score(band: job::Band) -> i32 {
-    match band {
-        job::Band::Free => 1000,
+/// The OOM score adjustment: if the kernel runs out of memory, it prefers tasks of the lowest band, and within a band those
+/// with automatic memory. All values are positive, because an agent may be unable to lower its own score.
+pub(super) fn oom_score(spec: &TaskSpec) -> i32 {
+    let is_automatic = spec.sizing.automatic.memory.is_some();
+    match spec.band {
+        job::Band::Free if is_automatic => 1000,
+        job::Band::Free => 975,
+        job::Band::Batch if is_automatic => 925,
         job::Band::Batch => 800,
-        job::Band::Production => 300,
+        job::Band::Production if is_automatic => 450,
+        job::Band::Production => 250,
+        job::Band::Monitoring if is_automatic => 225,
         job::Band::Monitoring => 200,
     }
 }

@@ -32,6 +32,8 @@ impl Runner {
                     );
                     return limited.map_err(|e| e.to_string()).inspect_err(|e| tracing::warn!("{run}: {e}"));
                 }
+                let new_oom_score =
+                    Some(prepare::oom_score(&to)).filter(|score| *score != prepare::oom_score(&from));
                 let [mut from, mut to_limits] = [&from, &to].map(|spec| prepare::limits(&containers, spec));
                 // If either the old or the new limits contain an IO limit, both need the disk, so that the
                 // limit can be set or removed.
@@ -42,6 +44,9 @@ impl Runner {
                 let config = bundle.config().map_err(|e| e.to_string())?;
                 let cgroup = containers.tree.with_io(config.cgroup, &to_limits);
                 cgroup.change_limits(&from, &to_limits).map_err(|e| e.to_string())?;
+                if let Some(score) = new_oom_score {
+                    cgroup.change_oom_score(score);
+                }
                 // As at the start, a quota error is not fatal: the disk usage is measured instead, and the
                 // other limits have changed.
                 if let (Some(quotas), Some(project)) = (&containers.quotas, config.project)

@@ -111,6 +111,22 @@ fn a_free_task_that_allocates_all_memory_is_evicted_and_production_keeps_running
     assert_eq!((&now["pid"], &now["restarts"]), (&web["pid"], &0.into()));
 }
 
+/// The written limit leaves the leak a request of 152 MiB, and the node is full before the leak reaches its limit of 256 MiB.
+#[testing::needs(root, tools)]
+#[test]
+fn a_production_task_above_its_request_is_killed_and_a_larger_one_within_its_limit_is_not() {
+    let node = Node::start("cpu=4,memory=512MiB");
+    node.run_job(&job("db", "production", "360MiB"));
+    node.run_job("name = \"leak\"\nband = \"production\"\n[task]\nimage = \"hello:1\"\nsettle = \"0s\"\nports = [\"http\"]\n");
+    let db = node.task("db/0");
+    grow_to(&db, 300);
+    grow_to(&node.task("leak/0"), 220);
+    node.until("leak/0", |task| task["restarts"] == 1 && task["state"] == "running");
+    let events = node.events("leak");
+    assert!(events.contains("furthest above its request"), "{events}");
+    assert_eq!(node.task("db/0")["pid"], db["pid"]);
+}
+
 /// A production task reports a metric that is too high: free tasks get less CPU, then batch tasks.
 #[testing::needs(root, tools)]
 #[test]

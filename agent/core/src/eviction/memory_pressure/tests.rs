@@ -3,11 +3,21 @@
 use super::*;
 
 const MIB: u64 = 1 << 20;
-const NODE: NodeMemory = NodeMemory { capacity: 4096 * MIB, prod_limits: 2048 * MIB, has_trigger: false };
+const NODE: NodeMemory = NodeMemory {
+    capacity: 4096 * MIB,
+    prod_limits: 2048 * MIB,
+    prod_requests: 2048 * MIB,
+    has_preemptible: true,
+    has_hard_limit: false,
+    has_trigger: false,
+};
+const AUTOMATIC: NodeMemory = NodeMemory { prod_limits: 20_000 * MIB, ..NODE };
 
 fn memory(free: u64, prod: u64, spare: u64) -> MemorySample {
     MemorySample {
         available: free * MIB,
+        physically_available: free * MIB,
+        available_after_reclaim: free * MIB,
         prod: prod * MIB,
         preemptible: spare * MIB,
         ..MemorySample::default()
@@ -72,7 +82,7 @@ fn more_is_kept_while_production_grows() {
 /// Otherwise it depends on the moment of the check whether a second task of 97 MiB is evicted.
 #[test]
 fn no_more_is_released_than_production_can_use() {
-    let node = NodeMemory { capacity: 480 * MIB, prod_limits: 256 * MIB, has_trigger: false };
+    let node = NodeMemory { capacity: 480 * MIB, prod_limits: 256 * MIB, prod_requests: 256 * MIB, ..NODE };
     for prod in [139, 170, 220] {
         let mut policy = MemoryPressurePolicy::default();
         policy.decide(0, &memory(240, 2, 194), &node);
@@ -118,4 +128,56 @@ fn tasks_are_evicted_when_production_stalls() {
     assert!(policy.decide(1_500, &stalled(1_500, 1_200_000, 150), &NODE).shortage.is_some());
     // Production also stalls at its own limit, which is not a shortage if the node has enough memory.
     assert_eq!(policy.decide(2_000, &stalled(2_000, 1_500_000, 1_000), &NODE).shortage, None);
+}
+
+fn first_decision(sample: MemorySample, node: NodeMemory) -> MemoryDecision {
+    MemoryPressurePolicy::default().decide(0, &sample, &node)
+}
+
+#[test]
+fn memory_is_exhausted_only_if_neither_cache_nor_lower_bands_can_yield() {
+    let full = memory(30, 4000, 0);
+    assert!(first_decision(full, AUTOMATIC).is_exhausted);
+    assert!(!first_decision(memory(30, 3900, 100), AUTOMATIC).is_exhausted);
+    let cached = MemorySample { available_after_reclaim: 500 * MIB, ..full };
+    assert!(!first_decision(cached, AUTOMATIC).is_exhausted);
+}
+
+#[test]
+fn a_fast_leak_is_noticed_in_time_without_preemptible_tasks() {
+    let node = NodeMemory { has_preemptible: false, has_trigger: true, ..AUTOMATIC };
+    let mut policy = MemoryPressurePolicy::default();
+    let mut at_ms = 0;
+    loop {
+        // The leak takes 1 MiB per millisecond.
+        assert!(at_ms < 1950, "too little time is left for a kill");
+        let step = policy.decide(at_ms, &memory(2000 - at_ms, 2000 + at_ms, 0), &node);
+        if step.is_exhausted {
+            break;
+        }
+        at_ms += step.next_check_ms;
+    }
+    assert!(at_ms > 1850, "killed early, at {at_ms}");
+}
+
+#[test]
+fn a_burst_of_an_automatic_task_evicts_nothing_from_a_node_with_room() {
+    let mut policy = MemoryPressurePolicy::default();
+    policy.decide(0, &memory(1200, 2000, 800), &AUTOMATIC);
+    assert_eq!(policy.decide(100, &memory(900, 2300, 800), &AUTOMATIC).shortage, None);
+}
+
+#[test]
+fn tasks_are_evicted_before_a_hard_limit_which_they_reach_before_the_machine_is_full() {
+    let step = first_decision(memory(60, 500, 800), NodeMemory { has_hard_limit: true, ..NODE });
+    assert!(step.shortage.is_some());
+    assert!((830 * MIB..850 * MIB).contains(&step.limits.0), "{step:?}");
+}
+
+#[test]
+fn page_cache_at_the_common_limit_evicts_nothing() {
+    let mut policy = MemoryPressurePolicy::default();
+    let reading = MemorySample { limit_reached: true, ..memory(2000, 500, 20) };
+    policy.decide(0, &reading, &NODE);
+    assert_eq!(policy.decide(500, &reading, &NODE).shortage, None);
 }

@@ -19,6 +19,7 @@ fn candidates(list: &[(Band, u64, u64, u64)]) -> Vec<Candidate> {
         priority: band.min_priority(),
         used: used * MIB,
         reserved: reserved * MIB,
+        above_request: 0,
         since_ms,
     };
     list.iter().enumerate().map(of).collect()
@@ -100,4 +101,12 @@ fn a_grace_ends_when_there_is_no_time_left_for_it() {
     let killed = selector.select(5_050, &short_of(50), &all);
     assert!(killed.len() == 1 && killed[0].immediate && killed[0].run == run(0));
     assert_eq!(selector.select(5_100, &short_of(50), &all), []);
+}
+
+#[test]
+fn a_leak_goes_before_a_younger_neighbour_that_is_above_its_reservation() {
+    let mut all = candidates(&[(Band::Batch, 500, 100, 9), (Band::Batch, 200, 190, 1)]);
+    all[1].above_request = 10 * MIB;
+    let gone = VictimSelector::default().select(0, &short_of(50), &all);
+    assert_eq!(gone.iter().map(|eviction| eviction.run).collect::<Vec<_>>(), [run(1)]);
 }

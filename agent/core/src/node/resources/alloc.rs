@@ -73,9 +73,10 @@ impl NodeCore {
     }
 
     /// Returns the maximum CPU that a task can use, in thousandths of a core. A task in an alloc can use the
-    /// alloc's entire limit.
+    /// alloc's entire limit. For a task without a limit, this returns its request.
     pub(crate) fn cpu_quota(&self, task: &Task) -> u64 {
-        task.alloc().and_then(|alloc| self.tasks.get(&alloc)).unwrap_or(task).record.spec.request.get(CPU)
+        let spec = &task.alloc().and_then(|alloc| self.tasks.get(&alloc)).unwrap_or(task).record.spec;
+        spec.limit().get(CPU).max(spec.request.get(CPU))
     }
 
     /// Whether the alloc that an offer names, if any, can take the task.

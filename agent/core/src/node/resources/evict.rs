@@ -1,18 +1,20 @@
 //! Eviction of preemptible (batch and free) tasks. The evictors (`agent/node/src/eviction`) choose the task; it ends with the cause
 //! `reclaimed`. The placer then prefers other nodes for it. It restarts on this node only once as much is available as it used.
 //! A task with volumes that only its image declares stays on this node, because they would be deleted with its copy.
+//!
+//! A production task is never evicted, but it is killed if memory runs out while it is above its automatic request.
 
 use model::{
     job::quantity::format_duration,
     node::FailureRecord,
     obstacle::format_amount,
-    resources::{DISK, MEMORY},
+    resources::{CPU, DISK, MEMORY},
     task::Cause,
 };
 
 use crate::{
     event::Eviction,
-    eviction::snapshot::{Preemptible, Protected, SignalSource, Snapshot},
+    eviction::snapshot::{AllocMemory, Preemptible, Protected, SignalSource, Snapshot},
     node::{
         NodeCore,
         task::{EvictedFor, Goal, Stage, Task, WaitsFor},
@@ -28,13 +30,24 @@ const AVOID_NODE_MS: u64 = 60_000;
 /// How often to check whether there is enough capacity again.
 const CAPACITY_CHECK_INTERVAL_MS: u64 = 1_000;
 
+impl Task {
+    /// Returns the memory request in bytes, or `None` if the task has a written limit.
+    fn automatic_memory_request(&self) -> Option<u64> {
+        self.record.spec.sizing.automatic.memory.map(|_| self.counted_request().get(MEMORY))
+    }
+}
+
 impl NodeCore {
     pub(crate) fn on_evict(&mut self, eviction: Eviction) {
         let Eviction { run: id, immediate, resource, used_bytes, reason: why } = eviction;
         let copy = id.copy();
         let Some(task) = self.tasks.get_mut(&copy) else { return };
-        // Production is never evicted.
         if task.record.spec.band.is_prod() {
+            // The request may have risen since the evictor's snapshot.
+            let is_above = task.automatic_memory_request().is_some_and(|request| used_bytes > request);
+            if resource == MEMORY && is_above && task.run_id() == Some(id) {
+                self.kill_above_request(copy, why);
+            }
             return;
         }
         let evicted_for = match resource {
@@ -55,6 +68,22 @@ impl NodeCore {
         } else {
             self.reconcile(copy);
         }
+    }
+
+    /// Kills a production task. Unlike an eviction, this counts as a failure, and the task restarts as after a crash.
+    fn kill_above_request(&mut self, copy: CopyId, why: String) {
+        let Some(task) = self.tasks.get_mut(&copy) else { return };
+        let Some(run) = task.run.as_mut().filter(|run| !matches!(run.stage, Stage::Ended { .. })) else {
+            return;
+        };
+        run.kill_now = true;
+        if task.goal != Goal::Run {
+            return self.reconcile(copy);
+        }
+        let text = format!("killed because the node ran out of memory: {why}");
+        run.limit_exceeded = Some(why);
+        self.record_event(copy, "oom_kill", text.clone());
+        self.end_and_restart(copy, Cause::OomHost, &text);
     }
 
     pub(crate) fn on_free(&mut self, memory: u64) {
@@ -153,8 +182,13 @@ impl NodeCore {
     pub fn eviction_snapshot(&self) -> Snapshot {
         let mut snapshot = Snapshot::default();
         for task in self.tasks.values() {
-            if task.record.spec.band.is_prod() && task.is_allocated() {
-                snapshot.prod_limits += task.counted_request().get(MEMORY);
+            if task.record.spec.band.is_prod() && task.holds_resources() {
+                let request = task.counted_request().get(MEMORY);
+                // The request of a task in an alloc is already counted as part of the alloc.
+                let allocated = if task.is_allocated() { request } else { 0 };
+                let above_request = task.record.spec.limit().get(MEMORY).saturating_sub(request);
+                snapshot.prod_requests += allocated;
+                snapshot.prod_limits += allocated + above_request;
             }
             snapshot.gates.extend(task.gate_source());
             snapshot.metrics.extend(task.metrics_source());
@@ -168,9 +202,19 @@ impl NodeCore {
             let spec = &task.record.spec;
             let reserved = task.reservation().get(MEMORY);
             if spec.band.is_prod() {
-                let limit = spec.request.0.get(MEMORY).copied();
-                let memory = reserved.min(limit.unwrap_or(u64::MAX));
-                snapshot.protected.push(Protected { run: id, band: spec.band, memory });
+                let request = spec.request.0.get(MEMORY).copied();
+                let memory = reserved.min(request.unwrap_or(u64::MAX));
+                let automatic_request = task.automatic_memory_request();
+                let alloc = task.alloc().and_then(|id| {
+                    Some(AllocMemory { id, bytes: self.tasks.get(&id)?.counted_request().get(MEMORY) })
+                });
+                snapshot.protected.push(Protected {
+                    run: id,
+                    band: spec.band,
+                    memory,
+                    automatic_request,
+                    alloc,
+                });
                 snapshot.signals.extend(self.signal_of(task));
             } else {
                 snapshot.preemptible.push(Preemptible {
@@ -180,6 +224,9 @@ impl NodeCore {
                     reserved,
                     disk: task.usage.get(DISK),
                     cpu_milli: self.cpu_quota(task),
+                    has_cpu_quota: spec.alloc.is_none() && spec.limit().get(CPU) > 0,
+                    automatic_request: task.automatic_memory_request().filter(|_| spec.alloc.is_none()),
+                    wanted: spec.sizing.wanted(&spec.request).memory_bytes,
                     since_ms,
                 });
             }

@@ -31,7 +31,7 @@ impl NodeCore {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         let Some(run) = task.run.as_mut() else { return };
         let earlier = run.raised_from.filter(|(_, until_ms)| now_ms < *until_ms).map(|(limit, _)| limit);
-        let limit_bytes = earlier.unwrap_or_else(|| task.record.spec.request.get(MEMORY));
+        let limit_bytes = earlier.unwrap_or_else(|| task.record.spec.limit().get(MEMORY));
         let kills = OomKills { count, cause, limit_bytes };
         let noted = run.oom_kills.map(|before| before.noted_ms).filter(|at| now_ms < at + EVENT_INTERVAL_MS);
         run.oom_kills = Some(Killed { kills, at_ms: now_ms, noted_ms: noted.unwrap_or(now_ms) });
@@ -49,7 +49,7 @@ impl NodeCore {
             let Some(Killed { kills, at_ms, .. }) = task.run.as_ref().and_then(|run| run.oom_kills) else {
                 continue;
             };
-            if kills.may_recur(&spec.request) && self.now.mono_ms < at_ms + MAX_KILL_AGE_MS {
+            if kills.may_recur(&spec.limit()) && self.now.mono_ms < at_ms + MAX_KILL_AGE_MS {
                 all.push(OomKilled { job: spec.job.clone(), index: task.record.key.index, kills });
             }
         }
