@@ -24,7 +24,6 @@ services:
 
   cache:
     image: redis:7
-    mem_limit: 128m
 
 volumes:
   data:

@@ -13,6 +13,10 @@ while true; do
   read -r count used limit < <(covey tasks "$job" --json | jq -r '
     [.items[] | select(.state == "running")] | "\(length) \(map(.usage.cpu_milli) | add // 0) \(map(.limit.cpu_milli) | add // 0)"')
   if ((count > 0)); then
+    if ((limit == 0)); then
+      echo "$job has no CPU limit to scale by; set one: covey set $job task.cpu.max=1" >&2
+      exit 1
+    fi
     wanted=$(((2 * used * count + limit - 1) / limit))
     wanted=$((wanted < min ? min : wanted > max ? max : wanted))
     # One task more or less would make it go up and down.

@@ -11,8 +11,6 @@ services:
     image: hello:1
     command: --listen :8080
     expose: [8080]
-    cpus: 0.1
-    mem_limit: 64m
     deploy:
       replicas: 3
 

@@ -13,7 +13,6 @@ job(
         image = "postgres:17",
         command = ["sh", "-c", "pg_dump -h db -U postgres postgres > /backup/${COVEY_RUN_TIME}.sql"],
         env = {"PGPASSWORD": "app"},
-        memory = "256MiB",
         volumes = [dict(name = "backup", path = "/backup")],
     ),
 )

@@ -12,7 +12,6 @@ job(
     task = dict(
         image = "postgres:17",
         env = {"POSTGRES_PASSWORD": "app"},
-        memory = "512MiB",
         ports = ["pg=5432"],
         # The data stays with the task on its node, also over updates.
         volumes = [dict(name = "data", path = "/var/lib/postgresql/data")],
@@ -26,7 +25,6 @@ job(
     band = "production",
     task = dict(
         image = "redis:7",
-        memory = "128MiB",
         ports = ["redis=6379"],
         health = dict(tcp = "redis"),
     ),
@@ -40,8 +38,6 @@ job(
     task = dict(
         image = image,
         env = {"DATABASE_URL": "postgres://postgres:app@db:5432/postgres", "REDIS_URL": "redis://cache:6379"},
-        cpu = 0.5,
-        memory = "256MiB",
         # Others connect to web:80; the program listens on 8000.
         ports = ["http=80:8000"],
         health = dict(http = "/healthz", port = "http"),

@@ -17,6 +17,7 @@ use model::{
     node::{Allocations, NodeFinding, NodeInfo, SLOW_NODE},
     preemption::Victim,
     resources::Resources,
+    sizing::Size,
     task::{Cause, Report},
 };
 
@@ -113,6 +114,16 @@ impl View {
     pub fn capacity(&self) -> Resources {
         let present = self.nodes.values().filter(|node| node.status != NodeStatus::Gone);
         present.filter_map(|node| node.info.as_ref()).map(|info| &info.capacity).sum()
+    }
+
+    /// Returns the most CPU and the most memory that any node has, or `None` while a node's capacity is unknown.
+    pub fn largest_size(&self) -> Option<Size> {
+        let mut largest = None;
+        for node in self.nodes.values().filter(|node| node.status != NodeStatus::Gone) {
+            let size = Size::of(&node.info.as_ref()?.capacity);
+            largest = Some(size.max(largest.unwrap_or_default()));
+        }
+        largest
     }
 }
 

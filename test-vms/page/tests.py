@@ -26,7 +26,7 @@ echo 'last words'; exit 3
 
 def service(name, task=None, **keys):
     small = {"image": "hello:1", "cpu": "100m", "memory": "64MiB", "ports": ["http"], "settle": "0s", "grace": "1s"}
-    return {"name": name, "task": small | (task or {}), **keys}
+    return {"name": name, "band": "batch", "task": small | (task or {}), **keys}
 
 
 def setUpModule():

@@ -43,6 +43,7 @@ const BANDS: &str = include_str!("cgroup_v2/bands.sh");
 const LIMITED: &str = r#"
 cat > limited.toml <<'END'
 name = "limited"
+band = "batch"
 [task]
 image   = "hello:1"
 command = ["/hello", "--listen", ":${PORT_http}"]

@@ -1,5 +1,6 @@
 //! Requests that list, submit, change and watch jobs.
 
+mod defaults;
 mod digests;
 pub(crate) mod forecast;
 mod image_volumes;
@@ -168,7 +169,7 @@ impl ChangeHandler for calls::Run {
         if notes.is_empty() {
             return Ok(response);
         }
-        Ok(response.map(|submitted| Submitted { notes, ..submitted })?)
+        Ok(response.map(|submitted| Submitted { notes: [submitted.notes, notes].concat(), ..submitted })?)
     }
 }
 
@@ -196,7 +197,8 @@ impl ChangeHandler for calls::RunAll {
         if notes.is_empty() {
             return Ok(response);
         }
-        Ok(response.map(|submitted| SubmittedAll { notes, ..submitted })?)
+        Ok(response
+            .map(|submitted| SubmittedAll { notes: [submitted.notes, notes].concat(), ..submitted })?)
     }
 }
 

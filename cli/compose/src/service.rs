@@ -128,7 +128,8 @@ impl<'a> Service<'a> {
         let at = &node.at;
         match key {
             // `load`, `stack` and `finish` read these.
-            "extends" | "profiles" | "restart" | "command" | "entrypoint" | "environment" | "env_file" => {}
+            "extends" | "profiles" | "restart" | "command" | "entrypoint" | "environment" | "env_file"
+            | "mem_reservation" => {}
             // Ignore empty values, which result from unset variables.
             "container_name" | "hostname" | "user" | "stop_signal" | "working_dir"
                 if node.text()?.trim_matches(':').is_empty() => {}
@@ -198,11 +199,11 @@ impl<'a> Service<'a> {
         self.command()?;
         self.environment(project)?;
         self.restart(project)?;
+        self.reservations()?;
         let own: Vec<&Node> =
             [project.top, node].into_iter().filter_map(|node| node.get("x-covey")).collect();
         own.iter().try_for_each(|keys| self.override_keys(&mut Vec::new(), keys))?;
         self.finish_ports(project)?;
-        self.default_limits();
         self.names();
         Ok(self.job)
     }

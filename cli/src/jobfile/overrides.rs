@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use model::job::{PathSegment, keys::TASK};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::{JobFileError, toml};
 
@@ -54,6 +54,15 @@ impl DocumentOverride {
         matches!(steps[..], ["task", "image"] | ["override", _, "image"])
     }
 
+    /// Returns whether this argument sets the `min` or `max` of an automatic resource.
+    fn is_range_key(&self) -> bool {
+        let steps: Vec<&str> = self.steps.iter().map(String::as_str).collect();
+        matches!(
+            steps[..],
+            ["task", "cpu" | "memory", "min" | "max"] | ["override", _, "cpu" | "memory", "min" | "max"]
+        )
+    }
+
     /// Creates the override for `--count N`.
     pub fn count(count: u32) -> Self {
         DocumentOverride {
@@ -67,6 +76,11 @@ impl DocumentOverride {
     pub(super) fn apply(&self, document: &mut Value) -> Result<(), JobFileError> {
         let mut here = document;
         for (depth, step) in self.steps.iter().enumerate() {
+            if depth + 1 == self.steps.len() && self.is_range_key() && !here.is_object() {
+                // The resource becomes automatic, and its written amount remains the limit.
+                let limit = here.take();
+                *here = json!({"max": limit});
+            }
             here = match here {
                 Value::Object(table) => table.entry(step).or_insert_with(|| Value::Object(Map::new())),
                 Value::Array(items) => {
@@ -90,7 +104,8 @@ impl DocumentOverride {
 
     /// Whether an error at `path` of the document was caused by this argument.
     pub(super) fn covers(&self, path: &[PathSegment]) -> bool {
-        path.len() >= self.steps.len()
+        // A conflict between `min` and `max` is reported for their table.
+        path.len() + usize::from(self.is_range_key()) >= self.steps.len()
             && self.steps.iter().zip(path).all(|(mine, step)| match step {
                 PathSegment::Key(key) => mine == key,
                 PathSegment::Index(index) => *mine == index.to_string(),

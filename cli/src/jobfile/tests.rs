@@ -95,6 +95,18 @@ fn overrides_are_toml_values_or_strings() {
 }
 
 #[test]
+fn min_and_max_can_be_set_whatever_form_the_resource_has() {
+    let memory = |sets: &[&str]| with(sets)["task"]["memory"].take();
+    let only_max = serde_json::json!({"max": "4GiB"});
+    let both = serde_json::json!({"min": "1GiB", "max": "4GiB"});
+    assert_eq!(memory(&["task.memory.max=4GiB"]), only_max);
+    assert_eq!(memory(&["task.memory=1GiB", "task.memory.max=4GiB"]), only_max);
+    assert_eq!(memory(&["task.memory.min=1GiB", "task.memory.max=4GiB"]), both);
+    assert_eq!(memory(&["task.memory=4GiB", "task.memory.min=1GiB"]), both);
+    assert_eq!(memory(&["task.memory=4GiB", "task.memory={}"]), serde_json::json!({}));
+}
+
+#[test]
 fn invalid_overrides_are_refused_with_the_valid_form() {
     for text in ["count", "=3", "a b=3", "a..b=3", "", "a\nb=3", "[task]=3"] {
         assert!(text.parse::<DocumentOverride>().unwrap_err().contains("KEY=VALUE"), "{text}");

@@ -166,6 +166,7 @@ pub(crate) fn restore_plan(
         let jobs = named(&applied.jobs);
         lines.push(match applied.change.kind {
             KeyChangeKind::Removed => format!("removed key: `{key}` is dropped from {jobs}"),
+            KeyChangeKind::KeptDefault { .. } => continue,
             KeyChangeKind::NewDefault { old, new } => {
                 format!("new default: `{key}` is now {new} instead of {old} for {jobs}")
             }

@@ -59,7 +59,11 @@ fn a_snapshot_and_a_volume_backup_of_1_0_0_are_restored() {
     let jobs = ["root/cache", "root/slots", "root/web"];
     assert_eq!(
         plan["new_defaults"],
-        json!([{"key": "task.network", "old": "host", "new": "private", "jobs": jobs}])
+        json!([
+            {"key": "task.network", "old": "host", "new": "private", "jobs": jobs},
+            {"key": "task.cpu", "old": "0.1", "new": "automatic", "jobs": ["root/db", "root/nightly", "root/probe"]},
+            {"key": "task.memory", "old": "128MiB", "new": "automatic", "jobs": ["root/probe"]},
+        ])
     );
     ok(&node, &[&restore[..], &["--yes"]].concat());
 
@@ -76,6 +80,7 @@ fn a_snapshot_and_a_volume_backup_of_1_0_0_are_restored() {
         };
         let mut converted = document(&old);
         converted.as_object_mut().unwrap().remove("public");
+        converted.as_object_mut().unwrap().entry("band").or_insert(json!("batch"));
         assert_eq!(document(&new), converted, "{job}");
     }
     assert_eq!(new["settings"]["lost_after_ms"], 45_000);

@@ -27,8 +27,10 @@ fn submit(node: &Node, owner: &str, job: &str) -> String {
 }
 
 /// Starts a job that sleeps. `keys` holds extra job keys, and `more` holds extra task keys.
+///
+/// The band is batch, because a task needs a right to touch production jobs.
 fn start(node: &Node, owner: &str, name: &str, keys: &str, more: &str) {
-    let said = submit(node, owner, &format!("name = '{name}'\n{keys}\n{SLEEPS}{more}"));
+    let said = submit(node, owner, &format!("name = '{name}'\nband = 'batch'\n{keys}\n{SLEEPS}{more}"));
     assert!(said.starts_with("Some(0)"), "{said}");
 }
 
@@ -94,7 +96,11 @@ fn has(said: &str, wanted: &str) {
 fn a_task_of_root_is_a_plain_user_in_each_kind_of_container() {
     let node = Node::start("cpu=4,memory=4GiB");
     has(
-        &submit(&node, "root", "name = 'slots'\nkind = 'alloc'\n[task]\ncpu = 1\nmemory = '512MiB'"),
+        &submit(
+            &node,
+            "root",
+            "name = 'slots'\nkind = 'alloc'\nband = 'batch'\n[task]\ncpu = 1\nmemory = '512MiB'",
+        ),
         "Some(0)",
     );
     start(&node, "root", "ctl", "identity = true", "user = '7'\nnetwork = 'none'\nread_only = true");
@@ -123,6 +129,8 @@ fn a_task_of_root_is_a_plain_user_in_each_kind_of_container() {
         ("covey stop shop/web", "jobs:shop"),
         ("covey exec unwalled/0 -- /busybox id", "kernel.host_users"),
         ("covey scale unwalled 0", "kernel.host_users"),
+        (&piped("plain", ""), "note: plain gets the band batch"),
+        (&piped("plain", ""), "is unchanged"),
         (&piped("prod", "band = \"production\""), "band.production"),
         (&piped("more", "identity = [\"admin.jobs\"]"), "the task root/ctl/0 lacks rights"),
         ("COVEY_CREDENTIAL= covey jobs", "no credential of this task"),

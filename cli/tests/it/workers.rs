@@ -72,7 +72,7 @@ fn job(node: &Node<'_>, dir: &Path, name: &str, image: &str, mark: &str, keys: &
          files = [{{ path = '/etc/mark', content = '{mark}-file' }}]\nvolumes = [{{ name = 'data', path = '/data' }}]\n\
          command = ['/busybox', 'sh', '-c', 'echo {mark}-volume > /data/mark; echo {mark}-log; exec /busybox sleep 9999']"
     );
-    fs::write(&file, format!("name = '{name}'\n{keys}\n[task]\n{task}\n")).unwrap();
+    fs::write(&file, format!("name = '{name}'\nband = 'batch'\n{keys}\n[task]\n{task}\n")).unwrap();
     file.display().to_string()
 }
 

@@ -85,6 +85,7 @@ use crate::{
 pub use crate::{
     access::{
         bounds::NewBounds,
+        default_band::DefaultBands,
         measured::{Measured, Resize},
         principals::{Login, MAX_TOKEN_TTL_MS, PrincipalRecord, ROOT, TokenRecord},
         quota::{EarlierQuotas, NewQuota, Quota},

@@ -49,6 +49,18 @@ pub(crate) fn document(name: &str, keys: Value) -> Value {
             None => document[key] = value.clone(),
         }
     }
+    with_fixed_defaults(document)
+}
+
+/// Gives a job the band batch and written limits, unless it has its own. A test asks for an automatic resource with `{}`.
+fn with_fixed_defaults(mut document: Value) -> Value {
+    if document["band"].is_null() && document["kind"] != "batch" {
+        document["band"] = json!("batch");
+    }
+    if let Some(task) = document["task"].as_object_mut() {
+        task.entry("cpu").or_insert(json!(0.1));
+        task.entry("memory").or_insert(json!("128MiB"));
+    }
     document
 }
 

@@ -127,7 +127,7 @@ impl Cell {
     fn release(&self, job: &str, keys: &str, version: usize) {
         // The servers have enough CPU: a throttled program would respond late, and the clients would lose their rate.
         let text = format!(
-            "name = '{job}'\n{keys}\n[task]\nimage = 'hello:1'\ncpu = '1'\nmemory = '64MiB'\nports = ['http']\n\
+            "name = '{job}'\nband = 'batch'\n{keys}\n[task]\nimage = 'hello:1'\ncpu = '1'\nmemory = '64MiB'\nports = ['http']\n\
              command = ['/hello', '--listen', ':${{PORT_http}}']\nenv = {{ RELEASE = '{version}' }}\n\
              health = {{ http = '/healthz', port = 'http' }}\n"
         );

@@ -8,6 +8,7 @@ use crate::scenarios::fixture::{Cell, names};
 /// A job that appends its node's name to a file at each start, and `end` at each stop. Stopping blocks while
 /// `/data/hold` exists, so a test can inject a fault in the middle of a move.
 const DB: &str = r#"name = "db"
+band = "batch"
 [task]
 image = "file:///bin/busybox"
 settle = "0s"
@@ -19,6 +20,7 @@ trap stop TERM; echo ${COVEY_NODE} >> /data/log; /busybox sleep 9999 & wait"""]
 "#;
 
 const SIDECAR: &str = r#"name = "sidecar"
+band = "batch"
 [task]
 image = "file:///bin/busybox"
 settle = "0s"

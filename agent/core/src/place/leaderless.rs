@@ -78,7 +78,7 @@ mod tests {
         }
         commands.push(Command::Submit {
             job: job(),
-            document: json!({"name": "web", "count": 4, "task": {"image": "hello:1"}}),
+            document: json!({"name": "web", "band": "batch", "count": 4, "task": {"image": "hello:1"}}),
             images: BTreeMap::from([("hello:1".into(), format!("sha256:{}", "0".repeat(64)))]),
             expect: Expect::Any,
             again: false,

@@ -157,8 +157,9 @@ impl Cell {
             0..5 => {
                 let cpu = [300, 400, 1500][self.dice.below(3)];
                 let document = json!({
-                    "name": job.name, "kind": kinds[at], "count": count,
-                    "task": {"image": "hello:1", "network": "none", "cpu": format!("{cpu}m"), "env": {"A": if self.dice.chance(40) { "b" } else { "c" }}},
+                    "name": job.name, "kind": kinds[at], "count": count, "band": "batch",
+                    "task": {"image": "hello:1", "network": "none", "cpu": format!("{cpu}m"), "memory": "128MiB",
+                        "env": {"A": if self.dice.chance(40) { "b" } else { "c" }}},
                 });
                 let images = BTreeMap::from([("hello:1".to_string(), "sha256:00".to_string())]);
                 Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false }

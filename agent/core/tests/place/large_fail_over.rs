@@ -37,8 +37,7 @@ fn activated(nodes: usize, more: Option<Command>) -> PlacerEvent {
 #[test]
 fn the_first_nodes_of_a_large_cell_keep_the_endpoints_on_those_that_have_not_reported() {
     let job = JobKey { owner: "ann".into(), name: "web".into() };
-    let document =
-        json!({"name": "web", "task": {"image": "hello:1", "cpu": "1", "memory": "1GiB", "ports": ["http"]}});
+    let document = json!({"name": "web", "band": "batch", "task": {"image": "hello:1", "cpu": "1", "memory": "1GiB", "ports": ["http"]}});
     let images = [("hello:1".to_string(), format!("sha256:{}", "0".repeat(64)))].into();
     let submit = Command::Submit {
         job: job.clone(),

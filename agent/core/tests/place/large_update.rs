@@ -96,7 +96,8 @@ impl Cell {
         self.submit_document(document);
     }
 
-    fn submit_document(&mut self, document: serde_json::Value) {
+    fn submit_document(&mut self, mut document: serde_json::Value) {
+        document["band"] = json!("batch");
         let images = [("hello:1".to_string(), format!("sha256:{}", "0".repeat(64)))].into();
         let job = JobKey { name: document["name"].as_str().unwrap().into(), ..web() };
         let expect = Expect::Any;
@@ -250,7 +251,7 @@ fn an_update_of_a_thousand_tasks_never_waits_without_a_reason() {
 #[test]
 fn lists_count_pending_tasks_that_they_leave_out() {
     let mut cell = Cell::new();
-    cell.submit_document(json!({"name": "web", "count": 100_000, "task": {"image": "hello:1", "cpu": 100}}));
+    cell.submit_document(json!({"name": "web", "count": 100_000, "task": {"image": "hello:1", "cpu": 100, "memory": "128MiB"}}));
     let rows = cell.core.tasks();
     assert_eq!((rows.len(), cell.core.jobs()[0].pending), (10_000, 100_000));
     assert!(rows[9_999].reason.as_ref().unwrap().starts_with("and 90000 more, not listed: cpu"));
@@ -272,7 +273,7 @@ fn a_job_that_starts_after_another_passes_as_soon_as_it_is_ready() {
 fn lists_count_finished_tasks_that_they_leave_out() {
     let mut cell = Cell::new();
     for name in ["a", "b"] {
-        let task = json!({"image": "hello:1", "cpu": 100});
+        let task = json!({"image": "hello:1", "cpu": 100, "memory": "128MiB"});
         cell.submit_document(json!({"name": name, "kind": "batch", "count": 10_000, "task": task}));
         let uid = cell.ledger.jobs[&JobKey { name: name.into(), ..web() }].uid;
         let exit = Exit { code: Some(0), signal: None, cause: Cause::Exited };

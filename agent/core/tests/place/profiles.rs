@@ -187,8 +187,7 @@ fn near(now: [u64; 2], settled: [u64; 2]) -> bool {
 #[test]
 fn an_index_that_moves_and_a_new_sibling_begin_where_the_job_had_settled() {
     let mut cell = Cell::new();
-    let document =
-        json!({"name": "web", "count": 1, "task": {"image": "hello:1", "cpu": "500m", "memory": "1GiB"}});
+    let document = json!({"name": "web", "band": "batch", "count": 1, "task": {"image": "hello:1", "cpu": "500m", "memory": "1GiB"}});
     let images = BTreeMap::from([("hello:1".to_string(), "sha256:00".to_string())]);
     cell.entry(Command::Submit {
         job: job(),
@@ -220,8 +219,7 @@ fn an_index_that_moves_and_a_new_sibling_begin_where_the_job_had_settled() {
 
     // There is no profile of another job.
     let stranger = JobKey { owner: "bob".into(), name: "web".into() };
-    let document =
-        json!({"name": "web", "count": 1, "task": {"image": "hello:1", "cpu": "500m", "memory": "1GiB"}});
+    let document = json!({"name": "web", "band": "batch", "count": 1, "task": {"image": "hello:1", "cpu": "500m", "memory": "1GiB"}});
     let images = BTreeMap::from([("hello:1".to_string(), "sha256:00".to_string())]);
     cell.entry(Command::Submit {
         job: stranger.clone(),

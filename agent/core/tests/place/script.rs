@@ -343,7 +343,9 @@ impl Script {
     }
 
     fn submit(&mut self, job: &JobKey, keys: &[&str]) {
-        let mut document = json!({"name": job.name, "task": {"image": "hello:1"}});
+        // A script asks for an automatic resource with `task.memory={}`.
+        let task = json!({"image": "hello:1", "cpu": 0.1, "memory": "128MiB"});
+        let mut document = json!({"name": job.name, "band": "batch", "task": task});
         for pair in keys {
             let (key, value) = pair.split_once('=').expect("key=value");
             let value: Value = serde_json::from_str(value).unwrap_or_else(|_| value.into());

@@ -109,9 +109,10 @@ impl Cell {
         self.handle(PlacerEvent::Report { node: WORKER, message });
     }
 
-    fn submit(&mut self, name: &str, mut document: Value) {
-        document["name"] = name.into();
-        document["task"]["image"] = "hello:1".into();
+    fn submit(&mut self, name: &str, keys: Value) {
+        let task = json!({"image": "hello:1", "cpu": 0.1, "memory": "128MiB"});
+        let mut document = json!({"name": name, "band": "batch", "task": task});
+        model::job::document::merge(&mut document, keys);
         let images = [("hello:1".into(), "sha256:00".into())].into();
         let submit = Command::Submit {
             job: key(name),

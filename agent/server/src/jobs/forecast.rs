@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    slice,
     time::Instant,
 };
 
@@ -35,7 +36,7 @@ use placement::{
 };
 use serde_json::json;
 
-use super::{digests::digests_of, submit::check_count};
+use super::{defaults, digests::digests_of, submit::check_count};
 use crate::{
     alerts,
     nodes::roster,
@@ -101,8 +102,7 @@ impl Question {
     pub(crate) fn diff(&self, call: &DiffJobs, mut cell: Forecast) -> Result<Diff, Refusal> {
         let DiffJobs { documents, owner, .. } = call;
         let has_time = time_limit();
-        let jobs = documents.iter().map(|document| self.submission(&mut cell, document, owner.as_ref()));
-        let jobs = jobs.collect::<Result<Vec<_>, _>>()?;
+        let jobs = self.submissions(&mut cell, documents, owner.as_ref())?;
         // A user with read-only access may still compare the jobs with a file.
         if jobs.iter().any(|new| cell.ledger.may_change(&self.stamp.principal, &new.job.owner)) {
             self.submit(&cell, jobs.clone())?;
@@ -132,9 +132,7 @@ impl Question {
                 Scenario::AddNodes { count: *count, like, capacity: capacity.clone(), labels: labels.clone() }
             }
             WhatIfCall::Run { documents, owner } => {
-                let jobs =
-                    documents.iter().map(|document| self.submission(&mut cell, document, owner.as_ref()));
-                let jobs = jobs.collect::<Result<_, _>>()?;
+                let jobs = self.submissions(&mut cell, documents, owner.as_ref())?;
                 Scenario::Commands(vec![self.submit(&cell, jobs)?])
             }
             WhatIfCall::Job { job, verb } => {
@@ -163,7 +161,15 @@ impl Question {
         let job = match of {
             MoreOf::Existing { job } => job_key(&self.stamp, job),
             MoreOf::New { document, owner } => {
-                let mut new = self.submission(&mut cell, document, owner.as_ref())?;
+                let owner = owner_of(&self.stamp, owner.as_ref())?;
+                let mut document = document.clone();
+                defaults::add_bands(
+                    &cell.ledger,
+                    &self.stamp.principal,
+                    &owner,
+                    slice::from_mut(&mut document),
+                );
+                let mut new = self.submission(&mut cell, &document, &owner)?;
                 // Pick an unused name, so that an existing job of this name keeps running alongside the new
                 // one.
                 for number in 1.. {
@@ -182,17 +188,30 @@ impl Question {
         whatif::more(cell, &job, MAX_JOB_TASKS, has_time)
     }
 
+    /// Builds the submissions for jobs that are submitted together, with the bands that they would get.
+    fn submissions(
+        &self,
+        cell: &mut Forecast,
+        documents: &[JobDocument],
+        owner: Option<&String>,
+    ) -> Result<Vec<Submission>, Refusal> {
+        let owner = owner_of(&self.stamp, owner)?;
+        let mut documents = documents.to_vec();
+        defaults::add_bands(&cell.ledger, &self.stamp.principal, &owner, &mut documents);
+        documents.iter().map(|document| self.submission(cell, document, &owner)).collect()
+    }
+
     /// Builds the submission for a document. If the query has no digests, the job keeps its current ones.
     fn submission(
         &self,
         cell: &mut Forecast,
         document: &JobDocument,
-        owner: Option<&String>,
+        owner: &str,
     ) -> Result<Submission, Refusal> {
         let new = document.job()?;
         check_count(new.count)?;
         alerts::check_rules(&new.alerts)?;
-        let job = JobKey { owner: owner_of(&self.stamp, owner)?, name: new.name.clone() };
+        let job = JobKey { owner: owner.into(), name: new.name.clone() };
         let images = self.images.as_ref().or_else(|| Some(&cell.ledger.jobs.get(&job)?.images));
         let images = images.map(|all| digests_of(&new, all)).unwrap_or_default();
         cell.documents.push(CurrentDocument::with_job(document.json().clone(), Some(new)));

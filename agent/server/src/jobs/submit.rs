@@ -1,6 +1,6 @@
 //! Validates new jobs and new versions of jobs, and submits them to the ledger.
 
-use std::sync::Arc;
+use std::{slice, sync::Arc};
 
 use agent_control::errors::invalid;
 use agent_images::Images;
@@ -20,6 +20,7 @@ use model::{
 use serde_json::json;
 
 use super::{
+    defaults,
     digests::{self, digests_of},
     image_volumes,
 };
@@ -63,7 +64,15 @@ pub(crate) async fn run(cx: &Context<'_>, call: &calls::Run) -> Decided<Submitte
     check_count(job.count)?;
     alerts::check_rules(&job.alerts)?;
     let key = JobKey { owner: owner_of(&cx.stamp, call.owner.as_ref())?, name: job.name.clone() };
+    let mut completed = call.document.clone();
+    let mut notes = defaults::limit_notes(cx, slice::from_ref(&completed)).await;
     let ledger = cx.ledger();
+    notes.extend(defaults::add_bands(
+        &ledger,
+        &cx.stamp.principal,
+        &key.owner,
+        slice::from_mut(&mut completed),
+    ));
     let there = ledger.jobs.get(&key).filter(|r| !r.stopped);
     let images = match ledger.jobs.get(&key) {
         Some(record) if call.keep_images => record.images.clone(),
@@ -74,7 +83,7 @@ pub(crate) async fn run(cx: &Context<'_>, call: &calls::Run) -> Decided<Submitte
     // Only `SubmitAll` stores an origin, but it does not rerun a finished job.
     let kept = ledger.jobs.get(&key).filter(|record| call.keep_origin && !record.is_finished());
     let job = key.clone();
-    let document = call.document.json().clone();
+    let document = completed.json().clone();
     let expect = call.read.filter(|_| !call.create).map_or(Expect::Absent, as_read);
     let calls::Run { again, force, .. } = *call;
     let command = match kept.and_then(|record| record.origin().cloned()) {
@@ -87,7 +96,7 @@ pub(crate) async fn run(cx: &Context<'_>, call: &calls::Run) -> Decided<Submitte
     };
     drop(ledger);
     let remark = cx.remark();
-    let (done, changed) = cx.propose_jobs(command, &[&call.document]).await?;
+    let (done, changed) = cx.propose_jobs(command, &[&completed]).await?;
     let done = done.or_else(|| cx.ledger().jobs.get(&key).map(|now| (now.uid, now.version)));
     let Some((uid, version)) = done else {
         return Err(invalid(format!("the ledger did not return the current version of {key}")).into());
@@ -99,20 +108,11 @@ pub(crate) async fn run(cx: &Context<'_>, call: &calls::Run) -> Decided<Submitte
             Some(was) => format!("{by} changed it from version {was} to {}", version.number),
             None => format!("{by} created it"),
         };
-        record_submission(cx, &key, &call.document, text + &remark);
+        record_submission(cx, &key, &completed, text + &remark);
     }
     let chosen_ports = chosen_ports(cx, &key);
     let JobKey { owner, name } = key;
-    Ok(Submitted {
-        name,
-        owner,
-        uid: Some(uid),
-        version: version.number,
-        was,
-        changed,
-        chosen_ports,
-        notes: Vec::new(),
-    })
+    Ok(Submitted { name, owner, uid: Some(uid), version: version.number, was, changed, chosen_ports, notes })
 }
 
 /// Returns the published ports that the cell has chosen for a job.
@@ -152,19 +152,27 @@ pub(crate) async fn run_all(
     force: bool,
 ) -> Decided<SubmittedAll> {
     let images = cx.forwarded.images.clone().unwrap_or_default();
-    let submission = |RunJob { document, read, origin }: &RunJob| -> Result<Submission, Refusal> {
-        let job = document.job()?;
-        check_count(job.count)?;
-        alerts::check_rules(&job.alerts)?;
-        let expect = read.map_or(Expect::Absent, as_read);
-        let document = document.json().clone();
-        let images = digests_of(&job, &images);
-        let origin = origin.clone();
-        let job = JobKey { owner: owner.clone(), name: job.name.clone() };
-        Ok(Submission { job, document, images, expect, origin })
-    };
-    let documents = jobs.iter().map(|job| &job.document).collect::<Vec<_>>();
-    let jobs = jobs.iter().map(submission).collect::<Result<Vec<_>, Refusal>>()?;
+    let mut completed: Vec<JobDocument> = jobs.iter().map(|job| job.document.clone()).collect();
+    let mut notes = defaults::limit_notes(cx, &completed).await;
+    notes.extend(defaults::add_bands(&cx.ledger(), &cx.stamp.principal, &owner, &mut completed));
+    let submission =
+        |RunJob { read, origin, .. }: &RunJob, document: &JobDocument| -> Result<Submission, Refusal> {
+            let job = document.job()?;
+            check_count(job.count)?;
+            alerts::check_rules(&job.alerts)?;
+            let expect = read.map_or(Expect::Absent, as_read);
+            let document = document.json().clone();
+            let images = digests_of(&job, &images);
+            let origin = origin.clone();
+            let job = JobKey { owner: owner.clone(), name: job.name.clone() };
+            Ok(Submission { job, document, images, expect, origin })
+        };
+    let documents = completed.iter().collect::<Vec<_>>();
+    let jobs = jobs
+        .iter()
+        .zip(&completed)
+        .map(|(job, document)| submission(job, document))
+        .collect::<Result<Vec<_>, Refusal>>()?;
     let before = cx.ledger();
     let command = Command::SubmitAll { jobs: jobs.clone(), again, force };
     cx.propose_jobs(command, &documents).await?;
@@ -192,7 +200,7 @@ pub(crate) async fn run_all(
         }
     };
     let submitted = jobs.iter().zip(documents).map(|(new, document)| submitted(&new.job, document)).collect();
-    Ok(SubmittedAll { jobs: submitted, dropped: dropped(&now, &jobs), notes: Vec::new() })
+    Ok(SubmittedAll { jobs: submitted, dropped: dropped(&now, &jobs), notes })
 }
 
 /// The jobs that earlier runs of the same configurations have submitted, and this one has not.

@@ -97,7 +97,7 @@ fn submission(job: JobKey, kind: &str, count: u32, defective: bool) -> Submissio
         "name": job.name, "kind": kind, "count": count, "band": band,
         "task": {
             "image": "hello:1", "cpu": format!("{cpu}m"), "grace": "400ms", "settle": "300ms", "volumes": volumes,
-            "ports": ports,
+            "memory": "128MiB", "ports": ports,
             // A changed limit is applied in place, whereas a changed variable needs a new container.
             "env": {"LEVEL": if chance(300) { "debug" } else { "info" }},
         },

@@ -172,7 +172,8 @@ impl Trial {
         let lease_ms = if chance(200) { DEFAULT_LEASE_MS } else { 2_000 };
         let job = JobKey { owner: "me".into(), name: "db".into() };
         let document = json!({
-            "name": "db", "singleton": "strict", "lease": format!("{lease_ms}ms"), "task": {"image": "hello:1"},
+            "name": "db", "singleton": "strict", "lease": format!("{lease_ms}ms"), "band": "batch",
+            "task": {"image": "hello:1", "cpu": 0.1, "memory": "128MiB"},
         });
         let images = [("hello:1".into(), "sha256:00".into())].into();
         let expect = Expect::Any;

@@ -1,6 +1,6 @@
 //! How many tasks run, where, and with which limits.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{Project, Service};
 use crate::{
@@ -9,10 +9,6 @@ use crate::{
     yaml::Node,
 };
 
-/// The default limits for a service. Every task needs limits, and the job file defaults are too low for most
-/// images.
-const DEFAULT_CPU: &str = "500m";
-const DEFAULT_MEMORY_BYTES: u64 = 512 << 20;
 /// The limits of a job's labels.
 const MAX_LABELS: usize = 16;
 const MAX_LABEL_BYTES: usize = 256;
@@ -50,7 +46,7 @@ impl Service<'_> {
             limits.keys()?.try_for_each(|(key, node)| self.limit(key, node))?;
         }
         let Some(reservations) = node.get("reservations") else { return Ok(()) };
-        project.note_unknown_keys("reservations", reservations, &["devices"])?;
+        project.note_unknown_keys("reservations", reservations, &["cpus", "memory", "devices"])?;
         reservations.items_of("devices")?.iter().try_for_each(|device| self.gpu(device))
     }
 
@@ -79,28 +75,44 @@ impl Service<'_> {
         Ok(())
     }
 
-    pub(super) fn default_limits(&mut self) {
-        let at = &self.node.at;
-        let task = &self.job.document["task"];
-        // Java needs about twice its heap size.
-        let values =
-            task["env"].as_object().into_iter().flat_map(|env| env.values()).filter_map(Value::as_str);
-        let heap = values
-            .flat_map(str::split_whitespace)
-            .filter_map(|word| units::bytes(word.strip_prefix("-Xmx")?))
-            .max();
-        let memory = show_size(DEFAULT_MEMORY_BYTES.max(heap.unwrap_or(0).saturating_mul(2)));
-        let mut limits = Vec::new();
-        for (key, value) in [("cpu", Value::from(DEFAULT_CPU)), ("memory", memory)] {
-            if self.job.document["task"][key].is_null() {
-                limits.push(format!("{key} {}", value.to_string().trim_matches('"')));
-                self.set(&["task", key], value, at);
+    /// Converts reservations into lowest requests. The limits must have been converted before.
+    pub(super) fn reservations(&mut self) -> Result {
+        let service = self.node;
+        let reserved = |key: &str| service.get("deploy")?.get("resources")?.get("reservations")?.get(key);
+        if let Some(node) = reserved("cpus").filter(|node| !is_unset(node)) {
+            let text = node.text()?;
+            let wrong = |_| node.at.says(format!("this must be a number of cores such as 0.5, not `{text}`"));
+            let cores = text.parse::<f64>().map_err(wrong)?;
+            let limit = self.job.document["task"]["cpu"].as_str().and_then(|text| text.parse::<f64>().ok());
+            if let Some(limit) = limit.filter(|limit| cores > *limit) {
+                return refuse_reservation(node, "CPU", &limit.to_string());
+            }
+            self.set_min("cpu", format!("{}m", (cores * 1000.0).round().max(1.0)).into(), node);
+        }
+        if let Some(node) =
+            reserved("memory").or(service.get("mem_reservation")).filter(|node| !is_unset(node))
+        {
+            let bytes = units::size(node)?;
+            let limit = &self.job.document["task"]["memory"];
+            let limit = limit.as_str().map_or_else(|| limit.to_string(), str::to_owned);
+            if units::bytes(&limit).is_some_and(|limit| bytes > limit) {
+                return refuse_reservation(node, "memory", &limit);
+            }
+            if bytes > 0 {
+                self.set_min("memory", show_size(bytes), node);
             }
         }
-        if !limits.is_empty() {
-            let limits = limits.join(", ");
-            self.remark_that_it(at, &format!("is limited to {limits}; `cpus` and `mem_limit` change that"));
+        Ok(())
+    }
+
+    /// Makes a resource automatic with this lowest request. Its limit, if it has one, becomes `max`.
+    fn set_min(&mut self, key: &str, min: Value, reservation: &Node) {
+        let slot = self.slot(&["task", key]);
+        let limit = slot.take();
+        if !limit.is_null() {
+            *slot = json!({"max": limit});
         }
+        self.set(&["task", key, "min"], min, &reservation.at);
     }
 
     /// Converts a platform such as `linux/arm64/v8` to an architecture constraint, because covey does not
@@ -217,6 +229,16 @@ impl Service<'_> {
             project.note_unknown_keys("logging.options", options, &["max-size", "max-file"])
         })
     }
+}
+
+/// Whether a reservation means "none". An empty value results from an unset variable.
+fn is_unset(node: &Node) -> bool {
+    node.as_text().is_some_and(|text| text.is_empty() || text.parse().is_ok_and(|number: f64| number <= 0.0))
+}
+
+fn refuse_reservation(node: &Node, resource: &str, limit: &str) -> Result {
+    let message = format!("the {resource} reservation of {} is above the limit of {limit}", node.text()?);
+    node.at.refuse(message, "lower the reservation, or raise or remove the limit")
 }
 
 /// Maps a Swarm node attribute to the corresponding covey node label.

@@ -74,6 +74,36 @@ fn assert_converted(cases: &[(&str, &str, Value)]) {
 }
 
 #[test]
+fn resources_are_automatic_and_a_reservation_is_the_lowest_request() {
+    assert_converted(&[
+        ("init: true", "/task/cpu", Value::Null),
+        ("init: true", "/task/memory", Value::Null),
+        ("mem_reservation: 0, mem_limit: 1g", "/task/memory", json!("1024MiB")),
+        ("mem_reservation: 64m, mem_limit: 1g", "/task/memory", json!({"min": "64MiB", "max": "1024MiB"})),
+        ("deploy: {resources: {reservations: {memory: 2G}}}", "/task/memory", json!({"min": "2048MiB"})),
+        (
+            "cpus: 2, deploy: {resources: {reservations: {cpus: 0.25}}}",
+            "/task/cpu",
+            json!({"min": "250m", "max": "2"}),
+        ),
+    ]);
+}
+
+#[test]
+fn a_reservation_above_the_limit_is_refused_with_its_line() {
+    for (keys, wanted) in [
+        ("mem_reservation: 2G, mem_limit: 512m", "the memory reservation of 2G is above the limit of 512MiB"),
+        (
+            "cpus: 0.5, deploy: {resources: {reservations: {cpus: 2}}}",
+            "the CPU reservation of 2 is above the limit of 0.5",
+        ),
+    ] {
+        let error = with(&[("c.yaml", &one(keys))], &Facts::default(), |_| {}).err().unwrap();
+        assert!(error.contains("c.yaml:3") && error.contains(wanted), "{error}");
+    }
+}
+
+#[test]
 fn commands_and_ports_become_those_of_a_job() {
     assert_converted(&[
         (r#"command: sh -c 'echo $$A "b"'"#, "/task/args", json!(["sh", "-c", "echo $$A \"b\""])),
@@ -136,7 +166,6 @@ fn checks_limits_and_volumes_become_those_of_a_job() {
         ),
         ("healthcheck: {test: [NONE]}", "/task/ready", Value::Null),
         ("deploy: {resources: {limits: {memory: 1.5G}}}", "/task/memory", json!("1536MiB")),
-        ("environment: {OPTS: -Xms1g -Xmx1g}", "/task/memory", json!("2048MiB")),
         ("deploy: {mode: global}", "/kind", json!("system")),
         (
             "deploy: {placement: {constraints: [node.labels.disk == ssd, node.hostname != h1]}}",

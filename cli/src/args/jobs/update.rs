@@ -55,10 +55,13 @@ pub(crate) struct Diff {
 ///
 /// Keys and values are the same as in job files. All other values are kept, and so are the job's images
 /// unless you set one. The change is rolled out as after `covey run`. A later `covey run` of the job's file
-/// restores the values in the file.
+/// restores the values in the file. If the file names no band and no priority, the job keeps its band.
+///
+/// `task.memory=1GiB` sets both the request and the limit. `task.memory.max=4GiB` sets only the limit, and the request
+/// follows the measured use. `task.memory={}` makes both automatic again. The same applies to `task.cpu`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey set web task.memory=1GiB priority=180\n  covey set web task.image=app:2 --wait\n  covey set \
+    after_help = "Examples:\n  covey set web task.memory.max=4GiB\n  covey set web task.image=app:2 --wait\n  covey set \
     web 'require=[\"disk=ssd\"]' --dry-run"
 )]
 pub(crate) struct Set {

@@ -6,6 +6,7 @@ use api::{
     calls,
     documents::{
         Single,
+        change::Submitted,
         job::{JobDetails, JobState},
         task::Task,
     },
@@ -20,6 +21,7 @@ use tokio::{
     time::sleep,
 };
 
+use super::run::print_notes;
 use crate::{
     args,
     commands::tasks::logs::{Collected, LogOptions, print_log},
@@ -72,7 +74,9 @@ pub(crate) async fn once(args: args::Run, session: &Session) -> Result<(), Failu
         again,
         force,
     };
-    session.ask(call).await?;
+    let done = session.ask(call).await?;
+    // The job exists now, so an unreadable response must not keep it from being followed and removed.
+    print_notes(&document::read::<Submitted>(&done).unwrap_or_default().notes);
     let log = Collected::default();
     let ended = match follow_until_exit(&task, &log, &mut signals, session).await {
         Ok(()) => result(&task, log, session).await,

@@ -75,9 +75,7 @@ pub(crate) async fn run(args: args::Run, session: &Session) -> Result<(), Failur
         true => SubmittedAll { jobs: vec![document::read::<Submitted>(&done)?], ..SubmittedAll::default() },
         false => document::read(&done)?,
     };
-    for note in submitted.iter().flat_map(|job| &job.notes).chain(&notes) {
-        say!("note: {}", output::printable(note));
-    }
+    print_notes(submitted.iter().flat_map(|job| &job.notes).chain(&notes));
     if args.prune {
         for name in &dropped {
             let job = JobName { owner: args.owner.clone(), name: name.clone() };
@@ -95,6 +93,13 @@ pub(crate) async fn run(args: args::Run, session: &Session) -> Result<(), Failur
     let targets = targets.into_iter().zip(&submitted);
     let targets = targets.map(|((job, name), done)| wait::Target::of(&job, name, done.version));
     wait::until_settled(targets, args.timeout, session).await
+}
+
+/// Prints the cell's notes on a submission.
+pub(super) fn print_notes<'a>(notes: impl IntoIterator<Item = &'a String>) {
+    for note in notes {
+        say!("note: {}", output::printable(note));
+    }
 }
 
 /// Warns about host paths that scheduled backups will skip. This happens at submission, because nobody reads

@@ -6,7 +6,10 @@ use api::{
 };
 use model::{error::ErrorCode, job::Job};
 
-use super::{run::report, wait};
+use super::{
+    run::{print_notes, report},
+    wait,
+};
 use crate::{
     args, document,
     failure::Failure,
@@ -48,11 +51,13 @@ pub(crate) async fn set(args: args::jobs::update::Set, session: &Session) -> Res
         force,
     };
     let done = session.ask(call).await?;
+    let submitted = document::read::<Submitted>(&done)?;
+    print_notes(&submitted.notes);
     if !(args.wait && session.out.is_json()) {
         session.out.print(&done, |done| report(&name, done))?;
     }
     if args.wait {
-        let target = wait::Target::of(&job, args.job, document::read::<Submitted>(&done)?.version);
+        let target = wait::Target::of(&job, args.job, submitted.version);
         wait::until_settled([target], args.timeout, session).await?;
     }
     Ok(())

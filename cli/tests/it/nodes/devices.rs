@@ -15,7 +15,7 @@ fn agent(dir: &Path, gpus: &[String]) -> Child {
 
 fn job(name: &str, count: u32, gpus: u32) -> String {
     format!(
-        "name = '{name}'\ncount = {count}\nrequire = ['gpu.model=t4']\n[task]\nimage = 'hello:1'\n\
+        "name = '{name}'\nband = 'batch'\ncount = {count}\nrequire = ['gpu.model=t4']\n[task]\nimage = 'hello:1'\n\
          ports = ['http']\nsettle = '0s'\nresources = {{ gpu = {gpus} }}\n"
     )
 }

@@ -152,7 +152,7 @@ fn a_task_is_killed_at_its_memory_limit_but_never_by_a_lower_limit() {
 #[test]
 fn a_lack_of_memory_on_the_node_is_distinguished_from_the_tasks_own_limit() {
     let node = Node::start("cpu=2,memory=1GiB");
-    node.run_job(&web("memory = \"256MiB\"\n"));
+    node.run_job(&format!("band = \"batch\"\n{}", web("memory = \"256MiB\"\n")));
     let task = node.task("web/0");
     let own = cgroup(task["pid"].as_u64().unwrap(), "memory");
     let most = ["memory.limit_in_bytes", "memory.max"].map(|file| own.with_file_name(file));

@@ -24,7 +24,7 @@ const CAPACITY: &str = "cpu=2,memory=1GiB";
 #[test]
 fn after_a_power_cut_the_event_says_that_the_machine_was_off() {
     let mut node = Node::start(CAPACITY);
-    node.run_job("name = \"web\"\n[task]\nimage = \"hello:1\"\nsettle = \"0s\"\nports = [\"http\"]\n");
+    node.run_job("name = \"web\"\nband = \"batch\"\n[task]\nimage = \"hello:1\"\nsettle = \"0s\"\nports = [\"http\"]\n");
     let data = node.dir.path().join("data");
     let bundle = fs::read_dir(data.join("bundles")).unwrap().next().unwrap().unwrap().path();
     let state: Value = serde_json::from_slice(&fs::read(bundle.join("state.json")).unwrap()).unwrap();

@@ -38,7 +38,7 @@ use serde_json::{Map, Value};
 use self::task::template;
 use super::{
     Band, DEFAULT_BATCH_RETRIES, Job, Kind, Template,
-    field::{DocumentError, Field},
+    field::{DocumentError, Field, Table},
     keys::{JOB, OVERRIDE, TASK},
     name, quantity,
     stack::STACK_LABEL,
@@ -115,11 +115,7 @@ impl Job {
         let table = root.table(&JOB)?;
         let name = label(&table.required("name", "give the job a name: name = \"web\"")?)?;
         let kind = table.get("kind").map_or(Ok(Kind::Service), |f| f.one_of(&KINDS))?;
-        let band = table.get("band").map_or(Ok(Band::Batch), |f| {
-            f.text("a string")?
-                .parse()
-                .map_err(|_| f.error("must be free, batch, production or monitoring", None))
-        })?;
+        let band = band(&table, document)?;
         let mut job = Job {
             kind,
             count: u32::from(kind != Kind::System),
@@ -204,6 +200,16 @@ pub fn task_tables(document: &Value) -> impl Iterator<Item = &Value> + Clone {
     items(document, "override").chain([&document["task"]])
 }
 
+/// Returns the band of a valid document: the written band, else that of the written priority, else the default for the job's kind.
+pub fn band_in(document: &Value) -> Band {
+    let written = document["band"].as_str().and_then(|name| name.parse::<Band>().ok());
+    let implied = document["priority"]
+        .as_u64()
+        .and_then(|priority| Band::ALL.into_iter().rfind(|band| u64::from(band.min_priority()) <= priority));
+    let of_kind = if document["kind"] == "batch" { Band::Batch } else { Band::Production };
+    written.or(implied).unwrap_or(of_kind)
+}
+
 /// Iterates over the list at `key` in a table. Yields nothing if the value is not a list.
 pub fn items<'a>(table: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> + Clone + use<'a> {
     table[key].as_array().into_iter().flatten()
@@ -250,6 +256,17 @@ fn retries(f: &Field<'_>, kind: Kind) -> Result<u32, DocumentError> {
         return Err(f.hinted("is for batch jobs: a service is restarted until it is stopped", hint));
     }
     f.integer_u32(0..=MAX_RETRIES)
+}
+
+fn band(table: &Table<'_>, document: &Value) -> Result<Band, DocumentError> {
+    if let Some(f) = table.get("band") {
+        let unknown = |_| f.error("must be free, batch, production or monitoring", None);
+        return f.text("a string")?.parse().map_err(unknown);
+    }
+    if let Some(f) = table.get("priority") {
+        f.integer_u32(0..=Band::Monitoring.min_priority() + 99)?;
+    }
+    Ok(band_in(document))
 }
 
 fn priority(f: &Field<'_>, band: Band) -> Result<u32, DocumentError> {

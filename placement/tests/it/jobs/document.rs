@@ -192,12 +192,33 @@ fn all_that_a_container_can_be() {
 #[test]
 fn defaults() {
     let job = read(&json!({"name": "web", "task": {"image": "hello:1"}}));
-    assert_eq!((job.kind, job.band, job.priority, job.count), (Kind::Service, Band::Batch, 150, 1));
+    assert_eq!((job.kind, job.band, job.priority, job.count), (Kind::Service, Band::Production, 250, 1));
     assert_eq!((job.task.request.get(CPU), job.task.request.get(MEMORY)), (100, 128 << 20));
     assert_eq!((job.task.grace_ms, job.task.command, job.spread.len()), (10_000, None, 0));
     for (band, middle) in [("free", 50), ("production", 250), ("monitoring", 350)] {
         assert_eq!(read(&json!({"name": "a", "band": band, "task": {"image": "b"}})).priority, middle);
     }
+}
+
+#[test]
+fn without_a_band_the_priority_or_else_the_kind_selects_it() {
+    for (priority, band) in
+        [(0, Band::Free), (199, Band::Batch), (200, Band::Production), (399, Band::Monitoring)]
+    {
+        assert_eq!(read(&json!({"name": "a", "priority": priority, "task": {"image": "b"}})).band, band);
+    }
+    for (kind, band) in [("batch", Band::Batch), ("system", Band::Production)] {
+        assert_eq!(read(&json!({"name": "a", "kind": kind, "task": {"image": "b"}})).band, band);
+    }
+}
+
+#[test]
+fn a_max_above_every_node_gets_a_note() {
+    let job =
+        read(&json!({"name": "a", "task": {"image": "b", "cpu": {"max": 2}, "memory": {"max": "4GiB"}}}));
+    let notes = job.notes_on_limits_above(model::sizing::Size { cpu_milli: 2000, memory_bytes: 1 << 30 });
+    assert_eq!(notes.len(), 1, "{notes:?}");
+    assert!(notes[0].ends_with("the limit will be the node's memory"), "{notes:?}");
 }
 
 #[test]
@@ -219,7 +240,7 @@ fn amounts_in_every_form() {
 #[test]
 fn meaning_does_not_depend_on_the_writing() {
     let short = json!({"name": "web", "task": {"image": "hello:1", "cpu": 0.5, "memory": "1GiB"}});
-    let long = json!({"name": "web", "kind": "service", "count": 1, "priority": 150, "spread": [],
+    let long = json!({"name": "web", "kind": "service", "count": 1, "priority": 250, "spread": [],
         "task": {"image": "hello:1", "cpu": "500m", "memory": "1024MiB", "grace": "10s", "env": {}}});
     assert!(is_equivalent(&short, &long));
     let mut more = long.clone();

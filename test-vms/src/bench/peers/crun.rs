@@ -76,7 +76,7 @@ fn unmount_unified() -> std::result::Result<(), Errno> {
     umount2(UNIFIED, MntFlags::MNT_DETACH)
 }
 
-/// The OCI configuration: host network, other namespaces new, and the default limits of a covey task.
+/// The OCI configuration: host network, other namespaces new, and the same limits as the covey task.
 fn spec(id: &str) -> serde_json::Value {
     let mount = |to: &str, kind: &str, options: &[&str]| json!({ "destination": to, "type": kind, "source": kind, "options": options });
     json!({

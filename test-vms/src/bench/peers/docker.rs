@@ -101,7 +101,7 @@ impl Docker {
         client
     }
 
-    /// A command that starts one container, with the default limits of a covey task.
+    /// A command that starts one container, with the same limits as the covey task.
     pub(crate) fn run(&self, name: &str) -> Command {
         let mut client = self.client();
         client.args(["run", "-d", "--network", "host", "--cpus", "0.1", "--memory", "128m", "--name", name]);

@@ -102,7 +102,7 @@ fn sample(cell: &Cell, observed: &Mutex<Observed>) {
 fn a_strict_singleton_never_runs_twice_under_random_faults() {
     let cell = Cell::new("long-strict", 5);
     let job = format!(
-        "name = \"db\"\ncount = {SINGLETONS}\nsingleton = \"strict\"\nlease = \"{}s\"\n[task]\nimage = \"hello:1\"\n\
+        "name = \"db\"\nband = \"batch\"\ncount = {SINGLETONS}\nsingleton = \"strict\"\nlease = \"{}s\"\n[task]\nimage = \"hello:1\"\n\
          ports = [\"http\"]\ncommand = [\"/hello\", \"--listen\", \":${{PORT_http}}\"]\n",
         LEASE.as_secs()
     );

@@ -58,7 +58,7 @@ impl Version {
 /// A job of web servers with a health check and nothing else, in its version `number`.
 fn file(cell: &Cell, job: &str, number: usize, version: Version, update: &str) -> String {
     let text = format!(
-        "name = \"{job}\"\ncount = {TASKS}\n{update}[task]\nimage = \"hello:1\"\ncpu = \"20m\"\nmemory = \"16MiB\"\nports = [\"http\"]\n\
+        "name = \"{job}\"\nband = \"batch\"\ncount = {TASKS}\n{update}[task]\nimage = \"hello:1\"\ncpu = \"20m\"\nmemory = \"16MiB\"\nports = [\"http\"]\n\
          grace = \"2s\"\ncommand = [\"/hello\", \"--listen\", \":${{PORT_http}}\"{}]\nenv = {{ RELEASE = \"{number}\" }}\n\
          health = {{ http = \"/healthz\", port = \"http\", interval = \"1s\", start = \"3s\" }}\n",
         version.argument()

@@ -24,6 +24,7 @@ const PUBLIC: [&str; 2] = ["h2", "h3"];
 
 /// A job that reports the client and its request, and forwards WebSockets to [`serve_echo`].
 const API: &str = r#"name = "api"
+band = "batch"
 domain = "example.org/api"
 # The task runs beside one of the proxies.
 require = ["node!=h1"]

@@ -40,15 +40,19 @@ fn people(cell: &mut Cell) {
     let name = ["slots", "web", "ship", "work", "high"][dice.below(5)];
     let job = JobKey { owner: "me".into(), name: name.into() };
     let count = 1 + dice.below(3);
-    let task = json!({"image": "hello:1", "network": "none", "cpu": ([0.1, 0.3][dice.below(2)]), "env": {"A": dice.below(2).to_string()}});
+    let task = json!({"image": "hello:1", "network": "none", "cpu": ([0.1, 0.3][dice.below(2)]), "memory": "128MiB",
+        "env": {"A": dice.below(2).to_string()}});
     let mut document = match name {
         "slots" => json!({"kind": "alloc", "task": {"cpu": ([0.5, 0.9][dice.below(2)]), "memory": "400MiB"}}),
-        "high" => json!({"priority": 160, "task": {"image": "hello:1", "network": "none", "cpu": 1.5}}),
+        "high" => {
+            json!({"priority": 160, "task": {"image": "hello:1", "network": "none", "cpu": 1.5, "memory": "128MiB"}})
+        }
         "work" => json!({"kind": "batch", "alloc": "slots", "task": task}),
         _ if dice.chance(15) => json!({"task": task}),
         _ => json!({"alloc": "slots", "max_unavailable": 1, "task": task}),
     };
     (document["name"], document["count"]) = (json!(name), json!(count));
+    document["band"] = json!("batch");
     let images = [("hello:1".to_string(), "sha256:00".to_string())].into();
     let command = match dice.below(20) {
         0..6 => Command::Submit { job, document, images, expect: Expect::Any, again: true, force: false },

@@ -69,7 +69,8 @@ impl Shape {
         let mut document = json!({
             "name": job.name, "kind": if self.is_batch { "batch" } else { "service" }, "count": count,
             "band": self.band(), "priority": self.priority,
-            "task": {"image": "hello:1", "network": "none", "cpu": format!("{}m", self.cpu), "resources": {GPU: self.gpu}, "settle": "0s"},
+            "task": {"image": "hello:1", "network": "none", "cpu": format!("{}m", self.cpu), "memory": "128MiB",
+                "resources": {GPU: self.gpu}, "settle": "0s"},
         });
         if let Some(most) = self.max_unavailable {
             document["max_unavailable"] = json!(most);

@@ -36,6 +36,9 @@ fn compare(path: &str, old: &Value, new: &Value, found: &mut Vec<String>) {
     let is_secret = path.split('.').any(|key| key == "env" || key == "files");
     found.push(match (old, new) {
         _ if is_secret => path.into(),
+        _ if matches!(path, "task.cpu" | "task.memory") && (old.is_object() || new.is_object()) => {
+            format!("{path} {}", changed(&shown_resource(old), &shown_resource(new)))
+        }
         (Value::Null, new) => format!("{path} {}", truncate(shown(new), MAX_VALUE_BYTES)),
         (_, Value::Null) => format!("{path} removed"),
         (old, new) => format!("{path} {}", changed(&shown(old), &shown(new))),
@@ -49,6 +52,16 @@ fn changed(old: &str, new: &str) -> String {
     let (mark, skipped) = if is_late { ("…", same - MAX_VALUE_BYTES / 4) } else { ("", 0) };
     let part = |text: &str| truncate(text.chars().skip(skipped).collect::<String>(), MAX_VALUE_BYTES);
     format!("{mark}{} → {mark}{}", part(old), part(new))
+}
+
+/// Formats the value of `cpu` or `memory`: `1GiB`, `automatic` or `automatic (max 4GiB)`.
+fn shown_resource(value: &Value) -> String {
+    if !value.is_object() && !value.is_null() {
+        return shown(value);
+    }
+    let bound = |key: &str| Some(format!("{key} {}", shown(value.get(key)?)));
+    let bounds: Vec<String> = ["min", "max"].into_iter().filter_map(bound).collect();
+    if bounds.is_empty() { "automatic".into() } else { format!("automatic ({})", bounds.join(", ")) }
 }
 
 fn shown(value: &Value) -> String {
@@ -67,6 +80,18 @@ fn shown(value: &Value) -> String {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn automatic_resources_are_described_in_words() {
+        let job = |memory: Value| json!({"task": {"memory": memory}});
+        let bounded = job(json!({"max": "4GiB"}));
+        assert_eq!(
+            difference(&json!({"task": {}}), &bounded),
+            "task.memory automatic → automatic (max 4GiB)"
+        );
+        assert_eq!(difference(&job(json!("1GiB")), &job(json!({}))), "task.memory 1GiB → automatic");
+        assert_eq!(difference(&bounded, &job(json!({"max": "8GiB"}))), "task.memory.max 4GiB → 8GiB");
+    }
 
     #[test]
     fn it_names_keys_and_values_but_no_variables() {

@@ -11,14 +11,14 @@ use super::{
 };
 use crate::{
     job::{
-        Template, expand,
+        Job, Template, expand,
         field::{DocumentError, Field, Table},
         keys::REQUEST_RANGE,
         name, quantity,
     },
-    obstacle::format_amount,
+    obstacle::{format_amount, resource_name},
     resources::{CPU, DISK, MEMORY, Resources},
-    sizing::{INITIAL_REQUEST, RequestRange},
+    sizing::{INITIAL_REQUEST, RequestRange, SIZED_RESOURCES, Size},
 };
 
 const MAX_PORTS: usize = 32;
@@ -104,6 +104,26 @@ fn limit_or_range(
     }
     request.set(resource, range.clamp(INITIAL_REQUEST.get(resource)));
     Ok(Some(range))
+}
+
+impl Job {
+    /// Returns a note for each resource whose `max` is above `largest`, the most that any node has.
+    pub fn notes_on_limits_above(&self, largest: Size) -> Vec<String> {
+        let mut notes = Vec::new();
+        for resource in SIZED_RESOURCES {
+            let highest = self.templates().filter_map(|task| task.automatic.get(resource)?.max).max();
+            let Some(max) = highest.filter(|max| *max > largest.get(resource)) else { continue };
+            let key = resource_name(resource);
+            let holder = if self.alloc.is_some() { "alloc" } else { "node" };
+            notes.push(format!(
+                "{}: `{key}.max` is {}, but the largest node has {}; the limit will be the {holder}'s {key}",
+                self.name,
+                format_amount(resource, max),
+                format_amount(resource, largest.get(resource)),
+            ));
+        }
+        notes
+    }
 }
 
 /// Reads a contract such as `"orders/3"`, or a list of them.

@@ -17,12 +17,12 @@ pub static JOB: Keys = Keys {
         key(
             "band",
             Form::Choice(&["free", "batch", "production", "monitoring"]),
-            "Priority band. Tasks of lower bands make room for higher ones. Default `batch`.",
+            "Priority band. Tasks of lower bands make room for higher ones. Default: `production` if the owner may use it, but `batch` for batch jobs. An existing job keeps its band.",
         ),
         key(
             "priority",
             Form::Whole,
-            "Within the band: free 0 to 99, batch 100 to 199, production 200 to 299, monitoring 300 to 399. Default: the middle.",
+            "Within the band: free 0 to 99, batch 100 to 199, production 200 to 299, monitoring 300 to 399. Without `band`, the priority selects the band. Default: the middle of the band.",
         ),
         job_setting("count", Form::Whole, "Number of tasks. Default 1, or what `covey scale` has set."),
         key(

@@ -16,6 +16,18 @@ pub const KEY_CHANGES: &[KeyChange] = &[
         key: "task.network",
         kind: KeyChangeKind::NewDefault { old: "host", new: "private" },
     },
+    KeyChange {
+        since_major: 2,
+        key: "task.cpu",
+        kind: KeyChangeKind::NewDefault { old: "0.1", new: "automatic" },
+    },
+    KeyChange {
+        since_major: 2,
+        key: "task.memory",
+        kind: KeyChangeKind::NewDefault { old: "128MiB", new: "automatic" },
+    },
+    // The new default depends on the owner's rights and quota, which a restore must not bypass.
+    KeyChange { since_major: 2, key: "band", kind: KeyChangeKind::KeptDefault { old: "batch" } },
 ];
 
 /// A key of job files that a major version has removed, or given another default.
@@ -36,6 +48,8 @@ pub enum KeyChangeKind {
     Removed,
     /// The jobs that lack the key behave differently. Both values are only shown to the user.
     NewDefault { old: &'static str, new: &'static str },
+    /// The old default of a top-level key is written into the jobs that lack the key, so they are not affected.
+    KeptDefault { old: &'static str },
 }
 
 /// A change, and the restored jobs that it affects.
@@ -56,6 +70,12 @@ impl KeyChange {
     pub(super) fn apply(&self, document: &mut Value) -> bool {
         match self.kind {
             KeyChangeKind::NewDefault { .. } => lacks(document, self.key),
+            KeyChangeKind::KeptDefault { old } => {
+                if let Some(keys) = document.as_object_mut() {
+                    keys.entry(self.key).or_insert_with(|| old.into());
+                }
+                false
+            }
             KeyChangeKind::Removed => {
                 let mut is_removed = remove(document, self.key);
                 if let Some(task_key) = self.key.strip_prefix("task.") {

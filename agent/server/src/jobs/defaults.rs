@@ -1,0 +1,40 @@
+//! Completes submitted jobs with their bands, and tells the user where a job gets less than they may expect.
+//!
+//! This runs on the placer. The ledger of the node that receives a call may lag, and only the placer knows all nodes' sizes.
+
+use api::JobDocument;
+use ledger::Ledger;
+use model::{ids::Principal, job::document::task_tables};
+
+use crate::request::context::Context;
+
+/// Writes the default band into the documents that need it. Returns a note for the user, if there is one.
+pub(super) fn add_bands(
+    ledger: &Ledger,
+    principal: &Principal,
+    owner: &str,
+    documents: &mut [JobDocument],
+) -> Option<String> {
+    let written: Vec<_> = documents.iter().map(JobDocument::json).collect();
+    let bands = ledger.default_bands(principal, owner, &written, host::clock::now().wall_ms);
+    for (position, json) in bands.completed {
+        documents[position] = json.into();
+    }
+    bands.note
+}
+
+/// Returns a note for each `max` that is above the capacity of every node.
+pub(super) async fn limit_notes(cx: &Context<'_>, documents: &[JobDocument]) -> Vec<String> {
+    // Most submissions have no `max`, and need not wait for the placer's loop.
+    if !documents.iter().any(has_max) {
+        return Vec::new();
+    }
+    let largest = cx.placer.read(|core| core.view().and_then(|(_, view)| view.largest_size())).await;
+    let Some(largest) = largest.flatten() else { return Vec::new() };
+    let jobs = documents.iter().filter_map(|document| document.job().ok());
+    jobs.flat_map(|job| job.notes_on_limits_above(largest)).collect()
+}
+
+fn has_max(document: &JobDocument) -> bool {
+    task_tables(document.json()).any(|task| task["cpu"].get("max").or(task["memory"].get("max")).is_some())
+}
