@@ -298,11 +298,11 @@ pub(crate) enum Verb {
     /// List nodes with their state, role and resources
     ///
     /// AVAILABLE is what further batch and free tasks may request: the capacity minus PEAK, minus the memory that the node keeps
-    /// free for prod (2 %, at least 64 MiB; `prod_reserve` in --json). Prod tasks are placed by their limits: they may request the
-    /// capacity minus the limits of the prod tasks there.
+    /// free for prod (2 %, at least 64 MiB; `prod_reserve` in --json). Prod tasks are placed by their requests: they may request the
+    /// capacity minus the requests of the prod tasks there.
     ///
     /// With -o wide, RESERVED is what the node's tasks are expected to need now, PEAK the predicted maximum of all of them
-    /// together, and LIMITS the sum of their limits.
+    /// together, and REQUESTS the sum of their requests.
     #[command(after_help = "Examples:\n  covey nodes\n  covey nodes -o wide")]
     Nodes(Wide),
     /// Check the cell for problems: what is wrong, what it means, and how to fix it

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Changes the number of a job's tasks so that they use about half of their CPU limits.
+# Changes the number of a job's tasks so that they use about half of their CPU limits. The job file must set `cpu`.
 #
 #   examples/controller/autoscale.sh JOB MIN MAX [INTERVAL]
 #

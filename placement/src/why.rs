@@ -7,6 +7,8 @@ mod cuts;
 mod fit;
 mod fixes;
 mod frozen;
+mod memory;
+mod quota;
 mod remedy;
 mod room;
 mod search;
@@ -22,15 +24,18 @@ use core::{
     ops::{Range, RangeInclusive},
 };
 
-use ledger::UpdateState;
+use ledger::{JobRecord, UpdateState};
 use model::{
-    ids::JobKey,
-    job::{Template, update::Stage},
-    obstacle::{FrozenStep, Infeasible, Obstacle},
-    task::{Report, STOPPING_PREFIX, State},
+    ids::{JobKey, NodeId},
+    job::{Template, document::items, update::Stage},
+    obstacle::{FrozenStep, Infeasible, Obstacle, format_amount},
+    resources::MEMORY,
+    sizing::Shortfall,
+    task::{Cause, Report, STOPPING_PREFIX, State},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 use crate::{
     feasible::Obstacles,
@@ -43,12 +48,31 @@ use crate::{
 pub use self::{
     cuts::exact_amount,
     fit::{Fit, fits},
+    memory::LimitKill,
 };
 
 /// Maximum number of distinct obstacle sets for which one query computes fixes.
 const MAX_TRIED: usize = 4;
 /// Once the explanations reach this size, the remaining waiting tasks are not explained.
 const MAX_TEXT_BYTES: usize = 1 << 20;
+/// A task that has run this long since an OOM kill counts as recovered.
+const RECOVERED_AFTER_MS: u64 = 24 * 3_600_000;
+
+/// A task to explain.
+#[derive(Debug, Clone, Copy)]
+pub struct AskedTask<'a> {
+    pub index: u32,
+    /// The task's last node and report. The view no longer has them once a batch task has failed.
+    pub node: Option<NodeId>,
+    pub last_report: Option<&'a Report>,
+}
+
+impl AskedTask<'_> {
+    /// A task that is explained from the view alone.
+    pub fn new(index: u32) -> Self {
+        AskedTask { index, node: None, last_report: None }
+    }
+}
 
 /// The response to `covey why`.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -78,6 +102,14 @@ impl Fix {
     fn new(command: impl Into<String>, text: impl Into<String>, cost: u32) -> Fix {
         Fix { command: command.into(), text: text.into(), cost }
     }
+
+    /// Describes the fix in running text.
+    pub fn sentence(&self) -> String {
+        match self.command.as_str() {
+            "" => self.text.clone(),
+            command => format!("with `{command}`, {}", self.text),
+        }
+    }
 }
 
 /// Explains one index or the whole job. Jobs of `asker` are shown without their owner.
@@ -91,17 +123,24 @@ pub fn why(cell: &Forecast, job: &JobKey, index: Option<u32>, asker: &str) -> Wh
 /// Explains each index separately. A job may have many indexes, so they share a single plan, and fixes are
 /// computed only for the first few distinct sets of obstacles and then reused. `whole` adds fixes that
 /// concern the whole job.
-pub fn why_each(
+pub fn why_each<'t>(
     cell: &Forecast,
     job: &JobKey,
-    indexes: impl IntoIterator<Item = u32>,
+    tasks: impl IntoIterator<Item = AskedTask<'t>>,
     whole: bool,
     asker: &str,
     has_time: HasTime<'_>,
 ) -> Vec<Why> {
-    let Some(case) = Case::new(cell, job, asker, has_time) else {
-        return indexes.into_iter().map(|_| Why::default()).collect();
+    let Some(mut case) = Case::new(cell, job, asker, has_time) else {
+        return tasks.into_iter().map(|_| Why::default()).collect();
     };
+    let mut indexes = Vec::new();
+    for task in tasks {
+        indexes.push(task.index);
+        if let Some(last) = task.node.zip(task.last_report) {
+            case.last_reports.insert(task.index, last);
+        }
+    }
     let mut tried: Vec<Why> = Vec::new();
     let mut explain = |index: u32| {
         let (obstacles, stuck) = case.obstacles(index..index.saturating_add(1));
@@ -148,8 +187,10 @@ struct Case<'a> {
     asker: &'a str,
     name: String,
     now: Plan,
-    /// The newest copy of each index, with the name of its node.
-    copies: BTreeMap<u32, (&'a str, &'a Report)>,
+    /// The newest copy of each index, with its node.
+    copies: BTreeMap<u32, (NodeId, &'a Report)>,
+    /// What the caller remembers of tasks that may have left the view.
+    last_reports: BTreeMap<u32, (NodeId, &'a Report)>,
     /// The cell's steady state and its plan, computed on demand. The value is `None` if that timed out.
     rest: OnceCell<Option<(Forecast, Plan)>>,
     has_time: HasTime<'a>,
@@ -159,15 +200,49 @@ impl<'a> Case<'a> {
     fn new(cell: &'a Forecast, job: &JobKey, asker: &'a str, has_time: HasTime<'a>) -> Option<Case<'a>> {
         let wanted = cell.intent.jobs.get(job)?;
         let mut copies = Vec::new();
-        for node in cell.view.nodes.values().filter(|node| node.status != NodeStatus::Gone) {
+        for (id, node) in cell.view.nodes.iter().filter(|(_, node)| node.status != NodeStatus::Gone) {
             let own = node.tasks.range(wanted.task(0)..=wanted.task(u32::MAX));
-            copies.extend(own.map(|(key, copy)| (key.index, (node.name.as_str(), copy))));
+            copies.extend(own.map(|(key, copy)| (key.index, (*id, copy))));
         }
         copies.sort_by_key(|(_, (_, copy))| copy.generation);
         let name = short_name(job, asker);
         let now = plan(&cell.intent, &cell.view);
         let copies = copies.into_iter().collect();
-        Some(Case { cell, wanted, asker, name, now, copies, rest: OnceCell::new(), has_time })
+        Some(Case {
+            cell,
+            wanted,
+            asker,
+            name,
+            now,
+            copies,
+            last_reports: BTreeMap::new(),
+            rest: OnceCell::new(),
+            has_time,
+        })
+    }
+
+    /// Returns the OOM kill that has made an index fail, restart or lose processes.
+    fn limit_kill(&self, index: u32) -> Option<LimitKill<'a>> {
+        let view = &self.cell.view;
+        let copy = self.copies.get(&index).copied();
+        if let Some(done) = self.wanted.record.finished.get(&index) {
+            let last = copy.or(self.last_reports.get(&index).copied());
+            return (done.exit.cause == Cause::OomLimit).then(|| {
+                last.and_then(|(node, report)| LimitKill::of(report, node, view))
+                    .unwrap_or_else(|| LimitKill::without_report(&self.wanted.key, index, view))
+            });
+        }
+        let (node, report) = copy?;
+        let has_recovered =
+            report.oom_kills.is_none() && view.wall_ms.saturating_sub(report.since_ms) > RECOVERED_AFTER_MS;
+        LimitKill::of(report, node, view).filter(|_| !has_recovered)
+    }
+
+    /// Names the memory limit at which the last run of an index was killed.
+    fn kill_obstacle(&self, index: u32) -> Option<Obstacle> {
+        let limit = format_amount(MEMORY, self.limit_kill(index)?.limit_bytes?);
+        let text = format!("its last run was killed at its memory limit of {limit}");
+        Some(Obstacle::everywhere(Infeasible::Job(text)))
     }
 
     /// The obstacles of these indexes, and the first index that has one of its own.
@@ -199,6 +274,11 @@ impl<'a> Case<'a> {
             let question = fixes::Question { cell, rest, wanted, asker, name, index, whole, has_time };
             fixes.extend(fixes::fixes(&question));
             fixes.extend(frozen::fixes(&question, &obstacles));
+            let kill = index.and_then(|index| self.limit_kill(index));
+            fixes.extend(kill.and_then(|kill| question.more_memory(kill)));
+        }
+        if let Some((_, copy)) = index.and_then(|index| self.copies.get(&index)) {
+            fixes.extend(quota::cover_shortfall(&self.cell.ledger, wanted, copy));
         }
         fixes.sort_by_key(|fix| fix.cost);
         Why { obstacles, fixes, timed_out: !has_time() }
@@ -208,6 +288,17 @@ impl<'a> Case<'a> {
 /// Returns a job's name as the requesting user would write it.
 fn short_name(job: &JobKey, asker: &str) -> String {
     if job.owner == asker { job.name.clone() } else { job.to_string() }
+}
+
+/// Returns the dotted path from which an index gets a `[task]` key. This is in its `[[override]]` if that sets the
+/// key.
+fn task_key(record: &JobRecord, index: Option<u32>, key: &str) -> String {
+    let has_it = |table: &Value| {
+        table["index"].as_array().is_some_and(|indexes| indexes.contains(&json!(index)))
+            && key.split('.').try_fold(table, |outer, step| outer.get(step)).is_some()
+    };
+    let at = items(&record.document, "override").position(has_it);
+    at.map_or(format!("task.{key}"), |at| format!("override.{at}.{key}"))
 }
 
 /// Finds the largest number for which `holds` is true, by bisection. It is assumed to be true at the start of
@@ -237,14 +328,19 @@ fn index_obstacles(case: &Case<'_>, index: u32) -> Vec<Obstacle> {
     let Case { wanted, now, name, .. } = case;
     let everywhere = |text: String| Vec::from([Obstacle::everywhere(Infeasible::Job(text))]);
     let key = wanted.task(index);
-    let copy = case.copies.get(&index).copied();
+    let copy = case
+        .copies
+        .get(&index)
+        .and_then(|(id, copy)| Some((case.cell.view.nodes.get(id)?.name.as_str(), *copy)));
     match wanted.verdict(index) {
         // A success is no obstacle.
         Verdict::Finished if wanted.record.has_succeeded(index) => return Vec::new(),
         Verdict::Finished => {
             let exit =
                 wanted.record.finished.get(&index).map_or(String::new(), |done| format!(": {}", done.exit));
-            return everywhere(format!("index {index} has failed{exit}"));
+            let mut obstacles = everywhere(format!("index {index} has failed{exit}"));
+            obstacles.extend(case.kill_obstacle(index));
+            return obstacles;
         }
         Verdict::Unwanted(_) if wanted.record.stopped || wanted.record.nodes.is_inactive(index) => {
             return Vec::new();
@@ -263,6 +359,10 @@ fn index_obstacles(case: &Case<'_>, index: u32) -> Vec<Obstacle> {
         Some(pending) => pending.obstacles.to_vec(),
         None => copy.and_then(|(node, copy)| health_obstacle(wanted, node, copy, name)).into_iter().collect(),
     };
+    if copy.is_some_and(|(_, copy)| memory::last_run_was_killed(copy)) {
+        obstacles.extend(case.kill_obstacle(index));
+    }
+    obstacles.extend(copy.and_then(|(node, copy)| shortfall_obstacle(node, copy)));
     if let Some(stuck) = now.blocked.get(&key) {
         obstacles.extend(stuck.iter().cloned());
     }
@@ -308,6 +408,16 @@ fn unready_successor(wanted: &DesiredJob, node: &str, copy: &Report, name: &str)
     Some(Obstacle::on(Infeasible::Unhealthy(text), node))
 }
 
+/// The obstacle of a running copy whose automatic request stays below its recommendation.
+fn shortfall_obstacle(node: &str, copy: &Report) -> Option<Obstacle> {
+    let reason = match copy.sizing.shortfall.filter(|_| copy.state == State::Running)? {
+        Shortfall::NodeFull => "the node is full (`covey top` shows what its tasks request)".to_string(),
+        Shortfall::Quota => format!("the {} quota of {} is used up", copy.band, copy.job.owner),
+    };
+    let text = format!("its request cannot grow with its usage: {reason}");
+    Some(Obstacle::on(Infeasible::Unhealthy(text), node))
+}
+
 /// The obstacle of a copy that is on a node and is not healthy.
 fn health_obstacle(wanted: &DesiredJob, node: &str, copy: &Report, name: &str) -> Option<Obstacle> {
     let checked = wanted.template(copy.key.index).is_some_and(Template::is_checked);
@@ -315,7 +425,7 @@ fn health_obstacle(wanted: &DesiredJob, node: &str, copy: &Report, name: &str) -
         (State::Running, Some(false)) => "it is running, but not healthy".to_string(),
         (State::Running, None) if checked => "it is running, but its health is not known yet".to_string(),
         (State::Running, _) => {
-            let kills = copy.oom_kills.filter(|kills| kills.may_recur(&copy.request))?;
+            let kills = copy.oom_kills.filter(|kills| kills.may_recur(&copy.limit()))?;
             // The number is left out, so that tasks with the same obstacle are shown together.
             let text = format!("it is running, but the kernel killed processes of it: {}", kills.why());
             return Some(Obstacle::on(Infeasible::Unhealthy(text), node));

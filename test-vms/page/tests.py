@@ -317,7 +317,7 @@ class Step2Changing(PageTest):
         for link in ["Jobs", "talker", "talker/0"]:
             page.get_by_role("link", name=link, exact=True).first.click()
             expect(page.locator("h1")).to_have_text(link)
-        expect(page.locator(".graph .end.limit")).to_have_text(["limit 0.10", "limit 64 MiB"])
+        expect(page.locator(".graph .end.limit")).to_have_text(["request 0.10", "request 64 MiB"])
         expect_more_lines(page)
         Path(f"/proc/{LAB.covey('task', 'talker/0')['pid']}/root/end").touch()
         expect(region(page, "Runs").locator("tr")).to_contain_text(["runs", "exited with code 3"])

@@ -127,6 +127,7 @@ pub async fn examine_cell(examiner: &Examiner) -> Doctor {
     let list = examiner.local_services.borrow().list.clone();
     let mut facts = CellFacts {
         this_node: cell.me(),
+        ledger: ledger.clone(),
         ledger_level: ledger.level,
         upgrade: ledger.upgrade.clone(),
         promised: ledger.promised(),

@@ -43,7 +43,7 @@ group by job order by job",
     },
     SqlExample {
         name: "charges",
-        title: "Limits by month, owner and band",
+        title: "Requests by month, owner and band",
         sql: "\
 select substr(day, 1, 7) as month, owner, band,
   round(sum(cpu_limit_hours), 2) as core_hours, round(sum(memory_limit_gib_hours), 2) as gib_hours
@@ -77,12 +77,12 @@ group by time_s / 3600 order by hour",
     },
     SqlExample {
         name: "headroom",
-        title: "Jobs near their memory limit",
+        title: "Memory peaks as a share of the request",
         sql: "\
 select owner, job, max(memory_peak_bytes) >> 20 as peak_mib,
-  max(memory_peak_bytes * 100 / memory_limit_bytes) as percent_of_limit
+  max(memory_peak_bytes * 100 / memory_limit_bytes) as percent_of_request
 from usage
-group by owner, job order by percent_of_limit desc, owner, job limit 10",
+group by owner, job order by percent_of_request desc, owner, job limit 10",
     },
     SqlExample {
         name: "kills",

@@ -101,11 +101,13 @@ const SLOTS: Column = column("slots", Integer, "bit mask of the measured 10 s in
 const CPU: Column = column("cpu_milli", Integer, "mean usage, in thousandths of a core");
 const CPU_PEAK: Column = column("cpu_peak_milli", Integer, "the highest measurement");
 const CPU_RESERVED: Column = column("cpu_reserved_milli", Integer, "mean reservation");
-const CPU_LIMIT: Column = column("cpu_limit_milli", Integer, "mean limit");
+const CPU_LIMIT: Column =
+    column("cpu_limit_milli", Integer, "mean request, which is the limit unless automatic");
 const MEMORY: Column = column("memory_bytes", Integer, "mean usage");
 const MEMORY_PEAK: Column = column("memory_peak_bytes", Integer, "the highest measurement");
 const MEMORY_RESERVED: Column = column("memory_reserved_bytes", Integer, "mean reservation");
-const MEMORY_LIMIT: Column = column("memory_limit_bytes", Integer, "mean limit");
+const MEMORY_LIMIT: Column =
+    column("memory_limit_bytes", Integer, "mean request, which is the limit unless automatic");
 
 /// All tables. Columns may be added, never changed.
 pub static TABLES: [Table; 4] = [
@@ -199,10 +201,10 @@ pub static TABLES: [Table; 4] = [
             column("task_hours", Real, "total running time of the tasks, in hours"),
             column("cpu_hours", Real, "usage, in core-hours"),
             column("cpu_reserved_hours", Real, "reservations, in core-hours"),
-            column("cpu_limit_hours", Real, "limits, in core-hours"),
+            column("cpu_limit_hours", Real, "requests, in core-hours"),
             column("memory_gib_hours", Real, "usage, in GiB-hours"),
             column("memory_reserved_gib_hours", Real, "reservations, in GiB-hours"),
-            column("memory_limit_gib_hours", Real, "limits, in GiB-hours"),
+            column("memory_limit_gib_hours", Real, "requests, in GiB-hours"),
         ],
         newest_by: Some("task_hours"),
         usual_rows: 1e4,

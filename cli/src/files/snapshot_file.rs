@@ -72,7 +72,7 @@ pub(crate) fn workload(snapshot: CellSnapshot) -> (Vec<Node>, Vec<Task>) {
         tasks.extend(wanted.indexes().filter_map(|index| {
             let job = wanted.job_of(index).ok().filter(|job| job.alloc.is_none())?;
             let name = format!("{}/{index}", wanted.key);
-            let limit = job.template(index).request.clone();
+            let limit = wanted.request(index);
             Some(Task { name, limit, band: job.band, priority: job.priority })
         }));
     }

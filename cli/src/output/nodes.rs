@@ -36,7 +36,7 @@ pub(crate) fn nodes(list: &List<Node>, wide: bool) -> String {
             .column(&format!(">{name} USED"), unless_gone(used))
             .column_if(wide, ">RESERVED", unless_gone(|node| amount(&node.reserved)))
             .column_if(wide, ">PEAK", unless_gone(|node| optional(node.predicted.as_ref().map(amount))))
-            .column_if(wide, ">LIMITS", unless_gone(|node| unit(node.limits.get(resource))))
+            .column_if(wide, ">REQUESTS", unless_gone(|node| unit(node.limits.get(resource))))
             .column(">AVAILABLE", unless_gone(|node| amount(&node.available.non_prod)));
     }
     let table = table.column("VERSION", |node| optional(node.version.as_ref())).column("LABELS", labels);

@@ -25,6 +25,7 @@ fn web_task(index: u32, state: &str) -> Value {
         "ports": {"http": 20000 + index, "admin": 20100}, "restarts": 0, "version": 2, "image": "hello:1@sha256:ab12",
         "address": format!("10.61.4.{}", 2 + index),
         "healthy": true, "since": "2026-05-04T11:57:00Z", "reason": null, "exit": null,
+        "request": {"cpu_milli": 250, "memory_bytes": 64 << 20},
         "limit": {"cpu_milli": 250, "memory_bytes": 64 << 20},
         "reservation": {"cpu_milli": 250, "memory_bytes": 64 << 20},
         "usage": {"cpu_milli": 12, "memory_bytes": 3_500_000},
@@ -43,6 +44,7 @@ fn tasks_of_all_kinds() -> Value {
     let mut pending =
         json!({"job": "web", "owner": "root", "index": 10, "state": "pending", "version": 2, "ports": {}});
     pending["limit"] = json!({"cpu_milli": 16_000, "memory_bytes": 3_u64 << 40});
+    pending["request"] = pending["limit"].clone();
     pending["reason"] = json!("no node has 16 cores free\u{1b}[31m");
     let mut ill = web_task(1, "running");
     ill["healthy"] = json!(false);
@@ -74,7 +76,7 @@ fn ill_cell() -> Value {
 fn share(tasks: u32, cpu: [u64; 3], mib: [u64; 3]) -> Value {
     let amounts = |n: usize| json!({"cpu_milli": cpu[n], "memory_bytes": mib[n] << 20});
     let reclaimed = json!({"cpu_milli": cpu[0] - cpu[1], "memory_bytes": (mib[0] - mib[1]) << 20});
-    json!({"tasks": tasks, "limit": amounts(0), "reservation": amounts(1), "usage": amounts(2), "reclaimed": reclaimed,
+    json!({"tasks": tasks, "request": amounts(0), "limit": amounts(0), "reservation": amounts(1), "usage": amounts(2), "reclaimed": reclaimed,
            "evicted": {"hour": 0, "day": tasks - 1, "causes": {"reclaimed": {"hour": 0, "day": tasks - 1}}},
            "notice": {"terminated": 90 * tasks, "with_full_grace": 90 * tasks - 1,
                       "causes": {"reclaimed": {"terminated": 3, "with_full_grace": 2}, "stopped": {"terminated": 10, "with_full_grace": 10}}}})
@@ -140,7 +142,7 @@ fn usage_by_job() -> Value {
             job("root", "web", unmeasured(share(1, [1000, 400, 120], [512, 300, 256])))
         ]),
     );
-    document["total"]["limit"]["disk_bytes"] = json!(3_u64 << 30);
+    document["total"]["request"]["disk_bytes"] = json!(3_u64 << 30);
     document["total"]["usage"]["disk_bytes"] = json!(1_u64 << 30);
     document
 }
@@ -352,6 +354,23 @@ fn compare_with_golden(shown: &[(&str, String)]) {
     }
     let golden = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(text == golden, "output has changed; see `git diff` after UPDATE=1:\n{text}");
+}
+
+#[test]
+fn an_automatic_task_shows_its_usage_request_and_limit() {
+    let mut item = web_task(0, "running");
+    item["automatic"] = json!(["cpu", "memory"]);
+    item["limit"] = json!({"memory_bytes": 512 << 20});
+    let details = task(&read(item.clone()), noon());
+    assert!(details.contains("used 12m, request 250m (automatic), no limit"), "{details}");
+    assert!(details.contains("used 3.3 MiB, request 64.0 MiB (automatic), limit 512.0 MiB"), "{details}");
+
+    let row = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
+    let table = usage(&read(usage_of("task", json!([item]))), false);
+    assert!(row(&table).contains("web/0 250m none 12m 64.0 MiB 512.0 MiB 3.3 MiB both"), "{table}");
+    let lines = top(&read(json!({"tasks": [item]})), Sort::Cpu, ScreenSize { columns: 100, rows: 24 });
+    let last = row(&lines.last().unwrap().text);
+    assert!(last.contains("250m none") && last.contains("64.0 MiB 512.0 MiB both"), "{last}");
 }
 
 #[test]

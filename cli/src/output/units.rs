@@ -45,6 +45,20 @@ pub(super) fn amount(of: &Resources, resource: &str, unit: Format) -> String {
     known(of.0.get(resource).copied(), unit)
 }
 
+/// The formatted limit of a task that is on a node.
+pub(super) fn limit(limits: &Resources, resource: &str, unit: Format) -> String {
+    limits.0.get(resource).copied().map_or_else(|| "none".to_owned(), unit)
+}
+
+/// Summarizes the names of the automatic resources for a narrow column.
+pub(super) fn automatic(names: &[String]) -> String {
+    match names {
+        [] => "-".to_owned(),
+        [name] => text(name),
+        _ => "both".to_owned(),
+    }
+}
+
 /// A formatted amount; `-` if it is unknown.
 pub(super) fn known(amount: Option<u64>, unit: Format) -> String {
     amount.map_or_else(|| "-".to_owned(), unit)

@@ -74,6 +74,7 @@ pub struct Figures {
     pub usage: u64,
     pub peak: u64,
     pub reservation: u64,
+    /// The request, which is the limit unless the resource is automatic.
     pub limit: u64,
 }
 

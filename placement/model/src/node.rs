@@ -199,6 +199,8 @@ impl FailureRecord {
 /// Sums over the tasks of a band that hold resources.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct BandAllocation {
+    // Snapshot files of covey 1.0 call it `limit`.
+    #[serde(alias = "limit")]
     pub request: Resources,
     pub reservation: Resources,
 }

@@ -1,4 +1,4 @@
-//! Finds the cheapest reduction of a task's limits with which enough tasks fit.
+//! Finds the cheapest reduction of a task's requests with which enough tasks fit.
 
 use alloc::{
     collections::BTreeSet,
@@ -10,20 +10,43 @@ use alloc::{
 use model::{
     obstacle::{format_amount, resource_name},
     resources::{CPU, DISK, MEMORY, Resources},
+    sizing::{Automatic, INITIAL_REQUEST, RequestRange},
 };
 use serde_json::{Value, json};
 
-/// The number of steps in which a reduction's cost rises. Each step is 5 % of the limit.
+/// The number of steps in which a reduction's cost rises. Each step is 5 % of the request.
 const STEPS: u64 = 20;
 /// Maximum number of step combinations to try. Two resources have 441.
 const MAX_COMBINATIONS: usize = 2_000;
 
-/// A reduced limit.
+/// A reduced request.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Cut {
     resource: String,
     amount: u64,
     was: u64,
+    setting: Setting,
+}
+
+/// What a cut changes in the job file. An automatic resource stays automatic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Setting {
+    Number,
+    Min,
+    Max,
+    MinAndMax,
+}
+
+impl Setting {
+    fn new(resource: &str, range: Option<RequestRange>, was: u64, amount: u64) -> Setting {
+        match range.map(|range| range.min.unwrap_or(0)) {
+            None => Setting::Number,
+            Some(min) if min <= amount => Setting::Max,
+            // Only `min` holds the request up, so the limit can stay.
+            Some(min) if min >= was && amount >= INITIAL_REQUEST.get(resource) => Setting::Min,
+            Some(_) => Setting::MinAndMax,
+        }
+    }
 }
 
 impl Cut {
@@ -36,6 +59,25 @@ impl Cut {
         match self.resource.as_str() {
             CPU | MEMORY | DISK => resource_name(&self.resource).to_string(),
             other => format!("resources.{other}"),
+        }
+    }
+
+    /// What follows [`Self::key`] in each key that gets the new value.
+    pub(super) fn key_suffixes(&self) -> &'static [&'static str] {
+        match self.setting {
+            Setting::Number => &[""],
+            Setting::Min => &[".min"],
+            Setting::Max => &[".max"],
+            Setting::MinAndMax => &[".min", ".max"],
+        }
+    }
+
+    /// The words that precede [`Self::text`].
+    pub(super) fn effect(&self) -> &'static str {
+        match self.setting {
+            Setting::Number => "each task may use",
+            Setting::Min => "each task requests at least",
+            Setting::Max | Setting::MinAndMax => "each task may request and use at most",
         }
     }
 
@@ -72,11 +114,17 @@ pub fn exact_amount(resource: &str, amount: u64) -> String {
     }
 }
 
-/// Finds the cheapest reductions of `limit` that satisfy `fits`, which receives the amounts in the order of
-/// `limit`. Memory and disk stay above `used`. Returns an empty list if no reduction is needed, and `None` if
+/// Finds the cheapest reductions of `request` that satisfy `fits`, which receives the amounts in the order of
+/// `request`. Memory and disk stay above `used`. Returns an empty list if no reduction is needed, and `None` if
 /// none helps.
-pub(super) fn cuts(limit: &Resources, used: &Resources, fits: impl Fn(&[u64]) -> bool) -> Option<Vec<Cut>> {
-    let (names, was): (Vec<&str>, Vec<u64>) = limit.0.iter().map(|(name, was)| (name.as_str(), *was)).unzip();
+pub(super) fn cuts(
+    request: &Resources,
+    automatic: Automatic,
+    used: &Resources,
+    fits: impl Fn(&[u64]) -> bool,
+) -> Option<Vec<Cut>> {
+    let (names, was): (Vec<&str>, Vec<u64>) =
+        request.0.iter().map(|(name, was)| (name.as_str(), *was)).unzip();
     if fits(&was) {
         return Some(Vec::new());
     }
@@ -117,7 +165,8 @@ pub(super) fn cuts(limit: &Resources, used: &Resources, fits: impl Fn(&[u64]) ->
                 fits(&new)
             });
             new[at] = units * unit;
-            cuts.push(Cut { resource: names[at].into(), amount: new[at], was: was[at] });
+            let setting = Setting::new(names[at], automatic.get(names[at]), was[at], new[at]);
+            cuts.push(Cut { resource: names[at].into(), amount: new[at], was: was[at], setting });
         }
     }
     Some(cuts)

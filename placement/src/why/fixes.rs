@@ -5,14 +5,13 @@ use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
 use ledger::{Command, Expect, UpdateState};
 use model::{
     ids::{JobKey, Principal, TaskKey},
-    job::document::items,
-    obstacle::{Infeasible, format_amount},
+    obstacle::Infeasible,
     resources::MEMORY,
-    task::Report,
+    task::{Report, State},
 };
 use serde_json::{Value, json};
 
-use super::{Fix, largest, search::search, short_name, waiting_update};
+use super::{Fix, LimitKill, exact_amount, largest, search::search, short_name, task_key, waiting_update};
 use crate::{
     forecast::{Forecast, HasTime},
     intent::{DesiredJob, Verdict},
@@ -52,7 +51,6 @@ pub(super) fn fixes(question: &Question<'_>) -> Vec<Fix> {
         if question.wanted.verdict(index) == Verdict::Wanted {
             all.extend(question.bring_back_volumes(index));
             all.extend(question.load_image(index));
-            all.extend(question.more_memory(index));
             all.extend(question.scale_down(index));
             all.extend(question.raise_max_per(index));
             all.extend(question.more_allocs(index));
@@ -110,15 +108,9 @@ impl Question<'_> {
         (Command::Submit { job, document, images, expect: Expect::Any, again: false, force: false }, line)
     }
 
-    /// Returns the dotted path from which the index gets a `[task]` key. This is in its `[[override]]` if
-    /// that sets the key.
+    /// Returns the dotted path from which the index gets a `[task]` key.
     pub(super) fn key_of(&self, key: &str) -> String {
-        let has_it = |table: &Value| {
-            table["index"].as_array().is_some_and(|indexes| indexes.contains(&json!(self.index)))
-                && key.split('.').try_fold(table, |outer, step| outer.get(step)).is_some()
-        };
-        let at = items(&self.wanted.record.document, "override").position(has_it);
-        at.map_or(format!("task.{key}"), |at| format!("override.{at}.{key}"))
+        task_key(&self.wanted.record, self.index, key)
     }
 
     fn run_again(&self) -> Option<Fix> {
@@ -200,16 +192,26 @@ impl Question<'_> {
         })
     }
 
-    /// Suggests more memory for a running task whose processes are OOM-killed at its limit.
-    fn more_memory(&self, index: u32) -> Option<Fix> {
-        let copy = copy_of(self.cell, self.wanted.task(index))?;
-        let memory = copy.oom_kills?.higher_limit(&copy.request)?;
-        let (submit, command) = self.set(&[(self.key_of("memory"), json!(memory))]);
+    /// Suggests a higher limit after an OOM kill.
+    pub(super) fn more_memory(&self, kill: LimitKill<'_>) -> Option<Fix> {
+        let mut fix = kill.fix(&self.cell.ledger, self.asker)?;
+        let effect = self.effect_of_raise(kill, &fix.command);
+        fix.text.push_str(effect.unwrap_or_default());
+        Some(fix)
+    }
+
+    /// Forecasts what `command` does to the task, if the command only sets the task's limit.
+    fn effect_of_raise(&self, kill: LimitKill<'_>, command: &str) -> Option<&'static str> {
+        let job = self.wanted.job.as_deref().ok()?;
+        let limit = exact_amount(MEMORY, kill.raise(&self.cell.ledger, job)?.to);
+        let (submit, line) = self.set(&[(kill.limit_key(&self.wanted.record, job), json!(limit))]);
+        let copy = copy_of(self.cell, self.wanted.task(kill.index)).filter(|_| line == command)?;
         let after = self.after([submit])?;
-        let new = copy_of(&after.cell, copy.key).filter(|new| new.request != copy.request)?;
-        let old = format_amount(MEMORY, copy.request.get(MEMORY));
-        let how = if new.generation == copy.generation { ", without a restart" } else { "" };
-        Some(Fix { command, text: format!("each task may use {memory} instead of {old}{how}"), cost: 5 })
+        if after.rest.waits(copy.key) {
+            return Some(", but the change would have to wait (add --dry-run to see why)");
+        }
+        let new = copy_of(&after.cell, copy.key).filter(|new| new.version != copy.version)?;
+        (copy.state == State::Running && new.generation == copy.generation).then_some(", without a restart")
     }
 
     /// Suggests raising the exhausted `max_per` limits by the smallest amount that lets all tasks run.

@@ -90,7 +90,12 @@ impl Question<'_> {
                         .push(("tolerate".into(), job.tolerate.iter().chain([taint]).cloned().collect())),
                 },
                 Remedy::Label(..) | Remedy::Drop(_) => {}
-                Remedy::Cut(cut) => values.push((self.key_of(&cut.key()), cut.value())),
+                Remedy::Cut(cut) => {
+                    let key = self.key_of(&cut.key());
+                    values.extend(
+                        cut.key_suffixes().iter().map(|suffix| (format!("{key}{suffix}"), cut.value())),
+                    );
+                }
                 Remedy::Priority(new) => {
                     values.extend((band_of(*new) != job.band).then(|| ("band".into(), json!(band_of(*new)))));
                     values.push(("priority".into(), json!(new)));
@@ -112,7 +117,7 @@ impl Question<'_> {
             Remedy::Label(node, _) => ("if this is true for", self.node_name(*node).to_string()),
             Remedy::Drop(at) => ("it no longer requires", job.require[*at].to_string()),
             Remedy::Tolerate(taint) => ("it may run on nodes that are dedicated to", taint.clone()),
-            Remedy::Cut(cut) => ("each task may use", cut.text()),
+            Remedy::Cut(cut) => (cut.effect(), cut.text()),
             Remedy::Priority(new) => ("it has priority", format!("{new} instead of {}", job.priority)),
             Remedy::Stop(other, priority) => ("stops", format!("{other} (priority {priority})")),
         };

@@ -15,6 +15,7 @@ use model::{
     node::DETECTED_LABELS,
     obstacle::Infeasible,
     resources::{MEMORY, Resources},
+    sizing::{Size, Sizing},
 };
 
 use super::{
@@ -47,7 +48,9 @@ struct Attempt {
 struct Search<'a> {
     question: &'a Question<'a>,
     job: &'a Job,
-    limit: &'a Resources,
+    /// What the planner requests for each waiting task.
+    request: Resources,
+    sizing: Sizing,
     waiting: BTreeSet<TaskKey>,
     /// The waiting tasks that keep failing on their node, and that only a move can help.
     failing: Vec<(TaskKey, NodeId)>,
@@ -144,7 +147,13 @@ impl<'a> Search<'a> {
         };
         let nodes = cell.view.nodes.iter().filter(is_usable);
         let sites = nodes.map(|(id, node)| Site::new(*id, node, job, &waiting, is_alike)).collect();
-        Some(Search { question, job, limit: &job.template(index).request, waiting, failing, sites })
+        let template = job.template(index);
+        // The written numbers are those of the newest version, which an update may not have given this index yet.
+        let mut request = template.request.clone();
+        template.automatic.resize(&mut request, Size::of(&wanted.request(index)));
+        let recommended = wanted.spec(index).ok().and_then(|spec| spec.sizing.recommended);
+        let sizing = Sizing { recommended, ..Sizing::new(template.automatic) };
+        Some(Search { question, job, request, sizing, waiting, failing, sites })
     }
 
     /// The search abandons a set once room for this many tasks was not enough.
@@ -181,7 +190,7 @@ impl<'a> Search<'a> {
     /// For the most promising nodes that still reject the job after `remedies`, returns the changes that
     /// would make each accept it.
     fn closed_nodes(&self, remedies: &[Remedy]) -> Vec<Vec<Remedy>> {
-        let wanted: Vec<u64> = self.limit.0.values().copied().collect();
+        let wanted: Vec<u64> = self.request.0.values().copied().collect();
         let mut closed = Vec::new();
         for site in &self.sites {
             let lacks: Vec<Remedy> = site.lacks(remedies).collect();
@@ -191,7 +200,7 @@ impl<'a> Search<'a> {
                 .clone()
                 .all(|c| matches!(c.op, Op::Eq | Op::In) && !DETECTED_LABELS.contains(&c.label.as_str()));
             if can_set && !lacks.is_empty() {
-                let room = site.room(self.job, self.limit, remedies).permille(&wanted);
+                let room = site.room(self.job, &self.request, remedies).permille(&wanted);
                 let useful = room.min(1000 * self.waiting.len() as u64) / lacks.len() as u64;
                 let replaced = unmet.filter(|c| site.node.label(&c.label).is_some()).count();
                 closed.push((Reverse(useful), site.is_left, replaced, lacks));
@@ -247,14 +256,17 @@ impl<'a> Search<'a> {
     /// Estimates the limit reductions with which `need` more tasks fit after these changes.
     fn cuts(&self, remedies: &[Remedy], need: u64) -> Option<Vec<Remedy>> {
         let open = self.sites.iter().filter(|site| site.lacks(remedies).next().is_none());
-        let rooms: Vec<Room> = open.map(|site| site.room(self.job, self.limit, remedies)).collect();
+        let rooms: Vec<Room> = open.map(|site| site.room(self.job, &self.request, remedies)).collect();
         let fits =
             |wanted: &[u64]| rooms.iter().map(|room| room.permille(wanted) / 1000).sum::<u64>() >= need;
         let copies = self.sites.iter().flat_map(|site| holders(site.node));
         let copies: Vec<_> = copies.filter(|copy| copy.key.uid == self.question.wanted.uid()).collect();
         let most = |name: &str| copies.iter().map(|copy| copy.usage.get(name)).max().unwrap_or(0);
-        let used = self.limit.0.keys().map(|name| (name.as_str(), most(name))).collect();
-        Some(cuts(self.limit, &used, fits)?.into_iter().map(Remedy::Cut).collect())
+        let mut used: Resources = self.request.0.keys().map(|name| (name.as_str(), most(name))).collect();
+        // A `max` below the job's known peak would get its tasks killed.
+        let peak = self.sizing.recommended.map_or(0, |recommended| recommended.peak.bytes);
+        used.set(MEMORY, used.get(MEMORY).max(peak));
+        Some(cuts(&self.request, self.sizing.automatic, &used, fits)?.into_iter().map(Remedy::Cut).collect())
     }
 
     /// Forecasts whether these changes let all waiting tasks run without making another task of the job wait.

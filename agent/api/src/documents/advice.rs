@@ -63,12 +63,16 @@ pub enum Verdict {
     Raise,
     /// Raise one limit and lower the other.
     Change,
+    /// CPU and memory are both automatic, so there is nothing to advise.
+    Automatic,
 }
 
 /// The advice for one resource, per task.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct LimitAdvice {
+    /// Whether the resource is automatic. It then gets no advice, and `limit` is its `max`, or 0.
+    pub automatic: bool,
     pub limit: u64,
     pub advised: u64,
     /// The measured usage. For CPU, this is the percentile that corresponds to the risk. For memory, it is

@@ -141,7 +141,7 @@ pub struct Quota {
     pub owner: String,
     pub band: OpenEnum<Band>,
     pub limits: Resources,
-    /// The limits of the tasks that should run.
+    /// The requests of the tasks that should run.
     pub used: Resources,
     /// When the quota expires (RFC 3339). Nothing more is admitted after that.
     pub until: Option<String>,

@@ -39,7 +39,7 @@ pub struct Node {
     pub version: Option<String>,
     /// The node's capacity. Null until its first report.
     pub capacity: Option<Resources>,
-    /// The sum of the limits of the node's tasks.
+    /// The sum of the requests of the node's tasks.
     pub limits: Resources,
     /// The sum of the reservations of the node's tasks.
     pub reserved: Resources,

@@ -48,8 +48,8 @@ public_fields! {
     ReadVersion { uid, version, revision }
     Task {
         job, owner, index, uid, generation, state, stopped, node, pid, ports, address, alloc, restarts,
-        version, image, healthy, ready, settling_ms, since, reason, exit, limit, reservation, usage,
-        pressure, oom_kills
+        version, image, healthy, ready, settling_ms, since, reason, exit, request, limit, automatic,
+        reservation, usage, pressure, oom_kills
     }
     ResourcePressure {
         memory_peak_bytes, io_bytes_per_second, throttled_permille, waits_for_cpu_permille,

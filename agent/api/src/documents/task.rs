@@ -56,7 +56,12 @@ pub struct Task {
     pub reason: Option<String>,
     /// How the last run ended.
     pub exit: Option<Exit>,
+    /// What the placer and the quota count for the task.
+    pub request: Resources,
+    /// What the kernel enforces. A resource is absent if it has no limit, or if no node has chosen one yet.
     pub limit: Resources,
+    /// The resources whose request follows the measured usage: `cpu`, `memory`, both or neither.
+    pub automatic: Vec<String>,
     pub reservation: Resources,
     pub usage: Resources,
     /// How much the task waits for resources and is throttled. Null until measured.

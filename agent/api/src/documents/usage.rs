@@ -1,4 +1,4 @@
-//! The output of `covey usage` and `covey top`: limits, reservations and usage.
+//! The output of `covey usage` and `covey top`: requests, limits, reservations and usage.
 
 use std::collections::BTreeMap;
 
@@ -82,11 +82,15 @@ pub struct CellUsage {
 pub struct Share {
     /// The number of tasks.
     pub tasks: u32,
+    /// What the placer and the quota count.
+    pub request: Resources,
+    /// For an item of one task, what the kernel enforces; a resource without a limit is absent. In sums, an
+    /// automatic resource counts with its request.
     pub limit: Resources,
     pub reservation: Resources,
     /// Usage by resource. A value is null until it has been measured.
     pub usage: BTreeMap<String, Option<u64>>,
-    /// The limit minus the reservation, which other tasks may use in the meantime.
+    /// The request minus the reservation, which other tasks may use in the meantime.
     pub reclaimed: Resources,
 }
 
@@ -137,6 +141,8 @@ pub struct JobUsage {
     pub job: String,
     pub owner: String,
     pub band: Option<OpenEnum<Band>>,
+    /// The resources whose request follows the measured usage: `cpu`, `memory`, both or neither.
+    pub automatic: Vec<String>,
     #[serde(flatten)]
     pub share: Share,
 }
@@ -149,6 +155,8 @@ pub struct TaskUsage {
     pub owner: String,
     pub index: u32,
     pub band: Option<OpenEnum<Band>>,
+    /// The resources whose request follows the measured usage: `cpu`, `memory`, both or neither.
+    pub automatic: Vec<String>,
     pub state: Option<OpenEnum<State>>,
     /// The node's name.
     pub node: Option<String>,

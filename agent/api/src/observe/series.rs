@@ -75,6 +75,7 @@ pub struct Lines {
     /// bound.
     pub peak: Vec<Option<u64>>,
     pub reservation: Vec<Option<u64>>,
+    /// The request, which is the limit unless the resource is automatic.
     pub limit: Vec<Option<u64>>,
 }
 
@@ -117,5 +118,6 @@ pub struct PastUsageItem {
 pub struct Amounts {
     pub usage: f64,
     pub reservation: f64,
+    /// The request, which is the limit unless the resource is automatic.
     pub limit: f64,
 }

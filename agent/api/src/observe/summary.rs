@@ -117,6 +117,7 @@ impl std::ops::AddAssign for Amounts {
 pub struct Sums {
     pub usage: Amounts,
     pub reservation: Amounts,
+    /// The sum of the requests.
     pub limit: Amounts,
 }
 

@@ -47,6 +47,8 @@ pub use self::services::name_findings;
 #[derive(Debug, Default)]
 pub struct CellFacts {
     pub this_node: NodeId,
+    /// The jobs and quotas, for hints that change them.
+    pub ledger: Arc<ledger::Ledger>,
     /// The level of the ledger.
     pub ledger_level: u32,
     /// The newest upgrade of the agents.

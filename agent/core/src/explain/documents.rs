@@ -32,7 +32,7 @@ use model::{
 use placement::{view::NodeStatus, why::Why};
 
 use crate::{
-    explain::usage_summary::allocatable,
+    explain::usage_summary::{allocatable, automatic_names},
     place::{NodeRow, RolloutStatus, TaskRow},
     text::rfc3339,
 };
@@ -163,7 +163,9 @@ pub fn task(row: &TaskRow) -> Task {
         since: copy.map(|c| rfc3339(c.since_ms)),
         reason: row.reason.clone(),
         exit: row.exit.as_ref().map(Into::into),
-        limit: row.limit.clone(),
+        request: row.request.clone(),
+        limit: row.sizing.limit(&row.request),
+        automatic: automatic_names([row.sizing.automatic]),
         reservation: copy.map_or_else(Resources::default, |c| c.reservation.clone()),
         usage: copy.map_or_else(Resources::default, |c| c.usage.clone()),
         pressure: copy.and_then(|c| c.pressure),

@@ -1,4 +1,4 @@
-//! `covey usage` and `covey top`: the limits, reservations and usage of tasks. Each node is queried for its
+//! `covey usage` and `covey top`: the requests, reservations and usage of tasks. Each node is queried for its
 //! own data, because the placer's data may be slightly outdated.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,9 @@ use ledger::Ledger;
 use model::{
     ids::NodeId,
     job::Band,
+    obstacle::resource_name,
     resources::{CPU, MEMORY, Resources},
+    sizing::Automatic,
     task::{Cause, Report, ResourcePressure},
 };
 use wire::{peer_request::NodeSnapshot, usage::EndedRuns};
@@ -137,6 +139,7 @@ impl Seen {
             job: job.name.clone(),
             owner: job.owner.clone(),
             band: all.last().map(|task| task.band.into()),
+            automatic: automatic_names(all.iter().map(|task| task.sizing.automatic)),
             share: share(all),
         });
         items.collect()
@@ -153,7 +156,8 @@ impl Seen {
             band: all.last().map(|task| task.band.into()),
             state: all.last().map(|task| task.state.into()),
             node: Some(node.clone()),
-            share: share(all),
+            automatic: automatic_names(all.iter().map(|task| task.sizing.automatic)),
+            share: Share { limit: all.last().map(|task| task.limit()).unwrap_or_default(), ..share(all) },
         });
         items.collect()
     }
@@ -207,19 +211,26 @@ fn grouped<K: Ord, T>(items: impl Iterator<Item = (K, T)>) -> impl Iterator<Item
 
 fn share<'a>(reports: impl IntoIterator<Item = &'a Report>) -> Share {
     // CPU and memory are always present.
-    let mut limit = Resources::new(0, 0);
+    let mut request = Resources::new(0, 0);
     let mut reservation = Resources::new(0, 0);
     let mut tasks = 0;
     let mut usage = Resources::default();
     for report in reports {
         tasks += 1;
-        limit.add(&report.request);
+        request.add(&report.request);
         reservation.add(&report.reservation);
         usage.add(&report.usage);
     }
-    let mut reclaimed = limit.clone();
+    let mut reclaimed = request.clone();
     reclaimed.sub(&reservation);
-    Share { tasks, limit, reservation, usage: used(tasks, &usage), reclaimed }
+    Share { tasks, limit: request.clone(), request, reservation, usage: used(tasks, &usage), reclaimed }
+}
+
+/// Names the resources that are automatic in any of the tasks, as a job file does.
+pub(crate) fn automatic_names(tasks: impl IntoIterator<Item = Automatic>) -> Vec<String> {
+    let resources = tasks.into_iter().flat_map(Automatic::iter);
+    let names: BTreeSet<&str> = resources.map(|(resource, _)| resource_name(resource)).collect();
+    names.into_iter().map(str::to_owned).collect()
 }
 
 /// A resource that was not measured yet is null.

@@ -136,9 +136,10 @@ fn bands(page: &mut Page, node: &Labels, own: &NodeSnapshot) {
         // Skip tasks in an alloc, whose usage is already included in the alloc's.
         let usage = of(band).filter(|task| task.alloc.is_none()).map(|task| &task.usage).sum();
         let held = own.allocations.bands.get(&band).cloned().unwrap_or_default();
-        (labels(band), [usage, held.reservation, held.request])
+        (labels(band), [usage, held.reservation, held.request.clone(), held.request])
     });
-    for (at, what) in ["usage", "reservation", "limit"].into_iter().enumerate() {
+    // Dashboards for covey 1.0 read the requests as `limit`.
+    for (at, what) in ["usage", "reservation", "request", "limit"].into_iter().enumerate() {
         let items: Vec<_> = sums.iter().map(|(labels, all)| (labels.clone(), &all[at])).collect();
         page.add_resources("band", what, "The sum over the tasks of the band.", &items);
     }
@@ -176,7 +177,15 @@ fn tasks(page: &mut Page, node: &Labels, own: &NodeSnapshot) {
     };
     add_amounts("usage", "Current usage of the task.", |task| &task.usage);
     add_amounts("reservation", "Predicted resource needs of the task.", |task| &task.reservation);
-    add_amounts("limit", "Resource limit of the task.", |task| &task.request);
+    add_amounts("request", "What the placer and the quota count for the task.", |task| &task.request);
+    // A resource without a limit has no series, so that usage is never divided by zero.
+    for (key, name, unit, per_unit) in RESOURCES {
+        let limits = tasks.iter().filter_map(|(labels, task)| {
+            let limit = task.limit().0.get(key).copied()?;
+            Some((labels.clone(), limit as f64 / per_unit))
+        });
+        page.add(&format!("task_{name}_limit_{unit}"), "Resource limit of the task.", limits);
+    }
     let pressure: Vec<_> =
         tasks.iter().filter_map(|(labels, task)| Some((labels.clone(), task.pressure?))).collect();
     page.add_pressure("task", &pressure);

@@ -20,6 +20,7 @@ use model::{
     ids::JobKey,
     job::quantity::{format_bytes, format_cpu},
     resources::{CPU, MEMORY},
+    sizing::RequestRange,
 };
 use serde_json::{Value, json};
 use wire::peer_request::{PeerRequest, PeerResponse};
@@ -95,43 +96,65 @@ fn advise_job(
     let limit = &job.task.request;
     let none = JobProfile::default();
     let found = advice::advise(history.unwrap_or(&none), limit, wish, now_ms);
+    let cpu = resource(&found.cpu, job.task.automatic.cpu, format_cpu);
+    let memory = resource(&found.memory, job.task.automatic.memory, format_bytes);
     // An index with its own limits keeps them.
     let same = |name: &str| {
         let all = (0..record.count())
             .filter(|index| !record.finished.contains_key(index) && !record.nodes.is_inactive(*index));
         all.filter(|index| job.template(*index).request.get(name) == limit.get(name)).count() as i64
     };
-    let saved = |of: &advice::LimitAdvice, name: &str| (of.limit as i64 - of.advised as i64) * same(name);
+    let saved = |of: &LimitAdvice, name: &str| (of.limit as i64 - of.advised as i64) * same(name);
     Some(JobAdvice {
         job: key.name.clone(),
         owner: key.owner.clone(),
         band: job.band.into(),
         version: record.version.number,
         count: record.last_count(),
-        advice: verdict(&found).into(),
+        advice: verdict(found.verdict, &cpu, &memory).into(),
         measured_s: found.observed_ms / 1000,
         confidence: found.confidence(),
         kills: found.kills,
-        cpu: resource(&found.cpu, format_cpu),
-        memory: resource(&found.memory, format_bytes),
-        saved: [(CPU.to_owned(), saved(&found.cpu, CPU)), (MEMORY.to_owned(), saved(&found.memory, MEMORY))]
-            .into(),
+        saved: [(CPU.to_owned(), saved(&cpu, CPU)), (MEMORY.to_owned(), saved(&memory, MEMORY))].into(),
+        cpu,
+        memory,
     })
 }
 
-fn verdict(advice: &advice::Advice) -> Verdict {
-    let both = [&advice.cpu, &advice.memory];
-    match advice.verdict {
-        advice::AdviceVerdict::NotEnoughHistory => Verdict::NotEnoughHistory,
-        advice::AdviceVerdict::Keep => Verdict::Keep,
-        advice::AdviceVerdict::Change if both.iter().all(|of| of.advised <= of.limit) => Verdict::Lower,
-        advice::AdviceVerdict::Change if both.iter().all(|of| of.advised >= of.limit) => Verdict::Raise,
-        advice::AdviceVerdict::Change => Verdict::Change,
+fn verdict(found: advice::AdviceVerdict, cpu: &LimitAdvice, memory: &LimitAdvice) -> Verdict {
+    if cpu.automatic && memory.automatic {
+        return Verdict::Automatic;
+    }
+    if found == advice::AdviceVerdict::NotEnoughHistory {
+        return Verdict::NotEnoughHistory;
+    }
+    let lowers = cpu.advised < cpu.limit || memory.advised < memory.limit;
+    let raises = cpu.advised > cpu.limit || memory.advised > memory.limit;
+    match (lowers, raises) {
+        (false, false) => Verdict::Keep,
+        (true, false) => Verdict::Lower,
+        (false, true) => Verdict::Raise,
+        (true, true) => Verdict::Change,
     }
 }
 
-fn resource(of: &advice::LimitAdvice, written: fn(u64) -> String) -> LimitAdvice {
+fn resource(
+    of: &advice::LimitAdvice,
+    automatic: Option<RequestRange>,
+    written: fn(u64) -> String,
+) -> LimitAdvice {
+    if let Some(range) = automatic {
+        let limit = range.max.unwrap_or(0);
+        return LimitAdvice {
+            automatic: true,
+            limit,
+            advised: limit,
+            used: of.used,
+            ..LimitAdvice::default()
+        };
+    }
     LimitAdvice {
+        automatic: false,
         limit: of.limit,
         advised: of.advised,
         used: of.used,

@@ -76,8 +76,12 @@ impl Question {
         rows: &[TaskRow],
         is_whole_job: bool,
     ) -> Vec<Why> {
-        let indexes = rows.iter().map(|row| row.key.index);
-        let whys = why::why_each(cell, job, indexes, is_whole_job, &self.stamp.principal.0, &time_limit());
+        let tasks = rows.iter().map(|row| why::AskedTask {
+            index: row.key.index,
+            node: row.node,
+            last_report: row.report.as_ref(),
+        });
+        let whys = why::why_each(cell, job, tasks, is_whole_job, &self.stamp.principal.0, &time_limit());
         rows.iter().zip(&whys).map(|(row, why)| documents::why(row, why)).collect()
     }
 

@@ -1,4 +1,4 @@
-// A graph of one resource. Usage, reservation and limit share a scale; all graphs share the pointer's time.
+// A graph of one resource. Usage, reservation and request share a scale; all graphs share the pointer's time.
 import { dayAndTime, timeOfDay, weekday, zoneOffset } from '../lib/format.js';
 import { html } from '../lib/html.js';
 import { afterRender, sized } from '../lib/render.js';
@@ -93,7 +93,7 @@ function endLabels({ lines, format, capacity }, y, width, floor) {
   let above = -Infinity;
   return labels.map(([name, value], i) => {
     above = Math.min(Math.max(y(value), above + LABEL_HEIGHT), floor - (labels.length - 1 - i) * LABEL_HEIGHT);
-    const word = capacity && name === 'limit' ? 'limits' : name;
+    const word = name === 'limit' ? 'request' : name;
     return html`<text class="end ${name}" x="${width + 6}" y="${above + 4}">${word} ${format(value)}</text>`;
   });
 }

@@ -6,19 +6,19 @@ import { nameLink, nodeLink, note, section } from './layout.js';
 import { steady } from './rows.js';
 import { glyph, hasEnded, isScheduled, jobState, nodeState, strip, toneOf } from './state.js';
 
-/** Usage, reservation and limit on one scale. */
-export function meter(resource, { usage, reservation, limit }, scale = limit[resource.key]) {
+/** Usage, reservation and request on one scale. The sums of the summary have their requests in `limit`. */
+export function meter(resource, { usage, reservation, limit, request = limit }, scale = request[resource.key]) {
   const width = amounts => `${Math.min(100, (100 * (amounts[resource.key] ?? 0)) / (scale || 1)).toFixed(1)}%`;
   const text = amounts => amountText(resource, amounts[resource.key]);
   return html`<svg class="meter" role="img">
-    <title>${resource.title}: used ${text(usage)}, reserved ${text(reservation)}, limit ${text(limit)}</title>
-    <rect class="track" width="100%" y="3" height="4"/><rect class="lent" width="${width(limit)}" y="3" height="4"/>
+    <title>${resource.title}: used ${text(usage)}, reserved ${text(reservation)}, request ${text(request)}</title>
+    <rect class="track" width="100%" y="3" height="4"/><rect class="lent" width="${width(request)}" y="3" height="4"/>
     <rect class="reserved" width="${width(reservation)}" y="3" height="4"/>
     <rect class="used" width="${width(usage)}" y="1" height="8"/></svg>`;
 }
 
 function nodeMeter(resource, { usage, reserved, limits, capacity }) {
-  return meter(resource, { usage, reservation: reserved, limit: limits }, capacity?.[resource.key]);
+  return meter(resource, { usage, reservation: reserved, request: limits }, capacity?.[resource.key]);
 }
 
 const gauge = (bar, figure) => html`<td class="opt usage-cell">

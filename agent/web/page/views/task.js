@@ -3,7 +3,7 @@ import { jobOverviewPath } from '../data/api.js';
 import { covey, nameOf } from '../data/commands.js';
 import { events } from '../data/events.js';
 import { live, summary } from '../data/store.js';
-import { ago, percent, plural, sentence } from '../lib/format.js';
+import { CPU, RESOURCES, ago, amountText, percent, plural, sentence } from '../lib/format.js';
 import { html } from '../lib/html.js';
 import { link } from '../lib/route.js';
 import { eventSection } from '../parts/events.js';
@@ -47,6 +47,17 @@ function exitText({ code, signal, cause }) {
   return [cause, code != null && `code ${code}`, signal != null && `signal ${signal}`].filter(Boolean).join(', ');
 }
 
+function resourceText(task, resource) {
+  const { key, name } = resource;
+  const text = amounts => amountText(resource, amounts[key]);
+  const withoutLimit = resource === CPU ? 'no limit' : 'the limit depends on the node';
+  return [
+    task.state === 'running' && task.usage[key] != null && `used ${text(task.usage)}`,
+    `request ${text(task.request)}${task.automatic.includes(name) ? ' (automatic)' : ''}`,
+    task.limit[key] == null ? withoutLimit : `limit ${text(task.limit)}`,
+  ].filter(Boolean).join(', ');
+}
+
 function taskFacts(task, job) {
   const nodeHost = summary().nodes.find(node => node.name === task.node)?.addr?.replace(/:\d+$/, '') ?? task.node;
   const host = task.address ?? nodeHost;
@@ -56,6 +67,7 @@ function taskFacts(task, job) {
     ...Object.entries(task.ports).map(([name, port]) => [`port ${name}`, html`<code>${host}:${port}</code>`]),
     ['image', task.image
       && html`<code title="${task.image}">${task.image.replace(/@sha256:(.{12}).*/, ' $1')}</code>`],
+    ...RESOURCES.map(resource => [resource.name, resourceText(task, resource)]),
     ['version', `v${task.version}`],
     ['alloc', task.alloc && nameLink({ owner: task.owner, job: task.alloc, index: task.index })],
     ['pid', task.pid],

@@ -29,7 +29,7 @@ function capacityBar(resource, cell) {
   const parts = [
     ['used', 'in use', cell.usage],
     ['reserved', 'reserved, idle now', cell.reservation],
-    ['lent', 'reclaimed from limits', cell.limit],
+    ['lent', 'reclaimed from requests', cell.limit],
     ['track', 'not asked for', cell.capacity],
   ].map(([tone, text, upTo]) => {
     const start = end;
@@ -58,6 +58,7 @@ const newLimits = advice => RESOURCES.filter(({ name }) => advice?.[name].set)
   .map(({ name }) => `task.${name}=${advice[name].set}`);
 
 function advised(resource, advice, tasks) {
+  if (advice?.[resource.name].automatic) return html`<span class="faint">automatic</span>`;
   if (!advice || advice.advice === 'not_enough_history') return '';
   const limit = advice[resource.name];
   if (!limit.set) return html`<span class="faint">as it is</span>`;
@@ -72,20 +73,20 @@ function applyButton(advice) {
 }
 
 function wasteTable({ by, items, capacity }, allAdvice) {
-  const waste = item => sum(RESOURCES, ({ key }) => (item.limit[key] - (item.usage[key] ?? 0)) / capacity[key]);
+  const waste = item => sum(RESOURCES, ({ key }) => (item.request[key] - (item.usage[key] ?? 0)) / capacity[key]);
   const keyOf = item => (by === 'job' ? nameOf(item) : item[by]);
   const shown = steady('usage', items.toSorted((a, b) => waste(b) - waste(a)).slice(0, MAX_ROWS), keyOf);
-  const scales = RESOURCES.map(({ key }) => Math.max(...shown.map(item => item.limit[key] ?? 0)));
+  const scales = RESOURCES.map(({ key }) => Math.max(...shown.map(item => item.request[key] ?? 0)));
   const adviceOf = new Map(allAdvice.map(advice => [nameOf(advice), advice]));
   const row = (item, advice) => html`<tr data-row data-key="${keyOf(item)}"><td class="name">${NAMES[by](item)}</td>
     ${RESOURCES.map((resource, i) => html`<td class="wide opt">${meter(resource, item, scales[i])}</td>
       <td class="num">${shortAmount(resource, item.usage[resource.key])}</td>
-      <td class="num soft">${shortAmount(resource, item.limit[resource.key])}</td>
+      <td class="num soft">${shortAmount(resource, item.request[resource.key])}</td>
       ${by === 'job' && html`<td class="num fit opt">${advised(resource, advice, item.tasks)}</td>`}`)}
     <td class="num">${by === 'job' && applyButton(advice)}</td></tr>`;
   return html`<table class="usage"><thead><tr><th>${capital(by)}</th>
     ${RESOURCES.map(resource => html`<th class="wide opt"></th><th class="num">${resource.title}</th>
-      <th class="num">limit</th>${by === 'job' && html`<th class="num opt">would do</th>`}`)}<th></th></tr></thead>
+      <th class="num">request</th>${by === 'job' && html`<th class="num opt">would do</th>`}`)}<th></th></tr></thead>
     <tbody>${shown.map(item => row(item, adviceOf.get(keyOf(item))))}</tbody></table>
     ${cutNote(shown.length, items.length)}`;
 }

@@ -44,7 +44,7 @@ pub(super) fn reads() -> Vec<Route> {
         .streams()
         .not_for_page(),
         route!(GET "/v1/top", "Shows usage by nodes, bands and tasks", () -> Top, |_| calls::ShowTop {}),
-        route!(GET "/v1/usage", "Shows limits, reservations and usage", (by: UsageBy = UsageBy::Band) -> Usage,
+        route!(GET "/v1/usage", "Shows requests, reservations and usage", (by: UsageBy = UsageBy::Band) -> Usage,
             |_| calls::ShowUsage { by }),
         route!(GET "/v1/usage/past", "Shows the usage since a time, from the history",
             (by: UsageBy = UsageBy::Band, since_ms: u64) -> PastUsage,

@@ -8,10 +8,13 @@ use crate::{
     values::times::{DurationArg, TimeArg},
 };
 
-/// Show limits, reservations and usage by band, owner, job, node or task
+/// Show requests, reservations and usage by band, owner, job, node or task
 ///
-/// LIMIT is the maximum that tasks may use. RESERVED is what their nodes expect them to need now. USED is what they use.
-/// RECLAIMED (with -o wide) is LIMIT minus RESERVED; batch and free tasks may use it. EVICTED counts the evictions of the last 24 hours; --json
+/// REQUEST is what the placer and the quota count. LIMIT (with --by task) is the most that a task may use. AUTO names the
+/// resources whose request follows their usage.
+///
+/// RESERVED is what their nodes expect them to need now. USED is what they use.
+/// RECLAIMED (with -o wide) is REQUEST minus RESERVED; batch and free tasks may use it. EVICTED counts the evictions of the last 24 hours; --json
 /// has their causes.
 ///
 /// By band, the command also shows the capacity that is left for new tasks, how long tasks wait for CPU, memory or IO, and how

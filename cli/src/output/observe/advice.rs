@@ -25,16 +25,16 @@ pub(crate) fn advice(document: &Advice) -> String {
     let table = Table::new(items)
         .style(|item| match item.advice.known() {
             Some(Verdict::Raise | Verdict::Change) => RowStyle::InProgress,
-            Some(Verdict::NotEnoughHistory) => RowStyle::Done,
+            Some(Verdict::NotEnoughHistory | Verdict::Automatic) => RowStyle::Done,
             Some(Verdict::Keep | Verdict::Lower) | None => RowStyle::Plain,
         })
         .column("JOB", name)
         .column(">TASKS", |item| text(item.count))
         .column(">MEASURED", |item| time(item.measured_s))
-        .column(">CPU LIMIT", |item| cpu(item.cpu.limit))
+        .column(">CPU LIMIT", |item| written_limit(&item.cpu, cpu))
         .column(">RECOMMENDED", |item| if_known(item, &item.cpu, cpu(item.cpu.advised)))
         .column(">THROTTLED", |item| if_known(item, &item.cpu, risks(&item.cpu)))
-        .column(">MEMORY LIMIT", |item| bytes(item.memory.limit))
+        .column(">MEMORY LIMIT", |item| written_limit(&item.memory, bytes))
         .column(">RECOMMENDED", |item| if_known(item, &item.memory, bytes(item.memory.advised)))
         .column(">OOM/DAY", |item| if_known(item, &item.memory, risks(&item.memory)))
         .column("ADVICE", |item| explanation(item, document.enough_s));
@@ -43,6 +43,10 @@ pub(crate) fn advice(document: &Advice) -> String {
 
 fn name(item: &JobAdvice) -> String {
     full_name(&item.owner, &item.job, None)
+}
+
+fn written_limit(of: &LimitAdvice, unit: Format) -> String {
+    if of.automatic { "automatic".to_owned() } else { unit(of.limit) }
 }
 
 /// Whether the job was measured for the required time.
@@ -60,15 +64,18 @@ fn legend(items: &[JobAdvice]) -> String {
     let any = |is: &dyn Fn(&JobAdvice) -> bool| items.iter().any(|item| is_old_enough(item) && is(item));
     let unsure = |of: &LimitAdvice| is_known(of) && of.set.is_some() && of.risk.is_none();
     let mut text = String::new();
-    if any(&|item| !is_known(&item.cpu)) {
+    if any(&|item| !item.cpu.automatic && !is_known(&item.cpu)) {
         text.push_str("-  no node has measured the CPU usage of the job yet\n");
-    } else if any(&|item| !is_known(&item.memory)) {
+    } else if any(&|item| !item.memory.automatic && !is_known(&item.memory)) {
         text.push_str(
             "-  no node has recorded the memory usage of the job yet; this takes ten minutes, or until a task ends\n",
         );
     }
     if any(&|item| unsure(&item.cpu) || unsure(&item.memory)) {
         text.push_str("?  unknown: the tasks never had that much\n");
+    }
+    if items.iter().any(|item| item.cpu.automatic || item.memory.automatic) {
+        text.push_str("automatic resources need no advice: their requests follow the measured usage\n");
     }
     text
 }
@@ -104,6 +111,7 @@ fn explanation(item: &JobAdvice, enough_s: u64) -> String {
             format!("not enough history: needs {}", time(enough_s))
         }
         Some(Verdict::NotEnoughHistory) => "no measurements yet".to_owned(),
+        Some(Verdict::Automatic) => "none needed".to_owned(),
         Some(Verdict::Keep) => "keep".to_owned(),
         Some(Verdict::Lower | Verdict::Raise | Verdict::Change) | None => {
             let killed = item.kills >= 0.5;
@@ -151,6 +159,9 @@ pub(crate) fn nothing_to_apply(document: &Advice) -> String {
     };
     let why = match (items.len(), young) {
         (0, _) => "there are no jobs".to_owned(),
+        _ if items.iter().all(|item| item.advice.is(Verdict::Automatic)) => {
+            "automatic resources need no advice".to_owned()
+        }
         (1, 0) => "the job already has the recommended limits".to_owned(),
         (_, 0) => "all jobs already have the recommended limits".to_owned(),
         (all, young) if all == young => {

@@ -24,11 +24,11 @@ pub(crate) fn past_usage(usage: &PastUsage) -> String {
         .style(|(of, _)| if of.is_some() { RowStyle::Plain } else { RowStyle::Done })
         .column(&usage.by.to_string().to_uppercase(), |(of, _)| of.map_or_else(|| "total".to_owned(), name))
         .column(">HOURS", sum(|item| item.task_seconds as f64 / 3600.0))
-        .column(">CPU LIMIT", sum(|item| item.cpu_core_hours.limit))
+        .column(">CPU REQUEST", sum(|item| item.cpu_core_hours.limit))
         .column(">RESERVED", sum(|item| item.cpu_core_hours.reservation))
         .column(">USED", sum(|item| item.cpu_core_hours.usage))
         .column(">PEAK", |(_, items)| cpu(items.iter().map(|it| it.peak_cpu_milli).max().unwrap_or(0)))
-        .column(">MEM LIMIT", sum(|item| item.memory_gib_hours.limit))
+        .column(">MEM REQUEST", sum(|item| item.memory_gib_hours.limit))
         .column(">RESERVED", sum(|item| item.memory_gib_hours.reservation))
         .column(">USED", sum(|item| item.memory_gib_hours.usage))
         .column(">PEAK", |(_, items)| bytes(items.iter().map(|it| it.peak_memory_bytes).max().unwrap_or(0)));

@@ -9,7 +9,7 @@ use crate::output::{
     counted, full_name,
     grid::{Column, cut, grid},
     notes, optional, text,
-    units::{Format, RESOURCES, amount, bytes, cpu, known},
+    units::{Format, RESOURCES, amount, automatic, bytes, cpu, known, limit},
 };
 
 /// The order of tasks.
@@ -77,10 +77,9 @@ fn summary(document: &Top) -> String {
     let total = &document.cell.total.share;
     let of = |resource: &str, unit: Format| {
         format!(
-            "{} used, {} reserved, {} limits of {}",
+            "{} used, {} requested of {}",
             known(total.used(resource), unit),
-            amount(&total.reservation, resource, unit),
-            amount(&total.limit, resource, unit),
+            amount(&total.request, resource, unit),
             amount(&document.cell.capacity, resource, unit),
         )
     };
@@ -100,8 +99,8 @@ fn node_columns(nodes: &[NodeUsage]) -> Vec<Column> {
         columns.push(column(2, name, &|node| bar(node, resource)));
         let used = |node: &NodeUsage| known(node.share.used(resource), unit);
         columns.push(column(1, &format!(">{name} USED"), &used));
-        columns.push(column(4, ">RESERVED", &|node| amount(&node.share.reservation, resource, unit)));
-        columns.push(column(5, ">LIMITS", &|node| amount(&node.share.limit, resource, unit)));
+        columns.push(column(5, ">RESERVED", &|node| amount(&node.share.reservation, resource, unit)));
+        columns.push(column(4, ">REQUESTS", &|node| amount(&node.share.request, resource, unit)));
         columns.push(column(3, ">CAPACITY", &|node| amount(&node.capacity, resource, unit)));
     }
     columns
@@ -110,7 +109,7 @@ fn node_columns(nodes: &[NodeUsage]) -> Vec<Column> {
 fn band_columns(bands: &[&BandUsage]) -> Vec<Column> {
     let mut columns = vec![Column::new(0, "BAND", bands.iter().map(|band| text(&band.band)))];
     columns.push(Column::new(4, ">TASKS", bands.iter().map(|band| band.share.tasks.to_string())));
-    resource_columns(&mut columns, &bands.iter().map(|band| &band.share).collect::<Vec<_>>());
+    resource_columns(&mut columns, &bands.iter().map(|band| &band.share).collect::<Vec<_>>(), false);
     columns.push(Column::new(6, ">EVICTED", bands.iter().map(|band| band.evicted.day.to_string())));
     columns
 }
@@ -118,26 +117,31 @@ fn band_columns(bands: &[&BandUsage]) -> Vec<Column> {
 fn task_columns(tasks: &[&TaskUsage]) -> Vec<Column> {
     let names = tasks.iter().map(|task| full_name(&task.owner, &task.job, Some(task.index)));
     let mut columns = vec![Column::new(0, "TASK", names)];
-    resource_columns(&mut columns, &tasks.iter().map(|task| &task.share).collect::<Vec<_>>());
+    resource_columns(&mut columns, &tasks.iter().map(|task| &task.share).collect::<Vec<_>>(), true);
+    columns.push(Column::new(3, "AUTO", tasks.iter().map(|task| automatic(&task.automatic))));
     columns.push(Column::new(4, "NODE", tasks.iter().map(|task| optional(task.node.as_ref()))));
     columns.push(Column::new(5, "BAND", tasks.iter().map(|task| optional(task.band.as_ref()))));
     columns.push(Column::new(6, "STATE", tasks.iter().map(|task| optional(task.state.as_ref()))));
     columns
 }
 
-fn resource_columns(columns: &mut Vec<Column>, shares: &[&Share]) {
+/// Only single tasks show their limits, because a sum of automatic limits means little.
+fn resource_columns(columns: &mut Vec<Column>, shares: &[&Share], with_limits: bool) {
     for (name, resource, unit) in RESOURCES {
         let column = |spare, head: &str, cell: &dyn Fn(&Share) -> String| {
             Column::new(spare, head, shares.iter().map(|share| cell(share)))
         };
         let used = |share: &Share| known(share.used(resource), unit);
         columns.push(column(1, &format!(">{name} USED"), &used));
-        columns.push(column(3, ">RESERVED", &|share| amount(&share.reservation, resource, unit)));
-        columns.push(column(2, ">LIMIT", &|share| amount(&share.limit, resource, unit)));
+        columns.push(column(7, ">RESERVED", &|share| amount(&share.reservation, resource, unit)));
+        columns.push(column(2, ">REQUEST", &|share| amount(&share.request, resource, unit)));
+        if with_limits {
+            columns.push(column(3, ">LIMIT", &|share| limit(&share.limit, resource, unit)));
+        }
     }
 }
 
-/// A bar of the node's capacity: `#` used, `+` reserved beyond that, `-` limits beyond that.
+/// A bar of the node's capacity: `#` used, `+` reserved beyond that, `-` requested beyond that.
 fn bar(node: &NodeUsage, resource: &str) -> String {
     let capacity = node.capacity.get(resource).max(1);
     let part = |amount: u64| {
@@ -147,11 +151,11 @@ fn bar(node: &NodeUsage, resource: &str) -> String {
     let share = &node.share;
     let used = part(share.used(resource).unwrap_or(0));
     let reserved = part(share.reservation.get(resource));
-    let limits = part(share.limit.get(resource));
+    let requested = part(share.request.get(resource));
     let cell = |n| match n {
         n if n < used => '#',
         n if n < reserved => '+',
-        n if n < limits => '-',
+        n if n < requested => '-',
         _ => ' ',
     };
     format!("[{}]", (0..BAR_WIDTH).map(cell).collect::<String>())

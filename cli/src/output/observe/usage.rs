@@ -1,4 +1,4 @@
-//! Limits, reservations and usage (`covey usage`).
+//! Requests, limits, reservations and usage (`covey usage`).
 
 use std::borrow::Cow;
 
@@ -11,19 +11,29 @@ use crate::output::{
     counted, full_name, notes, optional, printable,
     table::{RowStyle, Table, paragraph},
     text,
-    units::{Format, RESOURCES, amount, bytes, cpu, known, rough_time},
+    units::{Format, RESOURCES, amount, automatic, bytes, cpu, known, limit, rough_time},
 };
 
 struct Row<'a> {
     name: String,
     share: &'a Share,
     evicted: Option<&'a Evictions>,
+    automatic: &'a [String],
+    /// Only single tasks show their limits, because a sum of automatic limits means little.
+    limits: Option<&'a Resources>,
     style: RowStyle,
 }
 
 pub(crate) fn usage(document: &Usage, wide: bool) -> String {
     let total = &document.cell.total;
-    let row = |name, share, evicted| Row { name, share, evicted, style: RowStyle::Plain };
+    let row = |name, share, evicted| Row {
+        name,
+        share,
+        evicted,
+        automatic: &[],
+        limits: None,
+        style: RowStyle::Plain,
+    };
     let mut reasons = String::new();
     let mut of_bands = String::new();
     let (by, mut rows): (&str, Vec<Row<'_>>) = match &document.items {
@@ -36,7 +46,13 @@ pub(crate) fn usage(document: &Usage, wide: bool) -> String {
         }
         UsageItems::Job(items) => (
             "JOB",
-            items.iter().map(|it| row(full_name(&it.owner, &it.job, None), &it.share, None)).collect(),
+            items
+                .iter()
+                .map(|it| Row {
+                    automatic: &it.automatic,
+                    ..row(full_name(&it.owner, &it.job, None), &it.share, None)
+                })
+                .collect(),
         ),
         UsageItems::Node(items) => {
             reasons = predictions(items);
@@ -44,24 +60,36 @@ pub(crate) fn usage(document: &Usage, wide: bool) -> String {
         }
         UsageItems::Task(items) => {
             let name = |task: &TaskUsage| full_name(&task.owner, &task.job, Some(task.index));
-            ("TASK", items.iter().map(|it| row(name(it), &it.share, None)).collect())
+            let rows = items.iter().map(|it| Row {
+                automatic: &it.automatic,
+                limits: Some(&it.share.limit),
+                ..row(name(it), &it.share, None)
+            });
+            ("TASK", rows.collect())
         }
     };
     rows.push(Row { style: RowStyle::Done, ..row("total".to_owned(), &total.share, Some(&total.evicted)) });
+    let is_by_task = matches!(document.items, UsageItems::Task(_));
     let mut table = Table::fitting(&rows, wide)
         .style(|row| row.style)
         .column(by, |row| row.name.clone())
-        .column(">TASKS", |row| text(row.share.tasks));
+        .column_if(!is_by_task, ">TASKS", |row| text(row.share.tasks));
     for (name, resource, unit) in RESOURCES {
         table = table
-            .column(&format!(">{name} LIMIT"), |row| amount(&row.share.limit, resource, unit))
-            .column(">RESERVED", |row| amount(&row.share.reservation, resource, unit))
+            .column(&format!(">{name} REQUEST"), |row| amount(&row.share.request, resource, unit))
+            .column_if(is_by_task, ">LIMIT", |row| optional(row.limits.map(|it| limit(it, resource, unit))))
+            .column_if(wide || !is_by_task, ">RESERVED", |row| amount(&row.share.reservation, resource, unit))
             .column(">USED", |row| known(row.share.used(resource), unit))
-            // This is LIMIT minus RESERVED, so it appears only in wide output.
+            // This is REQUEST minus RESERVED, so it appears only in wide output.
             .column_if(wide, ">RECLAIMED", |row| amount(&row.share.reclaimed, resource, unit));
     }
     let is_by_band = matches!(document.items, UsageItems::Band(_));
     let table = table.column_if(is_by_band, ">EVICTED", |row| optional(row.evicted.map(|it| it.day)));
+    let has_automatic = rows.iter().any(|row| !row.automatic.is_empty());
+    let table = table.column_if(has_automatic, "AUTO", |row| automatic(row.automatic));
+    if has_automatic {
+        reasons.push_str("AUTO names the automatic resources, whose requests follow the measured usage\n");
+    }
     let of_cell = other_resources(&total.share) + &capacity(document);
     table.render("") + &reasons + &of_cell + &of_bands + &notes(&document.coverage)
 }
@@ -74,8 +102,8 @@ fn predictions(nodes: &[NodeUsage]) -> String {
         let untested = node.untested.as_ref()?;
         let one = |name: &str, resource: &str, unit: Format| {
             let [peak, measured, untested] = [peak, measured, untested].map(|of| of.get(resource));
-            let why = match peak >= node.share.limit.get(resource) {
-                true => "the tasks' limits".to_owned(),
+            let why = match peak >= node.share.request.get(resource) {
+                true => "the tasks' requests".to_owned(),
                 false => reason(peak, measured, untested, node.observed_s.unwrap_or(0)),
             };
             format!("{} {name} ({why})", unit(peak))
@@ -102,7 +130,8 @@ fn reason(peak: u64, measured: u64, untested: u64, observed_s: u64) -> String {
 
 /// One line for each further resource that has limits.
 fn other_resources(total: &Share) -> String {
-    let others = total.limit.0.iter().filter(|(name, _)| RESOURCES.iter().all(|(_, known, _)| known != name));
+    let others =
+        total.request.0.iter().filter(|(name, _)| RESOURCES.iter().all(|(_, known, _)| known != name));
     let line = |(name, limit): (&String, &u64)| {
         let unit = |amount: u64| if name.ends_with("_bytes") { bytes(amount) } else { amount.to_string() };
         let used = total.used(name).unwrap_or(0);
@@ -154,7 +183,7 @@ fn termination_notice(notice: &Notice) -> String {
     ))
 }
 
-/// Returns a cause's display name. `reclaimed` is shown as "evicted", because the word also means limits
+/// Returns a cause's display name. `reclaimed` is shown as "evicted", because the word also means requests
 /// minus reservations.
 fn cause_name(cause: &str) -> Cow<'_, str> {
     if cause == "reclaimed" { "evicted".into() } else { printable(cause) }

@@ -4,6 +4,7 @@ use std::{borrow::Cow, time::SystemTime};
 
 use api::documents::{List, task::Task};
 use model::{
+    obstacle::resource_name,
     resources::{CPU, MEMORY},
     task::State,
 };
@@ -47,8 +48,8 @@ pub(crate) fn task_table<'a>(
         .column("NODE", |task| optional(task.node.as_ref()))
         .column("ADDRESS", |task| if wide { optional(task.address.as_ref()) } else { endpoint(task) })
         .column_if(wide, "PORTS", |task| text(pairs(&task.ports, ",")))
-        .column_if(wide, ">CPU", |task| usage_of_limit(task, CPU, cpu))
-        .column_if(wide, ">MEMORY", |task| usage_of_limit(task, MEMORY, bytes))
+        .column_if(wide, ">CPU", |task| usage_of_request(task, CPU, cpu))
+        .column_if(wide, ">MEMORY", |task| usage_of_request(task, MEMORY, bytes))
         .column(">RESTARTS", |task| text(task.restarts))
         .column(">VERSION", |task| version(task.version))
         .column("SINCE", |task| since(task, now))
@@ -71,8 +72,8 @@ pub(crate) fn task(task: &Task, now: SystemTime) -> String {
         ("version", version(task.version)),
         ("generation", optional(task.generation)),
         ("restarts", task.restarts.to_string()),
-        ("cpu", usage_of_limit(task, CPU, cpu)),
-        ("memory", usage_of_limit(task, MEMORY, bytes)),
+        ("cpu", resource_details(task, CPU, cpu)),
+        ("memory", resource_details(task, MEMORY, bytes)),
     ];
     rows.extend(task.alloc.as_ref().map(|set| ("alloc", format!("{}/{}", text(set), task.index))));
     if task.oom_kills > 0 {
@@ -141,7 +142,21 @@ fn reason(task: &Task) -> Option<String> {
     }
 }
 
-/// `USED / LIMIT` of a resource.
-fn usage_of_limit(task: &Task, resource: &str, unit: Format) -> String {
-    format!("{} / {}", amount(&task.usage, resource, unit), amount(&task.limit, resource, unit))
+/// `USED / REQUEST` of a resource.
+fn usage_of_request(task: &Task, resource: &str, unit: Format) -> String {
+    format!("{} / {}", amount(&task.usage, resource, unit), amount(&task.request, resource, unit))
+}
+
+/// Describes a resource: `used 12m, request 20m (automatic), no limit`.
+fn resource_details(task: &Task, resource: &str, unit: Format) -> String {
+    let used = task.usage.0.get(resource).map(|used| format!("used {}, ", unit(*used))).unwrap_or_default();
+    let request = amount(&task.request, resource, unit);
+    let is_automatic = task.automatic.iter().any(|name| name == resource_name(resource));
+    let mode = if is_automatic { " (automatic)" } else { "" };
+    let limit = match task.limit.0.get(resource) {
+        Some(limit) => format!("limit {}", unit(*limit)),
+        None if resource == MEMORY => "the limit depends on the node".to_owned(),
+        None => "no limit".to_owned(),
+    };
+    format!("{used}request {request}{mode}, {limit}")
 }

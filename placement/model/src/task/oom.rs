@@ -38,13 +38,7 @@ impl OomKills {
 
     /// Whether the kills can recur with the task's current limits.
     pub fn may_recur(&self, now: &Resources) -> bool {
-        self.cause == Cause::OomHost || self.higher_limit(now).is_some()
-    }
-
-    /// A higher memory limit to try, as in a job file. None if it would not help, or if the limit was raised already.
-    pub fn higher_limit(&self, now: &Resources) -> Option<String> {
-        let helps = self.cause == Cause::OomLimit && (1..=self.limit_bytes).contains(&now.get(MEMORY));
-        helps.then(|| format_amount(MEMORY, self.limit_bytes.saturating_mul(2)))
+        self.cause == Cause::OomHost || (1..=self.limit_bytes).contains(&now.get(MEMORY))
     }
 }
 
@@ -57,11 +51,9 @@ mod tests {
         let at = |mib: u64| Resources::new(100, mib << 20);
         let kills = OomKills { count: 3, cause: Cause::OomLimit, limit_bytes: 64 << 20 };
         assert_eq!(kills.text(), "the kernel killed 3 processes of it: it reached its memory limit of 64MiB");
-        assert_eq!(kills.higher_limit(&at(64)).as_deref(), Some("128MiB"));
-        assert_eq!(kills.higher_limit(&at(128)), None, "it was raised since");
         assert!(kills.may_recur(&at(64)) && !kills.may_recur(&at(128)));
         let host = OomKills { count: 1, cause: Cause::OomHost, ..kills };
         assert_eq!(host.text(), "the kernel killed 1 process of it: the machine was out of memory");
-        assert_eq!(host.higher_limit(&at(64)), None);
+        assert!(host.may_recur(&at(128)), "a higher limit does not help");
     }
 }

@@ -1,13 +1,15 @@
 //! Explanations of obstacles, and that each suggested fix works.
 
-use ledger::Command;
+use ledger::{Command, NewQuota};
 use model::{
-    resources::DISK,
-    task::{Cause, OomKills, State},
+    job::Band,
+    resources::{DISK, Resources},
+    sizing::{Automatic, Shortfall},
+    task::{Cause, Exit, OomKills, Report, State},
 };
 use placement::{
     view::NodeStatus,
-    why::{Why, why_each},
+    why::{AskedTask, Why, why_each},
 };
 use serde_json::json;
 
@@ -151,7 +153,8 @@ fn a_fix_is_for_all_tasks_that_wait() {
 fn of_many_each_says_what_stands_in_its_way() {
     let mut world = World::new(&[("n1", 1000, 64)]);
     world.submit("me", "web", json!({"count": 5000, "task.memory": "32GiB"})).settle();
-    let all = why_each(&world.forecast(), &job("me", "web"), 0..5000, false, "me", &|| true);
+    let all =
+        why_each(&world.forecast(), &job("me", "web"), (0..5000).map(AskedTask::new), false, "me", &|| true);
     assert_eq!(all.len(), 5000);
     assert_eq!(all[0], Why::default());
     assert!(!all[4999].fixes.is_empty());
@@ -162,7 +165,7 @@ fn of_many_each_says_what_stands_in_its_way() {
     assert_eq!(all[4999], all[2]);
     assert_eq!(all[4999].obstacles, world.why("me", "web", Some(4999)).obstacles);
     assert_eq!(
-        why_each(&world.forecast(), &job("me", "none"), [0, 1], false, "me", &|| true),
+        why_each(&world.forecast(), &job("me", "none"), [0, 1].map(AskedTask::new), false, "me", &|| true),
         [Why::default(), Why::default()]
     );
 }
@@ -177,7 +180,8 @@ fn failing_tasks_do_not_hide_the_fixes_of_pending_ones() {
         let key = world.key("me", "web", index);
         world.node(1).tasks.get_mut(&key).unwrap().reason = Some(format!("exited with code {index}"));
     }
-    let all = why_each(&world.forecast(), &job("me", "web"), 0..8, true, "me", &|| true);
+    let all =
+        why_each(&world.forecast(), &job("me", "web"), (0..8).map(AskedTask::new), true, "me", &|| true);
     let commands: Vec<&str> = all[7].fixes.iter().map(|fix| fix.command.as_str()).collect();
     assert_eq!(commands, ["covey set web task.memory=512MiB", "covey scale web 5"]);
 }
@@ -324,6 +328,80 @@ fn it_runs_and_loses_processes_at_its_memory_limit() {
     );
     world.submit("me", "web", json!({"task.memory": "128MiB"})).settle();
     assert_eq!(world.why("me", "web", None), Why::default());
+}
+
+/// Runs `web` with automatic resources on the only node, and returns its report.
+fn automatic_task<'a>(world: &'a mut World, kind: &str) -> &'a mut Report {
+    world.submit("me", "web", json!({"kind": kind, "band": "batch", "task.memory": {}})).settle();
+    let key = world.key("me", "web", 0);
+    let copy = world.node(1).tasks.get_mut(&key).unwrap();
+    copy.sizing.automatic = Automatic::all();
+    copy
+}
+
+fn kill_at(copy: &mut Report, limit_bytes: u64) {
+    copy.sizing.memory_limit_bytes = Some(limit_bytes);
+    copy.failures = 1;
+    copy.exit = Some(Exit { code: None, signal: Some(9), cause: Cause::OomLimit });
+}
+
+#[test]
+fn an_oom_kill_of_an_automatic_task_raises_its_max() {
+    let mut world = World::new(&[("n1", 4, 4)]);
+    kill_at(automatic_task(&mut world, "service"), 2 * G);
+    let why = world.why("me", "web", None);
+    assert_eq!(why.obstacles[0].text(), "its last run was killed at its memory limit of 2GiB");
+    assert_eq!(why.fixes[0].command, "covey set web task.memory.max=4GiB");
+}
+
+#[test]
+fn no_command_raises_a_limit_beyond_the_node() {
+    let mut world = World::new(&[("n1", 4, 4)]);
+    kill_at(automatic_task(&mut world, "service"), 4 * G);
+    let why = world.why("me", "web", None);
+    assert_eq!(why.fixes[0].command, "");
+    assert!(why.fixes[0].text.contains("already all the memory of its node"), "{why:?}");
+}
+
+#[test]
+fn a_quota_that_caps_the_limit_is_raised_first_and_keeps_its_other_resources() {
+    let mut world = World::new(&[("n1", 4, 4)]);
+    kill_at(automatic_task(&mut world, "service"), G);
+    let capacity = Resources::new(4000, 4 * G);
+    let quota = NewQuota { limits: Resources::new(2000, G), until_ms: None, force: false, capacity };
+    world.entry(Command::SetQuota { owner: "me".into(), band: Band::Batch, quota });
+    assert_eq!(
+        world.why("me", "web", None).fixes[0].command,
+        "covey quota set me batch cpu=2 memory=2GiB && covey set web task.memory.max=2GiB"
+    );
+}
+
+#[test]
+fn a_batch_job_that_failed_at_its_limit_runs_again_with_a_higher_one() {
+    let mut world = World::new(&[("n1", 4, 4)]);
+    let copy = automatic_task(&mut world, "batch");
+    kill_at(copy, 2 * G);
+    copy.state = State::Failed;
+    world.settle();
+    let why = world.why("me", "web", Some(0));
+    assert_eq!(why.fixes.last().unwrap().command, "covey set web task.memory.max=4GiB --again");
+}
+
+#[test]
+fn a_request_that_cannot_grow_is_explained() {
+    let mut world = World::new(&[("n1", 4, 4)]);
+    automatic_task(&mut world, "service").sizing.shortfall = Some(Shortfall::Quota);
+    assert_eq!(
+        world.why("me", "web", None).obstacles[0].text(),
+        "n1: its request cannot grow with its usage: the batch quota of me is used up"
+    );
+}
+
+#[test]
+fn a_cut_keeps_a_resource_automatic() {
+    let mut world = World::new(&[("n1", 4, 4)]);
+    world.submit("me", "web", json!({"task.memory": {"min": "9GiB"}}));
+    assert_eq!(world.why("me", "web", None).fixes[0].command, "covey set web task.memory.min=4GiB");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{ids::JobKey, obstacle::format_amount, resources::MEMORY, task::Cause};
+use placement::why::LimitKill;
 
 use super::{CellFacts, Finding, list, note};
 
@@ -12,7 +13,10 @@ struct Lost {
     nodes: BTreeSet<String>,
     tasks: usize,
     processes: u64,
+    /// The highest limit that a task has reached, with its index and the memory of its node.
     limit_bytes: u64,
+    index: u32,
+    node_bytes: u64,
 }
 
 /// Reports OOM kills, grouped by job.
@@ -24,7 +28,11 @@ pub(super) fn killed(facts: &CellFacts, found: &mut Vec<Finding>) {
             lost.nodes.insert(node.name.clone());
             lost.tasks += 1;
             lost.processes += task.kills.count;
-            lost.limit_bytes = lost.limit_bytes.max(task.kills.limit_bytes);
+            if task.kills.limit_bytes > lost.limit_bytes {
+                lost.limit_bytes = task.kills.limit_bytes;
+                lost.index = task.index;
+                lost.node_bytes = node.capacity.get(MEMORY);
+            }
         }
     }
     for ((job, host), lost) in jobs {
@@ -38,10 +46,15 @@ pub(super) fn killed(facts: &CellFacts, found: &mut Vec<Finding>) {
             (text, "covey top shows which tasks use the memory; run fewer there, or add a node".to_owned())
         } else {
             let limit = format_amount(MEMORY, lost.limit_bytes);
-            let more = format_amount(MEMORY, lost.limit_bytes.saturating_mul(2));
             let text = format!("{job}: {killed}, at the memory limit of {limit}");
-            let run = format!("covey set {job} task.memory={more}");
-            (text, format!("set a higher memory limit: {run} (covey advise {job} recommends one)"))
+            let kill = LimitKill {
+                job,
+                index: lost.index,
+                limit_bytes: Some(lost.limit_bytes),
+                node_bytes: Some(lost.node_bytes),
+            };
+            let fix = kill.fix(&facts.ledger, "").map(|fix| fix.sentence());
+            (text, fix.unwrap_or_else(|| format!("`covey why {job}` shows what would help")))
         };
         let means =
             "the work of these processes was interrupted; the tasks continue, and it may happen again";

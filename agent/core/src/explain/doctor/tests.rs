@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 use model::{
-    ids::JobKey,
+    ids::{CellId, JobKey},
     task::{Cause, OomKills},
 };
 use wire::diagnosis::{DiskState, NodeWarning, OomKilled, Orphan, Reachability};
@@ -299,6 +299,18 @@ fn disks_that_could_be_shared_better_are_a_hint_that_comes_last() {
 #[test]
 fn oom_kills_are_reported_by_job() {
     let mut facts = well();
+    let submit = ledger::Command::Submit {
+        job: JobKey { owner: "ann".into(), name: "web".into() },
+        document: serde_json::json!({"name": "web", "task": {"image": "hello:1", "memory": "64MiB"}}),
+        images: [("hello:1".to_owned(), "sha256:00".to_owned())].into(),
+        expect: ledger::Expect::Any,
+        again: false,
+        force: false,
+    };
+    let create = ledger::Command::CreateCell { cell: CellId("c".into()), name: "c".into(), generation: 1 };
+    for command in [create, submit] {
+        Arc::make_mut(&mut facts.ledger).try_command(NOW, command).unwrap();
+    }
     let killed = |index: u32, count: u64, cause: Cause| OomKilled {
         job: JobKey { owner: "ann".into(), name: "web".into() },
         index,

@@ -70,7 +70,7 @@ fn report() -> Report {
         "generation": [1, 5, 9], "version": {"cell": 1, "number": 3}, "state": "running", "image": "hello:1",
         "digest": "sha256:ab", "pid": 4711, "ports": {"http": 20000}, "address": "10.1.0.2", "restarts": 2, "restart_at": 0,
         "healthy": true, "ready": true, "settling_ms": 250, "since_ms": 5000, "reason": "it was restarted",
-        "exit": {"code": null, "signal": 9, "cause": "oom.limit"}, "limit": {"cpu_milli": 250, "memory_bytes": 64},
+        "exit": {"code": null, "signal": 9, "cause": "oom.limit"}, "request": {"cpu_milli": 250, "memory_bytes": 64},
         "reservation": {"cpu_milli": 100, "memory_bytes": 32}, "usage": {"cpu_milli": 12},
         "pressure": {"memory_peak_bytes": 30, "waits_for_cpu_permille": 4},
         "oom_kills": {"count": 3, "cause": "oom.limit", "limit_bytes": 64}
@@ -91,7 +91,8 @@ fn task_rows() -> [TaskRow; 2] {
         version: report.version,
         reason: report.reason.clone(),
         exit: report.exit.clone(),
-        limit: report.request.clone(),
+        request: report.request.clone(),
+        sizing: report.sizing,
         image: report.image.clone(),
         digest: report.digest.clone(),
         report: Some(report),

@@ -281,19 +281,24 @@ impl<'a> Job<'a> {
             }
             return found.fix(format!("covey why {name}"), "shows what would make it run");
         };
-        let exceeded = match report.exit.as_ref().map(|exit| exit.cause) {
-            Some(Cause::OomLimit) => Some(MEMORY),
-            Some(Cause::Disk) => Some(DISK),
-            _ => None,
-        };
-        if let Some(resource) = exceeded {
-            let doubled = report.request.get(resource).saturating_mul(2);
-            found.fix(self.set_limit(resource, doubled), "doubles the limit");
+        self.suggest_more_memory(found, task);
+        if report.exit.as_ref().is_some_and(|exit| exit.cause == Cause::Disk) {
+            let doubled = report.request.get(DISK).saturating_mul(2);
+            found.fix(self.set_limit(DISK, doubled), "doubles the limit");
         }
         let previous = if report.restarts > 1 && !report.state.is_final() { "--previous " } else { "" };
         found.fix(format!("covey logs {previous}{name}"), "shows the output of a failed run");
         let run = RunId { key: report.key, generation: report.generation, run: report.restarts };
         found.failed = Some(FailedRun { node, run });
+    }
+
+    /// After an OOM kill, adds the command that raises the memory limit, or says why there is none.
+    fn suggest_more_memory(&self, found: &mut Found, task: &Counted<'_>) {
+        match self.census.more_memory(task) {
+            Some(fix) if fix.command.is_empty() => found.problem.cause += &format!("; {}", fix.text),
+            Some(fix) => found.fix(fix.command, fix.text),
+            None => {}
+        }
     }
 
     /// Returns the command that sets a limit. For a scheduled run, it changes the parent job, and so affects
@@ -338,12 +343,13 @@ impl<'a> Job<'a> {
     fn loses_processes(&self) -> Option<Found> {
         let kills = |task: &Counted<'_>| {
             let report = task.copy.filter(|_| task.condition == Condition::Running)?.report;
-            report.oom_kills.filter(|kills| kills.may_recur(&report.request))
+            report.oom_kills.filter(|kills| kills.may_recur(&report.limit()))
         };
         let verbs = ["has lost processes", "have lost processes"];
         let (mut found, task) = self.select(ProblemKind::Restarting, verbs, |task| kills(task).is_some())?;
         found.problem.cause += &format!(": {}", kills(task)?.why());
-        found.fix(format!("covey why {}", self.key), "shows which limit would help");
+        self.suggest_more_memory(&mut found, task);
+        found.fix(format!("covey why {}", self.key), "shows which tasks are affected");
         Some(found)
     }
 
@@ -416,7 +422,11 @@ impl<'a> Job<'a> {
                 if record.run.is_none() && !record.is_system() =>
             {
                 let each = free / u64::from(waiting.max(1));
-                ([CPU, MEMORY, DISK].contains(&resource.as_str()) && each > wanted / MAX_CUT_DIVISOR)
+                // An automatic request is measured, so a limit below it would starve the task.
+                let is_written = self.census.wanted.template(first)?.automatic.get(resource).is_none();
+                (is_written
+                    && [CPU, MEMORY, DISK].contains(&resource.as_str())
+                    && each > wanted / MAX_CUT_DIVISOR)
                     .then(|| (self.set_limit(resource, each), "requests only what is free"))
             }
             _ => None,

@@ -41,6 +41,7 @@ pub fn report(job: &str, index: u32, band: Band, state: State, of: [u64; 3]) -> 
         reason: None,
         exit: None,
         request: limit,
+        sizing: Default::default(),
         reservation,
         usage,
         pressure: None,
@@ -128,9 +129,9 @@ fn cell() -> Vec<NodeSnapshot> {
     ]
 }
 
-/// Returns the number of tasks and their CPU limit, reservation and usage.
+/// Returns the number of tasks and their CPU request, reservation and usage.
 fn figures(share: &Share) -> (u32, [u64; 3]) {
-    (share.tasks, [share.limit.get(CPU), share.reservation.get(CPU), share.used(CPU).unwrap_or(0)])
+    (share.tasks, [share.request.get(CPU), share.reservation.get(CPU), share.used(CPU).unwrap_or(0)])
 }
 
 fn usage(by: UsageBy) -> Usage {
@@ -207,4 +208,15 @@ fn who_was_not_told_is_not_counted_and_a_stop_is_no_eviction() {
         json!(notice(&ended, Band::is_prod)),
         json!({"terminated": 0, "with_full_grace": 0, "causes": {}})
     );
+}
+
+#[test]
+fn a_task_shows_its_real_limit_and_sums_count_requests() {
+    let mut task = report("web", 0, Band::Production, State::Running, [40, 30, 20]);
+    task.sizing.automatic = Automatic::all();
+    task.sizing.memory_limit_bytes = Some(512 << 20);
+    let top = Seen::new(vec![part(1, vec![task], Vec::new())], &Ledger::default(), None, 0).top();
+    assert_eq!(top.tasks[0].automatic, ["cpu", "memory"]);
+    assert_eq!(top.tasks[0].share.limit, Resources::from_iter([(MEMORY, 512 << 20)]));
+    assert_eq!(top.cell.total.share.request, Resources::new(40, 40 << 20));
 }

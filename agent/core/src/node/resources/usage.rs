@@ -78,7 +78,7 @@ impl NodeCore {
         }
     }
 
-    /// The last measurement of each alloc and each running task that has one, with its reservation and limit.
+    /// The last measurement of each alloc and each running task that has one, with its reservation and request.
     pub fn measured_tasks(&self) -> Vec<(Subject, Measured)> {
         let row = |task: &Task| {
             let spec = &task.record.spec;

@@ -18,6 +18,7 @@ use placement::{
     plan::{Pending, is_current},
     timed::{self, BlockingRun},
     view::{NodeStatus, NodeView},
+    why::Fix,
 };
 
 use crate::place::{Active, PlacerCore, TaskRow, jobs::is_outdated};
@@ -233,6 +234,11 @@ impl<'a> Census<'a> {
     pub(crate) fn last_report(&self, task: &Counted<'a>) -> Option<(NodeId, &'a Report)> {
         let last = || self.active.last.get(self.wanted.task(task.index), &self.active.view);
         task.copy.map(|copy| (copy.id, copy.report)).or_else(last)
+    }
+
+    /// Suggests a higher limit for a task that was OOM-killed at its memory limit.
+    pub(crate) fn more_memory(&self, task: &Counted<'_>) -> Option<Fix> {
+        self.active.more_memory(self.wanted.task(task.index))
     }
 
     /// Returns the results of `PlacerCore::job` and `update_status` more cheaply. Unless an update is open,

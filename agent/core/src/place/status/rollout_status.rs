@@ -10,6 +10,7 @@ use model::{
 use placement::{
     intent::{DesiredJob, Verdict},
     plan::{is_current, system},
+    why::{Fix, LimitKill},
 };
 
 use super::rows::TaskRow;
@@ -53,7 +54,8 @@ impl Active {
         let record = &wanted.record;
         if job.kind == Kind::Batch {
             if let Some(why) = record.failure_text() {
-                return RolloutStatus::Failed(why);
+                let fix = record.first_failure().and_then(|done| self.memory_hint(wanted.task(done.index)));
+                return RolloutStatus::Failed(why + &fix.unwrap_or_default());
             }
             if record.all_succeeded() {
                 return RolloutStatus::Complete;
@@ -149,7 +151,22 @@ impl Active {
         if bad.everywhere {
             return Some(format!("index {} cannot start: {}", bad.key.index, bad.reason));
         }
-        Some(format!("index {} failed {} times in a row on {node}: {}", bad.key.index, bad.count, bad.reason))
+        let fix = self.memory_hint(bad.key).unwrap_or_default();
+        Some(format!(
+            "index {} failed {} times in a row on {node}: {}{fix}",
+            bad.key.index, bad.count, bad.reason
+        ))
+    }
+
+    /// Suggests a higher limit if the task's last report shows an OOM kill at its memory limit.
+    pub(crate) fn more_memory(&self, key: TaskKey) -> Option<Fix> {
+        let (node, report) = self.last.get(key, &self.view)?;
+        LimitKill::of(report, node, &self.view)?.fix(&self.ledger, "")
+    }
+
+    /// Returns [`Self::more_memory`] as a clause to append to a failure.
+    fn memory_hint(&self, key: TaskKey) -> Option<String> {
+        self.more_memory(key).map(|fix| format!("; {}", fix.sentence()))
     }
 
     /// Number of unfinished copies of jobs with this name, on nodes that are not gone.

@@ -9,6 +9,7 @@ use model::{
     node::{NodeInfo, PredictedUsage},
     obstacle::Infeasible,
     resources::Resources,
+    sizing::Sizing,
     task::{Cause, Exit, Report, State},
     text::truncate,
 };
@@ -44,7 +45,9 @@ pub struct TaskRow {
     pub version: Version,
     pub reason: Option<String>,
     pub exit: Option<Exit>,
-    pub limit: Resources,
+    /// What the placer counts for the task, or would count once it is placed.
+    pub request: Resources,
+    pub sizing: Sizing,
     /// The image as the user wrote it, and its digest.
     pub image: String,
     pub digest: String,
@@ -249,7 +252,8 @@ impl Active {
             version: report.version,
             reason,
             exit: report.exit.clone(),
-            limit: report.request.clone(),
+            request: report.request.clone(),
+            sizing: report.sizing,
             image: report.image.clone(),
             digest: report.digest.clone(),
             report: Some(report.clone()),
@@ -281,6 +285,10 @@ impl Active {
                 row.reason = None;
             } else if done.exit.cause == Cause::Stopped {
                 row.reason = wanted.record.failure.as_ref().map(ToString::to_string);
+            }
+            if let Some(last) = &row.report {
+                row.request = last.request.clone();
+                row.sizing = last.sizing;
             }
             return TaskRow { exit, ..row };
         }
@@ -349,7 +357,8 @@ impl Active {
             version: report.map_or(wanted.version(index), |r| r.version),
             reason: report.and_then(|r| r.reason.clone()),
             exit: report.and_then(|r| r.exit.clone()),
-            limit: template.map(|t| t.request.clone()).unwrap_or_default(),
+            request: wanted.request(index),
+            sizing: template.map(|t| Sizing::new(t.automatic)).unwrap_or_default(),
             digest: wanted.record.images.get(&image).map_or("", |it| Pinned(it).digest()).into(),
             image,
             report: report.cloned(),
