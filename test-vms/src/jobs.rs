@@ -6,7 +6,10 @@ use serde_json::Value;
 
 use crate::{Error, Result};
 
-/// A job with one web server and the default limits. Further keys of the task can be appended.
+/// The task keys for the limits that the benchmarks also give to the containers of Docker and crun.
+pub const SMALL_LIMITS: &str = "cpu = '100m'\nmemory = '128MiB'\n";
+
+/// A job with one web server and automatic resources. Further keys of the task can be appended.
 ///
 /// With `tick_ms`, the server logs a numbered line at that interval.
 pub fn server_job(name: &str, tick_ms: Option<u32>) -> String {

@@ -5,5 +5,6 @@ pub mod controller;
 pub mod domains;
 pub mod packages;
 pub mod servers;
+pub mod sizing;
 pub mod sql;
 pub mod webhook;

@@ -8,6 +8,7 @@ pub(crate) mod names;
 pub(crate) mod placer;
 pub(crate) mod pull;
 pub(crate) mod reclaimed;
+pub(crate) mod sizing;
 pub(crate) mod submissions;
 pub(crate) mod submit;
 
@@ -19,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tempfile::TempDir;
-use test_vms::jobs::items;
+use test_vms::jobs::{SMALL_LIMITS, items};
 use test_vms::lab::{Lab, LabConfig};
 use test_vms::node::is_live;
 use test_vms::wait::{Polled, until};
@@ -101,10 +102,10 @@ impl Cell {
         })
     }
 
-    /// Writes a job file for a service with `tasks` tasks, each limited to the defaults of 0.1 CPUs and 128 MiB.
+    /// Writes a job file for a service with `tasks` tasks, each limited to 0.1 CPUs and 128 MiB.
     pub(crate) fn job(&self, name: &str, tasks: usize) -> Result<PathBuf> {
         let text = format!(
-            "name = \"{name}\"\ncount = {tasks}\n[task]\nimage = \"hello:1\"\n\
+            "name = \"{name}\"\ncount = {tasks}\n[task]\nimage = \"hello:1\"\n{SMALL_LIMITS}\
              ports = [\"http\"]\ncommand = [\"/hello\", \"--listen\", \":${{PORT_http}}\"]\n\
              health = {{ http = \"/healthz\", port = \"http\" }}\n"
         );

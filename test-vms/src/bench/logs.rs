@@ -34,7 +34,7 @@ pub(crate) fn run(gib: usize) -> Result<Vec<Row>> {
     let me = std::env::current_exe().map_err(Error::context("find the path of this program"))?;
     let name = me.file_name().unwrap_or_default().to_string_lossy();
     let job = format!(
-        "name = \"loud\"\nkind = \"batch\"\n[task]\nimage = \"file://{}\"\ncpu = 1\nlogs = {LOG_LIMIT}\n\
+        "name = \"loud\"\nkind = \"batch\"\n[task]\nimage = \"file://{}\"\ncpu = 1\nmemory = \"128MiB\"\nlogs = {LOG_LIMIT}\n\
          command = [\"/{name}\", \"{WRITER_FLAG}\", \"{gib}\"]\n",
         me.display()
     );

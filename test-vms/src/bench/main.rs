@@ -101,6 +101,12 @@ const BENCHMARKS: &[Benchmark] = &[
         run: cell::compose::run,
     },
     Benchmark {
+        name: "sizing",
+        about: "the start of a Compose file and of a JVM without limits, N times",
+        count: 3,
+        run: cell::sizing::run,
+    },
+    Benchmark {
         name: "names",
         about: "the CPU time of a connection to a job's name, in N batches",
         count: 20,

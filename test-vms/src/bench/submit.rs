@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use test_vms::Result;
-use test_vms::jobs::server_job;
+use test_vms::jobs::{SMALL_LIMITS, server_job};
 use test_vms::node::Node;
 
 use crate::peers::{Crun, Docker, run_silent};
@@ -25,7 +25,7 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     let mut crun_times = Samples::default();
     for round in 0..count {
         let name = format!("s{round}");
-        let job = server_job(&name, None) + "network = 'host'\n";
+        let job = server_job(&name, None) + SMALL_LIMITS + "network = 'host'\n";
         let file = node.job_file(&name, &job)?.display().to_string();
         covey_times.push(timed_ms(&mut node.covey(&["run", &file, "--wait"]))?);
         node.stop(&name)?;

@@ -16,6 +16,7 @@ mod page;
 mod programs;
 mod secrets;
 mod shared_paths;
+mod sizing;
 mod virtual_machines;
 mod volume;
 mod volume_moves;

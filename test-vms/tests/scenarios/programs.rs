@@ -11,7 +11,7 @@ use test_vms::image::ImageLayout;
 use crate::scenarios::fixture::Cell;
 
 /// Loads an image into the cell under its own name.
-fn load(cell: &Cell, image: &ImageLayout) {
+pub(super) fn load(cell: &Cell, image: &ImageLayout) {
     cell.covey("h1", &["image", "load", &image.path().display().to_string(), "--name", &image.name]).unwrap();
 }
 

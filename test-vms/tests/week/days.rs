@@ -26,13 +26,13 @@ task = { image = "hello:1", command = ["/hello", "--listen", ":${PORT_http}"], p
 const API: &str = r#"name = "api"
 band = "production"
 count = 2
-task = { image = "hello:1", command = ["/hello", "--listen", ":${PORT_http}"], ports = ["http"], memory = "32MiB" }
+task = { image = "hello:1", command = ["/hello", "--listen", ":${PORT_http}"], ports = ["http"], cpu = "100m", memory = "32MiB" }
 "#;
 const NIGHTLY: &str = r#"name = "nightly"
 kind = "batch"
 count = 200
 schedule = "30 2 * * *"
-task = { image = "hello:1", command = ["/hello", "--exit-after", "100"], network = "none", memory = "32MiB" }
+task = { image = "hello:1", command = ["/hello", "--exit-after", "100"], network = "none", cpu = "100m", memory = "32MiB" }
 "#;
 
 struct Week<'a> {

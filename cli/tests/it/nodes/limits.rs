@@ -174,7 +174,7 @@ fn on_cgroup_v1_processes_that_are_killed_at_the_memory_limit_are_reported() {
     let child = "/busybox dd if=/dev/zero of=/dev/null bs=128M count=1";
     let shell = |memory: &str| {
         format!(
-            "name = \"shell\"\n[task]\nimage = \"file:///bin/busybox\"\nmemory = \"{memory}\"\ngrace = \"1s\"\n\
+            "name = \"shell\"\n[task]\nimage = \"file:///bin/busybox\"\ncpu = \"100m\"\nmemory = \"{memory}\"\ngrace = \"1s\"\n\
              command = [\"/busybox\", \"sh\", \"-c\", \"while :; do {child}; /busybox sleep 0.1; done\"]\n"
         )
     };

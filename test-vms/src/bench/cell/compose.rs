@@ -34,7 +34,7 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     let mut times = Paired::default();
     for round in 0..=count {
         let covey = timed(cell.exec("h1", "covey")?.args(["run", &file, "--wait", "--timeout", "1m"]))?;
-        remove(&cell, "shop")?;
+        remove_stack(&cell, "shop")?;
         let docker = timed(engine.compose()?.args(["-f", &file, "up", "--wait"]))?;
         output(engine.compose()?.args(["-f", &file, "down"]))?;
         // The first round is not counted, because it brings the images to the hosts and creates the volumes.
@@ -49,7 +49,7 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
 }
 
 /// Removes a stack, and waits until no node has a task.
-fn remove(cell: &Cell, stack: &str) -> Result<()> {
+pub(super) fn remove_stack(cell: &Cell, stack: &str) -> Result<()> {
     cell.covey("h1", &["stack", "rm", stack])?;
     wait("all tasks have ended", || {
         let nodes = cell.nodes("h1")?;

@@ -12,7 +12,11 @@ use std::{
 
 use serde_json::Value;
 use test_vms::{
-    Error, Result, jobs::server_job, process::KillOnDrop, programs::domains, threads::in_network,
+    Error, Result,
+    jobs::{SMALL_LIMITS, server_job},
+    process::KillOnDrop,
+    programs::domains,
+    threads::in_network,
 };
 
 use super::{Cell, wait};
@@ -91,7 +95,8 @@ fn start_times(cell: &Cell, count: usize) -> Result<Paired> {
 }
 
 fn run_job(cell: &Cell, name: &str, host: &str, network: &str) -> Result<()> {
-    let job = format!("require = ['node={host}']\n{}network = '{network}'\n", server_job(name, None));
+    let job =
+        format!("require = ['node={host}']\n{}{SMALL_LIMITS}network = '{network}'\n", server_job(name, None));
     cell.submit(host, "job.toml", &job, &["--wait"])
 }
 

@@ -21,7 +21,7 @@ const PIPELINE_TIMEOUT: Duration = Duration::from_secs(180);
 /// Submits a batch job whose tasks run a shell script.
 fn submit(cell: &Cell, name: &str, keys: &str, script: &str) {
     let text = format!(
-        "name = '{name}'\nkind = 'batch'\n{keys}\n[task]\nimage = 'file:///bin/busybox'\nmemory = '16MiB'\n\
+        "name = '{name}'\nkind = 'batch'\n{keys}\n[task]\nimage = 'file:///bin/busybox'\ncpu = '100m'\nmemory = '16MiB'\n\
          command = ['/busybox', 'sh', '-c', '{script}']\nvolumes = [{{ name = 'out', path = '/out' }}]\n"
     );
     cell.submit("h1", &cell.file("job.toml", &text));
