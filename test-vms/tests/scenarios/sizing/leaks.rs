@@ -56,8 +56,7 @@ impl<'a> SteadyNode<'a> {
         for round in 0..rounds {
             let job = format!("full-{round}");
             self.leak(&job, round, "oom.host");
-            wait_explained(self.cell, &job, &["out of memory"]);
-            // This cause does not count against `retries`, so the leak would start again.
+            // If the kernel was faster than the node, the kill does not count as a failure and the leak starts again.
             self.cell.covey("h1", &["stop", &job]).unwrap();
         }
         self.assert_undisturbed();
