@@ -71,11 +71,13 @@ struct ConfigFile {
 #[serde(deny_unknown_fields)]
 struct EstimateTable {
     /// `conservative`, `normal` (default), `aggressive` or `off`. With `off`, every task is assumed to use
-    /// its full limit.
+    /// its full request.
     preset: Option<String>,
-    /// How long a task of an unknown job is assumed to use its full limit. Default `300s`.
+    /// How long a task of an unknown job is assumed to use its full request, and keeps
+    /// its initial automatic request. Default `300s`.
     hold: Option<String>,
-    /// How far ahead peaks are predicted. Default `24h`.
+    /// How far ahead peaks are predicted. An automatic memory request covers the last seven horizons.
+    /// Default `24h`.
     horizon: Option<String>,
 }
 
