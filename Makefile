@@ -53,7 +53,7 @@ help:
 	  'make fuzz [SECONDS=60]          run each fuzz target for that long' \
 	  'make picture, make recording    take the picture of the page and the recording for the README'
 
-BENCHES := submit idle many logs history render cell-submit cell-crash cell-placer compose sizing names mesh pull backup beside hog reclaimed placement packing submissions agents
+BENCHES := submit idle many logs history render cell-submit cell-crash cell-placer compose sizing names mesh pull backup beside hog reclaimed forecast placement packing submissions agents
 
 build:
 	$(needs) build

@@ -16,7 +16,6 @@ fn main() {
     report("io_controller", cgroup("blkio") || has_unified_io(), "needs the cgroup controller for block I/O");
     report("bfq", has_bfq(), "needs a kernel with the I/O scheduler BFQ");
     report("swap", Path::new("/proc/swaps").exists(), "needs a kernel with swap");
-    report("traces", has_traces(), "needs the public traces in shared/data beside the checkout");
 
     // `scripts/needs` touches this file after it has installed something.
     println!("cargo::rerun-if-changed=build.rs");
@@ -52,10 +51,6 @@ fn has_bfq() -> bool {
     let release = read("/proc/sys/kernel/osrelease");
     disks.any(|disk| read(disk.path().join("queue/scheduler")).contains("bfq"))
         || read(format!("/lib/modules/{}/modules.dep", release.trim())).contains("/bfq.ko")
-}
-
-fn has_traces() -> bool {
-    Path::new("../../../shared/data").is_dir()
 }
 
 /// The text of a file, or nothing if this machine does not have it.

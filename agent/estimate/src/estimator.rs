@@ -10,9 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Amounts, CPU, MEMORY,
+    departed::Departed,
     need::{Need, Settings},
     profile::UsualUsage,
-    series::{Audit, PARTS_PER_HORIZON, Series},
+    series::{Audit, PARTS_PER_HORIZON, REMEMBERED_HORIZONS, Series},
 };
 
 const RESOURCES: [usize; 2] = [CPU, MEMORY];
@@ -39,6 +40,9 @@ struct Task {
     /// When the task was first seen. `known_ms` is how long its job had been observed by then.
     since_ms: u64,
     known_ms: u64,
+    /// Whether `usage` includes the peaks of an earlier stay on this node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_returned: bool,
 }
 
 impl Task {
@@ -46,7 +50,14 @@ impl Task {
         let start = |of: UsualUsage| RESOURCES.map(|r| Series::starting_at(of.peak[r], of.mean[r], part));
         let now = usual.map_or([0.0; 2], |of| of.mean.map(|mean| mean as f32));
         let known_ms = usual.map_or(0, |of| of.observed_ms);
-        Task { limit: [0.0; 2], usage: usual.map(start), now, since_ms: now_ms, known_ms }
+        Task {
+            limit: [0.0; 2],
+            usage: usual.map(start),
+            now,
+            since_ms: now_ms,
+            known_ms,
+            has_returned: false,
+        }
     }
 
     fn age_ms(&self, now_ms: u64) -> f64 {
@@ -71,6 +82,7 @@ impl Task {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct EstimatorState {
     tasks: BTreeMap<Arc<str>, Task>,
+    departed: Departed,
     /// The combined usage of all tasks.
     sum: [Series; 2],
     audit: [Audit; 2],
@@ -103,20 +115,42 @@ impl Estimator {
         let mut old = std::mem::take(&mut self.state.tasks);
         for PresentTask { task, limit, usual } in present {
             let known = old.remove(task);
-            let mut stats = known.unwrap_or_else(|| Task::new(*usual, self.state.now_ms, part));
+            let mut stats = known.unwrap_or_else(|| self.arrive(task, *usual, part));
             stats.limit = valid_or(*limit, [0.0; 2]).map(|limit| limit as f32);
             self.state.tasks.insert(task.clone(), stats);
         }
+        for (name, task) in old {
+            // Short tasks have little history, and would crowd out the others.
+            let stayed_ms = self.state.now_ms.saturating_sub(task.since_ms);
+            if let Some(usage) = task.usage.filter(|_| task.has_returned || stayed_ms > self.settings.hold_ms)
+            {
+                self.state.departed.remember(name, usage, part);
+            }
+        }
         self.rescale(before, part);
+    }
+
+    /// Creates the state of a task that is new in the list. If its job is still known, a task that returns keeps its peaks.
+    fn arrive(&mut self, name: &str, usual: Option<UsualUsage>, part: u64) -> Task {
+        let mut task = Task::new(usual, self.state.now_ms, part);
+        if let Some(earlier) = self.state.departed.take(name, part)
+            && let Some(usage) = &mut task.usage
+        {
+            for resource in RESOURCES {
+                usage[resource].include_peaks(&earlier[resource]);
+            }
+            task.has_returned = true;
+        }
+        task
     }
 
     /// Adds a sample of the tasks' usage. Tasks that were not [set](Self::set_tasks) are ignored.
     pub fn observe<'a>(&mut self, now_ms: u64, usage: impl IntoIterator<Item = (&'a Arc<str>, Amounts)>) {
         let part = self.advance(now_ms);
         let now_ms = self.state.now_ms;
-        let horizon_ms = self.settings.horizon_ms as f64;
+        let remembered_ms = self.remembered_ms();
         let since_ms = now_ms.saturating_sub(self.state.sampled_ms) as f64;
-        let weight = |age_ms: f64| (since_ms / age_ms.clamp(1.0, horizon_ms)).min(1.0);
+        let weight = |age_ms: f64| (since_ms / age_ms.clamp(1.0, remembered_ms)).min(1.0);
         let smoothing = 1.0 - (-since_ms / CPU_SMOOTHING_MS).exp();
         let before = self.peaks();
         let mut sum = [0.0; 2];
@@ -186,7 +220,11 @@ impl Estimator {
 
     fn need(&self, series: &Series, untested: f64, limit: f64, age_ms: f64) -> Need {
         let margin = self.settings.margin(series.deviation(), age_ms);
-        Need { seen: series.peak(), margin, untested, limit, age_ms }
+        Need { seen: series.peak(), margin, untested, limit, age_ms: age_ms.min(self.remembered_ms()) }
+    }
+
+    fn remembered_ms(&self) -> f64 {
+        self.settings.horizon_ms as f64 * REMEMBERED_HORIZONS as f64
     }
 
     /// Advances the time, and returns the number of the current part of the horizon. If the clock jumps back,
@@ -199,7 +237,8 @@ impl Estimator {
         debug_assert!(part >= last, "the estimator's time never goes back");
         if part > last {
             let forecast = self.forecast();
-            let EstimatorState { tasks, sum, audit, .. } = &mut self.state;
+            let EstimatorState { tasks, departed, sum, audit, .. } = &mut self.state;
+            departed.expire(part);
             let series = tasks.values_mut().flat_map(|task| task.usage.iter_mut().flatten());
             series.chain(sum).for_each(|series| series.rotate(last, part));
             audit.iter_mut().zip(forecast).for_each(|(audit, need)| audit.write(need.total(), part));
@@ -209,7 +248,7 @@ impl Estimator {
     }
 
     /// Rescales the combined history after tasks have come or gone, in proportion to the sum of their
-    /// individual peaks.
+    /// individual peaks. Those must cover the same time as the combined history, or a peak would outlast its task.
     fn rescale(&mut self, before: Amounts, part: u64) {
         let after = self.peaks();
         for resource in RESOURCES {

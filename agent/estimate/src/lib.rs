@@ -12,6 +12,7 @@
 
 pub mod advice;
 mod baseline;
+mod departed;
 mod estimator;
 mod histogram;
 mod need;

@@ -1,14 +1,7 @@
 //! The formula for how much of a resource a task, or all tasks of a node, will need within the horizon.
 //!
-//! The estimate is the sum of three parts, capped at the limit:
-//!
-//! 1. The highest observed usage.
-//! 2. A margin for higher peaks: a number of standard deviations times `ln(1 + horizon / age)`. The maximum
-//!    of n samples grows with the logarithm of n (extreme value theory: Gumbel 1958).
-//! 3. For young tasks, `hold / age` of the unused part of the limit. The n-th sample is the highest so far
-//!    with probability 1/n (theory of records: Rényi 1962).
-//!
-//! `age` is how long the task and the earlier tasks of its job have been measured.
+//! `docs/overcommit.md` explains the formula and names its sources. A task's age is how long the task and the earlier
+//! tasks of its job have been measured.
 
 use super::policy::Preset;
 
@@ -39,9 +32,12 @@ impl Settings {
         Settings { horizon_ms: horizon_ms.max(60_000), hold_ms: HOLD_MS, deviations, lends_idle_cpu }
     }
 
-    /// Returns the margin for peaks higher than any seen so far.
+    /// Returns the margin for peaks higher than any seen so far. The margin stops shrinking at an age of one horizon,
+    /// because old peaks expire and workloads change.
     pub(super) fn margin(&self, deviation: f64, age_ms: f64) -> f64 {
-        self.deviations * deviation * (1.0 + self.horizon_ms as f64 / age_ms.max(1.0)).ln()
+        let horizon_ms = self.horizon_ms as f64;
+        let age_ms = age_ms.min(horizon_ms).max(1.0);
+        self.deviations * deviation * (1.0 + horizon_ms / age_ms).ln()
     }
 
     /// Returns the extra reserve for a young task. `unused` is its limit minus its highest usage.
@@ -57,6 +53,7 @@ pub struct Need {
     pub margin: f64,
     pub untested: f64,
     pub limit: f64,
+    /// How long the usage behind `seen` was measured: at most the time for which a peak counts.
     pub age_ms: f64,
 }
 

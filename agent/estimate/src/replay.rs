@@ -1,6 +1,6 @@
 //! Replays a trace: what each policy would have predicted, compared with the real peak.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{cell::LazyCell, collections::BTreeMap, sync::Arc};
 
 use super::{
     Amounts, CPU, MEMORY,
@@ -99,7 +99,10 @@ impl Replay<'_> {
             let ids = &ids[place];
             let samples = node.at(at);
             let limits = |resource| samples.iter().map(move |s| (s.task, f64::from(s.limit[resource])));
-            let baselines = [CPU, MEMORY].map(|resource| windows[place].predict(resource, limits(resource)));
+            // The baselines are slow to compute, and not every replay needs them.
+            let baselines = LazyCell::new(|| {
+                [CPU, MEMORY].map(|resource| windows[place].predict(resource, limits(resource)))
+            });
             for (policy, peaks) in to.iter_mut() {
                 peaks[place].push(match policy {
                     Policy::Limit => baselines.map(|of| of.limit),

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::estimator::EstimatorState;
 
 /// The format that this agent reads and writes.
-const FORMAT_VERSION: u32 = 2;
+const FORMAT_VERSION: u32 = 3;
 /// The clock's first value. Not 0, since profiles from other nodes may be older than this node.
 const START_MS: u64 = 30 * 86_400_000;
 /// The longest advance between two calls. Time without samples does not age the data.
@@ -108,7 +108,7 @@ mod tests {
         let kept = SavedState::new(EstimatorClock::default(), 7, EstimatorState::default());
         let text = serde_json::to_string(&kept).unwrap();
         assert_eq!(SavedState::read(text.as_bytes()).unwrap(), kept);
-        for version in [1, 3] {
+        for version in [FORMAT_VERSION - 1, FORMAT_VERSION + 1] {
             let other = format!(r#"{{"version": {version}, "state": "another"}}"#);
             let read = SavedState::read(other.as_bytes());
             assert!(matches!(read, Err(ReadStateError::OtherFormat(found)) if found == version));

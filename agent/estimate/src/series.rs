@@ -2,14 +2,18 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Peaks are kept for each part of the horizon, and for the current part.
+/// The estimator counts time in parts of the horizon, and audits one forecast in each part.
 pub(crate) const PARTS_PER_HORIZON: u64 = 4;
 const PARTS: usize = PARTS_PER_HORIZON as usize + 1;
+/// A peak counts for this many horizons. With the default horizon that is a week, the longest cycle of most workloads.
+pub(crate) const REMEMBERED_HORIZONS: u64 = 7;
+/// One peak for each remembered horizon, and one for the current horizon.
+const PEAKS: usize = REMEMBERED_HORIZONS as usize + 1;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Series {
-    /// The highest value of each part, as a ring.
-    peaks: [f32; PARTS],
+    /// The highest value of each horizon, as a ring.
+    peaks: [f32; PEAKS],
     mean: f32,
     variance: f32,
 }
@@ -23,7 +27,7 @@ impl Series {
         series
     }
 
-    /// The highest value within the last horizon.
+    /// The highest value of the current horizon and the [`REMEMBERED_HORIZONS`] before it.
     pub(super) fn peak(&self) -> f64 {
         self.peaks.iter().copied().fold(0.0, f32::max).into()
     }
@@ -35,16 +39,24 @@ impl Series {
     /// Adds a sample. `weight` is its share of the moving average.
     pub(super) fn add(&mut self, usage: f64, weight: f64, part: u64) {
         debug_assert!((0.0..=1.0).contains(&weight), "a weight of {weight} could make the variance negative");
-        let peak = &mut self.peaks[part as usize % PARTS];
+        let peak = &mut self.peaks[(part / PARTS_PER_HORIZON) as usize % PEAKS];
         *peak = peak.max(usage as f32);
         let off = usage - f64::from(self.mean);
         self.mean += (off * weight) as f32;
         self.variance = ((f64::from(self.variance) + off * off * weight) * (1.0 - weight)) as f32;
     }
 
-    /// Clears the parts that expired when time advanced from part `last` to `part`.
+    /// Raises each peak to the peak that `other` has for the same horizon.
+    pub(super) fn include_peaks(&mut self, other: &Series) {
+        for (peak, other) in self.peaks.iter_mut().zip(other.peaks) {
+            *peak = peak.max(other);
+        }
+    }
+
+    /// Clears the peaks that expired when time advanced from part `last` to `part`.
     pub(super) fn rotate(&mut self, last: u64, part: u64) {
-        (last + 1..=part).take(PARTS).for_each(|new| self.peaks[new as usize % PARTS] = 0.0);
+        let begun = last / PARTS_PER_HORIZON + 1..=part / PARTS_PER_HORIZON;
+        begun.take(PEAKS).for_each(|horizon| self.peaks[horizon as usize % PEAKS] = 0.0);
     }
 
     pub(super) fn scale(&mut self, by: f64) {

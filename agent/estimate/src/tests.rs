@@ -49,6 +49,11 @@ impl Node {
         self.estimator.reservation(task).unwrap()
     }
 
+    /// The highest memory usage that the forecast remembers.
+    fn seen_memory(&self) -> f64 {
+        self.estimator.forecast()[MEMORY].seen.round()
+    }
+
     fn peak(&self) -> Amounts {
         self.estimator.forecast().map(|need| need.total())
     }
@@ -82,8 +87,8 @@ fn a_reservation_starts_at_the_limit_holds_falls_slowly_and_rises_at_once() {
     assert!(risen[CPU] >= 750.0 && risen[MEMORY] >= 800.0, "{risen:?}");
     node.run(&["web/0"], 2000, HOUR, steady);
     let after = node.reservation("web/0");
-    assert!(after[CPU] >= 750.0 && after[MEMORY] >= 800.0, "a peak counts for a day: {after:?}");
-    node.run(&["web/0"], MINUTE, 2 * DAY, steady);
+    assert!(after[CPU] >= 750.0 && after[MEMORY] >= 800.0, "a peak still counts: {after:?}");
+    node.run(&["web/0"], MINUTE, 8 * DAY, steady);
     let settled = node.reservation("web/0");
     assert!(settled[CPU] < 300.0 && settled[MEMORY] < 400.0, "{settled:?}");
 }
@@ -101,6 +106,60 @@ fn a_task_of_a_known_job_starts_with_its_usual_usage() {
     node.usual = None;
     node.present(&["web/7", "db/0"]);
     assert_eq!((node.reservation("web/7"), node.reservation("db/0")), (started, [1000.0; 2]));
+}
+
+/// A node on which `web/0` has just had a peak of 800, late on its first day. Otherwise its tasks use 100.
+fn node_after_a_peak() -> Node {
+    let mut node = Node::new();
+    node.usual = Some(UsualUsage { peak: [100.0; 2], mean: [100.0; 2], observed_ms: DAY });
+    node.run(&["web/0", "db/0"], HOUR, 23 * HOUR, |_, _| [100.0; 2]);
+    node.run(&["web/0", "db/0"], HOUR, HOUR, |at, _| if at == 0 { [800.0; 2] } else { [100.0; 2] });
+    node
+}
+
+#[test]
+fn a_peak_counts_for_a_week() {
+    let mut node = node_after_a_peak();
+    node.run(&["web/0", "db/0"], HOUR, 7 * DAY, |_, _| [100.0; 2]);
+    assert_eq!(node.seen_memory(), 900.0);
+    node.run(&["web/0", "db/0"], HOUR, DAY, |_, _| [100.0; 2]);
+    assert_eq!(node.seen_memory(), 200.0);
+    assert_eq!(node.estimator.forecast()[MEMORY].age_ms, (7 * DAY) as f64);
+}
+
+#[test]
+fn the_margin_stops_shrinking_after_one_horizon() {
+    let settings = Settings::for_preset(Preset::Normal, DAY);
+    let margin = |age_ms: u64| settings.margin(10.0, age_ms as f64);
+    assert!(margin(DAY / 2) > margin(DAY));
+    assert_eq!(margin(100 * DAY), margin(DAY));
+}
+
+#[test]
+fn a_peak_leaves_with_its_task_and_returns_with_it_within_a_horizon() {
+    let mut node = node_after_a_peak();
+    node.run(&["web/0", "db/0"], HOUR, 3 * DAY, |_, _| [100.0; 2]);
+    for _ in 0..2 {
+        node.run(&["db/0"], HOUR, HOUR, |_, _| [100.0; 2]);
+        assert_eq!(node.seen_memory(), 100.0);
+        node.present(&["web/0", "db/0"]);
+        assert_eq!(node.seen_memory(), 900.0);
+    }
+    node.run(&["db/0"], HOUR, 2 * DAY, |_, _| [100.0; 2]);
+    node.present(&["web/0", "db/0"]);
+    assert_eq!(node.seen_memory(), 200.0);
+}
+
+#[test]
+fn only_a_bounded_number_of_departed_tasks_is_remembered() {
+    let tasks: Vec<String> = (0..2 * departed::MAX_DEPARTED).map(|index| format!("sums/{index}")).collect();
+    let tasks: Vec<&str> = tasks.iter().map(String::as_str).collect();
+    let mut node = Node::new();
+    node.run(&tasks, HOUR, HOUR, |_, _| [100.0; 2]);
+    node.present(&[]);
+    let text = serde_json::to_string(node.estimator.state()).unwrap();
+    assert_eq!(text.matches("sums/").count(), departed::MAX_DEPARTED);
+    assert_eq!(&serde_json::from_str::<EstimatorState>(&text).unwrap(), node.estimator.state());
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod band;
 mod beside;
 mod cell;
 mod examples;
+mod forecast;
 mod history;
 mod hog;
 mod http_load;
@@ -147,6 +148,12 @@ const BENCHMARKS: &[Benchmark] = &[
         about: "the share of work in reclaimed resources, for N periods of 100 s",
         count: 1,
         run: cell::reclaimed::run,
+    },
+    Benchmark {
+        name: "forecast",
+        about: "the savings and errors of a node's forecast on three public traces",
+        count: 1,
+        run: forecast::run,
     },
     Benchmark {
         name: "placement",

@@ -9,7 +9,7 @@
 use proc_macro::{TokenStream, TokenTree};
 
 /// Each requirement, with the reason why this machine does not meet it. The reason is empty if it does.
-const REQUIREMENTS: [(&str, &str); 8] = [
+const REQUIREMENTS: [(&str, &str); 7] = [
     ("root", env!("NEEDS_root")),
     ("tools", env!("NEEDS_tools")),
     ("cgroup_v1", env!("NEEDS_cgroup_v1")),
@@ -17,7 +17,6 @@ const REQUIREMENTS: [(&str, &str); 8] = [
     ("io_controller", env!("NEEDS_io_controller")),
     ("bfq", env!("NEEDS_bfq")),
     ("swap", env!("NEEDS_swap")),
-    ("traces", env!("NEEDS_traces")),
 ];
 
 /// Skips the test unless this machine meets all listed requirements, and reports the first one that it does not meet.
@@ -32,7 +31,6 @@ const REQUIREMENTS: [(&str, &str); 8] = [
 /// | `io_controller` | cgroups can limit block I/O |
 /// | `bfq` | the kernel has the I/O scheduler BFQ |
 /// | `swap` | the kernel supports swap |
-/// | `traces` | the directory `shared/data` is beside the checkout |
 ///
 /// An unknown requirement is a compile error.
 #[proc_macro_attribute]

@@ -2,20 +2,16 @@
 //! How much the estimator reclaims on several kinds of traces, and how often its forecast is below the real peak.
 //!
 //! `cargo nextest run -p estimate --test overcommit --no-capture` prints the table. With `COVEY_TRACES=DIR` set the traces are
-//! written there, for `covey simulate overcommit --trace`.
+//! written there, for `covey simulate overcommit --trace`. `make bench NAME=forecast` replays real traces.
 
 mod plot;
 mod traces;
 
-use std::{
-    env,
-    fs::{self, File},
-    io::Write,
-    path::Path,
-    thread,
-};
+use std::{env, fs::File, io::Write, path::Path, thread};
 
 use estimate::{CPU, MEMORY, Policy, PolicyScore, Preset, Trace, TraceRow, replay};
+
+use self::traces::Size;
 
 const SEED: u64 = 1;
 const MIB: f64 = 1048576.0;
@@ -33,13 +29,12 @@ struct Figures {
 const KINDS: [&str; 9] =
     ["services", "batch", "leaks", "steps", "correlated", "churn", "uneven", "spiky", "midnight"];
 
-fn generated(kind: &str, seed: u64) -> Trace {
-    let rows = traces::make(kind, seed);
+fn to_trace(name: &str, rows: &[traces::Row]) -> Trace {
     if let Some(dir) = env::var_os("COVEY_TRACES") {
-        write(&Path::new(&dir).join(format!("{kind}.csv")), &rows);
+        write(&Path::new(&dir).join(format!("{name}.csv")), rows);
     }
     let mut trace = Trace::default();
-    for row in &rows {
+    for row in rows {
         let limit = [row.cpu_limit as f64, row.memory_limit as f64 * MIB];
         let usage = [row.cpu as f64, row.memory as f64 * MIB];
         let node = format!("n{:03}", row.node);
@@ -87,13 +82,21 @@ fn write(path: &Path, rows: &[traces::Row]) {
     }
 }
 
-/// Over all kinds together, covey saves at least as much as `max` at equal harm.
-#[test]
-fn generated_traces() {
+/// The bounds for the mean over all kinds of traces.
+struct Goals {
+    max_too_low: f64,
+    /// For CPU and memory: how much less covey may save than `max`, after `max` was raised in hindsight for each trace.
+    /// covey keeps its margin even on traces where no forecast is too low.
+    max_gap: [f64; 2],
+}
+
+fn judge_all_kinds(period: &str, size: fn(&str) -> Size, goals: &Goals) {
+    let judge = |kind: &str| {
+        let rows = traces::make(kind, SEED, size(kind));
+        replayed(kind, &to_trace(&format!("{kind}-{period}"), &rows))
+    };
     let figures = thread::scope(|scope| {
-        KINDS
-            .map(|kind| scope.spawn(move || replayed(kind, &generated(kind, SEED))))
-            .map(|thread| thread.join().unwrap())
+        KINDS.map(|kind| scope.spawn(move || judge(kind))).map(|thread| thread.join().unwrap())
     });
     for resource in [CPU, MEMORY] {
         let mean = |of: &dyn Fn(&Figures) -> f64| {
@@ -107,37 +110,36 @@ fn generated_traces() {
             ["cpu", "memory"][resource],
             100.0 * too_low
         );
-        assert!(too_low <= 0.015, "{too_low}");
-        assert!(covey >= max && saved >= max, "{saved}, at equal harm {covey}, max {max}");
+        assert!(too_low <= goals.max_too_low, "{too_low}");
+        let least = max - goals.max_gap[resource];
+        assert!(covey >= least && saved >= least, "{saved}, at equal harm {covey}, max {max}");
     }
 }
 
-/// One day of 400 PlanetLab machines. The trace is not in the repository.
-#[testing::needs(traces)]
 #[test]
-fn on_the_planetlab_trace_forecasts_are_rarely_too_low_and_save_most_cpu() {
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/data/planetlab-20110303.csv");
-    let text = fs::read_to_string(file).unwrap();
-    let mut trace = Trace::default();
-    for line in text.lines().skip(1) {
-        let cells: Vec<&str> = line.split(',').collect();
-        let [time, node, task, _, numbers @ ..] = cells.as_slice() else { panic!("{line}") };
-        let numbers: Vec<f64> = numbers.iter().map(|number| number.parse().unwrap()).collect();
-        let [cpu_limit, cpu, memory_limit, memory] = numbers[..] else { panic!("{line}") };
-        let time_ms = time.parse::<u64>().unwrap() * 1000;
-        let limit = [cpu_limit, memory_limit * MIB];
-        let usage = [cpu, memory * MIB];
-        trace.push(&TraceRow { time_ms, node, task, limit, usage }).unwrap();
+fn forecasts_are_rarely_too_low_in_the_first_days_of_a_node() {
+    judge_all_kinds("first-days", Size::first_days, &Goals { max_too_low: 0.015, max_gap: [0.0, 0.01] });
+}
+
+#[test]
+fn forecasts_are_rarely_too_low_over_ten_days() {
+    judge_all_kinds("ten-days", |_| Size::TEN_DAYS, &Goals { max_too_low: 0.01, max_gap: [0.01, 0.01] });
+}
+
+#[test]
+fn two_weeks_of_steady_noise_rarely_exceed_the_forecast() {
+    let trace = to_trace("steady", &traces::steady(SEED));
+    for score in replay(&trace, DAY_MS, &[COVEY], || ()).scores() {
+        println!("steady: {score:?}");
+        assert!(score.savings_ratio >= 0.80 && score.violation_rate <= 0.01, "{score:?}");
     }
-    let [cpu, memory] = replayed("planetlab", &trace);
-    assert!(cpu.covey.violation_rate <= 0.005 && memory.covey.violation_rate <= 0.001);
-    assert!(cpu.covey.savings_ratio >= 0.74, "{}", cpu.covey.savings_ratio);
 }
 
 /// The traces are the same on all machines.
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    let [one, two] = [traces::make("churn", 7), traces::make("churn", 7)];
+    let make = |seed| traces::make("churn", seed, Size::first_days("churn"));
+    let [one, two] = [7, 7].map(make);
     assert!(one == two);
-    assert!(one != traces::make("churn", 8));
+    assert!(one != make(8));
 }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt::Write, fs};
 
 use estimate::{Policy, replay};
 
-use super::{COVEY, DAY_MS, SEED, generated, traces};
+use super::{COVEY, DAY_MS, SEED, to_trace, traces};
 
 const PLOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/overcommit.svg");
 const NODE: usize = 0;
@@ -29,7 +29,8 @@ fn line(amounts: &[f64], most: f64, color: &str, name: &str) -> String {
 
 #[test]
 fn the_plot_in_the_documentation_is_current() {
-    let trace = generated("services", SEED);
+    let rows = traces::make("services", SEED, traces::Size::first_days("services"));
+    let trace = to_trace("plot", &rows);
     let replay = replay(&trace, DAY_MS, &[COVEY, Policy::Limit], || ());
     let of = |policy| {
         let first_day = replay.predictions().filter(|(time_ms, ..)| *time_ms < DAY_MS);
@@ -37,7 +38,7 @@ fn the_plot_in_the_documentation_is_current() {
         here.map(|(.., milli)| milli).collect::<Vec<_>>()
     };
     let mut used: BTreeMap<u64, f64> = BTreeMap::new();
-    for row in traces::make("services", SEED).iter().filter(|row| row.node == NODE) {
+    for row in rows.iter().filter(|row| row.node == NODE) {
         *used.entry(row.time_s).or_default() += row.cpu as f64;
     }
     let used: Vec<f64> = used.range(..DAY_MS / 1000).map(|(_, milli)| *milli).collect();

@@ -88,17 +88,56 @@ struct Run {
     leaked: f64,
 }
 
+/// The size of a trace.
+#[derive(Clone, Copy)]
+pub(super) struct Size {
+    nodes: usize,
+    days: u64,
+}
+
+impl Size {
+    /// Many nodes in their first days, when they know least about their tasks.
+    pub(super) fn first_days(scenario: &str) -> Self {
+        match scenario {
+            "uneven" => Size { nodes: 12, days: 2 },
+            "services" | "midnight" => Size { nodes: 8, days: 4 },
+            _ => Size { nodes: 8, days: 2 },
+        }
+    }
+
+    /// Long enough for peaks to expire. Few nodes keep the test fast.
+    pub(super) const TEN_DAYS: Size = Size { nodes: 2, days: 10 };
+}
+
+/// Two weeks in which nothing changes: 5 nodes with 20 tasks each, whose usage is independent log-normal noise.
+pub(super) fn steady(seed: u64) -> Vec<Row> {
+    let mut rng = Rng::new(seed);
+    let mut rows = Vec::new();
+    for at in 0..14 * DAY as u64 {
+        for task in 0..100 {
+            let usage = (4.0 + 0.8 * rng.normal()).exp().min(1000.0) as u64;
+            rows.push(Row {
+                time_s: at * STEP_S,
+                node: task / 20,
+                task: format!("t{task}"),
+                band: "production",
+                cpu_limit: 1000,
+                cpu: usage,
+                memory_limit: 1024,
+                memory: usage,
+            });
+        }
+    }
+    rows
+}
+
 /// The scenario's rows, sorted by time. Days begin at nine in the morning, except for `midnight`.
-pub(super) fn make(scenario: &str, seed: u64) -> Vec<Row> {
+pub(super) fn make(scenario: &str, seed: u64, size: Size) -> Vec<Row> {
+    let Size { nodes, days } = size;
     let scenarios =
         ["services", "batch", "leaks", "steps", "correlated", "churn", "uneven", "spiky", "midnight"];
     let place = scenarios.iter().position(|name| *name == scenario).expect("a scenario");
     let mut rng = Rng::new(seed * 1000 + place as u64);
-    let (nodes, days) = match scenario {
-        "uneven" => (12, 2),
-        "services" | "midnight" => (8, 4),
-        _ => (8, 2),
-    };
     let samples = days * DAY as u64;
     let jobs: Vec<Job> = (0..24).map(|n| job(scenario, n, samples, &mut rng)).collect();
     let mut next_index = vec![0; jobs.len()];
