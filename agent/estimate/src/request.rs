@@ -7,15 +7,13 @@
 use model::sizing::{MemoryPeak, Size};
 use serde::{Deserialize, Serialize};
 
-use crate::{need::Settings, profile::JobProfile};
+use crate::{need::Settings, profile::JobProfile, series::REMEMBERED_HORIZONS};
 
 const MARGIN_PERCENT: u64 = 15;
 /// The share of time for which a task may use more CPU than it requests.
 const CPU_EXCESS_SHARE: f64 = 0.05;
 /// Even an idle program needs this much to run a health check or to handle a signal.
 const MIN_REQUEST: Size = Size { cpu_milli: 10, memory_bytes: 4 << 20 };
-/// Memory peaks are remembered for a week, if the horizon is a day.
-const REMEMBERED_HORIZONS: u64 = 7;
 /// A request is lowered at most once an hour, if the horizon is a day.
 const DECREASES_PER_HORIZON: u64 = 24;
 

@@ -10,6 +10,7 @@ pub(crate) mod node_avoidance;
 pub(crate) mod plan;
 pub(crate) mod plan_copies;
 pub(crate) mod plan_properties;
+pub(crate) mod sizing;
 pub(crate) mod slow_nodes;
 pub(crate) mod strict;
 pub(crate) mod system;

@@ -256,8 +256,8 @@ impl World {
     /// Executes a plan: offers run, stops and forgets are done, completions are recorded.
     pub(crate) fn obey(&mut self, plan: &Plan) {
         for stop in &plan.stops {
-            self.end(stop.node, stop.key);
             self.view.begin_move(stop.key, stop.node);
+            self.end(stop.node, stop.key);
             self.node(stop.node.0).offers.remove(&stop.key);
         }
         for (node, key) in &plan.forgets {
@@ -283,6 +283,8 @@ impl World {
             self.seq += 1;
             let mut new = report(self, offer.key, &offer.spec.job, self.seq, State::Running);
             new.version = offer.version;
+            new.request = offer.spec.request.clone();
+            new.sizing = offer.spec.sizing;
             // A successor that runs beside its copy takes over at once.
             if offer.beside.is_some() {
                 self.end(offer.node, offer.key);

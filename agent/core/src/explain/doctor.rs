@@ -48,7 +48,7 @@ pub use self::services::name_findings;
 pub struct CellFacts {
     pub this_node: NodeId,
     /// The jobs and quotas, for hints that change them.
-    pub ledger: Arc<ledger::Ledger>,
+    pub ledger: Arc<Ledger>,
     /// The level of the ledger.
     pub ledger_level: u32,
     /// The newest upgrade of the agents.

@@ -1,5 +1,7 @@
 //! Reservations and the predicted peak in the node's core, and when changes are reported.
 
+mod sizing;
+
 use agent_core::{
     event::{Action, Event, RunEvent, RunId},
     node::{EstimatorConfig, NodeCore},
@@ -11,6 +13,7 @@ use model::{
     job::{Band, Kind},
     node::Allocations,
     resources::{CPU, MEMORY, Resources},
+    task::TaskSpec,
     time::Now,
 };
 use wire::{AgentReport, FromAgent, Hello, Offer, OfferRefusal, PlacerCommand, SessionId, ToAgent, Welcome};
@@ -97,12 +100,16 @@ impl Node {
     }
 
     fn offer(&mut self, job: &str, index: u32, band: Band, estimate: bool) {
-        self.seq += 1;
         let mut spec = spec(job, Kind::Service);
         spec.band = band;
         spec.estimate = estimate;
         spec.request = Resources::new(LIMIT[0], LIMIT[1]);
-        let uid = Uid { cell: 1, index: 10 + u64::from(job.as_bytes()[0]), part: 0 };
+        self.offer_spec(index, spec);
+    }
+
+    fn offer_spec(&mut self, index: u32, spec: TaskSpec) {
+        self.seq += 1;
+        let uid = Uid { cell: 1, index: 10 + u64::from(spec.job.name.as_bytes()[0]), part: 0 };
         let offer = Offer::new(
             TaskKey { uid, index },
             Generation { cell: 1, activation: 3, seq: self.seq },

@@ -273,9 +273,11 @@ impl NodeCore {
             let reserved = others
                 .filter(|task| task.record.spec.band >= band)
                 .map(|task| task.reservation().get(resource));
-            reserved.chain((resource == MEMORY).then(|| min_headroom(capacity))).sum()
+            reserved.sum()
         };
-        capacity.saturating_sub(taken)
+        // Thanks to the headroom, a leak is well above its request by the time that the node has to choose a task to kill.
+        let headroom = if resource == MEMORY { min_headroom(capacity) } else { 0 };
+        capacity.saturating_sub(taken + headroom)
     }
 
     /// Keeps the room of a task that has been removed for its next copy.
