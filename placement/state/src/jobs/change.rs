@@ -312,6 +312,9 @@ impl JobRecord {
             surplus -= usize::from(!stays);
             stays
         });
+        for old in self.versions.iter_mut().filter(|old| !needed.contains(&old.version)) {
+            old.document.archive();
+        }
         self.document = document;
         self.images = images;
     }

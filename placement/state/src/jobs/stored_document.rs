@@ -16,7 +16,8 @@ use super::current_document::{CurrentDocument, ParsedJob};
 #[display("{text}")]
 pub struct StoredDocument {
     text: Arc<str>,
-    job: ParsedJob,
+    /// `None` once the version is only history.
+    job: Option<ParsedJob>,
     /// The size charged against the owner's bounds, as computed by `memory_bytes`.
     pub(crate) charged_bytes: usize,
 }
@@ -25,9 +26,14 @@ impl StoredDocument {
     pub fn new(document: &CurrentDocument) -> StoredDocument {
         StoredDocument {
             text: document.to_string().into(),
-            job: document.parsed_job(),
+            job: Some(document.parsed_job()),
             charged_bytes: memory_bytes(document),
         }
+    }
+
+    /// Stops keeping the parsed job, which takes several times the memory of the text.
+    pub(super) fn archive(&mut self) {
+        self.job = None;
     }
 
     /// Whether the JSON contains this text. This is cheaper than parsing the document.
@@ -37,12 +43,12 @@ impl StoredDocument {
 
     /// Returns the document as JSON, together with its job if that was already parsed.
     pub fn load(&self) -> CurrentDocument {
-        CurrentDocument::sharing(self.value(), self.job.clone())
+        CurrentDocument::sharing(self.value(), self.job.clone().unwrap_or_default())
     }
 
     /// Like [`CurrentDocument::job`].
     pub fn job(&self) -> Result<Arc<Job>, DocumentError> {
-        self.job.get().cloned().map_or_else(|| self.load().job(), Ok)
+        self.job.as_ref().and_then(|job| job.get()).cloned().map_or_else(|| self.load().job(), Ok)
     }
 
     /// Returns the document as JSON.
