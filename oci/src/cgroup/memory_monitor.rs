@@ -79,6 +79,10 @@ impl UsageFiles {
         let total = || reread(self.usage.as_ref()?)?.trim().parse::<u64>().ok();
         // Cache that is added or deleted between the reads must not look like a shortage.
         let before = total()?;
+        if before == 0 {
+            // Most bands of a node are unused, and `memory.stat` is expensive.
+            return Some(MemoryUsage::default());
+        }
         let stat = self.stat.as_ref().and_then(reread).unwrap_or_default();
         Some(MemoryUsage::parse(before.min(total()?), &stat))
     }

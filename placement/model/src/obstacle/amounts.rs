@@ -3,11 +3,13 @@
 use alloc::{
     format,
     string::{String, ToString},
+    vec::Vec,
 };
 
 use crate::{
-    job::quantity::format_cpu,
+    job::{Job, quantity::format_cpu},
     resources::{CPU, DISK, MEMORY},
+    sizing::{SIZED_RESOURCES, Size},
     text::thousandths,
 };
 
@@ -38,6 +40,26 @@ pub fn format_amount(resource: &str, amount: u64) -> String {
             format!("{number}{unit}")
         }
         _ => amount.to_string(),
+    }
+}
+
+impl Job {
+    /// Returns a note for each resource whose `max` is above `largest`, the most that any node has.
+    pub fn notes_on_limits_above(&self, largest: Size) -> Vec<String> {
+        let mut notes = Vec::new();
+        for resource in SIZED_RESOURCES {
+            let highest = self.templates().filter_map(|task| task.automatic.get(resource)?.max).max();
+            let Some(max) = highest.filter(|max| *max > largest.get(resource)) else { continue };
+            let key = resource_name(resource);
+            let holder = if self.alloc.is_some() { "alloc" } else { "node" };
+            notes.push(format!(
+                "{}: `{key}.max` is {}, but the largest node has {}; the limit will be the {holder}'s {key}",
+                self.name,
+                format_amount(resource, max),
+                format_amount(resource, largest.get(resource)),
+            ));
+        }
+        notes
     }
 }
 

@@ -64,7 +64,7 @@ fn an_unknown_job_starts_sixteen_tasks_on_each_node_and_then_as_many_as_fit() {
     let plan = world.plan();
     let obstacles = &plan.pending.get(&world.key("me", "big", 999)).unwrap().obstacles;
     assert!(obstacles.iter().all(|it| it.reason == Infeasible::Unmeasured), "{obstacles:?}");
-    assert!(format!("{:?}", world.why("me", "big", Some(999))).contains("memory use is unknown"));
+    assert!(world.why("me", "big", Some(999)).obstacles[0].text().contains("memory use is unknown"));
     measure(&mut world, "big", 2048);
     let offers = world.plan().offers;
     assert_eq!(offers.len(), 62);

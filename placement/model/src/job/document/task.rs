@@ -11,14 +11,13 @@ use super::{
 };
 use crate::{
     job::{
-        Job, Template, expand,
+        Template, expand,
         field::{DocumentError, Field, Table},
         keys::REQUEST_RANGE,
         name, quantity,
     },
-    obstacle::{format_amount, resource_name},
     resources::{CPU, DISK, MEMORY, Resources},
-    sizing::{INITIAL_REQUEST, RequestRange, SIZED_RESOURCES, Size},
+    sizing::{INITIAL_REQUEST, RequestRange},
 };
 
 const MAX_PORTS: usize = 32;
@@ -95,8 +94,9 @@ fn limit_or_range(
     table.read("min", &mut range.min, amount)?;
     table.read("max", &mut range.max, amount)?;
     if let Some((min, max)) = range.min.zip(range.max).filter(|(min, max)| min > max) {
-        let min = format_amount(resource, min);
-        let max = format_amount(resource, max);
+        let show = if resource == CPU { quantity::format_cpu } else { quantity::format_bytes };
+        let min = show(min);
+        let max = show(max);
         let message = format_args!("has a `min` of {min}, which is above its `max` of {max}");
         return Err(
             f.hinted(message, "a task cannot request more than its limit: lower `min`, or raise `max`")
@@ -104,26 +104,6 @@ fn limit_or_range(
     }
     request.set(resource, range.clamp(INITIAL_REQUEST.get(resource)));
     Ok(Some(range))
-}
-
-impl Job {
-    /// Returns a note for each resource whose `max` is above `largest`, the most that any node has.
-    pub fn notes_on_limits_above(&self, largest: Size) -> Vec<String> {
-        let mut notes = Vec::new();
-        for resource in SIZED_RESOURCES {
-            let highest = self.templates().filter_map(|task| task.automatic.get(resource)?.max).max();
-            let Some(max) = highest.filter(|max| *max > largest.get(resource)) else { continue };
-            let key = resource_name(resource);
-            let holder = if self.alloc.is_some() { "alloc" } else { "node" };
-            notes.push(format!(
-                "{}: `{key}.max` is {}, but the largest node has {}; the limit will be the {holder}'s {key}",
-                self.name,
-                format_amount(resource, max),
-                format_amount(resource, largest.get(resource)),
-            ));
-        }
-        notes
-    }
 }
 
 /// Reads a contract such as `"orders/3"`, or a list of them.
