@@ -1,4 +1,4 @@
-//! Runs the `*.txt` scripts in this directory, which README.md describes. `UPDATE=1` rewrites the expected
+//! Runs the `*.txt` scripts in `scripts/TOPIC`, which README.md describes. `UPDATE=1` rewrites the expected
 //! output.
 
 use std::{
@@ -37,9 +37,10 @@ const SCRIPTS: usize = 110;
 
 #[test]
 fn scripts() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/node");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/node/scripts");
     let update = std::env::var_os("UPDATE").is_some();
-    let mut paths: Vec<_> = fs::read_dir(dir).unwrap().map(|e| e.unwrap().path()).collect();
+    let files = fs::read_dir(dir).unwrap().flat_map(|topic| fs::read_dir(topic.unwrap().path()).unwrap());
+    let mut paths: Vec<_> = files.map(|e| e.unwrap().path()).collect();
     paths.retain(|p| p.extension().is_some_and(|e| e == "txt"));
     paths.sort();
     assert_eq!(paths.len(), SCRIPTS, "a script is missing, or is new: then change SCRIPTS");

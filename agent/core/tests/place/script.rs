@@ -1,4 +1,4 @@
-//! Runs the `*.txt` scripts in this directory, which README.md describes. `UPDATE=1` rewrites the expected
+//! Runs the `*.txt` scripts in `scripts/TOPIC`, which README.md describes. `UPDATE=1` rewrites the expected
 //! output.
 
 mod show;
@@ -31,9 +31,10 @@ const SCRIPTS: usize = 42;
 
 #[test]
 fn scripts() {
-    let folder = format!("{}/tests/place", env!("CARGO_MANIFEST_DIR"));
+    let folder = format!("{}/tests/place/scripts", env!("CARGO_MANIFEST_DIR"));
     let mut names: Vec<String> = fs::read_dir(&folder)
         .unwrap()
+        .flat_map(|topic| fs::read_dir(topic.unwrap().path()).unwrap())
         .map(|entry| entry.unwrap().path().display().to_string())
         .filter(|name| name.ends_with(".txt"))
         .collect();
