@@ -6,6 +6,7 @@ pub mod disk_pressure;
 pub mod disk_victims;
 pub mod log_retention;
 pub mod memory_pressure;
+pub mod oom_score;
 pub mod prod_victims;
 pub mod snapshot;
 pub mod victims;

@@ -18,7 +18,7 @@ use std::{
 
 use agent_core::{
     event::{Event, RunEvent, RunId},
-    eviction::snapshot::RunningContainer,
+    eviction::{oom_score::oom_score, snapshot::RunningContainer},
     node::NodeCore,
 };
 use agent_member::{journal::Journal, node_handle::NodeHandle};
@@ -149,7 +149,7 @@ impl Known {
             let cgroup = containers.tree.placement(cgroup_band(band), &run.to_string());
             let last = before.remove(&run);
             let mut now = Seen::look(&cgroup, container, last.as_ref(), clock::now().mono_ms);
-            now.follow_request(&cgroup, container);
+            now.follow_request(&containers.tree, &cgroup, container);
             let figures = self.machine.figures(last.as_ref().map(Seen::cpu), now.cpu(), now.memory);
             if figures.iter().any(Result::is_err) && !cgroup.exists() {
                 // The run has ended in the meantime.
@@ -233,10 +233,19 @@ impl Seen {
 
     /// Writes a changed request to the cgroup. This goes on after an update to written limits, because a round that overlapped
     /// with the update may have written the old request.
-    fn follow_request(&mut self, cgroup: &Placement, container: &RunningContainer) {
+    fn follow_request(&mut self, tree: &Tree, cgroup: &Placement, container: &RunningContainer) {
         let request = container.request;
         if self.request == Some(request) || self.request.is_none() && container.automatic.is_empty() {
             return;
+        }
+        if container.band.is_prod() {
+            let is_automatic = container.automatic.memory.is_some();
+            cgroup.change_oom_score(oom_score(
+                container.band,
+                is_automatic,
+                request.memory_bytes,
+                tree.capacity().memory_bytes,
+            ));
         }
         match cgroup.change_request(request.cpu_milli, request.memory_bytes) {
             Ok(()) => self.request = Some(request),

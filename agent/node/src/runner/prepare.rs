@@ -10,10 +10,7 @@ use std::{
 use agent_core::event::{Fault, StartRun};
 use agent_member::store::MAX_OWNERS;
 use model::{
-    job::{
-        self,
-        container::{Class, Container, Network, ProcessKind},
-    },
+    job::container::{Class, Container, Network, ProcessKind},
     network::{block_of, node_address},
     resources::{CPU, DISK, MEMORY},
     task::TaskSpec,
@@ -186,7 +183,7 @@ fn bundle(
         hostname: start.hostname.clone(),
         idmap,
         read_only: container.read_only,
-        oom_score_adj: oom_score(&start.spec),
+        oom_score_adj: oom_score(containers, &start.spec),
         network: wired.namespace.as_ref().map(Namespace::path),
         etc,
         capabilities: surroundings.capabilities,
@@ -290,20 +287,16 @@ pub(super) fn limits(containers: &Containers, spec: &TaskSpec) -> Limits {
     }
 }
 
-/// The OOM score adjustment: if the kernel runs out of memory, it prefers tasks of the lowest band, and within a band those
-/// with automatic memory. All values are positive, because an agent may be unable to lower its own score.
-pub(super) fn oom_score(spec: &TaskSpec) -> i32 {
+/// The OOM score adjustment of a container.
+pub(super) fn oom_score(containers: &Containers, spec: &TaskSpec) -> i32 {
     let is_automatic = spec.sizing.automatic.memory.is_some();
-    match spec.band {
-        job::Band::Free if is_automatic => 1000,
-        job::Band::Free => 975,
-        job::Band::Batch if is_automatic => 925,
-        job::Band::Batch => 800,
-        job::Band::Production if is_automatic => 450,
-        job::Band::Production => 250,
-        job::Band::Monitoring if is_automatic => 225,
-        job::Band::Monitoring => 200,
-    }
+    let machine_bytes = containers.tree.capacity().memory_bytes;
+    agent_core::eviction::oom_score::oom_score(
+        spec.band,
+        is_automatic,
+        spec.request.get(MEMORY),
+        machine_bytes,
+    )
 }
 
 pub(super) fn transient(error: impl ToString) -> Failure {

@@ -32,8 +32,8 @@ impl Runner {
                     );
                     return limited.map_err(|e| e.to_string()).inspect_err(|e| tracing::warn!("{run}: {e}"));
                 }
-                let new_oom_score =
-                    Some(prepare::oom_score(&to)).filter(|score| *score != prepare::oom_score(&from));
+                let new_oom_score = Some(prepare::oom_score(&containers, &to))
+                    .filter(|score| *score != prepare::oom_score(&containers, &from));
                 let [mut from, mut to_limits] = [&from, &to].map(|spec| prepare::limits(&containers, spec));
                 // If either the old or the new limits contain an IO limit, both need the disk, so that the
                 // limit can be set or removed.

@@ -122,3 +122,28 @@ fn on_cgroup_v2_only_the_leak_dies_on_a_full_node() {
     let cell = Cell::with_vms("v2-full", 1);
     SteadyNode::start(&cell).leak_until_the_node_is_full(ROUNDS);
 }
+
+#[testing::needs(root, tools)]
+#[test]
+fn the_kernel_spares_larger_tasks_within_their_requests_while_the_agent_is_stopped() {
+    let cell = Cell::with_memory("sizing-alone", 1, GIB);
+    let [db, cache, leak] = ["db", "cache", "leak"].map(|job| Server::start(&cell, job, ""));
+    for (server, bytes) in [(&db, 430 * MIB), (&cache, 250 * MIB)] {
+        server.allocate(bytes);
+        server.wait_request_above(bytes);
+        cell.wait("the OOM score follows the request", || {
+            let mut cat = cell.exec("h1", "/bin/cat").unwrap();
+            let output = cat.arg(format!("/proc/{}/oom_score_adj", server.task.pid)).output().unwrap();
+            let score: u64 = String::from_utf8_lossy(&output.stdout).trim().parse().unwrap();
+            if score + bytes * 1000 / GIB <= 600 { Ok(()) } else { Err(score.to_string()) }
+        });
+    }
+    cell.kill_agent("h1").unwrap();
+    let mut bash = cell.exec("h1", "/bin/bash").unwrap();
+    bash.args(["-c", LEAK, &leak.task.bash_socket(), "0"]).output().unwrap();
+    cell.start_agent("h1").unwrap();
+
+    wait_explained(&cell, "leak", &["killed because the node ran out of memory"]);
+    db.assert_undisturbed();
+    cache.assert_undisturbed();
+}
