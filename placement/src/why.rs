@@ -238,6 +238,12 @@ impl<'a> Case<'a> {
         LimitKill::of(report, node, view).filter(|_| !has_recovered)
     }
 
+    /// Whether the task's last run was killed a short while ago because its node ran out of memory.
+    fn was_killed_by_node(&self, copy: &Report) -> bool {
+        copy.exit.as_ref().is_some_and(|exit| exit.cause == Cause::OomHost)
+            && self.cell.view.wall_ms.saturating_sub(copy.since_ms) <= RECOVERED_AFTER_MS
+    }
+
     /// Names the memory limit at which the last run of an index was killed.
     fn kill_obstacle(&self, index: u32) -> Option<Obstacle> {
         let limit = format_amount(MEMORY, self.limit_kill(index)?.limit_bytes?);
@@ -275,10 +281,16 @@ impl<'a> Case<'a> {
             fixes.extend(fixes::fixes(&question));
             fixes.extend(frozen::fixes(&question, &obstacles));
             let kill = index.and_then(|index| self.limit_kill(index));
-            fixes.extend(kill.and_then(|kill| question.more_memory(kill)));
+            if let Some(more_memory) = kill.and_then(|kill| question.more_memory(kill)) {
+                // A plain restart would end at the same limit.
+                fixes.retain(|fix| !fix.command.starts_with("covey restart "));
+                fixes.push(more_memory);
+            }
         }
         if let Some((_, copy)) = index.and_then(|index| self.copies.get(&index)) {
             fixes.extend(quota::cover_shortfall(&self.cell.ledger, wanted, copy));
+            let node_kill = Some(*copy).filter(|copy| self.was_killed_by_node(copy));
+            fixes.extend(node_kill.and_then(|copy| memory::raise_request(wanted, copy, name)));
         }
         fixes.sort_by_key(|fix| fix.cost);
         Why { obstacles, fixes, timed_out: !has_time() }
@@ -361,6 +373,12 @@ fn index_obstacles(case: &Case<'_>, index: u32) -> Vec<Obstacle> {
     };
     if copy.is_some_and(|(_, copy)| memory::last_run_was_killed(copy)) {
         obstacles.extend(case.kill_obstacle(index));
+    }
+    if let Some((node, _)) =
+        copy.filter(|(_, copy)| copy.state == State::Running && case.was_killed_by_node(copy))
+    {
+        let text = "its last run was killed because the node ran out of memory";
+        obstacles.push(Obstacle::on(Infeasible::Unhealthy(text.into()), node));
     }
     obstacles.extend(copy.and_then(|(node, copy)| shortfall_obstacle(node, copy)));
     if let Some(stuck) = now.blocked.get(&key) {

@@ -18,7 +18,10 @@ use super::{
     quota::{quota_of, raise_quota},
     short_name, task_key,
 };
-use crate::view::{NodeStatus, View};
+use crate::{
+    intent::DesiredJob,
+    view::{NodeStatus, View},
+};
 
 const COST: u32 = 5;
 
@@ -156,6 +159,18 @@ impl<'a> LimitKill<'a> {
     fn alloc_set(&self, job: &Job) -> Option<JobKey> {
         Some(JobKey { owner: self.job.owner.clone(), name: job.alloc.clone()? })
     }
+}
+
+/// Suggests a `min` for an automatic task that was killed on a full node, so that it is placed where it has room.
+pub(super) fn raise_request(wanted: &DesiredJob, copy: &Report, name: &str) -> Option<Fix> {
+    let range = copy.sizing.automatic.memory.filter(|_| copy.alloc.is_none())?;
+    let needed = range.clamp(copy.sizing.recommended?.size.memory_bytes.next_multiple_of(unit(MEMORY)));
+    let amount = exact_amount(MEMORY, Some(needed).filter(|needed| range.min < Some(*needed))?);
+    let key = task_key(&wanted.record, Some(copy.key.index), "memory");
+    let text = format!(
+        "if the program does not leak, this sets {amount} aside for each task, on a node that has the room"
+    );
+    Some(Fix::new(format!("covey set {name} {key}.min={amount}"), text, COST))
 }
 
 /// Whether the last run ended at the memory limit that the report shows.

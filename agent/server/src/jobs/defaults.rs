@@ -4,7 +4,7 @@
 
 use api::JobDocument;
 use ledger::Ledger;
-use model::{ids::Principal, job::document::task_tables};
+use model::{ids::Principal, job::document::task_tables, obstacle::format_amount, resources::MEMORY};
 
 use crate::request::context::Context;
 
@@ -21,6 +21,24 @@ pub(super) fn add_bands(
         documents[position] = json.into();
     }
     bands.note
+}
+
+/// Returns a note for each job whose memory limit will be its owner's quota, although its `max` is higher.
+pub(super) fn quota_notes(ledger: &Ledger, owner: &str, documents: &[JobDocument]) -> Vec<String> {
+    let note = |document: &JobDocument| {
+        let job = document.job().ok()?;
+        let max = job.templates().filter_map(|task| task.automatic.memory?.max).max()?;
+        let quota =
+            ledger.quotas.get(owner)?.get(&job.band)?.limits.0.get(MEMORY).filter(|quota| **quota < max)?;
+        Some(format!(
+            "{}: `memory.max` is {}, but the limit will be {}, which is the {} quota of `{owner}`",
+            job.name,
+            format_amount(MEMORY, max),
+            format_amount(MEMORY, *quota),
+            job.band,
+        ))
+    };
+    documents.iter().filter(|document| has_max(document)).filter_map(note).collect()
 }
 
 /// Returns a note for each `max` that is above the capacity of every node.

@@ -73,6 +73,7 @@ pub(crate) async fn run(cx: &Context<'_>, call: &calls::Run) -> Decided<Submitte
         &key.owner,
         slice::from_mut(&mut completed),
     ));
+    notes.extend(defaults::quota_notes(&ledger, &key.owner, slice::from_ref(&completed)));
     let there = ledger.jobs.get(&key).filter(|r| !r.stopped);
     let images = match ledger.jobs.get(&key) {
         Some(record) if call.keep_images => record.images.clone(),
@@ -155,6 +156,7 @@ pub(crate) async fn run_all(
     let mut completed: Vec<JobDocument> = jobs.iter().map(|job| job.document.clone()).collect();
     let mut notes = defaults::limit_notes(cx, &completed).await;
     notes.extend(defaults::add_bands(&cx.ledger(), &cx.stamp.principal, &owner, &mut completed));
+    notes.extend(defaults::quota_notes(&cx.ledger(), &owner, &completed));
     let submission =
         |RunJob { read, origin, .. }: &RunJob, document: &JobDocument| -> Result<Submission, Refusal> {
             let job = document.job()?;

@@ -13,6 +13,8 @@ use api::{
 };
 use model::{
     error::ErrorCode,
+    obstacle::format_amount,
+    resources::MEMORY,
     task::{Cause, State},
 };
 use serde_json::{Value, json};
@@ -181,6 +183,14 @@ fn exit_code(task: &Task, out: &Output) -> Result<u8, Failure> {
         describe_exit(exit).filter(|_| !out.is_json() && !exit.is_some_and(|e| e.cause.is(Cause::Exited)))
     {
         say!("covey: the task was {how}");
+        let limit = task.limit.get(MEMORY);
+        if limit > 0 && exit.is_some_and(|exit| exit.cause.is(Cause::OomLimit)) {
+            let higher = format_amount(MEMORY, limit.saturating_mul(2));
+            say!(
+                "  hint: its limit was {}; raise it with `--set task.memory.max={higher}`",
+                format_amount(MEMORY, limit)
+            );
+        }
     }
     Ok(u8::try_from(code).unwrap_or(255))
 }

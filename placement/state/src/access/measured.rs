@@ -49,6 +49,14 @@ impl Ledger {
         self.quotas.get(owner)?.get(&band)
     }
 
+    /// Whether the owner's quota is charged the initial request of this resource for some job.
+    pub(super) fn has_unmeasured_job(&self, owner: &str, band: Band, resource: &str) -> bool {
+        let records =
+            self.jobs_of(owner).filter(|(_, record)| !record.is_ended() && record.measured.is_none());
+        let mut jobs = records.filter_map(|(_, record)| record.job().ok());
+        jobs.any(|job| job.band == band && job.task.automatic.get(resource) == Some(Default::default()))
+    }
+
     /// Returns what the owner's quota allows a task of the job in this band, or `None` if there is no quota.
     pub fn quota_share(&self, key: &JobKey, band: Band) -> Option<QuotaShare> {
         let limits = &self.quota(&key.owner, band)?.limits;

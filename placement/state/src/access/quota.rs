@@ -20,6 +20,7 @@ use model::{
     job::{Band, Job},
     obstacle::{format_amount, resource_name},
     resources::{CPU, DISK, MEMORY, Resources},
+    sizing::INITIAL_REQUEST,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -297,6 +298,7 @@ impl Ledger {
                     was,
                     wants,
                     expired,
+                    is_estimate: self.has_unmeasured_job(owner, *band, name),
                 }
                 .into());
             }
@@ -396,20 +398,40 @@ impl Ledger {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum QuotaReason {
-    Exceeded { owner: String, band: Band, name: String, limit: u64, was: u64, wants: u64, expired: bool },
+    Exceeded {
+        owner: String,
+        band: Band,
+        name: String,
+        limit: u64,
+        was: u64,
+        wants: u64,
+        expired: bool,
+        /// Whether the demand includes the initial request of a job that has not been measured.
+        #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+        is_estimate: bool,
+    },
     FreeBand,
     BadResourceCount,
     EndsInThePast,
     TooManyOwners,
-    UnknownResource { name: String },
-    BeyondCapacity { name: String, promised: u64, capacity: u64 },
-    NotFound { owner: String, band: Band },
+    UnknownResource {
+        name: String,
+    },
+    BeyondCapacity {
+        name: String,
+        promised: u64,
+        capacity: u64,
+    },
+    NotFound {
+        owner: String,
+        band: Band,
+    },
 }
 
 impl QuotaReason {
     pub(crate) fn refusal(&self) -> Refusal {
         match self {
-            Self::Exceeded { owner, band, name, limit, was, wants, expired } => {
+            Self::Exceeded { owner, band, name, limit, was, wants, expired, is_estimate } => {
                 let show = |amount| format_amount(name, amount);
                 let more = show(wants.saturating_sub(*was));
                 let left = match expired {
@@ -420,10 +442,16 @@ impl QuotaReason {
                     "{}: this asks for {more} more of the {band} quota of `{owner}`, and {left}",
                     resource_name(name)
                 );
-                let hint = format!(
+                let mut hint = format!(
                     "an admin can raise it to {}: `covey quota set {owner} {band} …`, with all its limits; `band = \"free\"` needs no quota",
                     show(*wants)
                 );
+                if *is_estimate {
+                    let initial = show(INITIAL_REQUEST.get(name));
+                    hint = format!(
+                        "a task without a limit counts as {initial} until it has been measured, so a lower limit may fit; or {hint}"
+                    );
+                }
                 Refusal::over_quota(message, &hint)
             }
             Self::FreeBand => {

@@ -175,7 +175,7 @@ impl AllocReason {
                     set
                 );
                 Refusal::invalid(message)
-                    .with_hint("raise the limit of the alloc set, or lower those of its jobs")
+                    .with_hint("make the alloc set larger, or write lower limits for its jobs")
             }
         }
     }

@@ -172,6 +172,10 @@ impl NodeCore {
                 copy,
                 "evicted; waits for room on this node, which has the volumes that its image declares",
             );
+        } else if waits_for == WaitsFor::Memory {
+            task.waits_for = Some(waits_for);
+            let needed = format_amount(MEMORY, needed);
+            self.set_reason(copy, &format!("{waits_for}; it needs more than {needed} free"));
         } else {
             self.wait_for(copy, waits_for);
         }
