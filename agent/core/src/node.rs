@@ -32,7 +32,7 @@ use std::{
 };
 
 use model::{
-    ids::{Activation, NodeId, TaskKey},
+    ids::{Activation, JobKey, NodeId, TaskKey},
     job::Band,
     node::NodeInfo,
     task::ResourcePressure,
@@ -120,7 +120,8 @@ pub struct NodeCore {
     /// Monotonic time at which each failure record of the node expires.
     failures_expire: BTreeMap<TaskKey, u64>,
     estimation: Estimation,
-    vacancies: BTreeMap<TaskKey, Vacancy>,
+    /// By job name and index, so that a job that is submitted again takes its own room back.
+    vacancies: BTreeMap<(JobKey, u32), Vacancy>,
     /// Resource pressure by band.
     band_pressure: BTreeMap<Band, ResourcePressure>,
     slowness: SlownessDetector<RunId>,

@@ -84,8 +84,8 @@ impl NodeCore {
         task.accepting = Some(session);
         task.need.profile = profile;
         task.not_before = self.successor_backoff(&task.record).unwrap_or(task.not_before);
+        self.vacancies.remove(&(task.record.spec.job.clone(), key.index));
         self.tasks.insert(copy, task);
-        self.vacancies.remove(&key);
         self.choose_memory_limit(copy);
         // Without a free address, the task is accepted anyway, and its start waits for one.
         self.allocate_address(copy);

@@ -192,11 +192,11 @@ impl NodeCore {
             let alloc = self.tasks.get(&copy).and_then(Task::alloc);
             return self.end_for_good(alloc.unwrap_or(copy), reason);
         }
+        self.choose_memory_limit(copy);
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         if task.stored != Stored::NextRun || task.unsaved {
             task.record.run += u32::from(task.stored != Stored::NextRun);
             task.record.machine_lost = false;
-            self.choose_memory_limit(copy);
             return self.write(copy, Writing::Save);
         }
         if task.lacks_lease(self.now.mono_ms) {

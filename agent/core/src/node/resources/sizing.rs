@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 
 use estimate::{JobProfile, Settings, request};
 use model::{
-    job::Band,
+    job::{Band, Kind},
     obstacle::{format_amount, resource_name},
     resources::{MEMORY, Resources},
     sizing::{INITIAL_REQUEST, MemoryPeak, QuotaShare, Recommendation, RequestRange, Shortfall, Size},
@@ -29,11 +29,13 @@ use crate::{
 const STEADY_MS: u64 = 1_500;
 /// A task that keeps growing counts as measured after this time.
 const MAX_WARM_UP_MS: u64 = 30_000;
-/// A shortfall is reported after this time. By then the placer has answered for the quota, and a fast leak has ended.
-const SHORTFALL_DELAY_MS: u64 = 10_000;
+/// How long a service keeps the request with which it was placed. Idle services would otherwise wait for each other's room.
+const SERVICE_HOLD_MS: u64 = 20_000;
+/// A shortfall is reported after this time. By then the placer has answered for the quota, and any vacancy has expired.
+const SHORTFALL_DELAY_MS: u64 = 3_000;
 /// For this long, growing tasks may not take the room of a service that has left. Otherwise a database that is being
 /// replaced could find its node full.
-const VACANCY_MS: u64 = 30_000;
+const VACANCY_MS: u64 = 2_500;
 
 /// What a node remembers between the measurements of a task. Times are monotonic.
 #[derive(Debug, Clone, Copy, Default)]
@@ -86,8 +88,13 @@ impl Task {
             let inherited = self.record.spec.sizing.recommended.unwrap_or_default();
             // This node may know nothing of the load for which the task has inherited its CPU request.
             let was_busy = inherited.size.cpu_milli > INITIAL_REQUEST.cpu_milli;
-            timers.next_decrease_ms = now.mono_ms
-                + if was_busy { request::decrease_interval_ms(settings) } else { settings.hold_ms };
+            let hold_ms = match self.record.spec.kind {
+                _ if was_busy => request::decrease_interval_ms(settings),
+                // Batch work often fetches its input before it needs any resources.
+                Kind::Batch => settings.hold_ms,
+                _ => settings.hold_ms.min(SERVICE_HOLD_MS),
+            };
+            timers.next_decrease_ms = now.mono_ms + hold_ms;
             if inherited.peak.bytes > self.record.memory_peaks.highest().bytes {
                 self.record.memory_peaks.add(inherited.peak, settings);
             }
@@ -178,11 +185,13 @@ impl NodeCore {
         Some(limit.max(spec.request.get(MEMORY)))
     }
 
-    /// Fixes the memory limit of a task's next run. Must be called before the record of that run is written.
+    /// Fixes the memory limit of a task's next run, and marks the record as unsaved if the limit has changed.
     pub(crate) fn choose_memory_limit(&mut self, copy: CopyId) {
         let limit = self.tasks.get(&copy).and_then(|task| self.memory_limit(task, &task.record.spec));
         let Some(task) = self.tasks.get_mut(&copy) else { return };
-        task.record.spec.sizing.memory_limit_bytes = limit;
+        if std::mem::replace(&mut task.record.spec.sizing.memory_limit_bytes, limit) != limit {
+            task.unsaved = true;
+        }
     }
 
     /// Completes the specification of an update in place with the task's present size, which the placer may not know yet.
@@ -291,7 +300,7 @@ impl NodeCore {
             && self.copies(task.record.key).next().is_none()
         {
             self.vacancies.insert(
-                task.record.key,
+                (spec.job.clone(), task.record.key.index),
                 Vacancy { size: Size::of(&spec.request), until_ms: now_ms + VACANCY_MS },
             );
         }

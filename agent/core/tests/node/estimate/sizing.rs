@@ -38,8 +38,8 @@ fn a_request_rises_at_once_and_keeps_its_peak_while_the_limit_stays() {
     let mut node = Node::with_automatic_task();
     let limit: Resources = [(MEMORY, CAPACITY_MIB / 2 * MIB)].into_iter().collect();
     assert_eq!(node.first().limit(), limit);
-    assert_eq!(node.request_after(4 * MINUTE, 20), 128);
-    assert_eq!(node.request_after(2 * MINUTE, 20), 23);
+    assert_eq!(node.request_after(16_000, 20), 128);
+    assert_eq!(node.request_after(8_000, 20), 23);
     assert_eq!(node.first().request.get(CPU), 10);
     assert_eq!(node.request_after(1, 200), 230);
     assert_eq!(node.books.bands[&Band::Production].request.get(MEMORY), 230 * MIB);
@@ -86,4 +86,42 @@ fn a_leak_that_ends_at_its_limit_gives_its_room_back() {
     node.tell(Event::Run { run: node.runs[0], event: RunEvent::Exited(exit) });
     assert_eq!(node.first().request.get(MEMORY), 128 * MIB);
     assert_eq!(node.first().sizing.recommended.unwrap().peak.bytes, 0);
+}
+
+#[test]
+fn a_task_that_restarts_after_a_crash_gets_the_limit_of_the_present_quota() {
+    let mut node = Node::with_automatic_task();
+    let run = node.runs[0];
+    let share = Some(QuotaShare { memory_limit_bytes: 300 * MIB, ..QuotaShare::default() });
+    let command = PlacerCommand::SetQuotaShare { key: run.key, generation: run.generation, share };
+    node.tell(Event::Command(ToAgent::new(node.session, command)));
+    assert_eq!(node.first().limit().get(MEMORY), CAPACITY_MIB / 2 * MIB);
+    node.tell(Event::Run {
+        run,
+        event: RunEvent::Exited(ContainerExit { code: Some(1), ..ContainerExit::default() }),
+    });
+    node.tell(Event::Run { run, event: RunEvent::Removed });
+    node.now.mono_ms += MINUTE;
+    node.tell(Event::TimerFired);
+    assert_eq!(node.runs.len(), 2);
+    assert_eq!(node.first().limit().get(MEMORY), 300 * MIB);
+}
+
+#[test]
+fn the_room_of_a_service_that_has_left_is_kept_for_a_moment_only() {
+    let mut node = Node::with_automatic_task();
+    (0..4).for_each(|index| node.offer("other", index, Band::Production, true));
+    assert_eq!(node.request_after(MINUTE, 400), 200);
+    let run = node.runs[1];
+    let stop = PlacerCommand::Stop {
+        key: run.key,
+        generation: run.generation,
+        reason: "replaced".into(),
+        if_down: false,
+    };
+    node.tell(Event::Command(ToAgent::new(node.session, stop)));
+    node.tell(Event::Run { run, event: RunEvent::Exited(ContainerExit::default()) });
+    node.tell(Event::Run { run, event: RunEvent::Removed });
+    assert_eq!(node.request_after(2_000, 400), 200);
+    assert_eq!(node.request_after(2_000, 400), 400);
 }
