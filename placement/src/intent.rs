@@ -25,8 +25,6 @@ use model::{
 
 use self::changes::changes;
 
-pub use self::sizing::Predecessor;
-
 /// The reason given for leaving a task alone when its job was lost in a recovery.
 pub const HELD: &str = "held after a recovery: see `covey doctor`";
 

@@ -3,6 +3,8 @@
 //! The view also tracks the commands that are still awaiting a response, because they limit what may be sent
 //! next. An open offer reserves its index (PROTOCOL 15), and a stop is never withdrawn (16).
 
+mod predecessor;
+
 use alloc::{
     collections::{BTreeMap, BTreeSet},
     string::String,
@@ -21,7 +23,7 @@ use model::{
     task::{Cause, Report},
 };
 
-use crate::intent::Predecessor;
+pub use self::predecessor::Predecessor;
 
 /// All nodes of the roster, as one placer sees them at one time.
 #[derive(Debug, Clone, PartialEq, Default)]

@@ -13,9 +13,9 @@ use model::{
 
 use super::{moves::node_avoidance, settle::JobProgress, volumes};
 use crate::{
-    intent::Predecessor,
     search::{Nodes, Place, Search},
     table::{Labels, RowSet, Table},
+    view::Predecessor,
     volume_affinity::Affinity,
 };
 

@@ -86,7 +86,7 @@ pub use crate::{
     access::{
         bounds::NewBounds,
         default_band::DefaultBands,
-        measured::{Measured, Resize},
+        measured::Resize,
         principals::{Login, MAX_TOKEN_TTL_MS, PrincipalRecord, ROOT, TokenRecord},
         quota::{EarlierQuotas, NewQuota, Quota},
     },
@@ -125,7 +125,7 @@ pub use crate::{
         index::JobIndex,
         leases::{Holder, IndexName, Lease, LeaseChanges, Leases},
         origin::{MAX_ORIGIN_BYTES, Origin},
-        record::{Asked, Completion, JobRecord, VersionRecord},
+        record::{Asked, Completion, JobRecord, Measured, VersionRecord},
         schedule::{
             BatchFailure, PredecessorEnd, RunTime, ScheduleState, ScheduledRun, SkipCause, Skipped,
             TimedAction, TimedStep,

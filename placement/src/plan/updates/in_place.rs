@@ -10,9 +10,9 @@ use model::{
 };
 
 use crate::{
-    intent::Predecessor,
     plan::{Plan, PlannedUpdate, allocs, settle::JobProgress},
     table::Table,
+    view::Predecessor,
 };
 
 pub(crate) fn update_in_place(jobs: &mut [JobProgress<'_>], table: &mut Table, plan: &mut Plan) {

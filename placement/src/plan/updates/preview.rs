@@ -21,10 +21,10 @@ use serde::{Deserialize, Serialize};
 
 use super::replace::{Target, reserve_for_successor};
 use crate::{
-    intent::{Intent, Predecessor, Verdict},
+    intent::{Intent, Verdict},
     plan::{Planner, allocs::growth_on_node, copies::Copy, settle::JobProgress},
     search::Nodes,
-    view::View,
+    view::{Predecessor, View},
 };
 
 /// What a change to a job would do to one task.

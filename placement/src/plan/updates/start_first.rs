@@ -12,9 +12,10 @@ use model::{
 };
 
 use crate::{
-    intent::{DesiredJob, Predecessor},
+    intent::DesiredJob,
     plan::{PlannedOffer, copies::Copy},
     table::Table,
+    view::Predecessor,
 };
 
 /// How the successor of a copy may start.

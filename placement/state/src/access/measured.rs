@@ -9,16 +9,7 @@ use model::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Answer, JobRecord, Ledger, Quota};
-
-/// What the ledger knows about the automatic resources of a job.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Measured {
-    /// The highest recommendation among the job's tasks.
-    pub recommended: Recommendation,
-    /// As much of the recommendation as the owner's quota had left.
-    pub request: Size,
-}
+use crate::{Answer, JobRecord, Ledger, Measured, Quota};
 
 /// A new recommendation for a job, as the placer proposes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -16,6 +16,7 @@ use model::{
     ids::{JobKey, NodeId, Principal, TaskKey, Uid, Version},
     job::{Band, DocumentError, Job, document::MAX_COUNT, domain::Route, stack::Published},
     resources::Resources,
+    sizing::{Recommendation, Size},
     task::Exit,
 };
 use schemars::JsonSchema;
@@ -23,8 +24,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    BatchFailure, CurrentDocument, Ledger, Measured, Origin, ScheduleState, ScheduledRun, StoredDocument,
-    Summary, SystemNodes, UnknownFields, Update, UpdateCause,
+    BatchFailure, CurrentDocument, Ledger, Origin, ScheduleState, ScheduledRun, StoredDocument, Summary,
+    SystemNodes, UnknownFields, Update, UpdateCause,
 };
 
 /// A job, as the ledger stores it.
@@ -88,6 +89,15 @@ pub struct JobRecord {
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
+}
+
+/// What the ledger knows about the automatic resources of a job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Measured {
+    /// The highest recommendation among the job's tasks.
+    pub recommended: Recommendation,
+    /// As much of the recommendation as the owner's quota had left.
+    pub request: Size,
 }
 
 /// One submitted version of a job.
