@@ -12,6 +12,7 @@ mod fetch_error;
 mod login;
 mod names;
 mod peer_requests;
+mod proxies;
 mod prune;
 mod pull;
 mod pull_claims;
@@ -73,6 +74,8 @@ const MAX_REGISTRY_BLOBS: usize = MAX_INCOMING_BLOBS - 1;
 /// The maximum number of stored blobs sent to other nodes concurrently. Further requests wait briefly, and
 /// are then rejected as busy.
 const MAX_OUTGOING_BLOBS: usize = 8;
+/// The maximum number of concurrent registry requests on behalf of other nodes. Further ones are rejected as busy.
+const MAX_PROXIED_REQUESTS: usize = 64;
 /// The maximum number of image digests in a node's report.
 const MAX_REPORTED_IMAGES: usize = 256;
 
@@ -128,6 +131,9 @@ struct Inner {
     incoming: Semaphore,
     from_registries: Semaphore,
     outgoing: Semaphore,
+    proxied: Semaphore,
+    /// The proxy for each registry that this node cannot reach.
+    proxies: Mutex<BTreeMap<String, proxies::KnownProxy>>,
     /// Images that were fetched since the agent's start.
     fetched: Mutex<BTreeSet<Digest>>,
     /// Changes each time that an image may have become available, on any node.
@@ -157,6 +163,8 @@ impl Images {
             incoming: Semaphore::new(MAX_INCOMING_BLOBS),
             from_registries: Semaphore::new(MAX_REGISTRY_BLOBS),
             outgoing: Semaphore::new(MAX_OUTGOING_BLOBS),
+            proxied: Semaphore::new(MAX_PROXIED_REQUESTS),
+            proxies: Mutex::default(),
             fetched: Mutex::default(),
             changed: watch::Sender::new(0),
         }))
@@ -214,7 +222,11 @@ impl Images {
 
     /// Returns a registry's name for messages that would otherwise name a node.
     fn registry_name(&self, reference: &Reference) -> String {
-        format!("registry {}", self.0.registries.registry_host(reference))
+        let registry = self.0.registries.registry_host(reference);
+        match self.known_proxy(reference) {
+            Some(node) => format!("registry {registry} (through {})", self.node_name(node)),
+            None => format!("registry {registry}"),
+        }
     }
 
     fn node_names(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<String> {

@@ -92,7 +92,7 @@ impl Images {
         let Some(reference) = reference else { return Err(refusal) };
         let begun = std::time::Instant::now();
         self.0.registries.clear_failures();
-        match self.0.registries.resolve(&reference, &ARCHITECTURES).await {
+        match self.registry_resolve(&reference, &ARCHITECTURES).await {
             Ok(resolved) => {
                 let image = match resolved {
                     Resolved::Manifest(digest) => self.pin_manifest(text, digest).await?,

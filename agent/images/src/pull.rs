@@ -118,7 +118,7 @@ impl Images {
         reference: &Reference,
     ) -> Result<(Digest, Option<Variants>), Refusal> {
         let refused = |error: super::registry::RegistryError| Refusal::new(error.code(), error, None);
-        match self.0.registries.resolve(reference, &[ARCHITECTURE]).await.map_err(refused)? {
+        match self.registry_resolve(reference, &[ARCHITECTURE]).await.map_err(refused)? {
             Resolved::Manifest(digest) => Ok((digest, None)),
             Resolved::Index(index) => Ok((own_manifest(text, Pinned(&pin_index(&index)))?, Some(index))),
         }
@@ -135,6 +135,10 @@ impl Images {
         else {
             return;
         };
+        // A worker cannot resolve a tag through a proxy, and a direct attempt would delay the task's start.
+        if self.0.cell.peers.is_worker_here() && self.known_proxy(&reference).is_some() {
+            return;
+        }
         let Ok((digest, variants)) = self.ask_registry(name, &reference).await else { return };
         if own_manifest(name, image).ok() != Some(digest) {
             return;

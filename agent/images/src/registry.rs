@@ -6,6 +6,7 @@ mod credentials;
 mod endpoint;
 mod error;
 mod mirror;
+mod proxy;
 mod resolve;
 
 use std::{
@@ -19,18 +20,21 @@ use std::{
 use oci_image::{digest::Digest, reference::Reference};
 use reqwest::{Certificate, Response, StatusCode};
 use tokio::time::{Instant, timeout};
-use wire::images::{Credential, Login};
+use wire::images::{Credential, Login, ProxyRequest};
 
 use self::{
     client::Client,
     credentials::Credentials,
     endpoint::Endpoint,
     error::{RequestContext, RequestFailure},
+    proxy::ProxiedBody,
 };
 use crate::locked;
 
 pub(crate) use self::{
     credentials::{CredentialsError, host},
+    endpoint::is_localhost,
+    proxy::Proxy,
     resolve::Resolved,
 };
 pub use self::{
@@ -69,12 +73,22 @@ struct Inner {
 
 /// The download of a blob.
 pub(crate) struct BlobDownload {
-    answer: Response,
-    /// Bytes to skip at the start, if the registry does not support ranges.
-    skip: u64,
+    body: Body,
     /// The size of the whole blob, if the registry reports it.
     pub(crate) size: Option<u64>,
     pub(crate) is_from_mirror: bool,
+}
+
+enum Body {
+    Direct(Box<DirectBody>),
+    Proxied(Box<ProxiedBody>),
+}
+
+/// The body of a response that comes straight from a registry or a mirror.
+struct DirectBody {
+    answer: Response,
+    /// Bytes to skip at the start, if the registry does not support ranges.
+    skip: u64,
     context: RequestContext,
 }
 
@@ -116,8 +130,38 @@ impl Registries {
         self.0.settings.registry(reference).unwrap_or_default().to_string()
     }
 
+    pub(crate) fn response_timeout(&self) -> Duration {
+        self.0.settings.response_timeout
+    }
+
+    /// Returns the reference in another node's request, or the reason why this node does not contact its registry.
+    pub(crate) fn check_proxy_request(&self, request: &ProxyRequest) -> Result<Reference, &'static str> {
+        let reference = self.reference(&request.reference).ok_or("it knows no registry for the image")?;
+        self.0.settings.check_proxying(&reference, &request.registry)?;
+        Ok(reference)
+    }
+
+    /// Checks that the registry or one of its mirrors responds, even if with an error. This requests no manifest,
+    /// because registries count those against their rate limits.
+    pub(crate) async fn probe(&self, reference: &Reference) -> Result<(), RegistryError> {
+        self.try_endpoints(reference, Order::MirrorsFirst, |_, client| async move {
+            match client.try_login().await {
+                Err(RequestFailure::Status { .. } | RequestFailure::Denied) => Ok(()),
+                result => result,
+            }
+        })
+        .await
+    }
+
     /// Fetches a manifest or an index, and verifies its digest if the reference has one.
-    pub(crate) async fn manifest(&self, reference: &Reference) -> Result<Vec<u8>, RegistryError> {
+    pub(crate) async fn manifest(
+        &self,
+        reference: &Reference,
+        proxy: Option<&Proxy>,
+    ) -> Result<Vec<u8>, RegistryError> {
+        if let Some(proxy) = proxy {
+            return proxy.manifest(reference).await;
+        }
         self.try_endpoints(reference, Order::MirrorsFirst, |endpoint, client| async move {
             let (repository, version) = endpoint.image(reference);
             let bytes = client.manifest(&repository, &version).await?;
@@ -146,7 +190,8 @@ impl Registries {
             let answer = client.blob(&repository, digest, from).await?;
             let skip = if answer.status() == StatusCode::PARTIAL_CONTENT { 0 } else { from };
             let size = answer.content_length().map(|rest| rest + from - skip);
-            Ok(BlobDownload { answer, skip, size, is_from_mirror: endpoint.is_mirror(), context })
+            let body = Body::Direct(Box::new(DirectBody { answer, skip, context }));
+            Ok(BlobDownload { body, size, is_from_mirror: endpoint.is_mirror() })
         })
         .await
     }
@@ -256,7 +301,7 @@ impl Registries {
     /// last for a while.
     fn note_mirror_failure(&self, host: &str, error: &RegistryError) {
         tracing::info!("a mirror has failed: {error}");
-        if matches!(error, RegistryError::Unreachable { .. } | RegistryError::Timeout { .. }) {
+        if error.is_unreachable() {
             locked(&self.0.silent_mirrors).insert(host.to_string(), Instant::now() + SILENT_MIRROR_INTERVAL);
         }
     }
@@ -279,6 +324,15 @@ impl Registries {
 impl BlobDownload {
     /// The next bytes; `None` at the end.
     pub(crate) async fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, RegistryError> {
+        match &mut self.body {
+            Body::Direct(body) => body.next_chunk().await,
+            Body::Proxied(body) => body.next_chunk().await,
+        }
+    }
+}
+
+impl DirectBody {
+    async fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, RegistryError> {
         loop {
             let bytes = self
                 .answer

@@ -1,5 +1,7 @@
 //! Handles image requests from other nodes.
 
+mod proxy;
+
 use std::{os::unix::fs::FileExt, sync::Arc, time::Duration};
 
 use api::documents::images::NodePruned;
@@ -45,6 +47,7 @@ async fn answer(request: ImageRequest, stream: &mut Stream, images: &Images) -> 
     let response = match request {
         ImageRequest::Have { digests } => images.held_blobs(&digests),
         ImageRequest::Blob { digest, from } => return images.send_blob(&digest, from, stream).await,
+        ImageRequest::Proxy(request) => return proxy::answer(&request, stream, images).await,
         ImageRequest::Names { reference } => {
             images.local_names(reference).await.map(|names| ImageResponse::Names { names })
         }
@@ -80,6 +83,13 @@ async fn answer(request: ImageRequest, stream: &mut Stream, images: &Images) -> 
 async fn respond(stream: &mut Stream, response: Result<ImageResponse, Refusal>) -> Result<(), FrameError> {
     let response = response.map_or_else(PeerResponse::Refused, PeerResponse::Image);
     stream.write(&response).await
+}
+
+/// Sends raw bytes, unless the receiver is stuck.
+async fn write(stream: &mut Stream, bytes: &[u8]) -> Result<(), FrameError> {
+    let stuck = |_| FrameError::Broken(std::io::ErrorKind::TimedOut.into());
+    let sent = timeout(WRITE_TIMEOUT, stream.outgoing.write_all(bytes)).await.map_err(stuck)?;
+    sent.map_err(|error| FrameError::Broken(error.into()))
 }
 
 impl Images {
@@ -175,9 +185,7 @@ async fn send_chunks(
                 return Err(FrameError::Broken(error));
             }
         };
-        let stuck = |_| FrameError::Broken(std::io::ErrorKind::TimedOut.into());
-        let sent = timeout(WRITE_TIMEOUT, stream.outgoing.write_all(&chunk[..n])).await.map_err(stuck)?;
-        sent.map_err(|error| FrameError::Broken(error.into()))?;
+        write(stream, &chunk[..n]).await?;
         from += n as u64;
     }
     stream.outgoing.flush().await.map_err(FrameError::Broken)

@@ -2,7 +2,10 @@
 
 use api::Secret;
 use wire::{
-    images::{Credential, ImageName, ImageRequest, ImageResponse, IncomingBlob, Login, StoredBlob},
+    images::{
+        Credential, ImageName, ImageRequest, ImageResponse, IncomingBlob, Login, ProxyRequest, ProxyTarget,
+        StoredBlob,
+    },
     peer_request::{PeerRequest, PeerResponse},
 };
 
@@ -23,6 +26,9 @@ fn name() -> ImageName {
 
 fn questions() -> Vec<PeerRequest> {
     let digest = || name().digest;
+    let proxy = |target| {
+        ImageRequest::Proxy(ProxyRequest { registry: "docker.io".into(), reference: "web:1".into(), target })
+    };
     [
         ImageRequest::Have { digests: vec![digest()] },
         ImageRequest::Blob { digest: digest(), from: 262_144 },
@@ -42,6 +48,9 @@ fn questions() -> Vec<PeerRequest> {
                 Credential { registry: "docker.io".into(), login: None, set_ms: 1_700_000_000_001 },
             ],
         },
+        proxy(ProxyTarget::Probe),
+        proxy(ProxyTarget::Manifest),
+        proxy(ProxyTarget::Blob { digest: digest(), from: 262_144, registry_first: false }),
     ]
     .map(PeerRequest::Image)
     .into()
@@ -69,6 +78,8 @@ fn told() -> Vec<PeerResponse> {
             trouble: None,
             kept: vec!["app:1".into()],
         },
+        ImageResponse::Reachable,
+        ImageResponse::Proxied { size: Some(1_234), from_mirror: false },
     ]
     .map(PeerResponse::Image)
     .into()

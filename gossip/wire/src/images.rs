@@ -35,6 +35,29 @@ pub enum ImageRequest {
     /// Distributes registry credentials, including removals. The newest entry for each registry wins. The
     /// response is `Changed`.
     Credentials { registries: Vec<Credential> },
+    /// Asks the node to contact a registry that the sender cannot reach.
+    Proxy(ProxyRequest),
+}
+
+/// A request to a registry through another node. That node builds the URL, and uses its own settings and credentials.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ProxyRequest {
+    /// The registry that the reference means on the sender. Nodes may have different default registries.
+    pub registry: String,
+    pub reference: String,
+    pub target: ProxyTarget,
+}
+
+/// What a node requests from a registry on behalf of another node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ProxyTarget {
+    /// Checks that the registry or one of its mirrors responds. The response is `Reachable`.
+    Probe,
+    /// The reference's manifest or index. The response is `Proxied`.
+    Manifest,
+    /// A blob, starting at offset `from`. With `registry_first`, mirrors are tried last. The response is `Proxied`.
+    Blob { digest: String, from: u64, registry_first: bool },
 }
 
 /// The response, or a part of it.
@@ -49,6 +72,14 @@ pub enum ImageResponse {
     },
     Blob {
         size: u64,
+    },
+    /// The node reaches the registry.
+    Reachable,
+    /// The raw bytes of a registry's response follow.
+    Proxied {
+        /// The size of the whole manifest or blob, if the registry reports it.
+        size: Option<u64>,
+        from_mirror: bool,
     },
     Names {
         names: Vec<ImageName>,

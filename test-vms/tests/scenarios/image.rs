@@ -1,11 +1,13 @@
 use std::fs;
-use std::path::Path;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::{Value, json};
 use test_vms::lab;
+use test_vms::process::KillOnDrop;
 
-use crate::scenarios::fixture::Cell;
+use crate::scenarios::fixture::{Cell, names};
 
 /// An image that is loaded on one node is kept on three nodes. Tasks on other nodes fetch it from those, and a lost
 /// copy is replaced.
@@ -53,6 +55,59 @@ fn an_image_is_replicated_and_fetched() {
     cell.covey(&lacking[1], &["image", "rm", "web:1"]).unwrap();
     let left = cell.json("h1", &["image", "ls"]).unwrap();
     assert!(left["items"].as_array().unwrap().iter().all(|item| item["reference"] != "web:1"), "{left:#}");
+}
+
+/// The host that runs the registry. It has no agent.
+const REGISTRY_HOST: &str = "h200";
+const REGISTRY: &str = "10.77.0.200:5000";
+
+/// The node h2 receives the job and runs its task, but its packets to the registry are dropped.
+#[testing::needs(root, tools)]
+#[test]
+fn a_node_that_is_cut_off_from_the_registry_pulls_through_a_proxy() {
+    let cell = Cell::with_config("proxy", 2, &format!("[registry]\ninsecure = ['{REGISTRY}']\n"));
+    let _registry = start_registry(&cell);
+    cell.cut(&["h2"], &[REGISTRY_HOST], false).unwrap();
+
+    let job = fs::read_to_string(cell.web_job("web", 1)).unwrap();
+    let job = job.replace("hello:1", &format!("{REGISTRY}/web:1"));
+    cell.submit("h2", &cell.file("web.toml", &format!("require = ['node=h2']\n{job}")));
+    let tasks = cell.wait_running("h2", "web", 1, &names(&["h2"]));
+    assert!(cell.http_get(&tasks[&0], "/healthz").contains("200 OK"));
+    cell.wait("an event names the proxy", || {
+        let events = cell.json("h2", &["events", "--kind", "fetched"]).unwrap().to_string();
+        if events.contains("(through h1)") { Ok(()) } else { Err(events) }
+    });
+
+    // Nothing listens on this port, so no node reaches the registry.
+    cell.heal().unwrap();
+    let error = cell.covey("h2", &["image", "pull", "10.77.0.200:5001/web:1"]).unwrap_err().to_string();
+    assert!(error.contains("h1: it cannot reach the registry"), "{error}");
+}
+
+/// Serves the image `web:1` as static files, which is all that a pull needs of a registry.
+fn start_registry(cell: &Cell) -> KillOnDrop {
+    let layout = PathBuf::from(image(cell));
+    let repository = layout.join("v2/web");
+    fs::create_dir_all(repository.join("blobs")).unwrap();
+    symlink("blobs", repository.join("manifests")).unwrap();
+    symlink(layout.join("index.json"), repository.join("manifests/1")).unwrap();
+    for blob in fs::read_dir(layout.join("blobs/sha256")).unwrap() {
+        let blob = blob.unwrap();
+        let name = format!("blobs/sha256:{}", blob.file_name().to_string_lossy());
+        symlink(blob.path(), repository.join(name)).unwrap();
+    }
+    cell.add_host(REGISTRY_HOST).unwrap();
+    let mut serve = cell.exec(REGISTRY_HOST, "busybox").unwrap();
+    serve.args(["httpd", "-f", "-p", REGISTRY, "-h"]).arg(&layout);
+    let registry = KillOnDrop(serve.spawn().unwrap());
+    cell.wait("the registry responds", || {
+        let mut curl = cell.exec("h1", "curl").unwrap();
+        curl.args(["-fsS", "--noproxy", "*", &format!("http://{REGISTRY}/v2/web/manifests/1")]);
+        let output = curl.output().unwrap();
+        if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+    });
+    registry
 }
 
 fn listed(cell: &Cell, host: &str) -> Value {

@@ -48,6 +48,10 @@ pub enum RegistryError {
     NoRegistry { image: String },
     #[error("registry {registry}: {why}")]
     Credentials { registry: String, why: String },
+    #[error("the pull through node {node} failed: {why}")]
+    Proxied { node: String, code: ErrorCode, why: String },
+    #[error("{direct}. Pulling through another node failed too ({others})")]
+    NoProxy { direct: Box<RegistryError>, others: String },
 }
 
 fn denied(registry: &str, image: &str, user: &Option<String>) -> String {
@@ -63,12 +67,18 @@ fn denied(registry: &str, image: &str, user: &Option<String>) -> String {
 }
 
 impl RegistryError {
+    /// Whether a direct request got no response, so that another route may help.
+    pub(crate) fn is_unreachable(&self) -> bool {
+        matches!(self, RegistryError::Unreachable { .. } | RegistryError::Timeout { .. })
+    }
+
     /// The code of the refusal that a user gets.
     pub fn code(&self) -> ErrorCode {
         match self {
             RegistryError::NotFound { .. } | RegistryError::NoRegistry { .. } => ErrorCode::NotFound,
             RegistryError::Denied { .. } => ErrorCode::Denied,
             RegistryError::UnusableImage { .. } => ErrorCode::Invalid,
+            RegistryError::Proxied { code, .. } => code.clone(),
             _ => ErrorCode::Unreachable,
         }
     }

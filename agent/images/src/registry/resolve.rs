@@ -10,13 +10,13 @@ use oci_image::{
 };
 use tokio::time::timeout;
 
-use super::{Registries, RegistryError};
+use super::{Proxy, Registries, RegistryError};
 
 /// The maximum nesting depth of image indexes.
 const MAX_INDEX_DEPTH: usize = 4;
 
 /// What a name stands for.
-pub enum Resolved {
+pub(crate) enum Resolved {
     /// A single manifest, whose architecture is recorded only in its config.
     Manifest(Digest),
     Index(Variants),
@@ -29,25 +29,31 @@ fn unusable(reference: &Reference, why: impl ToString) -> RegistryError {
 impl Registries {
     /// Resolves a reference at its registry. If the result is an index, it must have a variant for one of the
     /// `wanted` architectures.
-    pub async fn resolve(&self, reference: &Reference, wanted: &[&str]) -> Result<Resolved, RegistryError> {
+    pub(crate) async fn resolve(
+        &self,
+        reference: &Reference,
+        wanted: &[&str],
+        proxy: Option<&Proxy>,
+    ) -> Result<Resolved, RegistryError> {
         // Limit the total time, because `covey run` is waiting and this may involve several mirrors and
         // indexes.
         let response_timeout = self.0.settings.response_timeout * 5 / 4;
-        timeout(response_timeout, self.resolve_variants(reference, wanted)).await.unwrap_or_else(|_| {
-            Err(RegistryError::Timeout { registry: self.registry_host(reference), response_timeout })
-        })
+        timeout(response_timeout, self.resolve_variants(reference, wanted, proxy)).await.unwrap_or_else(
+            |_| Err(RegistryError::Timeout { registry: self.registry_host(reference), response_timeout }),
+        )
     }
 
     async fn resolve_variants(
         &self,
         reference: &Reference,
         wanted: &[&str],
+        proxy: Option<&Proxy>,
     ) -> Result<Resolved, RegistryError> {
-        let document = self.manifest(reference).await?;
+        let document = self.manifest(reference, proxy).await?;
         let mut manifests = BTreeMap::new();
         let mut missing = Vec::new();
         for architecture in ARCHITECTURES {
-            match self.manifest_for(reference, &document, architecture).await? {
+            match self.manifest_for(reference, &document, architecture, proxy).await? {
                 Ok(digest) => drop(manifests.insert(architecture.to_owned(), digest)),
                 Err(why) => missing.extend(wanted.contains(&architecture).then_some(why)),
             }
@@ -69,13 +75,15 @@ impl Registries {
         reference: &Reference,
         document: &[u8],
         architecture: &str,
+        proxy: Option<&Proxy>,
     ) -> Result<Result<Digest, manifest::Error>, RegistryError> {
         let mut selected = select(document, architecture);
         for _ in 0..=MAX_INDEX_DEPTH {
             match selected {
                 Ok(Selected::Manifest(digest)) => return Ok(Ok(digest)),
                 Ok(Selected::Index(digest)) => {
-                    selected = select(&self.manifest(&reference.with_digest(digest)).await?, architecture);
+                    selected =
+                        select(&self.manifest(&reference.with_digest(digest), proxy).await?, architecture);
                 }
                 Err(why) => return Ok(Err(why)),
             }

@@ -36,11 +36,14 @@ impl Transfer<'_> {
             return Ok(TransferEnd::Interrupted(error.to_string()));
         }
         let Some(size) = self.blob.size else { return self.pull_manifest(&pull.reference).await };
-        let from =
-            match registries.blob(&pull.reference, &self.blob.digest, self.received(), pull.order).await {
-                Ok(from) => from,
-                Err(error) => return Ok(TransferEnd::RegistryFailed(error)),
-            };
+        let from = match self
+            .images
+            .registry_blob(&pull.reference, &self.blob.digest, self.received(), pull.order)
+            .await
+        {
+            Ok(from) => from,
+            Err(error) => return Ok(TransferEnd::RegistryFailed(error)),
+        };
         let is_from_mirror = from.is_from_mirror;
         Ok(match self.write_download(from, &pull.claim, size).await? {
             TransferEnd::Interrupted(why) | TransferEnd::Invalid(why) if is_from_mirror => {
@@ -54,7 +57,7 @@ impl Transfer<'_> {
     }
 
     async fn pull_manifest(&mut self, reference: &Reference) -> Result<TransferEnd, content::Error> {
-        let bytes = match self.images.0.registries.manifest(&reference.with_digest(self.blob.digest)).await {
+        let bytes = match self.images.registry_manifest(&reference.with_digest(self.blob.digest)).await {
             Ok(bytes) => bytes,
             Err(error) => return Ok(TransferEnd::RegistryFailed(error)),
         };
