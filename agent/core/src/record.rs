@@ -86,6 +86,9 @@ pub struct TaskRecord {
     pub machine_lost: bool,
     /// Wall time at which a shutdown of the machine began to stop the current run. An exit after that is not the task's own.
     pub shutdown_ms: Option<u64>,
+    /// The last run that the node signalled in order to restart it. Only kept for a task that may finish, so
+    /// that a later agent does not mistake that run's exit for the task's own.
+    pub interrupted_run: Option<u32>,
     /// Set if this copy was started as a successor beside an older copy (PROTOCOL 50).
     pub trial: Option<Trial>,
     /// How the last successor of this copy failed (PROTOCOL 52).

@@ -352,8 +352,12 @@ pub fn endpoint(node: NodeId, report: &Report) -> Option<Endpoint> {
     serves.then(|| Endpoint { node, generation, version, address, ports: report.ports.clone(), since_ms })
 }
 
-/// Returns the `depends_on` condition that a task has reached.
-pub(crate) fn reached(state: State, is_ready: bool) -> Option<Condition> {
+/// Returns the `depends_on` condition that a task has reached. The success of a batch job is read from the ledger
+/// instead, because it needs all of the job's tasks.
+pub(crate) fn reached(kind: Kind, state: State, is_ready: bool) -> Option<Condition> {
+    if state == State::Succeeded && kind != Kind::Batch {
+        return Some(Condition::Succeeded);
+    }
     (state == State::Running).then_some(if is_ready { Condition::Ready } else { Condition::Started })
 }
 

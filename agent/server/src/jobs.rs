@@ -3,6 +3,7 @@
 mod defaults;
 mod digests;
 pub(crate) mod forecast;
+mod image_checks;
 mod image_volumes;
 mod lifecycle;
 pub(crate) mod locate;

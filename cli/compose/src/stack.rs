@@ -181,7 +181,7 @@ fn link(services: &mut [Service<'_>], project: &mut Project<'_>) -> Result {
             to.aliases.extend(need.alias.map(|alias| (alias.to_lowercase(), need.at.clone())));
             if need.condition == "ready" && to.job.document["task"]["ready"].is_null() {
                 let text = format!(
-                    "`{}` has no `healthcheck` here: it is healthy once one of its ports is open",
+                    "`{}` has no `healthcheck` here: it is healthy once its image's check passes or, without one, once one of its ports is open",
                     to.name
                 );
                 project.note(need.at, text);

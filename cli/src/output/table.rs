@@ -24,7 +24,7 @@ impl RowStyle {
         match state.known() {
             Some(JobState::Updating | JobState::Waiting | JobState::Paused) => RowStyle::InProgress,
             Some(JobState::Failed | JobState::Blocked | JobState::Halted) => RowStyle::Error,
-            Some(JobState::Succeeded | JobState::Stopped) => RowStyle::Done,
+            Some(JobState::Succeeded | JobState::Finished | JobState::Stopped) => RowStyle::Done,
             Some(JobState::Running) | None => RowStyle::Plain,
         }
     }

@@ -123,6 +123,9 @@ pub(crate) struct RunConfig {
     pub(crate) labels: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) stop_signal: Option<String>,
+    /// Docker's extension. It is not parsed here, so that a malformed one does not make the image unusable.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) healthcheck: Option<serde_json::Value>,
 }
 
 fn null_is_empty<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(

@@ -244,6 +244,11 @@ impl TaskSpec {
         self.container.kept_volumes().next().is_some() || texts.any(names_index)
     }
 
+    /// Whether this is a service's task that is not restarted after it has exited with 0 by itself.
+    pub fn may_finish(&self) -> bool {
+        self.container.may_finish && self.kind != Kind::Batch && self.alloc.is_none()
+    }
+
     /// Whether the task has any health check.
     pub fn is_checked(&self) -> bool {
         Check::ALL.iter().any(|check| self.check(*check).is_some())
@@ -338,6 +343,11 @@ impl Report {
     /// Returns the task's limits. A resource without a limit is absent.
     pub fn limit(&self) -> Resources {
         self.sizing.limit(&self.request)
+    }
+
+    /// Whether this is a service's task that has finished (see [`TaskSpec::may_finish`]).
+    pub fn is_finished_service(&self) -> bool {
+        self.state == State::Succeeded && self.kind != Kind::Batch
     }
 
     /// The report of a copy that was just accepted, and has no ports yet.

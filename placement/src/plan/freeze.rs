@@ -62,11 +62,12 @@ pub(super) fn served(cell: Cell<'_>, wanted: &DesiredJob, locations: &Locations)
     let asked = record.asked.as_ref().filter(|_| !record.queued)?;
     let runs = |index: u32| {
         cell.newest(locations, wanted.task(index)).is_some_and(|copy| {
-            copy.report.state == State::Running
-                && !copy.is_stopping()
-                && copy.report.restart_at >= wanted.restart_at(index)
-                && wanted.change(copy.report.version, index) == Change::None
-                && start_first::on_trial(&copy).is_none()
+            wanted.stays_finished(copy.report)
+                || copy.report.state == State::Running
+                    && !copy.is_stopping()
+                    && copy.report.restart_at >= wanted.restart_at(index)
+                    && wanted.change(copy.report.version, index) == Change::None
+                    && start_first::on_trial(&copy).is_none()
         })
     };
     let is_updating = asked.update && record.open_update().is_some();

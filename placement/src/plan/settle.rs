@@ -231,7 +231,8 @@ fn settle_name<'a>(
         plan.pending.insert(key.uid, index..index + 1, Pending::because(obstacle));
         return true;
     }
-    let has_ended = of_name.iter().any(|(_, here)| here.copies.iter().any(Copy::has_ended));
+    let mut copies = of_name.iter().flat_map(|(_, here)| &here.copies);
+    let has_ended = copies.any(|copy| copy.has_ended() && !now.wanted.stays_finished(copy.report));
     has_ended || of_name.len() > 1 || now.down.contains(index) || now.listed() > listed
 }
 
@@ -314,6 +315,9 @@ fn settle_copy<'a>(
     if copy.report.replaces.is_some() {
         // The copy's predecessor has not ended yet.
         now.down.add(key.index, DownCause::Ordered);
+    }
+    if now.wanted.stays_finished(copy.report) {
+        return None;
     }
     if copy.has_ended() {
         let failed_for_good = batch

@@ -3,6 +3,7 @@
 pub(crate) mod allocs;
 pub(crate) mod compose;
 pub(crate) mod controller;
+pub(crate) mod finish_and_image_check;
 pub(crate) mod freeze;
 pub(crate) mod job_lifecycle;
 pub(crate) mod strict;

@@ -71,6 +71,8 @@ pub enum JobState {
     /// A task cannot be placed until someone intervenes.
     Blocked,
     Succeeded,
+    /// All tasks of a service with `restart = "on-failure"` have exited with 0. A restart or a change runs them again.
+    Finished,
     Failed,
     Stopped,
 }

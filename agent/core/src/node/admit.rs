@@ -70,6 +70,7 @@ impl NodeCore {
             memory_peaks: Default::default(),
             check_results: None,
             awaited_run: None,
+            interrupted_run: None,
             watched: false,
             machine_lost: false,
             shutdown_ms: None,

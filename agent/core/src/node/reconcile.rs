@@ -133,6 +133,9 @@ impl NodeCore {
                 *told_ms = Some(now.wall_ms);
                 true
             }
+            None if task.record.spec.may_finish() => {
+                task.record.interrupted_run.replace(number) != Some(number)
+            }
             _ => false,
         };
         let run = copy.run(number);

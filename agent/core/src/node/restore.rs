@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::time::Now;
+use model::{task::Cause, time::Now};
 
 use super::{
     NodeConfig, NodeCore,
@@ -93,8 +93,12 @@ impl NodeCore {
             FoundRun::Running { pid, started_at_ms, .. } => {
                 task.record.since_ms = started_at_ms;
                 let goes_on = task.goal == Goal::Run;
+                let was_interrupted =
+                    task.record.interrupted_run == Some(task.record.run) && task.record.shutdown_ms.is_none();
                 self.record_event(copy, "readopted", format!("still running with pid {pid}"));
-                if goes_on {
+                if was_interrupted {
+                    self.end_and_restart(copy, Cause::Stopped, "continuing an interrupted restart");
+                } else if goes_on {
                     self.resume_checks(copy);
                     self.await_ports(copy);
                 }

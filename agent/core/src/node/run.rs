@@ -180,6 +180,7 @@ impl NodeCore {
         task.record.exit = Some(exit.clone());
         task.record.shutdown_ms = None;
         let batch = task.is_batch();
+        let may_finish = task.record.spec.may_finish() && task.record.interrupted_run != Some(number);
         let goal = task.goal;
         let run = copy.run(number);
         self.stop_probes(run);
@@ -215,6 +216,7 @@ impl NodeCore {
         match goal {
             // A stop never cancels a success that happened before the signal (PROTOCOL 25).
             _ if batch && exit.success() => self.end_with(copy, State::Succeeded, None),
+            Goal::Run if may_finish && exit.success() => self.finish_service(copy),
             Goal::Remove => {}
             _ if cause == Cause::NodeLost => self.give_up(copy, LEASE_ENDED_REASON.to_string()),
             _ if cause == Cause::Shutdown => self.after_shutdown(copy, &how),
@@ -277,7 +279,16 @@ impl NodeCore {
         self.record_event(copy, "restarting", text);
     }
 
-    /// Records the final outcome of a batch task.
+    /// Ends a service's task whose program has finished. If the task has a successor, that one takes over.
+    fn finish_service(&mut self, copy: CopyId) {
+        if self.yield_to_successor(copy, true) {
+            return;
+        }
+        self.clear_failure(copy.key);
+        self.end_with(copy, State::Succeeded, None);
+    }
+
+    /// Records the final outcome of a task.
     fn end_with(&mut self, copy: CopyId, outcome: State, reason: Option<String>) {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         task.goal = Goal::Run;

@@ -400,11 +400,11 @@ impl Task {
         }
     }
 
-    /// How its last run ended. A service that exits by itself has failed, whatever the exit code.
+    /// How its last run ended. A service that exits by itself has failed, unless it may finish.
     pub(crate) fn last_outcome(&self) -> RunOutcome {
         let Some(exit) = &self.record.exit else { return RunOutcome::Normal };
         let is_normal = match exit.cause {
-            Cause::Exited => self.is_batch() && exit.success(),
+            Cause::Exited => (self.is_batch() || self.record.spec.may_finish()) && exit.success(),
             // A batch task is stopped when it hangs or misses its deadline, and its log may say why.
             Cause::Stopped => !self.is_batch(),
             Cause::Shutdown | Cause::Preempted | Cause::Reclaimed => true,

@@ -125,6 +125,9 @@ impl Active {
             return (JobState::Updating, row.reason.clone());
         }
         let Some(pending) = own().find_map(|row| self.plan.pending.get(&row.key)) else {
+            if own().next().is_some() && own().all(|row| row.stays_finished(wanted)) {
+                return (JobState::Finished, None);
+            }
             return (JobState::Running, None);
         };
         let reason = pending.obstacles.first().map(|o| o.text());

@@ -209,6 +209,7 @@ impl Active {
                 let is_stopped = report.exit.as_ref().is_some_and(|exit| exit.cause == Cause::Stopped);
                 let last = || self.last.get(report.key, &self.view);
                 report.state.is_final()
+                    && !report.is_finished_service()
                     && (node.draining || is_stopped)
                     && self.intent.verdict(report.key) == Verdict::Wanted
                     && last().is_some_and(|(_, last)| last.generation == report.generation)

@@ -22,7 +22,7 @@ use serde_json::json;
 use super::{
     defaults,
     digests::{self, digests_of},
-    image_volumes,
+    image_checks, image_volumes,
 };
 use crate::{
     alerts,
@@ -49,13 +49,23 @@ pub(crate) struct NewJobs<'a> {
 }
 
 impl NewJobs<'_> {
-    /// Resolves the jobs' images and adds the volumes that those declare, on the node that receives the call. Returns notes for
+    /// Resolves the jobs' images and adds the checks and volumes that those declare, on the node that receives the call. Returns notes for
     /// the user.
-    pub(crate) async fn prepare(self, cx: &mut Context<'_>, images: &Images) -> Result<Vec<String>, Refusal> {
+    pub(crate) async fn prepare(
+        mut self,
+        cx: &mut Context<'_>,
+        images: &Images,
+    ) -> Result<Vec<String>, Refusal> {
         if !self.keep_images {
             cx.forwarded.images = Some(digests::pin_all(cx, images, &self.documents).await?);
         }
-        image_volumes::add_image_volumes(cx, images, self.documents, self.owner).await
+        let mut notes = Vec::new();
+        for document in &mut self.documents {
+            let note = image_checks::add_image_check(cx, images, document, self.owner).await?;
+            notes.extend(note);
+        }
+        notes.extend(image_volumes::add_image_volumes(cx, images, self.documents, self.owner).await?);
+        Ok(notes)
     }
 }
 

@@ -15,7 +15,8 @@ const MAX_LABEL_BYTES: usize = 256;
 
 impl Service<'_> {
     pub(super) fn deploy(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
-        let known = ["replicas", "mode", "labels", "resources", "placement", "update_config"];
+        let known =
+            ["replicas", "mode", "labels", "resources", "placement", "update_config", "restart_policy"];
         project.note_unknown_keys("deploy", node, &known)?;
         for (key, node) in node.keys()? {
             match key {

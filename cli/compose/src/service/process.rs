@@ -93,12 +93,13 @@ impl Service<'_> {
     /// restarted.
     pub(super) fn healthcheck(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
         if node.flag_of("disable")? == Some(true) {
+            self.set(&["task", "image_check"], false, &node.at);
             return Ok(());
         }
         let Some(test) = node.get("test") else {
             project.note(
                 &node.at,
-                "`healthcheck` has no effect without `test`: an image's own check is not run",
+                "`healthcheck` has no effect without `test`: an image's own check runs with the image's timing",
             );
             return Ok(());
         };
@@ -106,7 +107,10 @@ impl Service<'_> {
         let command = match test.as_text() {
             Some(line) => shell(literal(line)),
             None => match words(test)?.split_first().map(|(kind, rest)| (kind.as_str(), rest)) {
-                Some(("NONE", _)) => return Ok(()),
+                Some(("NONE", _)) => {
+                    self.set(&["task", "image_check"], false, &test.at);
+                    return Ok(());
+                }
                 Some(("CMD", rest)) => rest.to_vec(),
                 Some(("CMD-SHELL", rest)) => shell(rest.join(" ")),
                 _ => return Err(test.at.says("`test` must begin with CMD, CMD-SHELL or NONE")),
@@ -133,13 +137,25 @@ impl Service<'_> {
         Ok(())
     }
 
-    /// Converts `restart`. A service that is meant to finish becomes a batch job. All others are restarted
-    /// whenever they exit.
+    /// Converts `restart` and `deploy.restart_policy`, which takes precedence. A service that is meant to finish
+    /// becomes a batch job. All others are restarted after a failure, and after a success only if they ask for it.
     pub(super) fn restart(&mut self, project: &mut Project<'_>) -> Result {
         let service = self.node;
         let text = service.text_of("restart")?;
-        let at = &service.get("restart").unwrap_or(service).at;
-        let (policy, tries) = units::split(text.unwrap_or_default(), ':');
+        let deployed = service.get("deploy").and_then(|deploy| deploy.get("restart_policy"));
+        let at = &deployed.or(service.get("restart")).unwrap_or(service).at;
+        let (policy, tries) = match deployed {
+            Some(node) => {
+                project.note_unknown_keys("restart_policy", node, &["condition", "max_attempts"])?;
+                match node.text_of("condition")?.unwrap_or("any") {
+                    "any" | "always" | "unless-stopped" => ("always", None),
+                    "none" | "no" => ("no", None),
+                    "on-failure" => ("on-failure", node.text_of("max_attempts")?),
+                    _ => return Err(at.says("`condition` must be none, on-failure or any")),
+                }
+            }
+            None => units::split(text.unwrap_or_default(), ':'),
+        };
         let retries = match (policy, tries.map(str::parse::<u32>)) {
             ("" | "no" | "false" | "always" | "unless-stopped", None) => 0,
             ("on-failure", None) => 1000,
@@ -154,11 +170,14 @@ impl Service<'_> {
                 at,
                 "is a batch job: once it has succeeded, it runs again only after a change",
             );
-        } else if !["", "always", "unless-stopped"].contains(&policy) {
-            let note = at.says(format!("`restart: {policy}`: covey restarts a service whenever it ends"));
-            project.notes.push(note.hint("if it is meant to end, add `x-covey: { kind: batch }`"));
-        } else if policy.is_empty() && self.ports.is_empty() && !self.is_needed {
-            self.remark_that_it(at, "is restarted whenever it ends; with `restart: \"no\"` it runs once");
+        } else if !["always", "unless-stopped"].contains(&policy) {
+            self.set(&["task", "restart"], "on-failure", at);
+            if tries.is_some() {
+                let note = at.says(
+                    "the limit on restarts has no effect: covey restarts a service after every failure",
+                );
+                project.notes.push(note.hint("if it is meant to end, add `x-covey: { kind: batch }`"));
+            }
         }
         Ok(())
     }

@@ -90,6 +90,30 @@ fn resources_are_automatic_and_a_reservation_is_the_lowest_request() {
 }
 
 #[test]
+fn a_service_may_finish_unless_it_asks_to_be_restarted() {
+    assert_converted(&[
+        ("init: true", "/task/restart", json!("on-failure")),
+        ("restart: on-failure", "/task/restart", json!("on-failure")),
+        ("restart: 'no', expose: [80]", "/task/restart", json!("on-failure")),
+        ("restart: unless-stopped", "/task/restart", Value::Null),
+        ("deploy: {restart_policy: {condition: any}}", "/task/restart", Value::Null),
+        (
+            "restart: always, deploy: {restart_policy: {condition: on-failure}}",
+            "/task/restart",
+            json!("on-failure"),
+        ),
+    ]);
+}
+
+#[test]
+fn a_disabled_healthcheck_disables_that_of_the_image() {
+    assert_converted(&[
+        ("healthcheck: {disable: true}", "/task/image_check", json!(false)),
+        ("healthcheck: {test: [NONE]}", "/task/image_check", json!(false)),
+    ]);
+}
+
+#[test]
 fn a_reservation_above_the_limit_is_refused_with_its_line() {
     for (keys, wanted) in [
         ("mem_reservation: 2G, mem_limit: 512m", "the memory reservation of 2G is above the limit of 512MiB"),
@@ -205,7 +229,7 @@ fn what_has_no_effect_is_named_with_its_line() {
         ("build: .", "no ./Dockerfile, so `image` is used"),
         ("volumes: ['/etc/timezone:/etc/timezone:ro']", "/etc/timezone is not mounted"),
         ("ulimits: {nofile: 9}", "`ulimits`"),
-        ("restart: on-failure", "`restart: on-failure`"),
+        ("restart: 'on-failure:3'", "the limit on restarts"),
         ("labels: [traefik.enable=true]", "traefik.enable"),
         ("deploy: {rollback_config: {order: x}}", "`deploy.rollback_config`"),
         ("healthcheck: {test: a, start_interval: 1s}", "`healthcheck.start_interval`"),

@@ -30,6 +30,8 @@ pub struct Image {
     pub exposed_ports: Vec<String>,
     pub volumes: Vec<String>,
     pub stop_signal: Option<String>,
+    /// The `Healthcheck` object, as Docker writes it.
+    pub healthcheck: Option<serde_json::Value>,
     /// Diff ids, base layer first.
     pub layers: Vec<Digest>,
     /// Bytes of manifest, config and layers in their distributed form.
@@ -53,6 +55,7 @@ impl Store {
             exposed_ports: run.exposed_ports.into_keys().collect(),
             volumes: run.volumes.into_keys().collect(),
             stop_signal: run.stop_signal,
+            healthcheck: run.healthcheck,
             layers: config.rootfs.diff_ids,
             size,
         })

@@ -39,6 +39,8 @@ pub struct Container {
     /// The numbers on which the program listens, by port name. A template has those of the job file, and a
     /// task's specification has the result of `Template::fixed_ports`.
     pub container_ports: BTreeMap<String, u16>,
+    /// Whether a service's task is finished once it exits with 0 by itself (`restart = "on-failure"`).
+    pub may_finish: bool,
     /// Maximum number of processes and threads.
     pub pids: Option<u64>,
     #[serde(skip_serializing_if = "Io::is_unlimited")]

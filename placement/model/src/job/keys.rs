@@ -174,6 +174,16 @@ pub static TASK: Keys = Keys {
             Form::Time,
             "How long a task without health checks must run until it counts as settled. Default `3s`.",
         ),
+        key(
+            "restart",
+            Form::Choice(&["always", "on-failure"]),
+            "`on-failure`: a service's task that exits with 0 by itself is finished. No effect in an alloc. Default `always`.",
+        ),
+        key(
+            "image_check",
+            Form::Flag,
+            "A service without checks uses its image's `HEALTHCHECK` as `ready`. Default `true`.",
+        ),
         key("health", Form::Table(&HEALTH), "Liveness check. If it fails, the task is restarted."),
         key(
             "ready",
@@ -330,6 +340,11 @@ pub(super) static HEALTH: Keys = Keys {
         key("interval", Form::Time, "Time between two checks. Default `2s`."),
         key("timeout", Form::Time, "Timeout for each check. Default `1s`."),
         key("failures", Form::Whole, "How many checks in a row must fail. Default 3."),
+        key(
+            "from_image",
+            Form::Flag,
+            "Set by covey in a `ready` that it copied from the image. Each submission replaces such a check.",
+        ),
         key(
             "start",
             Form::Time,

@@ -70,10 +70,12 @@ pub fn preview(next: &Intent, view: &View, job: &JobKey) -> Vec<TaskDiff> {
     let mut effects = Vec::new();
     for index in 0..last.max(wanted.record.count()) {
         let key = wanted.task(index);
+        let is_finished = cell.newest(locations, key).is_some_and(|copy| wanted.stays_finished(copy.report));
         let copy = cell.newest(locations, key).filter(|copy| !copy.has_ended());
         let node = copy.map(|copy| copy.node.name.clone());
         let mut task = TaskDiff { index, node, ..TaskDiff::default() };
         let change = match (copy, wanted.verdict(index)) {
+            (None, Verdict::Wanted) if is_finished => TaskChange::None,
             (None, Verdict::Wanted) => {
                 if let Some(offer) = offers.get(&key) {
                     task.goes_to(offer.node, &offer.victims, view);

@@ -199,7 +199,9 @@ fn is_ready(cell: Cell<'_>, other: &DesiredJob) -> bool {
         && !(is_empty && other.is_system())
         && other.indexes().all(|index| {
             look(cell, other, locations, index).is_ready
-                && cell.newest(locations, other.task(index)).is_some_and(|copy| copy.serves())
+                && cell
+                    .newest(locations, other.task(index))
+                    .is_some_and(|copy| copy.serves() || other.stays_finished(copy.report))
         })
 }
 
@@ -207,13 +209,16 @@ fn look<'a>(cell: Cell<'a>, wanted: &DesiredJob, locations: &Locations, index: u
     let newest = cell.newest(locations, wanted.task(index));
     let is_lost =
         |copy: &Copy<'_>| copy.report.machine_lost && wanted.knows_loss(copy.id, copy.report).is_some();
-    let copy = newest.filter(|copy| !copy.has_ended() && !copy.is_stopping() && !is_lost(copy));
+    // A task that has finished has done all that its version can show.
+    let is_finished = newest.is_some_and(|copy| wanted.stays_finished(copy.report));
+    let copy =
+        newest.filter(|copy| is_finished || !copy.has_ended() && !copy.is_stopping() && !is_lost(copy));
     let checked = wanted.template(index).is_some_and(|task| task.is_checked());
     // A report can still contain a failed successor, so only a successor on trial counts.
     let is_current = |copy: &Copy<'_>| {
         wanted.change(copy.report.version, index) == Change::None && start_first::on_trial(copy).is_none()
     };
-    let is_ready = copy.is_some_and(|copy| is_current(&copy) && copy.is_settled(checked));
+    let is_ready = is_finished || copy.is_some_and(|copy| is_current(&copy) && copy.is_settled(checked));
     let passes_gate =
         |copy: &Copy<'_>| copy.report.gate.as_ref().is_none_or(|gate| gate.verdict == GateVerdict::Within);
     let is_watched = |copy: &Copy<'_>| copy.report.watched && passes_gate(copy);
@@ -227,7 +232,7 @@ fn look<'a>(cell: Cell<'a>, wanted: &DesiredJob, locations: &Locations, index: u
         }),
         is_released: wanted.record.open_update().is_none_or(|update| update.released.contains(&index)),
         is_ready,
-        is_watched: is_ready && copy.is_some_and(|copy| is_watched(&copy)),
+        is_watched: is_finished || is_ready && copy.is_some_and(|copy| is_watched(&copy)),
     }
 }
 

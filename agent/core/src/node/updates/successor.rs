@@ -150,7 +150,8 @@ impl NodeCore {
             return;
         };
         let ready = task.ready() && task.settles_at().is_none();
-        if ready || self.other(copy).is_none_or(|older| older.goal == Goal::Remove) {
+        let has_finished = task.record.outcome == Some(State::Succeeded);
+        if ready || has_finished || self.other(copy).is_none_or(|older| older.goal == Goal::Remove) {
             self.take_over(copy);
         }
     }
@@ -175,10 +176,11 @@ impl NodeCore {
     }
 
     /// Called when a run of a copy has failed or was evicted. If the copy has a successor, that one takes over instead of a
-    /// restart. A successor that does not run yet takes over only from an evicted copy, because that one has lost its place.
-    pub(crate) fn yield_to_successor(&mut self, copy: CopyId, evicted: bool) -> bool {
-        let next =
-            self.successor(copy.key).filter(|next| next.goal == Goal::Run && (evicted || next.is_running()));
+    /// restart. A successor that does not run yet takes over only if the copy `cannot_restart`: it was evicted or has finished.
+    pub(crate) fn yield_to_successor(&mut self, copy: CopyId, cannot_restart: bool) -> bool {
+        let next = self
+            .successor(copy.key)
+            .filter(|next| next.goal == Goal::Run && (cannot_restart || next.is_running()));
         let Some(next) = next.map(|next| next.record.copy_id()).filter(|next| *next != copy) else {
             return false;
         };

@@ -109,6 +109,9 @@ impl Active {
                 // An unwanted task holds up the rollout until its copy has ended.
                 return row.report.as_ref().is_some_and(|_| row.node.is_some() && !row.state.is_final());
             }
+            if row.stays_finished(wanted) {
+                return false;
+            }
             let Some(copy) = row.report.as_ref().filter(|_| row.state == State::Running) else { return true };
             let checked = job.template(index).is_checked();
             wanted.change(copy.version, index) != Change::None

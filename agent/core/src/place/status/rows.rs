@@ -60,6 +60,11 @@ pub struct TaskRow {
 }
 
 impl TaskRow {
+    /// Whether this is a service's task that has finished and will not run again by itself.
+    pub(crate) fn stays_finished(&self, wanted: &DesiredJob) -> bool {
+        self.state == State::Succeeded && self.report.as_ref().is_some_and(|copy| wanted.stays_finished(copy))
+    }
+
     pub(crate) fn is_wanted_by(&self, job: &DesiredJob) -> bool {
         self.key.uid == job.uid() && job.verdict(self.key.index) == Verdict::Wanted
     }

@@ -57,7 +57,8 @@ impl Target {
                 let checked = self.overrides.get(&task.index).copied().unwrap_or(self.checked);
                 let healthy = task.healthy.unwrap_or(!checked);
                 let settled = task.settling_ms.is_none();
-                task.state.is(State::Running) && healthy && settled && self.is_current(task.version)
+                let is_up = task.state.is(State::Running) && healthy && settled;
+                (is_up || task.state.is(State::Succeeded)) && self.is_current(task.version)
             }
         }
     }
@@ -112,8 +113,11 @@ impl Progress {
             // by the node.
             there = there.max(succeeded);
         }
+        let finished = details.tasks.iter().filter(|task| task.state.is(State::Succeeded)).count();
         let reached = match (target.kind, target.any_checked()) {
             (Kind::Batch, _) => "succeeded",
+            _ if finished > 0 && finished == details.tasks.len() => "finished",
+            _ if finished > 0 => "running or finished",
             (_, true) => "running and healthy",
             (_, false) => "running",
         };

@@ -11,6 +11,8 @@ use crate::job::{
 
 pub(super) fn health(f: &Field<'_>) -> Result<Health, DocumentError> {
     let table = f.table(&HEALTH)?;
+    // The mark has no effect on the check itself.
+    table.flag("from_image")?;
     let time = |key: &str, default, range| table.get(key).map_or(Ok(default), |f| duration(&f, range));
     Ok(Health {
         probe: probe(f, &table)?,

@@ -62,6 +62,10 @@ pub(super) fn template(table: &Table<'_>, base: Option<&Template>) -> Result<Tem
     table.read("health", &mut task.health, health)?;
     table.read("ready", &mut task.ready, health)?;
     table.read("startup", &mut task.startup, health)?;
+    // Only the node that receives the job acts on this key, when it adds the image's check.
+    table.flag("image_check")?;
+    let policies = [("always", false), ("on-failure", true)];
+    table.read("restart", &mut task.container.may_finish, |f| f.one_of(&policies))?;
     table.read("estimate", &mut task.estimate, Field::flag)?;
     table.read("provides", &mut task.provides, read_contracts)?;
     table.read("needs", &mut task.needs, read_contracts)?;
