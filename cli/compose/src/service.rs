@@ -1,11 +1,13 @@
 //! Converts one service into a job. Each key is converted, named in a note, or refused.
 
 mod deploy;
+mod docker_socket;
 mod files;
 mod mounts;
 mod networks;
 mod ports;
 mod process;
+mod traefik;
 mod unsupported;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -139,8 +141,9 @@ impl<'a> Service<'a> {
             "pull_policy" if matches!(node.text()?, "missing" | "if_not_present") => {}
             "container_name" => _ = self.aliases.insert(node.text()?.to_lowercase(), at.clone()),
             "hostname" => {
-                self.aliases.insert(node.text()?.to_lowercase(), at.clone());
-                self.set(&["task", key], node.text()?, at);
+                let name = node.text()?.trim_end_matches('.');
+                self.aliases.insert(name.to_lowercase(), at.clone());
+                self.set(&["task", key], name, at);
             }
             "user" | "stop_signal" => self.set(&["task", key], node.text()?, at),
             "working_dir" => self.set(&["task", "workdir"], node.text()?, at),
@@ -166,13 +169,13 @@ impl<'a> Service<'a> {
                     self.set(&["task", key, name], value.text()?, &value.at);
                 }
             }
-            "volumes" => node.items()?.iter().try_for_each(|item| self.mount(item, project))?,
+            "volumes" => self.mounts(node, project)?,
             "tmpfs" => node.items()?.iter().try_for_each(|item| self.tmpfs(item, project))?,
             "shm_size" => self.mount_tmpfs("/dev/shm", Some(units::size(node)?), at),
             "secrets" | "configs" => {
                 node.items()?.iter().try_for_each(|item| self.file(key, item, project))?
             }
-            "devices" => node.items()?.iter().try_for_each(|item| self.device(item, project))?,
+            "devices" => node.items()?.iter().try_for_each(|item| self.device(item))?,
             "cap_add" => node.items()?.iter().try_for_each(|item| self.capability(item, project))?,
             "userns_mode" if node.text()? == "host" => {
                 self.set(&["task", "privileges", "host_users"], true, at)
@@ -183,6 +186,9 @@ impl<'a> Service<'a> {
             "scale" => self.set(&["count"], node.whole()?, at),
             "cpus" | "mem_limit" | "pids_limit" => self.limit(key, node)?,
             "gpus" => node.items()?.iter().try_for_each(|item| self.gpu(item))?,
+            "runtime" if node.text()? == "nvidia" => self.nvidia_runtime(node)?,
+            // This only permits other services to join the namespace.
+            "ipc" if node.text()? == "shareable" => {}
             "platform" => self.platform(node)?,
             _ => project.notes.extend(unsupported::check_unsupported_key(key, node)?),
         }
@@ -203,6 +209,7 @@ impl<'a> Service<'a> {
         let own: Vec<&Node> =
             [project.top, node].into_iter().filter_map(|node| node.get("x-covey")).collect();
         own.iter().try_for_each(|keys| self.override_keys(&mut Vec::new(), keys))?;
+        self.traefik_domains(project)?;
         self.finish_ports(project)?;
         self.names();
         Ok(self.job)

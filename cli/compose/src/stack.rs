@@ -94,6 +94,11 @@ fn active_services<'a>(input: &Input, project: &mut Project<'a>) -> Result<Vec<(
             }
         }
     }
+    if project.name.starts_with(|c: char| c.is_ascii_digit()) {
+        project.name.insert_str(0, "app-");
+        let text = format!("the stack is named {}, because a name must begin with a letter", project.name);
+        project.note(&top.get("name").unwrap_or(top).at, text);
+    }
     if !project.name.starts_with(|c: char| c.is_ascii_lowercase()) {
         let error = top.get("name").unwrap_or(top).at.says(format!("`{}` cannot name a stack", project.name));
         return Err(error.hint("add `name: NAME` or --stack NAME, with a letter first"));

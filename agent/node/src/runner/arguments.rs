@@ -17,8 +17,11 @@ const MAX_SHOWN: usize = 20;
 pub(super) fn environment(
     image: &[String],
     given: &BTreeMap<String, String>,
+    ports: &BTreeMap<String, u16>,
 ) -> Result<BTreeMap<String, String>, Failure> {
-    let ours = |name: &str| name.starts_with("COVEY_") || name.starts_with("PORT_");
+    let ours = |name: &str| {
+        name.starts_with("COVEY_") || name.strip_prefix("PORT_").is_some_and(|port| ports.contains_key(port))
+    };
     let mut env: BTreeMap<String, String> = image
         .iter()
         .filter_map(|pair| pair.split_once('='))
@@ -134,7 +137,8 @@ mod tests {
             ("PORT_http", "20000"),
             ("COVEY_JOB", "web"),
         ]);
-        let env = environment(&image, &given).ok().unwrap();
+        let ports = BTreeMap::from([("http".to_string(), 20000)]);
+        let env = environment(&image, &given, &ports).ok().unwrap();
         let wanted = map(&[
             ("COVEY_JOB", "web"),
             ("LANG", "C"),
@@ -143,7 +147,14 @@ mod tests {
             ("URL", "http://:20000"),
         ]);
         assert_eq!(env, wanted);
-        assert!(environment(&[], &map(&[("A", "${NOWHERE}")])).is_err());
+        assert!(environment(&[], &map(&[("A", "${NOWHERE}")]), &ports).is_err());
+    }
+
+    #[test]
+    fn a_port_variable_that_names_no_port_is_an_ordinary_variable() {
+        let image = ["PORT_SMTP=25".to_string()];
+        let env = environment(&image, &map(&[("PORT_MAIL", "${PORT_SMTP}")]), &BTreeMap::new());
+        assert_eq!(env.ok().unwrap(), map(&[("PORT_MAIL", "25"), ("PORT_SMTP", "25")]));
     }
 
     #[test]

@@ -2,7 +2,8 @@
 //! privileges.
 
 use std::{
-    fs,
+    fs, io,
+    os::unix::fs::FileTypeExt as _,
     path::{Path, PathBuf},
 };
 
@@ -24,6 +25,9 @@ use super::{
     prepare::{Failure, impossible, lasting, transient},
 };
 use crate::volumes::{MAX_VOLUMES_PER_OWNER, anonymous};
+
+/// The maximum number of entries below a directory of devices.
+const MAX_DEVICE_ENTRIES: usize = 256;
 
 pub(super) struct Surroundings {
     pub(super) capabilities: Vec<Capability>,
@@ -98,8 +102,13 @@ pub(super) fn collect_surroundings(
     // A mount point inside another one must be mounted later.
     binds.sort_by_key(|bind| bind.target.components().count());
     for path in &privileges.devices {
-        let path = PathBuf::from(path);
-        binds.push(Bind { source: path.clone(), target: path, kind: BindKind::Device });
+        let devices = devices_at(Path::new(path))
+            .map_err(|e| lasting(format!("cannot use the devices in {path}: {e}")))?;
+        for device in devices {
+            if !binds.iter().any(|bind| bind.kind == BindKind::Device && bind.target == device) {
+                binds.push(Bind { source: device.clone(), target: device, kind: BindKind::Device });
+            }
+        }
     }
     for device in &start.devices {
         for (paths, kind) in [(&device.files, BindKind::Device), (&device.mounts, BindKind::Host)] {
@@ -111,6 +120,40 @@ pub(super) fn collect_surroundings(
         }
     }
     Ok(Surroundings { capabilities, tmpfs, binds })
+}
+
+/// Returns the devices below `path` if it is a directory, and otherwise `path` itself. Symbolic links to or in
+/// a directory are not followed, because the owner's right may not cover their targets.
+fn devices_at(path: &Path) -> io::Result<Vec<PathBuf>> {
+    if !path.is_dir() || path.canonicalize()?.as_path() != path {
+        return Ok(vec![path.to_path_buf()]);
+    }
+    let mut devices = Vec::new();
+    let mut directories = vec![path.to_path_buf()];
+    let mut entries = 0;
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(directory)? {
+            let entry = entry?;
+            entries += 1;
+            if entries > MAX_DEVICE_ENTRIES {
+                let why =
+                    format!("the directory has more than {MAX_DEVICE_ENTRIES} entries; name each device");
+                return Err(io::Error::other(why));
+            }
+            let kind = entry.file_type()?;
+            if kind.is_dir() {
+                directories.push(entry.path());
+            } else if kind.is_char_device() || kind.is_block_device() {
+                devices.push(entry.path());
+            }
+        }
+    }
+    // `allow_devices` configures the run's cgroup only if there is a device.
+    if devices.is_empty() {
+        return Err(io::Error::other("the directory contains no device on this node"));
+    }
+    devices.sort();
+    Ok(devices)
 }
 
 /// Locates `path` in the last layer of an image. Symbolic links are rejected, because they could point to a
@@ -201,6 +244,14 @@ pub(super) fn allow_devices(config: &BundleConfig) -> Result<(), Failure> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn a_link_in_a_directory_of_devices_is_not_followed() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path().canonicalize().unwrap();
+        std::os::unix::fs::symlink("/dev/null", dir.join("link")).unwrap();
+        assert!(devices_at(&dir).unwrap_err().to_string().contains("no device"));
+    }
 
     #[test]
     fn a_symbolic_link_leads_only_to_what_the_owner_may_mount() {

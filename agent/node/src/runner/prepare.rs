@@ -155,7 +155,7 @@ fn bundle(
     let digest = agent_images::own_manifest(&start.spec.image, start.spec.pinned()).map_err(lasting)?;
     let image = containers.storage.images.store().image(&digest).map_err(lasting)?;
     let layers = layers(containers, &digest, &start.spec.container, &image.volumes)?;
-    let mut env = environment(&image.env, &start.env)?;
+    let mut env = environment(&image.env, &start.env, &start.ports)?;
     let identity = containers.identity_binds(start, &mut env)?;
     let args = arguments::command_line(start, &image, &env)?;
     let container = &start.spec.container;

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Project, Service};
+use super::{Project, Service, traefik::HTTP_PREFIX};
 use crate::{
     message::Result,
     units::{self, show_size},
@@ -74,6 +74,16 @@ impl Service<'_> {
             &format!("gets exclusive use of {count} of a node's GPUs, chosen by covey"),
         );
         Ok(())
+    }
+
+    /// Converts `runtime: nvidia` into a request for one GPU, unless another key says how many.
+    pub(super) fn nvidia_runtime(&mut self, node: &Node) -> Result {
+        let service = self.node;
+        let reserved = || service.get("deploy")?.get("resources")?.get("reservations")?.get("devices");
+        if service.get("gpus").or_else(reserved).is_some() {
+            return Ok(());
+        }
+        self.gpu(node)
     }
 
     /// Converts reservations into lowest requests. The limits must have been converted before.
@@ -182,7 +192,12 @@ impl Service<'_> {
             !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-/:+".contains(&b))
         };
         let mut dropped = Vec::new();
+        let is_routed = node.entries()?.any(|(name, _)| name.starts_with(HTTP_PREFIX));
         for (name, value) in node.entries()? {
+            // `traefik_domains` reads these.
+            if name.starts_with(HTTP_PREFIX) || (is_routed && name == "traefik.enable") {
+                continue;
+            }
             let text = value.as_text().unwrap_or_default();
             let known = self.job.document["labels"].as_object().into_iter().flatten();
             let sizes: Vec<usize> =
@@ -197,7 +212,7 @@ impl Service<'_> {
         }
         if !dropped.is_empty() {
             let note = node.at.says(format!("these `labels` have no effect here: {}", dropped.join(", ")));
-            let is_proxy = dropped.iter().any(|name| name.starts_with("traefik."));
+            let is_proxy = !is_routed && dropped.iter().any(|name| name.starts_with("traefik."));
             project.notes.push(if is_proxy {
                 note.hint("`x-covey: { domain: NAME }` gives HTTPS")
             } else {

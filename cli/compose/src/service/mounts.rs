@@ -1,10 +1,13 @@
 //! Converts `volumes` and `tmpfs`.
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use serde_json::{Value, json};
 
-use super::{Project, Service};
+use super::{Project, Service, docker_socket};
 use crate::{
     message::{Place, Result},
     units::{self, label, show_size},
@@ -82,8 +85,25 @@ pub(super) fn volume_name(text: &str) -> String {
     }
 }
 
+/// Whether `driver_opts` sets nothing. Empty values result from unset variables.
+fn has_no_options(options: &Node) -> bool {
+    options.keys().is_ok_and(|mut all| all.all(|(_, value)| value.as_text() == Some("")))
+}
+
 impl Service<'_> {
-    pub(super) fn mount(&mut self, item: &Node, project: &mut Project<'_>) -> Result {
+    /// Converts `volumes`. If several items have the same target, the last one applies.
+    pub(super) fn mounts(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
+        let items = node.items()?;
+        let mut last = BTreeMap::new();
+        for (position, item) in items.iter().enumerate() {
+            last.insert(Path::new(Mount::read(item)?.target), position);
+        }
+        let mut positions: Vec<usize> = last.into_values().collect();
+        positions.sort_unstable();
+        positions.into_iter().try_for_each(|position| self.mount(&items[position], project))
+    }
+
+    fn mount(&mut self, item: &Node, project: &mut Project<'_>) -> Result {
         let mount = Mount::read(item)?;
         if let Some(part) = item.get("volume").and_then(|options| options.get("subpath")) {
             return part.at.refuse("covey cannot mount a part of a volume", "use a separate volume");
@@ -130,10 +150,14 @@ impl Service<'_> {
     /// `volume` holds its other keys.
     fn volume(&mut self, mount: &Mount<'_>, text: &str, shown: &str, mut volume: Value) -> Result<String> {
         let name = volume_name(text);
-        if !self.volumes.insert(name.clone()) {
-            let error = mount.at.says(format!("`{}` mounts the volume {name} twice", self.name));
-            return Err(error.hint("mount it once, or rename one of them"));
+        // A volume of the stack may have several paths, but each anonymous volume needs a name of its own.
+        let known = self.job.document["task"]["volumes"].as_array().map_or(&[][..], Vec::as_slice);
+        let namesake = known.iter().find(|other| other["name"] == name.as_str());
+        if namesake.is_some_and(|other| other["of_stack"].is_null() || volume["of_stack"].is_null()) {
+            let text = format!("{} and another mount would be the same volume, {name}", mount.target);
+            return mount.at.refuse(text, "use a volume with another name for one of them");
         }
+        self.volumes.insert(name.clone());
         volume["name"] = name.as_str().into();
         volume["path"] = mount.target.into();
         if mount.read_only {
@@ -160,19 +184,28 @@ impl Service<'_> {
                 .at
                 .refuse(format!("`{name}` and `{other}` would be the same volume"), "rename one of them");
         }
-        let driver = definition.get("driver").filter(|driver| driver.as_text() != Some("local"));
-        if let Some(options) = driver.or(definition.get("driver_opts")) {
+        let driver =
+            definition.get("driver").filter(|driver| !matches!(driver.as_text(), Some("local" | "")));
+        let options = definition.get("driver_opts").filter(|options| !has_no_options(options));
+        if let Some(options) = driver.or(options) {
             if let Some(keys) = definition.get("x-covey") {
                 let hint = "`on_node_loss` is only for volumes that covey stores";
                 return keys.at.refuse("a volume with `driver_opts` cannot have `x-covey`", hint);
             }
-            let is_bind = options.text_of("o")?.is_some_and(|o| o.split(',').any(|option| option == "bind"));
+            let flags: Vec<&str> =
+                options.text_of("o")?.unwrap_or_default().split(',').map(str::trim).collect();
+            let is_bind = flags.contains(&"bind") || flags.contains(&"rbind");
             return match options.text_of("device")? {
-                Some(path) if is_bind && path.starts_with('/') => self.mount_host_path(mount, path, project),
+                Some(path) if is_bind && path.starts_with(['/', '~']) => {
+                    let read_only = mount.read_only || flags.contains(&"ro");
+                    self.mount_host_path(&Mount { read_only, ..*mount }, path, project)
+                }
+                Some(path) if is_bind => options.at.refuse(
+                    format!("the `device` of a bind must be an absolute path of the node, not `{path}`"),
+                    "to send a directory from this machine, mount it in the service: ./DIRECTORY:TARGET",
+                ),
                 Some("tmpfs") => {
-                    let size = options.text_of("o")?.and_then(|o| {
-                        o.split(',').find_map(|option| units::bytes(option.strip_prefix("size=")?))
-                    });
+                    let size = flags.iter().find_map(|flag| units::bytes(flag.strip_prefix("size=")?));
                     self.mount_tmpfs(mount.target, size, mount.at);
                     Ok(())
                 }
@@ -189,7 +222,7 @@ impl Service<'_> {
                 .says(format!("`external`: the volume {name} belongs to this stack here, and starts empty"));
             project.notes.push(note.hint("`covey cp` fills it"));
         }
-        project.note_unknown_keys("volumes", definition, &["driver", "external"])?;
+        project.note_unknown_keys("volumes", definition, &["driver", "driver_opts", "external"])?;
         let mut keys = json!({"of_stack": true});
         for (key, value) in definition.get("x-covey").map(Node::entries).transpose()?.into_iter().flatten() {
             match (key, value.text()?) {
@@ -214,7 +247,7 @@ impl Service<'_> {
         let home = project.variables.values.get("HOME").map_or("/root", String::as_str);
         let path = path.strip_prefix('~').map_or_else(|| path.to_owned(), |rest| format!("{home}{rest}"));
         if ["docker.sock", "podman.sock"].iter().any(|socket| path.ends_with(socket)) {
-            let hint = "remove the line if the program can do without; `covey ui` shows what runs, and `x-covey: { domain: NAME }` replaces a proxy";
+            let hint = docker_socket::advice(self.node.text_of("image")?.unwrap_or(self.name));
             return mount
                 .at
                 .refuse(format!("covey runs containers without Docker, so there is no {path}"), hint);
@@ -283,8 +316,12 @@ impl Service<'_> {
             let error = at.says(format!("{source} and another mount would be the same volume, {name}"));
             return Err(error.hint("rename the directory: only ASCII letters and digits tell volumes apart"));
         }
+        let is_seeded = self.volumes.contains(&name);
         let name =
             self.volume(mount, &name, &format!("{source}, filled once,"), json!({"of_stack": true}))?;
+        if is_seeded {
+            return Ok(());
+        }
         let exists = project.facts.volumes_of(&project.name).any(|held| held.name == name);
         match is_directory.map(|_| self.entries_or_image(path, &format!("{FILL}/{name}"), at, project)) {
             Some(Ok(seed)) if seed.len() > 1 => {

@@ -11,8 +11,10 @@ use crate::{
     yaml::Node,
 };
 
-/// The maximum number of ports per job.
+/// The maximum number of named ports per job. Other ports are reachable too, and can be published.
 const MAX_PORTS: usize = 32;
+/// The maximum number of published ports per job.
+const MAX_PUBLISHED: usize = 250;
 
 /// A port that is published on every node.
 pub(crate) struct Published {
@@ -61,10 +63,10 @@ impl Service<'_> {
             Some(other) => return Err(at.says(format!("covey publishes tcp and udp, not {other}"))),
         };
         let inside = range(inside, at)?;
-        if inside.len() > MAX_PORTS {
+        if self.published.len() + inside.len() > MAX_PUBLISHED {
             return at.refuse(
-                format!("a job has at most {MAX_PORTS} ports"),
-                "for more, use `network_mode: host`",
+                format!("a job can publish at most {MAX_PUBLISHED} ports"),
+                "for more, use `network_mode: host` instead of `ports`",
             );
         }
         self.ports.extend(inside.clone());
@@ -138,6 +140,9 @@ impl Service<'_> {
             if is_host {
                 // The image's ports are left out: on this node, they may belong to other programs.
                 self.declare_ports(at);
+                if self.ports.len() > MAX_PORTS {
+                    project.note(at, format!("other services can reach only {MAX_PORTS} ports of `{name}`"));
+                }
                 if !self.published.is_empty() {
                     project.note(
                         at,
@@ -182,8 +187,20 @@ impl Service<'_> {
         Ok(())
     }
 
+    /// Names as many ports as a job can have. The targets of domains come first, and long ranges come last,
+    /// because programs usually open those ports only on demand.
     fn declare_ports(&mut self, at: &Place) {
-        for port in self.ports.clone() {
+        let all: Vec<u16> = self.ports.iter().copied().collect();
+        let mut ranges: Vec<&[u16]> = all.chunk_by(|port, next| *next - *port == 1).collect();
+        ranges.sort_by_key(|range| range.len());
+        let mut ports: Vec<u16> = ranges.concat();
+        let routes = self.job.document["domain"].as_array().into_iter().flatten();
+        let routed: Vec<u16> =
+            routes.filter_map(|route| route.as_str()?.split_once("=p")?.1.parse::<u16>().ok()).collect();
+        ports.sort_by_key(|port| !routed.contains(port));
+        ports.truncate(MAX_PORTS);
+        ports.sort_unstable();
+        for port in ports {
             self.push(&["task", "ports"], format!("p{port}={port}"), at);
         }
     }

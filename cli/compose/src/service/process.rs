@@ -17,7 +17,6 @@ use crate::{
 const USUAL_CAPABILITIES: &str = "CHOWN DAC_OVERRIDE FOWNER FSETID KILL SETGID SETUID SETPCAP SETFCAP NET_BIND_SERVICE NET_RAW SYS_CHROOT AUDIT_WRITE";
 /// Additional capabilities that also work inside a user namespace.
 const NAMESPACED_CAPABILITIES: [&str; 4] = ["SYS_PTRACE", "DAC_READ_SEARCH", "IPC_OWNER", "SYS_ADMIN"];
-const FIRST_RENDER_DEVICE: &str = "/dev/dri/renderD128";
 
 /// Returns the variables in `environment` or `build.args`. A variable without a value is taken from the
 /// client's environment, if it is set there.
@@ -203,7 +202,7 @@ impl Service<'_> {
         Ok(())
     }
 
-    pub(super) fn device(&mut self, item: &Node, project: &mut Project<'_>) -> Result {
+    pub(super) fn device(&mut self, item: &Node) -> Result {
         let (source, target) = match item.as_text() {
             Some(text) => (
                 text.split(':').next().unwrap_or(text),
@@ -211,21 +210,10 @@ impl Service<'_> {
             ),
             None => (item.need("source")?.text()?, item.text_of("target")?),
         };
-        if target.is_some_and(|target| target != source) {
+        let source = source.trim_end_matches('/');
+        if target.is_some_and(|target| target.trim_end_matches('/') != source) {
             return item.at.refuse("covey cannot give a device another path", format!("write {source}"));
         }
-        let source = match source.trim_end_matches('/') {
-            // Media servers need only the render device from this directory.
-            "/dev/dri" => {
-                let note = item.at.says(format!("of /dev/dri the task gets {FIRST_RENDER_DEVICE}"));
-                project.notes.push(note.hint("name each other device that it needs"));
-                FIRST_RENDER_DEVICE
-            }
-            "/dev/snd" | "/dev/dvb" | "/dev/bus/usb" => {
-                return item.at.refuse(format!("{source} is a directory"), "name each device in it");
-            }
-            device => device,
-        };
         self.push(&["task", "privileges", "devices"], source, &item.at);
         Ok(())
     }

@@ -3,6 +3,7 @@
 
 mod networks;
 mod paths;
+mod real_files;
 mod variables;
 
 use std::{io, path::Path};
@@ -225,7 +226,6 @@ fn checks_limits_and_volumes_become_those_of_a_job() {
 fn what_has_no_effect_is_named_with_its_line() {
     for (keys, named) in [
         ("dns: 1.1.1.1", "`dns`"),
-        ("devices: ['/dev/dri:/dev/dri']", "gets /dev/dri/renderD128"),
         ("build: .", "no ./Dockerfile, so `image` is used"),
         ("volumes: ['/etc/timezone:/etc/timezone:ro']", "/etc/timezone is not mounted"),
         ("ulimits: {nofile: 9}", "`ulimits`"),
@@ -283,7 +283,7 @@ fn bad_input_is_refused_with_its_line() {
         (one("volumes: ['/var/run/docker.sock:/s']"), ":3: covey runs containers without Docker"),
         (one("volumes: ['data:/d']"), ":3: `data` is not defined"),
         (one("volumes: ['./a.conf:/a.conf']"), ":3: the file a.conf does not exist"),
-        (one("ports: ['1-1000:1-1000']"), ":3: a job has at most 32 ports"),
+        (one("ports: ['1-1000:1-1000']"), ":3: a job can publish at most 250 ports"),
         (one("ports: [70000]"), ":3: `70000` is not a port"),
         (one("env_file: none"), ":3: cannot read none"),
     ];

@@ -119,6 +119,39 @@ fn the_port_of_another_stack_is_refused_with_its_line_until_that_is_stopped() {
 
 #[testing::needs(root, tools)]
 #[test]
+fn shared_mounts_port_ranges_and_device_directories_work_in_a_container() {
+    let node = Node::start("cpu=2,memory=2GiB");
+    let bound = node.dir.path().join("bound");
+    write(&bound, "file", "bound\n");
+    let file = "services:
+  app:
+    image: file:///bin/busybox
+    entrypoint: /busybox sleep 1000
+    environment: { PORT_SECURE: 465 }
+    volumes: ['data:/a', 'data:/b:ro', 'bound:/bound']
+    devices: [/dev/net]
+    x-covey: { task: { grace: 0s } }
+  web:
+    image: hello:1
+    command: --listen :15700
+    ports: ['127.0.0.1:15600-15700:15600-15700']
+    healthcheck: { test: [CMD, /hello, --version], interval: 1s }
+volumes:
+  data: { driver_opts: { type: '', o: '', device: '' } }
+  bound: { driver_opts: { type: none, o: 'bind,ro', device: 'BOUND' } }
+";
+    let file = write(node.dir.path(), "shop/compose.yaml", &file.replace("BOUND", bound.to_str().unwrap()));
+    let run = node.covey(&["run", &file, "--wait"]);
+    assert!(run.status.success(), "{run:?}");
+    let script = "echo $PORT_SECURE > /a/file && ! echo >> /b/file && ! echo >> /bound/file \
+                  && test -c /dev/net/tun && /busybox cat /b/file /bound/file";
+    let seen = node.covey(&["exec", "shop-app/0", "--", "/busybox", "sh", "-c", script]);
+    assert_eq!(String::from_utf8_lossy(&seen.stdout), "465\nbound\n", "{seen:?}");
+    assert!(get(&json!({"address": "127.0.0.1", "ports": {"http": 15700}}), "/").starts_with("HTTP/1.1 200"));
+}
+
+#[testing::needs(root, tools)]
+#[test]
 fn a_stack_with_a_secret_is_checked_as_a_whole() {
     let (node, ann) = start();
     let file = "services:

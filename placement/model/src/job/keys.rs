@@ -423,7 +423,7 @@ pub(super) static PROCESS: Keys = task_subtable(&[
 ]);
 pub(super) static PRIVILEGES: Keys = task_subtable(&[
     key("capabilities", TEXTS, "Linux capabilities: `[\"NET_ADMIN\"]`."),
-    key("devices", TEXTS, "Devices of the node: `[\"/dev/kvm\"]`."),
+    key("devices", TEXTS, "Devices of the node, or directories of devices: `[\"/dev/kvm\"]`."),
     key("host_users", Form::Flag, "Root in the container is root on the node. Default `false`."),
 ]);
 pub(super) static SIGNAL: Keys = task_subtable(&[

@@ -51,6 +51,11 @@ pub(super) fn check(table: &Table<'_>, task: &Template) -> Result<(), DocumentEr
             return Err(f.error("gives a port a number inside the container", Some(hint)));
         }
     }
+    let taken = task.env.keys().find(|name| name.starts_with("PORT_") && is_set(name, task));
+    if let (Some(name), Some(f)) = (taken, table.get("env").or_else(|| table.get("ports"))) {
+        let hint = "covey sets PORT_name for each entry of `ports`: rename the variable or the port";
+        return Err(f.hinted(format_args!("would set {name} twice"), hint));
+    }
     let command = task.command.iter().flatten().map(|text| ("command", text));
     let probes = checks.iter().flat_map(|(key, check)| match check.as_ref().map(|c| &c.probe) {
         Some(Probe::Command { command }) => command.iter().map(|text| (*key, text)).collect(),
@@ -62,6 +67,9 @@ pub(super) fn check(table: &Table<'_>, task: &Template) -> Result<(), DocumentEr
     for (key, text) in command.chain(task.env.values().map(|text| ("env", text))) {
         let Some(f) = table.get(key).or_else(|| table.get("ports")) else { continue };
         for variable in expand::variables(text).unwrap_or_default() {
+            if key != "env" && task.env.contains_key(variable) {
+                continue;
+            }
             if let Some(port) = variable.strip_prefix("PORT_").filter(|_| !is_set(variable, task)) {
                 let message = format_args!("uses ${{{variable}}}, but `{port}` is not among `ports`");
                 return Err(f.error(message, suggest_port(port, task)));

@@ -135,9 +135,8 @@ pub(super) fn reserved(path: &str) -> bool {
 }
 
 fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
-    let mut out = Vec::new();
+    let mut out: Vec<Volume> = Vec::new();
     let mut paths = Vec::new();
-    let mut names = Vec::new();
     for item in f.list("a list of tables such as [{ name = \"data\", path = \"/data\" }]", MAX_VOLUMES)? {
         let table = item.table(&VOLUME)?;
         let at = table.required("path", "say where it is mounted: path = \"/data\"")?;
@@ -157,7 +156,6 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
                     let hint = "a lower-case letter, then lower-case letters, digits and -, at most 63";
                     return Err(f.hinted(format_args!("cannot be `{text}`"), hint));
                 }
-                unique(&mut names, text, &f)?;
                 Source::Name(text.to_string())
             }
             [None, Some(f), None, None, None] => Source::Tmpfs(bytes(&f, "64MiB", 4096..=MAX_MEMORY)?),
@@ -188,6 +186,11 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
             Some(f) => f.one_of(&[("wait", OnNodeLoss::Wait), ("empty", OnNodeLoss::Empty)])?,
             None => OnNodeLoss::Wait,
         };
+        let earlier = out.iter().find(|other| other.source == source);
+        if earlier.is_some_and(|other| other.on_node_loss != on_node_loss || other.of_stack != of_stack) {
+            let hint = "give all mounts of a volume the same `on_node_loss` and `of_stack`";
+            return Err(item.hinted("contradicts an earlier mount of the same volume", hint));
+        }
         out.push(Volume { path, source, write, stay, read_only, no_links, on_node_loss, of_stack });
     }
     Ok(out)

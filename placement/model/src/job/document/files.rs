@@ -172,7 +172,7 @@ fn secret_name<'a>(name: &'a str, f: &Field<'_>) -> Result<&'a str, DocumentErro
     }
 }
 
-/// Whether only covey may set a variable of this name.
+/// Whether the name has the prefix of one of covey's own variables.
 pub(super) fn is_reserved_variable(variable: &str) -> bool {
     variable.starts_with("COVEY_") || variable.starts_with("PORT_")
 }

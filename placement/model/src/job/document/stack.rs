@@ -18,7 +18,8 @@ use crate::job::{
 };
 
 const MAX_ALIASES: usize = 32;
-const MAX_PUBLISHED: usize = 64;
+/// One job may use all the published ports that its owner can have.
+const MAX_PUBLISHED: usize = 250;
 /// Maximum number of entries in each of `hosts` and `sysctls`.
 const MAX_ENTRIES: usize = 100;
 const CONDITIONS: [(&str, Condition); 3] =

@@ -152,8 +152,8 @@ pub(super) fn arguments(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
 fn env(f: &Field<'_>) -> Result<Vec<(String, String)>, DocumentError> {
     let mut out = Vec::new();
     for (key, item) in f.entries("a table of strings", MAX_ITEMS)? {
-        if super::files::is_reserved_variable(key) {
-            let hint = "names that begin with COVEY_ or PORT_ are reserved";
+        if key.starts_with("COVEY_") {
+            let hint = "names that begin with COVEY_ are reserved";
             return Err(item.hinted("is set by covey", hint));
         }
         if !name::is_variable(key) {

@@ -1,0 +1,105 @@
+//! Forms that are common in published Compose files.
+
+use compose::Facts;
+use serde_json::{Value, json};
+
+use crate::{assert_converted, job, notes, one, stack, with};
+
+/// Converts the mounts of a service in a file that defines the volume `v`.
+fn mounts(items: &str, definition: &str) -> Result<Value, String> {
+    let text = format!("{}volumes: {{ v: {definition} }}", one(&format!("volumes: [{items}]")));
+    let stack = with(&[("c.yaml", &text)], &Facts::default(), |_| {})?;
+    Ok(job(&stack, "shop-a")["task"]["volumes"].clone())
+}
+
+#[test]
+fn a_volume_may_have_two_paths_but_two_volumes_never_become_one() {
+    let at = |path: &str| json!({"name": "v", "path": path, "of_stack": true});
+    assert_eq!(mounts("'v:/a', 'v:/b'", "{}").unwrap(), json!([at("/a"), at("/b")]));
+    assert_eq!(mounts("'/srv:/a/', 'v:/a'", "{}").unwrap(), json!([at("/a")]));
+    assert!(mounts("/x/y, /x-y", "{}").unwrap_err().contains("would be the same volume"));
+}
+
+#[test]
+fn driver_options_may_be_empty_or_a_bind() {
+    let convert = |options: &str| mounts("'v:/a'", &format!("{{ driver_opts: {{ {options} }} }}"));
+    assert_eq!(convert("type: '', o: '', device: ''").unwrap()[0]["name"], "v");
+    assert_eq!(convert("type: none, o: bind, device: /srv").unwrap()[0]["write"], true);
+    assert_eq!(
+        convert("type: none, o: 'rbind,ro', device: /srv").unwrap(),
+        json!([{"host": "/srv", "path": "/a", "stay": true}])
+    );
+    assert!(convert("type: nfs, o: addr=nas, device: ':/a'").unwrap_err().contains("volume drivers"));
+}
+
+#[test]
+fn a_long_range_is_published_without_displacing_other_ports() {
+    let keys = "ports: ['5000-5100:5000-5100', '9000:9000'], x-covey: {domain: a.org=5099}";
+    assert_converted(&[
+        (keys, "/publish/100", json!("5100:5100")),
+        (keys, "/task/ports/30", json!("p5099=5099")),
+        (keys, "/task/ports/31", json!("p9000=9000")),
+        (keys, "/task/ports/32", Value::Null),
+    ]);
+}
+
+#[test]
+fn names_and_devices_that_docker_accepts_are_converted() {
+    assert_converted(&[
+        ("hostname: mail.example.org.", "/task/hostname", json!("mail.example.org")),
+        ("runtime: nvidia", "/task/resources/gpu", json!(1)),
+        ("gpus: [{count: 2}], runtime: nvidia", "/task/resources/gpu", json!(2)),
+        ("devices: ['/dev/dri/:/dev/dri']", "/task/privileges/devices", json!(["/dev/dri"])),
+    ]);
+    let text = one("ipc: shareable") + "name: 2fauth";
+    assert_eq!(stack(&[("c.yaml", &text)]).name, "app-2fauth");
+}
+
+#[test]
+fn the_error_about_dockers_socket_names_the_replacement() {
+    for (image, wanted) in [
+        ("traefik", "its own reverse proxy"),
+        ("containrrr/watchtower", "`pull_policy: always`"),
+        ("portainer/portainer-ce", "its own dashboard"),
+        ("amir20/dozzle", "`covey logs`"),
+    ] {
+        let text = format!("services: {{ a: {{ volumes: ['/run/docker.sock:/s'], image: {image} }} }}");
+        let error = with(&[("c.yaml", &text)], &Facts::default(), |_| {}).unwrap_err();
+        assert!(error.contains(wanted), "{error}");
+    }
+}
+
+/// The keys of a service with a router for a.org, and one more label.
+fn routed(label: &str) -> String {
+    format!("expose: [81], labels: ['traefik.http.routers.r.rule=Host(`a.org`)', 'traefik.{label}']")
+}
+
+#[test]
+fn traefiks_host_rules_become_domains() {
+    for (label, wanted) in [
+        ("enable=true", json!(["a.org=p81"])),
+        ("enable=false", Value::Null),
+        ("http.services.s.loadBalancer.server.port=3000", json!(["a.org=p3000"])),
+        (
+            "http.routers.s.rule=Host(`a.org`) || Host(`b.org`) && PathPrefix(`/api`)",
+            json!(["a.org=p81", "b.org/api=p81"]),
+        ),
+    ] {
+        assert_converted(&[(routed(label).as_str(), "/domain", wanted)]);
+    }
+}
+
+#[test]
+fn a_service_that_traefik_may_protect_gets_no_domain() {
+    for label in [
+        "http.routers.r.middlewares=auth",
+        "http.routers.r.entrypoints=vpn",
+        "http.routers.r.tls.options=mutual",
+        "http.routers.s.rule=Host(`b.org`) && ClientIP(`10.0.0.1`)",
+        "http.routers.s.rule=Host(`app.localhost`)",
+    ] {
+        let stack = stack(&[("c.yaml", &one(&routed(label)))]);
+        assert!(job(&stack, "shop-a")["domain"].is_null(), "{label}");
+        assert!(notes(&stack).contains("Traefik's labels have no effect"), "{label}");
+    }
+}
