@@ -27,6 +27,7 @@ mod mounts;
 mod network;
 mod program;
 mod report;
+mod rlimits;
 mod serve;
 mod start;
 mod user;

@@ -1,6 +1,8 @@
 //! Builds a container's OCI runtime spec with safe defaults. The spec only depends on the host through
 //! [`HostFeatures`]. Start with [`build`].
 
+mod confinement;
+
 use std::{
     collections::HashSet,
     path::{Path, PathBuf},
@@ -15,6 +17,8 @@ use oci_spec::{
     },
 };
 
+pub(crate) use self::confinement::extra_groups;
+pub use self::confinement::{Confinement, Ulimit};
 use crate::{
     bundle::{Bind, IdMap, bind_source, environment},
     seccomp,

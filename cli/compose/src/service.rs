@@ -1,5 +1,6 @@
 //! Converts one service into a job. Each key is converted, named in a note, or refused.
 
+mod confinement;
 mod deploy;
 mod docker_socket;
 mod files;
@@ -177,6 +178,14 @@ impl<'a> Service<'a> {
             }
             "devices" => node.items()?.iter().try_for_each(|item| self.device(item))?,
             "cap_add" => node.items()?.iter().try_for_each(|item| self.capability(item, project))?,
+            "cap_drop" => self.drop_capabilities(node)?,
+            "security_opt" => {
+                node.items()?.iter().try_for_each(|item| self.security_option(item, project))?
+            }
+            "ulimits" => self.ulimits(node)?,
+            "group_add" => self.copy_list("groups", node)?,
+            "dns" => self.dns_servers(node, project)?,
+            "dns_search" => self.copy_list(key, node)?,
             "userns_mode" if node.text()? == "host" => {
                 self.set(&["task", "privileges", "host_users"], true, at)
             }
@@ -211,6 +220,7 @@ impl<'a> Service<'a> {
         own.iter().try_for_each(|keys| self.override_keys(&mut Vec::new(), keys))?;
         self.traefik_domains(project)?;
         self.finish_ports(project)?;
+        self.allow_new_privileges_by_default();
         self.names();
         Ok(self.job)
     }

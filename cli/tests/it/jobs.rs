@@ -1,6 +1,7 @@
 //! Tests of the commands that run and change jobs.
 
 pub(crate) mod compose;
+pub(crate) mod confinement;
 pub(crate) mod failed_updates;
 pub(crate) mod gate;
 pub(crate) mod once;

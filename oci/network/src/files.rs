@@ -44,10 +44,7 @@ impl EtcFiles {
                 mounts.push(("/etc/resolv.conf".into(), "/etc/resolv.conf".into()));
             }
             (None, NetworkMode::Host) => {}
-            (None, _) => files.push((
-                "resolv.conf",
-                reachable_resolv_conf(&read("/etc/resolv.conf"), &read(RESOLVED_CONF), whose),
-            )),
+            (None, _) => files.push(("resolv.conf", host_resolv_conf(whose))),
         }
         mounts.extend(files.iter().map(|(name, _)| (dir.join(name), Path::new("/etc").join(name))));
         EtcFiles { dir, files, mounts }
@@ -65,6 +62,32 @@ impl EtcFiles {
         fs::create_dir(&self.dir)?;
         self.files.iter().try_for_each(|(name, text)| fs::write(self.dir.join(name), text))
     }
+}
+
+/// Returns the host's `resolv.conf`, minus the servers that a container in this network cannot reach.
+pub fn host_resolv_conf(whose: NetworkMode) -> String {
+    let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
+    match whose {
+        NetworkMode::Host => read("/etc/resolv.conf"),
+        _ => reachable_resolv_conf(&read("/etc/resolv.conf"), &read(RESOLVED_CONF), whose),
+    }
+}
+
+/// Replaces the servers and the search domains of a `resolv.conf`. An empty list replaces nothing, and the
+/// domain `.` only removes the existing domains.
+pub fn override_resolv_conf(text: &str, servers: &[String], search: &[String]) -> String {
+    let is_kept = |line: &&str| match line.split_whitespace().next() {
+        Some("nameserver") => servers.is_empty(),
+        Some("search" | "domain") => search.is_empty(),
+        _ => true,
+    };
+    let mut lines: Vec<String> = text.lines().filter(is_kept).map(String::from).collect();
+    lines.extend(servers.iter().map(|server| format!("nameserver {server}")));
+    let domains: Vec<&str> = search.iter().map(String::as_str).filter(|domain| *domain != ".").collect();
+    if !domains.is_empty() {
+        lines.push(format!("search {}", domains.join(" ")));
+    }
+    lines.join("\n") + "\n"
 }
 
 /// Builds `/etc/hosts`. On the host network, it includes the host's own entries.

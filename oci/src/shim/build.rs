@@ -21,13 +21,12 @@ use libcontainer::{container::builder::ContainerBuilder, syscall::syscall::Sysca
 use nix::{
     fcntl::OFlag,
     sys::{
-        resource::{Resource, getrlimit, setrlimit},
         signal::Signal,
         statvfs::{FsFlags, statvfs},
     },
 };
 use oci_image::os::now_ms;
-use oci_spec::runtime::{PosixRlimit, PosixRlimitBuilder, PosixRlimitType, Spec};
+use oci_spec::runtime::{Capability, Spec};
 use waiter::StartMessage;
 
 use super::{
@@ -39,6 +38,7 @@ use super::{
     default_mounts, mounts, network,
     program::Program,
     report::{self, Reporter},
+    rlimits,
     serve::Prewarmed,
     start::{Shared, Step as _, failed},
     user,
@@ -46,6 +46,7 @@ use super::{
 use crate::{
     bundle::{Bundle, BundleConfig, ExitRecord, Failure, Process, State, VERSION},
     pidfd, rootfs,
+    spec::extra_groups,
 };
 
 /// The container's name for libcontainer. There is one container per builder.
@@ -277,7 +278,7 @@ fn clean_up(bundle: &Bundle, config: &BundleConfig, failure: &Failure) {
 /// Adapt the agent's spec to the prepared mounts and the image. Returns the task's user.
 fn adapt(start: &Start<'_>, spec: &mut Spec, container_root: &ContainerRoot) -> Result<Owner, Failure> {
     let Start { config, prewarmed, .. } = *start;
-    let user = user::resolve(container_root, config.user.as_deref(), config.idmap)?;
+    let user = user::resolve(container_root, config.user.as_deref(), &extra_groups(spec), config.idmap)?;
     let owner = Owner { idmap: config.idmap, uid: user.uid, gid: user.gid };
     if let Some(root) = spec.root_mut() {
         root.set_path(mounts::ROOTFS.into());
@@ -304,25 +305,19 @@ fn adapt(start: &Start<'_>, spec: &mut Spec, container_root: &ContainerRoot) -> 
         // libcontainer would ask the C library for the home directory, which would load code from the image.
         process.set_env(Some(user.with_home(process.env().clone().unwrap_or_default())));
         let mut as_user = process.user().clone();
-        let reached = process.rlimits().iter().flatten().map(|limit| raise_nofile_limit(*limit)).collect();
+        let reached = process.rlimits().iter().flatten().map(|limit| rlimits::make_room(*limit)).collect();
         process.set_rlimits(Some(reached));
         as_user.set_uid(user.uid).set_gid(user.gid).set_additional_gids(Some(user.groups)).set_username(None);
         process.set_user(as_user);
+        if process.no_new_privileges() != Some(true)
+            && let Some(mut sets) = process.capabilities().clone()
+        {
+            // Without `no_new_privs`, installing the seccomp filter needs this capability.
+            capability::keep_until_exec(&mut sets, &[Capability::SysAdmin]);
+            process.set_capabilities(Some(sets));
+        }
     }
     Ok(owner)
-}
-
-/// Raises this process's hard limit on open files so that the container inherits it, because hard limits
-/// cannot be raised inside a user namespace. If this process may not raise it either, returns `limit` capped
-/// to the current hard limit.
-fn raise_nofile_limit(limit: PosixRlimit) -> PosixRlimit {
-    let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return limit };
-    let ours = limit.typ() == PosixRlimitType::RlimitNofile && limit.hard() > hard;
-    if !ours || setrlimit(Resource::RLIMIT_NOFILE, soft, limit.hard()).is_ok() {
-        return limit;
-    }
-    let lower = PosixRlimitBuilder::default().typ(limit.typ()).soft(limit.soft().min(hard)).hard(hard);
-    lower.build().unwrap_or(limit)
 }
 
 fn chain(error: &dyn std::error::Error) -> String {

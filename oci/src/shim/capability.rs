@@ -2,9 +2,10 @@
 //!
 //! The `caps` crate is too slow for the start path: one change costs seven system calls and six hash sets.
 
-use std::io;
+use std::{collections::HashSet, io};
 
 use nix::errno::Errno;
+use oci_spec::runtime::{Capability, LinuxCapabilities};
 
 pub(super) const SYS_ADMIN: u32 = 21;
 /// `CAP_SYS_RESOURCE` lets a process exceed quotas, along with anyone who writes to a file system that it
@@ -40,6 +41,16 @@ fn set(sets: &Sets) -> io::Result<()> {
     // SAFETY: the header and the sets have the layout that this version of `capset` expects.
     Errno::result(unsafe { libc::syscall(libc::SYS_capset, &raw const HEADER, sets.as_ptr()) })?;
     Ok(())
+}
+
+/// Adds capabilities to the permitted and effective sets only, from which execve removes them.
+pub(super) fn keep_until_exec(sets: &mut LinuxCapabilities, extra: &[Capability]) {
+    let with = |set: &Option<HashSet<Capability>>| -> HashSet<Capability> {
+        set.iter().flatten().chain(extra).copied().collect()
+    };
+    let permitted = with(sets.permitted());
+    let effective = with(sets.effective());
+    sets.set_permitted(Some(permitted)).set_effective(Some(effective));
 }
 
 /// Drop a capability of the calling process permanently.

@@ -4,7 +4,6 @@
 //! joins the run's cgroups last, so that process creates the namespace itself, just before it executes the
 //! program. This needs a capability that the program does not have.
 
-use std::collections::HashSet;
 use std::io;
 
 use nix::sched::{CloneFlags, unshare};
@@ -16,7 +15,7 @@ use crate::spec::take_namespace;
 /// A cgroup namespace that was requested by the spec and removed from it.
 #[derive(Clone, Copy)]
 pub(super) struct CgroupNamespace {
-    /// Whether the program was granted `CAP_SYS_ADMIN` and should keep it.
+    /// Whether the spec already had `CAP_SYS_ADMIN`, so that the process should keep it.
     granted: bool,
 }
 
@@ -36,13 +35,8 @@ impl CgroupNamespace {
         take_namespace(spec, |namespace| namespace.typ() == LinuxNamespaceType::Cgroup)?;
         let process = spec.process_mut().as_mut()?;
         let mut capabilities = process.capabilities().clone()?;
-        let with = |set: &Option<HashSet<Capability>>| {
-            Some(set.iter().flatten().copied().chain([Capability::SysAdmin]).collect())
-        };
         let granted = capabilities.effective().iter().flatten().any(|held| *held == Capability::SysAdmin);
-        let permitted = with(capabilities.permitted());
-        let effective = with(capabilities.effective());
-        capabilities.set_permitted(permitted).set_effective(effective);
+        capability::keep_until_exec(&mut capabilities, &[Capability::SysAdmin]);
         process.set_capabilities(Some(capabilities));
         Some(CgroupNamespace { granted })
     }

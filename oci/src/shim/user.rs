@@ -30,10 +30,18 @@ impl User {
 pub(super) fn resolve(
     root: &ContainerRoot,
     user: Option<&str>,
+    extra_groups: &[&str],
     idmap: Option<IdMap>,
 ) -> Result<User, Failure> {
     let read = |path| root.read(Path::new(path)).unwrap_or_default();
-    let user = look_up(user.unwrap_or_default(), &read("/etc/passwd"), &read("/etc/group"))?;
+    let group_file = read("/etc/group");
+    let mut user = look_up(user.unwrap_or_default(), &read("/etc/passwd"), &group_file)?;
+    for name in extra_groups {
+        let gid = look_up_extra_group(name, &group_file, idmap)?;
+        if !user.groups.contains(&gid) {
+            user.groups.push(gid);
+        }
+    }
     match idmap {
         Some(IdMap { size, .. }) if user.uid >= size || user.gid >= size => Err(Failure {
             what: format!("run as {}:{}", user.uid, user.gid),
@@ -41,6 +49,22 @@ pub(super) fn resolve(
             hint: "use a smaller id".into(),
         }),
         _ => Ok(user),
+    }
+}
+
+fn look_up_extra_group(name: &str, group_file: &str, idmap: Option<IdMap>) -> Result<u32, Failure> {
+    let what = format!("add the group {name}");
+    let entry = group_file.lines().map(fields).find(|f| f.len() >= 3 && f[0] == name);
+    let Some(gid) = entry.and_then(|f| id(f[2])).or(id(name)) else {
+        let why = "the image has no such group in /etc/group".into();
+        return Err(Failure { what, why, hint: "use the group's number".into() });
+    };
+    match idmap {
+        Some(IdMap { size, .. }) if gid >= size => {
+            let why = format!("the container's user namespace has only the ids 0 to {}", size - 1);
+            Err(Failure { what, why, hint: "use a smaller id".into() })
+        }
+        _ => Ok(gid),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use oci::bundle::Bundle;
@@ -255,5 +256,25 @@ fn what_enters_a_container_runs_from_a_binary_that_cannot_be_written() {
         let parent = status.lines().find_map(|line| line.strip_prefix("PPid:\t")).unwrap();
         let mount = statvfs(format!("/proc/{parent}/exe").as_str()).unwrap();
         assert!(mount.flags().contains(FsFlags::ST_RDONLY), "{}", read(format!("/proc/{parent}/comm")));
+    }
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_setuid_program_becomes_root_only_if_the_confinement_allows_it() {
+    let world = World::new();
+    // Busybox gives up the effective user id, so read the one that the kernel recorded at execve.
+    let program = world.layer.join("tmp/sh");
+    std::fs::copy("/bin/busybox", &program).unwrap();
+    std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o4755)).unwrap();
+    for (name, new_privileges, euid) in [("allowed", true, 0_u64), ("denied", false, 101)] {
+        let mut run = world.program(name, &["/tmp/sh", "-c", "echo up; sleep 1000; exit"]);
+        run.config.user = Some("web".into());
+        run.confinement.new_privileges = new_privileges;
+        let task = run.start();
+        task.wait_for("up");
+        let auxv = std::fs::read(format!("/proc/{}/auxv", task.state().init.pid)).unwrap();
+        let wanted = [libc::AT_EUID.to_ne_bytes(), euid.to_ne_bytes()].concat();
+        assert!(auxv.chunks(16).any(|entry| entry == wanted.as_slice()), "{name}");
     }
 }

@@ -11,7 +11,7 @@ use oci::bundle::{Announcement, Bundle, BundleConfig, ExitRecord, Failure, IdMap
 use oci::cgroup::{Band, Limits, Tree};
 use oci::container::{self, ForkServer, LiveRun};
 use oci::logs;
-use oci::spec::{self, HostFeatures, SpecInput};
+use oci::spec::{self, Confinement, HostFeatures, SpecInput};
 
 static COUNT: AtomicU32 = AtomicU32::new(0);
 
@@ -121,7 +121,7 @@ impl World {
             tmpfs: Vec::new(),
             binds: Vec::new(),
         };
-        Run { world: self, config, input, host: HostFeatures::detect() }
+        Run { world: self, config, input, host: HostFeatures::detect(), confinement: Confinement::default() }
     }
 }
 
@@ -130,6 +130,7 @@ pub struct Run<'a> {
     pub config: BundleConfig,
     pub input: SpecInput,
     pub host: HostFeatures,
+    pub confinement: Confinement,
 }
 
 /// A shim and its announcement.
@@ -154,7 +155,8 @@ impl Run<'_> {
     pub fn bundle(&mut self) -> Bundle {
         self.input.idmap = self.config.idmap;
         self.input.binds.clone_from(&self.config.binds);
-        let spec = spec::build(&self.input, &self.host).unwrap();
+        let mut spec = spec::build(&self.input, &self.host).unwrap();
+        self.confinement.apply(&mut spec).unwrap();
         Bundle::create(self.world.dir.path().join(&self.config.run), &self.config, &spec).unwrap()
     }
 

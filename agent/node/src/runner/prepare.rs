@@ -19,11 +19,14 @@ use oci::{
     bundle::{Bind, BindKind, Bundle, BundleConfig, IdMap},
     cgroup::{Disk, IoLimits, Limits},
     quota::Quotas,
-    spec::{self, SpecInput},
+    spec::{self, Confinement, SpecInput, Ulimit},
     supervisor,
 };
 use oci_image::digest::Digest;
-use oci_network::{Namespace, files::EtcFiles};
+use oci_network::{
+    Namespace,
+    files::{EtcFiles, NetworkMode, host_resolv_conf, override_resolv_conf},
+};
 use tokio::task::spawn_blocking;
 
 use super::{
@@ -84,10 +87,7 @@ pub(super) async fn spawn(
     let made = spawn_blocking(move || {
         let dir = containers.bundles.join(start.run.to_string());
         let wired = containers.wire(&start)?;
-        let resolv_conf = dns.map(|server| {
-            let host = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-            containers.dns.resolv_conf(&host, server, &start.spec.job.owner)
-        });
+        let resolv_conf = resolv_conf(&containers, &start.spec, dns, wired.whose());
         let mut etc = EtcFiles::new(Bundle::at(&dir).etc(), &start.hostname, wired.whose(), resolv_conf);
         start.spec.container.hosts.iter().for_each(|(name, to)| etc.add_host(&wired.host_address(to), name));
         let (config, spec) = bundle(&containers, &start, idmap, &wired, etc.mounts.clone())?;
@@ -125,15 +125,49 @@ pub(super) async fn spawn(
     made.await.unwrap_or_else(|_| Err(transient("the start was interrupted")))
 }
 
-/// Returns the address at which a task reaches the node's DNS responder, or `None` if it uses the host's servers.
+/// Returns the address at which a task reaches the node's DNS responder, or `None` if it uses other servers.
 async fn dns_server(containers: &Containers, start: &StartRun) -> Option<Ipv4Addr> {
     let container = &start.spec.container;
-    if container.host_dns || container.network == Network::None || !containers.dns.is_on().await {
+    let uses_other_servers = container.host_dns || !container.dns_servers.is_empty();
+    if uses_other_servers || container.network == Network::None || !containers.dns.is_on().await {
         return None;
     }
     match start.address {
         Some(address) => Some(node_address(block_of(address.ip))),
         None => containers.dns.address(&start.spec.job.owner, container.stack.as_deref()).await.ok(),
+    }
+}
+
+/// Returns a task's `resolv.conf`, or `None` if the task uses the host's.
+fn resolv_conf(
+    containers: &Containers,
+    spec: &TaskSpec,
+    responder: Option<Ipv4Addr>,
+    network: NetworkMode,
+) -> Option<String> {
+    let servers = &spec.container.dns_servers;
+    let search = &spec.container.dns_search;
+    match responder {
+        Some(responder) => {
+            let host = override_resolv_conf(&host_resolv_conf(NetworkMode::Host), &[], search);
+            Some(containers.dns.resolv_conf(&host, responder, &spec.job.owner))
+        }
+        None if servers.is_empty() && search.is_empty() => None,
+        None => Some(override_resolv_conf(&host_resolv_conf(network), servers, search)),
+    }
+}
+
+fn confinement(container: &Container) -> Confinement {
+    let mut ulimits = Vec::new();
+    for (name, limit) in &container.ulimits {
+        ulimits.push(Ulimit { name: name.clone(), soft: limit.soft, hard: limit.hard });
+    }
+    Confinement {
+        drop_capabilities: container.drop_capabilities.clone(),
+        ulimits,
+        groups: container.groups.clone(),
+        new_privileges: container.privileges.new_privileges,
+        no_seccomp: container.privileges.no_seccomp,
     }
 }
 
@@ -194,6 +228,7 @@ fn bundle(
     if let Some(signal) = container.stop_signal.clone().or(image.stop_signal) {
         spec.set_annotations(Some([(STOP_SIGNAL.to_string(), signal)].into()));
     }
+    confinement(container).apply(&mut spec).map_err(lasting)?;
     let run = start.run.to_string();
     if let Some((alloc, _)) = start.alloc {
         containers.tree.join_group(&run, &alloc.generation.to_string());

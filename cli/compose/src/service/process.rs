@@ -13,11 +13,6 @@ use crate::{
     yaml::{Data, Node},
 };
 
-/// The capabilities that every covey container has.
-const USUAL_CAPABILITIES: &str = "CHOWN DAC_OVERRIDE FOWNER FSETID KILL SETGID SETUID SETPCAP SETFCAP NET_BIND_SERVICE NET_RAW SYS_CHROOT AUDIT_WRITE";
-/// Additional capabilities that also work inside a user namespace.
-const NAMESPACED_CAPABILITIES: [&str; 4] = ["SYS_PTRACE", "DAC_READ_SEARCH", "IPC_OWNER", "SYS_ADMIN"];
-
 /// Returns the variables in `environment` or `build.args`. A variable without a value is taken from the
 /// client's environment, if it is set there.
 pub(super) fn pairs<'a>(node: &'a Node, client: &Variables) -> Result<Vec<(&'a str, String, &'a Place)>> {
@@ -177,27 +172,6 @@ impl Service<'_> {
                 );
                 project.notes.push(note.hint("if it is meant to end, add `x-covey: { kind: batch }`"));
             }
-        }
-        Ok(())
-    }
-
-    pub(super) fn capability(&mut self, item: &Node, project: &mut Project<'_>) -> Result {
-        let text = item.text()?.to_ascii_uppercase();
-        let name = text.strip_prefix("CAP_").unwrap_or(&text);
-        if name == "ALL" {
-            return item.at.refuse("covey cannot add all capabilities", "name those that the program needs");
-        }
-        if USUAL_CAPABILITIES.split(' ').any(|usual| usual == name) {
-            return Ok(());
-        }
-        self.push(&["task", "privileges", "capabilities"], name, &item.at);
-        if !NAMESPACED_CAPABILITIES.contains(&name) {
-            self.set(&["task", "privileges", "host_users"], true, &item.at);
-            let text = format!(
-                "{name} has no effect in a user namespace, so `{}` runs without one, as with Docker",
-                self.name
-            );
-            project.note(&item.at, text);
         }
         Ok(())
     }

@@ -6,17 +6,13 @@ use crate::{
 };
 
 /// Keys that can be ignored without breaking the container, each with what covey does instead.
-const NO_EFFECT: [(&str, &str); 11] = [
-    ("dns dns_search dns_opt", "names outside the cell are resolved by the node's resolver"),
-    ("cap_drop", "a task has Docker's usual capabilities, in a user namespace"),
-    ("security_opt", "every task has no-new-privileges and covey's seccomp filter"),
-    ("ulimits", "a task may open as many files as its node allows"),
+const NO_EFFECT: [(&str, &str); 7] = [
+    ("dns_opt", "names outside the cell are resolved by the node's resolver"),
     ("tty stdin_open attach", "`covey exec -t` opens a terminal"),
     (
         "pull_policy pull_refresh_after",
         "an image is pulled if no node has it, with `always`, or by `covey image pull`",
     ),
-    ("group_add", "`user: USER:GROUP` sets one group"),
     ("external_links", "other jobs are reached by their names"),
     (
         "memswap_limit mem_swappiness oom_kill_disable oom_score_adj cpu_shares cpu_count cpu_percent cpu_period \

@@ -1,6 +1,7 @@
 //! Tests the conversion of Compose files into documents and messages.
 #![allow(clippy::unwrap_used)]
 
+mod confinement;
 mod networks;
 mod paths;
 mod real_files;
@@ -225,10 +226,10 @@ fn checks_limits_and_volumes_become_those_of_a_job() {
 #[test]
 fn what_has_no_effect_is_named_with_its_line() {
     for (keys, named) in [
-        ("dns: 1.1.1.1", "`dns`"),
+        ("dns_opt: [rotate]", "`dns_opt`"),
         ("build: .", "no ./Dockerfile, so `image` is used"),
         ("volumes: ['/etc/timezone:/etc/timezone:ro']", "/etc/timezone is not mounted"),
-        ("ulimits: {nofile: 9}", "`ulimits`"),
+        ("security_opt: [seccomp=own.json]", "seccomp=own.json"),
         ("restart: 'on-failure:3'", "the limit on restarts"),
         ("labels: [traefik.enable=true]", "traefik.enable"),
         ("deploy: {rollback_config: {order: x}}", "`deploy.rollback_config`"),

@@ -11,16 +11,16 @@ use libcontainer::capabilities;
 use libcontainer::syscall::syscall::create_syscall;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::prctl;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
 use nix::unistd::{Gid, Uid, setgroups, setresgid, setresuid};
-use oci_spec::runtime::{PosixRlimitType, Spec};
+use oci_spec::runtime::{Capability, Spec};
 
 use super::super::container_root::{ContainerRoot, set_owner};
 use super::super::program::{become_program, reset_signals};
 use super::super::report::Reporter;
 use super::super::start::{Step as _, failed};
 use super::super::user::{self, User};
+use super::super::{capability, rlimits};
 use super::{become_root, set_stdio, terminal};
 use crate::bundle::{BundleConfig, Failure, Process};
 use crate::cgroup::CgroupProcs;
@@ -28,6 +28,11 @@ use crate::copy;
 use crate::exec::WindowSize;
 use crate::exec::message::{self, ExecRequest, HelperMessage, Operation};
 use crate::seccomp::Filter;
+use crate::spec::extra_groups;
+
+/// The capabilities that copying files needs, even if the task has dropped them.
+const COPY_CAPABILITIES: [Capability; 4] =
+    [Capability::Chown, Capability::DacOverride, Capability::Fowner, Capability::Fsetid];
 
 /// The namespaces that a container may have, in the order in which they are entered. The mount namespace
 /// comes late because it hides the host's files, and the user namespace comes last because it drops the
@@ -63,8 +68,12 @@ impl<'a> ContainerEntry<'a> {
     ) -> Result<ContainerEntry<'a>, Failure> {
         let enter = |e: io::Error| failed("enter the container", e, "");
         let root = ContainerRoot::open(&PathBuf::from(format!("/proc/{}/root", init.pid))).map_err(enter)?;
-        let user =
-            user::resolve(&root, request.exec.user.as_deref().or(config.user.as_deref()), config.idmap)?;
+        let user = user::resolve(
+            &root,
+            request.exec.user.as_deref().or(config.user.as_deref()),
+            &extra_groups(spec),
+            config.idmap,
+        )?;
         let base = config.idmap.map_or(0, |map| map.host);
         let mut namespaces = Vec::new();
         for (name, kind) in NAMESPACES {
@@ -122,14 +131,14 @@ impl<'a> ContainerEntry<'a> {
         match &request.operation {
             Operation::Program(args) => {
                 self.become_user()?;
-                self.drop_privileges()?;
+                self.drop_privileges(&[])?;
                 become_program(args)
             }
             work => {
                 // Copy as the container's root, which may read and write all files. New files are owned by the task's
                 // user.
                 let owner = (self.user.uid, self.user.gid);
-                self.drop_privileges()?;
+                self.drop_privileges(&COPY_CAPABILITIES)?;
                 report.done();
                 // Linux releases the descriptor even if `close` reports an error.
                 let _ = nix::unistd::close(control.as_raw_fd());
@@ -147,13 +156,8 @@ impl<'a> ContainerEntry<'a> {
             let _ = fs::write("/proc/self/oom_score_adj", score.to_string());
         }
         for limit in process.rlimits().iter().flatten() {
-            if limit.typ() == PosixRlimitType::RlimitNofile
-                && setrlimit(Resource::RLIMIT_NOFILE, limit.soft(), limit.hard()).is_err()
-                && let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE)
-            {
-                // If even this fails, the command keeps the inherited limit.
-                let _ = setrlimit(Resource::RLIMIT_NOFILE, limit.soft().min(hard), hard);
-            }
+            // If this fails, the command keeps the inherited limit.
+            let _ = rlimits::set(*limit);
         }
     }
 
@@ -193,17 +197,23 @@ impl<'a> ContainerEntry<'a> {
         std::env::current_dir().map(drop).map_err(fail)
     }
 
-    /// Applies the same restrictions as for the container's own processes.
-    fn drop_privileges(&self) -> Result<(), Failure> {
+    /// Applies the same restrictions as for the container's own processes, but keeps the `extra` capabilities.
+    fn drop_privileges(&self, extra: &[Capability]) -> Result<(), Failure> {
         let what = "give up privileges";
         let process = self.spec.process().as_ref();
         if process.and_then(|p| p.no_new_privileges()) == Some(true) {
             prctl::set_no_new_privs().step(what)?;
         }
-        if let Some(caps) = process.and_then(|p| p.capabilities().as_ref()) {
-            let syscall = create_syscall();
-            capabilities::reset_effective(syscall.as_ref()).step(what)?;
-            capabilities::drop_privileges(caps, syscall.as_ref()).step(what)?;
+        let syscall = create_syscall();
+        capabilities::reset_effective(syscall.as_ref()).step(what)?;
+        // Install the filter first, because without `no_new_privs` that needs `CAP_SYS_ADMIN`.
+        if let Some(profile) = self.spec.linux().as_ref().and_then(|linux| linux.seccomp().as_ref()) {
+            let filter = Filter::compile(profile).step("filter system calls")?;
+            filter.install().step("filter system calls")?;
+        }
+        if let Some(mut sets) = process.and_then(|p| p.capabilities().clone()) {
+            capability::keep_until_exec(&mut sets, extra);
+            capabilities::drop_privileges(&sets, syscall.as_ref()).step(what)?;
         }
         // Set the parent death signal last, because changing user ids clears it.
         prctl::set_pdeathsig(Signal::SIGKILL).step(what)?;
@@ -218,10 +228,6 @@ impl<'a> ContainerEntry<'a> {
             }
         }
         reset_signals();
-        if let Some(profile) = self.spec.linux().as_ref().and_then(|linux| linux.seccomp().as_ref()) {
-            let filter = Filter::compile(profile).step("filter system calls")?;
-            filter.install().step("filter system calls")?;
-        }
         Ok(())
     }
 }

@@ -36,6 +36,20 @@ pub struct Container {
     pub internal: bool,
     /// Whether to use the node's DNS servers, which do not resolve job names.
     pub host_dns: bool,
+    /// The addresses of DNS servers that replace the cell's and the node's.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub dns_servers: Vec<String>,
+    /// Search domains that replace the node's.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub dns_search: Vec<String>,
+    /// Supplementary groups of the user, by name or number.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<String>,
+    /// Default capabilities that the container does not get, without the `CAP_` prefix, or `ALL`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub drop_capabilities: Vec<String>,
+    /// Resource limits of each process, by names such as `nofile`.
+    pub ulimits: BTreeMap<String, Ulimit>,
     /// The numbers on which the program listens, by port name. A template has those of the job file, and a
     /// task's specification has the result of `Template::fixed_ports`.
     pub container_ports: BTreeMap<String, u16>,
@@ -269,7 +283,14 @@ pub enum ProcessKind {
     Final,
 }
 
-/// Privileges that containers do not have by default. Each needs a grant.
+/// A resource limit of a process (setrlimit(2)). `u64::MAX` means unlimited.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Ulimit {
+    pub soft: u64,
+    pub hard: u64,
+}
+
+/// Privileges that containers do not have by default. All but `new_privileges` need a grant.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Privileges {
@@ -282,4 +303,10 @@ pub struct Privileges {
     /// Run without a user namespace: root in the container is root on the node.
     #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub host_users: bool,
+    /// Let setuid programs such as `sudo` gain privileges, up to those of the container's root.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub new_privileges: bool,
+    /// Run without a system call filter.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub no_seccomp: bool,
 }

@@ -164,6 +164,15 @@ pub static TASK: Keys = Keys {
             Form::Choice(&["cell", "host"]),
             "`host`: use the node's resolver, which does not know job names. Default `cell`.",
         ),
+        key("dns_servers", TEXTS, "Addresses of DNS servers to use instead. Job names then do not resolve."),
+        key("dns_search", TEXTS, "DNS search domains that replace the node's. Job names still resolve."),
+        key("groups", TEXTS, "Supplementary groups of the user, by name or number."),
+        key("drop_capabilities", TEXTS, "Default capabilities to remove, such as `CHOWN`, or `ALL`."),
+        key(
+            "ulimits",
+            Form::Map(&Form::Amount),
+            "Limits of each process, such as `nofile`: a number, `unlimited`, or `SOFT:HARD`.",
+        ),
         key(
             "grace",
             Form::Time,
@@ -245,7 +254,7 @@ pub static TASK: Keys = Keys {
         key(
             "privileges",
             Form::Table(&PRIVILEGES),
-            "Extra privileges for the container. Each needs a grant.",
+            "Extra privileges for the container. All but `new_privileges` need a grant.",
         ),
         key(
             "estimate",
@@ -425,6 +434,8 @@ pub(super) static PRIVILEGES: Keys = task_subtable(&[
     key("capabilities", TEXTS, "Linux capabilities: `[\"NET_ADMIN\"]`."),
     key("devices", TEXTS, "Devices of the node, or directories of devices: `[\"/dev/kvm\"]`."),
     key("host_users", Form::Flag, "Root in the container is root on the node. Default `false`."),
+    key("new_privileges", Form::Flag, "Setuid programs such as `sudo` work. Default `false`."),
+    key("no_seccomp", Form::Flag, "Turns off the system call filter. Default `false`."),
 ]);
 pub(super) static SIGNAL: Keys = task_subtable(&[
     key(

@@ -35,6 +35,11 @@ const BAND: &str = "band.";
 const HOST_USERS: &str = "kernel.host_users";
 /// Use a node's network, which bypasses the network policy, and forward any of its ports.
 pub const HOST_NETWORK: &str = "kernel.host_network";
+/// Run containers without a system call filter.
+const NO_SECCOMP: &str = "kernel.no_seccomp";
+/// The ulimits that protect other tasks, each with the highest value that needs no right.
+const GUARDED_ULIMITS: [(&str, u64); 5] =
+    [("memlock", 8 << 20), ("msgqueue", 819_200), ("nice", 0), ("rtprio", 0), ("sigpending", 4096)];
 /// Reserve the full limits of tasks, whatever they use.
 const NO_ESTIMATE: &str = "estimate.off";
 /// Give tasks a `grace` above `MAX_GRACE_MS`. This is restricted because stopping tasks hold their resources
@@ -54,7 +59,7 @@ const LOW_PORTS: &str = "host.low_ports";
 
 /// Every right that can be granted, with its description. The help of `covey grant` and the documentation are
 /// generated from this table.
-pub const RIGHTS: [(&str, &str); 14] = [
+pub const RIGHTS: [(&str, &str); 15] = [
     ("jobs:OWNER", "change the jobs of OWNER, and see what they contain: a team has jobs in common"),
     ("read.jobs", "see the environment, commands, logs and versions of all jobs"),
     ("admin.jobs", "change and see all jobs"),
@@ -64,6 +69,7 @@ pub const RIGHTS: [(&str, &str); 14] = [
     ("grace.long", "let tasks take more than 5 minutes to stop"),
     ("kernel.host_users", "run containers without a user namespace: root inside is root on the node"),
     ("kernel.host_network", "use the network of nodes, which reaches their loopback and every task"),
+    ("kernel.no_seccomp", "run containers without a system call filter"),
     ("kernel.cap.NAME", "give containers a capability, such as kernel.cap.net_admin; kernel.cap.* for all"),
     ("kernel.device:/dev/NAME", "use a device of the node"),
     ("host.path:/PATH", "read what is below a path of the node"),
@@ -84,7 +90,8 @@ pub(crate) fn is_right(text: &str) -> bool {
         !name.is_empty() && name.len() <= 64 && name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_')
     };
     let band = |name: &str| Band::ALL.iter().any(|band| band.is_prod() && band.as_str() == name);
-    [ADMIN_JOBS, READ_JOBS, HOST_NETWORK, HOST_USERS, NO_ESTIMATE, LONG_GRACE, LOW_PORTS].contains(&text)
+    [ADMIN_JOBS, READ_JOBS, HOST_NETWORK, HOST_USERS, NO_SECCOMP, NO_ESTIMATE, LONG_GRACE, LOW_PORTS]
+        .contains(&text)
         || text.strip_prefix(JOBS).is_some_and(name::is_label)
         || text.strip_prefix(BAND).is_some_and(band)
         || text.strip_prefix(CAPABILITY).is_some_and(|name| name == "*" || word(name))
@@ -122,7 +129,21 @@ pub(crate) fn container_rights(container: &Container) -> Vec<String> {
     let users = privileges.host_users.then(|| HOST_USERS.to_string());
     let sysctls = (!container.sysctls.is_empty()).then(|| format!("{CAPABILITY}net_admin"));
     let network = container.network.is_host().then(|| HOST_NETWORK.to_string());
-    capabilities.chain(devices).chain(binds).chain(users).chain(network).chain(sysctls).collect()
+    let seccomp = privileges.no_seccomp.then(|| NO_SECCOMP.to_string());
+    let raises_ulimit = GUARDED_ULIMITS
+        .iter()
+        .any(|(name, most)| container.ulimits.get(*name).is_some_and(|limit| limit.hard > *most));
+    let ulimits = raises_ulimit.then(|| format!("{CAPABILITY}sys_resource"));
+    // `new_privileges` and `groups` need no right, because the job could run as the container's root anyway.
+    capabilities
+        .chain(devices)
+        .chain(binds)
+        .chain(users)
+        .chain(network)
+        .chain(sysctls)
+        .chain(seccomp)
+        .chain(ulimits)
+        .collect()
 }
 
 /// Whether one of `rights` includes the needed one.

@@ -401,3 +401,28 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn only_weaker_confinement_needs_a_right() {
+    let rights = |task: Value| -> Vec<String> {
+        let job = read(&json!({"name": "a", "task": task}));
+        ledger::access::grants::required_rights(&job).into_iter().collect()
+    };
+    let harmless = json!({"image": "b", "ulimits": {"nofile": -1}, "privileges": {"new_privileges": true}});
+    assert!(rights(harmless).is_empty());
+    assert_eq!(rights(json!({"image": "b", "ulimits": {"rtprio": "0:9"}})), ["kernel.cap.sys_resource"]);
+    assert_eq!(rights(json!({"image": "b", "privileges": {"no_seccomp": true}})), ["kernel.no_seccomp"]);
+}
+
+#[test]
+fn invalid_confinement_is_refused() {
+    for task in [
+        json!({"image": "b", "ulimits": {"nofile": "2:1"}}),
+        json!({"image": "b", "ulimits": {"coffee": 1}}),
+        json!({"image": "b", "drop_capabilities": ["COFFEE"]}),
+        json!({"image": "b", "dns_servers": ["example.org"]}),
+        json!({"image": "b", "dns_search": ["a\nnameserver"]}),
+    ] {
+        assert!(Job::from_document(&json!({"name": "a", "task": task})).is_err(), "{task}");
+    }
+}

@@ -1,9 +1,11 @@
 //! Parses the keys of `[task]` that configure the container.
 
 use alloc::{
+    collections::BTreeMap,
     string::{String, ToString},
     vec::Vec,
 };
+use core::net::IpAddr;
 
 use super::{
     DAY_MS, MAX_MEMORY, bytes, duration,
@@ -13,7 +15,7 @@ use super::{
 };
 use crate::job::{
     container::{
-        Class, Container, Io, Network, OnNodeLoss, Privileges, Process, ProcessKind, Source, Volume,
+        Class, Container, Io, Network, OnNodeLoss, Privileges, Process, ProcessKind, Source, Ulimit, Volume,
     },
     field::{DocumentError, Field, Table},
     keys::{IO, PRIVILEGES, PROCESS, SIGNAL, VOLUME},
@@ -23,6 +25,8 @@ use crate::job::{
 
 const MAX_VOLUMES: usize = 32;
 const MAX_PROCESSES: usize = 16;
+const MAX_GROUPS: usize = 64;
+const MAX_DNS_ENTRIES: usize = 16;
 const MAX_PIDS: u64 = 4 << 20;
 const MAX_IOPS: u64 = 10_000_000;
 const MIN_BANDWIDTH: u64 = 4096;
@@ -35,6 +39,10 @@ const CAPABILITIES: &str = "AUDIT_CONTROL AUDIT_READ AUDIT_WRITE BLOCK_SUSPEND B
     NET_BIND_SERVICE NET_BROADCAST NET_RAW PERFMON SETFCAP SETGID SETPCAP SETUID SYSLOG SYS_ADMIN SYS_BOOT SYS_CHROOT \
     SYS_MODULE SYS_NICE SYS_PACCT SYS_PTRACE SYS_RAWIO SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG WAKE_ALARM";
 
+/// The resource limits of Linux.
+const ULIMITS: &str =
+    "as core cpu data fsize locks memlock msgqueue nice nofile nproc rss rtprio rttime sigpending stack";
+
 /// Applies the keys that are present to `container`.
 pub(super) fn read(table: &Table<'_>, container: &mut Container) -> Result<(), DocumentError> {
     let networks = [("host", Network::Host), ("private", Network::Private), ("none", Network::None)];
@@ -43,6 +51,11 @@ pub(super) fn read(table: &Table<'_>, container: &mut Container) -> Result<(), D
     table.read("workdir", &mut container.workdir, absolute)?;
     table.read("network", &mut container.network, |f| f.one_of(&networks))?;
     table.read("dns", &mut container.host_dns, |f| f.one_of(&[("cell", false), ("host", true)]))?;
+    table.read("dns_servers", &mut container.dns_servers, dns_servers)?;
+    table.read("dns_search", &mut container.dns_search, dns_search)?;
+    table.read("groups", &mut container.groups, groups)?;
+    table.read("drop_capabilities", &mut container.drop_capabilities, drop_capabilities)?;
+    table.read("ulimits", &mut container.ulimits, ulimits)?;
     table.read("pids", &mut container.pids, |f| f.integer(1..=MAX_PIDS))?;
     table.read("io", &mut container.io, io)?;
     table.read("class", &mut container.class, |f| f.one_of(&classes))?;
@@ -225,18 +238,7 @@ fn privileges(f: &Field<'_>) -> Result<Privileges, DocumentError> {
     let mut out = Privileges::default();
     if let Some(f) = table.get("capabilities") {
         for (text, item) in f.texts("a list such as [\"NET_ADMIN\"]", 64)? {
-            let name = text.strip_prefix("CAP_").unwrap_or(text);
-            if name.is_empty() || !name.bytes().all(|b| b.is_ascii_uppercase() || b == b'_') {
-                return Err(
-                    item.error(format_args!("must be a capability such as NET_ADMIN, not `{text}`"), None)
-                );
-            }
-            if !CAPABILITIES.split_whitespace().any(|known| known == name) {
-                return Err(
-                    item.error(format_args!("cannot be `{text}`: Linux has no such capability"), None)
-                );
-            }
-            unique(&mut out.capabilities, name, &item)?;
+            unique(&mut out.capabilities, capability(text, &item)?, &item)?;
         }
     }
     if let Some(f) = table.get("devices") {
@@ -249,5 +251,88 @@ fn privileges(f: &Field<'_>) -> Result<Privileges, DocumentError> {
         }
     }
     table.read("host_users", &mut out.host_users, Field::flag)?;
+    table.read("new_privileges", &mut out.new_privileges, Field::flag)?;
+    table.read("no_seccomp", &mut out.no_seccomp, Field::flag)?;
     Ok(out)
+}
+
+/// Returns the name of a capability without its `CAP_` prefix.
+fn capability<'a>(text: &'a str, item: &Field<'_>) -> Result<&'a str, DocumentError> {
+    let name = text.strip_prefix("CAP_").unwrap_or(text);
+    if name.is_empty() || !name.bytes().all(|b| b.is_ascii_uppercase() || b == b'_') {
+        return Err(item.error(format_args!("must be a capability such as NET_ADMIN, not `{text}`"), None));
+    }
+    if !CAPABILITIES.split_whitespace().any(|known| known == name) {
+        return Err(item.error(format_args!("cannot be `{text}`: Linux has no such capability"), None));
+    }
+    Ok(name)
+}
+
+fn drop_capabilities(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
+    let mut out = Vec::new();
+    for (text, item) in f.texts("a list such as [\"ALL\"]", 64)? {
+        let name = if text == "ALL" { text } else { capability(text, &item)? };
+        unique(&mut out, name, &item)?;
+    }
+    Ok(out)
+}
+
+fn dns_servers(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
+    checked_list(f, "an IP address", MAX_DNS_ENTRIES, |text| text.parse::<IpAddr>().is_ok())
+}
+
+fn dns_search(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
+    checked_list(f, "a domain", MAX_DNS_ENTRIES, is_plain_name)
+}
+
+fn groups(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
+    checked_list(f, "the name or number of a group", MAX_GROUPS, is_plain_name)
+}
+
+fn is_plain_name(text: &str) -> bool {
+    (1..=253).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b))
+}
+
+/// Parses a list of distinct values. `wanted` describes a valid item.
+fn checked_list(
+    f: &Field<'_>,
+    wanted: &str,
+    most: usize,
+    is_valid: fn(&str) -> bool,
+) -> Result<Vec<String>, DocumentError> {
+    let mut out = Vec::new();
+    for item in f.list("a list", most)? {
+        let text = item.scalar(wanted)?;
+        if !is_valid(&text) {
+            return Err(item.error(format_args!("must be {wanted}, not `{text}`"), None));
+        }
+        unique(&mut out, &text, &item)?;
+    }
+    Ok(out)
+}
+
+fn ulimits(f: &Field<'_>) -> Result<BTreeMap<String, Ulimit>, DocumentError> {
+    let mut out = BTreeMap::new();
+    for (name, item) in f.entries("a table such as { nofile = 4096 }", 64)? {
+        if !ULIMITS.split(' ').any(|known| known == name) {
+            return Err(item.key_error("is not a resource limit", &alloc::format!("use one of: {ULIMITS}")));
+        }
+        out.insert(name.to_string(), ulimit(&item)?);
+    }
+    Ok(out)
+}
+
+fn ulimit(f: &Field<'_>) -> Result<Ulimit, DocumentError> {
+    let wanted = "a number, \"unlimited\" or \"SOFT:HARD\"";
+    let text = f.scalar(wanted)?;
+    let number = |part: &str| match part {
+        "unlimited" | "-1" => Some(u64::MAX),
+        _ => part.parse::<u64>().ok(),
+    };
+    let (soft, hard) = text.split_once(':').unwrap_or((text.as_str(), text.as_str()));
+    match (number(soft), number(hard)) {
+        (Some(soft), Some(hard)) if soft <= hard => Ok(Ulimit { soft, hard }),
+        (Some(_), Some(_)) => Err(f.error("has a soft limit above its hard limit", None)),
+        _ => Err(f.error(format_args!("must be {wanted}, not `{text}`"), None)),
+    }
 }

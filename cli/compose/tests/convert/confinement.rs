@@ -1,0 +1,29 @@
+//! Capabilities, security options, ulimits, groups and DNS servers.
+
+use serde_json::json;
+
+use super::{assert_converted, job, notes, one, stack};
+
+#[test]
+fn restrictions_and_privileges_become_those_of_a_job() {
+    assert_converted(&[
+        ("cap_drop: [all]", "/task/drop_capabilities", json!(["ALL"])),
+        ("cap_drop: [ALL], cap_add: [CHOWN]", "/task/drop_capabilities/0", json!("DAC_OVERRIDE")),
+        ("cap_add: [NET_RAW]", "/task/privileges", json!({"capabilities": ["NET_RAW"], "host_users": true})),
+        ("init: true", "/task/privileges", json!({"new_privileges": true})),
+        ("security_opt: ['no-new-privileges:true']", "/task/privileges/new_privileges", json!(false)),
+        ("security_opt: [seccomp=unconfined]", "/task/privileges/no_seccomp", json!(true)),
+        ("ulimits: {nofile: {soft: 1, hard: 2}}", "/task/ulimits/nofile", json!("1:2")),
+        ("group_add: [video, 7]", "/task/groups", json!(["video", "7"])),
+        ("dns: 192.0.2.1", "/task/dns_servers", json!(["192.0.2.1"])),
+        ("dns_search: lan", "/task/dns_search", json!(["lan"])),
+    ]);
+}
+
+#[test]
+fn dns_servers_do_not_hide_the_other_services() {
+    let file = one("dns: 192.0.2.1") + "  b: { image: i }\n";
+    let stack = stack(&[("c.yaml", &file)]);
+    assert!(job(&stack, "shop-a")["task"]["dns_servers"].is_null());
+    assert!(notes(&stack).contains("`dns` has no effect"));
+}

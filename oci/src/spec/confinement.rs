@@ -1,0 +1,100 @@
+//! Changes the default restrictions of a container. They are stored in its spec, so they also apply to `exec`.
+
+use std::collections::HashSet;
+
+use oci_spec::{
+    OciSpecError,
+    runtime::{Capability, PosixRlimitBuilder, PosixRlimitType, Process, Spec},
+};
+
+use super::{CAPABILITIES, capability};
+
+/// The annotation with the supplementary groups. Only the shim can resolve their names, in the container's files.
+const GROUPS: &str = "covey.groups";
+
+/// How a container's restrictions differ from the defaults.
+#[derive(Clone, Debug, Default)]
+pub struct Confinement {
+    /// The names of default capabilities to remove, or `ALL`. Granted capabilities stay.
+    pub drop_capabilities: Vec<String>,
+    /// Resource limits of each process.
+    pub ulimits: Vec<Ulimit>,
+    /// Supplementary groups, by name or number.
+    pub groups: Vec<String>,
+    /// Whether setuid programs and file capabilities take effect.
+    pub new_privileges: bool,
+    /// Whether to omit the system call filter.
+    pub no_seccomp: bool,
+}
+
+/// A resource limit. `u64::MAX` means unlimited.
+#[derive(Clone, Debug)]
+pub struct Ulimit {
+    /// A name such as `nofile`.
+    pub name: String,
+    /// The limit that the kernel enforces.
+    pub soft: u64,
+    /// The value up to which a process may raise the soft limit.
+    pub hard: u64,
+}
+
+impl Confinement {
+    /// Changes a spec from [`super::build`].
+    pub fn apply(&self, spec: &mut Spec) -> Result<(), OciSpecError> {
+        if let Some(process) = spec.process_mut() {
+            process.set_no_new_privileges(Some(!self.new_privileges));
+            self.remove_capabilities(process);
+            self.set_ulimits(process)?;
+        }
+        if self.no_seccomp
+            && let Some(linux) = spec.linux_mut()
+        {
+            linux.set_seccomp(None);
+        }
+        if !self.groups.is_empty() {
+            let mut annotations = spec.annotations().clone().unwrap_or_default();
+            annotations.insert(GROUPS.to_string(), self.groups.join(" "));
+            spec.set_annotations(Some(annotations));
+        }
+        Ok(())
+    }
+
+    fn drops(&self, which: Capability) -> bool {
+        self.drop_capabilities.iter().any(|name| name == "ALL" || capability(name) == Ok(which))
+    }
+
+    fn remove_capabilities(&self, process: &mut Process) {
+        let Some(mut sets) = process.capabilities().clone() else { return };
+        // The ambient set contains exactly the granted capabilities.
+        let mut kept: HashSet<Capability> = sets.ambient().clone().unwrap_or_default();
+        kept.extend(CAPABILITIES.into_iter().filter(|which| !self.drops(*which)));
+        sets.set_bounding(Some(kept.clone()));
+        sets.set_effective(Some(kept.clone()));
+        sets.set_permitted(Some(kept));
+        process.set_capabilities(Some(sets));
+    }
+
+    fn set_ulimits(&self, process: &mut Process) -> Result<(), OciSpecError> {
+        let mut limits = process.rlimits().clone().unwrap_or_default();
+        for ulimit in &self.ulimits {
+            let name = format!("RLIMIT_{}", ulimit.name.to_ascii_uppercase());
+            let Ok(kind) = name.parse::<PosixRlimitType>() else {
+                return Err(OciSpecError::Other(format!("Linux has no resource limit {name}")));
+            };
+            // A default limit is already the highest that a container can have.
+            let default = limits.iter().find(|limit| limit.typ() == kind);
+            let hard = default.map_or(ulimit.hard, |limit| limit.hard().min(ulimit.hard));
+            let soft = ulimit.soft.min(hard);
+            limits.retain(|limit| limit.typ() != kind);
+            limits.push(PosixRlimitBuilder::default().typ(kind).soft(soft).hard(hard).build()?);
+        }
+        process.set_rlimits(Some(limits));
+        Ok(())
+    }
+}
+
+/// Returns the groups that [`Confinement::apply`] has recorded.
+pub(crate) fn extra_groups(spec: &Spec) -> Vec<&str> {
+    let groups = spec.annotations().as_ref().and_then(|annotations| annotations.get(GROUPS));
+    groups.map(|groups| groups.split(' ').collect()).unwrap_or_default()
+}
