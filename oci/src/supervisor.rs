@@ -3,10 +3,15 @@
 //!
 //! It runs the init processes one after the other, then the main process with the side processes beside it, then the
 //! final processes. It reaps orphans, forwards signals to the main process and exits with its status. A container
-//! with a single process has no supervisor.
+//! with a single process has no supervisor, unless it asks for one or for a [`Console`].
 
+mod console;
+mod hooks;
+
+use std::collections::BTreeMap;
 use std::ffi::{CString, OsString};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::path::Path;
 use std::process::{self, Command, ExitCode};
 use std::time::{Duration, Instant};
 
@@ -14,8 +19,13 @@ use nix::sys::prctl;
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, sigprocmask};
 use serde::{Deserialize, Serialize};
 
+use self::console::OpenConsole;
+use self::hooks::HookRunner;
 use crate::bundle;
 use crate::exit_status::ExitStatus;
+
+pub use self::console::Console;
+pub use self::hooks::{HookList, Hooks};
 
 /// The supervisor's path in the container, which is also its first argument.
 pub const PATH: &str = "/.covey/init";
@@ -33,8 +43,11 @@ const MIN_RESTART_DELAY: Duration = Duration::from_millis(500);
 const MAX_RESTART_DELAY: Duration = Duration::from_secs(30);
 const RESET_DELAY_AFTER: Duration = Duration::from_secs(60);
 
+/// A directory that identifies images which are built on s6-overlay.
+const S6_OVERLAY: &str = "/package/admin/s6-overlay";
+
 /// The processes to run: the supervisor's second argument, as JSON.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Processes {
     pub main: Vec<String>,
     /// Processes that run in sequence before the main process. Each must succeed.
@@ -46,22 +59,77 @@ pub struct Processes {
     /// The grace period for side processes to end, and the timeout of each final process. If the container was told
     /// to stop, all of them share it.
     pub grace_ms: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hooks: Option<Hooks>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub console: Option<Console>,
+}
+
+impl Processes {
+    /// Whether the supervisor would only provide a console to an init system. Such a program fails unless it is
+    /// process 1, and keeps running without a console.
+    fn is_only_console_for_init_system(&self) -> bool {
+        let is_alone =
+            self.init.is_empty() && self.side.is_empty() && self.last.is_empty() && self.hooks.is_none();
+        if self.console.is_none() || !is_alone {
+            return false;
+        }
+        let program = self.main.first().and_then(|path| path.rsplit('/').next());
+        match program {
+            Some("init" | "systemd") => true,
+            Some("sh" | "bash") if self.main.len() == 1 => false,
+            // The entry point of such an image is often a script that ends with `exec /init`.
+            _ => Path::new(S6_OVERLAY).exists(),
+        }
+    }
 }
 
 /// An additional process.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamedProcess {
     pub name: String,
     pub command: Vec<String>,
+    /// Variables in addition to the container's.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub env: BTreeMap<String, String>,
+    /// The working directory, if it is not the container's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workdir: Option<String>,
+}
+
+impl NamedProcess {
+    fn to_command(&self) -> Result<Command, String> {
+        let mut command = command_from(&self.command)?;
+        command.envs(&self.env);
+        if let Some(workdir) = &self.workdir {
+            if !Path::new(workdir).is_dir() {
+                return Err(format!("cannot be started: there is no directory {workdir}"));
+            }
+            command.current_dir(workdir);
+        }
+        Ok(command)
+    }
+
+    fn start(&self) -> Result<i32, String> {
+        spawn(self.to_command()?)
+    }
 }
 
 /// Run as [`PATH`], with the arguments after that. Must be called before any thread exists.
 pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
-    let given = args.last().and_then(|arg| serde_json::from_str(arg.to_str()?).ok());
+    let given: Option<Processes> = args.last().and_then(|arg| serde_json::from_str(arg.to_str()?).ok());
     let Some(processes) = given else {
         eprintln!("{MESSAGE_PREFIX}{PATH} is started by covey, with the processes to run as JSON");
         return ExitCode::from(2);
     };
+    if processes.is_only_console_for_init_system()
+        && let Ok(mut command) = command_from(&processes.main)
+    {
+        // Without the prefix, this line is not mistaken for the reason why the run ended.
+        eprintln!("covey ignores `tty` and `stdin_open`, because the image's init system must be process 1");
+        let why = command.exec();
+        return ExitCode::from(fail(127, format!("the main process cannot be started: {why}")));
+    }
     ExitCode::from(Supervisor::new().run(processes))
 }
 
@@ -95,6 +163,9 @@ struct Supervisor {
     signals: SigSet,
     /// When the container was last told to stop.
     told_to_stop: Option<Instant>,
+    /// Present while the main process runs, if the container has hooks.
+    hooks: Option<HookRunner>,
+    console: Option<OpenConsole>,
 }
 
 impl Supervisor {
@@ -105,14 +176,14 @@ impl Supervisor {
         }
         // This cannot fail with valid arguments.
         let _ = sigprocmask(SigmaskHow::SIG_SETMASK, Some(&signals), None);
-        Supervisor { signals, told_to_stop: None }
+        Supervisor { signals, told_to_stop: None, hooks: None, console: None }
     }
 
     fn run(&mut self, processes: Processes) -> u8 {
         let begun = Instant::now();
         let grace = Duration::from_millis(processes.grace_ms);
         for init in &processes.init {
-            let ended = match self.spawn(&init.command) {
+            let ended = match init.start() {
                 Ok(pid) => self.wait_for(pid, None, &mut []),
                 Err(why) => return fail(127, format!("init process {} {why}", init.name)),
             };
@@ -126,7 +197,7 @@ impl Supervisor {
                 return fail(ended.shell_code(), format!("init process {} {ended}", init.name));
             }
         }
-        let main = match self.spawn(&processes.main) {
+        let main = match self.start_main(&processes) {
             Ok(main) => main,
             Err(why) => return fail(127, format!("the main process {why}")),
         };
@@ -137,7 +208,11 @@ impl Supervisor {
         let now = Instant::now();
         let side = |of| Side { of, pid: None, begun: now, due: now, delay: MIN_RESTART_DELAY };
         let mut sides: Vec<Side> = processes.side.into_iter().map(side).collect();
+        self.hooks = processes.hooks.map(|hooks| HookRunner::start(hooks, main));
         let ended = self.wait_for(main, None, &mut sides);
+        if let Some(mut hooks) = self.hooks.take() {
+            hooks.cancel("the main process has ended");
+        }
 
         let still: Vec<i32> = sides.iter().filter_map(|side| side.pid).collect();
         still.iter().for_each(|pid| signal(*pid, libc::SIGTERM));
@@ -148,9 +223,12 @@ impl Supervisor {
         // SAFETY: the status pointer is null, so nothing is written. The call fails once no children are
         // left.
         while unsafe { libc::waitpid(-1, std::ptr::null_mut(), 0) } > 0 {}
+        if let Some(console) = self.console.take() {
+            console.close();
+        }
         for (steps, last) in (1..steps).rev().zip(&processes.last) {
             let most = step_timeout(grace, self.told_to_stop, steps);
-            match self.spawn(&last.command).map(|pid| self.wait_for(pid, Some(most), &mut [])) {
+            match last.start().map(|pid| self.wait_for(pid, Some(most), &mut [])) {
                 Ok(ended) if ended.is_success() => {}
                 Ok(ended) => log(&format!("final process {} {ended}", last.name)),
                 Err(why) => log(&format!("final process {} {why}", last.name)),
@@ -168,21 +246,32 @@ impl Supervisor {
         loop {
             for side in sides.iter_mut().filter(|s| s.pid.is_none() && s.due <= Instant::now()) {
                 side.begun = Instant::now();
-                match self.spawn(&side.of.command) {
+                match side.of.start() {
                     Ok(pid) => side.pid = Some(pid),
                     Err(why) => side.schedule_restart(&why),
                 }
             }
             let due = sides.iter().filter(|s| s.pid.is_none()).map(|s| s.due).min();
+            if let Some(hooks) = &mut self.hooks {
+                hooks.enforce_deadline();
+            }
+            let hook_deadline = self.hooks.as_ref().and_then(HookRunner::deadline);
+            let due = due.into_iter().chain(hook_deadline).min();
             match self.wait(until.or(due)) {
                 WaitResult::Timeout if until.is_some() => {
                     until = None;
                     signal(main, libc::SIGKILL);
                 }
-                WaitResult::Signal(number) if most.is_none() => signal(main, number),
+                WaitResult::Signal(number) if most.is_none() => match &mut self.hooks {
+                    Some(hooks) => hooks.forward(number),
+                    None => signal(main, number),
+                },
                 WaitResult::Timeout | WaitResult::Signal(_) => {}
                 WaitResult::Ended(all) => {
                     for (pid, status) in &all {
+                        if let Some(hooks) = &mut self.hooks {
+                            hooks.child_ended(*pid, *status);
+                        }
                         if let Some(side) = sides.iter_mut().find(|s| s.pid == Some(*pid)) {
                             side.schedule_restart(&status.to_string());
                         }
@@ -231,16 +320,30 @@ impl Supervisor {
         }
     }
 
-    /// Start a process in the caller's environment, with no signals blocked.
-    fn spawn(&self, words: &[String]) -> Result<i32, String> {
-        let Some((program, args)) = words.split_first() else { return Err("has no command".into()) };
-        let mut command = Command::new(program);
-        command.args(args);
-        let open = || Ok(sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None)?);
-        // SAFETY: the closure only makes a single system call between fork and exec.
-        let child = unsafe { command.pre_exec(open) }.spawn();
-        child.map(|child| child.id() as i32).map_err(|why| format!("cannot be started: {program}: {why}"))
+    fn start_main(&mut self, processes: &Processes) -> Result<i32, String> {
+        let mut command = command_from(&processes.main)?;
+        if let Some(console) = processes.console {
+            let opened = console.open(&mut command);
+            self.console = Some(opened.map_err(|why| format!("cannot get its terminal or input: {why}"))?);
+        }
+        spawn(command)
     }
+}
+
+fn command_from(words: &[String]) -> Result<Command, String> {
+    let Some((program, args)) = words.split_first() else { return Err("has no command".into()) };
+    let mut command = Command::new(program);
+    command.args(args);
+    Ok(command)
+}
+
+/// Starts a process with no signals blocked, and returns its pid.
+fn spawn(mut command: Command) -> Result<i32, String> {
+    let open = || Ok(sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None)?);
+    // SAFETY: the closure only makes a single system call between fork and exec.
+    let child = unsafe { command.pre_exec(open) }.spawn();
+    let program = command.get_program().to_string_lossy();
+    child.map(|child| child.id() as i32).map_err(|why| format!("cannot be started: {program}: {why}"))
 }
 
 impl Side {
@@ -298,6 +401,16 @@ fn signal(pid: i32, number: i32) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_init_system_stays_process_1_if_only_a_console_is_wanted() {
+        let mut processes = Processes { main: vec!["/sbin/init".into()], ..Processes::default() };
+        assert!(!processes.is_only_console_for_init_system());
+        processes.console = Some(Console::Terminal);
+        assert!(processes.is_only_console_for_init_system());
+        processes.main = vec!["/bin/sh".into()];
+        assert!(!processes.is_only_console_for_init_system());
+    }
 
     #[test]
     fn steps_share_the_grace_period_after_a_stop_signal() {

@@ -19,6 +19,11 @@ pub(crate) fn normalize(service: &mut Node) {
                 node.data = Data::Map(vec![("context".into(), node.with(node.data.clone()))])
             }
             ("build" | "deploy", _) => normalize(node),
+            ("post_start" | "pre_stop", _) => {
+                if let Data::List(hooks) = &mut node.data {
+                    hooks.iter_mut().for_each(normalize);
+                }
+            }
             (key, Data::Text(_)) if LISTS.contains(&key) => {
                 node.data = Data::List(vec![node.with(node.data.clone())])
             }

@@ -4,6 +4,7 @@ mod confinement;
 mod deploy;
 mod docker_socket;
 mod files;
+mod hooks;
 mod mounts;
 mod networks;
 mod ports;
@@ -150,6 +151,9 @@ impl<'a> Service<'a> {
             "working_dir" => self.set(&["task", "workdir"], node.text()?, at),
             "stop_grace_period" => self.set(&["task", "grace"], units::time(node)?, at),
             "init" | "read_only" => self.set(&["task", key], node.flag()?, at),
+            "tty" | "stdin_open" if node.text()?.is_empty() => {}
+            "tty" | "stdin_open" => self.set(&["task", key], node.flag()?, at),
+            "post_start" | "pre_stop" => self.hooks(key, node, project)?,
             "healthcheck" => self.healthcheck(node, project)?,
             "depends_on" => self.depends_on(node, project)?,
             "links" => {

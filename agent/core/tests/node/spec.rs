@@ -95,7 +95,13 @@ pub(crate) fn offered(words: &[&str]) -> TaskSpec {
                 let name = name.into();
                 let kind = ProcessKind::Init;
                 let command = vec!["/prepare".into()];
-                spec.container.processes.push(Process { name, kind, command });
+                spec.container.processes.push(Process {
+                    name,
+                    kind,
+                    command,
+                    env: Default::default(),
+                    workdir: None,
+                });
             }
             Some(("lease", ms)) => spec.lease_ms = ms.parse().ok(),
             Some(("stop_after", ms)) => spec.stop_after_ms = ms.parse().ok(),

@@ -3,14 +3,20 @@
 use std::collections::BTreeMap;
 
 use agent_core::event::StartRun;
-use model::job::{container::ProcessKind, document::MAX_ARGUMENT_BYTES, expand::expand};
+use model::job::{
+    container::{Process, ProcessKind},
+    document::MAX_ARGUMENT_BYTES,
+    expand::expand,
+};
 use nix::sys::resource::{Resource, getrlimit};
-use oci::supervisor::{self, NamedProcess, Processes};
+use oci::supervisor::{self, Console, HookList, Hooks, NamedProcess, Processes};
 
 use super::prepare::{Failure, impossible, lasting};
 
 /// The number of characters of an oversized argument that an error shows.
 const MAX_SHOWN: usize = 20;
+/// The timeout for all `post_start` hooks of a task together.
+const POST_START_TIMEOUT_MS: u64 = 10 * 60 * 1000;
 
 /// Merges the environment variables. Covey's and the job's variables override those of the image. The job's
 /// variables may refer to the others.
@@ -69,12 +75,20 @@ pub(super) fn supervised(
     main: Vec<String>,
     start: &StartRun,
     env: &BTreeMap<String, String>,
+    stop_signal: i32,
 ) -> Result<Vec<String>, Failure> {
+    let container = &start.spec.container;
     let of = |kind: ProcessKind| {
-        let processes = start.spec.container.processes.iter().filter(move |p| p.kind == kind);
-        let named =
-            processes.map(|p| Ok(NamedProcess { name: p.name.clone(), command: expanded(&p.command, env)? }));
-        named.collect::<Result<Vec<NamedProcess>, Failure>>()
+        let processes = container.processes.iter().filter(move |p| p.kind == kind);
+        processes.map(|p| named_process(p, env)).collect::<Result<Vec<NamedProcess>, Failure>>()
+    };
+    let post_start = HookList { processes: of(ProcessKind::PostStart)?, timeout_ms: POST_START_TIMEOUT_MS };
+    // The other half of the grace period is left for the main process.
+    let pre_stop = HookList { processes: of(ProcessKind::PreStop)?, timeout_ms: start.spec.grace_ms / 2 };
+    let has_hooks = !post_start.processes.is_empty() || !pre_stop.processes.is_empty();
+    let console = match container.tty {
+        true => Some(Console::Terminal),
+        false => container.stdin_open.then_some(Console::OpenInput),
     };
     let processes = Processes {
         main,
@@ -82,9 +96,21 @@ pub(super) fn supervised(
         side: of(ProcessKind::Side)?,
         last: of(ProcessKind::Final)?,
         grace_ms: start.spec.grace_ms,
+        hooks: has_hooks.then_some(Hooks { post_start, pre_stop, stop_signal }),
+        console,
     };
     let given = serde_json::to_string(&processes).map_err(lasting)?;
     Ok(vec![supervisor::PATH.to_string(), given])
+}
+
+fn named_process(process: &Process, env: &BTreeMap<String, String>) -> Result<NamedProcess, Failure> {
+    let values: Vec<String> = process.env.values().cloned().collect();
+    Ok(NamedProcess {
+        name: process.name.clone(),
+        command: expanded(&process.command, env)?,
+        env: process.env.keys().cloned().zip(expanded(&values, env)?).collect(),
+        workdir: process.workdir.clone(),
+    })
 }
 
 /// Checks the size limits up front, because `execve` only fails with "Argument list too long" and does not

@@ -195,13 +195,14 @@ fn bundle(
     let container = &start.spec.container;
     let mut surroundings = devices::collect_surroundings(containers, start, &image.volumes)?;
     surroundings.binds.extend(identity);
-    let args = match container.processes.is_empty() && !container.init {
-        true => args,
-        false => {
+    let args = match needs_supervisor(container) {
+        false => args,
+        true => {
             let source = containers.exe.clone();
             let target = supervisor::PATH.into();
             surroundings.binds.push(Bind { source, target, kind: BindKind::Host });
-            supervised(args, start, &env)?
+            let named = container.stop_signal.as_deref().or(image.stop_signal.as_deref());
+            supervised(args, start, &env, named.and_then(signal_number).unwrap_or(libc::SIGTERM))?
         }
     };
     let env: Vec<String> = env.iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -272,6 +273,10 @@ fn layers(
     } else {
         store.with_mount_points(layers)
     })
+}
+
+fn needs_supervisor(container: &Container) -> bool {
+    !container.processes.is_empty() || container.init || container.tty || container.stdin_open
 }
 
 pub(super) fn has_init_processes(container: &Container) -> bool {

@@ -27,7 +27,7 @@ pub(super) fn pairs<'a>(node: &'a Node, client: &Variables) -> Result<Vec<(&'a s
 
 /// Reads a list, or splits a string as a shell would. Unlike in a shell, `#` does not start a comment,
 /// because a password or colour may begin with it.
-fn words(node: &Node) -> Result<Vec<String>> {
+pub(super) fn words(node: &Node) -> Result<Vec<String>> {
     // U+FFFF is a noncharacter, which Unicode reserves for internal uses like this placeholder.
     const HASH: &str = "\u{ffff}";
     let words: Vec<String> = match &node.data {

@@ -8,7 +8,7 @@ use crate::{
 /// Keys that can be ignored without breaking the container, each with what covey does instead.
 const NO_EFFECT: [(&str, &str); 7] = [
     ("dns_opt", "names outside the cell are resolved by the node's resolver"),
-    ("tty stdin_open attach", "`covey exec -t` opens a terminal"),
+    ("attach", "`covey logs` shows the output of a service"),
     (
         "pull_policy pull_refresh_after",
         "an image is pulled if no node has it, with `always`, or by `covey image pull`",
@@ -27,15 +27,11 @@ const NO_EFFECT: [(&str, &str); 7] = [
 ];
 
 /// Keys that a container depends on but covey does not support, each with an alternative.
-const IMPOSSIBLE: [(&str, &str); 8] = [
+const IMPOSSIBLE: [(&str, &str); 7] = [
     ("privileged", "name what it needs with `cap_add` and `devices`"),
     ("pid ipc uts", "every task has its own; `[[task.process]]` runs several programs in one task"),
     ("volumes_from", "mount the same named volume in both services"),
     ("runtime", "covey is its own runtime; `gpus` asks for a GPU"),
-    (
-        "post_start pre_stop",
-        "`x-covey: { task: { process: [...] } }` runs programs before, beside and after the main one",
-    ),
     ("device_cgroup_rules", "name the devices in `devices`"),
     ("use_api_socket", "covey runs containers without Docker"),
     ("provider models", "run it as a service with an `image`"),

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod confinement;
+mod hooks;
 mod networks;
 mod paths;
 mod real_files;

@@ -91,6 +91,10 @@ pub struct Container {
     pub stop_signal: Option<String>,
     /// Whether to run covey's init as the first process, which forwards signals and reaps orphans.
     pub init: bool,
+    /// Whether the main process runs in a terminal.
+    pub tty: bool,
+    /// Whether the standard input of the main process stays open.
+    pub stdin_open: bool,
     /// Whether the root file system is read-only.
     pub read_only: bool,
     /// If set, the task uses the named volumes of index 0 of this job, which has the same owner.
@@ -269,6 +273,12 @@ pub struct Process {
     pub name: String,
     pub kind: ProcessKind,
     pub command: Vec<String>,
+    /// Variables in addition to the task's.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub env: BTreeMap<String, String>,
+    /// The working directory. Defaults to the task's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workdir: Option<String>,
 }
 
 /// When a process runs.
@@ -281,6 +291,10 @@ pub enum ProcessKind {
     Side,
     /// After the main process has ended, however it ended.
     Final,
+    /// Once, as soon as the main process has started.
+    PostStart,
+    /// Before the main process gets its stop signal.
+    PreStop,
 }
 
 /// A resource limit of a process (setrlimit(2)). `u64::MAX` means unlimited.

@@ -232,6 +232,8 @@ pub static TASK: Keys = Keys {
             Form::Flag,
             "Runs an init process that forwards signals and reaps orphans. Default `false`.",
         ),
+        key("tty", Form::Flag, "Runs the program in a terminal, whose output is logged. Default `false`."),
+        key("stdin_open", Form::Flag, "Keeps the program's standard input open. Default `false`."),
         key("read_only", Form::Flag, "The root file system is read-only. Default `false`."),
         key(
             "volumes_of",
@@ -425,10 +427,12 @@ pub(super) static PROCESS: Keys = task_subtable(&[
     required("name", Form::Text, "A DNS label, not `main`."),
     required(
         "kind",
-        Form::Choice(&["init", "side", "final"]),
-        "`init`: before the main process. `side`: beside it. `final`: after it.",
+        Form::Choice(&["init", "side", "final", "post_start", "pre_stop"]),
+        "`init`: before the main process. `side`: beside it. `final`: after it. `post_start`: once it has started. `pre_stop`: before it gets its stop signal.",
     ),
     required("command", TEXTS, "The program and its arguments."),
+    key("env", Form::Map(&Form::Text), "Environment variables in addition to the task's."),
+    key("workdir", Form::Text, "Working directory. Default: the task's."),
 ]);
 pub(super) static PRIVILEGES: Keys = task_subtable(&[
     key("capabilities", TEXTS, "Linux capabilities: `[\"NET_ADMIN\"]`."),

@@ -61,7 +61,12 @@ pub(super) fn check(table: &Table<'_>, task: &Template) -> Result<(), DocumentEr
         Some(Probe::Command { command }) => command.iter().map(|text| (*key, text)).collect(),
         _ => Vec::new(),
     });
-    let processes = task.container.processes.iter().flat_map(|p| &p.command).map(|text| ("process", text));
+    let processes = task
+        .container
+        .processes
+        .iter()
+        .flat_map(|p| p.command.iter().chain(p.env.values()))
+        .map(|text| ("process", text));
     let args = task.container.args.iter().flatten().map(|text| ("args", text));
     let command = command.chain(args).chain(probes).chain(processes);
     for (key, text) in command.chain(task.env.values().map(|text| ("env", text))) {

@@ -10,7 +10,7 @@ use core::net::IpAddr;
 use super::{
     DAY_MS, MAX_MEMORY, bytes, duration,
     health::{path, port},
-    task::command,
+    task::{command, env},
     unique,
 };
 use crate::job::{
@@ -221,14 +221,23 @@ fn processes(f: &Field<'_>) -> Result<Vec<Process>, DocumentError> {
             return Err(called.hinted(format_args!("cannot be `{name}`"), hint));
         }
         unique(&mut names, name, &called)?;
-        let kind = table.required("kind", "say when it runs: init, side or final")?;
+        let kind = table.required("kind", "say when it runs: init, side, final, post_start or pre_stop")?;
         let kind = kind.one_of(&[
             ("init", ProcessKind::Init),
             ("side", ProcessKind::Side),
             ("final", ProcessKind::Final),
+            ("post_start", ProcessKind::PostStart),
+            ("pre_stop", ProcessKind::PreStop),
         ])?;
         let words = table.required("command", "say what it runs: command = [\"/bin/prepare\"]")?;
-        out.push(Process { name: name.to_string(), kind, command: command(&words)? });
+        let variables = table.get("env").map(|f| env(&f)).transpose()?;
+        out.push(Process {
+            name: name.to_string(),
+            kind,
+            command: command(&words)?,
+            env: variables.into_iter().flatten().collect(),
+            workdir: table.get("workdir").map(|f| absolute(&f)).transpose()?,
+        });
     }
     Ok(out)
 }

@@ -109,6 +109,8 @@ pub(super) fn read_task_keys(table: &Table<'_>, container: &mut Container) -> Re
     table.read("stop_signal", &mut container.stop_signal, signal)?;
     table.read("volumes_of", &mut container.volumes_of, label)?;
     table.read("init", &mut container.init, Field::flag)?;
+    table.read("tty", &mut container.tty, Field::flag)?;
+    table.read("stdin_open", &mut container.stdin_open, Field::flag)?;
     table.read("read_only", &mut container.read_only, Field::flag)
 }
 

@@ -149,7 +149,7 @@ pub(super) fn arguments(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
     texts.into_iter().map(|(text, item)| value(text, &item)).collect()
 }
 
-fn env(f: &Field<'_>) -> Result<Vec<(String, String)>, DocumentError> {
+pub(super) fn env(f: &Field<'_>) -> Result<Vec<(String, String)>, DocumentError> {
     let mut out = Vec::new();
     for (key, item) in f.entries("a table of strings", MAX_ITEMS)? {
         if key.starts_with("COVEY_") {
