@@ -180,7 +180,11 @@ impl NodeCore {
         task.record.exit = Some(exit.clone());
         task.record.shutdown_ms = None;
         let batch = task.is_batch();
-        let may_finish = task.record.spec.may_finish() && task.record.interrupted_run != Some(number);
+        // A new version that only prints its usage must not replace a server that works.
+        let must_serve =
+            task.is_on_trial() && (!task.record.ports.is_empty() || task.record.spec.is_checked());
+        let may_finish =
+            task.record.spec.may_finish() && !must_serve && task.record.interrupted_run != Some(number);
         let goal = task.goal;
         let run = copy.run(number);
         self.stop_probes(run);

@@ -33,7 +33,7 @@ use crate::node::{
 };
 
 /// Number of scripts, so that none can vanish unnoticed.
-const SCRIPTS: usize = 111;
+const SCRIPTS: usize = 112;
 
 #[test]
 fn scripts() {
