@@ -100,6 +100,15 @@ impl View {
             .insert(key, if was_evicted { Predecessor::leaving(copy) } else { Predecessor::staying(copy) });
     }
 
+    /// Notes that a node was told to delete the record of a task. A finished service's task that runs again counts as
+    /// replaced. If it counted as lost, an update would first run its old version once more.
+    pub fn note_forget(&mut self, key: TaskKey, id: NodeId) {
+        if self.nodes.get(&id).and_then(|node| node.tasks.get(&key)).is_some_and(Report::is_finished_service)
+        {
+            self.begin_move(key, id);
+        }
+    }
+
     /// Notes that a task has a node again.
     pub fn end_move(&mut self, key: TaskKey) {
         self.moving.remove(&key);

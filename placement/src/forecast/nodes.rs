@@ -41,6 +41,7 @@ pub(super) fn finish_stop(view: &mut View, id: NodeId, key: TaskKey) {
 /// Like [`carry_out`], but the [`stopped`] copies keep their resources until [`finish_stop`].
 pub(super) fn begin_orders(view: &mut View, plan: &Plan, next: &mut Generation) -> BTreeSet<NodeId> {
     plan.stops.iter().for_each(|stop| view.begin_move(stop.key, stop.node));
+    plan.forgets.iter().for_each(|(id, key)| view.note_forget(*key, *id));
     let mut changed = BTreeSet::new();
     let mut on = |id: NodeId, order: &dyn Fn(&mut NodeView)| {
         changed.insert(id);

@@ -61,6 +61,9 @@ impl Active {
             self.send(node, PlacerCommand::Stop { key, generation, reason, if_down });
         }
         for (id, key) in plan.forgets {
+            if self.intent.verdict(key) == Verdict::Wanted {
+                self.view.note_forget(key, id);
+            }
             self.forget(id, key);
         }
         for keep in plan.keeps {
