@@ -157,13 +157,16 @@ impl Service<'_> {
             let text = format!("{} and another mount would be the same volume, {name}", mount.target);
             return mount.at.refuse(text, "use a volume with another name for one of them");
         }
-        self.volumes.insert(name.clone());
+        let is_first_mount = self.volumes.insert(name.clone());
         volume["name"] = name.as_str().into();
         volume["path"] = mount.target.into();
         if mount.read_only {
             volume["read_only"] = true.into();
         }
         self.push(&["task", "volumes"], volume, mount.at);
+        if !is_first_mount {
+            return Ok(name);
+        }
         self.remark(
             mount.at,
             format!(

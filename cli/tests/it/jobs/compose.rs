@@ -135,13 +135,13 @@ fn shared_mounts_port_ranges_and_device_directories_work_in_a_container() {
     image: hello:1
     command: --listen :15700
     ports: ['127.0.0.1:15600-15700:15600-15700']
-    healthcheck: { test: [CMD, /hello, --version], interval: 1s }
+    healthcheck: { test: [CMD, /hello, --listen, ':15999', --exit-after, '1'], interval: 1s }
 volumes:
   data: { driver_opts: { type: '', o: '', device: '' } }
   bound: { driver_opts: { type: none, o: 'bind,ro', device: 'BOUND' } }
 ";
     let file = write(node.dir.path(), "shop/compose.yaml", &file.replace("BOUND", bound.to_str().unwrap()));
-    let run = node.covey(&["run", &file, "--wait"]);
+    let run = node.covey(&["run", &file, "--wait", "--timeout", "90s"]);
     assert!(run.status.success(), "{run:?}");
     let script = "echo $PORT_SECURE > /a/file && ! echo >> /b/file && ! echo >> /bound/file \
                   && test -c /dev/net/tun && /busybox cat /b/file /bound/file";
