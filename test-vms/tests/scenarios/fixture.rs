@@ -326,6 +326,26 @@ health = {{ http = "/healthz", port = "http", interval = "1s", timeout = "5s" }}
         })
     }
 
+    /// Like [`Cell::wait_running`], and then waits until each task accepts connections on its port `http`. A task is
+    /// `running` as soon as its process has started, which is before it listens.
+    pub(crate) fn wait_listening(
+        &self,
+        seen_by: &str,
+        job: &str,
+        count: usize,
+        on: &[String],
+    ) -> BTreeMap<u64, Task> {
+        let tasks = self.wait_running(seen_by, job, count, on);
+        for task in tasks.values() {
+            self.wait(&format!("{job}/{} listens", task.index), || {
+                let mut bash = self.exec(&task.node, "/bin/bash").unwrap();
+                let output = bash.args(["-c", r#"exec 3<>"$0""#, &task.bash_socket()]).output().unwrap();
+                if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+            });
+        }
+        tasks
+    }
+
     /// The PIDs of all web server containers on a host, read from the kernel, independent of what the agents report.
     pub(crate) fn containers(&self, host: &str) -> Vec<i64> {
         let serves = |process: &(i32, Vec<u8>)| process.1.starts_with(b"/hello\0");

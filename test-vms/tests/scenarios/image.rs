@@ -72,7 +72,7 @@ fn a_node_that_is_cut_off_from_the_registry_pulls_through_a_proxy() {
     let job = fs::read_to_string(cell.web_job("web", 1)).unwrap();
     let job = job.replace("hello:1", &format!("{REGISTRY}/web:1"));
     cell.submit("h2", &cell.file("web.toml", &format!("require = ['node=h2']\n{job}")));
-    let tasks = cell.wait_running("h2", "web", 1, &names(&["h2"]));
+    let tasks = cell.wait_listening("h2", "web", 1, &names(&["h2"]));
     assert!(cell.http_get(&tasks[&0], "/healthz").contains("200 OK"));
     cell.wait("an event names the proxy", || {
         let events = cell.json("h2", &["events", "--kind", "fetched"]).unwrap().to_string();

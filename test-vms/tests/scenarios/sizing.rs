@@ -34,16 +34,8 @@ impl<'a> Server<'a> {
 
     /// Waits until the `count` tasks of a job respond to requests.
     fn wait_for(cell: &'a Cell, job: &str, count: usize) -> Vec<Self> {
-        let mut servers = Vec::new();
-        for task in cell.wait_running("h1", job, count, &names(&["h1"])).into_values() {
-            cell.wait(&format!("{job}/{} listens", task.index), || {
-                let mut bash = cell.exec("h1", "/bin/bash").unwrap();
-                let output = bash.args(["-c", r#"exec 3<>"$0""#, &task.bash_socket()]).output().unwrap();
-                if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
-            });
-            servers.push(Self { cell, job: job.to_owned(), task });
-        }
-        servers
+        let tasks = cell.wait_listening("h1", job, count, &names(&["h1"]));
+        tasks.into_values().map(|task| Self { cell, job: job.to_owned(), task }).collect()
     }
 
     fn allocate(&self, bytes: u64) {

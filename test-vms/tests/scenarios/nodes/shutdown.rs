@@ -17,14 +17,8 @@ fn start_batch(cell: &Cell, host: &str) -> i64 {
          command = ['/hello', '--listen', ':${{PORT_http}}']\nports = ['http']\n"
     );
     cell.submit(host, &cell.file("long.toml", &text));
-    let task = cell.wait_running(host, "long", 1, &names(&[host])).remove(&0).unwrap();
     // Once it listens, it also handles signals.
-    let probe = format!("bash -c 'exec 3<>{}' && echo open || true", task.bash_socket());
-    cell.wait("the batch task listens", || match cell.run_script(host, &probe) {
-        said if said == "open\n" => Ok(()),
-        said => Err(said),
-    });
-    task.pid
+    cell.wait_listening(host, "long", 1, &names(&[host]))[&0].pid
 }
 
 /// Starts a server with a volume on `host`, and writes a file into the volume.

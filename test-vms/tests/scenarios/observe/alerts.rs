@@ -68,7 +68,7 @@ fn alerts_outlive_the_placer_and_are_resolved_by_the_next() {
     cell.covey(safe, &["alert", "set", &cell.file("receivers.toml", &receivers)]).unwrap();
     let job = std::fs::read_to_string(cell.band_job("web", "batch", RULES)).unwrap();
     cell.run(safe, &cell.file("web.toml", &format!("prefer = ['node={placer}']\n{job}")));
-    let task = cell.wait_running(safe, "web", 1, std::slice::from_ref(&placer)).remove(&0).unwrap();
+    let task = cell.wait_listening(safe, "web", 1, std::slice::from_ref(&placer)).remove(&0).unwrap();
     let old = got("old", "firing");
     cell.http_get(&task, "/alloc?mib=1");
     let full = got("full", "firing");

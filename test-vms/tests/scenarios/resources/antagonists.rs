@@ -19,7 +19,7 @@ volumes = [{ tmpfs = "64MiB", path = "/scratch" }]"#;
         cell.run("h1", &cell.band_job(name, band, keys));
     }
     let [web, bomb, hider] =
-        ["web", "bomb", "hider"].map(|name| cell.wait_running("h1", name, 1, &names(&["h1"]))[&0].clone());
+        ["web", "bomb", "hider"].map(|name| cell.wait_listening("h1", name, 1, &names(&["h1"]))[&0].clone());
 
     cell.http_get(&bomb, "/fork");
     let forks = || {

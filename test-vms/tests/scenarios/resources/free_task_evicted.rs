@@ -15,7 +15,7 @@ fn a_free_task_is_evicted_and_runs_elsewhere() {
         cell.run("h1", &cell.band_job(name, band, &keys));
     }
     let here = names(&["h1"]);
-    let before = ["web", "sums", "rest"].map(|name| cell.wait_running("h1", name, 1, &here)[&0].clone());
+    let before = ["web", "sums", "rest"].map(|name| cell.wait_listening("h1", name, 1, &here)[&0].clone());
     cell.covey("h1", &["undrain", "h2"]).unwrap();
     let [web, sums, rest] = &before;
     // The free task alone must be enough, also if production stalls on a busy machine and gets twice the headroom.

@@ -15,7 +15,7 @@ fn a_shrinking_host_evicts_the_free_band() {
         cell.run("h1", &cell.band_job(name, band, &keys));
     }
     let [web, rest] =
-        ["web", "rest"].map(|name| cell.wait_running("h1", name, 1, &names(&["h1"]))[&0].clone());
+        ["web", "rest"].map(|name| cell.wait_listening("h1", name, 1, &names(&["h1"]))[&0].clone());
     assert!(cell.http_get(&web, "/alloc?mib=110").contains("110 MiB kept"));
     assert!(cell.http_get(&rest, "/alloc?mib=200").contains("200 MiB kept"));
 
