@@ -56,6 +56,8 @@ pub(crate) struct Request<'a> {
 pub(crate) enum Purpose {
     /// The jobs are only displayed, so nothing is built and the cell need not be reachable.
     Show,
+    /// Like `Show`, but the user gets job files to review, so Traefik's labels become domains.
+    Convert,
     Run,
 }
 
@@ -121,7 +123,7 @@ pub(crate) async fn read(
     purpose: Purpose,
     session: &Session,
 ) -> Result<Converted, Failure> {
-    let (input, first) = input(request)?;
+    let (input, first) = input(request, purpose)?;
     let owner = request.owner.map_or(current_user(), String::as_str);
     let cell = ask_cell(owner, session).await;
     let mut facts = Facts::default();
@@ -159,10 +161,10 @@ pub(crate) async fn read(
     notes.iter().for_each(|note| say!("{}", printable(&note.to_string())));
     match purpose {
         Purpose::Run => disk.send_images(session).await?,
-        Purpose::Show if disk.has_images() => {
+        Purpose::Show | Purpose::Convert if disk.has_images() => {
             say!("note: only `covey run` sends the images with large files")
         }
-        Purpose::Show => {}
+        Purpose::Show | Purpose::Convert => {}
     }
     let documents: Vec<Value> = stack.jobs.iter().map(|job| job.document.clone()).collect();
     let origin = Origin {
@@ -185,7 +187,7 @@ pub(crate) async fn read(
 }
 
 /// Returns the converter's input and the absolute path of the first file.
-fn input(request: &Request<'_>) -> Result<(Input, PathBuf), Failure> {
+fn input(request: &Request<'_>, purpose: Purpose) -> Result<(Input, PathBuf), Failure> {
     let first = request.files.first().map_or("", String::as_str);
     let unreadable = |source| JobFileError::Read { file: first.to_owned(), source };
     let absolute = path::absolute(first).map_err(unreadable)?;
@@ -200,6 +202,7 @@ fn input(request: &Request<'_>) -> Result<(Input, PathBuf), Failure> {
         profiles: request.options.profile.clone(),
         env_files: request.options.env_file.clone(),
         variables: variables.collect(),
+        converts_traefik_labels: purpose == Purpose::Convert,
     };
     Ok((input, directory.join(absolute.file_name().unwrap_or_default())))
 }
@@ -263,7 +266,7 @@ async fn pull_images(stack: &Stack, purpose: Purpose, session: &Session) -> Resu
     let images: BTreeMap<_, _> =
         stack.jobs.iter().filter(|job| job.pulls).map(|job| (&job.image, job)).collect();
     for (image, job) in images {
-        if purpose == Purpose::Show {
+        if purpose != Purpose::Run {
             say!("note: only `covey run` asks the registry for a newer {}", printable(image));
             continue;
         }
@@ -312,7 +315,7 @@ async fn describe_images(
                 errors.push(error_at(&place, why.message, why.hint))
             }
             (Err(why), Purpose::Run) => return Err(why),
-            (Err(why), Purpose::Show) => {
+            (Err(why), Purpose::Show | Purpose::Convert) => {
                 say!(
                     "note: the ports that {} exposes are missing: {}",
                     printable(&image),

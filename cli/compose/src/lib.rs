@@ -60,6 +60,8 @@ pub struct Input {
     pub env_files: Vec<PathBuf>,
     /// The client's environment.
     pub variables: BTreeMap<String, String>,
+    /// Whether Traefik's labels become public domains. Set this only if the user reviews the jobs before they run.
+    pub converts_traefik_labels: bool,
 }
 
 /// Information from the cell that the conversion needs.

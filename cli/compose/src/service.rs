@@ -32,6 +32,7 @@ pub(crate) struct Project<'a> {
     pub(crate) top: &'a Node,
     pub(crate) disk: &'a dyn Disk,
     pub(crate) facts: &'a Facts,
+    pub(crate) converts_traefik_labels: bool,
     pub(crate) variables: Variables,
     pub(crate) notes: Vec<Message>,
     pub(crate) secrets: BTreeMap<String, Vec<u8>>,

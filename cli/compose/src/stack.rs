@@ -32,6 +32,7 @@ pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> Result<Stack, V
         top: &top,
         disk,
         facts,
+        converts_traefik_labels: input.converts_traefik_labels,
         variables,
         notes,
         secrets,

@@ -1,7 +1,8 @@
 //! Converts the labels of Traefik's HTTP routers into `domain`.
 //!
 //! A domain is open to the internet. So if any router of a service might restrict access in a way that
-//! covey cannot reproduce, none of its routers is converted.
+//! covey cannot reproduce, none of its routers is converted. Traefik's own configuration can restrict access too,
+//! so only `covey compose convert` converts labels. Other commands suggest the domains in a note.
 
 use std::collections::BTreeMap;
 
@@ -162,6 +163,15 @@ impl Service<'_> {
         let exposed = project.facts.images.get(&self.job.image).and_then(|image| image.ports.first());
         let default_port = self.ports.first().into_iter().chain(exposed).min().copied();
         match labels.routes(default_port) {
+            Ok(routes) if !project.converts_traefik_labels => {
+                let routes: Vec<String> =
+                    routes.iter().map(|(place, port)| format!("{place}={port}")).collect();
+                let routes = routes.join(", ");
+                let note =
+                    at.says("Traefik's labels have no effect here: a domain would be open to everybody");
+                let hint = format!("`x-covey: {{ domain: [{routes}] }}` makes the service public");
+                project.notes.push(note.hint(hint));
+            }
             Ok(routes) => {
                 for (place, port) in routes {
                     self.push(&["domain"], format!("{place}={port}"), at);

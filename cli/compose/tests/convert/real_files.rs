@@ -74,6 +74,20 @@ fn routed(label: &str) -> String {
     format!("expose: [81], labels: ['traefik.http.routers.r.rule=Host(`a.org`)', 'traefik.{label}']")
 }
 
+/// Converts the service of `routed` as `covey compose convert` does.
+fn converted_for_review(label: &str) -> compose::Stack {
+    let text = one(&routed(label));
+    with(&[("c.yaml", &text)], &Facts::default(), |input| input.converts_traefik_labels = true).unwrap()
+}
+
+#[test]
+fn by_default_traefiks_labels_only_suggest_a_domain() {
+    let stack = stack(&[("c.yaml", &one(&routed("enable=true")))]);
+    assert!(job(&stack, "shop-a")["domain"].is_null());
+    assert!(notes(&stack).contains("x-covey: { domain: [a.org=81] }"), "{}", notes(&stack));
+    assert_converted(&[("x-covey: { domain: [a.org=81] }", "/domain", json!(["a.org=p81"]))]);
+}
+
 #[test]
 fn traefiks_host_rules_become_domains() {
     for (label, wanted) in [
@@ -85,7 +99,7 @@ fn traefiks_host_rules_become_domains() {
             json!(["a.org=p81", "b.org/api=p81"]),
         ),
     ] {
-        assert_converted(&[(routed(label).as_str(), "/domain", wanted)]);
+        assert_eq!(job(&converted_for_review(label), "shop-a")["domain"], wanted, "{label}");
     }
 }
 
@@ -98,7 +112,7 @@ fn a_service_that_traefik_may_protect_gets_no_domain() {
         "http.routers.s.rule=Host(`b.org`) && ClientIP(`10.0.0.1`)",
         "http.routers.s.rule=Host(`app.localhost`)",
     ] {
-        let stack = stack(&[("c.yaml", &one(&routed(label)))]);
+        let stack = converted_for_review(label);
         assert!(job(&stack, "shop-a")["domain"].is_null(), "{label}");
         assert!(notes(&stack).contains("Traefik's labels have no effect"), "{label}");
     }

@@ -98,7 +98,7 @@ async fn stop_predecessors(
 pub(crate) async fn convert(args: Compose, session: &Session) -> Result<(), Failure> {
     let Compose::Convert { files, options } = args;
     let request = Request { files: &files, options: &options, owner: None, sets: &[] };
-    let converted = compose_file::read(&request, Purpose::Show, session).await?;
+    let converted = compose_file::read(&request, Purpose::Convert, session).await?;
     for name in converted.secrets.keys() {
         say!("note: these job files need a secret: covey secret set {} < FILE", printable(name));
     }
