@@ -2,6 +2,7 @@
 
 mod after;
 mod changes;
+mod finished;
 mod indexes;
 mod sizing;
 mod system;
@@ -380,16 +381,6 @@ impl DesiredJob {
             return Change::None;
         }
         change_of(self.settled(index).map_or(&self.changes, |settled| &settled.changes), version, index)
-    }
-
-    /// Whether the copy is a service's task that has finished, and no new version or requested restart makes it
-    /// run again. Its node keeps the record for that long, because the ledger has no entry for it.
-    pub fn stays_finished(&self, copy: &Report) -> bool {
-        let index = copy.key.index;
-        copy.is_finished_service()
-            && self.template(index).is_some_and(|task| task.container.may_finish)
-            && self.change(copy.version, index) != Change::Restart
-            && copy.restart_at >= self.restart_at(index)
     }
 
     /// Whether the index has been released to a new version in which no task has passed its watch yet.

@@ -190,6 +190,8 @@ pub enum RunEvent {
     Throttled(String),
     /// The result of a health check. Repeated successes may be omitted.
     Health { check: Check, ok: bool, text: String },
+    /// The command of a health check was killed at its timeout, which counts as a failure.
+    CheckTimedOut { check: Check, text: String },
     /// Enough of the container's ports are open. Sent in response to `AwaitPorts`.
     Listening,
     /// New connections are no longer routed to the container. Sent in response to `Withdraw`.

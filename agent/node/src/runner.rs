@@ -300,9 +300,13 @@ impl Runner {
         let length = Duration::from_millis(health.timeout_ms);
         let task = spawn_for(
             run,
-            probe::watch(check, health, of, good, move |ok, text| {
+            probe::watch(check, health, of, good, move |probe::Attempt { ok, timed_out, text }| {
                 if ok || !containers.pauses.was_frozen_within(run, length) {
-                    node.tell(Event::Run { run, event: RunEvent::Health { check, ok, text } });
+                    let event = match timed_out {
+                        true => RunEvent::CheckTimedOut { check, text },
+                        false => RunEvent::Health { check, ok, text },
+                    };
+                    node.tell(Event::Run { run, event });
                 }
                 true
             }),

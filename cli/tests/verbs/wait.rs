@@ -113,6 +113,26 @@ fn with_a_health_check_tasks_must_be_healthy() {
 }
 
 #[test]
+fn a_task_does_not_count_before_the_check_of_its_image_passes() {
+    let fake = fake(|_| {
+        let unchecked = json!({
+            "name": "web", "owner": "root", "state": "running", "count": 2, "version": 1,
+            "document": {"task": {"ready": {"from_image": true}}},
+            "tasks": [task(0, "running", Some(true), None), task(1, "running", None, None)],
+            "settled": {"state": "not_yet"},
+        });
+        vec![
+            item(unchecked),
+            Step::Lasts,
+            job("yes", &[task(0, "running", Some(true), None), task(1, "running", Some(true), None)]),
+            end(),
+        ]
+    });
+    let done = fake.covey(&["run", "--wait", "--timeout", "60s", &fake.file("web.toml", WEB)]);
+    assert!(done.err.contains("1 of 2 running and healthy, 1 not healthy yet"), "{done:?}");
+}
+
+#[test]
 fn without_a_health_check_the_required_running_time_is_shown() {
     let mut young = task(1, "running", None, None);
     young["settling_ms"] = json!(3_000);

@@ -137,6 +137,9 @@ pub struct Offer {
     pub victims: Vec<Victim>,
     /// The alternatives that the placer considered before choosing victims, as a clause for the event text.
     pub alternatives: Option<String>,
+    /// Set if this task of a service has finished on another node. The node stores that outcome and runs nothing.
+    #[serde(default, skip_serializing_if = "model::is_default")]
+    pub finished: bool,
 }
 
 /// Where a task ran before it was offered to this node.
@@ -162,6 +165,7 @@ impl Offer {
             profile: None,
             victims: Vec::new(),
             alternatives: None,
+            finished: false,
         }
     }
 }

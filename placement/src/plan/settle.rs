@@ -3,7 +3,7 @@
 use alloc::{format, string::ToString, vec::Vec};
 use core::ops::Range;
 
-use ledger::Completion;
+use ledger::{Completion, FinishedRun};
 use model::{
     change::Change,
     ids::{Generation, TaskKey},
@@ -60,6 +60,8 @@ pub(crate) struct JobProgress<'a> {
     /// Indexes whose copy has ended, or is stopping on a draining node. They start again once the node has
     /// forgotten that copy.
     pub(super) ended: Vec<u32>,
+    /// The finished runs of a service that the ledger does not know yet.
+    pub(super) finished: Vec<FinishedRun>,
     /// Copies that are waiting on their node for victims to stop.
     pub(super) preempting: Vec<Copy<'a>>,
     pub(super) occupancy: Occupancy<'a>,
@@ -87,6 +89,7 @@ impl<'a> JobProgress<'a> {
             evacuating: Vec::new(),
             stopping: Vec::new(),
             ended: Vec::new(),
+            finished: Vec::new(),
             preempting: Vec::new(),
             occupancy: Occupancy::default(),
             placed: Vec::new(),
@@ -233,7 +236,8 @@ fn settle_name<'a>(
     }
     let mut copies = of_name.iter().flat_map(|(_, here)| &here.copies);
     let has_ended = copies.any(|copy| copy.has_ended() && !now.wanted.stays_finished(copy.report));
-    has_ended || of_name.len() > 1 || now.down.contains(index) || now.listed() > listed
+    let is_unrecorded = now.finished.last().is_some_and(|run| run.index == index);
+    has_ended || is_unrecorded || of_name.len() > 1 || now.down.contains(index) || now.listed() > listed
 }
 
 /// Handles an index that should run and has copies or offers. Returns why it is pending, if it is.
@@ -317,6 +321,10 @@ fn settle_copy<'a>(
         now.down.add(key.index, DownCause::Ordered);
     }
     if now.wanted.stays_finished(copy.report) {
+        now.finished.extend(now.wanted.unrecorded_run(copy.report));
+        if now.wanted.has_exited_instead_of_serving(copy.report) {
+            now.down.add(key.index, DownCause::Ordered);
+        }
         return None;
     }
     if copy.has_ended() {

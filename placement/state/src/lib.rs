@@ -125,7 +125,7 @@ pub use crate::{
         index::JobIndex,
         leases::{Holder, IndexName, Lease, LeaseChanges, Leases},
         origin::{MAX_ORIGIN_BYTES, Origin},
-        record::{Asked, Completion, JobRecord, Measured, VersionRecord},
+        record::{Asked, Completion, FinishedRun, JobRecord, Measured, VersionRecord},
         schedule::{
             BatchFailure, PredecessorEnd, RunTime, ScheduleState, ScheduledRun, SkipCause, Skipped,
             TimedAction, TimedStep,

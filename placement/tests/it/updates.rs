@@ -1,5 +1,6 @@
 //! Updates in stages: the ledger's list of released indexes, and the steps by which the placer extends it.
 
+mod finished;
 pub(crate) mod groups;
 pub(crate) mod protection;
 pub(crate) mod start_first;

@@ -261,6 +261,7 @@ impl World {
             self.node(stop.node.0).offers.remove(&stop.key);
         }
         for (node, key) in &plan.forgets {
+            self.view.note_forget(*key, *node);
             self.end(*node, *key);
         }
         for keep in &plan.keeps {

@@ -21,8 +21,19 @@ use crate::{
 
 impl NodeCore {
     pub(crate) fn on_offer(&mut self, offer: Offer) {
-        let Offer { key, generation, version, spec, remark, moved, beside, profile, victims, alternatives } =
-            offer;
+        let Offer {
+            key,
+            generation,
+            version,
+            spec,
+            remark,
+            moved,
+            beside,
+            profile,
+            victims,
+            alternatives,
+            finished,
+        } = offer;
         let copy = CopyId { key, generation };
         if self.answer_known_offer(copy) {
             return;
@@ -33,8 +44,10 @@ impl NodeCore {
         self.update_task_list();
         // A successor does not preempt, because its report could not show which victims it is waiting for.
         let victims = if beside.is_some() { Vec::new() } else { victims };
-        let room =
-            self.admit(copy, beside, &spec).and_then(|()| self.find_room(&spec, &victims, alternatives));
+        let room = self.admit(copy, beside, &spec).and_then(|()| match finished {
+            true => Ok(Default::default()),
+            false => self.find_room(&spec, &victims, alternatives),
+        });
         let (ports, preemption) = match room {
             Ok(room) => room,
             Err(refused) => {
@@ -59,9 +72,9 @@ impl NodeCore {
             restarts: 0,
             restart_at: spec.restart_at,
             failures: 0,
-            exit: None,
-            outcome: None,
-            reason: None,
+            exit: finished.then_some(Exit { code: Some(0), signal: None, cause: Cause::Exited }),
+            outcome: finished.then_some(State::Succeeded),
+            reason: finished.then(|| "it has already finished on another node".to_string()),
             remark: remark.clone(),
             since_ms: self.now.wall_ms,
             stopping: None,
@@ -87,9 +100,11 @@ impl NodeCore {
         task.not_before = self.successor_backoff(&task.record).unwrap_or(task.not_before);
         self.vacancies.remove(&(task.record.spec.job.clone(), key.index));
         self.tasks.insert(copy, task);
-        self.choose_memory_limit(copy);
-        // Without a free address, the task is accepted anyway, and its start waits for one.
-        self.allocate_address(copy);
+        if !finished {
+            self.choose_memory_limit(copy);
+            // Without a free address, the task is accepted anyway, and its start waits for one.
+            self.allocate_address(copy);
+        }
         if let Some(session) = self.session.as_mut() {
             session.kept.insert(copy);
         }

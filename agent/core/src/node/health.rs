@@ -1,7 +1,7 @@
 //! Health checks. After enough failures in a row a run is restarted (startup, live) or marked as not ready (ready).
 
 use model::{
-    job::{Check, Probe},
+    job::{Check, Probe, quantity::format_duration},
     task::{Cause, State},
 };
 
@@ -13,6 +13,15 @@ use crate::{
     event::{Action, RunId},
     record::{CheckResults, CopyId},
 };
+
+/// How one attempt of a check has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CheckOutcome {
+    Passed,
+    Failed,
+    /// The command of the check was killed at its timeout.
+    TimedOut,
+}
 
 /// Health check results of one run.
 #[derive(Debug, Clone, Copy, Default)]
@@ -145,19 +154,29 @@ impl NodeCore {
         self.save(copy.key);
     }
 
-    pub(crate) fn on_health(&mut self, copy: CopyId, check: Check, ok: bool, text: &str) {
+    pub(crate) fn on_health(&mut self, copy: CopyId, check: Check, outcome: CheckOutcome, text: &str) {
         let now = self.now.mono_ms;
         let Some(task) = self.tasks.get_mut(&copy).filter(|task| task.goal == Goal::Run) else { return };
         let (Some(health), Some(run)) = (task.record.spec.check(check), task.run.as_mut()) else { return };
         let Stage::Running { since, ran_ms, .. } = run.stage else { return };
         let came_up = run.checks.startup.good == Some(true);
         let said = run.checks.state_mut(check);
-        if ok {
+        if outcome == CheckOutcome::Passed {
             said.failed = 0;
             if said.good.replace(true) != Some(true) {
                 self.on_check_passed(copy, check, text);
             }
             return;
+        }
+        let timeout = (outcome == CheckOutcome::TimedOut).then(|| {
+            format!("the command did not end within {} and was killed", format_duration(health.timeout_ms))
+        });
+        // Reaching the limit of failures can take minutes, so tell a waiting user about the first timeout.
+        if let Some(timeout) = &timeout
+            && said.good.is_none()
+        {
+            task.record.reason = Some(format!("a {check} check failed: {timeout}"));
+            self.dirty.insert(copy.key);
         }
         // Before the first success, failures within `start_ms` do not count.
         let runs_for = now.saturating_sub(since).saturating_add(ran_ms);
@@ -174,7 +193,10 @@ impl NodeCore {
         let text = format!("{failed}: {text}");
         // Reasons are visible to all users, so omit the command and its output, which may contain passwords.
         let reason = match health.probe {
-            Probe::Command { .. } => format!("{failed}: `covey events` has the output"),
+            Probe::Command { .. } => match timeout {
+                Some(timeout) => format!("{failed}: {timeout}; `covey events` has the output"),
+                None => format!("{failed}: `covey events` has the output"),
+            },
             Probe::Http { .. } | Probe::Tcp { .. } => text.clone(),
         };
         self.dirty.insert(copy.key);

@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::{
     NodeCore,
+    health::CheckOutcome,
     strict::LEASE_ENDED_REASON,
     task::{Goal, Stage, Task},
 };
@@ -80,7 +81,11 @@ impl NodeCore {
             (RunEvent::Listening, Stage::Running { .. }) => self.on_listening(copy),
             (RunEvent::Withdrawn, Stage::Running { .. }) => run.withdrawal.on_done(self.now.mono_ms),
             (RunEvent::Health { check, ok, text }, Stage::Running { .. }) => {
-                self.on_health(copy, check, ok, &text)
+                let outcome = if ok { CheckOutcome::Passed } else { CheckOutcome::Failed };
+                self.on_health(copy, check, outcome, &text)
+            }
+            (RunEvent::CheckTimedOut { check, text }, Stage::Running { .. }) => {
+                self.on_health(copy, check, CheckOutcome::TimedOut, &text)
             }
             _ => return,
         }

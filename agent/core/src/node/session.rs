@@ -293,7 +293,7 @@ impl NodeCore {
             }
             return;
         }
-        task.stored = Stored::NextRun;
+        task.stored = if task.record.outcome.is_some() { Stored::Outcome } else { Stored::NextRun };
         let text = match task.is_on_trial() {
             true => "accepted by this node, beside the older copy until it is ready",
             false => "accepted by this node",

@@ -130,8 +130,21 @@ impl Active {
         let PlannedOffer { node, key, version, spec, remark, beside, victims, alternatives } = planned;
         let mut spec = Arc::unwrap_or_clone(spec);
         spec.sizing.quota = self.quota_share(&spec);
-        let offer =
-            Offer { key, generation, version, spec, remark, moved, beside, profile, victims, alternatives };
+        let finished = beside.is_none()
+            && self.intent.by_uid(key.uid).is_some_and(|wanted| wanted.has_finished_before(key.index));
+        let offer = Offer {
+            key,
+            generation,
+            version,
+            spec,
+            remark,
+            moved,
+            beside,
+            profile,
+            victims,
+            alternatives,
+            finished,
+        };
         self.send_or_hold(node, Box::new(offer));
     }
 

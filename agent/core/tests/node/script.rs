@@ -33,7 +33,7 @@ use crate::node::{
 };
 
 /// Number of scripts, so that none can vanish unnoticed.
-const SCRIPTS: usize = 112;
+const SCRIPTS: usize = 114;
 
 #[test]
 fn scripts() {
@@ -394,6 +394,7 @@ impl Stage {
             "withdrawn" => RunEvent::Withdrawn,
             // `healthy RUN [startup|ready]`
             "healthy" => RunEvent::Health { check: check(words), ok: true, text: "200".into() },
+            "check-hangs" => RunEvent::CheckTimedOut { check: check(words), text: "no end".into() },
             "unhealthy" => RunEvent::Health { check: check(words), ok: false, text: "503".into() },
             _ => return None,
         })
@@ -426,6 +427,7 @@ impl Stage {
                 moved: None,
                 beside: option(words, "beside").map(|older| numbers::<3>(older).into()),
                 profile: None,
+                finished: words.contains(&"finished"),
                 victims: victims(option(words, "victims").unwrap_or_default()),
                 alternatives: words.contains(&"alternatives").then(|| "no other node has room".to_string()),
             })),

@@ -52,7 +52,7 @@ pub(crate) fn offered(words: &[&str]) -> TaskSpec {
     for word in words {
         match word.split_once('=') {
             // These words describe the offer, not the task.
-            None if matches!(*word, "remark" | "alternatives") => {}
+            None if matches!(*word, "remark" | "finished" | "alternatives") => {}
             Some(("beside" | "version" | "victims", _)) => {}
             None if *word == "batch" => spec.kind = Kind::Batch,
             None if *word == "may-finish" => spec.container.may_finish = true,

@@ -35,6 +35,20 @@ pub(crate) enum Target {
     },
 }
 
+/// The result of running a check once.
+pub(crate) struct Attempt {
+    pub(crate) ok: bool,
+    /// Whether the check is a command that was killed at its timeout.
+    pub(crate) timed_out: bool,
+    pub(crate) text: String,
+}
+
+impl Attempt {
+    fn new(ok: bool, text: String) -> Attempt {
+        Attempt { ok, timed_out: false, text }
+    }
+}
+
 /// The initial retry delay for a task that has not been healthy yet. It grows with the elapsed time, up to
 /// the check's interval.
 const FIRST_RETRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -61,7 +75,7 @@ pub(crate) async fn watch(
     health: Health,
     of: Target,
     mut good: bool,
-    mut tell: impl FnMut(bool, String) -> bool,
+    mut tell: impl FnMut(Attempt) -> bool,
 ) {
     let interval = Duration::from_millis(health.interval_ms.max(1));
     let command = match (&of, &health.probe) {
@@ -81,14 +95,18 @@ pub(crate) async fn watch(
     let mut next_counted = first;
     loop {
         let begun = Instant::now();
-        let (ok, text) = match (&of, &command) {
+        let attempt = match (&of, &command) {
             (_, Some(Ok(command))) => command.once(health.timeout_ms).await,
-            (_, Some(Err(why))) => (false, why.clone()),
-            (Target::Port(to), None) => once(&health, *to).await,
-            (Target::Container { .. }, None) => (false, "there is no port to check".to_string()),
+            (_, Some(Err(why))) => Attempt::new(false, why.clone()),
+            (Target::Port(to), None) => {
+                let (ok, text) = once(&health, *to).await;
+                Attempt::new(ok, text)
+            }
+            (Target::Container { .. }, None) => Attempt::new(false, "there is no port to check".to_string()),
         };
+        let ok = attempt.ok;
         let counts = ok || begun >= next_counted;
-        let go_on = !counts || ok && good || tell(ok, text);
+        let go_on = !counts || ok && good || tell(attempt);
         if !go_on || ok && check == Check::Startup {
             return;
         }
@@ -113,7 +131,7 @@ pub async fn run_command(
     words: Vec<String>,
     timeout_ms: u64,
 ) -> Result<(), String> {
-    let (ok, text) = Command::new(exe, bundle, words).await?.once(timeout_ms).await;
+    let Attempt { ok, text, .. } = Command::new(exe, bundle, words).await?.once(timeout_ms).await;
     if ok { Ok(()) } else { Err(text) }
 }
 
@@ -164,7 +182,7 @@ impl Command {
     }
 
     /// Runs the command once, until it ends. It is killed after the timeout, so checks never overlap.
-    async fn once(&self, timeout_ms: u64) -> (bool, String) {
+    async fn once(&self, timeout_ms: u64) -> Attempt {
         let exe = self.exe.clone();
         let bundle = self.bundle.clone();
         let exec = self.exec.clone();
@@ -173,18 +191,24 @@ impl Command {
         let shown = &self.shown;
         let output = match ran {
             Ok(Ok(output)) => output,
-            Ok(Err(why)) => return (false, format!("`{shown}` was not run: {why}")),
-            Err(why) => return (false, format!("`{shown}` was not run: {why}")),
+            Ok(Err(why)) => return Attempt::new(false, format!("`{shown}` was not run: {why}")),
+            Err(why) => return Attempt::new(false, format!("`{shown}` was not run: {why}")),
         };
         let line = last_line(&String::from_utf8_lossy(&output.text));
         let said = if line.is_empty() { String::new() } else { format!(": {line}") };
         match output.status {
-            None => (false, format!("`{shown}` did not end within {timeout_ms} ms{said}")),
+            None => {
+                let text = format!("`{shown}` did not end within {timeout_ms} ms{said}");
+                Attempt { ok: false, timed_out: true, text }
+            }
             Some(status) => match (status.code, status.signal) {
-                (Some(code), _) => (code == 0, format!("`{shown}` exited with code {code}{said}")),
-                (None, signal) => {
-                    (false, format!("`{shown}` was killed by signal {}{said}", signal.unwrap_or_default()))
+                (Some(code), _) => {
+                    Attempt::new(code == 0, format!("`{shown}` exited with code {code}{said}"))
                 }
+                (None, signal) => Attempt::new(
+                    false,
+                    format!("`{shown}` was killed by signal {}{said}", signal.unwrap_or_default()),
+                ),
             },
         }
     }
@@ -315,7 +339,7 @@ mod tests {
         let no = "HTTP/1.1 500 No\r\ncontent-length: 0\r\n\r\n";
         let to = server(vec![OK, OK, no, "nonsense\r\n\r\n", ""]).await;
         let mut seen = Vec::new();
-        watch(Check::Live, health(), Target::Port(to), false, |ok, text| {
+        watch(Check::Live, health(), Target::Port(to), false, |Attempt { ok, text, .. }| {
             seen.push((ok, text.replace(&to.to_string(), "TO")));
             seen.len() < 4
         })
@@ -334,7 +358,7 @@ mod tests {
         let patient = Health { interval_ms: 200, timeout_ms: 50, ..health() };
         let mut seen = Vec::new();
         let begun = Instant::now();
-        watch(Check::Live, patient, Target::Port(to), true, |ok, _| {
+        watch(Check::Live, patient, Target::Port(to), true, |Attempt { ok, .. }| {
             seen.push((ok, begun.elapsed() >= Duration::from_millis(200 * (seen.len() as u64 + 1))));
             seen.len() < 2
         })
@@ -346,7 +370,7 @@ mod tests {
     async fn the_startup_check_ends_with_its_success() {
         let to = server(vec!["HTTP/1.1 404 No\r\n\r\n", OK]).await;
         let mut seen = Vec::new();
-        watch(Check::Startup, health(), Target::Port(to), false, |ok, _| {
+        watch(Check::Startup, health(), Target::Port(to), false, |Attempt { ok, .. }| {
             seen.push(ok);
             true
         })
@@ -360,7 +384,7 @@ mod tests {
         let to = server(vec![no, no, no, no, OK]).await;
         let rare = Health { interval_ms: 3_600_000, timeout_ms: 60_000, ..health() };
         let mut seen = Vec::new();
-        watch(Check::Live, rare, Target::Port(to), false, |ok, _| {
+        watch(Check::Live, rare, Target::Port(to), false, |Attempt { ok, .. }| {
             seen.push(ok);
             !ok
         })

@@ -65,6 +65,9 @@ struct Seen<'a> {
     is_watched: bool,
 }
 
+/// Limits the size of a ledger entry. Further finished runs follow in the next step.
+const MAX_RUNS_PER_STEP: usize = 1_000;
+
 /// What to do next for a job.
 enum Next {
     Step(UpdateStep),
@@ -95,12 +98,21 @@ pub(crate) fn update_steps(
     for (wanted, nodes) in node_changes.values() {
         propose(wanted, 0, wanted.record.nodes.seq + 1, UpdateStep::Nodes(nodes.clone()), cell, plan);
     }
+    for now in jobs.iter().filter(|now| !now.finished.is_empty()) {
+        if !node_changes.contains_key(&now.wanted.uid()) {
+            let runs = now.finished.iter().copied().take(MAX_RUNS_PER_STEP).collect();
+            // These numbers cannot collide with any other step.
+            propose(now.wanted, u64::MAX, u32::MAX, UpdateStep::TasksFinished { runs }, cell, plan);
+        }
+    }
     // Until all nodes have reported, tasks seem to be missing.
     if !cell.all_reported() {
         return;
     }
     let view = cell.view;
-    for &JobProgress { wanted, locations, .. } in jobs.iter().filter(|now| has_steps(now.wanted)) {
+    for &JobProgress { wanted, locations, .. } in
+        jobs.iter().filter(|now| now.finished.is_empty() && has_steps(now.wanted))
+    {
         let (Ok(job), false) = (&wanted.job, node_changes.contains_key(&wanted.uid())) else { continue };
         if let Some(at) = freeze::served(cell, wanted, locations) {
             // These numbers cannot collide with a step of an update.
@@ -403,6 +415,9 @@ fn failed_tasks(
             return Some(cause(1, &refused.why));
         }
         let report = copy.report;
+        if wanted.has_exited_instead_of_serving(report) {
+            return Some(cause(1, "exited with code 0, but it replaces a server and must keep running"));
+        }
         if let Some(next) = report.successor.as_ref().filter(|next| is_new(next.version, next.restart_at))
             && next.failures > retries
         {

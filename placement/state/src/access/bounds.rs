@@ -45,7 +45,8 @@ impl JobRecord {
     /// Estimates the size of the job's per-index state, in bytes. While the job runs, the bound on tasks
     /// limits this size.
     pub(crate) fn index_bytes(&self) -> u64 {
-        let states = self.finished.len() + self.restarts.len() + self.stopped_indexes.len();
+        let states =
+            self.finished.len() + self.finished_runs.len() + self.restarts.len() + self.stopped_indexes.len();
         INDEX_BYTES * (states + self.nodes.list.len()) as u64
     }
 }

@@ -44,6 +44,7 @@ impl JobRecord {
             UpdateStep::Passed { .. }
             | UpdateStep::Replaced { .. }
             | UpdateStep::Served { .. }
+            | UpdateStep::TasksFinished { .. }
             | UpdateStep::LostNodes { .. }
             | UpdateStep::Nodes(_) => false,
             UpdateStep::Release { indexes, .. } => !indexes.is_empty(),

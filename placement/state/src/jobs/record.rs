@@ -62,6 +62,9 @@ pub struct JobRecord {
     /// Indexes of batch jobs that have completed.
     #[serde(default)]
     pub finished: BTreeMap<u32, Completion>,
+    /// For each index of a service, the last run that finished by exiting with 0.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub finished_runs: BTreeMap<u32, FinishedRun>,
     /// Set if the job has a schedule, and therefore no tasks of its own.
     pub schedule: Option<ScheduleState>,
     /// Set if the job is a scheduled run.
@@ -137,6 +140,16 @@ pub struct Completion {
     /// The last requested restart that this run included (`TaskSpec::restart_at`). A failure from before the last
     /// restart is ignored; a success always counts.
     #[serde(default)]
+    pub restart_at: u64,
+}
+
+/// A run with which a service's task has finished. Unlike a [`Completion`], it is not final: a new version or a
+/// requested restart runs the task again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct FinishedRun {
+    pub index: u32,
+    pub version: Version,
+    /// The last requested restart that this run included.
     pub restart_at: u64,
 }
 
@@ -222,6 +235,7 @@ impl JobRecord {
     pub(crate) fn forget_indexes_beyond_count(&mut self) {
         let count = self.count();
         self.stopped_indexes.retain(|index| *index < count);
+        self.finished_runs.retain(|index, _| *index < count);
         if let Some(update) = self.update.as_mut() {
             update.released.retain(|index| *index < count);
         }
@@ -272,6 +286,16 @@ impl JobRecord {
             self.finished.insert(done.index, done.clone());
         }
         news
+    }
+
+    /// Records that tasks of a service have finished. Returns false if nothing changed.
+    pub(crate) fn record_finished_runs(&mut self, runs: &[FinishedRun]) -> bool {
+        let count = self.count();
+        let mut changed = false;
+        for run in runs.iter().filter(|run| run.index < count) {
+            changed |= self.finished_runs.insert(run.index, *run) != Some(*run);
+        }
+        changed
     }
 
     /// Indexes below the count that failed and have no retries left.

@@ -83,6 +83,7 @@ impl JobRecord {
         self.finished = self.first_failure().map(|done| (done.index, done.clone())).into_iter().collect();
         self.document = document.into();
         self.summary = Some(summary);
+        self.finished_runs.clear();
         self.update = None;
         self.queued = false;
         (self.versions, self.images, self.restarts, self.stopped_indexes, self.nodes) = Default::default();

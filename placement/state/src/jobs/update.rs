@@ -26,7 +26,7 @@ use model::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::submit_all::first_state;
+use super::{record::FinishedRun, submit_all::first_state};
 use crate::{
     Answer, CurrentDocument, JobRecord, Ledger, NodeUse, Rejection, UnknownFields, VersionRecord,
     answer::{CHANGED, UNCHANGED},
@@ -135,6 +135,10 @@ pub enum UpdateStep {
     Served {
         at: u64,
     },
+    /// These tasks of a service have finished. The step belongs to no update.
+    TasksFinished {
+        runs: Vec<FinishedRun>,
+    },
     /// The jobs in `after` are ready.
     Begin,
     /// Gives `indexes` the new version, and returns `withdrawn` to the old one.
@@ -195,7 +199,7 @@ impl Ledger {
         update.seq = seq.saturating_add(1);
         match step {
             UpdateStep::Passed { .. } | UpdateStep::Replaced { .. } | UpdateStep::Nodes(_) => {}
-            UpdateStep::Served { .. } => {}
+            UpdateStep::Served { .. } | UpdateStep::TasksFinished { .. } => {}
             UpdateStep::Begin => {
                 update.state = UpdateState::Moving;
                 update.progressed(at.ms);
@@ -304,6 +308,7 @@ impl JobRecord {
                 self.version == version && !take(&mut self.earlier_limits).is_empty()
             }
             UpdateStep::Served { at } => self.asked.take_if(|asked| asked.at == at).is_some(),
+            UpdateStep::TasksFinished { ref runs } => self.record_finished_runs(runs),
             UpdateStep::Begin if id == 0 => take(&mut self.queued).then(|| self.begin(at)).is_some(),
             _ => return None,
         })

@@ -80,6 +80,7 @@ fn the_check_of_an_image_times_out_and_decides_readiness_without_a_restart() {
     let task = || cell.json("h1", &["tasks", "app"]).unwrap()["items"][0].clone();
     cell.submit("h1", &file);
     wait_for_output(&cell, &["events", "app"], "did not end within 500 ms");
+    wait_for_output(&cell, &["why", "app"], "the command did not end within");
     assert_eq!(task()["ready"], false);
 
     cell.covey("h1", &["exec", "app/0", "--", "touch", "/well"]).unwrap();

@@ -45,16 +45,17 @@ impl Target {
         Target { job, version, kind: Kind::Batch, checked: false, overrides: BTreeMap::new() }
     }
 
-    fn any_checked(&self) -> bool {
-        self.checked || self.overrides.values().any(|checked| *checked)
+    fn any_checked(&self, details: &JobDetails) -> bool {
+        self.checked || has_image_check(details) || self.overrides.values().any(|checked| *checked)
     }
 
     /// Whether the task has succeeded (batch), or runs the target version and is healthy (service).
-    fn is_reached_by(&self, task: &Task) -> bool {
+    fn is_reached_by(&self, task: &Task, details: &JobDetails) -> bool {
         match self.kind {
             Kind::Batch => task.state.is(State::Succeeded),
             Kind::Service | Kind::System | Kind::Alloc => {
-                let checked = self.overrides.get(&task.index).copied().unwrap_or(self.checked);
+                let checked = self.overrides.get(&task.index).copied().unwrap_or(self.checked)
+                    || has_image_check(details);
                 let healthy = task.healthy.unwrap_or(!checked);
                 let settled = task.settling_ms.is_none();
                 let is_up = task.state.is(State::Running) && healthy && settled;
@@ -106,7 +107,7 @@ impl Progress {
         let settled = &details.settled;
         let count = job.count;
         let (reached_by, other): (Vec<&Task>, Vec<&Task>) =
-            details.tasks.iter().partition(|task| target.is_reached_by(task));
+            details.tasks.iter().partition(|task| target.is_reached_by(task, details));
         let mut there = reached_by.len();
         if let (Kind::Batch, Some(succeeded)) = (target.kind, details.succeeded) {
             // Either count can lag: a success is first known to the node, then committed, and later forgotten
@@ -114,7 +115,7 @@ impl Progress {
             there = there.max(succeeded);
         }
         let finished = details.tasks.iter().filter(|task| task.state.is(State::Succeeded)).count();
-        let reached = match (target.kind, target.any_checked()) {
+        let reached = match (target.kind, target.any_checked(details)) {
             (Kind::Batch, _) => "succeeded",
             _ if finished > 0 && finished == details.tasks.len() => "finished",
             _ if finished > 0 => "running or finished",
@@ -185,6 +186,11 @@ impl Progress {
         let unready = other.into_iter().map(|task| unready_task(details, target, task)).collect();
         Progress { verdict, counts, unready }
     }
+}
+
+/// Whether the cell has added the image's `HEALTHCHECK` to all tasks. The submitted file does not show that check.
+fn has_image_check(details: &JobDetails) -> bool {
+    details.document["task"]["ready"]["from_image"].as_bool() == Some(true)
 }
 
 /// Returns a note if a service's ports do not accept connections yet, or else an empty string. Without health
