@@ -17,8 +17,8 @@ use oci_spec::{
     },
 };
 
-pub(crate) use self::confinement::extra_groups;
 pub use self::confinement::{Confinement, Ulimit};
+pub(crate) use self::confinement::{extra_groups, switches_users};
 use crate::{
     bundle::{Bind, IdMap, bind_source, environment},
     seccomp,

@@ -6,6 +6,7 @@
 //! with a single process has no supervisor, unless it asks for one or for a [`Console`].
 
 mod console;
+mod credentials;
 mod hooks;
 
 use std::collections::BTreeMap;
@@ -25,6 +26,7 @@ use crate::bundle;
 use crate::exit_status::ExitStatus;
 
 pub use self::console::Console;
+pub use self::credentials::Credentials;
 pub use self::hooks::{HookList, Hooks};
 
 /// The supervisor's path in the container, which is also its first argument.
@@ -63,9 +65,23 @@ pub struct Processes {
     pub hooks: Option<Hooks>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub console: Option<Console>,
+    /// Set by the shim if any process has its own user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub main_credentials: Option<Credentials>,
 }
 
 impl Processes {
+    /// Returns all processes except the main one.
+    pub(crate) fn named_mut(&mut self) -> Vec<&mut NamedProcess> {
+        let mut all: Vec<&mut NamedProcess> =
+            self.init.iter_mut().chain(&mut self.side).chain(&mut self.last).collect();
+        if let Some(hooks) = &mut self.hooks {
+            all.extend(hooks.post_start.processes.iter_mut());
+            all.extend(hooks.pre_stop.processes.iter_mut());
+        }
+        all
+    }
+
     /// Whether the supervisor would only provide a console to an init system. Such a program fails unless it is
     /// process 1, and keeps running without a console.
     fn is_only_console_for_init_system(&self) -> bool {
@@ -95,6 +111,12 @@ pub struct NamedProcess {
     /// The working directory, if it is not the container's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workdir: Option<String>,
+    /// `USER[:GROUP]`, if it is not the container's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// Set by the shim if any process has its own user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credentials: Option<Credentials>,
 }
 
 impl NamedProcess {
@@ -106,6 +128,9 @@ impl NamedProcess {
                 return Err(format!("cannot be started: there is no directory {workdir}"));
             }
             command.current_dir(workdir);
+        }
+        if let Some(credentials) = &self.credentials {
+            credentials.apply_to(&mut command);
         }
         Ok(command)
     }
@@ -325,6 +350,14 @@ impl Supervisor {
         if let Some(console) = processes.console {
             let opened = console.open(&mut command);
             self.console = Some(opened.map_err(|why| format!("cannot get its terminal or input: {why}"))?);
+        }
+        if let Some(credentials) = &processes.main_credentials {
+            if let Some(console) = &self.console {
+                console
+                    .set_owner(credentials.uid)
+                    .map_err(|why| format!("cannot own its terminal or input: {why}"))?;
+            }
+            credentials.apply_to(&mut command);
         }
         spawn(command)
     }

@@ -217,6 +217,8 @@ pub struct OwnTask {
     pub serves: bool,
     /// Whether no sibling can stand in for the task when a client asks for it by its own address.
     pub is_distinct: bool,
+    /// The servers that replace the node's for names outside the cell.
+    pub dns_servers: Vec<String>,
 }
 
 /// Whether a task should get connections.

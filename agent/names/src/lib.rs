@@ -1,5 +1,5 @@
 //! DNS for a node's tasks. A name such as `db` resolves to the job `db`, and all other queries are forwarded
-//! to the host's resolver, whose responses are cached.
+//! to the host's resolver or to the task's own servers, whose responses are cached.
 //!
 //! The *responder* is a separate process ([`main()`]) that keeps running while the agent is replaced or down,
 //! because tasks need DNS even to reach the internet. The agent writes the zone to a file ([`Zone::write`]),

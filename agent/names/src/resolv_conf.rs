@@ -48,6 +48,11 @@ pub(crate) fn servers(text: &str) -> Vec<SocketAddr> {
     servers
 }
 
+/// The servers to query for a client that has its own.
+pub(crate) fn own_servers(addresses: &[Ipv4Addr]) -> Vec<SocketAddr> {
+    addresses.iter().take(MAX_SERVERS).map(|address| SocketAddr::from((*address, DNS_PORT))).collect()
+}
+
 fn server(text: &str) -> Option<SocketAddr> {
     let Some((address, link)) = text.split_once('%') else {
         return Some((text.parse::<IpAddr>().ok()?, DNS_PORT).into());

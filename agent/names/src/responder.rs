@@ -337,8 +337,9 @@ impl Server {
         match decision {
             Reply::Answer(answer) => self.send(from, &answer),
             Reply::Forward(fallback) => {
-                if let Some(rejected) = self.upstream.ask(&question, Request { from, client, fallback }, now)
-                {
+                let own_servers = header.servers.get(&client).map(|all| resolv_conf::own_servers(all));
+                let request = Request { from, client, own_servers, fallback };
+                if let Some(rejected) = self.upstream.ask(&question, request, now) {
                     self.overloads.count(rejected, now);
                 }
                 self.send_upstream_responses();

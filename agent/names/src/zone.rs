@@ -31,6 +31,9 @@ pub struct Zone {
     pub clients: BTreeMap<Ipv4Addr, String>,
     /// The clients whose queries are never forwarded. They get SERVFAIL for names outside the cell.
     pub internal: BTreeSet<Ipv4Addr>,
+    /// The clients whose queries go to servers of their own instead of the host's. With an empty list, they go
+    /// nowhere. The responder sends from the host's network, so list only servers that the client may reach.
+    pub servers: BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
     /// The stacks that have tasks on this node.
     pub stacks: Vec<Stack>,
     pub jobs: Vec<JobEntry>,
@@ -87,6 +90,8 @@ pub(crate) struct Header {
     pub(crate) clients: BTreeMap<Ipv4Addr, String>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) internal: BTreeSet<Ipv4Addr>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) servers: BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) stacks: Vec<Stack>,
     /// The number of lines that follow, which is used to detect a truncated file.
@@ -114,6 +119,7 @@ impl Zone {
             suffix: self.suffix.clone(),
             clients: self.clients.clone(),
             internal: self.internal.clone(),
+            servers: self.servers.clone(),
             stacks: self.stacks.clone(),
             jobs: self.jobs.len(),
         };

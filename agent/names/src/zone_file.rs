@@ -186,6 +186,7 @@ mod tests {
             suffix: "covey.internal".into(),
             clients: [(Ipv4Addr::new(127, 77, 0, 1), "ann".to_string())].into(),
             internal: [].into(),
+            servers: [].into(),
             stacks: Vec::new(),
             jobs: vec![job("ann", 2, vec![]), job("bob", 1, vec![task])],
         };

@@ -189,7 +189,8 @@ impl<'a> Service<'a> {
             }
             "ulimits" => self.ulimits(node)?,
             "group_add" => self.copy_list("groups", node)?,
-            "dns" => self.dns_servers(node, project)?,
+            "dns" => self.dns_servers(node)?,
+            "dns_opt" => self.copy_list("dns_options", node)?,
             "dns_search" => self.copy_list(key, node)?,
             "userns_mode" if node.text()? == "host" => {
                 self.set(&["task", "privileges", "host_users"], true, at)

@@ -73,12 +73,13 @@ pub fn host_resolv_conf(whose: NetworkMode) -> String {
     }
 }
 
-/// Replaces the servers and the search domains of a `resolv.conf`. An empty list replaces nothing, and the
-/// domain `.` only removes the existing domains.
-pub fn override_resolv_conf(text: &str, servers: &[String], search: &[String]) -> String {
+/// Replaces the servers, search domains and options of a `resolv.conf`. An empty list replaces nothing, and
+/// the domain `.` only removes the existing domains.
+pub fn override_resolv_conf(text: &str, servers: &[String], search: &[String], options: &[String]) -> String {
     let is_kept = |line: &&str| match line.split_whitespace().next() {
         Some("nameserver") => servers.is_empty(),
         Some("search" | "domain") => search.is_empty(),
+        Some("options") => options.is_empty(),
         _ => true,
     };
     let mut lines: Vec<String> = text.lines().filter(is_kept).map(String::from).collect();
@@ -86,6 +87,9 @@ pub fn override_resolv_conf(text: &str, servers: &[String], search: &[String]) -
     let domains: Vec<&str> = search.iter().map(String::as_str).filter(|domain| *domain != ".").collect();
     if !domains.is_empty() {
         lines.push(format!("search {}", domains.join(" ")));
+    }
+    if !options.is_empty() {
+        lines.push(format!("options {}", options.join(" ")));
     }
     lines.join("\n") + "\n"
 }

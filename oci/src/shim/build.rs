@@ -46,7 +46,7 @@ use super::{
 use crate::{
     bundle::{Bundle, BundleConfig, ExitRecord, Failure, Process, State, VERSION},
     pidfd, rootfs,
-    spec::extra_groups,
+    spec::{extra_groups, switches_users},
 };
 
 /// The container's name for libcontainer. There is one container per builder.
@@ -280,6 +280,8 @@ fn adapt(start: &Start<'_>, spec: &mut Spec, container_root: &ContainerRoot) -> 
     let Start { config, prewarmed, .. } = *start;
     let user = user::resolve(container_root, config.user.as_deref(), &extra_groups(spec), config.idmap)?;
     let owner = Owner { idmap: config.idmap, uid: user.uid, gid: user.gid };
+    let user =
+        if switches_users(spec) { user::supervised::prepare(spec, container_root, config)? } else { user };
     if let Some(root) = spec.root_mut() {
         root.set_path(mounts::ROOTFS.into());
     }

@@ -1,5 +1,7 @@
 //! Looks up `USER[:GROUP]` in the container's own `/etc/passwd` and `/etc/group`.
 
+pub(super) mod supervised;
+
 use std::path::Path;
 
 use super::container_root::ContainerRoot;
@@ -17,12 +19,16 @@ pub(super) struct User {
 impl User {
     /// Adds the user's `HOME` to the environment, unless it is already set.
     pub(super) fn with_home(&self, mut env: Vec<String>) -> Vec<String> {
-        if !env.iter().any(|entry| entry.starts_with("HOME=") && entry.len() > 5) {
+        if !env.iter().any(|entry| sets_home(entry)) {
             env.retain(|entry| !entry.starts_with("HOME="));
             env.push(format!("HOME={}", self.home));
         }
         env
     }
+}
+
+fn sets_home(entry: &str) -> bool {
+    entry.strip_prefix("HOME=").is_some_and(|home| !home.is_empty())
 }
 
 /// Resolves `USER[:GROUP]` in the container. Names must exist, but unknown numeric ids are allowed, as in

@@ -11,6 +11,8 @@ use super::{CAPABILITIES, capability};
 
 /// The annotation with the supplementary groups. Only the shim can resolve their names, in the container's files.
 const GROUPS: &str = "covey.groups";
+/// The annotation for [`Confinement::switches_users`]. The command line is no proof, because an image can choose it.
+const SWITCHES_USERS: &str = "covey.switches-users";
 
 /// How a container's restrictions differ from the defaults.
 #[derive(Clone, Debug, Default)]
@@ -21,6 +23,8 @@ pub struct Confinement {
     pub ulimits: Vec<Ulimit>,
     /// Supplementary groups, by name or number.
     pub groups: Vec<String>,
+    /// Whether the program is covey's supervisor, and one of its processes has its own user.
+    pub switches_users: bool,
     /// Whether setuid programs and file capabilities take effect.
     pub new_privileges: bool,
     /// Whether to omit the system call filter.
@@ -50,6 +54,11 @@ impl Confinement {
             && let Some(linux) = spec.linux_mut()
         {
             linux.set_seccomp(None);
+        }
+        if self.switches_users {
+            let mut annotations = spec.annotations().clone().unwrap_or_default();
+            annotations.insert(SWITCHES_USERS.to_string(), "true".to_string());
+            spec.set_annotations(Some(annotations));
         }
         if !self.groups.is_empty() {
             let mut annotations = spec.annotations().clone().unwrap_or_default();
@@ -97,4 +106,9 @@ impl Confinement {
 pub(crate) fn extra_groups(spec: &Spec) -> Vec<&str> {
     let groups = spec.annotations().as_ref().and_then(|annotations| annotations.get(GROUPS));
     groups.map(|groups| groups.split(' ').collect()).unwrap_or_default()
+}
+
+/// Returns whether [`Confinement::switches_users`] was set.
+pub(crate) fn switches_users(spec: &Spec) -> bool {
+    spec.annotations().as_ref().is_some_and(|annotations| annotations.contains_key(SWITCHES_USERS))
 }

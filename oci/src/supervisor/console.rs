@@ -49,6 +49,11 @@ impl Console {
 }
 
 impl OpenConsole {
+    /// Lets a user other than the supervisor's open the console again, for example as `/dev/stdin`.
+    pub(super) fn set_owner(&self, uid: u32) -> io::Result<()> {
+        std::os::unix::fs::fchown(&self.held, Some(uid), None)
+    }
+
     /// Waits until the remaining output is in the log. Call it after the processes have ended.
     pub(super) fn close(self) {
         drop(self.held);

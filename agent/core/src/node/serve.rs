@@ -96,6 +96,7 @@ impl NodeCore {
             },
             serves: task.serves(),
             is_distinct: record.spec.is_distinct(),
+            dns_servers: record.spec.container.dns_servers.clone(),
         }
     }
 

@@ -101,6 +101,7 @@ pub(crate) fn offered(words: &[&str]) -> TaskSpec {
                     command,
                     env: Default::default(),
                     workdir: None,
+                    user: None,
                 });
             }
             Some(("lease", ms)) => spec.lease_ms = ms.parse().ok(),

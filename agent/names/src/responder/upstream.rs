@@ -1,5 +1,5 @@
-//! Resolves external names through the host's resolver. Responses are cached, and clients that ask the same
-//! question at the same time wait for one forwarded query.
+//! Resolves external names through the host's resolver or a client's own servers. Responses are cached, and
+//! clients that ask the same question at the same time wait for one forwarded query.
 
 mod cache;
 mod forward;
@@ -49,7 +49,9 @@ pub(super) struct Upstream {
     waiters: BTreeMap<WaiterId, Waiter>,
     timers: BTreeSet<(Instant, Timer)>,
     udp_quota: Quota,
-    tcp_quota: Quota,
+    /// Limits the queries that may each need their own sockets: those over TCP, and those to a client's own
+    /// servers, of which there can be any number.
+    socket_quota: Quota,
     last_id: u64,
     responses: Vec<Response>,
 }
@@ -59,6 +61,8 @@ pub(super) struct Request {
     pub(super) from: Asker,
     /// The address that identifies the client.
     pub(super) client: Ipv4Addr,
+    /// The servers that replace the host's for this client.
+    pub(super) own_servers: Option<Vec<SocketAddr>>,
     pub(super) fallback: Fallback,
 }
 
@@ -91,7 +95,7 @@ impl Upstream {
             waiters: BTreeMap::new(),
             timers: BTreeSet::new(),
             udp_quota: Quota::new(MAX_CLIENT_QUERIES, MAX_UDP_QUERIES),
-            tcp_quota: Quota::new(MAX_CLIENT_QUERIES, max_tcp_queries),
+            socket_quota: Quota::new(MAX_CLIENT_QUERIES, max_tcp_queries),
             last_id: 0,
             responses: Vec::new(),
         }
@@ -111,10 +115,11 @@ impl Upstream {
     pub(super) fn ask(&mut self, message: &[u8], request: Request, now: Instant) -> Option<Ipv4Addr> {
         let client = request.client;
         let transport = request.from.transport();
-        let Some((query, echo)) = Query::parse(message, transport) else {
+        let Some((mut query, echo)) = Query::parse(message, transport) else {
             self.responses.push(request.fail());
             return None;
         };
+        query.own_servers.clone_from(&request.own_servers);
         if let Some(cached) = self.cache.get(&query, now) {
             self.responses.push(request.respond(&echo, Some(&cached)));
             return None;
@@ -122,7 +127,7 @@ impl Upstream {
         self.last_id += 1;
         let id = WaiterId(self.last_id);
         let mut rejected = None;
-        match self.quota(transport).admit(client, id) {
+        match self.quota(&request).admit(client, id) {
             Admission::Admitted => {}
             Admission::Rejected => {
                 self.responses.push(request.fail());
@@ -151,7 +156,8 @@ impl Upstream {
         if query.is_shareable {
             id = *self.shared.entry(query.clone()).or_insert(id);
         }
-        let new = || Forward::new(id, query, self.servers.clone(), now);
+        let servers = query.own_servers.as_ref().unwrap_or(&self.servers).clone();
+        let new = || Forward::new(id, query, servers, now);
         self.forwards.entry(id).or_insert_with(new).waiters.insert(waiter);
         id
     }
@@ -229,7 +235,7 @@ impl Upstream {
     fn remove_waiter(&mut self, id: WaiterId) -> Option<Waiter> {
         let waiter = self.waiters.remove(&id)?;
         self.timers.remove(&(waiter.fallback_at, Timer::Fallback(id)));
-        self.quota(waiter.request.from.transport()).release(waiter.request.client, id);
+        self.quota(&waiter.request).release(waiter.request.client, id);
         if let Some(forward) = self.forwards.get_mut(&waiter.forward) {
             forward.waiters.remove(&id);
             if forward.waiters.is_empty() {
@@ -239,10 +245,10 @@ impl Upstream {
         Some(waiter)
     }
 
-    fn quota(&mut self, transport: Transport) -> &mut Quota {
-        match transport {
-            Transport::Udp => &mut self.udp_quota,
-            Transport::Tcp => &mut self.tcp_quota,
+    fn quota(&mut self, request: &Request) -> &mut Quota {
+        match request.from.transport() {
+            Transport::Udp if request.own_servers.is_none() => &mut self.udp_quota,
+            Transport::Udp | Transport::Tcp => &mut self.socket_quota,
         }
     }
 

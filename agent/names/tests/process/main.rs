@@ -242,3 +242,28 @@ fn an_internal_client_resolves_only_the_names_of_the_cell() {
     assert_eq!(ask(ANN, "db"), "240.9.0.1");
     assert_eq!(ask(ANN, "db.bob"), "240.9.0.2");
 }
+
+#[testing::needs(root, tools)]
+#[test]
+fn the_responses_of_a_clients_own_servers_reach_no_other_client() {
+    let mut zone = zone(&[("ann", "db")]);
+    zone.servers.insert(ANN, vec![Ipv4Addr::new(127, 0, 0, 53)]);
+    let world = World::new(&zone);
+    // Nothing listens at the host's server, so bob could only get an address from the cache.
+    fs::write(world.dir.path().join("resolv.conf"), "nameserver 127.0.0.9\n").unwrap();
+    assert_eq!(ask(ANN, "db"), "240.9.0.1");
+    assert_eq!(ask(ANN, "www.example.com"), "192.0.2.1");
+    assert_eq!(ask(BOB, "www.example.com"), "SERVFAIL");
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn nothing_is_forwarded_for_a_client_that_is_internal_or_has_no_usable_server() {
+    let mut zone = zone(&[]);
+    zone.servers.insert(ANN, vec![Ipv4Addr::new(127, 0, 0, 53)]);
+    zone.internal.insert(ANN);
+    zone.servers.insert(BOB, Vec::new());
+    let _world = World::new(&zone);
+    assert_eq!(ask(ANN, "www.example.com"), "SERVFAIL");
+    assert_eq!(ask(BOB, "www.example.com"), "SERVFAIL");
+}

@@ -129,6 +129,7 @@ pub fn zone(jobs: &[(&str, &str)]) -> Zone {
         suffix: "covey.internal".into(),
         clients: BTreeMap::from([(ANN, "ann".to_string()), (BOB, "bob".to_string())]),
         internal: [].into(),
+        servers: [].into(),
         stacks: Vec::new(),
         jobs: jobs.iter().enumerate().map(job).collect(),
     }

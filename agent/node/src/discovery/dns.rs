@@ -11,7 +11,11 @@ use std::{
 
 use agent_core::services::{LocalServices, Peers, policy::service_address};
 use host::{private_files, sync::send_if_changed};
-use model::{ids::JobKey, job::network::Group, network::Ipv4Net};
+use model::{
+    ids::JobKey,
+    job::network::Group,
+    network::{Ipv4Net, range_of},
+};
 use names::{Alias, JobEntry, Responder, Stack, TaskEntry, Zone};
 use oci_network::Resolver;
 use tokio::{
@@ -24,7 +28,7 @@ use super::{Settings, stored};
 use crate::{
     network::{
         status::NetworkStatus,
-        task_dns::{DnsState, SUFFIX, TaskDns},
+        task_dns::{DnsState, SUFFIX, TaskDns, forwardable_servers},
     },
     runner::Containers,
 };
@@ -224,6 +228,20 @@ impl Dns {
         stacks
     }
 
+    /// The servers of the tasks that have `dns_servers`, by the task's address.
+    fn own_servers(&self, services: &LocalServices, range: Ipv4Net) -> BTreeMap<Ipv4Addr, Vec<Ipv4Addr>> {
+        let blocks = self.peers.values().flat_map(|peer| peer.blocks.all()).chain(services.blocks.all());
+        let ranges: BTreeSet<Ipv4Net> = blocks.map(range_of).collect();
+        let cell: Vec<Ipv4Net> = ranges.into_iter().chain([range]).collect();
+        let mut servers = BTreeMap::new();
+        for task in services.all_tasks().filter(|task| !task.dns_servers.is_empty()) {
+            if let Some(address) = task.address {
+                servers.insert(address.ip, forwardable_servers(&task.dns_servers, &cell));
+            }
+        }
+        servers
+    }
+
     fn zone(&self, services: &LocalServices, range: Ipv4Net) -> Zone {
         let jobs = services.list.iter().filter_map(|service| {
             let mut tasks = BTreeMap::new();
@@ -248,6 +266,7 @@ impl Dns {
             cell: self.tasks.cell_name.clone(),
             suffix: SUFFIX.to_string(),
             jobs: jobs.collect(),
+            servers: self.own_servers(services, range),
             ..Zone::default()
         }
     }
@@ -298,6 +317,7 @@ struct Client<'a> {
     index: u32,
     unnamed: bool,
     group: &'a Arc<Group>,
+    dns_servers: &'a [String],
 }
 
 fn clients(services: &LocalServices) -> BTreeSet<Client<'_>> {
@@ -309,6 +329,7 @@ fn clients(services: &LocalServices) -> BTreeSet<Client<'_>> {
             index: task.index,
             unnamed: task.unnamed,
             group: &task.group,
+            dns_servers: &task.dns_servers,
         }));
     }
     all

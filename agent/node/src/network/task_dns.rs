@@ -79,3 +79,32 @@ impl TaskDns {
         Ok(Ipv4Addr::from_bits(self.addresses.network().to_bits() | offset))
     }
 }
+
+/// Returns those of a task's `dns_servers` that the responder may query for it. `cell` has the ranges of task
+/// and service addresses.
+///
+/// The responder sends from the node, where the task's network policy does not apply. Port 53 of the node's
+/// other addresses is open to every task anyway.
+pub(crate) fn forwardable_servers(servers: &[String], cell: &[Ipv4Net]) -> Vec<Ipv4Addr> {
+    let is_outside = |address: &Ipv4Addr| {
+        // This host, loopback, link-local, and everything from multicast upwards.
+        let is_special = matches!(address.octets(), [0 | 127 | 224..=255, ..] | [169, 254, ..]);
+        !is_special && !cell.iter().any(|range| range.contains(address))
+    };
+    // A private network has no IPv6.
+    servers.iter().filter_map(|text| text.parse::<Ipv4Addr>().ok()).filter(is_outside).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_responder_queries_only_servers_that_a_task_could_reach_itself() {
+        let cell = [Ipv4Net::new_assert(Ipv4Addr::new(10, 64, 0, 0), 16)];
+        let servers = "0.0.0.0 127.0.0.53 169.254.169.254 224.0.0.251 240.3.0.1 255.255.255.255 10.64.1.2 \
+                       ::1 ::ffff:127.0.0.1 2001:db8::1 10.0.0.2";
+        let servers: Vec<String> = servers.split(' ').map(String::from).collect();
+        assert_eq!(forwardable_servers(&servers, &cell), [Ipv4Addr::new(10, 0, 0, 2)]);
+    }
+}

@@ -98,6 +98,7 @@ pub(super) fn supervised(
         grace_ms: start.spec.grace_ms,
         hooks: has_hooks.then_some(Hooks { post_start, pre_stop, stop_signal }),
         console,
+        main_credentials: None,
     };
     let given = serde_json::to_string(&processes).map_err(lasting)?;
     Ok(vec![supervisor::PATH.to_string(), given])
@@ -110,6 +111,8 @@ fn named_process(process: &Process, env: &BTreeMap<String, String>) -> Result<Na
         command: expanded(&process.command, env)?,
         env: process.env.keys().cloned().zip(expanded(&values, env)?).collect(),
         workdir: process.workdir.clone(),
+        user: process.user.clone(),
+        credentials: None,
     })
 }
 

@@ -11,7 +11,7 @@ use agent_core::event::{Fault, StartRun};
 use agent_member::store::MAX_OWNERS;
 use model::{
     job::container::{Class, Container, Network, ProcessKind},
-    network::{block_of, node_address},
+    network::{block_of, node_address, range_of},
     resources::{CPU, DISK, MEMORY},
     task::TaskSpec,
 };
@@ -35,7 +35,7 @@ use super::{
     devices,
     network::Wired,
 };
-use crate::{logs, machine::cgroup_band};
+use crate::{logs, machine::cgroup_band, network::task_dns::forwardable_servers};
 
 /// The reason why a run was not started.
 pub(super) struct Failure {
@@ -128,7 +128,9 @@ pub(super) async fn spawn(
 /// Returns the address at which a task reaches the node's DNS responder, or `None` if it uses other servers.
 async fn dns_server(containers: &Containers, start: &StartRun) -> Option<Ipv4Addr> {
     let container = &start.spec.container;
-    let uses_other_servers = container.host_dns || !container.dns_servers.is_empty();
+    // The responder cannot tell an owner's tasks on the host network apart, so they query their servers directly.
+    let uses_other_servers =
+        container.host_dns || (start.address.is_none() && !container.dns_servers.is_empty());
     if uses_other_servers || container.network == Network::None || !containers.dns.is_on().await {
         return None;
     }
@@ -147,13 +149,21 @@ fn resolv_conf(
 ) -> Option<String> {
     let servers = &spec.container.dns_servers;
     let search = &spec.container.dns_search;
+    let options = &spec.container.dns_options;
     match responder {
         Some(responder) => {
-            let host = override_resolv_conf(&host_resolv_conf(NetworkMode::Host), &[], search);
-            Some(containers.dns.resolv_conf(&host, responder, &spec.job.owner))
+            let host = override_resolv_conf(&host_resolv_conf(NetworkMode::Host), &[], search, options);
+            let mut text = containers.dns.resolv_conf(&host, responder, &spec.job.owner);
+            let mut cell = vec![range_of(block_of(responder))];
+            cell.extend(containers.dns.service_range());
+            if forwardable_servers(servers, &cell).is_empty() {
+                // After the responder's SERVFAIL, the task queries these servers itself, under its own policy.
+                text.extend(servers.iter().map(|server| format!("nameserver {server}\n")));
+            }
+            Some(text)
         }
-        None if servers.is_empty() && search.is_empty() => None,
-        None => Some(override_resolv_conf(&host_resolv_conf(network), servers, search)),
+        None if servers.is_empty() && search.is_empty() && options.is_empty() => None,
+        None => Some(override_resolv_conf(&host_resolv_conf(network), servers, search, options)),
     }
 }
 
@@ -166,6 +176,7 @@ fn confinement(container: &Container) -> Confinement {
         drop_capabilities: container.drop_capabilities.clone(),
         ulimits,
         groups: container.groups.clone(),
+        switches_users: container.processes.iter().any(|process| process.user.is_some()),
         new_privileges: container.privileges.new_privileges,
         no_seccomp: container.privileges.no_seccomp,
     }

@@ -7,6 +7,8 @@ use crate::{message::Result, yaml::Node};
 const USUAL_CAPABILITIES: &str = "CHOWN DAC_OVERRIDE FOWNER FSETID KILL SETGID SETUID SETPCAP SETFCAP NET_BIND_SERVICE NET_RAW SYS_CHROOT AUDIT_WRITE";
 /// Additional capabilities that also work inside a user namespace.
 const NAMESPACED_CAPABILITIES: [&str; 4] = ["SYS_PTRACE", "DAC_READ_SEARCH", "IPC_OWNER", "SYS_ADMIN"];
+/// Docker's own server for the names of services. The cell's server takes its place.
+const DOCKER_DNS_SERVER: &str = "127.0.0.11";
 const NEW_PRIVILEGES: [&str; 3] = ["task", "privileges", "new_privileges"];
 
 fn capability_name(item: &Node) -> Result<String> {
@@ -90,17 +92,13 @@ impl Service<'_> {
         Ok(())
     }
 
-    /// Converts `dns`, unless the service may need the names of other services, which only the cell's server knows.
-    pub(super) fn dns_servers(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
-        let services = project.top.get("services").and_then(|all| all.entries().ok()).map(Iterator::count);
-        let is_alone = services == Some(1) && project.top.get("networks").is_none();
-        // Docker resolves no service names in these modes either.
-        let has_no_names = matches!(self.node.text_of("network_mode")?, Some("host" | "bridge" | "none"));
-        if is_alone || has_no_names {
-            return self.copy_list("dns_servers", node);
+    /// Converts `dns`. Empty items result from unset variables.
+    pub(super) fn dns_servers(&mut self, node: &Node) -> Result {
+        for item in node.items()? {
+            if !item.is_null() && !matches!(item.text()?, "" | DOCKER_DNS_SERVER) {
+                self.push(&["task", "dns_servers"], item.text()?, &item.at);
+            }
         }
-        let note = node.at.says("`dns` has no effect here: those servers do not know the other services");
-        project.notes.push(note.hint("to use them anyway, add `x-covey: { task: { dns_servers: [...] } }`"));
         Ok(())
     }
 

@@ -19,10 +19,12 @@ impl Service<'_> {
                 let hint = "give the service what the hook needs with `cap_add`";
                 return hook.at.refuse("covey cannot run a hook with `privileged`", hint);
             }
-            self.check_hook_user(hook, project)?;
             let name = format!("{}-{}", kind.replace('_', "-"), index + 1);
             let command = words(hook.need("command")?)?;
             let mut process = json!({"name": name, "kind": kind, "command": command});
+            if let Some(user) = hook.text_of("user")?.filter(|text| !text.is_empty()) {
+                process["user"] = json!(user);
+            }
             if let Some(directory) = hook.text_of("working_dir")?.filter(|text| !text.is_empty()) {
                 process["workdir"] = json!(directory);
             }
@@ -35,25 +37,4 @@ impl Service<'_> {
         }
         Ok(())
     }
-
-    /// All processes of a task have the same user, so a hook cannot ask for another one.
-    fn check_hook_user(&self, hook: &Node, project: &mut Project<'_>) -> Result {
-        let Some(wanted) = hook.text_of("user")?.filter(|user| !user.is_empty()) else { return Ok(()) };
-        match self.node.text_of("user")?.filter(|user| !user.is_empty()) {
-            Some(user) if user == wanted || (is_root(user) && is_root(wanted)) => Ok(()),
-            None if is_root(wanted) => {
-                project.note(&hook.at, "the hook runs as the image's user, even if that is not root");
-                Ok(())
-            }
-            _ => {
-                let text = format!("covey cannot run a hook as `{wanted}`: hooks run as the service's user");
-                hook.at
-                    .refuse(text, "remove the hook's `user`, or move its command into a service of its own")
-            }
-        }
-    }
-}
-
-fn is_root(user: &str) -> bool {
-    user.split(':').all(|part| matches!(part, "root" | "0"))
 }

@@ -6,8 +6,7 @@ use crate::{
 };
 
 /// Keys that can be ignored without breaking the container, each with what covey does instead.
-const NO_EFFECT: [(&str, &str); 7] = [
-    ("dns_opt", "names outside the cell are resolved by the node's resolver"),
+const NO_EFFECT: [(&str, &str); 6] = [
     ("attach", "`covey logs` shows the output of a service"),
     (
         "pull_policy pull_refresh_after",

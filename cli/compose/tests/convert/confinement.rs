@@ -16,14 +16,15 @@ fn restrictions_and_privileges_become_those_of_a_job() {
         ("ulimits: {nofile: {soft: 1, hard: 2}}", "/task/ulimits/nofile", json!("1:2")),
         ("group_add: [video, 7]", "/task/groups", json!(["video", "7"])),
         ("dns: 192.0.2.1", "/task/dns_servers", json!(["192.0.2.1"])),
+        ("dns_opt: [rotate]", "/task/dns_options", json!(["rotate"])),
         ("dns_search: lan", "/task/dns_search", json!(["lan"])),
     ]);
 }
 
 #[test]
-fn dns_servers_do_not_hide_the_other_services() {
-    let file = one("dns: 192.0.2.1") + "  b: { image: i }\n";
+fn dns_servers_apply_beside_other_services() {
+    let file = one("dns: [127.0.0.11, 192.0.2.1]") + "  b: { image: i }\n";
     let stack = stack(&[("c.yaml", &file)]);
-    assert!(job(&stack, "shop-a")["task"]["dns_servers"].is_null());
-    assert!(notes(&stack).contains("`dns` has no effect"));
+    assert_eq!(job(&stack, "shop-a")["task"]["dns_servers"], json!(["192.0.2.1"]));
+    assert_eq!(notes(&stack), "");
 }

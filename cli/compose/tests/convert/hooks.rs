@@ -8,12 +8,12 @@ use super::{job, notes, one, stack, with};
 #[test]
 fn hooks_become_processes_and_the_console_keys_are_kept() {
     let file = one("tty: true, stdin_open: true, \
-         post_start: [{command: 'warm up', working_dir: /srv, environment: [A=1]}], pre_stop: [{command: [drain]}]");
+         post_start: [{command: 'warm up', working_dir: /srv, environment: [A=1]}], pre_stop: [{command: [drain], user: root}]");
     let converted = stack(&[("c.yaml", &file)]);
     let task = &job(&converted, "shop-a")["task"];
     let processes = json!([
         {"name": "post-start-1", "kind": "post_start", "command": ["warm", "up"], "workdir": "/srv", "env": {"A": "1"}},
-        {"name": "pre-stop-1", "kind": "pre_stop", "command": ["drain"]},
+        {"name": "pre-stop-1", "kind": "pre_stop", "command": ["drain"], "user": "root"},
     ]);
     assert_eq!(task["process"], processes);
     assert_eq!(task["tty"], json!(true));
@@ -22,11 +22,8 @@ fn hooks_become_processes_and_the_console_keys_are_kept() {
 }
 
 #[test]
-fn a_hook_with_other_rights_than_its_service_is_refused() {
-    for keys in
-        ["user: app, post_start: [{command: a, user: root}]", "pre_stop: [{command: a, privileged: true}]"]
-    {
-        let error = with(&[("c.yaml", &one(keys))], &Facts::default(), |_| {}).err().unwrap();
-        assert!(error.contains("c.yaml:3: covey cannot run a hook"), "{error}");
-    }
+fn a_privileged_hook_is_refused() {
+    let file = one("pre_stop: [{command: a, privileged: true}]");
+    let error = with(&[("c.yaml", &file)], &Facts::default(), |_| {}).err().unwrap();
+    assert!(error.contains("c.yaml:3: covey cannot run a hook"), "{error}");
 }

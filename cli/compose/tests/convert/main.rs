@@ -227,7 +227,7 @@ fn checks_limits_and_volumes_become_those_of_a_job() {
 #[test]
 fn what_has_no_effect_is_named_with_its_line() {
     for (keys, named) in [
-        ("dns_opt: [rotate]", "`dns_opt`"),
+        ("external_links: [db]", "`external_links`"),
         ("build: .", "no ./Dockerfile, so `image` is used"),
         ("volumes: ['/etc/timezone:/etc/timezone:ro']", "/etc/timezone is not mounted"),
         ("security_opt: [seccomp=own.json]", "seccomp=own.json"),

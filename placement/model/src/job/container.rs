@@ -36,12 +36,15 @@ pub struct Container {
     pub internal: bool,
     /// Whether to use the node's DNS servers, which do not resolve job names.
     pub host_dns: bool,
-    /// The addresses of DNS servers that replace the cell's and the node's.
+    /// The addresses of DNS servers that replace the node's.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dns_servers: Vec<String>,
     /// Search domains that replace the node's.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dns_search: Vec<String>,
+    /// Resolver options that replace the node's, such as `ndots:2`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub dns_options: Vec<String>,
     /// Supplementary groups of the user, by name or number.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
@@ -276,6 +279,9 @@ pub struct Process {
     /// Variables in addition to the task's.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, String>,
+    /// `USER[:GROUP]`, by name or number. Defaults to the task's user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
     /// The working directory. Defaults to the task's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workdir: Option<String>,

@@ -164,8 +164,13 @@ pub static TASK: Keys = Keys {
             Form::Choice(&["cell", "host"]),
             "`host`: use the node's resolver, which does not know job names. Default `cell`.",
         ),
-        key("dns_servers", TEXTS, "Addresses of DNS servers to use instead. Job names then do not resolve."),
+        key(
+            "dns_servers",
+            TEXTS,
+            "Addresses of DNS servers that replace the node's. Job names still resolve, except on the host network.",
+        ),
         key("dns_search", TEXTS, "DNS search domains that replace the node's. Job names still resolve."),
+        key("dns_options", TEXTS, "Resolver options that replace the node's, such as `ndots:2`."),
         key("groups", TEXTS, "Supplementary groups of the user, by name or number."),
         key("drop_capabilities", TEXTS, "Default capabilities to remove, such as `CHOWN`, or `ALL`."),
         key(
@@ -433,6 +438,7 @@ pub(super) static PROCESS: Keys = task_subtable(&[
     required("command", TEXTS, "The program and its arguments."),
     key("env", Form::Map(&Form::Text), "Environment variables in addition to the task's."),
     key("workdir", Form::Text, "Working directory. Default: the task's."),
+    key("user", Form::Amount, "`USER` or `USER:GROUP`, by name or number. Default: the task's user."),
 ]);
 pub(super) static PRIVILEGES: Keys = task_subtable(&[
     key("capabilities", TEXTS, "Linux capabilities: `[\"NET_ADMIN\"]`."),

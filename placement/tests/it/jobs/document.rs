@@ -421,6 +421,7 @@ fn invalid_confinement_is_refused() {
         json!({"image": "b", "ulimits": {"coffee": 1}}),
         json!({"image": "b", "drop_capabilities": ["COFFEE"]}),
         json!({"image": "b", "dns_servers": ["example.org"]}),
+        json!({"image": "b", "dns_options": ["rotate\nnameserver"]}),
         json!({"image": "b", "dns_search": ["a\nnameserver"]}),
     ] {
         assert!(Job::from_document(&json!({"name": "a", "task": task})).is_err(), "{task}");

@@ -1,5 +1,7 @@
 //! Splits a client's query into the part that determines the response, and the part that is only echoed.
 
+use std::net::SocketAddr;
+
 use domain::base::{Message, MessageBuilder, ToName as _};
 
 use crate::answer::{MAX_UDP_BYTES, MIN_UDP_BYTES, Transport};
@@ -17,6 +19,8 @@ pub(super) struct Query {
     pub(super) transport: Transport,
     /// Whether the response also suits other clients. It does not if the query is signed, for example.
     pub(super) is_shareable: bool,
+    /// The servers that replace the host's. Only clients with the same servers share a response.
+    pub(super) own_servers: Option<Vec<SocketAddr>>,
 }
 
 /// What a client expects to find again in the response.
@@ -39,7 +43,8 @@ impl Query {
             return None;
         }
         let message = if is_shareable { normalize(original)? } else { bytes.to_vec() };
-        Some((Query { message, transport, is_shareable }, Echo { id: original.header().id(), name }))
+        let query = Query { message, transport, is_shareable, own_servers: None };
+        Some((query, Echo { id: original.header().id(), name }))
     }
 
     pub(super) fn with_id(&self, id: u16) -> Vec<u8> {
@@ -49,7 +54,7 @@ impl Query {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.message.len()
+        self.message.len() + self.own_servers.as_ref().map_or(0, Vec::len) * size_of::<SocketAddr>()
     }
 }
 

@@ -53,6 +53,7 @@ pub(super) fn read(table: &Table<'_>, container: &mut Container) -> Result<(), D
     table.read("dns", &mut container.host_dns, |f| f.one_of(&[("cell", false), ("host", true)]))?;
     table.read("dns_servers", &mut container.dns_servers, dns_servers)?;
     table.read("dns_search", &mut container.dns_search, dns_search)?;
+    table.read("dns_options", &mut container.dns_options, dns_options)?;
     table.read("groups", &mut container.groups, groups)?;
     table.read("drop_capabilities", &mut container.drop_capabilities, drop_capabilities)?;
     table.read("ulimits", &mut container.ulimits, ulimits)?;
@@ -236,6 +237,7 @@ fn processes(f: &Field<'_>) -> Result<Vec<Process>, DocumentError> {
             kind,
             command: command(&words)?,
             env: variables.into_iter().flatten().collect(),
+            user: table.get("user").map(|f| user(&f)).transpose()?,
             workdir: table.get("workdir").map(|f| absolute(&f)).transpose()?,
         });
     }
@@ -292,6 +294,12 @@ fn dns_servers(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
 
 fn dns_search(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
     checked_list(f, "a domain", MAX_DNS_ENTRIES, is_plain_name)
+}
+
+fn dns_options(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
+    checked_list(f, "a resolver option such as `ndots:2`", MAX_DNS_ENTRIES, |text| {
+        text.splitn(2, ':').all(is_plain_name)
+    })
 }
 
 fn groups(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
