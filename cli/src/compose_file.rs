@@ -308,8 +308,8 @@ async fn describe_images(
     for (image, place, answer) in answers {
         match (answer, purpose) {
             (Ok(answer), _) => {
-                let ImagePorts { ports, .. } = document::read(&answer)?;
-                all.insert(image, ImageFacts { ports });
+                let ImagePorts { ports, volumes, .. } = document::read(&answer)?;
+                all.insert(image, ImageFacts { ports, volumes });
             }
             (Err(Failure::Refused(why)), Purpose::Run) => {
                 errors.push(error_at(&place, why.message, why.hint))

@@ -23,6 +23,7 @@ mod cgroupfs;
 mod container_root;
 mod default_mounts;
 mod exec;
+mod joined;
 mod mounts;
 mod network;
 mod program;

@@ -2,6 +2,7 @@
 //! [`HostFeatures`]. Start with [`build`].
 
 mod confinement;
+mod joined;
 
 use std::{
     collections::HashSet,
@@ -19,6 +20,7 @@ use oci_spec::{
 
 pub use self::confinement::{Confinement, Ulimit};
 pub(crate) use self::confinement::{extra_groups, switches_users};
+pub use self::joined::JoinedNamespaces;
 use crate::{
     bundle::{Bind, IdMap, bind_source, environment},
     seccomp,

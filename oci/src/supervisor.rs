@@ -243,11 +243,14 @@ impl Supervisor {
         still.iter().for_each(|pid| signal(*pid, libc::SIGTERM));
         let steps = processes.last.len() as u32 + 1;
         self.wait_for_all(still, Instant::now() + step_timeout(grace, self.told_to_stop, steps));
-        // Kill everything else in this pid namespace, also children of the main process.
-        signal(-1, libc::SIGKILL);
-        // SAFETY: the status pointer is null, so nothing is written. The call fails once no children are
-        // left.
-        while unsafe { libc::waitpid(-1, std::ptr::null_mut(), 0) } > 0 {}
+        // Kill everything else in this pid namespace, also children of the main process. A shared namespace
+        // contains the processes of other containers, so there the agent kills what is left in the cgroup.
+        if process::id() == 1 {
+            signal(-1, libc::SIGKILL);
+            // SAFETY: the status pointer is null, so nothing is written. The call fails once no children are
+            // left.
+            while unsafe { libc::waitpid(-1, std::ptr::null_mut(), 0) } > 0 {}
+        }
         if let Some(console) = self.console.take() {
             console.close();
         }

@@ -21,6 +21,7 @@ mod planner;
 mod preempt;
 mod request;
 mod settle;
+mod sidecars;
 mod strict;
 pub mod system;
 pub(crate) mod updates;

@@ -390,6 +390,8 @@ pub struct StartRun {
     pub devices: Vec<Device>,
     /// The alloc in which the task runs, and the alloc's CPU limit in thousandths of a core.
     pub alloc: Option<(CopyId, u64)>,
+    /// For a sidecar, the run whose namespaces it joins.
+    pub main_run: Option<RunId>,
     /// For a strict singleton, the monotonic time at which the shim must kill the container. See `SetLease`.
     pub kill_at_ms: Option<u64>,
 }

@@ -21,6 +21,7 @@ mod run;
 mod serve;
 mod session;
 mod shutdown;
+mod sidecars;
 mod strict;
 mod task;
 pub(crate) mod updates;
@@ -275,6 +276,7 @@ impl NodeCore {
 
     fn finish(&mut self) -> Vec<Action> {
         self.follow_dependencies();
+        self.follow_main_tasks();
         self.enforce_leases();
         self.watch_contact();
         self.advance_preemptions();

@@ -11,6 +11,7 @@ mod leases;
 mod network;
 mod pauses;
 pub(crate) mod prepare;
+mod sidecar;
 mod update;
 mod watch;
 

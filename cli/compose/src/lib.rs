@@ -122,6 +122,8 @@ impl Facts {
 pub struct ImageFacts {
     /// The ports declared with `EXPOSE`.
     pub ports: BTreeSet<u16>,
+    /// The paths declared with `VOLUME`.
+    pub volumes: BTreeSet<String>,
 }
 
 /// The result of converting a set of Compose files.

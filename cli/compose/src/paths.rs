@@ -110,7 +110,8 @@ fn place_of_requirements(job: &Job) -> &Place {
 
 /// The job whose first task chooses the node for this job.
 fn leader(job: &Job) -> &str {
-    job.document["task"]["volumes_of"].as_str().unwrap_or(&job.name)
+    let task = &job.document["task"];
+    task["volumes_of"].as_str().or(task["sidecar_of"].as_str()).unwrap_or(&job.name)
 }
 
 /// Gives the job that chooses the node of a group the constraints of all its members. Otherwise it could choose a node on which another
@@ -146,6 +147,7 @@ fn conflict_in_stack(job: &Job, other: &Job) -> Option<Message> {
     let other_paths = node_paths(&other.document);
     let shared = match shared_path(&paths, &other_paths) {
         Some(path) => format!("both mount {path} of the node"),
+        None if job.document["task"]["sidecar_of"].is_string() => "share namespaces or volumes".to_owned(),
         None => "share volumes or paths of the node, directly or through another service".to_owned(),
     };
     let error = place_of_requirements(job).says(format!(

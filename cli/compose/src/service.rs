@@ -9,6 +9,7 @@ mod mounts;
 mod networks;
 mod ports;
 mod process;
+pub(crate) mod sidecars;
 mod traefik;
 mod unsupported;
 
@@ -49,6 +50,7 @@ pub(crate) struct Service<'a> {
     /// The service's DNS aliases, in lower case.
     pub(crate) aliases: BTreeMap<String, Place>,
     pub(crate) needs: Vec<Need<'a>>,
+    pub(crate) sharing: sidecars::Sharing<'a>,
     pub(crate) published: Vec<ports::Published>,
     /// The container ports from `ports` and `expose`.
     ports: BTreeSet<u16>,
@@ -115,6 +117,7 @@ impl<'a> Service<'a> {
             },
             aliases: BTreeMap::from([(name.to_lowercase(), node.at.clone())]),
             needs: Vec::new(),
+            sharing: sidecars::Sharing::default(),
             published: Vec::new(),
             ports: BTreeSet::new(),
             volumes: BTreeSet::new(),
@@ -168,6 +171,10 @@ impl<'a> Service<'a> {
             "expose" => node.items()?.iter().try_for_each(|item| self.expose(item))?,
             // `read` converts this last, because it has a default and depends on `network_mode`.
             "networks" => {}
+            "network_mode" | "pid" | "ipc" if sidecars::is_reference(node) => {
+                self.share_namespace(key, node, project)?
+            }
+            "volumes_from" => self.volumes_from(node, project)?,
             "network_mode" => self.network_mode(node)?,
             "extra_hosts" => self.extra_hosts(node, project)?,
             "sysctls" => {

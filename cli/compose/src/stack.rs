@@ -10,7 +10,7 @@ use crate::{
     load::{MAX_SERVICES, PROJECT_NAME, load},
     message::{Message, Result},
     paths::{self, NodePath, STAY_VOLUME, shared_path},
-    service::{Project, Service},
+    service::{Project, Service, sidecars},
     units::label,
     yaml::Node,
 };
@@ -43,7 +43,7 @@ pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> Result<Stack, V
     let mut errors = Vec::new();
     let mut services: Vec<Service<'_>> =
         active.iter().map(|(name, node)| Service::read(name, node, &mut project, &mut errors)).collect();
-    let steps = [check_names, link, order, share_volumes];
+    let steps = [check_names, link, order, sidecars::resolve, share_volumes];
     errors.extend(steps.iter().find_map(|step| step(&mut services, &mut project).err()));
     let mut finished: Vec<Job> = Vec::new();
     for service in services {
@@ -237,8 +237,8 @@ fn cycle_error(services: &[Service<'_>]) -> Message {
     }
     let circle: Vec<&str> =
         path.into_iter().skip_while(|name| *name != service.name).chain([service.name]).collect();
-    at.says(format!("`depends_on` has a cycle: {}", circle.join(" → ")))
-        .hint("remove one of these dependencies")
+    let key = services.iter().find_map(|service| service.sharing.key_at(at)).unwrap_or("depends_on");
+    at.says(format!("`{key}` has a cycle: {}", circle.join(" → "))).hint("remove one of these dependencies")
 }
 
 /// Services that must run on the same node, with the volumes and host paths that they mount.
@@ -249,7 +249,7 @@ struct Group {
     paths: Vec<NodePath>,
 }
 
-/// Groups the services that share a volume or host path, directly or through another service.
+/// Groups the services that share a volume, host path or namespace, directly or through another service.
 fn groups(services: &[Service<'_>], project: &Project<'_>) -> Vec<Group> {
     let mut groups: Vec<Group> = Vec::new();
     for (n, service) in services.iter().enumerate() {
@@ -257,7 +257,9 @@ fn groups(services: &[Service<'_>], project: &Project<'_>) -> Vec<Group> {
         let mut own =
             Group { members: BTreeSet::from([n]), names: service.volumes.clone(), paths: paths.clone() };
         let is_tied = |other: &mut Group| {
-            !other.names.is_disjoint(&service.volumes) || shared_path(&other.paths, &paths).is_some()
+            other.members.iter().any(|member| service.sharing.main == Some(*member))
+                || !other.names.is_disjoint(&service.volumes)
+                || shared_path(&other.paths, &paths).is_some()
         };
         for other in groups.extract_if(.., is_tied) {
             own.members.extend(other.members);
@@ -406,7 +408,11 @@ fn share_volumes(services: &mut [Service<'_>], project: &mut Project<'_>) -> Res
         }
         let shared = if names.is_empty() { "a path of the node" } else { "volumes" };
         for n in members {
+            let has_sidecars = services.iter().any(|other| other.sharing.main == Some(n));
             let service = &mut services[n];
+            if has_sidecars {
+                service.stay_with_group();
+            }
             if jobs.len() > 1 || service.count(project) > 1 || service.job.name != *holder {
                 let at = service.node.at.clone();
                 service.set(&["task", "volumes_of"], json!(holder), &at);

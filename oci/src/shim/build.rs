@@ -35,7 +35,7 @@ use super::{
     cgroup_namespace::CgroupNamespace,
     cgroupfs::CgroupView,
     container_root::{ContainerRoot, set_owner},
-    default_mounts, mounts, network,
+    default_mounts, joined, mounts, network,
     program::Program,
     report::{self, Reporter},
     rlimits,
@@ -172,11 +172,15 @@ fn prepare(start: &Start<'_>, spec: &mut Spec, shared: &Shared, binds: &Binds) -
     let profile = spec.linux_mut().as_mut().and_then(|linux| linux.seccomp_mut().take());
     let filter = profile.map(|profile| prewarmed.filter(&ManuallyDrop::new(profile))).transpose()?;
     let v1_cgroups = Arc::new(config.cgroup.v1_tasks().step("join the run's cgroups")?);
+    let shared_memory = joined::open(spec, &prewarmed.mounts)?;
     prewarmed.mounts.enter()?;
     network::join(spec)?;
     mount_rootfs(bundle, config)?;
     let container_root = ContainerRoot::open(Path::new(mounts::ROOTFS)).step("open the root file system")?;
     default_mounts::make(spec, &container_root, config.idmap.map_or(0, |map| map.host))?;
+    if let Some(mount) = shared_memory {
+        joined::attach_shared_memory(&mount, &container_root)?;
+    }
     let owner = adapt(start, spec, &container_root)?;
     let late_namespace = CgroupNamespace::take(spec);
     binds.attach(&container_root, owner)?;

@@ -98,6 +98,18 @@ pub enum Infeasible {
     Dependency {
         job: String,
     },
+    /// The task is a sidecar of this job, whose task 0 is on this node.
+    Sidecar {
+        job: String,
+    },
+    /// The task is a sidecar of this job, whose task 0 is stopped or does not exist.
+    NoMainTask {
+        job: String,
+    },
+    /// The task's sidecar, which is this job, has its volumes on this node.
+    VolumeOfSidecar {
+        job: String,
+    },
     /// Lower-priority prod tasks hold the resources that the task needs, but prod never evicts prod.
     ProdIsNotEvicted,
     Gone,
@@ -321,6 +333,13 @@ impl fmt::Display for Obstacle {
                 "its memory use is unknown, so at most {MAX_UNMEASURED_TASKS} tasks start on {nodes} until one has been measured"
             ),
             Infeasible::Dependency { job } => write!(f, "it depends on {job}, which is placed first"),
+            Infeasible::Sidecar { job } => write!(f, "it is a sidecar of {job}/0, which is on {nodes}"),
+            Infeasible::NoMainTask { job } => {
+                write!(f, "it is a sidecar of {job}/0, which is stopped or does not exist")
+            }
+            Infeasible::VolumeOfSidecar { job } => {
+                write!(f, "the volumes of its sidecar {job} are on {nodes}")
+            }
             Infeasible::Gone => write!(f, "{nodes} {is} gone"),
             Infeasible::Draining => write!(f, "{nodes} {is} being drained"),
             Infeasible::ShuttingDown => write!(f, "{nodes} {is} shutting down"),

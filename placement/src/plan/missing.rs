@@ -7,7 +7,7 @@ use core::ops::Range;
 use model::obstacle::{FrozenStep, Infeasible, Obstacle};
 
 use super::{
-    Pending, Plan, dependencies, disruption::DownCause, freeze, settle::JobProgress, strict,
+    Pending, Plan, dependencies, disruption::DownCause, freeze, settle::JobProgress, sidecars, strict,
     updates::update_step::waits_for, volumes,
 };
 
@@ -93,6 +93,9 @@ fn must_wait(now: &mut JobProgress<'_>, index: u32) -> Option<Pending> {
     } else if let Some(job) = dependencies::unplaced(cell, wanted, index).next() {
         now.down.add(index, DownCause::Unplaced);
         everywhere(Infeasible::Dependency { job: job.key.name.clone() })
+    } else if let Some(reason) = sidecars::without_main(cell, wanted, index) {
+        now.down.add(index, DownCause::Unplaced);
+        everywhere(reason)
     } else {
         cell.view.gathering.then(|| unheard(Infeasible::NotReported))
     }

@@ -22,6 +22,7 @@ use super::{
     missing,
     moves::{node_avoidance, overflow, shutdown, slow_nodes},
     planner::OpenJob,
+    sidecars,
     updates::start_first,
 };
 use crate::{
@@ -360,6 +361,9 @@ fn settle_copy<'a>(
         if shutdown::may_move(now.wanted, copy) {
             now.evacuating.push(*copy);
         }
+    } else if sidecars::is_left_behind(now.cell, now.wanted, copy) {
+        now.down.add(key.index, DownCause::Ordered);
+        stop(copy, "it follows its main task to another node", plan);
     } else {
         settle_staying(now, here, copy, change, is_kept, plan);
     }

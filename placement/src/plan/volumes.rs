@@ -9,7 +9,7 @@ use model::{
     obstacle::{Infeasible, Obstacle},
 };
 
-use super::copies::Cell;
+use super::{copies::Cell, sidecars};
 use crate::{
     intent::DesiredJob,
     view::NodeStatus,
@@ -19,7 +19,7 @@ use crate::{
 /// Where an index may start.
 pub(super) fn affinity(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Affinity {
     if !is_alloc_set(wanted) {
-        return task_affinity(cell, wanted, index);
+        return sidecars::narrow(cell, wanted, index, task_affinity(cell, wanted, index));
     }
     let mut tasks = jobs_in_alloc_set(cell, wanted).map(|job| task_affinity(cell, job, index));
     let follows = |affinity: &Affinity| match affinity {

@@ -22,19 +22,21 @@ impl NodeCore {
         Some(Action::Start(Box::new(StartRun {
             run,
             version: task.record.version,
-            spec: spec.clone(),
+            spec: self.spec_with_shared_hosts(task),
             hostname: spec.container.hostname.clone().unwrap_or_else(default_hostname),
             env: self.environment(task),
             address: task.record.address,
             ports: task.record.ports.clone(),
             devices: self.devices_of(task).cloned().collect(),
             alloc: task.alloc().map(|alloc| (alloc, self.cpu_quota(task))),
+            main_run: self.main_task(task).and_then(Task::run_id),
             kill_at_ms: task.lease.granted.map(|(_, kill_at)| kill_at),
         })))
     }
 
     /// The address at which other tasks reach this one.
     fn address_in_cell(&self, task: &Task) -> Option<Ipv4Addr> {
+        let task = self.network_owner(task).unwrap_or(task);
         match task.record.spec.container.network.is_host() {
             true => {
                 let advertised = || Some(*self.config.node.addr.parse::<SocketAddrV4>().ok()?.ip());

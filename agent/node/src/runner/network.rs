@@ -12,6 +12,7 @@ use oci_network::{Attachment, Error, Namespace, files::NetworkMode};
 use super::{
     Containers,
     prepare::{Failure, impossible, lasting, transient},
+    sidecar::Shared,
 };
 use crate::health::scrape::AddressOf;
 
@@ -21,12 +22,21 @@ pub(super) struct Wired {
     /// Must be held until the container runs.
     pub(super) namespace: Option<Namespace>,
     pub(super) attachment: Option<Attachment>,
+    pub(super) shared: Shared,
 }
 
 impl Wired {
+    /// The attachment through which the container's packets pass: its own, or that of its main task.
+    fn used_attachment(&self) -> Option<&Attachment> {
+        match &self.shared.network {
+            Some(network) => network.attachment.as_ref(),
+            None => self.attachment.as_ref(),
+        }
+    }
+
     /// Resolves a value of `task.hosts`, which is `self`, `node` or an address.
     pub(super) fn host_address(&self, value: &str) -> String {
-        let own = self.attachment.as_ref();
+        let own = self.used_attachment();
         match value {
             "self" => own.map_or(Ipv4Addr::LOCALHOST, |own| own.address).to_string(),
             "node" => own.map_or(Ipv4Addr::LOCALHOST, Attachment::gateway).to_string(),
@@ -35,19 +45,19 @@ impl Wired {
     }
 
     pub(super) fn whose(&self) -> NetworkMode {
-        match (&self.attachment, &self.namespace) {
-            (Some(attachment), _) => NetworkMode::Private(attachment.address),
-            (None, Some(_)) => NetworkMode::None,
-            (None, None) => NetworkMode::Host,
+        match self.used_attachment() {
+            Some(attachment) => NetworkMode::Private(attachment.address),
+            None if self.namespace.is_some() || self.shared.network.is_some() => NetworkMode::None,
+            None => NetworkMode::Host,
         }
     }
 }
 
 impl Containers {
     /// Creates the run's network. `Containers::remove` removes it.
-    pub(super) fn wire(&self, start: &StartRun) -> Result<Wired, Failure> {
-        if start.spec.container.network.is_host() {
-            return Ok(Wired::default());
+    pub(super) fn wire(&self, start: &StartRun, shared: Shared) -> Result<Wired, Failure> {
+        if start.spec.container.network.is_host() || shared.network.is_some() {
+            return Ok(Wired { shared, ..Wired::default() });
         }
         let failed = |error: Error| if error.is_transient() { transient(error) } else { lasting(error) };
         let mut namespace = self.spares.take().map_err(failed)?;
@@ -60,7 +70,7 @@ impl Containers {
         let attach =
             |address: TaskAddress| self.networks.attach(&run, &mut namespace, address.ip, address.group);
         let attachment = start.address.map(attach).transpose().map_err(failed)?;
-        Ok(Wired { namespace: Some(namespace), attachment })
+        Ok(Wired { namespace: Some(namespace), attachment, shared })
     }
 
     /// Returns the address at which the node's own programs connect to a run. The run must currently be known

@@ -34,6 +34,7 @@ use super::{
     arguments::{self, environment, supervised},
     devices,
     network::Wired,
+    sidecar,
 };
 use crate::{logs, machine::cgroup_band, network::task_dns::forwardable_servers};
 
@@ -86,8 +87,11 @@ pub(super) async fn spawn(
     let dns = dns_server(&containers, &start).await;
     let made = spawn_blocking(move || {
         let dir = containers.bundles.join(start.run.to_string());
-        let wired = containers.wire(&start)?;
-        let resolv_conf = resolv_conf(&containers, &start.spec, dns, wired.whose());
+        let wired = containers.wire(&start, sidecar::open(&containers, &start, idmap)?)?;
+        let resolv_conf = match &wired.shared.network {
+            Some(network) => Some(network.resolv_conf.clone()),
+            None => resolv_conf(&containers, &start.spec, dns, wired.whose()),
+        };
         let mut etc = EtcFiles::new(Bundle::at(&dir).etc(), &start.hostname, wired.whose(), resolv_conf);
         start.spec.container.hosts.iter().for_each(|(name, to)| etc.add_host(&wired.host_address(to), name));
         let (config, spec) = bundle(&containers, &start, idmap, &wired, etc.mounts.clone())?;
@@ -241,6 +245,7 @@ fn bundle(
         spec.set_annotations(Some([(STOP_SIGNAL.to_string(), signal)].into()));
     }
     confinement(container).apply(&mut spec).map_err(lasting)?;
+    wired.shared.namespaces.apply(&mut spec).map_err(lasting)?;
     let run = start.run.to_string();
     if let Some((alloc, _)) = start.alloc {
         containers.tree.join_group(&run, &alloc.generation.to_string());

@@ -73,6 +73,7 @@ impl Watched {
         let init_processes = prepare::has_init_processes(&start.spec.container);
         let (bundle, channel, wired) = prepare::spawn(&self.containers, start, files).await?;
         let said = announcement(channel.into()).await;
+        drop(wired.shared);
         if wired.namespace.is_some() {
             // The container holds the namespace from now on.
             let containers = self.containers.clone();

@@ -96,10 +96,8 @@ impl Service<'_> {
             "bridge" | "default" => {}
             mode @ ("host" | "none") => self.set(&["task", "network"], mode, &node.at),
             other => {
-                let hint = "remove it, and reach the other service by its name; `[[task.process]]` runs several programs in one task";
-                return node
-                    .at
-                    .refuse(format!("covey cannot share a network: `network_mode: {other}`"), hint);
+                let hint = "use bridge, host, none or service:NAME";
+                return node.at.refuse(format!("covey does not support `network_mode: {other}`"), hint);
             }
         }
         Ok(())

@@ -26,10 +26,9 @@ const NO_EFFECT: [(&str, &str); 6] = [
 ];
 
 /// Keys that a container depends on but covey does not support, each with an alternative.
-const IMPOSSIBLE: [(&str, &str); 7] = [
+const IMPOSSIBLE: [(&str, &str); 6] = [
     ("privileged", "name what it needs with `cap_add` and `devices`"),
     ("pid ipc uts", "every task has its own; `[[task.process]]` runs several programs in one task"),
-    ("volumes_from", "mount the same named volume in both services"),
     ("runtime", "covey is its own runtime; `gpus` asks for a GPU"),
     ("device_cgroup_rules", "name the devices in `devices`"),
     ("use_api_socket", "covey runs containers without Docker"),

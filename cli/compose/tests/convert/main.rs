@@ -6,6 +6,7 @@ mod hooks;
 mod networks;
 mod paths;
 mod real_files;
+mod sidecars;
 mod variables;
 
 use std::{io, path::Path};
@@ -280,7 +281,7 @@ fn bad_input_is_refused_with_its_line() {
         (one("privileged: true"), ":3: covey does not support `privileged`; name what it needs"),
         (one("networks: [back]"), ":3: `back` is not defined"),
         (one("networks: [default], network_mode: host"), ":3: a service cannot have both"),
-        (one("network_mode: 'service:b'"), ":3: covey cannot share a network"),
+        (one("network_mode: 'service:b'"), ":3: the service `b` does not exist"),
         (one("networks: {n: {ipv4_address: 10.0.0.2}}"), ":3: covey cannot give a task a fixed address"),
         (one("volumes: ['/var/run/docker.sock:/s']"), ":3: covey runs containers without Docker"),
         (one("volumes: ['data:/d']"), ":3: `data` is not defined"),
@@ -371,7 +372,7 @@ services:
   my_db: { image: exposes, healthcheck: { test: ok } }
   cache: { image: i }
 ";
-    let exposes = ImageFacts { ports: [5432].into() };
+    let exposes = ImageFacts { ports: [5432].into(), volumes: [].into() };
     let facts = Facts {
         images: [("exposes".into(), exposes), ("i".into(), ImageFacts::default())].into(),
         ..Facts::default()

@@ -97,6 +97,65 @@ fn a_user_sends_what_he_builds_and_large_files() {
     node.stop_job("ann/shop-web");
 }
 
+const SIDECARS: &str = r#"
+x-covey: { update: { watch: 0s }, task: { grace: 0s, settle: 0s } }
+services:
+  main:
+    image: file:///bin/busybox
+    entrypoint: /busybox sleep 1000
+    ipc: shareable
+    volumes: [/data]
+  net:
+    image: file:///bin/busybox
+    entrypoint: /busybox sleep 1000
+    network_mode: service:main
+  all:
+    image: file:///bin/busybox
+    entrypoint: /busybox sleep 1000
+    network_mode: service:main
+    pid: service:main
+    ipc: service:main
+    volumes_from: ["main:ro"]
+"#;
+
+#[testing::needs(root, tools)]
+#[test]
+fn sidecars_share_what_they_name_also_after_their_main_task_has_restarted() {
+    let node = Node::start("cpu=2,memory=2GiB");
+    let covey = |args: &[&str]| {
+        let output = node.covey(args);
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let shell = |task: &str, script: &str| covey(&["exec", task, "--", "/busybox", "sh", "-c", script]);
+    covey(&["run", &write(node.dir.path(), "pod/compose.yaml", SIDECARS)]);
+    for restarts in [0, 1] {
+        if restarts > 0 {
+            covey(&["restart", "pod-main"]);
+        }
+        let [main, net, all] = ["pod-main/0", "pod-net/0", "pod-all/0"].map(|name| {
+            let task = node.until(name, |task| {
+                task["state"] == "running" && task["restarts"].as_u64().unwrap_or(0) >= restarts
+            });
+            ["net", "pid", "ipc"]
+                .map(|kind| fs::read_link(format!("/proc/{}/ns/{kind}", task["pid"])).unwrap())
+        });
+        assert_eq!(all, main);
+        assert_eq!(net[0], main[0]);
+        assert!(net[1] != main[1] && net[2] != main[2], "{net:?}");
+        let read = "/busybox cat /dev/shm/note /data/note /etc/resolv.conf && echo $COVEY_ADDRESS";
+        let written = shell(
+            "pod-main/0",
+            &format!("echo {restarts} > /dev/shm/note && echo data > /data/note && {read}"),
+        );
+        assert_eq!(shell("pod-all/0", &format!("! /busybox touch /data/other && {read}")), written);
+    }
+    covey(&["stop", "pod-main"]);
+    node.until("pod-net/0", |task| {
+        task["reason"] == "waits until its main task pod-main/0 runs on this node"
+    });
+}
+
 #[testing::needs(root, tools)]
 #[test]
 fn the_port_of_another_stack_is_refused_with_its_line_until_that_is_stopped() {

@@ -102,6 +102,11 @@ pub struct Container {
     pub read_only: bool,
     /// If set, the task uses the named volumes of index 0 of this job, which has the same owner.
     pub volumes_of: Option<String>,
+    /// If set, the task runs beside index 0 of this job, its *main task*. The job has the same owner.
+    pub sidecar_of: Option<String>,
+    /// The namespaces of the main task that a sidecar joins.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub share: BTreeSet<SharedNamespace>,
     /// The stack whose aliases the task can resolve.
     pub stack: Option<String>,
     /// Jobs of the same owner that the task waits for each time it starts.
@@ -109,6 +114,11 @@ pub struct Container {
 }
 
 impl Container {
+    /// The job of a sidecar's main task. `job` is the sidecar's own job.
+    pub fn main_job(&self, job: &JobKey) -> Option<JobKey> {
+        self.sidecar_of.as_ref().map(|name| JobKey { owner: job.owner.clone(), name: name.clone() })
+    }
+
     /// The job and index to which the named volumes of this task belong.
     pub fn volume_holder(&self, job: &JobKey, index: u32) -> (JobKey, u32) {
         match &self.volumes_of {
@@ -200,6 +210,15 @@ impl Network {
     pub fn is_host(&self) -> bool {
         *self == Network::Host
     }
+}
+
+/// A namespace that a sidecar can share with its main task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SharedNamespace {
+    Network,
+    Pid,
+    Ipc,
 }
 
 /// Limits of block IO, for reads and for writes separately.

@@ -241,6 +241,12 @@ pub static TASK: Keys = Keys {
         key("stdin_open", Form::Flag, "Keeps the program's standard input open. Default `false`."),
         key("read_only", Form::Flag, "The root file system is read-only. Default `false`."),
         key(
+            "sidecar_of",
+            Form::Text,
+            "A job of the same owner. All tasks run beside its task 0, and restart with it.",
+        ),
+        key("share", TEXTS, "What a sidecar shares with that task: `network`, `pid`, `ipc`."),
+        key(
             "volumes_of",
             Form::Text,
             "A job of the same owner. All tasks share the named volumes of its task 0, and run on their node.",

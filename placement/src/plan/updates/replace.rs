@@ -21,7 +21,7 @@ use crate::{
         moves::{node_avoidance, shutdown},
         request::Request,
         settle::JobProgress,
-        strict,
+        sidecars, strict,
     },
     search::{Nodes, Place},
 };
@@ -178,7 +178,10 @@ fn restart_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, p
 
 /// Starts a successor beside the copy, if that is possible. Returns false if the copy has to stop first.
 fn start_beside(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, plan: &mut Plan) -> bool {
-    if strict::stops_first(now.cell, now.wanted, copy.report.key.index) {
+    let index = copy.report.key.index;
+    if strict::stops_first(now.cell, now.wanted, index)
+        || sidecars::must_stop_first(now.cell, now.wanted, index)
+    {
         return false;
     }
     match start_first::start(now.wanted, copy, &mut nodes.table, now.cell.view.now_ms) {

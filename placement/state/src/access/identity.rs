@@ -271,10 +271,12 @@ impl Ledger {
     }
 }
 
-/// Returns the job's own name, the jobs whose volumes it uses, and its alloc set. Two jobs that have one of
-/// these names in common can share files.
+/// Returns the job's own name, the jobs whose volumes or namespaces it uses, and its alloc set. Two jobs that
+/// have one of these names in common can share files.
 fn links<'a>(key: &'a JobKey, document: &'a Value) -> impl Iterator<Item = &'a str> {
-    let others = task_tables(document).map(|task| &task["volumes_of"]).chain([&document["alloc"]]);
+    let others = task_tables(document)
+        .flat_map(|task| [&task["volumes_of"], &task["sidecar_of"]])
+        .chain([&document["alloc"]]);
     others.filter_map(Value::as_str).chain([base_name(&key.name)])
 }
 

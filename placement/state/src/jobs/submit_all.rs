@@ -108,6 +108,14 @@ impl Ledger {
         }
     }
 
+    /// The job for which a sidecar waits, if it exists.
+    fn main_job_of(&self, job: &JobKey) -> Option<JobKey> {
+        let record = self.jobs.get(job).filter(|record| !record.is_ended())?;
+        let name = record.document["task"]["sidecar_of"].as_str()?;
+        let main = JobKey { owner: job.owner.clone(), name: name.into() };
+        self.jobs.contains_key(&main).then_some(main)
+    }
+
     /// Checks that the jobs in each `after` exist and do not form a cycle. `jobs` must not contain
     /// duplicates.
     pub(crate) fn check_order<'a>(
@@ -122,6 +130,7 @@ impl Ledger {
         while let Some(key) = keys.get(edges.len()) {
             let mut others = self.jobs.get(key).map(|record| after(key, record)).unwrap_or_default();
             others.extend(self.alloc_set_of(key));
+            others.extend(self.main_job_of(key));
             let number = |other| {
                 *numbers.entry(other).or_insert_with_key(|other| {
                     keys.push(other.clone());
@@ -273,7 +282,7 @@ impl SubmissionReason {
             Self::SameJobTwice => Refusal::invalid("two of the documents are for the same job"),
             Self::WaitsForItself { job, key } => {
                 let message = format_args!("job {job} would wait for itself: {key} must start after it");
-                Refusal::invalid(message).with_hint("remove one of them from `after`")
+                Refusal::invalid(message).with_hint("remove one of them from `after` or `sidecar_of`")
             }
             Self::UnknownPredecessor { job, other } => {
                 let message = format_args!("job {job} must start after {other}, which does not exist");

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use ledger::{Answer, Command, Entry, Expect, Ledger, Submission, access::grants::required_rights};
-use model::{job::Job, node::IndexVolumes};
+use model::{ids::NodeId, job::Job, node::IndexVolumes, task::State};
 use placement::view::NodeStatus;
 use serde_json::{Value, json};
 
 use crate::{
     jobs::document::is_same_version,
     state::scripts::{Run, key},
-    world::{World, three},
+    world::{World, pending, three},
 };
 
 fn document(name: &str, publish: &[&str]) -> Value {
@@ -190,4 +190,24 @@ fn a_task_that_stays_waits_for_its_node_while_that_is_gone() {
     assert_eq!(offers(&world), [("db/0".into(), 2)]);
     world.node(2).status = NodeStatus::Gone;
     assert_eq!(offers(&world), []);
+}
+
+#[test]
+fn a_sidecar_follows_its_main_task_from_node_to_node() {
+    let mut world = three();
+    world.submit("me", "app", json!({"task.cpu": "100m", "task.sidecar_of": "vpn"}));
+    let app = world.key("me", "app", 0);
+    assert_eq!(pending(&world.plan(), app), ["it is a sidecar of vpn/0, which is stopped or does not exist"]);
+    world.submit("me", "vpn", json!({"task.cpu": "100m"}));
+    world.run(2, "me", "vpn", 0);
+    assert_eq!(offers(&world), [("app/0".into(), 2)]);
+
+    world.run(2, "me", "app", 0);
+    let vpn = world.key("me", "vpn", 0);
+    world.end(NodeId(2), vpn);
+    world.run(3, "me", "vpn", 0);
+    world.node(2).tasks.get_mut(&app).unwrap().state = State::Starting;
+    assert_eq!(world.plan().stops.iter().map(|stop| stop.key).collect::<Vec<_>>(), [app]);
+    world.end(NodeId(2), app);
+    assert_eq!(offers(&world), [("app/0".into(), 3)]);
 }

@@ -152,6 +152,7 @@ fn nobody_gets_more_through_a_job_that_has_more() {
             Command::Restart { job: job(), index: None },
             Command::ControlUpdate { job: job(), verb: UpdateVerb::Abort },
             run("ann", "beside", json!({"task.volumes_of": name, "task.volumes": volumes})),
+            run("ann", "beside", json!({"task.sidecar_of": name, "task.share": ["pid"]})),
         ]
     };
     for (who, name, is_allowed) in [

@@ -12,7 +12,7 @@ use core::net::IpAddr;
 use super::{MAX_AFTER, label, task::arguments, unique};
 use crate::job::{
     Job,
-    container::{Container, Network},
+    container::{Container, Network, SharedNamespace},
     field::{DocumentError, Field, Table},
     stack::{Condition, Published},
 };
@@ -108,10 +108,45 @@ pub(super) fn read_task_keys(table: &Table<'_>, container: &mut Container) -> Re
     }
     table.read("stop_signal", &mut container.stop_signal, signal)?;
     table.read("volumes_of", &mut container.volumes_of, label)?;
+    read_sidecar(table, container)?;
     table.read("init", &mut container.init, Field::flag)?;
     table.read("tty", &mut container.tty, Field::flag)?;
     table.read("stdin_open", &mut container.stdin_open, Field::flag)?;
     table.read("read_only", &mut container.read_only, Field::flag)
+}
+
+fn read_sidecar(table: &Table<'_>, container: &mut Container) -> Result<(), DocumentError> {
+    if let Some(f) = table.get("sidecar_of") {
+        let main = label(&f)?;
+        container.depends_on.entry(main.clone()).or_insert(Condition::Started);
+        container.sidecar_of = Some(main);
+    }
+    if let Some(f) = table.get("share") {
+        if container.sidecar_of.is_none() {
+            return Err(f.key_error("is only for sidecars", "add sidecar_of = \"JOB\""));
+        }
+        let namespaces = [
+            ("network", SharedNamespace::Network),
+            ("pid", SharedNamespace::Pid),
+            ("ipc", SharedNamespace::Ipc),
+        ];
+        container.share.clear();
+        for (_, item) in f.texts("a list such as [\"network\"]", namespaces.len())? {
+            container.share.insert(item.one_of(&namespaces)?);
+        }
+    }
+    if container.share.contains(&SharedNamespace::Network) {
+        let keys = ["network", "ports", "sysctls", "dns", "dns_servers", "dns_search", "dns_options"];
+        if let Some(f) = keys.into_iter().find_map(|key| table.get(key)) {
+            return Err(f.key_error(
+                "cannot be set by a task that shares another task's network",
+                "set it in the job that `sidecar_of` names",
+            ));
+        }
+        // The sidecar gets no address and no packet rules of its own.
+        container.network = Network::None;
+    }
+    Ok(())
 }
 
 /// Parses the image of a volume. The name must include a digest, because nodes have no other source for it.
