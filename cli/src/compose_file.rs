@@ -79,7 +79,7 @@ pub(crate) struct Places(Vec<compose::Job>);
 
 impl Places {
     /// Prefixes a refusal from the cell with a file and line, if it names one of the stack's ports, domains
-    /// or jobs.
+    /// or jobs, or a right that a key needs.
     pub(crate) fn add_to(&self, failure: Failure) -> Failure {
         let Failure::Refused(mut refusal) = failure else { return failure };
         let words = refusal.message.split([' ', ',', '`']).map(|word| word.trim_end_matches(':'));
@@ -95,7 +95,12 @@ impl Places {
             position(job, "publish", port).filter(|_| words.contains(&"port")).unwrap_or(job.place.clone())
         });
         let domain = |route: &str| route.split(['/', '=']).next().map(str::to_owned);
-        if let Some(place) = self.0.iter().find_map(|job| position(job, "domain", domain)).or(of_job) {
+        let of_domain = self.0.iter().find_map(|job| position(job, "domain", domain));
+        let of_right = self.0.iter().find_map(|job| {
+            let key = jobfile::rights::denied_key(&job.document, &refusal)?;
+            Some(job.place_of(&key).clone())
+        });
+        if let Some(place) = of_right.or(of_domain).or(of_job) {
             refusal.message =
                 format!("{}:{}: {}", place.source.path.display(), place.line(), refusal.message);
         }

@@ -5,6 +5,7 @@ mod excerpt;
 pub(crate) mod files;
 mod json;
 mod overrides;
+pub(crate) mod rights;
 mod spans;
 mod toml;
 

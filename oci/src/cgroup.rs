@@ -36,9 +36,10 @@ use std::{
 use oci_image::os::if_found;
 use serde::{Deserialize, Serialize};
 
+use self::other_nodes::pids_below;
 use crate::pidfd;
 
-pub use devices::Device;
+pub use devices::{Device, DeviceAccess};
 pub(crate) use exec_cgroup::ExecCgroup;
 
 pub use block_io::{Disk, IoLimits};
@@ -247,6 +248,16 @@ impl Placement {
         devices::by_any_mechanism(|hierarchy, restrict| Some(restrict(&self.dir(hierarchy)?, more)))
     }
 
+    /// Like [`Placement::allow_devices`], but allows every device.
+    pub fn allow_all_devices(&self) -> Result<(), Error> {
+        self.create()?;
+        devices::by_any_mechanism(|hierarchy, _| {
+            let dir = self.dir(hierarchy)?;
+            // The v1 cgroup is outside the bands, so it inherits no restriction.
+            Some(if hierarchy == UNIFIED { devices::allow_all_v2(&dir) } else { Ok(()) })
+        })
+    }
+
     /// Open the run's cgroup in the unified hierarchy, if it has one.
     pub(crate) fn unified_procs(&self) -> Result<CgroupProcs, Error> {
         CgroupProcs::open(&self.dir(UNIFIED), "cgroup.procs")
@@ -283,9 +294,11 @@ impl Placement {
         // appear.
         let at_once = |_: &mut _| _ = self.dir(UNIFIED).map(|dir| fs::write(dir.join("cgroup.kill"), "1"));
         let pauses = Duration::from_micros(200)..=Duration::from_millis(20);
-        let left = kill_in_rounds(|| self.processes(), KILL_TIMEOUT, pauses, at_once);
+        // Without a pid namespace, processes in nested cgroups outlive the container's first process.
+        let all = || -> BTreeSet<i32> { self.dirs().iter().flat_map(|dir| pids_below(dir)).collect() };
+        let left = kill_in_rounds(all, KILL_TIMEOUT, pauses, at_once);
         let Some(first) = left.first() else { return Ok(()) };
-        let path = self.dirs().into_iter().find(|dir| pids_in(dir).contains(first)).unwrap_or_default();
+        let path = self.dirs().into_iter().find(|dir| pids_below(dir).contains(first)).unwrap_or_default();
         Err(Error::Unkillable { path, pids: left.into_iter().take(8).collect() })
     }
 

@@ -3,6 +3,7 @@
 
 mod confinement;
 mod joined;
+mod privileged;
 
 use std::{
     collections::HashSet,
@@ -19,8 +20,9 @@ use oci_spec::{
 };
 
 pub use self::confinement::{Confinement, Ulimit};
-pub(crate) use self::confinement::{extra_groups, switches_users};
+pub(crate) use self::confinement::{extra_groups, has_host_cgroups, is_privileged, switches_users};
 pub use self::joined::JoinedNamespaces;
+pub use self::privileged::HostPrivileges;
 use crate::{
     bundle::{Bind, IdMap, bind_source, environment},
     seccomp,

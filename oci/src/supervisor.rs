@@ -201,6 +201,8 @@ impl Supervisor {
         }
         // This cannot fail with valid arguments.
         let _ = sigprocmask(SigmaskHow::SIG_SETMASK, Some(&signals), None);
+        // In a shared pid namespace, orphans would otherwise go to another process. This cannot fail either.
+        let _ = prctl::set_child_subreaper(true);
         Supervisor { signals, told_to_stop: None, hooks: None, console: None }
     }
 
@@ -243,14 +245,7 @@ impl Supervisor {
         still.iter().for_each(|pid| signal(*pid, libc::SIGTERM));
         let steps = processes.last.len() as u32 + 1;
         self.wait_for_all(still, Instant::now() + step_timeout(grace, self.told_to_stop, steps));
-        // Kill everything else in this pid namespace, also children of the main process. A shared namespace
-        // contains the processes of other containers, so there the agent kills what is left in the cgroup.
-        if process::id() == 1 {
-            signal(-1, libc::SIGKILL);
-            // SAFETY: the status pointer is null, so nothing is written. The call fails once no children are
-            // left.
-            while unsafe { libc::waitpid(-1, std::ptr::null_mut(), 0) } > 0 {}
-        }
+        kill_remaining_processes();
         if let Some(console) = self.console.take() {
             console.close();
         }
@@ -415,6 +410,32 @@ fn log(text: &str) {
 fn fail(code: u8, text: String) -> u8 {
     log(&text);
     code
+}
+
+/// Kills and reaps the container's other processes, including the children of the main process.
+fn kill_remaining_processes() {
+    if process::id() == 1 {
+        signal(-1, libc::SIGKILL);
+        // SAFETY: the status pointer is null, so nothing is written. The call fails once no children are
+        // left.
+        while unsafe { libc::waitpid(-1, std::ptr::null_mut(), 0) } > 0 {}
+        return;
+    }
+    // The pid namespace is shared, so signalling -1 could kill the whole node. Kill only the supervisor's own
+    // children, whose orphans become its children for the next round.
+    loop {
+        let children = std::fs::read_to_string("/proc/thread-self/children").unwrap_or_default();
+        let mut has_killed = false;
+        for child in children.split_whitespace().filter_map(|pid| pid.parse::<i32>().ok()) {
+            let child = nix::unistd::Pid::from_raw(child);
+            if nix::sys::signal::kill(child, Signal::SIGKILL).is_ok() {
+                has_killed |= nix::sys::wait::waitpid(child, None).is_ok();
+            }
+        }
+        if !has_killed {
+            return;
+        }
+    }
 }
 
 /// Reap all children that have ended, also orphans.

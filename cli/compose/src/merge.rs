@@ -78,7 +78,8 @@ pub(crate) fn merge(key: &str, earlier: &mut Node, later: Node) {
 /// Returns the value that uniquely identifies an item in a list, such as a mount's target.
 fn identity<'a>(key: &str, item: &'a Node) -> Option<&'a str> {
     match (key, item.as_text()) {
-        ("volumes" | "devices", Some(text)) => text.split(':').nth(1).or(Some(text)),
+        ("volumes", Some(text)) => text.split(':').nth(1).or(Some(text)),
+        ("devices", Some(text)) => text.rsplit(':').find(|part| part.starts_with('/')).or(Some(text)),
         ("volumes" | "devices" | "secrets" | "configs", None) => {
             item.get("target").or(item.get("source"))?.as_text()
         }

@@ -2,6 +2,7 @@
 
 mod confinement;
 mod deploy;
+mod devices;
 mod docker_socket;
 mod files;
 mod hooks;
@@ -189,6 +190,8 @@ impl<'a> Service<'a> {
                 node.items()?.iter().try_for_each(|item| self.file(key, item, project))?
             }
             "devices" => node.items()?.iter().try_for_each(|item| self.device(item))?,
+            "privileged" => self.privileged(node)?,
+            "pid" | "ipc" | "uts" | "cgroup" if node.text()? == "host" => self.host_namespace(key, node),
             "cap_add" => node.items()?.iter().try_for_each(|item| self.capability(item, project))?,
             "cap_drop" => self.drop_capabilities(node)?,
             "security_opt" => {

@@ -11,7 +11,7 @@ use std::path::Path;
 use super::apply::write;
 use super::{DEVICES, Error, UNIFIED};
 
-/// A device number.
+/// A device number, and what a container may do with that device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Device {
     /// True for a block device, false for a character device.
@@ -20,6 +20,30 @@ pub struct Device {
     pub major: u32,
     /// The minor number, or `None` for all of the driver's devices.
     pub minor: Option<u32>,
+    /// The permitted operations.
+    pub access: DeviceAccess,
+}
+
+/// A set of operations on a device, as the kernel's `BPF_DEVCG_ACC_*` bits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeviceAccess(u32);
+
+impl DeviceAccess {
+    /// Reading, writing and creating a device node.
+    pub const ALL: DeviceAccess = DeviceAccess(0b111);
+    /// The letter of each bit, starting with the lowest.
+    const LETTERS: [char; 3] = ['m', 'r', 'w'];
+
+    /// The operations whose letters occur in `text`: `r` (read), `w` (write) and `m` (mknod).
+    pub fn from_letters(text: &str) -> DeviceAccess {
+        let bits = (0..Self::LETTERS.len()).filter(|bit| text.contains(Self::LETTERS[*bit]));
+        DeviceAccess(bits.map(|bit| 1_u32 << bit).sum())
+    }
+
+    fn letters(self) -> String {
+        let bits = (0..Self::LETTERS.len()).filter(|bit| self.0 & (1_u32 << *bit) != 0);
+        bits.map(|bit| Self::LETTERS[bit]).collect()
+    }
 }
 
 impl Device {
@@ -30,12 +54,12 @@ impl Device {
         let char = meta.file_type().is_char_device();
         let major = libc::major(meta.rdev());
         let minor = libc::minor(meta.rdev());
-        Ok((block || char).then_some(Device { block, major, minor: Some(minor) }))
+        Ok((block || char).then_some(Device { block, major, minor: Some(minor), access: DeviceAccess::ALL }))
     }
 }
 
 const fn char(major: u32, minor: Option<u32>) -> Device {
-    Device { block: false, major, minor }
+    Device { block: false, major, minor, access: DeviceAccess::ALL }
 }
 
 /// The devices that every container may use: null, zero, full, random, urandom, tty, console, ptmx and
@@ -72,16 +96,25 @@ fn restrict_v1(dir: &Path, more: &[Device]) -> Result<(), Error> {
         return Ok(());
     }
     write(&dir.join("devices.deny"), "a")?;
-    ALLOWED.iter().chain(more).try_for_each(|Device { block, major, minor }| {
+    ALLOWED.iter().chain(more).try_for_each(|Device { block, major, minor, access }| {
         let minor = minor.map_or("*".to_string(), |minor| minor.to_string());
         let kind = if *block { 'b' } else { 'c' };
-        write(&dir.join("devices.allow"), &format!("{kind} {major}:{minor} rwm"))
+        write(&dir.join("devices.allow"), &format!("{kind} {major}:{minor} {}", access.letters()))
     })
 }
 
 /// Restrict a cgroup of the unified hierarchy, with or without controllers. Replaces an earlier program.
 fn restrict_v2(dir: &Path, more: &[Device]) -> Result<(), Error> {
-    let attach = || attach(&File::open(dir)?, &load(&program(more))?);
+    install(dir, &program(more))
+}
+
+/// Overrides the inherited program of a cgroup in the unified hierarchy with one that allows every device.
+pub(super) fn allow_all_v2(dir: &Path) -> Result<(), Error> {
+    install(dir, &verdict(true))
+}
+
+fn install(dir: &Path, program: &[Insn]) -> Result<(), Error> {
+    let attach = || attach(&File::open(dir)?, &load(program)?);
     attach().map_err(|source| Error::Io { op: "attach a device filter to", path: dir.into(), source })
 }
 
@@ -98,20 +131,27 @@ fn insn(code: u8, registers: u8, offset: i16, constant: u32) -> Insn {
     Insn { code, registers, offset, constant: constant as i32 }
 }
 
+/// The instructions that end a program.
+fn verdict(allowed: bool) -> [Insn; 2] {
+    const SET: u8 = 0xb7;
+    const EXIT: u8 = 0x95;
+    [insn(SET, 0, 0, u32::from(allowed)), insn(EXIT, 0, 0, 0)]
+}
+
 /// Builds a BPF program that returns 1 in `r0` for an allowed device and 0 otherwise. Register 1 points to
-/// `struct bpf_cgroup_dev_ctx`, which has the device type in the low half of its first word, followed by the
-/// major and minor numbers.
+/// `struct bpf_cgroup_dev_ctx`, which has the device type in the low half of its first word and the access in the
+/// high half, followed by the major and minor numbers.
 fn program(more: &[Device]) -> Vec<Insn> {
     const LOAD_WORD: u8 = 0x61;
     const AND: u8 = 0x57;
     const JUMP_UNLESS_EQUAL: u8 = 0x55;
-    const SET: u8 = 0xb7;
-    const EXIT: u8 = 0x95;
+    const JUMP_IF_ANY_BIT: u8 = 0x45;
     const BLOCK: u32 = 1;
     const CHARACTER: u32 = 2;
     const KIND: u8 = 2;
     const MAJOR: u8 = 3;
     const MINOR: u8 = 4;
+    const ACCESS: u8 = 5;
     let from_context = 1 << 4;
 
     let mut program = vec![
@@ -119,20 +159,25 @@ fn program(more: &[Device]) -> Vec<Insn> {
         insn(AND, KIND, 0, 0xffff),
         insn(LOAD_WORD, from_context | MAJOR, 4, 0),
         insn(LOAD_WORD, from_context | MINOR, 8, 0),
+        insn(LOAD_WORD, from_context | ACCESS, 0, 0),
     ];
-    for Device { block, major, minor } in ALLOWED.iter().chain(more) {
+    for Device { block, major, minor, access } in ALLOWED.iter().chain(more) {
         let kind = if *block { BLOCK } else { CHARACTER };
         let tests = [Some((KIND, kind)), Some((MAJOR, *major)), minor.map(|minor| (MINOR, minor))];
         let tests: Vec<(u8, u32)> = tests.into_iter().flatten().collect();
+        let forbidden = DeviceAccess::ALL.0 & !access.0;
+        if forbidden != 0 {
+            program.push(insn(JUMP_IF_ANY_BIT, ACCESS, (tests.len() + 2) as i16, forbidden << 16));
+        }
         for (done, (register, value)) in tests.iter().enumerate() {
             // A failed test skips the rest of this device: the remaining tests, and the two instructions that allow
             // it.
             let left = tests.len() - done - 1 + 2;
             program.push(insn(JUMP_UNLESS_EQUAL, *register, left as i16, *value));
         }
-        program.extend([insn(SET, 0, 0, 1), insn(EXIT, 0, 0, 0)]);
+        program.extend(verdict(true));
     }
-    program.extend([insn(SET, 0, 0, 0), insn(EXIT, 0, 0, 0)]);
+    program.extend(verdict(false));
     program
 }
 

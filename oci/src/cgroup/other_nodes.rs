@@ -98,7 +98,7 @@ impl OtherNode {
     }
 }
 
-fn pids_below(dir: &Path) -> BTreeSet<i32> {
+pub(super) fn pids_below(dir: &Path) -> BTreeSet<i32> {
     pids_in(dir).into_iter().chain(subdirectories(dir).flat_map(|(_, dir)| pids_below(&dir))).collect()
 }
 

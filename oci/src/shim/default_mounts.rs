@@ -8,11 +8,16 @@ use std::path::Path;
 use nix::{
     fcntl::OFlag,
     mount::{MsFlags, mount},
+    sys::statvfs::{FsFlags, statvfs},
 };
 use oci_spec::runtime::{Mount, Spec};
 
-use super::{container_root::ContainerRoot, mounts::SYSFS, start::Step as _};
-use crate::{bundle::Failure, rootfs::DetachedMount};
+use super::{
+    container_root::ContainerRoot,
+    mounts::{NONE, SAFE_FLAGS, SYSFS},
+    start::Step as _,
+};
+use crate::{bundle::Failure, rootfs::DetachedMount, spec::is_privileged};
 
 /// The mount point for mqueue, which only the container's first process can mount. The directory is created
 /// here, because libcontainer would need another fifty system calls for that.
@@ -21,6 +26,9 @@ const MQUEUE_DIR: &str = "/dev/mqueue";
 /// Performs the default mounts and removes them from the spec. Must be called in the private mount namespace,
 /// with the image mounted. `base` is the host id of the container's root.
 pub(super) fn make(spec: &mut Spec, container_root: &ContainerRoot, base: u32) -> Result<(), Failure> {
+    if is_privileged(spec) {
+        make_sysfs_writable().step("make /sys writable")?;
+    }
     let safe = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
     let pseudoterminals = format!("newinstance,ptmxmode=0666,mode=0620,gid={}", base + 5);
     let memory = |mode| format!("mode={mode},size=65536k,uid={base},gid={base}");
@@ -51,6 +59,17 @@ pub(super) fn make(spec: &mut Spec, container_root: &ContainerRoot, base: u32) -
             .step(format_args!("make the directory {MQUEUE_DIR}"))?;
     }
     spec.set_mounts(Some(left));
+    Ok(())
+}
+
+/// Changes only this container's mount. The mounts of other containers stay read-only.
+fn make_sysfs_writable() -> nix::Result<()> {
+    let remount = SAFE_FLAGS | MsFlags::MS_REMOUNT;
+    mount(NONE, SYSFS, NONE, remount | MsFlags::MS_BIND, NONE)?;
+    // In a task's own network namespace, the file system itself was created read-only too.
+    if statvfs(SYSFS)?.flags().contains(FsFlags::ST_RDONLY) {
+        mount(NONE, SYSFS, NONE, remount, NONE)?;
+    }
     Ok(())
 }
 

@@ -4,15 +4,19 @@ use std::collections::HashSet;
 
 use oci_spec::{
     OciSpecError,
-    runtime::{Capability, PosixRlimitBuilder, PosixRlimitType, Process, Spec},
+    runtime::{Capability, LinuxNamespaceType, PosixRlimitBuilder, PosixRlimitType, Process, Spec},
 };
 
-use super::{CAPABILITIES, capability};
+use super::{CAPABILITIES, HostPrivileges, capability};
 
 /// The annotation with the supplementary groups. Only the shim can resolve their names, in the container's files.
 const GROUPS: &str = "covey.groups";
 /// The annotation for [`Confinement::switches_users`]. The command line is no proof, because an image can choose it.
 const SWITCHES_USERS: &str = "covey.switches-users";
+/// The annotation of a privileged container.
+const PRIVILEGED: &str = "covey.privileged";
+/// The annotation of a container that sees all cgroups of the host.
+const HOST_CGROUPS: &str = "covey.host-cgroups";
 
 /// How a container's restrictions differ from the defaults.
 #[derive(Clone, Debug, Default)]
@@ -29,6 +33,10 @@ pub struct Confinement {
     pub new_privileges: bool,
     /// Whether to omit the system call filter.
     pub no_seccomp: bool,
+    /// Makes the container privileged, which overrides `drop_capabilities`. It must have no user namespace.
+    pub privileged: Option<HostPrivileges>,
+    /// The namespaces that the container shares with the host.
+    pub host_namespaces: Vec<LinuxNamespaceType>,
 }
 
 /// A resource limit. `u64::MAX` means unlimited.
@@ -56,14 +64,17 @@ impl Confinement {
             linux.set_seccomp(None);
         }
         if self.switches_users {
-            let mut annotations = spec.annotations().clone().unwrap_or_default();
-            annotations.insert(SWITCHES_USERS.to_string(), "true".to_string());
-            spec.set_annotations(Some(annotations));
+            annotate(spec, SWITCHES_USERS, "true");
         }
         if !self.groups.is_empty() {
-            let mut annotations = spec.annotations().clone().unwrap_or_default();
-            annotations.insert(GROUPS.to_string(), self.groups.join(" "));
-            spec.set_annotations(Some(annotations));
+            annotate(spec, GROUPS, &self.groups.join(" "));
+        }
+        if let Some(privileges) = &self.privileged {
+            privileges.apply(spec);
+            annotate(spec, PRIVILEGED, "true");
+        }
+        for kind in &self.host_namespaces {
+            share_with_host(spec, *kind);
         }
         Ok(())
     }
@@ -108,7 +119,46 @@ pub(crate) fn extra_groups(spec: &Spec) -> Vec<&str> {
     groups.map(|groups| groups.split(' ').collect()).unwrap_or_default()
 }
 
-/// Returns whether [`Confinement::switches_users`] was set.
+/// Whether [`Confinement::switches_users`] was set.
 pub(crate) fn switches_users(spec: &Spec) -> bool {
-    spec.annotations().as_ref().is_some_and(|annotations| annotations.contains_key(SWITCHES_USERS))
+    has_annotation(spec, SWITCHES_USERS)
+}
+
+/// Whether the container may write to `/sys` and to its cgroups.
+pub(crate) fn is_privileged(spec: &Spec) -> bool {
+    has_annotation(spec, PRIVILEGED)
+}
+
+/// Whether the container is in the host's cgroup namespace.
+pub(crate) fn has_host_cgroups(spec: &Spec) -> bool {
+    has_annotation(spec, HOST_CGROUPS)
+}
+
+fn share_with_host(spec: &mut Spec, kind: LinuxNamespaceType) {
+    if let Some(linux) = spec.linux_mut()
+        && let Some(namespaces) = linux.namespaces_mut()
+    {
+        namespaces.retain(|namespace| namespace.typ() != kind);
+    }
+    if kind == LinuxNamespaceType::Uts {
+        spec.set_hostname(None);
+    }
+    if kind == LinuxNamespaceType::Cgroup {
+        // A new mount in the host's cgroup namespace would reset options such as `nsdelegate` for the whole
+        // machine. The shim clones the host's mount instead.
+        if let Some(mounts) = spec.mounts_mut() {
+            mounts.retain(|mount| mount.typ().as_deref() != Some("cgroup2"));
+        }
+        annotate(spec, HOST_CGROUPS, "true");
+    }
+}
+
+fn annotate(spec: &mut Spec, name: &str, value: &str) {
+    let mut annotations = spec.annotations().clone().unwrap_or_default();
+    annotations.insert(name.to_string(), value.to_string());
+    spec.set_annotations(Some(annotations));
+}
+
+fn has_annotation(spec: &Spec, name: &str) -> bool {
+    spec.annotations().as_ref().is_some_and(|annotations| annotations.contains_key(name))
 }

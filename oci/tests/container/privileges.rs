@@ -1,8 +1,9 @@
 //! Capabilities and devices that a container can be granted.
 
 use oci::bundle::{Bind, BindKind};
-use oci::cgroup::{Band, Device};
-use oci::spec::capability;
+use oci::cgroup::{Band, Device, DeviceAccess};
+use oci::spec::{HostPrivileges, capability};
+use oci_spec::runtime::LinuxNamespaceType;
 
 use crate::container::world::{IDS, World};
 
@@ -47,7 +48,7 @@ fn a_granted_device_belongs_to_the_user() {
     let mode = nix::sys::stat::Mode::from_bits_truncate(0o600);
     nix::sys::stat::mknod(&node, kind, mode, libc::makedev(1, 11)).unwrap();
     let device = Device::from_path(&node).unwrap().unwrap();
-    assert_eq!(device, Device { block: false, major: 1, minor: Some(11) });
+    assert_eq!(device, Device { block: false, major: 1, minor: Some(11), access: DeviceAccess::ALL });
     assert_eq!(Device::from_path(world.dir.path()).unwrap(), None);
 
     let script = "stat -c '%u %t:%T' /dev/own/log; exec 3>/dev/own/log && echo open; test -e /dev/own/more || echo alone";
@@ -82,4 +83,44 @@ fn a_granted_device_belongs_to_the_user() {
     run.config.binds = vec![Bind { source, target, kind: BindKind::Device }];
     let said = run.fail().to_string();
     assert_eq!(said, "create the device /dev/no-such-device: it does not exist on this node");
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_privileged_container_has_the_hosts_capabilities_and_devices_and_writable_cgroups() {
+    let world = World::new();
+    let own = std::fs::read_to_string("/proc/self/status").unwrap();
+    let capabilities = own.lines().find(|line| line.starts_with("CapEff")).unwrap();
+    let script = "grep CapEff /proc/self/status; true 3>/dev/kmsg && test -c /dev/kmsg && echo opened; cat /proc/mounts";
+    for (name, cgroup2) in [("detected", false), ("unified", true)] {
+        let mut run = world.run(name, script);
+        run.host.cgroup2 |= cgroup2;
+        run.config.idmap = None;
+        run.config.cgroup = world.tree.placement_with_devices(Band::Batch, name);
+        run.config.cgroup.allow_all_devices().unwrap();
+        run.confinement.privileged = Some(HostPrivileges::detect().unwrap());
+        let running = run.start();
+        running.wait();
+        let said = running.output();
+        oci::container::remove(&running.bundle).unwrap();
+        assert!(said.starts_with(&format!("{capabilities}\nopened\n")), "{said}");
+        assert!(said.contains(" /sys sysfs rw,") && said.contains(" /sys/fs/cgroup "), "{said}");
+        assert!(!said.contains(" /proc/"), "nothing is masked: {said}");
+        assert!(!said.lines().any(|line| line.contains(" /sys") && line.contains(" ro,")), "{said}");
+    }
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn removing_a_container_in_the_hosts_pid_namespace_kills_what_it_left_behind() {
+    let world = World::new();
+    let mut run = world.run("orphan", "sleep 1000 &");
+    run.config.idmap = None;
+    run.confinement.host_namespaces = vec![LinuxNamespaceType::Pid];
+    let cgroup = run.config.cgroup.clone();
+    let running = run.start();
+    running.wait();
+    assert!(!cgroup.processes().is_empty());
+    oci::container::remove(&running.bundle).unwrap();
+    assert!(cgroup.processes().is_empty());
 }

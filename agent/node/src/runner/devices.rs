@@ -12,10 +12,14 @@ use ledger::{
     Ledger,
     access::grants::{HOST_PATH, HOST_WRITE},
 };
-use model::{ids::Principal, job::container::Source, volume::STAY_VOLUME};
+use model::{
+    ids::Principal,
+    job::container::{DeviceMapping, HostNamespace, Privileges, Source},
+    volume::STAY_VOLUME,
+};
 use oci::{
     bundle::{Bind, BindKind, BundleConfig},
-    cgroup::Device,
+    cgroup::{Device, DeviceAccess},
     spec::{self, Tmpfs},
 };
 use oci_spec::runtime::Capability;
@@ -99,14 +103,24 @@ pub(super) fn collect_surroundings(
         binds.push(Bind { source, target, kind: BindKind::Volume });
     }
     binds.extend(containers.files.binds(start)?);
+    if privileges.shares(HostNamespace::Ipc) {
+        // POSIX shared memory lives in this directory, and not in the IPC namespace.
+        let path = PathBuf::from("/dev/shm");
+        tmpfs.retain(|mount| mount.target != path);
+        if binds.iter().all(|bind| bind.target != path) {
+            binds.push(Bind { source: path.clone(), target: path, kind: BindKind::HostWritable });
+        }
+    }
     // A mount point inside another one must be mounted later.
     binds.sort_by_key(|bind| bind.target.components().count());
-    for path in &privileges.devices {
+    for mapping in privileges.device_mappings() {
+        let path = mapping.source;
         let devices = devices_at(Path::new(path))
             .map_err(|e| lasting(format!("cannot use the devices in {path}: {e}")))?;
-        for device in devices {
-            if !binds.iter().any(|bind| bind.kind == BindKind::Device && bind.target == device) {
-                binds.push(Bind { source: device.clone(), target: device, kind: BindKind::Device });
+        for source in devices {
+            let Some(target) = device_target(mapping, &source) else { continue };
+            if !binds.iter().any(|bind| bind.kind == BindKind::Device && bind.target == target) {
+                binds.push(Bind { source, target, kind: BindKind::Device });
             }
         }
     }
@@ -120,6 +134,19 @@ pub(super) fn collect_surroundings(
         }
     }
     Ok(Surroundings { capabilities, tmpfs, binds })
+}
+
+/// Returns the path of a node's device in the container, or `None` if the mapping does not include the device.
+fn device_target(mapping: DeviceMapping<'_>, device: &Path) -> Option<PathBuf> {
+    let below = device.strip_prefix(mapping.source).ok()?;
+    Some(Path::new(mapping.target).components().chain(below.components()).collect())
+}
+
+/// Combines the permissions that the job gives to a device. A device that the node has assigned has all of them.
+fn device_access(privileges: &Privileges, device: &Path) -> DeviceAccess {
+    let mappings = privileges.device_mappings().filter(|mapping| device.starts_with(mapping.source));
+    let letters: String = mappings.map(|mapping| mapping.permissions).collect();
+    if letters.is_empty() { DeviceAccess::ALL } else { DeviceAccess::from_letters(&letters) }
 }
 
 /// Returns the devices below `path` if it is a directory, and otherwise `path` itself. Symbolic links to or in
@@ -230,10 +257,16 @@ fn permitted(
 
 /// Permits the devices in the run's cgroups, which were created for that purpose. A path that does not exist
 /// or is not a device is skipped here, because the shim detects and reports it.
-pub(super) fn allow_devices(config: &BundleConfig) -> Result<(), Failure> {
+pub(super) fn allow_devices(config: &BundleConfig, privileges: &Privileges) -> Result<(), Failure> {
+    if privileges.privileged {
+        return config.cgroup.allow_all_devices().map_err(transient);
+    }
     let wanted = config.binds.iter().filter(|bind| bind.kind == BindKind::Device);
-    let number = |path: &Path| Device::from_path(path).ok().flatten();
-    let devices: Vec<Device> = wanted.filter_map(|bind| number(&bind.source)).collect();
+    let rule = |path: &Path| {
+        let device = Device::from_path(path).ok().flatten()?;
+        Some(Device { access: device_access(privileges, path), ..device })
+    };
+    let devices: Vec<Device> = wanted.filter_map(|bind| rule(&bind.source)).collect();
     match devices.is_empty() {
         true => Ok(()),
         false => config.cgroup.allow_devices(&devices).map_err(transient),

@@ -10,7 +10,7 @@ use std::{
 use agent_core::event::{Fault, StartRun};
 use agent_member::store::MAX_OWNERS;
 use model::{
-    job::container::{Class, Container, Network, ProcessKind},
+    job::container::{Class, Container, HostNamespace, Network, ProcessKind},
     network::{block_of, node_address, range_of},
     resources::{CPU, DISK, MEMORY},
     task::TaskSpec,
@@ -19,7 +19,7 @@ use oci::{
     bundle::{Bind, BindKind, Bundle, BundleConfig, IdMap},
     cgroup::{Disk, IoLimits, Limits},
     quota::Quotas,
-    spec::{self, Confinement, SpecInput, Ulimit},
+    spec::{self, Confinement, HostPrivileges, SpecInput, Ulimit},
     supervisor,
 };
 use oci_image::digest::Digest;
@@ -27,6 +27,7 @@ use oci_network::{
     Namespace,
     files::{EtcFiles, NetworkMode, host_resolv_conf, override_resolv_conf},
 };
+use oci_spec::runtime::LinuxNamespaceType;
 use tokio::task::spawn_blocking;
 
 use super::{
@@ -68,13 +69,22 @@ pub(super) fn busy_port(ports: impl Iterator<Item = u16>) -> Option<u16> {
 /// returned pipe.
 pub(super) async fn spawn(
     containers: &Arc<Containers>,
-    start: StartRun,
+    mut start: StartRun,
     files: super::files::Rendered,
 ) -> Result<(Bundle, PipeReader, Wired), Failure> {
     if let Some(address) = start.address {
         containers.network.await_prepared(address).await.map_err(transient)?;
     }
-    let idmap = match (start.spec.container.privileges.host_users, &containers.idmaps) {
+    if start.spec.container.privileges.shares(HostNamespace::Pid) && start.kill_at_ms.is_some() {
+        return Err(impossible(
+            "a strict singleton cannot share the node's PID namespace, because its processes could outlive its lease",
+        ));
+    }
+    if start.spec.container.privileges.shares(HostNamespace::Uts) {
+        let name = std::fs::read_to_string("/proc/sys/kernel/hostname").map_err(transient)?;
+        start.hostname = name.trim_end().to_owned();
+    }
+    let idmap = match (start.spec.container.privileges.has_host_users(), &containers.idmaps) {
         (true, _) => None,
         (false, Ok(())) => Some(idmap(containers, &start.spec.job.owner).await?),
         (false, Err(why)) => {
@@ -119,7 +129,7 @@ pub(super) async fn spawn(
                 .limit_group(config.cgroup.band, &alloc.generation.to_string(), cpu_milli)
                 .map_err(transient)?;
         }
-        devices::allow_devices(&config)?;
+        devices::allow_devices(&config, &start.spec.container.privileges)?;
         if start.kill_at_ms.is_some() {
             bundle.create_lease(containers.deadlines.get(start.run)).map_err(transient)?;
         }
@@ -171,19 +181,30 @@ fn resolv_conf(
     }
 }
 
-fn confinement(container: &Container) -> Confinement {
+fn confinement(container: &Container) -> Result<Confinement, Failure> {
     let mut ulimits = Vec::new();
     for (name, limit) in &container.ulimits {
         ulimits.push(Ulimit { name: name.clone(), soft: limit.soft, hard: limit.hard });
     }
-    Confinement {
+    let privileged = container.privileges.privileged.then(HostPrivileges::detect).transpose();
+    let privileged =
+        privileged.map_err(|e| transient(format!("cannot list the node's devices and capabilities: {e}")))?;
+    let host_namespaces = container.privileges.host_namespaces.iter().map(|namespace| match namespace {
+        HostNamespace::Pid => LinuxNamespaceType::Pid,
+        HostNamespace::Ipc => LinuxNamespaceType::Ipc,
+        HostNamespace::Uts => LinuxNamespaceType::Uts,
+        HostNamespace::Cgroup => LinuxNamespaceType::Cgroup,
+    });
+    Ok(Confinement {
         drop_capabilities: container.drop_capabilities.clone(),
         ulimits,
         groups: container.groups.clone(),
         switches_users: container.processes.iter().any(|process| process.user.is_some()),
         new_privileges: container.privileges.new_privileges,
         no_seccomp: container.privileges.no_seccomp,
-    }
+        privileged,
+        host_namespaces: host_namespaces.collect(),
+    })
 }
 
 async fn idmap(containers: &Containers, owner: &str) -> Result<IdMap, Failure> {
@@ -244,14 +265,15 @@ fn bundle(
     if let Some(signal) = container.stop_signal.clone().or(image.stop_signal) {
         spec.set_annotations(Some([(STOP_SIGNAL.to_string(), signal)].into()));
     }
-    confinement(container).apply(&mut spec).map_err(lasting)?;
+    confinement(container)?.apply(&mut spec).map_err(lasting)?;
     wired.shared.namespaces.apply(&mut spec).map_err(lasting)?;
     let run = start.run.to_string();
     if let Some((alloc, _)) = start.alloc {
         containers.tree.join_group(&run, &alloc.generation.to_string());
     }
     let limits = limits(containers, &start.spec);
-    let cgroup = match container.privileges.devices.is_empty() && start.devices.is_empty() {
+    let names_no_devices = container.privileges.devices.is_empty() && start.devices.is_empty();
+    let cgroup = match names_no_devices && !container.privileges.privileged {
         true => containers.tree.placement(cgroup_band(start.spec.band), &run),
         false => containers.tree.placement_with_devices(cgroup_band(start.spec.band), &run),
     };

@@ -17,10 +17,35 @@ fn capability_name(item: &Node) -> Result<String> {
 }
 
 impl Service<'_> {
+    pub(super) fn privileged(&mut self, node: &Node) -> Result {
+        if !node.text()?.is_empty() && node.flag()? {
+            self.set(&["task", "privileges", "privileged"], true, &node.at);
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_privileged(&self) -> bool {
+        matches!(self.node.flag_of("privileged"), Ok(Some(true)))
+    }
+
+    /// Converts the value `host` of `pid`, `ipc`, `uts` or `cgroup`.
+    pub(super) fn host_namespace(&mut self, key: &str, node: &Node) {
+        self.push(&["task", "privileges", "host_namespaces"], key, &node.at);
+        if matches!(key, "pid" | "ipc") {
+            self.set(&["task", "privileges", "host_users"], true, &node.at);
+        }
+    }
+
     pub(super) fn capability(&mut self, item: &Node, project: &mut Project<'_>) -> Result {
         let name = capability_name(item)?;
+        if self.is_privileged() {
+            return Ok(());
+        }
         if name == "ALL" {
-            return item.at.refuse("covey cannot add all capabilities", "name those that the program needs");
+            return item.at.refuse(
+                "covey cannot add all capabilities",
+                "name those that the program needs, or use `privileged`",
+            );
         }
         // The default NET_RAW opens no raw sockets, because a task's user namespace does not own its network.
         if name != "NET_RAW" && USUAL_CAPABILITIES.split(' ').any(|usual| usual == name) {

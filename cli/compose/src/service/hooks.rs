@@ -15,7 +15,7 @@ impl Service<'_> {
     pub(super) fn hooks(&mut self, kind: &str, node: &Node, project: &mut Project<'_>) -> Result {
         for (index, hook) in node.items()?.iter().enumerate() {
             project.note_unknown_keys(kind, hook, &HOOK_KEYS)?;
-            if hook.flag_of("privileged")? == Some(true) {
+            if hook.flag_of("privileged")? == Some(true) && !self.is_privileged() {
                 let hint = "give the service what the hook needs with `cap_add`";
                 return hook.at.refuse("covey cannot run a hook with `privileged`", hint);
             }

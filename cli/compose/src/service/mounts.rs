@@ -7,7 +7,7 @@ use std::{
 
 use serde_json::{Value, json};
 
-use super::{Project, Service, docker_socket};
+use super::{Project, Service, devices, docker_socket};
 use crate::{
     message::{Place, Result},
     units::{self, label, show_size},
@@ -261,10 +261,16 @@ impl Service<'_> {
                 .note(mount.at, "/etc/timezone is not mounted: newer systems, such as this one, have none");
             return Ok(());
         }
-        if path.starts_with("/dev/") && path != "/dev/shm" {
-            project.notes.push(
-                mount.at.says("a device cannot be opened through a mount").hint("name it in `devices`"),
-            );
+        if devices::is_device_path(&path) {
+            let permissions = if mount.read_only { "r" } else { devices::ALL_PERMISSIONS };
+            return self.add_device(&path, mount.target, permissions, mount.at);
+        }
+        let is_provided = ["/dev", "/sys", "/sys/fs/cgroup"].contains(&path.trim_end_matches('/'));
+        if is_provided && Path::new(&path) == Path::new(mount.target) && self.is_privileged() {
+            let text =
+                format!("{path} is not mounted from the node: a privileged task gets its own when it starts");
+            project.note(mount.at, text);
+            return Ok(());
         }
         let mut volume = json!({"host": path, "path": mount.target});
         let text = if ON_EVERY_NODE.iter().any(|usual| Path::new(&path).starts_with(usual)) {

@@ -175,20 +175,4 @@ impl Service<'_> {
         }
         Ok(())
     }
-
-    pub(super) fn device(&mut self, item: &Node) -> Result {
-        let (source, target) = match item.as_text() {
-            Some(text) => (
-                text.split(':').next().unwrap_or(text),
-                text.split(':').nth(1).filter(|to| to.starts_with('/')),
-            ),
-            None => (item.need("source")?.text()?, item.text_of("target")?),
-        };
-        let source = source.trim_end_matches('/');
-        if target.is_some_and(|target| target.trim_end_matches('/') != source) {
-            return item.at.refuse("covey cannot give a device another path", format!("write {source}"));
-        }
-        self.push(&["task", "privileges", "devices"], source, &item.at);
-        Ok(())
-    }
 }

@@ -11,8 +11,13 @@ use crate::{
     yaml::Node,
 };
 
-/// The keys of a task that configure its network namespace.
-const NETWORK_KEYS: [&str; 3] = ["sysctls", "dns_servers", "dns_search"];
+/// The keys of a task that configure its network namespace, each with its name in a Compose file.
+const NETWORK_KEYS: [(&str, &str); 4] = [
+    ("sysctls", "sysctls"),
+    ("dns_servers", "dns"),
+    ("dns_search", "dns_search"),
+    ("dns_options", "dns_opt"),
+];
 
 /// What a service shares with others.
 #[derive(Default)]
@@ -156,9 +161,8 @@ impl<'a> Service<'a> {
         main.aliases.append(&mut self.aliases);
         main.ports.append(&mut self.ports);
         main.published.append(&mut self.published);
-        for key in NETWORK_KEYS {
+        for (key, written) in NETWORK_KEYS {
             if self.remove_task_key(key) {
-                let written = key.trim_end_matches("_servers");
                 project.note(
                     at,
                     format!("`{written}` has no effect in a shared network: set it in `{}`", main.name),

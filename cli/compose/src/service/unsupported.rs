@@ -26,8 +26,7 @@ const NO_EFFECT: [(&str, &str); 6] = [
 ];
 
 /// Keys that a container depends on but covey does not support, each with an alternative.
-const IMPOSSIBLE: [(&str, &str); 6] = [
-    ("privileged", "name what it needs with `cap_add` and `devices`"),
+const IMPOSSIBLE: [(&str, &str); 5] = [
     ("pid ipc uts", "every task has its own; `[[task.process]]` runs several programs in one task"),
     ("runtime", "covey is its own runtime; `gpus` asks for a GPU"),
     ("device_cgroup_rules", "name the devices in `devices`"),

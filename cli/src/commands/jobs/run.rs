@@ -1,5 +1,7 @@
 //! `covey run`.
 
+use std::path::Path;
+
 use api::{
     Call, JobName, ReadVersion,
     calls::{self, RunJob},
@@ -20,7 +22,7 @@ use crate::{
     configuration::{self, Described},
     document,
     failure::Failure,
-    jobfile::DocumentOverride,
+    jobfile::{DocumentOverride, rights::denied_line},
     output,
     session::Session,
 };
@@ -46,7 +48,9 @@ pub(crate) async fn run(args: args::Run, session: &Session) -> Result<(), Failur
     described.iter().for_each(|it| note_paths_without_backup(&it.file.job));
     if args.dry_run {
         let changes = update::changes(&described, args.owner, session).await;
-        return session.out.print(&changes.map_err(|why| places.add_to(why))?, output::diff);
+        return session
+            .out
+            .print(&changes.map_err(|why| with_line(why, &args.sources, &places))?, output::diff);
     }
     let mut targets = Vec::new();
     let mut jobs = Vec::new();
@@ -70,7 +74,7 @@ pub(crate) async fn run(args: args::Run, session: &Session) -> Result<(), Failur
     } else {
         Call::from(calls::RunAll { jobs, owner, again, force })
     };
-    let done = session.ask(call).await.map_err(|why| places.add_to(why))?;
+    let done = session.ask(call).await.map_err(|why| with_line(why, &args.sources, &places))?;
     let SubmittedAll { jobs: submitted, dropped, notes } = match is_one {
         true => SubmittedAll { jobs: vec![document::read::<Submitted>(&done)?], ..SubmittedAll::default() },
         false => document::read(&done)?,
@@ -93,6 +97,16 @@ pub(crate) async fn run(args: args::Run, session: &Session) -> Result<(), Failur
     let targets = targets.into_iter().zip(&submitted);
     let targets = targets.map(|((job, name), done)| wait::Target::of(&job, name, done.version));
     wait::until_settled(targets, args.timeout, session).await
+}
+
+/// Prefixes a refusal with the line of the job file or Compose file that causes it.
+fn with_line(failure: Failure, sources: &[String], places: &Places) -> Failure {
+    let Failure::Refused(mut refusal) = failure else { return failure };
+    let Some(line) = sources.iter().find_map(|source| denied_line(Path::new(source), &refusal)) else {
+        return places.add_to(refusal.into());
+    };
+    refusal.message = format!("{line}: {}", refusal.message);
+    refusal.into()
 }
 
 /// Prints the cell's notes on a submission.

@@ -3,9 +3,9 @@
 use std::{net::UdpSocket, process::Command};
 
 use crate::{
-    access::until,
+    access::{User, done, until},
     cell::text,
-    support::{node::Node, own_network},
+    support::{command, node::Node, own_network},
 };
 
 /// Runs a task with these keys. Checks that both its main process and `covey exec` see each of `wanted`.
@@ -152,4 +152,80 @@ fn a_task_with_its_own_dns_servers_still_resolves_job_names() {
     until("the task's server responds", || look_up("www.example.com.").contains("192.0.2.99"));
     forbidden.set_nonblocking(true).unwrap();
     assert!(forbidden.recv(&mut [0; 512]).is_err(), "a query has reached the node's loopback");
+}
+
+/// Writes a Compose file for the job `NAME-app` with additional keys, and returns its path.
+fn compose_file(node: &Node, name: &str, keys: &[&str]) -> String {
+    let mut content = format!("name: {name}\nservices:\n  app:\n");
+    let usual = [
+        "image: file:///bin/busybox",
+        "entrypoint: /busybox sleep 9999",
+        "x-covey: { task: { grace: 0s, settle: 0s } }",
+    ];
+    for key in usual.iter().chain(keys) {
+        content.push_str(&format!("    {key}\n"));
+    }
+    let file = node.dir.path().join(format!("{name}.yaml"));
+    std::fs::write(&file, content).unwrap();
+    file.to_str().unwrap().to_owned()
+}
+
+/// Starts a Compose service with these keys, and returns the output of a script that must succeed in it.
+fn in_service(node: &Node, name: &str, keys: &[&str], script: &str) -> String {
+    let run = node.covey(&["run", &compose_file(node, name, keys), "--wait", "--timeout", "90s"]);
+    assert!(run.status.success(), "{run:?}");
+    let seen = node.covey(&["exec", &format!("{name}-app/0"), "--", "/busybox", "sh", "-c", script]);
+    assert!(seen.status.success(), "{seen:?}");
+    String::from_utf8(seen.stdout).unwrap()
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn compose_services_get_the_privileges_namespaces_and_devices_of_their_node() {
+    let node = Node::start("cpu=2,memory=2GiB");
+    let script = "true </dev/net/tun && /busybox cat /proc/1/status /proc/self/status /proc/mounts";
+    let said = in_service(&node, "all", &["privileged: true"], script);
+    let own = std::fs::read_to_string("/proc/self/status").unwrap();
+    for field in ["CapEff:", "Seccomp:", "NoNewPrivs:"] {
+        let line = own.lines().find(|line| line.starts_with(field)).unwrap();
+        assert_eq!(said.matches(line).count(), 2, "{line}: {said}");
+    }
+    assert!(said.contains(" /sys sysfs rw,"), "{said}");
+
+    let keys = ["pid: host", "ipc: host", "uts: host", "cgroup: host", "userns_mode: host"];
+    let said = in_service(&node, "host", &keys, "/busybox ls -l /proc/self/ns/ && /busybox cat /proc/mounts");
+    for name in ["pid", "ipc", "uts", "cgroup", "user"] {
+        let own = std::fs::read_link(format!("/proc/self/ns/{name}")).unwrap();
+        assert!(said.contains(own.to_str().unwrap()), "{own:?}: {said}");
+    }
+    assert!(said.contains(" /sys sysfs ro,") && said.contains(" /sys/fs/cgroup "), "{said}");
+
+    let keys = ["devices: ['/dev/net:/dev/other:r']", "volumes: ['/dev/zero:/dev/bound']"];
+    let script = "true </dev/other/tun && ! (true >/dev/other/tun) && true </dev/bound";
+    in_service(&node, "mapped", &keys, script);
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn privileged_is_refused_with_its_line_until_the_user_has_the_right() {
+    let node = Node::start("cpu=2,memory=2GiB");
+    let dir = node.dir.path();
+    let address = node.json(&["nodes", "--json"])["items"][0]["addr"].as_str().unwrap().to_owned();
+    let token = done(command(dir, &["token", "--role", "user", "--name", "ann"]));
+    let ann = User::login(dir.join("ann"), &address, &token);
+    let run = |name: &str, content: &str| {
+        let file = dir.join(name);
+        std::fs::write(&file, content).unwrap();
+        text(&ann.command(&["run", file.to_str().unwrap()]).output().unwrap())
+    };
+    let compose = "name: shop\nservices:\n  app:\n    image: hello:1\n    privileged: true\n";
+    let job = "name = 'app'\ncount = 0\nband = 'batch'\n[task]\nimage = 'hello:1'\n\
+               privileges = { privileged = true, no_seccomp = true }\n";
+    for (name, content, line) in [("shop.yaml", compose, 5), ("app.toml", job, 6)] {
+        let said = run(name, content);
+        assert!(said.contains(&format!("{name}:{line}: `ann` lacks rights")), "{said}");
+    }
+    done(command(dir, &["grant", "ann", "privileged"]));
+    let said = run("app.toml", job);
+    assert!(said.starts_with("Some(0)"), "{said}");
 }

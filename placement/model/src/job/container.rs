@@ -336,7 +336,7 @@ pub struct Privileges {
     /// Capability names in upper case and without the `CAP_` prefix, such as `NET_ADMIN`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub capabilities: Vec<String>,
-    /// Device paths below `/dev`.
+    /// Devices of the node, each as `SOURCE[:TARGET][:PERMISSIONS]`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<String>,
     /// Run without a user namespace: root in the container is root on the node.
@@ -348,4 +348,70 @@ pub struct Privileges {
     /// Run without a system call filter.
     #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub no_seccomp: bool,
+    /// Run as the node's root, with all capabilities and devices, and without a system call filter.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub privileged: bool,
+    /// The namespaces that the container shares with its node.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub host_namespaces: BTreeSet<HostNamespace>,
+}
+
+impl Privileges {
+    /// Whether the container uses this namespace of its node.
+    pub fn shares(&self, namespace: HostNamespace) -> bool {
+        self.host_namespaces.contains(&namespace)
+    }
+
+    /// Whether the container runs without a user namespace. Inside one, the kernel would refuse to mount the
+    /// node's processes or message queues.
+    pub fn has_host_users(&self) -> bool {
+        self.host_users
+            || self.privileged
+            || self.shares(HostNamespace::Pid)
+            || self.shares(HostNamespace::Ipc)
+    }
+
+    /// The parsed entries of `devices`.
+    pub fn device_mappings(&self) -> impl Iterator<Item = DeviceMapping<'_>> {
+        self.devices.iter().map(|text| DeviceMapping::parse(text))
+    }
+}
+
+/// A namespace that a container can share with its node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum HostNamespace {
+    Pid,
+    Ipc,
+    Uts,
+    Cgroup,
+}
+
+/// A device of the node, or a directory of devices, as a container gets it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DeviceMapping<'a> {
+    /// The path on the node.
+    pub source: &'a str,
+    /// The path in the container.
+    pub target: &'a str,
+    /// Some of the letters `r` (read), `w` (write) and `m` (mknod).
+    pub permissions: &'a str,
+}
+
+impl<'a> DeviceMapping<'a> {
+    /// Splits `SOURCE[:TARGET][:PERMISSIONS]`. Other colons belong to a path, as in `/dev/disk/by-path`.
+    pub fn parse(text: &'a str) -> Self {
+        let (paths, permissions) = match text.rsplit_once(':') {
+            Some((paths, last)) if !last.is_empty() && last.chars().all(|c| "rwm".contains(c)) => {
+                (paths, last)
+            }
+            _ => (text, "rwm"),
+        };
+        match paths.find(":/") {
+            Some(colon) => {
+                DeviceMapping { source: &paths[..colon], target: &paths[colon + 1..], permissions }
+            }
+            None => DeviceMapping { source: paths, target: paths, permissions },
+        }
+    }
 }

@@ -448,10 +448,20 @@ pub(super) static PROCESS: Keys = task_subtable(&[
 ]);
 pub(super) static PRIVILEGES: Keys = task_subtable(&[
     key("capabilities", TEXTS, "Linux capabilities: `[\"NET_ADMIN\"]`."),
-    key("devices", TEXTS, "Devices of the node, or directories of devices: `[\"/dev/kvm\"]`."),
+    key(
+        "devices",
+        TEXTS,
+        "Devices of the node, or directories of devices, as `SOURCE[:TARGET][:PERMISSIONS]`: `[\"/dev/kvm\"]`.",
+    ),
     key("host_users", Form::Flag, "Root in the container is root on the node. Default `false`."),
-    key("new_privileges", Form::Flag, "Setuid programs such as `sudo` work. Default `false`."),
+    key(
+        "new_privileges",
+        Form::Flag,
+        "Setuid programs such as `sudo` work. Default: the value of `privileged`.",
+    ),
     key("no_seccomp", Form::Flag, "Turns off the system call filter. Default `false`."),
+    key("privileged", Form::Flag, "Gives the task the power of root on its node. Default `false`."),
+    key("host_namespaces", TEXTS, "Namespaces to share with the node: `pid`, `ipc`, `uts` or `cgroup`."),
 ]);
 pub(super) static SIGNAL: Keys = task_subtable(&[
     key(

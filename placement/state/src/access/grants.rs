@@ -37,6 +37,10 @@ const HOST_USERS: &str = "kernel.host_users";
 pub const HOST_NETWORK: &str = "kernel.host_network";
 /// Run containers without a system call filter.
 const NO_SECCOMP: &str = "kernel.no_seccomp";
+/// Share the PID, IPC, UTS or cgroup namespace of a node.
+const HOST_NAMESPACES: &str = "kernel.host_namespaces";
+/// Run privileged containers. This includes every right that begins with `kernel.`.
+const PRIVILEGED: &str = "privileged";
 /// The ulimits that protect other tasks, each with the highest value that needs no right.
 const GUARDED_ULIMITS: [(&str, u64); 5] =
     [("memlock", 8 << 20), ("msgqueue", 819_200), ("nice", 0), ("rtprio", 0), ("sigpending", 4096)];
@@ -59,7 +63,7 @@ const LOW_PORTS: &str = "host.low_ports";
 
 /// Every right that can be granted, with its description. The help of `covey grant` and the documentation are
 /// generated from this table.
-pub const RIGHTS: [(&str, &str); 15] = [
+pub const RIGHTS: [(&str, &str); 17] = [
     ("jobs:OWNER", "change the jobs of OWNER, and see what they contain: a team has jobs in common"),
     ("read.jobs", "see the environment, commands, logs and versions of all jobs"),
     ("admin.jobs", "change and see all jobs"),
@@ -67,9 +71,11 @@ pub const RIGHTS: [(&str, &str); 15] = [
     ("band.monitoring", "run jobs in the band monitoring without quota"),
     ("estimate.off", "reserve the full limits of tasks, whatever they use"),
     ("grace.long", "let tasks take more than 5 minutes to stop"),
+    ("privileged", "run privileged containers: this equals root on the node, and includes all kernel rights"),
     ("kernel.host_users", "run containers without a user namespace: root inside is root on the node"),
     ("kernel.host_network", "use the network of nodes, which reaches their loopback and every task"),
     ("kernel.no_seccomp", "run containers without a system call filter"),
+    ("kernel.host_namespaces", "share the PID, IPC, UTS or cgroup namespace of a node"),
     ("kernel.cap.NAME", "give containers a capability, such as kernel.cap.net_admin; kernel.cap.* for all"),
     ("kernel.device:/dev/NAME", "use a device of the node"),
     ("host.path:/PATH", "read what is below a path of the node"),
@@ -92,6 +98,7 @@ pub(crate) fn is_right(text: &str) -> bool {
     let band = |name: &str| Band::ALL.iter().any(|band| band.is_prod() && band.as_str() == name);
     [ADMIN_JOBS, READ_JOBS, HOST_NETWORK, HOST_USERS, NO_SECCOMP, NO_ESTIMATE, LONG_GRACE, LOW_PORTS]
         .contains(&text)
+        || [PRIVILEGED, HOST_NAMESPACES].contains(&text)
         || text.strip_prefix(JOBS).is_some_and(name::is_label)
         || text.strip_prefix(BAND).is_some_and(band)
         || text.strip_prefix(CAPABILITY).is_some_and(|name| name == "*" || word(name))
@@ -120,13 +127,15 @@ pub(crate) fn container_rights(container: &Container) -> Vec<String> {
     let privileges = &container.privileges;
     let capabilities =
         privileges.capabilities.iter().map(|c| format!("{CAPABILITY}{}", c.to_ascii_lowercase()));
-    let devices = privileges.devices.iter().map(|path| format!("{DEVICE}{path}"));
+    let devices = privileges.device_mappings().map(|device| format!("{DEVICE}{}", device.source));
     let binds = container.volumes.iter().filter_map(|volume| match &volume.source {
         Source::Host(path) if volume.write => Some(format!("{HOST_WRITE}{path}")),
         Source::Host(path) => Some(format!("{HOST_PATH}{path}")),
         Source::Name(_) | Source::Shared(_) | Source::Tmpfs(_) | Source::Image(_) => None,
     });
-    let users = privileges.host_users.then(|| HOST_USERS.to_string());
+    let root_right = if privileges.privileged { PRIVILEGED } else { HOST_USERS };
+    let users = privileges.has_host_users().then(|| root_right.to_string());
+    let namespaces = (!privileges.host_namespaces.is_empty()).then(|| HOST_NAMESPACES.to_string());
     let sysctls = (!container.sysctls.is_empty()).then(|| format!("{CAPABILITY}net_admin"));
     let network = container.network.is_host().then(|| HOST_NETWORK.to_string());
     let seccomp = privileges.no_seccomp.then(|| NO_SECCOMP.to_string());
@@ -139,6 +148,7 @@ pub(crate) fn container_rights(container: &Container) -> Vec<String> {
         .chain(devices)
         .chain(binds)
         .chain(users)
+        .chain(namespaces)
         .chain(network)
         .chain(sysctls)
         .chain(seccomp)
@@ -149,6 +159,7 @@ pub(crate) fn container_rights(container: &Container) -> Vec<String> {
 /// Whether one of `rights` includes the needed one.
 pub(crate) fn covered(rights: &BTreeSet<String>, needed: &str) -> bool {
     rights.contains(needed)
+        || (needed.starts_with("kernel.") && rights.contains(PRIVILEGED))
         || (needed.starts_with(CAPABILITY) && rights.contains("kernel.cap.*"))
         || [(HOST_PATH, HOST_PATH), (HOST_PATH, HOST_WRITE), (HOST_WRITE, HOST_WRITE)].iter().any(
             |(asked, given)| {

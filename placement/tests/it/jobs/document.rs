@@ -412,12 +412,20 @@ fn only_weaker_confinement_needs_a_right() {
     assert!(rights(harmless).is_empty());
     assert_eq!(rights(json!({"image": "b", "ulimits": {"rtprio": "0:9"}})), ["kernel.cap.sys_resource"]);
     assert_eq!(rights(json!({"image": "b", "privileges": {"no_seccomp": true}})), ["kernel.no_seccomp"]);
+    let needed = |privileges: Value| rights(json!({"image": "b", "privileges": privileges})).join(" ");
+    assert_eq!(needed(json!({"privileged": true})), "privileged");
+    assert_eq!(needed(json!({"host_namespaces": ["uts"]})), "kernel.host_namespaces");
+    assert_eq!(needed(json!({"host_namespaces": ["pid"]})), "kernel.host_namespaces kernel.host_users");
+    assert_eq!(needed(json!({"devices": ["/dev/pci-0:1:/dev/b:r"]})), "kernel.device:/dev/pci-0:1");
 }
 
 #[test]
 fn invalid_confinement_is_refused() {
     for task in [
         json!({"image": "b", "ulimits": {"nofile": "2:1"}}),
+        json!({"image": "b", "privileges": {"host_namespaces": ["mount"]}}),
+        json!({"image": "b", "privileges": {"devices": ["/dev/..:/dev/a"]}}),
+        json!({"image": "b", "privileges": {"devices": ["/dev/a:/proc/a"]}}),
         json!({"image": "b", "ulimits": {"coffee": 1}}),
         json!({"image": "b", "drop_capabilities": ["COFFEE"]}),
         json!({"image": "b", "dns_servers": ["example.org"]}),

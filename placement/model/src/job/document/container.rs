@@ -15,7 +15,8 @@ use super::{
 };
 use crate::job::{
     container::{
-        Class, Container, Io, Network, OnNodeLoss, Privileges, Process, ProcessKind, Source, Ulimit, Volume,
+        Class, Container, DeviceMapping, HostNamespace, Io, Network, OnNodeLoss, Privileges, Process,
+        ProcessKind, Source, Ulimit, Volume,
     },
     field::{DocumentError, Field, Table},
     keys::{IO, PRIVILEGES, PROCESS, SIGNAL, VOLUME},
@@ -258,13 +259,43 @@ fn privileges(f: &Field<'_>) -> Result<Privileges, DocumentError> {
             if !path.starts_with("/dev/") {
                 return Err(item.error(format_args!("must be below /dev, not `{text}`"), None));
             }
+            check_device_mapping(DeviceMapping::parse(&path), &item)?;
             unique(&mut out.devices, &path, &item)?;
         }
     }
+    if let Some(f) = table.get("host_namespaces") {
+        let namespaces = [
+            ("pid", HostNamespace::Pid),
+            ("ipc", HostNamespace::Ipc),
+            ("uts", HostNamespace::Uts),
+            ("cgroup", HostNamespace::Cgroup),
+        ];
+        for item in f.list("a list such as [\"pid\"]", namespaces.len())? {
+            out.host_namespaces.insert(item.one_of(&namespaces)?);
+        }
+    }
+    table.read("privileged", &mut out.privileged, Field::flag)?;
+    out.new_privileges = out.privileged;
     table.read("host_users", &mut out.host_users, Field::flag)?;
     table.read("new_privileges", &mut out.new_privileges, Field::flag)?;
     table.read("no_seccomp", &mut out.no_seccomp, Field::flag)?;
     Ok(out)
+}
+
+fn check_device_mapping(mapping: DeviceMapping<'_>, item: &Field<'_>) -> Result<(), DocumentError> {
+    let DeviceMapping { source, target, .. } = mapping;
+    if source.split('/').chain(target.split('/')).any(|part| part == "..") {
+        return Err(item.error("cannot contain `..`", None));
+    }
+    let is_standard = matches!(
+        target.strip_prefix("/dev/"),
+        Some("null" | "zero" | "full" | "random" | "urandom" | "tty" | "ptmx")
+    );
+    if target != source && (is_standard || target == "/" || reserved(target)) {
+        let hint = "every container has its own; choose another path";
+        return Err(item.hinted(format_args!("cannot replace `{target}`"), hint));
+    }
+    Ok(())
 }
 
 /// Returns the name of a capability without its `CAP_` prefix.

@@ -1,0 +1,114 @@
+//! Finds the key of a job for which its owner lacks a right, so that the error can name a line.
+
+use std::path::Path;
+
+use model::{
+    error::{ErrorCode, Refusal},
+    job::{DocumentError, PathSegment, container::DeviceMapping, stack::Published},
+};
+use serde_json::Value;
+
+use super::{parse_text, read_text};
+
+/// Returns `FILE:LINE` of the key that causes the refusal, if that key is in this job file.
+pub(crate) fn denied_line(file: &Path, refusal: &Refusal) -> Option<String> {
+    // A pipe cannot be read a second time.
+    if !file.is_file() {
+        return None;
+    }
+    let (name, text) = read_text(file).ok()?;
+    let (document, located) = parse_text(&name, &text).ok()?;
+    let segment = |step: String| match step.parse::<usize>() {
+        Ok(index) => PathSegment::Index(index),
+        Err(_) => PathSegment::Key(step),
+    };
+    let path = denied_key(&document, refusal)?.into_iter().map(segment).collect();
+    let error = located(DocumentError { path, about_key: true, message: String::new(), hint: None });
+    let line = error.excerpt()?.line;
+    Some(format!("{name}:{line}"))
+}
+
+/// Returns the path of a key that needs one of the missing rights, if the refusal is about this job.
+pub(crate) fn denied_key(document: &Value, refusal: &Refusal) -> Option<Vec<String>> {
+    if refusal.code != ErrorCode::Denied {
+        return None;
+    }
+    let marker = format!("the job {} needs: ", document["name"].as_str()?);
+    let (subject, rights) = refusal.message.split_once(marker.as_str())?;
+    if subject.ends_with("the identity of ") {
+        return Some(vec!["identity".to_owned()]);
+    }
+    // The rights are sorted, and `privileged`, which includes many others, comes last.
+    let pointer = rights.rsplit(' ').find_map(|right| key_needing(document, right));
+    let pointer = pointer.or_else(|| document.get("override").map(|_| "/override".to_owned()))?;
+    Some(pointer.split('/').skip(1).map(str::to_owned).collect())
+}
+
+/// Returns the JSON pointer of the key that needs a right.
+fn key_needing(document: &Value, right: &str) -> Option<String> {
+    let key = |pointer: &str| document.pointer(pointer).map(|_| pointer.to_owned());
+    let privilege = |name: &str| key(&format!("/task/privileges/{name}"));
+    if let Some(name) = right.strip_prefix("kernel.cap.") {
+        let listed = find_item(document, "/task/privileges/capabilities", |item| {
+            item.as_str().is_some_and(|text| text.trim_start_matches("CAP_").eq_ignore_ascii_case(name))
+        });
+        return listed.or_else(|| match name {
+            "net_admin" => key("/task/sysctls"),
+            "sys_resource" => key("/task/ulimits"),
+            _ => None,
+        });
+    }
+    let (kind, path) = right.split_once(':').unwrap_or((right, ""));
+    match kind {
+        "privileged" => privilege("privileged"),
+        "kernel.host_users" => privilege("host_users").or_else(|| privilege("host_namespaces")),
+        "kernel.host_namespaces" => privilege("host_namespaces"),
+        "kernel.no_seccomp" => privilege("no_seccomp"),
+        "kernel.host_network" => key("/task/network"),
+        "kernel.device" => find_item(document, "/task/privileges/devices", |item| {
+            item.as_str().is_some_and(|text| DeviceMapping::parse(text).source == path)
+        }),
+        "host.path" | "host.write" => find_item(document, "/task/volumes", |item| item["host"] == path),
+        "host.low_ports" => find_item(document, "/publish", is_low_port).or_else(|| key("/publish")),
+        "estimate.off" => key("/task/estimate"),
+        "grace.long" => key("/task/grace"),
+        "band.production" | "band.monitoring" => key("/band"),
+        _ => None,
+    }
+}
+
+fn find_item(document: &Value, list: &str, is_wanted: impl Fn(&Value) -> bool) -> Option<String> {
+    let position = document.pointer(list)?.as_array()?.iter().position(is_wanted)?;
+    Some(format!("{list}/{position}"))
+}
+
+fn is_low_port(item: &Value) -> bool {
+    let published = item.as_str().and_then(|text| text.parse::<Published>().ok());
+    published.is_some_and(|published| !published.wants_free_port() && published.port < 1024)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_missing_right_is_traced_to_the_item_that_needs_it() {
+        let privileges = json!({"capabilities": ["BPF", "CAP_SYS_TIME"], "devices": ["/dev/a:/dev/b:r"]});
+        let task =
+            json!({"privileges": privileges, "volumes": [{"name": "a"}, {"host": "/srv"}], "ulimits": {}});
+        let document = json!({"name": "web", "task": task});
+        for (right, key) in [
+            ("kernel.cap.sys_time", "task.privileges.capabilities.1"),
+            ("kernel.cap.sys_resource", "task.ulimits"),
+            ("kernel.device:/dev/a", "task.privileges.devices.0"),
+            ("host.path:/srv", "task.volumes.1"),
+        ] {
+            let refusal = Refusal::denied(format!("`ann` lacks rights that the job web needs: {right}"), "");
+            assert_eq!(denied_key(&document, &refusal).unwrap().join("."), key);
+            assert_eq!(denied_key(&json!({"name": "other", "task": task}), &refusal), None);
+        }
+    }
+}
