@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::cgroup::{Limits, Placement};
 
-pub use self::bind::{Bind, BindKind};
+pub use self::bind::{Bind, BindKind, NfsMount};
 pub use crate::pidfd::Process;
 
 /// The version that this build writes, and the newest that it can read.

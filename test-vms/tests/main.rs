@@ -7,6 +7,7 @@ mod cgroup_v2;
 mod demo_cleanup;
 mod disk_quota;
 mod lab;
+mod nfs;
 mod package;
 mod scenarios;
 mod stock_images;

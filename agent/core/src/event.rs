@@ -188,6 +188,8 @@ pub enum RunEvent {
     OomKills { count: u64, cause: Cause },
     /// The agent is briefly pausing the container because it exceeds the limit named in the text.
     Throttled(String),
+    /// Storage that the container uses does not respond, as the text explains. `None` means that it responds again.
+    Stalled(Option<String>),
     /// The result of a health check. Repeated successes may be omitted.
     Health { check: Check, ok: bool, text: String },
     /// The command of a health check was killed at its timeout, which counts as a failure.

@@ -9,6 +9,7 @@ mod files;
 mod identities;
 mod leases;
 mod network;
+mod nfs;
 mod pauses;
 pub(crate) mod prepare;
 mod sidecar;

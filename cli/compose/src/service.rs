@@ -8,6 +8,7 @@ mod files;
 mod hooks;
 mod mounts;
 mod networks;
+mod nfs;
 mod ports;
 mod process;
 pub(crate) mod sidecars;

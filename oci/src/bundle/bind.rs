@@ -1,6 +1,6 @@
 //! Host files, directories and devices that are mounted into a container.
 
-use std::path::PathBuf;
+use std::{net::SocketAddr, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,7 @@ pub struct Bind {
 }
 
 /// The kind of a [`Bind`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BindKind {
     /// A directory that outlives the run, owned by the container's ids. Created when it is missing, with the content
@@ -24,6 +24,15 @@ pub enum BindKind {
     Volume,
     /// Like `Volume`, but read-only.
     VolumeReadOnly,
+    /// A file or directory in a `Volume`. A missing volume starts empty, and a missing directory is created.
+    VolumePart {
+        /// The path in the volume. Symbolic links cannot lead out of the volume.
+        subpath: PathBuf,
+        /// Whether the mount is read-only.
+        read_only: bool,
+    },
+    /// An NFS share. The source is `SERVER:/PATH`.
+    Nfs(NfsMount),
     /// A volume shared by several containers. Its top directory is world-writable, no matter which container
     /// creates it.
     Shared,
@@ -38,4 +47,15 @@ pub enum BindKind {
     Files,
     /// A device. Its node is owned by the container's user.
     Device,
+}
+
+/// How an NFS share is mounted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NfsMount {
+    /// The server's address, because the kernel does not resolve names.
+    pub server: SocketAddr,
+    /// Mount options, each `NAME` or `NAME=VALUE`.
+    pub options: Vec<String>,
+    /// Whether the mount is read-only.
+    pub read_only: bool,
 }

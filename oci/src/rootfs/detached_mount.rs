@@ -10,8 +10,8 @@ use std::{
 use libc::{MOUNT_ATTR_NODEV, MOUNT_ATTR_NOEXEC, MOUNT_ATTR_NOSUID, MOUNT_ATTR_RDONLY};
 use oci_image::os::tolerate;
 
-use super::{Error, namespace_for, syscalls, user_namespace};
-use crate::bundle::IdMap;
+use super::{Error, namespace_for, nfs, syscalls, user_namespace};
+use crate::bundle::{IdMap, NfsMount};
 
 /// A detached clone of a mount (open_tree(2)).
 pub(crate) struct DetachedMount(OwnedFd);
@@ -38,6 +38,11 @@ impl DetachedMount {
         }
         syscalls::restrict(part.as_fd(), MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV)?;
         Ok(DetachedMount(part))
+    }
+
+    /// Mounts the NFS share `SERVER:/PATH`. Blocks while the server does not respond.
+    pub(crate) fn nfs(source: &str, share: &NfsMount) -> io::Result<DetachedMount> {
+        nfs::mount(source, share).map(DetachedMount)
     }
 
     /// Clone a file that the agent has written, so that it can only be read.

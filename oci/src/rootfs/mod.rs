@@ -6,6 +6,7 @@
 //! in which files of user 0 on disk are owned by the container's root.
 
 mod detached_mount;
+mod nfs;
 mod syscalls;
 pub(crate) mod user_namespace;
 

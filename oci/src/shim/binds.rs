@@ -14,7 +14,7 @@ use nix::{
     mount::{MntFlags, MsFlags, mount, umount2},
     sys::stat::{Mode, SFlag, mknod},
 };
-use oci_image::os::unescaped;
+use oci_image::os::{fd_path, unescaped};
 
 use super::{
     container_root::ContainerRoot,
@@ -72,9 +72,12 @@ impl Binds<'_> {
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
         mount(Some("covey"), mounts::BINDS, Some("tmpfs"), flags, Some("mode=0755"))
             .step("mount a tmpfs for volumes")?;
-        // Mount volumes last, because they may be initialized from another bind.
+        // Mount volumes last, because they may be initialized from another bind. Parts follow whole volumes,
+        // because a part would create its volume empty.
         let mut all: Vec<_> = self.0.iter().enumerate().collect();
-        all.sort_by_key(|(_, (_, found))| matches!(found, BindSource::Volume));
+        all.sort_by_key(|(_, (bind, found))| {
+            (matches!(found, BindSource::Volume), matches!(bind.kind, BindKind::VolumePart { .. }))
+        });
         for (n, (bind, found)) in all {
             let target = bind_source(n);
             match found {
@@ -82,15 +85,7 @@ impl Binds<'_> {
                     let from = Path::new(FILL).join(bind.source.file_name().unwrap_or_default());
                     let seed = self.0.iter().position(|(other, _)| other.target == from).map(bind_source);
                     volume::fill(container_root, bind, owner, seed.as_deref())?;
-                    let open = || -> Result<(), Box<dyn std::error::Error>> {
-                        let part = DetachedMount::owned(&bind.source, owner.idmap.as_ref())?;
-                        if bind.kind == BindKind::VolumeReadOnly {
-                            part.make_read_only()?;
-                        }
-                        fs::create_dir(&target)?;
-                        Ok(part.attach(&target)?)
-                    };
-                    open().step(describe_step(bind))?;
+                    attach_volume(bind, owner, &target).step(describe_step(bind))?;
                 }
                 BindSource::Host { part, directory } => {
                     let made =
@@ -107,20 +102,50 @@ impl Binds<'_> {
     }
 }
 
+fn attach_volume(bind: &Bind, owner: Owner, target: &Path) -> Result<(), Box<dyn std::error::Error>> {
+    let mut is_directory = true;
+    let part = match &bind.kind {
+        BindKind::VolumePart { subpath, .. } => {
+            // The mount is made from the descriptor, because another container may replace the path meanwhile.
+            let found = volume::open_part(&bind.source, subpath, owner)?;
+            is_directory = found.metadata()?.is_dir();
+            DetachedMount::owned(Path::new(&fd_path(&found)), owner.idmap.as_ref())?
+        }
+        _ => DetachedMount::owned(&bind.source, owner.idmap.as_ref())?,
+    };
+    if matches!(bind.kind, BindKind::VolumeReadOnly | BindKind::VolumePart { read_only: true, .. }) {
+        part.make_read_only()?;
+    }
+    if is_directory {
+        fs::create_dir(target)?;
+    } else {
+        File::create(target)?;
+    }
+    Ok(part.attach(target)?)
+}
+
 fn describe_step(bind: &Bind) -> String {
     match bind.kind {
-        BindKind::Volume | BindKind::VolumeReadOnly | BindKind::Shared => {
+        BindKind::Volume | BindKind::VolumeReadOnly | BindKind::VolumePart { .. } | BindKind::Shared => {
             format!("mount the volume {}", bind.target.display())
         }
         BindKind::Host | BindKind::HostWritable => format!("mount {} of the host", bind.source.display()),
+        BindKind::Nfs(_) => format!("mount the NFS share {}", bind.source.display()),
         BindKind::Files => format!("mount {} of the job", bind.target.display()),
         BindKind::Device => format!("create the device {}", bind.source.display()),
     }
 }
 
 fn find(bind: &Bind, idmap: Option<IdMap>) -> Result<BindSource, Failure> {
-    if matches!(bind.kind, BindKind::Volume | BindKind::VolumeReadOnly | BindKind::Shared) {
+    if matches!(
+        bind.kind,
+        BindKind::Volume | BindKind::VolumeReadOnly | BindKind::VolumePart { .. } | BindKind::Shared
+    ) {
         return Ok(BindSource::Volume);
+    }
+    if let BindKind::Nfs(share) = &bind.kind {
+        let part = DetachedMount::nfs(&bind.source.to_string_lossy(), share).step(describe_step(bind))?;
+        return Ok(BindSource::Host { part, directory: true });
     }
     let missing = |e: io::Error| match e.kind() {
         io::ErrorKind::NotFound => failed(

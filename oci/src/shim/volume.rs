@@ -44,6 +44,8 @@ pub(super) fn fill(
     };
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NONBLOCK;
     let image = match if_found(container_root.open_at(&bind.target, flags)) {
+        // What the image has at the target of a part does not belong at the top of the volume.
+        _ if matches!(bind.kind, BindKind::VolumePart { .. }) => None,
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
             let hint = "mount the volume on a directory";
             return Err(failed(what(), "the image has a file in its place or above it", hint));
@@ -80,6 +82,16 @@ pub(super) fn fill(
         parent.sync_all()
     };
     make().map_err(|e| failed(what(), e, "check the free space of the node's data directory"))
+}
+
+/// Opens `subpath` in a volume, and creates it as a directory if it is missing. Symbolic links are resolved as if the
+/// volume were the root directory.
+pub(super) fn open_part(volume: &Path, subpath: &Path, owner: Owner) -> io::Result<File> {
+    let root = ContainerRoot::open(volume)?;
+    if if_found(root.open_at(subpath, OFlag::O_PATH))?.is_none() {
+        root.make_dirs(subpath, owner.uid)?;
+    }
+    root.open_at(subpath, OFlag::O_PATH).map(File::from)
 }
 
 /// Copies from the mounted image, which has host ids, to a directory with container ids.

@@ -198,3 +198,20 @@ fn the_shim_follows_no_links_of_a_volume_that_covers_sys() {
         vec![bind(first, "/first", BindKind::Shared), bind(second, "/first/link", BindKind::Shared)];
     assert_eq!(run.finish().1, "/first/chosen/:\n\n/sys:\nfs\n");
 }
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_part_of_a_volume_is_created_and_a_link_does_not_lead_out_of_the_volume() {
+    let world = World::new();
+    let volume = world.dir.path().join("volumes/ann/db/0/data");
+    std::fs::create_dir_all(volume.join("etc")).unwrap();
+    std::fs::write(volume.join("etc/passwd"), "of the volume\n").unwrap();
+    symlink("/etc", volume.join("link")).unwrap();
+    let part = |subpath: &str, read_only| BindKind::VolumePart { subpath: subpath.into(), read_only };
+    let mut run =
+        world.run("parts", "echo new > /a/file; cat /b/passwd; touch /b/x 2>/dev/null || echo read-only");
+    run.config.binds =
+        vec![bind(&volume, "/a", part("new/below", false)), bind(&volume, "/b", part("link", true))];
+    assert_eq!(run.finish().1, "of the volume\nread-only\n");
+    assert_eq!(read(volume.join("new/below/file")), "new\n");
+}

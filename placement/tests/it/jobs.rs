@@ -7,4 +7,5 @@ pub(crate) mod cron;
 pub(crate) mod document;
 pub(crate) mod gate;
 pub(crate) mod network;
+pub(crate) mod nfs;
 pub(crate) mod stacks;

@@ -21,6 +21,7 @@ pub(super) fn left_out(backups: &Backups, VolumeKey { job: key, index }: &Volume
     let volumes = &spec.container.volumes;
     let of_node = volumes.iter().filter_map(|volume| match &volume.source {
         Source::Host(path) if volume.write => Some(format!("{} (the node's path {path})", volume.path)),
+        Source::Nfs(share) if !volume.read_only => Some(format!("{} (the NFS share {share})", volume.path)),
         _ => None,
     });
     let manifest = own_manifest(&spec.image, spec.pinned()).ok();

@@ -238,6 +238,7 @@ impl Task {
     /// Builds the report for this copy alone, ignoring any other copy of the task.
     pub(crate) fn report(&self) -> Report {
         let record = &self.record;
+        let stalled = self.running_container().and(self.run.as_ref()).and_then(|run| run.stalled.clone());
         let is_settling = self.state == State::Running && self.settles_at().is_some();
         Report {
             key: record.key,
@@ -257,11 +258,11 @@ impl Task {
             host_network: record.spec.container.network.is_host(),
             restarts: record.restarts,
             restart_at: record.restart_at,
-            healthy: self.healthy(),
+            healthy: if stalled.is_some() { Some(false) } else { self.healthy() },
             ready: self.ready(),
             settling_ms: is_settling.then_some(record.spec.settle_ms),
             since_ms: record.since_ms,
-            reason: self.write_error.clone().or_else(|| record.reason.clone()),
+            reason: self.write_error.clone().or(stalled).or_else(|| record.reason.clone()),
             exit: record.exit.clone(),
             request: record.spec.request.clone(),
             sizing: record.spec.sizing,

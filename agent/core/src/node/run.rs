@@ -71,6 +71,10 @@ impl NodeCore {
                 self.set_reason(copy, &text);
                 self.record_event(copy, "held", text);
             }
+            (RunEvent::Stalled(why), Stage::Running { .. }) => {
+                run.stalled = why;
+                self.dirty.insert(copy.key);
+            }
             (RunEvent::Removed, Stage::Ended { .. }) => {
                 task.run = None;
                 if task.record.outcome.is_some() {

@@ -182,6 +182,8 @@ pub(crate) struct Run {
     pub(crate) abandoned: bool,
     /// The container runs its init processes; the main process has not started.
     pub(crate) initializing: bool,
+    /// Tells users which storage of the run does not respond.
+    pub(crate) stalled: Option<String>,
     /// The run has lasted for the task's `settle` time. Used only for tasks without health checks.
     pub(crate) settled: bool,
     /// The monotonic time since which the run has been continuously ready.

@@ -14,7 +14,7 @@ use ledger::{
 };
 use model::{
     ids::Principal,
-    job::container::{DeviceMapping, HostNamespace, Privileges, Source},
+    job::container::{DeviceMapping, HostNamespace, Privileges, Source, Volume},
     volume::STAY_VOLUME,
 };
 use oci::{
@@ -61,6 +61,8 @@ pub(super) fn collect_surroundings(
                 tmpfs.push(Tmpfs { target, bytes: *bytes });
                 continue;
             }
+            // `Watched::have_shares` provides these mounts.
+            Source::Nfs(_) => continue,
             Source::Name(name) if !volumes.has_room_for(&job, index, name) => {
                 return Err(transient(format!(
                     "cannot create the volume {name}: {} has {MAX_VOLUMES_PER_OWNER} volumes on this node, the maximum; \
@@ -68,10 +70,7 @@ pub(super) fn collect_surroundings(
                     job.owner
                 )));
             }
-            Source::Name(name) if volume.read_only => {
-                (volumes.path(&job, index, name), BindKind::VolumeReadOnly)
-            }
-            Source::Name(name) => (volumes.path(&job, index, name), BindKind::Volume),
+            Source::Name(name) => (volumes.path(&job, index, name), named_volume_kind(volume)),
             Source::Shared(name) => {
                 let (alloc, _) = start.alloc.ok_or_else(|| lasting("a shared volume needs an alloc"))?;
                 (containers.storage.anonymous.shared(alloc, name), BindKind::Shared)
@@ -128,7 +127,7 @@ pub(super) fn collect_surroundings(
         for (paths, kind) in [(&device.files, BindKind::Device), (&device.mounts, BindKind::Host)] {
             for (target, source) in paths {
                 if binds.iter().all(|bind| bind.target != Path::new(target)) {
-                    binds.push(Bind { source: source.into(), target: target.into(), kind });
+                    binds.push(Bind { source: source.into(), target: target.into(), kind: kind.clone() });
                 }
             }
         }
@@ -147,6 +146,14 @@ fn device_access(privileges: &Privileges, device: &Path) -> DeviceAccess {
     let mappings = privileges.device_mappings().filter(|mapping| device.starts_with(mapping.source));
     let letters: String = mappings.map(|mapping| mapping.permissions).collect();
     if letters.is_empty() { DeviceAccess::ALL } else { DeviceAccess::from_letters(&letters) }
+}
+
+fn named_volume_kind(volume: &Volume) -> BindKind {
+    match &volume.subpath {
+        Some(subpath) => BindKind::VolumePart { subpath: subpath.into(), read_only: volume.read_only },
+        None if volume.read_only => BindKind::VolumeReadOnly,
+        None => BindKind::Volume,
+    }
 }
 
 /// Returns the devices below `path` if it is a directory, and otherwise `path` itself. Symbolic links to or in

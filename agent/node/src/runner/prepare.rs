@@ -49,6 +49,9 @@ pub(super) struct Failure {
 const FIRST_UID: u32 = 0x7000_0000;
 /// Number of user IDs per owner.
 const UIDS_PER_OWNER: u32 = 0x1_0000;
+/// The user IDs of all tasks with an NFS share, after the ranges of owners. NFS has no ID-mapped mounts, so the server
+/// stores these IDs, and they must be the same on every node and in every release (docs/nfs.md).
+const NFS_IDS: IdMap = IdMap { host: 0x7fff_0000, size: UIDS_PER_OWNER };
 /// Default maximum size of each log stream of a run, in bytes.
 const DEFAULT_MAX_LOG_BYTES: u64 = 64 << 20;
 /// The annotation of the OCI spec that contains the image's stop signal.
@@ -71,6 +74,7 @@ pub(super) async fn spawn(
     containers: &Arc<Containers>,
     mut start: StartRun,
     files: super::files::Rendered,
+    shares: Vec<Bind>,
 ) -> Result<(Bundle, PipeReader, Wired), Failure> {
     if let Some(address) = start.address {
         containers.network.await_prepared(address).await.map_err(transient)?;
@@ -86,6 +90,7 @@ pub(super) async fn spawn(
     }
     let idmap = match (start.spec.container.privileges.has_host_users(), &containers.idmaps) {
         (true, _) => None,
+        (false, Ok(())) if !shares.is_empty() => Some(NFS_IDS),
         (false, Ok(())) => Some(idmap(containers, &start.spec.job.owner).await?),
         (false, Err(why)) => {
             return Err(transient(format!(
@@ -104,7 +109,7 @@ pub(super) async fn spawn(
         };
         let mut etc = EtcFiles::new(Bundle::at(&dir).etc(), &start.hostname, wired.whose(), resolv_conf);
         start.spec.container.hosts.iter().for_each(|(name, to)| etc.add_host(&wired.host_address(to), name));
-        let (config, spec) = bundle(&containers, &start, idmap, &wired, etc.mounts.clone())?;
+        let (config, spec) = bundle(&containers, &start, idmap, &wired, etc.mounts.clone(), shares)?;
         // An interrupted start of the same run may have left a bundle. Usually there is nothing to remove.
         let _ = std::fs::remove_dir_all(&dir);
         let bundle = Bundle::create(dir, &config, &spec).map_err(transient)?;
@@ -221,6 +226,7 @@ fn bundle(
     idmap: Option<IdMap>,
     wired: &Wired,
     etc: Vec<(PathBuf, PathBuf)>,
+    shares: Vec<Bind>,
 ) -> Result<(BundleConfig, oci_spec::runtime::Spec), Failure> {
     let digest = agent_images::own_manifest(&start.spec.image, start.spec.pinned()).map_err(lasting)?;
     let image = containers.storage.images.store().image(&digest).map_err(lasting)?;
@@ -231,6 +237,7 @@ fn bundle(
     let container = &start.spec.container;
     let mut surroundings = devices::collect_surroundings(containers, start, &image.volumes)?;
     surroundings.binds.extend(identity);
+    surroundings.binds.extend(shares);
     let args = match needs_supervisor(container) {
         false => args,
         true => {

@@ -58,8 +58,8 @@ pub(super) fn open(
     if share.contains(&SharedNamespace::Pid) || share.contains(&SharedNamespace::Ipc) {
         if config.idmap.map(|map| map.host) != idmap.map(|map| map.host) {
             return Err(lasting(
-                "cannot share `pid` or `ipc`, because only one of the two tasks has a user namespace; \
-                 set `privileges.host_users` in both jobs or in neither",
+                "cannot share `pid` or `ipc`, because the two tasks have different user namespaces; \
+                 use `privileges.host_users` or an NFS share in both jobs or in neither",
             ));
         }
         kinds.extend(idmap.map(|_| LinuxNamespaceType::User));

@@ -26,7 +26,7 @@ use tokio::{
 };
 
 use super::{
-    Containers, poll_until,
+    Containers, nfs, poll_until,
     prepare::{self, Failure, lasting, transient},
 };
 use crate::machine::is_disk_full;
@@ -60,6 +60,8 @@ impl Watched {
     ) -> Result<(), Failure> {
         // After a failure the images are released before the run is removed. Its record still protects them.
         let _held = self.have_images(&start, &mut called_off).await?;
+        let shares = self.have_shares(&start, &mut called_off).await?;
+        let servers = nfs::servers(&shares);
         let files = self.have_files(&start, &mut called_off).await?;
         drop(called_off);
         if start.spec.container.network.is_host()
@@ -71,8 +73,12 @@ impl Watched {
         let has_volumes = !start.spec.container.volumes.is_empty();
         let limited = !start.spec.container.io.is_unlimited();
         let init_processes = prepare::has_init_processes(&start.spec.container);
-        let (bundle, channel, wired) = prepare::spawn(&self.containers, start, files).await?;
-        let said = announcement(channel.into()).await;
+        let (bundle, channel, wired) = prepare::spawn(&self.containers, start, files, shares).await?;
+        let said = tokio::select! {
+            said = announcement(channel.into()) => said,
+            // The shim is blocked in a mount. Removing the failed run kills it.
+            why = nfs::next_outage(&servers) => return Err(transient(why)),
+        };
         drop(wired.shared);
         if wired.namespace.is_some() {
             // The container holds the namespace from now on.
@@ -96,7 +102,7 @@ impl Watched {
             self.containers.limited_starts.notify_one();
         }
         match shim {
-            Ok(Some(shim)) => wait_for_exit(shim).await,
+            Ok(Some(shim)) => self.monitor_shares(&servers, wait_for_exit(shim)).await,
             Ok(None) => {}
             Err(error) => {
                 tracing::warn!("falling back to polling the shim of {}: {error}", self.run);
@@ -164,9 +170,10 @@ impl Watched {
     }
 
     pub(super) async fn adopted(self, bundle: Bundle, shim: OwnedFd, started: bool) {
+        let servers = bundle.config().map(|config| nfs::servers(&config.binds)).unwrap_or_default();
         if started {
             self.report_image_volumes();
-            wait_for_exit(shim).await;
+            self.monitor_shares(&servers, wait_for_exit(shim)).await;
             return self.exited(&bundle);
         }
         // The shim was about to start the container: either the state file appears, or the shim ends.
@@ -175,7 +182,7 @@ impl Watched {
             if let Ok(Some(state)) = bundle.state() {
                 self.containers.storage.volumes.request_report();
                 self.started(state.init, bundle.config().is_ok_and(|config| config.init_processes));
-                end.await;
+                self.monitor_shares(&servers, end).await;
                 return self.exited(&bundle);
             }
             tokio::select! {

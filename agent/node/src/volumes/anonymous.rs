@@ -149,6 +149,7 @@ mod tests {
             no_links: false,
             read_only: false,
             of_stack: false,
+            subpath: None,
             on_node_loss: Default::default(),
         };
         assert_eq!(of(&["/data/", "/data", "/var//log"], &[]), ["/data", "/var/log"]);

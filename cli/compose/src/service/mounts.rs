@@ -7,7 +7,7 @@ use std::{
 
 use serde_json::{Value, json};
 
-use super::{Project, Service, devices, docker_socket};
+use super::{Project, Service, devices, docker_socket, nfs};
 use crate::{
     message::{Place, Result},
     units::{self, label, show_size},
@@ -30,6 +30,8 @@ struct Mount<'a> {
     target: &'a str,
     is_path: bool,
     read_only: bool,
+    /// The part of a named volume that is mounted.
+    subpath: Option<&'a str>,
     at: &'a Place,
 }
 
@@ -40,11 +42,14 @@ impl<'a> Mount<'a> {
             let source = item.text_of("source")?;
             let target = item.need("target")?.text()?;
             let is_path = item.text_of("type")? == Some("bind");
+            let subpath =
+                item.get("volume").and_then(|options| options.get("subpath")).map(Node::text).transpose()?;
             return Ok(Mount {
                 source,
                 target,
                 is_path,
                 read_only: item.flag_of("read_only")? == Some(true),
+                subpath: subpath.filter(|path| !path.is_empty()),
                 at,
             });
         };
@@ -58,7 +63,14 @@ impl<'a> Mount<'a> {
             _ => return Err(at.says(format!("`{text}` must be SOURCE:TARGET[:OPTIONS]"))),
         };
         let is_path = source.is_some_and(|source| source.starts_with(['.', '/', '~']));
-        Ok(Mount { source, target, is_path, read_only: options.split(',').any(|option| option == "ro"), at })
+        Ok(Mount {
+            source,
+            target,
+            is_path,
+            read_only: options.split(',').any(|option| option == "ro"),
+            subpath: None,
+            at,
+        })
     }
 
     /// Returns the source's path on the client, if the source is a relative path.
@@ -105,8 +117,8 @@ impl Service<'_> {
 
     fn mount(&mut self, item: &Node, project: &mut Project<'_>) -> Result {
         let mount = Mount::read(item)?;
-        if let Some(part) = item.get("volume").and_then(|options| options.get("subpath")) {
-            return part.at.refuse("covey cannot mount a part of a volume", "use a separate volume");
+        if mount.is_path && mount.subpath.is_some() {
+            return item.at.refuse("a bind cannot have a `subpath`", "append it to `source`");
         }
         match item.text_of("type")? {
             None => {
@@ -116,7 +128,14 @@ impl Service<'_> {
                 }
             }
             Some("bind" | "volume") => {
-                project.note_unknown_keys("volumes", item, &["type", "source", "target", "read_only"])?
+                if let Some(options) = item.get("volume") {
+                    project.note_unknown_keys("volumes.volume", options, &["subpath"])?;
+                }
+                project.note_unknown_keys(
+                    "volumes",
+                    item,
+                    &["type", "source", "target", "read_only", "volume"],
+                )?
             }
             Some("tmpfs") => {
                 let options = item.get("tmpfs");
@@ -160,6 +179,9 @@ impl Service<'_> {
         let is_first_mount = self.volumes.insert(name.clone());
         volume["name"] = name.as_str().into();
         volume["path"] = mount.target.into();
+        if let Some(subpath) = mount.subpath {
+            volume["subpath"] = subpath.into();
+        }
         if mount.read_only {
             volume["read_only"] = true.into();
         }
@@ -191,6 +213,13 @@ impl Service<'_> {
             definition.get("driver").filter(|driver| !matches!(driver.as_text(), Some("local" | "")));
         let options = definition.get("driver_opts").filter(|options| !has_no_options(options));
         if let Some(options) = driver.or(options) {
+            if mount.subpath.is_some() {
+                let hint = "define another volume, and append the path to its `device`";
+                return mount.at.refuse("a volume with `driver_opts` cannot have a `subpath`", hint);
+            }
+            if nfs::is_share(options) {
+                return self.mount_share(definition, mount.target, mount.read_only, project);
+            }
             if let Some(keys) = definition.get("x-covey") {
                 let hint = "`on_node_loss` is only for volumes that covey stores";
                 return keys.at.refuse("a volume with `driver_opts` cannot have `x-covey`", hint);

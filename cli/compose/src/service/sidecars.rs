@@ -205,6 +205,8 @@ impl<'a> Service<'a> {
                 if reference.read_only {
                     volume["read_only"] = true.into();
                 }
+            } else if reference.read_only && volume["nfs"].is_string() {
+                volume["read_only"] = true.into();
             } else if reference.read_only && volume["write"] == true {
                 volume["write"] = false.into();
             }

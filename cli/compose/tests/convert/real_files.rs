@@ -29,7 +29,30 @@ fn driver_options_may_be_empty_or_a_bind() {
         convert("type: none, o: 'rbind,ro', device: /srv").unwrap(),
         json!([{"host": "/srv", "path": "/a", "stay": true}])
     );
-    assert!(convert("type: nfs, o: addr=nas, device: ':/a'").unwrap_err().contains("volume drivers"));
+    assert!(convert("type: cifs, device: //nas/a").unwrap_err().contains("volume drivers"));
+}
+
+#[test]
+fn an_nfs_share_is_recognised_in_its_usual_spellings() {
+    let convert = |options: &str| mounts("'v:/a'", &format!("{{ driver_opts: {{ {options} }} }}"));
+    for options in [
+        "type: nfs, o: addr=nas, device: ':/b'",
+        "type: nfs4, o: 'rw,addr=nas', device: /b",
+        "type: nfs, device: 'nas:/b'",
+    ] {
+        assert_eq!(convert(options).unwrap(), json!([{"nfs": "nas:/b", "path": "/a"}]), "{options}");
+    }
+    assert_eq!(
+        convert("type: nfs, o: 'addr=fd00::1,ro,nfsvers=4,soft', device: ':/'").unwrap(),
+        json!([{"nfs": "[fd00::1]:/", "path": "/a", "read_only": true, "options": "nfsvers=4,soft"}])
+    );
+    assert!(convert("type: nfs, device: ':/b'").unwrap_err().contains("names no server"));
+}
+
+#[test]
+fn a_service_may_mount_a_subpath_of_a_volume() {
+    let item = "{ type: volume, source: v, target: /a, volume: { subpath: b/c } }";
+    assert_eq!(mounts(item, "{}").unwrap()[0]["subpath"], "b/c");
 }
 
 #[test]

@@ -6,6 +6,7 @@ use alloc::{
     sync::Arc,
     vec::Vec,
 };
+use core::{fmt, net::Ipv6Addr};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -252,13 +253,16 @@ pub struct Volume {
     pub stay: bool,
     /// Whether a host path must be free of symbolic links.
     pub no_links: bool,
-    /// Whether a named volume is mounted read-only.
+    /// Whether a named volume or an NFS share is mounted read-only.
     pub read_only: bool,
     /// What the task does when the node with a named volume is lost.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub on_node_loss: OnNodeLoss,
     /// Whether a named volume belongs to the stack, so that all its jobs share one volume with this name.
     pub of_stack: bool,
+    /// The directory in a named volume that is mounted instead of the whole volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subpath: Option<String>,
 }
 
 /// What a task does while the node with its volume is away.
@@ -287,6 +291,65 @@ pub enum Source {
     Shared(String),
     /// A read-only mount of what the last layer of an image (`NAME@sha256:…`) contains at the volume's path.
     Image(String),
+    /// A directory of an NFS server. This needs a grant.
+    Nfs(NfsShare),
+}
+
+/// A directory that an NFS server exports. It is displayed as `SERVER:/PATH`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NfsShare {
+    /// A host name, an IPv4 address, or an IPv6 address in brackets.
+    pub server: String,
+    /// The absolute path on the server.
+    pub export: String,
+    /// Mount options, each `NAME` or `NAME=VALUE`.
+    pub options: Vec<String>,
+    /// Whether two copies of a task may write at once.
+    pub many_writers: bool,
+}
+
+impl NfsShare {
+    /// The longest value that fsconfig(2) accepts.
+    const MAX_BYTES: usize = 255;
+    const DEFAULT_PORT: u16 = 2049;
+
+    /// Parses `SERVER:/PATH`, and normalises the path.
+    pub fn parse(text: &str) -> Option<NfsShare> {
+        let (server, path) = text.split_once(":/")?;
+        let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty() && *part != ".").collect();
+        let is_valid = text.len() <= Self::MAX_BYTES
+            && Self::is_server(server)
+            && !parts.contains(&"..")
+            && !path.contains(char::is_control);
+        is_valid.then(|| NfsShare {
+            server: server.into(),
+            export: alloc::format!("/{}", parts.join("/")),
+            options: Vec::new(),
+            many_writers: false,
+        })
+    }
+
+    /// Whether `text` can name a server.
+    pub fn is_server(text: &str) -> bool {
+        if let Some(address) = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+            return address.parse::<Ipv6Addr>().is_ok();
+        }
+        (1..=253).contains(&text.len())
+            && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b))
+    }
+
+    /// The TCP port of the server.
+    pub fn port(&self) -> u16 {
+        let written =
+            self.options.iter().rev().find_map(|option| option.strip_prefix("port=")?.parse::<u16>().ok());
+        written.filter(|port| *port != 0).unwrap_or(Self::DEFAULT_PORT)
+    }
+}
+
+impl fmt::Display for NfsShare {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.server, self.export)
+    }
 }
 
 /// An additional process of a task.

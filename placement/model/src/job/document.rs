@@ -18,6 +18,7 @@ pub mod image_volumes;
 mod labels;
 mod monitoring;
 mod network;
+mod nfs;
 mod singleton;
 mod stack;
 mod task;
@@ -156,7 +157,7 @@ impl Job {
         job.publish = stack::publish(&table)?;
         table.read("alloc", &mut job.alloc, label)?;
         table.read("rebalance", &mut job.rebalance, Field::flag)?;
-        job.lease_ms = singleton::lease(&table)?;
+        job.lease_ms = singleton::lease(&table, &job)?;
         table.read("stop_after", &mut job.stop_after_ms, |f| duration(f, 1_000..=366 * DAY_MS))?;
         table.read("domain", &mut job.domain, super::domain::read)?;
         table.read("allow", &mut job.allow, network::allow)?;

@@ -432,7 +432,23 @@ pub(super) static VOLUME: Keys = task_subtable(&[
         Form::Flag,
         "With `host`: the task does not start if the path has a symbolic link. Required in jobs that a task submits.",
     ),
-    key("read_only", Form::Flag, "With `name`: mounts the volume read-only."),
+    key("read_only", Form::Flag, "With `name` or `nfs`: mounts the volume read-only."),
+    key(
+        "subpath",
+        Form::Text,
+        "With `name`: mounts only this path of the volume. A missing directory is created.",
+    ),
+    key(
+        "nfs",
+        Form::Text,
+        "`SERVER:/PATH`: a directory of an NFS server. Needs the right `nfs:SERVER:/PATH`.",
+    ),
+    key("options", Form::Text, "With `nfs`: mount options, such as `vers=4.1,soft`."),
+    key(
+        "many_writers",
+        Form::Flag,
+        "With `nfs`: two copies of a task may write at once. Otherwise a service that can write is a strict singleton.",
+    ),
 ]);
 pub(super) static PROCESS: Keys = task_subtable(&[
     required("name", Form::Text, "A DNS label, not `main`."),

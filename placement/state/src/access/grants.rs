@@ -12,7 +12,7 @@ use model::{
     ids::Principal,
     job::{
         Band, Job,
-        container::{Container, Source},
+        container::{Container, NfsShare, Source},
         name,
     },
 };
@@ -58,12 +58,14 @@ const DEVICE: &str = "kernel.device:";
 pub const HOST_PATH: &str = "host.path:";
 /// Prefix of the right to read and write everything below a host path.
 pub const HOST_WRITE: &str = "host.write:";
+/// Prefix of the right to mount one NFS share, or all shares of a server.
+const NFS: &str = "nfs:";
 /// Publish privileged ports, which are those below 1024.
 const LOW_PORTS: &str = "host.low_ports";
 
 /// Every right that can be granted, with its description. The help of `covey grant` and the documentation are
 /// generated from this table.
-pub const RIGHTS: [(&str, &str); 17] = [
+pub const RIGHTS: [(&str, &str); 18] = [
     ("jobs:OWNER", "change the jobs of OWNER, and see what they contain: a team has jobs in common"),
     ("read.jobs", "see the environment, commands, logs and versions of all jobs"),
     ("admin.jobs", "change and see all jobs"),
@@ -81,6 +83,7 @@ pub const RIGHTS: [(&str, &str); 17] = [
     ("host.path:/PATH", "read what is below a path of the node"),
     ("host.write:/PATH", "read and change what is below a path of the node, as root"),
     ("host.low_ports", "publish ports below 1024"),
+    ("nfs:SERVER:/PATH", "read and change an NFS share; nfs:SERVER for all shares of the server"),
 ];
 
 /// The syntax of all rights, for error messages.
@@ -105,6 +108,12 @@ pub(crate) fn is_right(text: &str) -> bool {
         || text.strip_prefix(DEVICE).is_some_and(|dev| path(dev) && dev.starts_with("/dev/"))
         || text.strip_prefix(HOST_PATH).is_some_and(path)
         || text.strip_prefix(HOST_WRITE).is_some_and(path)
+        || text.strip_prefix(NFS).is_some_and(is_server_or_share)
+}
+
+/// A share must be written in its normal form, because rights are compared as text.
+fn is_server_or_share(text: &str) -> bool {
+    NfsShare::is_server(text) || NfsShare::parse(text).map(|share| share.to_string()).as_deref() == Some(text)
 }
 
 /// The rights that a job's tasks need.
@@ -131,6 +140,7 @@ pub(crate) fn container_rights(container: &Container) -> Vec<String> {
     let binds = container.volumes.iter().filter_map(|volume| match &volume.source {
         Source::Host(path) if volume.write => Some(format!("{HOST_WRITE}{path}")),
         Source::Host(path) => Some(format!("{HOST_PATH}{path}")),
+        Source::Nfs(share) => Some(format!("{NFS}{share}")),
         Source::Name(_) | Source::Shared(_) | Source::Tmpfs(_) | Source::Image(_) => None,
     });
     let root_right = if privileges.privileged { PRIVILEGED } else { HOST_USERS };
@@ -158,8 +168,12 @@ pub(crate) fn container_rights(container: &Container) -> Vec<String> {
 
 /// Whether one of `rights` includes the needed one.
 pub(crate) fn covered(rights: &BTreeSet<String>, needed: &str) -> bool {
+    // The right to a share does not cover paths below it: a symbolic link there could lead to another export.
+    let has_server =
+        needed.starts_with(NFS) && needed.split_once(":/").is_some_and(|(server, _)| rights.contains(server));
     rights.contains(needed)
         || (needed.starts_with("kernel.") && rights.contains(PRIVILEGED))
+        || has_server
         || (needed.starts_with(CAPABILITY) && rights.contains("kernel.cap.*"))
         || [(HOST_PATH, HOST_PATH), (HOST_PATH, HOST_WRITE), (HOST_WRITE, HOST_WRITE)].iter().any(
             |(asked, given)| {
@@ -281,5 +295,20 @@ impl GrantReason {
                 Refusal::invalid(format_args!("a user can have at most {MAX_RIGHTS} rights"))
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_nfs_right_covers_one_share_or_one_server() {
+        let rights = BTreeSet::from(["nfs:nas:/a".to_string(), "nfs:[fd00::1]".to_string()]);
+        assert!(rights.iter().all(|right| is_right(right)));
+        assert!(covered(&rights, "nfs:nas:/a"));
+        assert!(covered(&rights, "nfs:[fd00::1]:/b"));
+        assert!(!covered(&rights, "nfs:nas:/a/link"));
+        assert!(!covered(&rights, "nfs:other:/a"));
     }
 }

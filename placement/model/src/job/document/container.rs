@@ -138,6 +138,16 @@ pub(super) fn absolute(f: &Field<'_>) -> Result<String, DocumentError> {
     Err(f.error(format_args!("must be an absolute path without `..`, not `{text}`"), None))
 }
 
+/// Parses a relative path that does not contain `..`.
+fn relative(f: &Field<'_>) -> Result<String, DocumentError> {
+    let text = f.text("a string")?;
+    let clean = !text.starts_with('/') && (1..=1024).contains(&text.len()) && !text.contains('\0');
+    if clean && text.split('/').all(|part| part != "..") {
+        return Ok(text.to_string());
+    }
+    Err(f.error(format_args!("must be a relative path without `..`, not `{text}`"), None))
+}
+
 /// Whether every container mounts this path itself. Other paths below `/dev` are allowed, so that `/dev/shm`
 /// can be replaced by a larger one.
 pub(super) fn reserved(path: &str) -> bool {
@@ -164,8 +174,8 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
             return Err(at.hinted(format_args!("cannot be `{path}`"), hint));
         }
         unique(&mut paths, &path, &at)?;
-        let source = match ["name", "tmpfs", "host", "shared", "image"].map(|key| table.get(key)) {
-            [Some(f), None, None, None, None] => {
+        let source = match ["name", "tmpfs", "host", "shared", "image", "nfs"].map(|key| table.get(key)) {
+            [Some(f), None, None, None, None, None] => {
                 let text = f.text("a string")?;
                 if !name::is_label(text) {
                     let hint = "a lower-case letter, then lower-case letters, digits and -, at most 63";
@@ -173,13 +183,14 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
                 }
                 Source::Name(text.to_string())
             }
-            [None, Some(f), None, None, None] => Source::Tmpfs(bytes(&f, "64MiB", 4096..=MAX_MEMORY)?),
-            [None, None, Some(f), None, None] => Source::Host(absolute(&f)?),
-            [None, None, None, Some(f), None] => Source::Shared(super::label(&f)?),
-            [None, None, None, None, Some(f)] => Source::Image(super::stack::image_with_digest(&f)?),
+            [None, Some(f), None, None, None, None] => Source::Tmpfs(bytes(&f, "64MiB", 4096..=MAX_MEMORY)?),
+            [None, None, Some(f), None, None, None] => Source::Host(absolute(&f)?),
+            [None, None, None, Some(f), None, None] => Source::Shared(super::label(&f)?),
+            [None, None, None, None, Some(f), None] => Source::Image(super::stack::image_with_digest(&f)?),
+            [None, None, None, None, None, Some(f)] => Source::Nfs(super::nfs::share(&f, &table)?),
             _ => {
                 let hint = "name = \"data\" stays with the task's index, tmpfs = \"64MiB\" is memory, host = \"/path\" is the node's";
-                let message = "needs one of `name`, `shared`, `tmpfs`, `host` and `image`";
+                let message = "needs one of `name`, `shared`, `tmpfs`, `host`, `image` and `nfs`";
                 return Err(item.hinted(message, hint));
             }
         };
@@ -190,11 +201,24 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
         let is_host = matches!(source, Source::Host(_));
         let write = flag("write", is_host, "it is for `host`")?;
         let stay = flag("stay", is_host, "it is for `host`")?;
-        let read_only = flag("read_only", matches!(source, Source::Name(_)), "it is for `name`")?;
+        let is_named = matches!(source, Source::Name(_));
+        let is_share = matches!(source, Source::Nfs(_));
+        let read_only = flag("read_only", is_named || is_share, "it is for `name` and `nfs`")?;
+        if !is_share {
+            table.refuse(
+                &["options", "many_writers"],
+                "is not for this kind of volume",
+                "it is for `nfs`",
+            )?;
+        }
+        if !is_named {
+            table.refuse(&["subpath"], "is not for this kind of volume", "it is for `name`")?;
+        }
+        let subpath = table.get("subpath").map(|f| relative(&f)).transpose()?;
         let no_links = flag("no_links", is_host, "it is for `host`")?;
-        let of_stack = flag("of_stack", matches!(source, Source::Name(_)), "it is for `name`")?;
+        let of_stack = flag("of_stack", is_named, "it is for `name`")?;
         let on_node_loss = match table.get("on_node_loss") {
-            Some(f) if !matches!(source, Source::Name(_)) => {
+            Some(f) if !is_named => {
                 let hint = "it is for a volume with a `name`, whose data stays on one node";
                 return Err(f.key_error("is not for this kind of volume", hint));
             }
@@ -206,7 +230,7 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
             let hint = "give all mounts of a volume the same `on_node_loss` and `of_stack`";
             return Err(item.hinted("contradicts an earlier mount of the same volume", hint));
         }
-        out.push(Volume { path, source, write, stay, read_only, no_links, on_node_loss, of_stack });
+        out.push(Volume { path, source, write, stay, read_only, no_links, on_node_loss, of_stack, subpath });
     }
     Ok(out)
 }
