@@ -5,6 +5,7 @@ mod deploy;
 mod devices;
 mod docker_socket;
 mod files;
+mod gpu_options;
 mod hooks;
 mod mounts;
 mod networks;
@@ -211,6 +212,9 @@ impl<'a> Service<'a> {
             "deploy" => self.deploy(node, project)?,
             "scale" => self.set(&["count"], node.whole()?, at),
             "cpus" | "mem_limit" | "pids_limit" => self.limit(key, node)?,
+            "cpu_quota" => self.cpu_quota(node)?,
+            // `cpu_quota` reads this.
+            "cpu_period" => {}
             "gpus" => node.items()?.iter().try_for_each(|item| self.gpu(item))?,
             "runtime" if node.text()? == "nvidia" => self.nvidia_runtime(node)?,
             // This only permits other services to join the namespace.
@@ -232,6 +236,7 @@ impl<'a> Service<'a> {
         self.environment(project)?;
         self.restart(project)?;
         self.reservations()?;
+        gpu_options::note_ignored(node, project)?;
         let own: Vec<&Node> =
             [project.top, node].into_iter().filter_map(|node| node.get("x-covey")).collect();
         own.iter().try_for_each(|keys| self.override_keys(&mut Vec::new(), keys))?;

@@ -77,6 +77,7 @@ fn spec() -> TaskSpec {
             timeout_ms: 1_000,
             failures: 3,
             start_ms: 30_000,
+            start_interval_ms: None,
         }),
         ready: None,
         startup: None,

@@ -2,6 +2,7 @@
 
 pub(crate) mod allocs;
 pub(crate) mod compose;
+pub(crate) mod compose_keys;
 pub(crate) mod controller;
 pub(crate) mod finish_and_image_check;
 pub(crate) mod freeze;

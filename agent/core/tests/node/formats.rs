@@ -40,6 +40,7 @@ fn offered() -> Vec<Action> {
         timeout_ms: 1_000,
         failures: 3,
         start_ms: 30_000,
+        start_interval_ms: None,
     });
     let offer = Offer::new(
         TaskKey { uid: Uid { cell: 1, index: 7, part: 0 }, index: 2 },

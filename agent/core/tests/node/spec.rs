@@ -126,5 +126,12 @@ pub(crate) fn victims(list: &str) -> Vec<Victim> {
 }
 
 fn health(probe: Probe) -> Option<Health> {
-    Some(Health { probe, interval_ms: 2_000, timeout_ms: 1_000, failures: 3, start_ms: 30_000 })
+    Some(Health {
+        probe,
+        interval_ms: 2_000,
+        timeout_ms: 1_000,
+        failures: 3,
+        start_ms: 30_000,
+        start_interval_ms: None,
+    })
 }

@@ -117,6 +117,11 @@ pub(crate) async fn watch(
             Some(_) => begun - first + FIRST_COMMAND_RETRY_INTERVAL,
             None => (begun - first) / 4 + FIRST_RETRY_INTERVAL,
         };
+        let is_starting = !was_healthy && begun - first < Duration::from_millis(health.start_ms);
+        let pause = match health.start_interval_ms {
+            Some(longest_ms) if is_starting => pause.min(Duration::from_millis(longest_ms)),
+            _ => pause,
+        };
         if counts {
             next_counted = begun + interval;
         }
@@ -308,6 +313,7 @@ mod tests {
             timeout_ms: 300,
             failures: 3,
             start_ms: 0,
+            start_interval_ms: None,
         }
     }
 

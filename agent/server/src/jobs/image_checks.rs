@@ -35,6 +35,11 @@ pub(crate) async fn add_image_check(
     if takes_image_check(document.json()) {
         check = current_check(cx, images, &key, &job.task.image).await?;
     }
+    if let Some(Value::Object(keys)) = &mut check
+        && let Some(timing) = document.json()["task"]["image_check_timing"].as_object()
+    {
+        keys.extend(timing.clone());
+    }
     if check.as_ref() == copied_check(&document.json()["task"]) {
         return Ok(None);
     }
@@ -118,14 +123,18 @@ fn readiness_check(healthcheck: &Value) -> Option<Value> {
         let ms = number(key).map_or(default_ms, |nanoseconds| nanoseconds / 1_000_000);
         format!("{}ms", ms.clamp(min_ms, MAX_TIME_MS))
     };
-    Some(json!({
+    let mut check = json!({
         "command": command,
         "interval": time("Interval", DEFAULT_TIME_MS, MIN_INTERVAL_MS),
         "timeout": time("Timeout", DEFAULT_TIME_MS, 1),
         "start": time("StartPeriod", 0, 0),
         "failures": number("Retries").unwrap_or(DEFAULT_FAILURES).min(MAX_FAILURES),
         "from_image": true,
-    }))
+    });
+    if number("StartInterval").is_some() {
+        check["start_interval"] = time("StartInterval", 0, MIN_INTERVAL_MS).into();
+    }
+    Some(check)
 }
 
 #[cfg(test)]

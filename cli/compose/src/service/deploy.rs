@@ -12,6 +12,7 @@ use crate::{
 /// The limits of a job's labels.
 const MAX_LABELS: usize = 16;
 const MAX_LABEL_BYTES: usize = 256;
+const DEFAULT_CPU_PERIOD_US: u64 = 100_000;
 
 impl Service<'_> {
     pub(super) fn deploy(&mut self, node: &Node, project: &mut Project<'_>) -> Result {
@@ -60,6 +61,18 @@ impl Service<'_> {
             "pids" | "pids_limit" => self.set(&["task", "pids"], node.whole()?, &node.at),
             _ => {}
         }
+        Ok(())
+    }
+
+    /// Converts `cpu_quota` and `cpu_period` into a CPU limit.
+    pub(super) fn cpu_quota(&mut self, node: &Node) -> Result {
+        if is_unset(node) {
+            return Ok(());
+        }
+        let period = self.node.get("cpu_period").filter(|period| !is_unset(period));
+        let period_us = period.map_or(Ok(DEFAULT_CPU_PERIOD_US), Node::whole)?;
+        let milli = node.whole()?.saturating_mul(1000).div_ceil(period_us.max(1));
+        self.set(&["task", "cpu"], format!("{}.{:03}", milli / 1000, milli % 1000), &node.at);
         Ok(())
     }
 

@@ -22,6 +22,8 @@ const ON_EVERY_NODE: [&str; 5] = ["/etc/localtime", "/etc/timezone", "/etc/machi
 /// A missing path with one of these extensions is assumed to be a file.
 const FILE_ENDINGS: &str =
     "cfg cnf conf config crt env html ini json key log pem properties sh sql toml txt xml yaml yml";
+/// The options of the short syntax that need no note. Docker on Linux ignores the last three too.
+const SILENT_OPTIONS: [&str; 5] = ["ro", "rw", "cached", "delegated", "consistent"];
 
 /// An item of `volumes`.
 struct Mount<'a> {
@@ -71,6 +73,22 @@ impl<'a> Mount<'a> {
             subpath: None,
             at,
         })
+    }
+
+    /// Adds a note for each option of the long syntax that differs from what covey does.
+    fn note_options(&self, item: &Node, project: &mut Project<'_>) -> Result {
+        let known = ["type", "source", "target", "read_only", "consistency", "bind", "volume"];
+        project.note_unknown_keys("volumes", item, &known)?;
+        if let Some(options) = item.get("volume") {
+            project.note_unknown_keys("volumes.volume", options, &["subpath"])?;
+        }
+        let Some(options) = item.get("bind") else { return Ok(()) };
+        let is_created = !self.read_only || self.beside().is_some();
+        if options.flag_of("create_host_path")?.is_some_and(|wanted| wanted != is_created) {
+            let reason = "covey creates a missing directory, unless it is a read-only path of the node";
+            project.note(&options.at, format!("`create_host_path` has no effect here: {reason}"));
+        }
+        project.note_unknown_keys("volumes.bind", options, &["create_host_path"])
     }
 
     /// Returns the source's path on the client, if the source is a relative path.
@@ -123,21 +141,15 @@ impl Service<'_> {
         match item.text_of("type")? {
             None => {
                 let options = item.text()?.split(':').skip(2).flat_map(|options| options.split(','));
-                for option in options.filter(|option| !["ro", "rw"].contains(option)) {
+                for option in options.filter(|option| !SILENT_OPTIONS.contains(option)) {
                     project.note(&item.at, format!("the option `{option}` of a mount has no effect here"));
                 }
             }
-            Some("bind" | "volume") => {
-                if let Some(options) = item.get("volume") {
-                    project.note_unknown_keys("volumes.volume", options, &["subpath"])?;
-                }
-                project.note_unknown_keys(
-                    "volumes",
-                    item,
-                    &["type", "source", "target", "read_only", "volume"],
-                )?
-            }
+            Some("bind" | "volume") => mount.note_options(item, project)?,
             Some("tmpfs") => {
+                if mount.read_only {
+                    project.note(mount.at, "`read_only` has no effect here: a tmpfs is always writable");
+                }
                 let options = item.get("tmpfs");
                 options.map_or(Ok(()), |options| project.note_unknown_keys("tmpfs", options, &["size"]))?;
                 let size = options.and_then(|options| options.get("size")).map(units::size).transpose()?;

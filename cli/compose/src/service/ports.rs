@@ -35,6 +35,18 @@ fn range(text: &str, at: &Place) -> Result<RangeInclusive<u16>> {
     }
 }
 
+fn note_port_options(item: &Node, project: &mut Project<'_>) -> Result {
+    if let Some(mode) = item.text_of("mode")?.filter(|mode| !["", "ingress"].contains(mode)) {
+        project.note(
+            &item.at,
+            format!("`mode: {mode}` has no effect here: the port is published on every node"),
+        );
+    }
+    // `name` and `app_protocol` only describe the port, in Docker too.
+    let known = ["host_ip", "published", "target", "protocol", "mode", "name", "app_protocol"];
+    project.note_unknown_keys("ports", item, &known)
+}
+
 impl Service<'_> {
     /// Converts a `ports` item, which is either `[[ADDRESS:]OUTSIDE:]INSIDE[/PROTOCOL]` or a map.
     pub(super) fn port(&mut self, item: &Node, project: &mut Project<'_>) -> Result {
@@ -48,7 +60,7 @@ impl Service<'_> {
                 (parts.next(), outside, inside, protocol)
             }
             None => {
-                project.note_unknown_keys("ports", item, &["host_ip", "published", "target", "protocol"])?;
+                note_port_options(item, project)?;
                 (
                     item.text_of("host_ip")?,
                     item.text_of("published")?,

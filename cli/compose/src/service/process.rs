@@ -91,11 +91,7 @@ impl Service<'_> {
             return Ok(());
         }
         let Some(test) = node.get("test") else {
-            project.note(
-                &node.at,
-                "`healthcheck` has no effect without `test`: an image's own check runs with the image's timing",
-            );
-            return Ok(());
+            return self.check_timing("image_check_timing", node, project);
         };
         let shell = |line: String| vec!["/bin/sh".to_owned(), "-c".to_owned(), line];
         let command = match test.as_text() {
@@ -112,22 +108,26 @@ impl Service<'_> {
         };
         let check = json!({"command": command, "interval": "30s", "timeout": "30s", "start": "0s"});
         self.set(&["task", "ready"], check, &test.at);
-        project.note_unknown_keys(
-            "healthcheck",
-            node,
-            &["test", "disable", "interval", "timeout", "start_period", "retries"],
-        )?;
+        self.remark_that_it(&node.at, "gets no connections while its `healthcheck` fails");
+        self.check_timing("ready", node, project)
+    }
+
+    /// Copies the timing of a `healthcheck` to a table of the task.
+    fn check_timing(&mut self, table: &str, node: &Node, project: &mut Project<'_>) -> Result {
+        let known = ["test", "disable", "interval", "timeout", "start_period", "start_interval", "retries"];
+        project.note_unknown_keys("healthcheck", node, &known)?;
         for (key, node) in node.keys()? {
             match key {
                 // Zero selects the default.
-                "interval" | "timeout" if units::time(node)? == "0s" => {}
-                "interval" | "timeout" => self.set(&["task", "ready", key], units::time(node)?, &node.at),
-                "start_period" => self.set(&["task", "ready", "start"], units::time(node)?, &node.at),
-                "retries" => self.set(&["task", "ready", "failures"], node.whole()?.max(1), &node.at),
+                "interval" | "timeout" | "start_period" | "start_interval" if units::time(node)? == "0s" => {}
+                "interval" | "timeout" | "start_interval" => {
+                    self.set(&["task", table, key], units::time(node)?, &node.at)
+                }
+                "start_period" => self.set(&["task", table, "start"], units::time(node)?, &node.at),
+                "retries" => self.set(&["task", table, "failures"], node.whole()?.max(1), &node.at),
                 _ => {}
             }
         }
-        self.remark_that_it(&node.at, "gets no connections while its `healthcheck` fails");
         Ok(())
     }
 

@@ -14,8 +14,8 @@ const NO_EFFECT: [(&str, &str); 6] = [
     ),
     ("external_links", "other jobs are reached by their names"),
     (
-        "memswap_limit mem_swappiness oom_kill_disable oom_score_adj cpu_shares cpu_count cpu_percent cpu_period \
-         cpu_quota cpu_rt_runtime cpu_rt_period cpuset blkio_config storage_opt",
+        "memswap_limit mem_swappiness oom_kill_disable oom_score_adj cpu_shares cpu_count cpu_percent \
+         cpu_rt_runtime cpu_rt_period cpuset blkio_config storage_opt",
         "covey has `cpus`, `mem_limit` and `mem_reservation`, and measures what a task needs",
     ),
     ("develop", "`covey run` again sends what has changed"),

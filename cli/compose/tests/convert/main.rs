@@ -3,6 +3,7 @@
 
 mod confinement;
 mod hooks;
+mod key_table;
 mod networks;
 mod paths;
 mod real_files;
@@ -193,6 +194,9 @@ fn checks_limits_and_volumes_become_those_of_a_job() {
             check(json!(["a", "b"])),
         ),
         ("healthcheck: {test: [NONE]}", "/task/ready", Value::Null),
+        ("healthcheck: {test: a, start_interval: 1s}", "/task/ready/start_interval", json!("1s")),
+        ("healthcheck: {retries: 9}", "/task/image_check_timing", json!({"failures": 9})),
+        ("cpu_quota: 75000, cpu_period: 50000", "/task/cpu", json!("1.500")),
         ("deploy: {resources: {limits: {memory: 1.5G}}}", "/task/memory", json!("1536MiB")),
         ("deploy: {mode: global}", "/kind", json!("system")),
         (
@@ -235,7 +239,11 @@ fn what_has_no_effect_is_named_with_its_line() {
         ("restart: 'on-failure:3'", "the limit on restarts"),
         ("labels: [traefik.enable=true]", "traefik.enable"),
         ("deploy: {rollback_config: {order: x}}", "`deploy.rollback_config`"),
-        ("healthcheck: {test: a, start_interval: 1s}", "`healthcheck.start_interval`"),
+        ("ports: [{target: 80, mode: host}]", "`mode: host`"),
+        (
+            "volumes: [{type: bind, source: /a, target: /b, bind: {create_host_path: false}}]",
+            "`create_host_path`",
+        ),
         ("volumes: ['/a:/b:Z']", "`Z`"),
         ("ports: ['[::1]:1:2']", "IPv4 only"),
         ("ports: ['80:80'], x-covey: {domain: a.org}", "80 is not published"),

@@ -15,6 +15,9 @@ pub struct Health {
     pub failures: u32,
     /// Start period: failures before the first success do not count until it has passed.
     pub start_ms: u64,
+    /// The longest time between two checks during the start period.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_interval_ms: Option<u64>,
 }
 
 /// The probe of a check.

@@ -198,6 +198,11 @@ pub static TASK: Keys = Keys {
             Form::Flag,
             "A service without checks uses its image's `HEALTHCHECK` as `ready`. Default `true`.",
         ),
+        key(
+            "image_check_timing",
+            Form::Table(&CHECK_TIMING),
+            "Overrides the timing of the image's `HEALTHCHECK`.",
+        ),
         key("health", Form::Table(&HEALTH), "Liveness check. If it fails, the task is restarted."),
         key(
             "ready",
@@ -372,9 +377,18 @@ pub(super) static HEALTH: Keys = Keys {
             Form::Time,
             "Start period in which failures are ignored. It ends at the first success. Default `30s`.",
         ),
+        key("start_interval", Form::Time, "The longest time between two checks during the start period."),
     ],
     elsewhere: (&TASK, "it belongs to the task, not to its health check"),
 };
+
+pub(super) static CHECK_TIMING: Keys = task_subtable(&[
+    key("interval", Form::Time, "Time between two checks."),
+    key("timeout", Form::Time, "Timeout for each check."),
+    key("failures", Form::Whole, "How many checks in a row must fail."),
+    key("start", Form::Time, "Start period in which failures are ignored."),
+    key("start_interval", Form::Time, "The longest time between two checks during the start period."),
+]);
 
 const fn task_subtable(known: &'static [Key]) -> Keys {
     Keys { known, elsewhere: (&TASK, "it belongs below [task] itself") }

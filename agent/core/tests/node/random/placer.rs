@@ -49,6 +49,7 @@ fn task_spec(job: usize) -> TaskSpec {
             timeout_ms: 1,
             failures: 2,
             start_ms: 5,
+            start_interval_ms: None,
         });
     } else {
         spec.container.network = Network::Private;

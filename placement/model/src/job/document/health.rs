@@ -6,20 +6,30 @@ use super::{DAY_MS, duration, task::command};
 use crate::job::{
     Health, Probe,
     field::{DocumentError, Field, Table},
-    keys::HEALTH,
+    keys::{CHECK_TIMING, HEALTH},
 };
 
 pub(super) fn health(f: &Field<'_>) -> Result<Health, DocumentError> {
     let table = f.table(&HEALTH)?;
     // The mark has no effect on the check itself.
     table.flag("from_image")?;
+    with_timing(probe(f, &table)?, &table)
+}
+
+/// Validates `image_check_timing`, whose keys are later copied into the image's check.
+pub(super) fn validate_timing(f: &Field<'_>) -> Result<(), DocumentError> {
+    with_timing(Probe::Command { command: alloc::vec::Vec::new() }, &f.table(&CHECK_TIMING)?).map(drop)
+}
+
+fn with_timing(probe: Probe, table: &Table<'_>) -> Result<Health, DocumentError> {
     let time = |key: &str, default, range| table.get(key).map_or(Ok(default), |f| duration(&f, range));
     Ok(Health {
-        probe: probe(f, &table)?,
+        probe,
         interval_ms: time("interval", 2_000, 100..=DAY_MS)?,
         timeout_ms: time("timeout", 1_000, 1..=DAY_MS)?,
         failures: table.get("failures").map_or(Ok(3), |f| f.integer_u32(1..=1000))?,
         start_ms: time("start", 30_000, 0..=DAY_MS)?,
+        start_interval_ms: table.get("start_interval").map(|f| duration(&f, 100..=DAY_MS)).transpose()?,
     })
 }
 

@@ -64,6 +64,9 @@ pub(super) fn template(table: &Table<'_>, base: Option<&Template>) -> Result<Tem
     table.read("startup", &mut task.startup, health)?;
     // Only the node that receives the job acts on this key, when it adds the image's check.
     table.flag("image_check")?;
+    if let Some(f) = table.get("image_check_timing") {
+        super::health::validate_timing(&f)?;
+    }
     let policies = [("always", false), ("on-failure", true)];
     table.read("restart", &mut task.container.may_finish, |f| f.one_of(&policies))?;
     table.read("estimate", &mut task.estimate, Field::flag)?;

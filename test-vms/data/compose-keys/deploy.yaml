@@ -1,0 +1,29 @@
+name: deploy
+x-covey: { task: { grace: 0s } }
+services:
+  scaled:
+    image: box:1
+    scale: 2
+    platform: linux/${ARCH}
+    labels: { team: red }
+    deploy: { labels: { tier: front }, placement: { constraints: [node.hostname == h2] } }
+  foreign: { image: "box:1", platform: linux/riscv64 }
+  global: { image: "box:1", deploy: { mode: global } }
+  spread: { image: "box:1", deploy: { replicas: 2, placement: { preferences: [{ spread: node.labels.side }] } } }
+  capped: { image: "box:1", deploy: { replicas: 3, placement: { max_replicas_per_node: 1 } } }
+  watched:
+    image: box:1
+    environment: [RELEASE]
+    deploy: { replicas: 3, update_config: { parallelism: 2, monitor: 1h, order: stop-first } }
+    x-covey: { update: { deadline: 2h } }
+  overlapping:
+    image: box:1
+    environment: [RELEASE]
+    healthcheck: &only-the-first { test: "test $$RELEASE = 1" }
+    deploy: { update_config: { order: start-first } }
+  paused:
+    image: box:1
+    environment: [RELEASE]
+    healthcheck: *only-the-first
+    deploy: { update_config: { order: stop-first, failure_action: pause } }
+    x-covey: { update: { watch: 0s, deadline: "${DEADLINE:-5m}" } }
