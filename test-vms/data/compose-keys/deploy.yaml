@@ -14,7 +14,7 @@ services:
   watched:
     image: box:1
     environment: [RELEASE]
-    deploy: { replicas: 3, update_config: { parallelism: 2, monitor: 1h, order: stop-first } }
+    deploy: { replicas: 2, update_config: { monitor: 1h, order: stop-first } }
     x-covey: { update: { deadline: 2h } }
   overlapping:
     image: box:1
@@ -27,3 +27,9 @@ services:
     healthcheck: *only-the-first
     deploy: { update_config: { order: stop-first, failure_action: pause } }
     x-covey: { update: { watch: 0s, deadline: "${DEADLINE:-5m}" } }
+  # The first task is updated alone. The update then stalls, because the next tasks never become ready.
+  parallel:
+    image: box:1
+    environment: [RELEASE]
+    healthcheck: { test: "test $$RELEASE = 1 -o $$COVEY_INDEX = 0" }
+    deploy: { replicas: 4, update_config: { parallelism: 2, monitor: 0s, order: stop-first } }
