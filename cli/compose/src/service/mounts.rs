@@ -373,7 +373,16 @@ impl Service<'_> {
             return Ok(());
         }
         let exists = project.facts.volumes_of(&project.name).any(|held| held.name == name);
-        match is_directory.map(|_| self.entries_or_image(path, &format!("{FILL}/{name}"), at, project)) {
+        let seed = is_directory.map(|_| self.entries_or_image(path, &format!("{FILL}/{name}"), at, project));
+        // An empty directory has one entry: the directory itself.
+        let has_files = matches!(&seed, Some(Ok(entries)) if entries.len() != 1);
+        if exists && has_files {
+            let text =
+                format!("changes in {source} do not reach the task, because its volume is already filled");
+            let hint = "if no service writes there, mount it with `:ro`; otherwise use `covey cp`";
+            project.notes.push(at.says(text).hint(hint));
+        }
+        match seed {
             Some(Ok(seed)) if seed.len() > 1 => {
                 seed.into_iter().for_each(|entry| self.push(&["task", "files"], entry, at))
             }

@@ -456,6 +456,17 @@ configs: { inline: { content: 'is ${SET}' } }
     );
 }
 
+#[test]
+fn a_note_says_that_changes_do_not_reach_a_filled_volume() {
+    let text = one("volumes: ['./conf:/conf']");
+    let files = [("c.yaml", text.as_str()), ("conf/rules", "new")];
+    let note = "changes in ./conf do not reach the task";
+    assert!(!notes(&stack(&files)).contains(note));
+
+    let facts = Facts { volumes: vec![held_volume("shop-a", "dir-conf")], ..Facts::default() };
+    assert!(notes(&with(&files, &facts, |_| {}).unwrap()).contains(note));
+}
+
 fn held_volume(job: &str, name: &str) -> compose::HeldVolume {
     compose::HeldVolume { job: job.into(), name: name.into(), stack: Some("shop".into()) }
 }
