@@ -30,7 +30,9 @@ fn compare(path: &str, old: &Value, new: &Value, found: &mut Vec<String>) {
         }
         return;
     }
-    if old == new {
+    // An update writes the current count into a document that had none, which changes nothing if it is the default.
+    let adds_default_count = path == "count" && old.is_null() && new.as_u64() == Some(1);
+    if old == new || adds_default_count {
         return;
     }
     let is_secret = path.split('.').any(|key| key == "env" || key == "files");
@@ -91,6 +93,12 @@ mod tests {
         );
         assert_eq!(difference(&job(json!("1GiB")), &job(json!({}))), "task.memory 1GiB → automatic");
         assert_eq!(difference(&bounded, &job(json!({"max": "8GiB"}))), "task.memory.max 4GiB → 8GiB");
+    }
+
+    #[test]
+    fn adding_the_default_count_is_no_difference() {
+        assert_eq!(difference(&json!({}), &json!({"count": 1})), "");
+        assert_eq!(difference(&json!({}), &json!({"count": 2})), "count 2");
     }
 
     #[test]
