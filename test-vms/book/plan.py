@@ -40,6 +40,7 @@ IMAGES = ["app:1", "app:2", "alpine:3", "web:1"]
 
 # Commands that are not run, and why.
 NOT_RUN = {
+    r"^tutorial\.md: ": "test-vms/apps/run.py runs them, with real images",
     r": (make|cargo|git|export|UPDATE=1) ": "they build and test covey",
     r"^lab\.md: .* (up|down)\b": "the scenario's own lab does that",
 }

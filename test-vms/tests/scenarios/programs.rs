@@ -1,6 +1,7 @@
 //! Scenarios with real programs from Debian's packages, in images that start like the official ones. They run with default
 //! settings, from files that a user would write.
 
+mod apps;
 mod dask;
 mod etcd;
 mod postgres;

@@ -1,0 +1,5 @@
+groups:
+  - name: node
+    rules:
+      - alert: ExporterDown
+        expr: up == 0
