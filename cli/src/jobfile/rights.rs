@@ -4,7 +4,11 @@ use std::path::Path;
 
 use model::{
     error::{ErrorCode, Refusal},
-    job::{DocumentError, PathSegment, container::DeviceMapping, stack::Published},
+    job::{
+        DocumentError, PathSegment,
+        container::{DeviceMapping, NfsShare},
+        stack::Published,
+    },
 };
 use serde_json::Value;
 
@@ -69,6 +73,9 @@ fn key_needing(document: &Value, right: &str) -> Option<String> {
             item.as_str().is_some_and(|text| DeviceMapping::parse(text).source == path)
         }),
         "host.path" | "host.write" => find_item(document, "/task/volumes", |item| item["host"] == path),
+        "nfs" => find_item(document, "/task/volumes", |item| {
+            item["nfs"].as_str().and_then(NfsShare::parse).is_some_and(|share| share.to_string() == path)
+        }),
         "host.low_ports" => find_item(document, "/publish", is_low_port).or_else(|| key("/publish")),
         "estimate.off" => key("/task/estimate"),
         "grace.long" => key("/task/grace"),
@@ -97,14 +104,14 @@ mod tests {
     #[test]
     fn a_missing_right_is_traced_to_the_item_that_needs_it() {
         let privileges = json!({"capabilities": ["BPF", "CAP_SYS_TIME"], "devices": ["/dev/a:/dev/b:r"]});
-        let task =
-            json!({"privileges": privileges, "volumes": [{"name": "a"}, {"host": "/srv"}], "ulimits": {}});
+        let task = json!({"privileges": privileges, "volumes": [{"name": "a"}, {"host": "/srv"}, {"nfs": "nas:/a/"}], "ulimits": {}});
         let document = json!({"name": "web", "task": task});
         for (right, key) in [
             ("kernel.cap.sys_time", "task.privileges.capabilities.1"),
             ("kernel.cap.sys_resource", "task.ulimits"),
             ("kernel.device:/dev/a", "task.privileges.devices.0"),
             ("host.path:/srv", "task.volumes.1"),
+            ("nfs:nas:/a", "task.volumes.2"),
         ] {
             let refusal = Refusal::denied(format!("`ann` lacks rights that the job web needs: {right}"), "");
             assert_eq!(denied_key(&document, &refusal).unwrap().join("."), key);
