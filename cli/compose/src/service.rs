@@ -154,7 +154,9 @@ impl<'a> Service<'a> {
                 self.aliases.insert(name.to_lowercase(), at.clone());
                 self.set(&["task", key], name, at);
             }
-            "user" | "stop_signal" => self.set(&["task", key], node.text()?, at),
+            // `${UID}:${GID}` ends in a colon if only the group is unset.
+            "user" => self.set(&["task", key], node.text()?.trim_end_matches(':'), at),
+            "stop_signal" => self.set(&["task", key], node.text()?, at),
             "working_dir" => self.set(&["task", "workdir"], node.text()?, at),
             "stop_grace_period" => self.set(&["task", "grace"], units::time(node)?, at),
             "init" | "read_only" => self.set(&["task", key], node.flag()?, at),

@@ -49,6 +49,7 @@ pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> Result<Stack, V
     for service in services {
         finished.extend(service.finish(&mut project).map_err(|error| errors.push(error)).ok());
     }
+    errors.extend(finished.iter().filter_map(|job| sidecars::check_user_namespace(job, &finished)));
     errors.extend(paths::unite_requirements(&mut finished));
     if errors.is_empty() {
         errors = paths::check_other_stacks(&mut finished, &facts.other_jobs);

@@ -52,7 +52,7 @@ pub(super) fn resolve(
         Some(IdMap { size, .. }) if user.uid >= size || user.gid >= size => Err(Failure {
             what: format!("run as {}:{}", user.uid, user.gid),
             why: format!("the container's user namespace has only the ids 0 to {}", size - 1),
-            hint: "use a smaller id".into(),
+            hint: "use a smaller id, or run the container without a user namespace".into(),
         }),
         _ => Ok(user),
     }
@@ -68,7 +68,11 @@ fn look_up_extra_group(name: &str, group_file: &str, idmap: Option<IdMap>) -> Re
     match idmap {
         Some(IdMap { size, .. }) if gid >= size => {
             let why = format!("the container's user namespace has only the ids 0 to {}", size - 1);
-            Err(Failure { what, why, hint: "use a smaller id".into() })
+            Err(Failure {
+                what,
+                why,
+                hint: "use a smaller id, or run the container without a user namespace".into(),
+            })
         }
         _ => Ok(gid),
     }

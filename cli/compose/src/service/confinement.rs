@@ -44,7 +44,7 @@ impl Service<'_> {
         if name == "ALL" {
             return item.at.refuse(
                 "covey cannot add all capabilities",
-                "name those that the program needs, or use `privileged`",
+                "list the capabilities that the program needs, or use `privileged`",
             );
         }
         // The default NET_RAW opens no raw sockets, because a task's user namespace does not own its network.

@@ -36,6 +36,12 @@ impl Service<'_> {
             let permissions = item.text_of("permissions")?.unwrap_or(ALL_PERMISSIONS);
             return self.add_device(source, target, permissions, at);
         };
+        if text.starts_with("nvidia.com/gpu=") {
+            return at.refuse(
+                format!("covey does not support CDI device names such as `{text}`"),
+                "request a GPU with `gpus: all` instead",
+            );
+        }
         let parts: Vec<&str> = text.split(':').collect();
         match parts[..] {
             [source] => self.add_device(source, source, ALL_PERMISSIONS, at),

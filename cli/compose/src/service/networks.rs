@@ -93,7 +93,7 @@ impl Service<'_> {
 
     pub(super) fn network_mode(&mut self, node: &Node) -> Result {
         match node.text()? {
-            "bridge" | "default" => {}
+            "" | "bridge" | "default" => {}
             mode @ ("host" | "none") => self.set(&["task", "network"], mode, &node.at),
             other => {
                 let hint = "use bridge, host, none or service:NAME";

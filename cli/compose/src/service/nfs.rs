@@ -65,12 +65,14 @@ impl Service<'_> {
         } else if volume["read_only"].is_null() {
             self.remark_that_it(
                 &options.at,
-                "writes to an NFS share, which makes a service a strict singleton",
+                "writes to an NFS share, so as a service it is a strict singleton: it moves only after its old task has been killed",
             );
         }
         if self.node.text_of("userns_mode")? != Some("host") {
-            let text =
-                format!("the NFS server sees other user ids than `{}` has in its container", self.name);
+            let text = format!(
+                "the NFS server sees different user ids from those inside the container of `{}`",
+                self.name
+            );
             let hint = "export the share with `all_squash`, or set `userns_mode: host` for the same ids as in Docker";
             project.notes.push(options.at.says(text).hint(hint));
         }

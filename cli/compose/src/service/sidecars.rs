@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 use super::{Need, Project, Service, mounts::volume_name};
 use crate::{
-    message::{Place, Result},
+    Job,
+    message::{Message, Place, Result},
     units,
     yaml::Node,
 };
@@ -81,6 +82,39 @@ pub(crate) fn resolve(services: &mut [Service<'_>], project: &mut Project<'_>) -
         }
     }
     Ok(())
+}
+
+/// Returns an error if a sidecar shares `pid` or `ipc`, and only one of the two jobs has a user namespace.
+/// Such a sidecar could never start. Removing the other job's user namespace is left to the user, because
+/// that weakens its isolation.
+pub(crate) fn check_user_namespace(sidecar: &Job, jobs: &[Job]) -> Option<Message> {
+    let task = &sidecar.document["task"];
+    let main_name = task["sidecar_of"].as_str()?;
+    let main = jobs.iter().find(|job| job.name == main_name)?;
+    let shared = task["share"].as_array()?;
+    let position = shared.iter().position(is_pid_or_ipc)?;
+    let key = shared[position].as_str()?;
+    if has_host_users(sidecar) == has_host_users(main) {
+        return None;
+    }
+    let confined = if has_host_users(sidecar) { &main.name } else { &sidecar.name };
+    let at = sidecar.places.get(&format!("task.share.{position}")).unwrap_or(&sidecar.place);
+    let text = format!(
+        "{} cannot share `{key}` with {main_name}, because only {confined} runs in a user namespace",
+        sidecar.name
+    );
+    Some(at.says(text).hint(format!("add `userns_mode: host` to the service of {confined}")))
+}
+
+fn has_host_users(job: &Job) -> bool {
+    let privileges = &job.document["task"]["privileges"];
+    privileges["host_users"] == true
+        || privileges["privileged"] == true
+        || privileges["host_namespaces"].as_array().is_some_and(|names| names.iter().any(is_pid_or_ipc))
+}
+
+fn is_pid_or_ipc(namespace: &Value) -> bool {
+    matches!(namespace.as_str(), Some("pid" | "ipc"))
 }
 
 impl<'a> Service<'a> {

@@ -561,3 +561,18 @@ fn only_images_of_a_registry_are_pulled() {
         assert_eq!([stack.jobs[0].pulls, stack.jobs[1].pulls], [false, pulls], "{image}");
     }
 }
+
+#[test]
+fn an_unset_group_or_network_mode_means_the_default() {
+    assert_converted(&[
+        ("user: '1000:${EMPTY}'", "/task/user", json!("1000")),
+        ("network_mode: '${EMPTY}'", "/task/network", json!("private")),
+    ]);
+}
+
+#[test]
+fn a_gpu_with_a_cdi_name_is_refused_as_such() {
+    let file = one("devices: ['nvidia.com/gpu=all']");
+    let error = with(&[("c.yaml", &file)], &Facts::default(), |_| {}).unwrap_err();
+    assert!(error.contains("c.yaml:3: covey does not support CDI device names"), "{error}");
+}

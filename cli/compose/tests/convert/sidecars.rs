@@ -51,3 +51,17 @@ fn volumes_from_includes_anonymous_volumes_and_those_of_the_image() {
     assert_eq!(task["volumes"], volumes);
     assert_eq!(task["volumes_of"], "shop-a");
 }
+
+#[test]
+fn sharing_pid_is_refused_if_only_one_service_has_a_user_namespace() {
+    let sidecar = "pid: 'service:a', privileged: true";
+    let file = pair("init: true", sidecar);
+    let error = with(&[("c.yaml", &file)], &Facts::default(), |_| {}).unwrap_err();
+    assert!(
+        error.contains("c.yaml:4: shop-b cannot share `pid` with shop-a, because only shop-a"),
+        "{error}"
+    );
+
+    stack(&[("c.yaml", &pair("userns_mode: host", sidecar))]);
+    stack(&[("c.yaml", &pair("init: true", "network_mode: 'service:a', privileged: true"))]);
+}
