@@ -5,7 +5,11 @@
 //! the task.
 
 use ledger::FinishedRun;
-use model::{change::Change, job::Job, task::Report};
+use model::{
+    change::Change,
+    job::{Job, container::SharedNamespace},
+    task::Report,
+};
 
 use super::{DesiredJob, change_of};
 
@@ -65,5 +69,7 @@ fn run_of(copy: &Report) -> FinishedRun {
 fn is_server(job: &Job, index: u32) -> bool {
     let task = job.template(index);
     let has_own_ports = task.container.stack.is_none() && !task.ports.is_empty();
-    has_own_ports || task.is_checked() || !job.publish.is_empty() || !job.domain.is_empty()
+    // The ports of such a sidecar are declared by its main job.
+    let shares_ports = task.container.share.contains(&SharedNamespace::Network);
+    has_own_ports || shares_ports || task.is_checked() || !job.publish.is_empty() || !job.domain.is_empty()
 }
