@@ -313,6 +313,13 @@ impl Service<'_> {
             project.note(mount.at, text);
             return Ok(());
         }
+        if mount.read_only && [path.as_str(), mount.target].map(Path::new) == [Path::new("/sys"); 2] {
+            let note = mount.at.says(
+                "/sys is not mounted from the node: every task has its own, which shows the node's hardware",
+            );
+            project.notes.push(note.hint("to see the node's cgroups too, add `cgroup: host`"));
+            return Ok(());
+        }
         let mut volume = json!({"host": path, "path": mount.target});
         let text = if ON_EVERY_NODE.iter().any(|usual| Path::new(&path).starts_with(usual)) {
             format!("{path} is mounted read-only from the task's node")

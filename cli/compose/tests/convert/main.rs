@@ -576,3 +576,9 @@ fn a_gpu_with_a_cdi_name_is_refused_as_such() {
     let error = with(&[("c.yaml", &file)], &Facts::default(), |_| {}).unwrap_err();
     assert!(error.contains("c.yaml:3: covey does not support CDI device names"), "{error}");
 }
+
+#[test]
+fn a_read_only_bind_of_sys_needs_no_mount() {
+    let stack = stack(&[("c.yaml", &one("volumes: ['/sys:/sys:ro']"))]);
+    assert!(!stack.jobs[0].document.to_string().contains("/sys"));
+}
