@@ -78,8 +78,14 @@ pub(crate) struct Converted {
 pub(crate) struct Places(Vec<compose::Job>);
 
 impl Places {
+    /// Returns `FILE:LINE` of the key that `find_key` finds in one of the jobs.
+    pub(crate) fn line_of(&self, find_key: impl Fn(&Value) -> Option<Vec<String>>) -> Option<String> {
+        let place = self.0.iter().find_map(|job| Some(job.place_of(&find_key(&job.document)?)))?;
+        Some(format!("{}:{}", place.source.path.display(), place.line()))
+    }
+
     /// Prefixes a refusal from the cell with a file and line, if it names one of the stack's ports, domains
-    /// or jobs, or a right that a key needs.
+    /// or jobs.
     pub(crate) fn add_to(&self, failure: Failure) -> Failure {
         let Failure::Refused(mut refusal) = failure else { return failure };
         let words = refusal.message.split([' ', ',', '`']).map(|word| word.trim_end_matches(':'));
@@ -96,11 +102,7 @@ impl Places {
         });
         let domain = |route: &str| route.split(['/', '=']).next().map(str::to_owned);
         let of_domain = self.0.iter().find_map(|job| position(job, "domain", domain));
-        let of_right = self.0.iter().find_map(|job| {
-            let key = jobfile::rights::denied_key(&job.document, &refusal)?;
-            Some(job.place_of(&key).clone())
-        });
-        if let Some(place) = of_right.or(of_domain).or(of_job) {
+        if let Some(place) = of_domain.or(of_job) {
             refusal.message =
                 format!("{}:{}: {}", place.source.path.display(), place.line(), refusal.message);
         }

@@ -1,11 +1,11 @@
 //! Parses TOML or JSON job files into the document that is submitted. Syntax and validation errors include
 //! the file, line and column, an excerpt of the line, and a hint.
 
+pub(crate) mod blame;
 mod excerpt;
 pub(crate) mod files;
 mod json;
 mod overrides;
-pub(crate) mod rights;
 mod spans;
 mod toml;
 

@@ -12,6 +12,7 @@ use api::{
 };
 use model::{
     error::ErrorCode,
+    error::Refusal,
     job::{Job, container::Source},
 };
 
@@ -22,7 +23,7 @@ use crate::{
     configuration::{self, Described},
     document,
     failure::Failure,
-    jobfile::{DocumentOverride, rights::denied_line},
+    jobfile::{DocumentOverride, blame},
     output,
     session::Session,
 };
@@ -96,17 +97,24 @@ pub(crate) async fn run(args: args::Run, session: &Session) -> Result<(), Failur
     }
     let targets = targets.into_iter().zip(&submitted);
     let targets = targets.map(|((job, name), done)| wait::Target::of(&job, name, done.version));
-    wait::until_settled(targets, args.timeout, session).await
+    wait::until_settled(targets, args.timeout, session)
+        .await
+        .map_err(|why| with_line(why, &args.sources, &places))
 }
 
-/// Prefixes a refusal with the line of the job file or Compose file that causes it.
-fn with_line(failure: Failure, sources: &[String], places: &Places) -> Failure {
-    let Failure::Refused(mut refusal) = failure else { return failure };
-    let Some(line) = sources.iter().find_map(|source| denied_line(Path::new(source), &refusal)) else {
-        return places.add_to(refusal.into());
+/// Prefixes an error with the line of the job file or Compose file that causes it.
+fn with_line(mut failure: Failure, sources: &[String], places: &Places) -> Failure {
+    let find_key = |document: &serde_json::Value| match &failure {
+        Failure::Refused(refusal) => blame::denied_key(document, refusal),
+        Failure::Unsettled { message, .. } => blame::unresponsive_key(document, message),
+        _ => None,
     };
-    refusal.message = format!("{line}: {}", refusal.message);
-    refusal.into()
+    let in_job_file = || sources.iter().find_map(|source| blame::line_of(Path::new(source), find_key));
+    let Some(line) = places.line_of(find_key).or_else(in_job_file) else { return places.add_to(failure) };
+    if let Failure::Refused(Refusal { message, .. }) | Failure::Unsettled { message, .. } = &mut failure {
+        *message = format!("{line}: {message}");
+    }
+    failure
 }
 
 /// Prints the cell's notes on a submission.

@@ -1,11 +1,11 @@
-//! Finds the key of a job for which its owner lacks a right, so that the error can name a line.
+//! Finds the key of a job that has caused an error in the cell, so that the error can name a line.
 
 use std::path::Path;
 
 use model::{
     error::{ErrorCode, Refusal},
     job::{
-        DocumentError, PathSegment,
+        Check, DocumentError, PathSegment,
         container::{DeviceMapping, NfsShare},
         stack::Published,
     },
@@ -14,8 +14,8 @@ use serde_json::Value;
 
 use super::{parse_text, read_text};
 
-/// Returns `FILE:LINE` of the key that causes the refusal, if that key is in this job file.
-pub(crate) fn denied_line(file: &Path, refusal: &Refusal) -> Option<String> {
+/// Returns `FILE:LINE` of the key that `find_key` finds in this job file.
+pub(crate) fn line_of(file: &Path, find_key: impl Fn(&Value) -> Option<Vec<String>>) -> Option<String> {
     // A pipe cannot be read a second time.
     if !file.is_file() {
         return None;
@@ -26,7 +26,7 @@ pub(crate) fn denied_line(file: &Path, refusal: &Refusal) -> Option<String> {
         Ok(index) => PathSegment::Index(index),
         Err(_) => PathSegment::Key(step),
     };
-    let path = denied_key(&document, refusal)?.into_iter().map(segment).collect();
+    let path = find_key(&document)?.into_iter().map(segment).collect();
     let error = located(DocumentError { path, about_key: true, message: String::new(), hint: None });
     let line = error.excerpt()?.line;
     Some(format!("{name}:{line}"))
@@ -45,7 +45,39 @@ pub(crate) fn denied_key(document: &Value, refusal: &Refusal) -> Option<Vec<Stri
     // The rights are sorted, and `privileged`, which includes many others, comes last.
     let pointer = rights.rsplit(' ').find_map(|right| key_needing(document, right));
     let pointer = pointer.or_else(|| document.get("override").map(|_| "/override".to_owned()))?;
-    Some(pointer.split('/').skip(1).map(str::to_owned).collect())
+    Some(steps(&pointer))
+}
+
+/// Returns the path of the share or the health check that does not respond, if `message` says that this job did not
+/// settle for such a reason.
+pub(crate) fn unresponsive_key(document: &Value, message: &str) -> Option<Vec<String>> {
+    let (job, reasons) = message.split_once(" did not settle")?;
+    if job.rsplit('/').next() != document["name"].as_str() {
+        return None;
+    }
+    let share = find_item(document, "/task/volumes", |item| {
+        share_of(item).is_some_and(|share| reasons.contains(&format!("NFS share {share},")))
+    });
+    let hangs = |check: &Check| {
+        reasons
+            .lines()
+            .any(|line| line.contains(&format!(" {check} check")) && line.contains("did not end within"))
+    };
+    let checks =
+        [(Check::Startup, "/task/startup"), (Check::Live, "/task/health"), (Check::Ready, "/task/ready")];
+    let check = checks.into_iter().find(|(check, _)| hangs(check)).map(|(_, pointer)| {
+        // A check that the job does not define comes from its image.
+        if document.pointer(pointer).is_some() { pointer } else { "/task/image" }
+    });
+    share.as_deref().or(check).map(steps)
+}
+
+fn steps(pointer: &str) -> Vec<String> {
+    pointer.split('/').skip(1).map(str::to_owned).collect()
+}
+
+fn share_of(volume: &Value) -> Option<NfsShare> {
+    NfsShare::parse(volume["nfs"].as_str()?)
 }
 
 /// Returns the JSON pointer of the key that needs a right.
@@ -74,7 +106,7 @@ fn key_needing(document: &Value, right: &str) -> Option<String> {
         }),
         "host.path" | "host.write" => find_item(document, "/task/volumes", |item| item["host"] == path),
         "nfs" => find_item(document, "/task/volumes", |item| {
-            item["nfs"].as_str().and_then(NfsShare::parse).is_some_and(|share| share.to_string() == path)
+            share_of(item).is_some_and(|share| share.to_string() == path)
         }),
         "host.low_ports" => find_item(document, "/publish", is_low_port).or_else(|| key("/publish")),
         "estimate.off" => key("/task/estimate"),
@@ -100,6 +132,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_share_or_a_check_that_does_not_respond_is_traced_to_its_key() {
+        let document = json!({"name": "web", "task": {"startup": {}, "volumes": [{"nfs": "nas:/a"}, {"nfs": "nas:/ab"}]}});
+        for (reason, key) in [
+            ("waiting for the NFS share nas:/ab, whose server does not respond", "task.volumes.1"),
+            ("a startup check failed: the command did not end within 1s", "task.startup"),
+            ("3 ready checks failed in a row: the command did not end within 1s", "task.image"),
+        ] {
+            let message = format!("ann/web did not settle within 9s: 0 of 1 running\n  web/0: {reason}");
+            assert_eq!(unresponsive_key(&document, &message).unwrap().join("."), key);
+            assert_eq!(unresponsive_key(&document, &message.replace("web", "db")), None);
+        }
+    }
 
     #[test]
     fn a_missing_right_is_traced_to_the_item_that_needs_it() {
