@@ -90,6 +90,7 @@ fn spec() -> TaskSpec {
         gate: None,
         lease_ms: None,
         stop_after_ms: None,
+        ceilings: None,
     }
 }
 

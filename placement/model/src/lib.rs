@@ -10,6 +10,7 @@
 extern crate alloc;
 
 pub mod capacity;
+pub mod ceilings;
 pub mod change;
 pub mod error;
 pub mod fnv;

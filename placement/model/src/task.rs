@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{in_alloc::InAlloc, oom::OomKills};
 use crate::{
+    ceilings::NodeCeilings,
     ids::{Generation, JobKey, TaskKey, Version},
     image::Pinned,
     job::{
@@ -197,6 +198,8 @@ pub struct TaskSpec {
     pub lease_ms: Option<u64>,
     /// The node stops the task after it has been unable to reach a placer for this long.
     pub stop_after_ms: Option<u64>,
+    /// What all tasks of the owner may use on the node, as of this offer. `None` unless the owner is a tenant.
+    pub ceilings: Option<NodeCeilings>,
 }
 
 fn usual() -> bool {

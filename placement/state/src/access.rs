@@ -2,6 +2,7 @@
 
 pub(crate) mod allowed;
 pub(crate) mod bounds;
+pub(crate) mod ceilings;
 pub(crate) mod default_band;
 pub mod grants;
 pub(crate) mod identity;

@@ -35,6 +35,7 @@ use alloc::{
 use core::fmt;
 
 use model::{
+    ceilings::Ceilings,
     error::Refusal,
     ids::{Activation, CellId, JobKey, NodeId, Principal, RequestId, Uid},
     job::{Band, keys::JOB},
@@ -241,6 +242,9 @@ pub struct Ledger {
     /// The bounds of each owner who does not have the defaults.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub bounds: BTreeMap<String, Share>,
+    /// The ceilings of each tenant who does not have the defaults.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub ceilings: BTreeMap<String, Ceilings>,
     /// The latest timestamp of any entry, in milliseconds since 1970. It never decreases, so an expired quota
     /// stays expired.
     #[serde(default, skip_serializing_if = "model::is_default")]
@@ -294,6 +298,7 @@ impl Default for Ledger {
             removed_users: BTreeSet::new(),
             quotas: BTreeMap::new(),
             bounds: BTreeMap::new(),
+            ceilings: BTreeMap::new(),
             clock_ms: 0,
             last_service_address: 0,
             network: CellNetwork::default(),

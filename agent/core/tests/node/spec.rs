@@ -44,6 +44,7 @@ pub(crate) fn spec(job: &str, kind: Kind) -> TaskSpec {
         gate: None,
         lease_ms: None,
         stop_after_ms: None,
+        ceilings: None,
     }
 }
 

@@ -150,6 +150,7 @@ mod tests {
             read_only: false,
             of_stack: false,
             subpath: None,
+            size: None,
             on_node_loss: Default::default(),
         };
         assert_eq!(of(&["/data/", "/data", "/var//log"], &[]), ["/data", "/var/log"]);

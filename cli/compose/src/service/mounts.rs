@@ -233,7 +233,7 @@ impl Service<'_> {
                 return self.mount_share(definition, mount.target, mount.read_only, project);
             }
             if let Some(keys) = definition.get("x-covey") {
-                let hint = "`on_node_loss` is only for volumes that covey stores";
+                let hint = "`size` and `on_node_loss` are only for volumes that covey stores";
                 return keys.at.refuse("a volume with `driver_opts` cannot have `x-covey`", hint);
             }
             let flags: Vec<&str> =
@@ -270,6 +270,7 @@ impl Service<'_> {
         let mut keys = json!({"of_stack": true});
         for (key, value) in definition.get("x-covey").map(Node::entries).transpose()?.into_iter().flatten() {
             match (key, value.text()?) {
+                ("size", _) => keys[key] = units::show_size(units::size(value)?),
                 ("on_node_loss", policy @ ("wait" | "empty")) => keys[key] = policy.into(),
                 ("on_node_loss", other) => {
                     return value
@@ -277,9 +278,10 @@ impl Service<'_> {
                         .refuse(format!("`on_node_loss` cannot be `{other}`"), "use wait or empty");
                 }
                 _ => {
-                    return value
-                        .at
-                        .refuse(format!("a volume has no `x-covey.{key}`"), "it has `on_node_loss`");
+                    return value.at.refuse(
+                        format!("a volume has no `x-covey.{key}`"),
+                        "it has `size` and `on_node_loss`",
+                    );
                 }
             }
         }

@@ -263,6 +263,9 @@ pub struct Volume {
     /// The directory in a named volume that is mounted instead of the whole volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subpath: Option<String>,
+    /// The most that a named volume may hold, in bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<u64>,
 }
 
 /// What a task does while the node with its volume is away.

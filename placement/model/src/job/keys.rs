@@ -410,6 +410,11 @@ pub(super) static VOLUME: Keys = task_subtable(&[
         "A persistent volume for each task index, stored on its node. It is initialised from the mount at `/.covey/fill/NAME`, or else from `path` in the image.",
     ),
     key(
+        "size",
+        Form::Amount,
+        "For `name`: the most that the volume may hold. You can raise it later, but not lower it.",
+    ),
+    key(
         "of_stack",
         Form::Flag,
         "For `name`: the volume belongs to the job's `stack`, as a Compose volume does. A job of the stack that replaces this one takes the volume over.",

@@ -54,6 +54,7 @@ impl Job {
             watch_ms: self.update.watch_ms,
             lease_ms: self.lease_ms,
             stop_after_ms: self.stop_after_ms,
+            ceilings: None,
             gate: self.update.gate.clone(),
             alloc: self.alloc.clone().map(|set| Box::new(InAlloc { set, ..InAlloc::default() })),
         })

@@ -10,7 +10,7 @@ use core::net::IpAddr;
 use super::{
     DAY_MS, MAX_MEMORY, bytes, duration,
     health::{path, port},
-    task::{command, env},
+    task::{MAX_DISK, command, env},
     unique,
 };
 use crate::job::{
@@ -159,6 +159,8 @@ pub(super) fn reserved(path: &str) -> bool {
     }
 }
 
+const MIN_VOLUME_BYTES: u64 = 1 << 20;
+
 fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
     let mut out: Vec<Volume> = Vec::new();
     let mut paths = Vec::new();
@@ -212,9 +214,10 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
             )?;
         }
         if !is_named {
-            table.refuse(&["subpath"], "is not for this kind of volume", "it is for `name`")?;
+            table.refuse(&["subpath", "size"], "is not for this kind of volume", "it is for `name`")?;
         }
         let subpath = table.get("subpath").map(|f| relative(&f)).transpose()?;
+        let size = table.get("size").map(|f| bytes(&f, "10GiB", MIN_VOLUME_BYTES..=MAX_DISK)).transpose()?;
         let no_links = flag("no_links", is_host, "it is for `host`")?;
         let of_stack = flag("of_stack", is_named, "it is for `name`")?;
         let on_node_loss = match table.get("on_node_loss") {
@@ -226,11 +229,24 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
             None => OnNodeLoss::Wait,
         };
         let earlier = out.iter().find(|other| other.source == source);
-        if earlier.is_some_and(|other| other.on_node_loss != on_node_loss || other.of_stack != of_stack) {
-            let hint = "give all mounts of a volume the same `on_node_loss` and `of_stack`";
+        if earlier.is_some_and(|other| {
+            other.on_node_loss != on_node_loss || other.of_stack != of_stack || other.size != size
+        }) {
+            let hint = "give all mounts of a volume the same `size`, `on_node_loss` and `of_stack`";
             return Err(item.hinted("contradicts an earlier mount of the same volume", hint));
         }
-        out.push(Volume { path, source, write, stay, read_only, no_links, on_node_loss, of_stack, subpath });
+        out.push(Volume {
+            path,
+            source,
+            write,
+            stay,
+            read_only,
+            no_links,
+            on_node_loss,
+            of_stack,
+            subpath,
+            size,
+        });
     }
     Ok(out)
 }

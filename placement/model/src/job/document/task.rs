@@ -27,7 +27,7 @@ const MAX_CPU_MILLI: u64 = 10_000_000;
 /// memory.
 const MIN_MEMORY: u64 = 512 << 10;
 const MIN_DISK: u64 = 1 << 20;
-const MAX_DISK: u64 = 1 << 50;
+pub(super) const MAX_DISK: u64 = 1 << 50;
 const MAX_COUNTABLE: u64 = 1 << 32;
 
 /// Reads the `[task]` table, or applies an `[[override]]` to it: environments are merged, everything else is replaced.
