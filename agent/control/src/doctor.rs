@@ -257,6 +257,7 @@ pub(crate) async fn examine_with(
         unavailable_volumes,
         held_jobs,
         warnings: examiner.journal.warnings(),
+        tenant_limits: examiner.journal.tenant_limits(),
         oom_killed,
         missed_backups: examiner.backups.statuses.missed(),
         peers,

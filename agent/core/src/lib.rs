@@ -18,6 +18,7 @@ pub mod domains;
 pub mod event;
 pub mod eviction;
 pub mod explain;
+pub mod fair;
 pub mod metrics;
 pub mod node;
 pub mod place;

@@ -138,7 +138,10 @@ impl Belief {
         }
         info.findings.truncate(MAX_FINDINGS);
         for finding in &mut info.findings {
-            for text in [&mut finding.kind, &mut finding.text, &mut finding.hint] {
+            for text in [&mut finding.kind, &mut finding.text, &mut finding.hint]
+                .into_iter()
+                .chain(&mut finding.tenant)
+            {
                 *text = truncate(std::mem::take(text), MAX_TEXT_BYTES);
             }
         }
@@ -161,6 +164,7 @@ impl Belief {
             text: format!("the worker {name} reports more {resource} than the cell counts for it"),
             hint: format!("if it has that much: covey node capacity {name} RESOURCE=AMOUNT"),
             peer: None,
+            tenant: None,
             since_ms,
         }
     }

@@ -1,5 +1,7 @@
 //! The events of this node, for users. The journal numbers them, and passes them to the history and to followers.
 
+mod tenant_limits;
+
 use std::{
     collections::{BTreeSet, VecDeque},
     fmt::Display,
@@ -10,7 +12,7 @@ use api::{EventRecord, EventsCall};
 use history::{History, bounded};
 use host::{clock, sync::locked};
 use model::ids::Principal;
-use tokio::sync::broadcast;
+use tokio::sync::{Notify, broadcast};
 use wire::{diagnosis::NodeWarning, history::Query};
 
 pub use agent_core::event::{of_cell, of_job, of_node};
@@ -32,12 +34,15 @@ pub struct Journal {
     state: Arc<Mutex<State>>,
     live: broadcast::Sender<Arc<EventRecord>>,
     history: History,
+    limit_reached: Arc<Notify>,
 }
 
+#[derive(Default)]
 struct State {
     next: u64,
     /// The current warnings, oldest first and without duplicates.
     warnings: VecDeque<NodeWarning>,
+    tenant_limits: tenant_limits::TenantLimits,
 }
 
 impl Journal {
@@ -48,7 +53,8 @@ impl Journal {
         let next = (last_seq + SKIPPED_NUMBERS).max(clock::now().wall_ms);
         Journal {
             node: node.into(),
-            state: Arc::new(Mutex::new(State { next, warnings: VecDeque::new() })),
+            state: Arc::new(Mutex::new(State { next, ..State::default() })),
+            limit_reached: Arc::default(),
             live: broadcast::channel(MAX_BUFFERED_EVENTS).0,
             history,
         }

@@ -136,6 +136,7 @@ fn told() -> Vec<PeerResponse> {
             text: "n1 does not reach n2".into(),
             hint: "let UDP through".into(),
             peer: Some(NodeId(2)),
+            tenant: None,
             since_ms: 5,
         }],
     };

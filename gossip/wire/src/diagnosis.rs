@@ -70,6 +70,9 @@ pub struct NodeDiagnosis {
     pub oom_killed: Vec<OomKilled>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missed_backups: Vec<crate::backups::MissedBackup>,
+    /// The limits that tenants have recently reached on the node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tenant_limits: Vec<ReachedLimit>,
     pub peers: Vec<Reachability>,
     /// Whether the node was removed from the cell.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -82,6 +85,20 @@ pub struct NodeDiagnosis {
     pub services: Option<ServiceDiagnosis>,
     /// What is wrong with the traffic between the node's tasks and those of other nodes, if anything.
     pub mesh: Option<MeshDiagnosis>,
+}
+
+/// A limit that a tenant has reached on a node.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct ReachedLimit {
+    pub owner: String,
+    /// What is limited, such as `processes` or `disk space`.
+    pub resource: String,
+    /// The size of the limit, such as `4096` or `2 GiB`.
+    pub limit: String,
+    /// The option of `covey quota bounds` that raises the limit, such as `--node-disk SIZE`. Absent if the
+    /// limit is fixed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub option: Option<String>,
 }
 
 /// The state of a node's mesh. The counts of rejected packets return to zero after ten minutes without one.

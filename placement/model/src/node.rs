@@ -100,6 +100,7 @@ impl NodeInfo {
                     self.name
                 ),
                 peer: None,
+                tenant: None,
                 since_ms: wall_ms,
             });
             self.capacity = Resources::new(0, 0);
@@ -143,6 +144,9 @@ pub struct NodeFinding {
     /// except that a `clock` finding applies only while it does not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<NodeId>,
+    /// The tenant who has reached a limit. The hint of such a finding is a command.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
     /// When the finding first appeared, in milliseconds since 1970.
     pub since_ms: u64,
 }

@@ -109,6 +109,8 @@ pub enum ProblemKind {
     UpdateWaits,
     /// Tasks cannot leave a node that is being drained.
     DrainBlocked,
+    /// A tenant has reached one of their limits on a node.
+    TenantLimit,
     /// A finding of `covey doctor`.
     Finding,
 }

@@ -25,8 +25,11 @@ pub(crate) async fn run(examiner: Arc<Examiner>) {
     let with_name = |node: NodeId| (node, cell.name(node));
     loop {
         // The result of `covey doctor` is used at once, so that both commands agree.
-        let changed = timeout(Duration::from_millis(check.pause_ms()), examined.changed()).await;
-        let by_doctor = changed.ok().and_then(|_| examined.borrow_and_update().clone());
+        let changed = tokio::select! {
+            changed = timeout(Duration::from_millis(check.pause_ms()), examined.changed()) => changed.ok(),
+            () = examiner.journal.next_tenant_limit() => None,
+        };
+        let by_doctor = changed.and_then(|_| examined.borrow_and_update().clone());
         let others = doctor::next_nodes(&examiner.cell);
         let diagnosis = match by_doctor {
             Some(diagnosis) => diagnosis,

@@ -15,6 +15,7 @@ mod recovery;
 mod reported;
 mod rotation;
 mod services;
+pub mod tenants;
 mod upgrade;
 mod volumes;
 pub mod voter_loss;
@@ -140,6 +141,7 @@ pub fn diagnose(facts: &CellFacts) -> Vec<Finding> {
     found.extend(node::versions(facts.examined.values().map(|node| (&*node.name, &*node.version))));
     found.extend(facts.examined.values().flat_map(|node| mesh::mesh_findings(facts, node)));
     node::warnings(facts, &mut found);
+    found.extend(facts.examined.values().flat_map(tenants::reached_limits));
     brake::brake(facts, &mut found);
     volumes::unavailable(facts, &mut found);
     recovery::recovery(facts, &mut found);

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::{ids::NodeId, node::NodeFinding, text::truncate};
 use wire::diagnosis::NodeDiagnosis;
 
-use super::{CellFacts, Finding, backups, memory, network, node, services};
+use super::{CellFacts, Finding, backups, memory, network, node, services, tenants};
+use crate::fair;
 
 const MAX_FINDINGS: usize = 16;
 const MAX_TEXT_BYTES: usize = 400;
@@ -80,9 +81,17 @@ impl SelfCheck {
             let text = truncate(text, MAX_TEXT_BYTES);
             let hint = truncate(hint, MAX_TEXT_BYTES);
             let since_ms = before.map_or(now_ms, |old| old.since_ms);
-            NodeFinding { severity, kind: kind.to_owned(), text, hint, peer, since_ms }
+            NodeFinding { severity, kind: kind.to_owned(), text, hint, peer, tenant: None, since_ms }
         };
-        let found: Vec<NodeFinding> = all.into_iter().take(MAX_FINDINGS).map(report).collect();
+        let mut found: Vec<NodeFinding> = all.into_iter().take(MAX_FINDINGS).map(report).collect();
+        // Tenants get the room that is left, so that they cannot hide a finding about the node.
+        let room = MAX_FINDINGS - found.len();
+        for reached in fair::take(own.tenant_limits.clone(), room, |reached| reached.owner.clone()) {
+            let finding = report((tenants::reached_limit(&reached, &own.name), None));
+            let before = self.findings.iter().find(|old| old.text == finding.text);
+            let since_ms = before.map_or(now_ms, |old| old.since_ms);
+            found.push(NodeFinding { tenant: Some(reached.owner), since_ms, ..finding });
+        }
         (std::mem::replace(&mut self.findings, found) != self.findings).then(|| self.findings.clone())
     }
 }

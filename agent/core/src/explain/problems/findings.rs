@@ -31,7 +31,10 @@ pub(super) fn reported_findings(view: &View, seen: &Seen) -> Vec<Found> {
         }
     }
     let own = groups.into_values().map(|(finding, nodes)| {
-        let mut found = new(finding.severity, subject(view, &nodes), &finding.text, &finding.hint);
+        let mut found = match &finding.tenant {
+            Some(owner) => tenant_limit(owner, finding),
+            None => new(finding.severity, subject(view, &nodes), &finding.text, &finding.hint),
+        };
         if nodes.len() > 1 {
             found.problem.cause += &format!("; likewise {}", counted(nodes.len() - 1, "more node"));
         }
@@ -39,6 +42,15 @@ pub(super) fn reported_findings(view: &View, seen: &Seen) -> Vec<Found> {
     });
     let compared = if seen.stale { Vec::new() } else { doctor::notes_of_cell(view, seen) };
     own.chain(compared.iter().map(|note| new(note.severity, "cell".into(), &note.text, &note.hint))).collect()
+}
+
+fn tenant_limit(owner: &str, finding: &NodeFinding) -> Found {
+    let cause = finding.text.clone();
+    let mut found = Found::new(ProblemSeverity::Waiting, ProblemKind::TenantLimit, owner.to_owned(), cause);
+    found.problem.owner = Some(owner.to_owned());
+    let raises = finding.hint.starts_with("covey quota");
+    found.fix(finding.hint.clone(), if raises { "lets an admin raise the limit" } else { "shows more" });
+    found
 }
 
 fn new(severity: Severity, subject: String, text: &str, hint: &str) -> Found {

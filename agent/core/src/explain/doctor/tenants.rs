@@ -1,0 +1,30 @@
+//! The limits that tenants have reached. They are notes for `covey doctor`, because a cell that enforces a
+//! limit is healthy.
+
+use wire::diagnosis::{NodeDiagnosis, ReachedLimit};
+
+use super::{Finding, note};
+
+/// The maximum number of limits that a node reports.
+pub const MAX_LIMITS: usize = 16;
+
+/// Says who has reached which limit on `node`.
+pub fn describe(reached: &ReachedLimit, node: &str) -> String {
+    let ReachedLimit { owner, resource, limit, .. } = reached;
+    format!("{owner} has reached their limit of {resource} on {node} ({limit})")
+}
+
+pub(super) fn reached_limits(node: &NodeDiagnosis) -> impl Iterator<Item = Finding> {
+    node.tenant_limits.iter().take(MAX_LIMITS).map(|reached| reached_limit(reached, &node.name))
+}
+
+/// Returns a finding whose hint is a command.
+pub(super) fn reached_limit(reached: &ReachedLimit, node: &str) -> Finding {
+    let owner = &reached.owner;
+    let command = match &reached.option {
+        Some(option) => format!("covey quota bounds {owner} {option}"),
+        None => format!("covey events --node {node}"),
+    };
+    let means = format!("the node gives {owner} no more, so that enough is left for other owners");
+    note("tenant_limit", vec![node.to_owned()], describe(reached, node), &means, &command)
+}
