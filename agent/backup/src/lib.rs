@@ -9,6 +9,7 @@
 //! `repository` lists and deletes backups, and `store` reads and writes the files of a repository.
 //! [`transfer`] copies a directory directly to another node, without a repository.
 
+mod allowance;
 pub mod child;
 mod nodes;
 mod parallel;
@@ -28,6 +29,7 @@ use std::{fmt::Display, io, path::Path, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::allowance::Allowance;
 pub use self::pause::{Moment, Writers};
 use self::repository::Repo;
 
@@ -86,6 +88,8 @@ pub struct Save {
     pub max_pause_ms: u64,
     /// Lines that describe related data outside of the source. They are stored with the backup.
     pub left_out: Vec<String>,
+    /// The limit of the owner, if they have one.
+    pub allowance: Option<Allowance>,
 }
 
 /// The parameters for restoring a backup to the local disk.
@@ -143,6 +147,8 @@ pub enum Fault {
     /// The store's URL or password is wrong.
     Settings,
     NoBackup,
+    /// The backup does not fit into its [`Allowance`].
+    Limit,
     /// A problem with the files on this node, or with the tasks that write to them.
     Local,
 }
@@ -177,9 +183,10 @@ pub fn run(request: &Request, writers: &mut dyn Writers) -> Result<Outcome> {
     match work {
         Work::Prepare => Repo::open_or_create(store, repository).map(|_| Outcome::default()),
         Work::List => Repo::open(store, repository)?.map_or(Ok(Vec::new()), |repo| repo.backups()).map(only),
-        Work::Save(save) => {
-            save::save(&Repo::open_or_create(store, repository)?, save, &save::USUAL, writers)
-        }
+        Work::Save(save) => match &save.allowance {
+            Some(limit) => allowance::save_within(limit, request, save, writers),
+            None => save::save(&Repo::open_or_create(store, repository)?, save, &save::USUAL, writers),
+        },
         Work::Restore(restore) => {
             let repo = Repo::open(store, repository)?;
             let repo = repo.ok_or_else(|| Error::new(Fault::NoBackup, "the store has no backup of it"))?;

@@ -126,6 +126,11 @@ impl Repo {
         if expired.is_empty() {
             return Ok(());
         }
+        self.prune()
+    }
+
+    /// Marks unused data, and deletes the data that was marked at least 23 hours ago.
+    pub(crate) fn prune(&self) -> Result<()> {
         let options = PruneOptions::default().fast_repack(true);
         self.checked(self.open.prune_plan(&options).and_then(|plan| self.open.prune(&options, plan)))
     }

@@ -199,6 +199,8 @@ pub(crate) fn save(
         .find(|it| (it.tree, it.time.timestamp(), &it.tags) == (snapshot.tree, time, &snapshot.tags));
     let new =
         describe(new.ok_or_else(|| Error::new(Fault::Store, "the store does not list the new backup"))?);
+    // Deleting old backups rewrites some packs, which an allowance must not prevent.
+    repo.backend.set_room(u64::MAX);
     let warning =
         repo.tidy(&all, &new, save.keep).err().map(|why| format!("old backups were not deleted: {why}"));
     Ok(Outcome { backups: vec![new], warning })

@@ -3,7 +3,14 @@
 mod directory;
 mod s3;
 
-use std::{io, path::Path, sync::OnceLock};
+use std::{
+    io,
+    path::Path,
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+};
 
 use bytes::Bytes;
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
@@ -14,6 +21,8 @@ use crate::{Error, FIRST_REPOSITORY, Fault, Result, Store};
 const MAX_READ_BYTES: u64 = 512 << 20;
 /// The maximum number of files of one type.
 const MAX_FILES: usize = 4_000_000;
+/// The least that a file counts against an allowance, because it takes an inode.
+const MIN_FILE_BYTES: u64 = 16 << 10;
 
 /// Storage for files, addressed by relative path.
 trait Files: Send + Sync {
@@ -33,6 +42,9 @@ pub(crate) struct Backend {
     url: String,
     /// The first failure. It is recorded because rustic often reports only a follow-on error.
     failure: OnceLock<String>,
+    /// How many more bytes may be written.
+    room: AtomicU64,
+    out_of_room: AtomicBool,
 }
 
 /// Rejects a directory that does not contain the store, so that a missing mount cannot send backups to the
@@ -58,7 +70,39 @@ impl Backend {
             None => Err(io::Error::other("a store is an absolute path, or s3:https://HOST/BUCKET")),
         };
         let unusable = |why| Error::new(Fault::Settings, format_args!("cannot use the store {url}: {why}"));
-        Ok(Backend { files: files.map_err(unusable)?, url: url.clone(), failure: OnceLock::new() })
+        Ok(Backend {
+            files: files.map_err(unusable)?,
+            url: url.clone(),
+            failure: OnceLock::new(),
+            room: AtomicU64::new(u64::MAX),
+            out_of_room: AtomicBool::new(false),
+        })
+    }
+
+    /// Returns the size of all files, including those of repositories further down.
+    pub(crate) fn total_bytes(&self) -> Result<u64> {
+        let files = self.checked(self.record_failure("list", self.files.list("")))?;
+        Ok(files.into_iter().map(|(_, size)| size.max(MIN_FILE_BYTES)).fold(0, u64::saturating_add))
+    }
+
+    /// Limits how many more bytes may be written.
+    pub(crate) fn set_room(&self, bytes: u64) {
+        self.room.store(bytes, Relaxed);
+    }
+
+    pub(crate) fn has_run_out_of_room(&self) -> bool {
+        self.out_of_room.load(Relaxed)
+    }
+
+    fn take_room(&self, content: &[Bytes]) -> io::Result<()> {
+        let size = content.iter().map(|bytes| bytes.len() as u64).sum::<u64>().max(MIN_FILE_BYTES);
+        if self.room.fetch_update(Relaxed, Relaxed, |room| room.checked_sub(size)).is_ok() {
+            return Ok(());
+        }
+        // No smaller file may follow, because it could refer to the missing one.
+        self.set_room(0);
+        self.out_of_room.store(true, Relaxed);
+        Err(too_much())
     }
 
     /// Converts a rustic error into a user-facing error.
@@ -148,6 +192,7 @@ impl ReadBackend for Backend {
 
 impl WriteBackend for Backend {
     fn write_bytes(&self, kind: FileType, id: &Id, _: bool, content: BytesList) -> RusticResult<()> {
+        self.record_failure("write to", self.take_room(content.slice()))?;
         self.record_failure("write to", self.files.write(&path(kind, id), content.slice()))
     }
 

@@ -86,6 +86,7 @@ impl Site {
             keep: Some(2),
             max_pause_ms,
             left_out: Vec::new(),
+            allowance: None,
         };
         let mut outcome = save::save(&self.repo, &save, thresholds, writers)?;
         assert_eq!(outcome.warning, None);

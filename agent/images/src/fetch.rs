@@ -77,6 +77,10 @@ impl Images {
                 break;
             }
             let Some(blob) = self.missing_blobs(name, digest).await?.into_iter().next() else { break };
+            if blob.size.is_some_and(|size| size > ImageBlob::MAX_MANIFEST_BYTES) {
+                // No valid config is this large.
+                break;
+            }
             let nodes =
                 self.locate_blobs(&[blob.digest]).await.nodes.remove(&blob.digest).unwrap_or_default();
             leases.push(self.transfer(name, blob, nodes, &phase).await?);

@@ -22,6 +22,7 @@ mod replicate;
 mod serve;
 mod shared_fetch;
 pub mod start;
+mod tenants;
 mod transfer;
 mod variants;
 mod workers;
@@ -111,7 +112,11 @@ impl Default for Timing {
 
 /// The images of this node, and access to those of other nodes. Clones share their state.
 #[derive(Clone)]
-pub struct Images(Arc<Inner>);
+pub struct Images(
+    Arc<Inner>,
+    /// The owner who is charged for new content. See [`Images::charged_to`].
+    Option<String>,
+);
 
 struct Inner {
     store: Arc<Store>,
@@ -120,8 +125,8 @@ struct Inner {
     timing: Timing,
     cell: Cell,
     registries: Registries,
-    /// Running fetches, by image.
-    fetches: Mutex<BTreeMap<Digest, watch::Sender<FetchPhase>>>,
+    /// Running fetches.
+    fetches: Mutex<BTreeMap<shared_fetch::FetchKey, watch::Sender<FetchPhase>>>,
     /// Held during the transfer of a blob, so that two images do not download it twice.
     blob_locks: Mutex<BTreeMap<Digest, Weak<tokio::sync::Mutex<()>>>>,
     /// Blobs that this node pulls from a registry, or is about to.
@@ -149,7 +154,7 @@ impl Images {
         registries: Registries,
         timing: Timing,
     ) -> Images {
-        Images(Arc::new(Inner {
+        let inner = Inner {
             store,
             node,
             journal,
@@ -167,7 +172,8 @@ impl Images {
             proxies: Mutex::default(),
             fetched: Mutex::default(),
             changed: watch::Sender::new(0),
-        }))
+        };
+        Images(Arc::new(inner), None)
     }
 
     /// Returns this node's content store.

@@ -31,6 +31,11 @@ pub(crate) fn user_image_name(reference: &Reference, user: &str) -> Result<Refer
     format!("{user}.user.invalid/{name}:{}", reference.tag().unwrap_or_default()).parse().map_err(invalid)
 }
 
+/// Returns the user to whom a stored name is private.
+pub(crate) fn user_of_name(name: &str) -> Option<&str> {
+    name.split_once('/')?.0.strip_suffix(".user.invalid")
+}
+
 /// A name in the cell, and the nodes that have its complete image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CellImage {
@@ -270,13 +275,32 @@ impl Images {
         }
     }
 
+    /// Removes a name that `user` has pulled or uploaded. `text` may be the short or the stored name.
+    pub async fn remove_own(&self, text: &str, user: &str) -> Result<ImageRemoved, Refusal> {
+        if user_of_name(text) == Some(user) {
+            return self.remove(text).await;
+        }
+        let own = user_image_name(&Reference::from_str(text).map_err(invalid)?, user)?;
+        self.remove(&own.to_string()).await
+    }
+
     /// Fails if an active job uses the name, because the job needs it for its next change.
     fn refuse_if_used(&self, reference: &Reference) -> Result<(), Refusal> {
         let ledger = self.0.cell.state();
-        let is_it = |name: &String| Reference::from_str(name).is_ok_and(|name| name == *reference);
-        let uses = |record: &JobRecord| !record.is_ended() && record.images.keys().any(is_it);
-        let jobs: Vec<String> =
-            ledger.jobs.iter().filter(|(_, record)| uses(record)).map(|(job, _)| job.to_string()).collect();
+        let is_it = |name: &str, owner: &str| {
+            Reference::from_str(name).is_ok_and(|name| {
+                name == *reference || user_image_name(&name, owner).is_ok_and(|own| own == *reference)
+            })
+        };
+        let uses = |owner: &str, record: &JobRecord| {
+            !record.is_ended() && record.images.keys().any(|name| is_it(name, owner))
+        };
+        let jobs: Vec<String> = ledger
+            .jobs
+            .iter()
+            .filter(|(job, record)| uses(&job.owner, record))
+            .map(|(job, _)| job.to_string())
+            .collect();
         let text = match jobs.as_slice() {
             [] => return Ok(()),
             [one] => format!("the job {one} uses it"),

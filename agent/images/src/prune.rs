@@ -240,7 +240,7 @@ impl Images {
     }
 
     /// Removes the unused images that remain in the list after `select` has filtered it.
-    async fn collect(
+    pub(crate) async fn collect(
         &self,
         select: impl FnOnce(&mut Vec<StoredImage>) + Send + 'static,
         all_partial: bool,
@@ -269,7 +269,7 @@ impl Images {
         drop(noted.await);
     }
 
-    fn log_pruned(&self, pruned: &NodePruned, why: &str) {
+    pub(crate) fn log_pruned(&self, pruned: &NodePruned, why: &str) {
         if pruned.images.is_empty() && pruned.freed_bytes == 0 {
             return;
         }

@@ -52,6 +52,7 @@ impl Images {
             Some(user) => user_image_name(&wanted, user)?,
             None => wanted.clone(),
         };
+        self.make_room_for(&stored).await?;
         let begun = Instant::now();
         self.0.registries.clear_failures();
         let from = self.registry_name(&reference);
@@ -85,8 +86,8 @@ impl Images {
         // Progress is best effort: a slow or disconnected client just misses it.
         let _ = progress_sender.try_send((format!("unpacking {wanted}"), fetched.bytes, fetched.bytes));
         let name = stored.clone();
+        self.unpack(digest).await?;
         let kept = self.blocking(move |store| {
-            store.ensure_unpacked(&digest)?;
             store.mark_used(&digest);
             if name.digest().is_none() {
                 store.set_name_at(&name, &digest, variants, clock::now().wall_ms)?;

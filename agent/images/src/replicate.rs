@@ -16,6 +16,7 @@ use wire::{
 
 use crate::{
     FetchPhase, Images, agent_ending, invalid, locked,
+    names::user_of_name,
     variants::{own_manifest, variants_of},
 };
 
@@ -130,7 +131,9 @@ impl Images {
     pub(crate) async fn store_replica(&self, name: &ImageName) -> Result<bool, Refusal> {
         let digest = own_manifest(&name.reference, name.pinned())?;
         let reference: Reference = name.reference.parse().map_err(invalid)?;
-        let mut phase = self.fetch(&name.reference, digest);
+        let charged = self.charged_to(user_of_name(&name.reference));
+        charged.make_room_for(&reference).await?;
+        let mut phase = charged.fetch(&name.reference, digest);
         let fetched = loop {
             match &*phase.borrow_and_update() {
                 FetchPhase::Done(fetched) => break fetched.clone(),
@@ -143,8 +146,8 @@ impl Images {
         let variants = variants_of(name.pinned());
         let set_ms = name.set_ms;
         let set_name = if name.loaded { Store::set_loaded_name_at } else { Store::set_name_at };
+        charged.unpack(digest).await?;
         let kept = self.blocking(move |store| {
-            store.ensure_unpacked(&digest)?;
             let known = store.lookup(&reference)?.is_some_and(|named| named.digest == digest);
             Ok(set_name(store, &reference, &digest, variants, set_ms)? && !known)
         });
@@ -167,7 +170,11 @@ impl Images {
 
     /// Returns the bytes done and the total bytes of a running fetch.
     pub(crate) fn fetch_progress(&self, digest: &str) -> (u64, u64) {
-        let fetch = digest.parse().ok().and_then(|digest| locked(&self.0.fetches).get(&digest).cloned());
+        let digest = digest.parse::<Digest>().ok();
+        let fetch = locked(&self.0.fetches)
+            .iter()
+            .find(|(key, _)| Some(key.digest) == digest)
+            .map(|(_, phase)| phase.clone());
         match fetch.map(|phase| phase.borrow().clone()) {
             Some(FetchPhase::Fetching(progress)) => (progress.bytes_done, progress.bytes_total),
             _ => (0, 0),

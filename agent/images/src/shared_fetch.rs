@@ -8,6 +8,14 @@ use tokio::sync::watch;
 
 use crate::{FetchError, Images, format_bytes, join_names, locked};
 
+/// Tenants do not share fetches, so that one tenant's limit cannot hold up anyone else. Each blob is still
+/// transferred only once.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct FetchKey {
+    pub(crate) digest: Digest,
+    owner: Option<String>,
+}
+
 /// The state of a fetch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FetchPhase {
@@ -63,15 +71,19 @@ impl fmt::Display for Fetched {
 }
 
 impl Images {
+    fn fetch_key(&self, digest: Digest) -> FetchKey {
+        FetchKey { digest, owner: self.1.clone() }
+    }
+
     /// Starts a fetch of the image, or joins the running one. It ends when the last receiver is dropped. `name`
     /// is for messages.
     pub fn fetch(&self, name: &str, digest: Digest) -> watch::Receiver<FetchPhase> {
         let mut fetches = locked(&self.0.fetches);
-        if let Some(fetch) = fetches.get(&digest) {
+        if let Some(fetch) = fetches.get(&self.fetch_key(digest)) {
             return fetch.subscribe();
         }
         let (phase, watched) = watch::channel(FetchPhase::Locating);
-        fetches.insert(digest, phase.clone());
+        fetches.insert(self.fetch_key(digest), phase.clone());
         let images = self.clone();
         let name = name.to_string();
         tokio::spawn(async move { images.run_fetch(&name, digest, phase).await });
@@ -89,10 +101,8 @@ impl Images {
         if let FetchPhase::Waiting(why) | FetchPhase::Failed(why) = ended {
             return Err(why.to_string());
         }
-        let store = self.0.store.clone();
-        store.mark_used(&digest);
-        let unpacked = tokio::task::spawn_blocking(move || store.ensure_unpacked(&digest)).await;
-        unpacked.map_err(|why| why.to_string())?.map(drop).map_err(|why| why.to_string())
+        self.0.store.mark_used(&digest);
+        self.unpack(digest).await.map_err(|why| why.message)
     }
 
     async fn run_fetch(&self, name: &str, digest: Digest, phase: watch::Sender<FetchPhase>) {
@@ -106,7 +116,7 @@ impl Images {
                         // A caller may have joined meanwhile. Callers join while they hold this lock.
                         let mut fetches = locked(&self.0.fetches);
                         if phase.receiver_count() == 0 {
-                            fetches.remove(&digest);
+                            fetches.remove(&self.fetch_key(digest));
                             break None;
                         }
                     }
@@ -119,7 +129,7 @@ impl Images {
                     locked(&self.0.fetched).insert(digest);
                     self.notify_changed();
                 }
-                locked(&self.0.fetches).remove(&digest);
+                locked(&self.0.fetches).remove(&self.fetch_key(digest));
                 phase.send_replace(FetchPhase::Done(fetched));
                 // The callers keep the last phase until they have a lease or a name for the image. Until then
                 // the leases of this fetch protect it.
@@ -136,7 +146,7 @@ impl Images {
                     );
                 }
                 if let Some(Err(error)) = failed {
-                    locked(&self.0.fetches).remove(&digest);
+                    locked(&self.0.fetches).remove(&self.fetch_key(digest));
                     phase.send_replace(FetchPhase::Failed(error));
                 }
             }

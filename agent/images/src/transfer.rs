@@ -12,7 +12,7 @@ use std::{
     fmt::Display,
 };
 
-use model::ids::NodeId;
+use model::{error::Refusal, ids::NodeId};
 use oci_image::{
     content::{self, ImageBlob, IncomingBlob, Lease},
     reference::Reference,
@@ -130,6 +130,8 @@ impl Images {
             already_here(blob.size.unwrap_or_default());
             return Ok(lease);
         }
+        let refused = |why: Refusal| FetchError::Store { image: image.to_owned(), why: why.message };
+        self.charge_blob(blob.digest, blob.size.unwrap_or_default()).await.map_err(refused)?;
         let incoming = self.resume(image, &blob, &lock).await?;
         let present = incoming.as_ref().map_or(0, IncomingBlob::received);
         already_here(present);
@@ -148,7 +150,14 @@ impl Images {
             busy_answers: 0,
             phase,
         };
-        transfer.run(lease).await
+        let lease = transfer.run(lease).await?;
+        // The size of a manifest is known only now.
+        let size = self.0.store.blob_size(&blob.digest).unwrap_or_default();
+        if let Err(why) = self.charge_blob(blob.digest, size).await {
+            self.blocking(move |store| lease.abandon(store)).await.map_err(refused)?;
+            return Err(refused(why));
+        }
+        Ok(lease)
     }
 }
 

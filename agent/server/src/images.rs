@@ -64,7 +64,7 @@ impl DirectHandler for calls::RemoveImage {
     type State = Images;
 
     async fn respond(self, cx: &Context<'_>, images: &Images, _: Client<'_>) -> Responded<Self> {
-        Ok(store::remove(cx.cell, images, self.reference).await?)
+        Ok(store::remove(cx, images, self.reference).await?)
     }
 }
 

@@ -68,17 +68,20 @@ pub(crate) enum Quota {
     Rm {
         /// Owner of the jobs
         owner: String,
-        /// batch, production or monitoring
+        /// free, batch, production or monitoring
         band: Band,
     },
     /// Show the cell's capacity, and how much of it production and monitoring quotas promise
     #[command(after_help = "Example: covey quota capacity")]
     Capacity,
-    /// Show or change how many jobs, tasks and bytes of the ledger owners may have
+    /// Show or change the limits that owners have in all bands together
     ///
     /// Every node keeps the ledger in memory, so each owner is limited by default to 1000 jobs that have not
     /// ended, 200000 tasks, and 64MiB of job documents and versions. An ended job is reduced to its result
     /// after 7 days, or earlier if its owner needs the space.
+    ///
+    /// Every owner except the admins also has limits on each node and for backups. By default, these are a
+    /// fraction of what the node or the store has.
     #[command(
         after_help = "Examples:\n  covey quota bounds\n  covey quota bounds ci --jobs 5000 --ledger 256MiB"
     )]
@@ -89,7 +92,7 @@ pub(crate) enum Quota {
 pub(crate) struct SetQuota {
     /// Owner of the jobs: a user or a team
     pub(crate) owner: String,
-    /// batch, production or monitoring
+    /// free, batch, production or monitoring
     pub(crate) band: Band,
     /// cpu, memory, disk, or another resource of nodes
     #[arg(value_name = "RESOURCE=AMOUNT", required = true)]
@@ -115,6 +118,24 @@ pub(crate) struct Bounds {
     /// Limit on ledger space, such as 256MiB
     #[arg(long, value_name = "SIZE", requires = "owner", value_parser = parse_bytes)]
     pub(crate) ledger: Option<u64>,
+    /// Limit on volumes and written files on each node
+    #[arg(long, value_name = "SIZE", requires = "owner", value_parser = parse_bytes)]
+    pub(crate) node_disk: Option<u64>,
+    /// Limit on images on each node
+    #[arg(long, value_name = "SIZE", requires = "owner", value_parser = parse_bytes)]
+    pub(crate) node_images: Option<u64>,
+    /// Limit on logs on each node
+    #[arg(long, value_name = "SIZE", requires = "owner", value_parser = parse_bytes)]
+    pub(crate) node_logs: Option<u64>,
+    /// Limit on processes and threads on each node
+    #[arg(long, value_name = "N", requires = "owner")]
+    pub(crate) node_processes: Option<u64>,
+    /// Limit on connections on each node
+    #[arg(long, value_name = "N", requires = "owner")]
+    pub(crate) node_connections: Option<u64>,
+    /// Limit on backups in the store
+    #[arg(long, value_name = "SIZE", requires = "owner", value_parser = parse_bytes)]
+    pub(crate) backups: Option<u64>,
 }
 
 /// Show who has changed what, and who was denied

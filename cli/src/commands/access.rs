@@ -9,6 +9,7 @@ use api::{
     documents::{List, cell},
 };
 use ledger::NewBounds;
+use model::ceilings::{Ceilings, NodeCeilings};
 use model::ids::Principal;
 use serde::Deserialize;
 use serde_json::json;
@@ -74,7 +75,14 @@ pub(super) async fn quota(verb: Quota, session: &Session) -> Result<(), Failure>
 }
 
 async fn bounds(args: Bounds, session: &Session) -> Result<(), Failure> {
-    let bounds = NewBounds { jobs: args.jobs, tasks: args.tasks, ledger_bytes: args.ledger };
+    let node = NodeCeilings {
+        disk_bytes: args.node_disk,
+        log_bytes: args.node_logs,
+        processes: args.node_processes,
+        connections: args.node_connections,
+    };
+    let ceilings = Ceilings { node, node_image_bytes: args.node_images, backup_bytes: args.backups };
+    let bounds = NewBounds { jobs: args.jobs, tasks: args.tasks, ledger_bytes: args.ledger, ceilings };
     if let Some(owner) = args.owner.clone().filter(|_| bounds != NewBounds::default()) {
         let answer = session.ask(calls::SetBounds { owner, bounds }).await?;
         return session.out.print(&answer, |owner| output::bounds(std::slice::from_ref(owner)));

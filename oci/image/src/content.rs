@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! DIR/blobs/sha256/HEX    manifests, configs and layers in their distributed form
+//! DIR/charges/KIND-HEX    a link whose text says which tenant pays how much for a blob or layer (see `charges`)
 //! DIR/layers/HEX/         an unpacked layer in overlayfs's format; HEX is its *chain id* (see `unpacked`)
 //! DIR/layers/mount-points the lowest layer of each container (see `mount_points`)
 //! DIR/names/HEX.json      an image name with the digest of its manifest and the time it was set; HEX is the name's hash
@@ -12,6 +13,7 @@
 //! Only one process may have the store open (the agent's lock ensures that), but from several threads.
 
 mod blobs;
+mod charges;
 mod collect;
 pub(crate) mod error;
 mod image;
@@ -34,6 +36,7 @@ use std::{
 use parking_lot::{Condvar, Mutex};
 
 use crate::{
+    accounts::{Accounts, Payer},
     digest::Digest,
     layers::Limits,
     os::{if_found, remove_all},
@@ -57,6 +60,7 @@ pub struct Store {
     /// Signalled when a layer was unpacked, or unpacking has failed.
     unpacked: Condvar,
     temps: AtomicU64,
+    accounts: Accounts,
 }
 
 #[derive(Debug, Default)]
@@ -65,6 +69,7 @@ struct State {
     pins: BTreeMap<Digest, usize>,
     /// Chain ids of the layers that are being unpacked.
     unpacking: BTreeSet<Digest>,
+    charges: charges::Charges,
 }
 
 impl Store {
@@ -81,11 +86,18 @@ impl Store {
             state: Arc::default(),
             unpacked: Condvar::new(),
             temps: AtomicU64::new(0),
+            accounts: Accounts::default(),
         };
         // Layers contain setuid programs: only root may have access.
-        for dir in
-            [dir.to_owned(), store.blobs(), store.layers(), store.names_dir(), store.partial(), store.tmp()]
-        {
+        for dir in [
+            dir.to_owned(),
+            store.blobs(),
+            store.layers(),
+            store.names_dir(),
+            store.partial(),
+            store.tmp(),
+            store.charges_dir(),
+        ] {
             let made = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
             made.map_err(Error::io("make the directory", &dir))?;
         }
@@ -93,6 +105,7 @@ impl Store {
             if_found(remove_all(&path)).map_err(Error::io("remove the leftover", &path))?;
         }
         store.drop_unflushed()?;
+        store.load_charges()?;
         Ok(store)
     }
 
@@ -129,7 +142,12 @@ impl Store {
 
     /// A lease protects the content of an image from garbage collection until it has a name.
     pub fn lease(&self) -> Lease {
-        Lease { state: Arc::clone(&self.state), held: Vec::new(), fresh: BTreeSet::new() }
+        self.lease_for(None)
+    }
+
+    /// Like [`Store::lease`], but `payer` is charged for what is loaded or unpacked under the lease.
+    pub(crate) fn lease_for(&self, payer: Option<Payer>) -> Lease {
+        Lease { state: Arc::clone(&self.state), payer, held: Vec::new(), fresh: BTreeSet::new() }
     }
 }
 
@@ -165,6 +183,7 @@ impl Drop for TempPath {
 #[derive(Debug)]
 pub struct Lease {
     state: Arc<Mutex<State>>,
+    payer: Option<Payer>,
     held: Vec<Digest>,
     fresh: BTreeSet<Digest>,
 }

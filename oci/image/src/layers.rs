@@ -14,10 +14,11 @@ mod tree;
 use std::{
     fs::File,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use self::apply::Applier;
-use crate::digest::Digest;
+use crate::{accounts::Reservation, digest::Digest};
 
 pub use self::fault::{Error, Fault};
 
@@ -35,11 +36,23 @@ pub struct Limits {
     pub path: usize,
     /// Size of all extended attributes of one entry in bytes, with their names.
     pub xattrs: usize,
+    /// Grows with the files of the current layer, if a tenant pays for them.
+    pub reservation: Option<Arc<Reservation>>,
+}
+
+impl Limits {
+    /// Reserves disk space that is about to be written.
+    fn charge(&self, bytes: u64) -> Result<(), Fault> {
+        match &self.reservation {
+            Some(reservation) => reservation.grow(bytes).map_err(Fault::NoAllowance),
+            None => Ok(()),
+        }
+    }
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { bytes: 32 << 30, entries: 2_000_000, path: 4095, xattrs: 256 << 10 }
+        Self { bytes: 32 << 30, entries: 2_000_000, path: 4095, xattrs: 256 << 10, reservation: None }
     }
 }
 

@@ -12,6 +12,7 @@ use std::{io::Read, path::Path};
 
 use self::files::Files;
 use crate::{
+    accounts::Payer,
     content::{ExistingLayer, Lease, Store},
     digest::Digest,
     documents::{Descriptor, ImageConfig, MAX_LAYERS, Manifest, is_config, is_layer},
@@ -90,6 +91,17 @@ pub fn load(
     name: Option<&Reference>,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Vec<LoadedImage>, Error> {
+    load_for(None, store, path, name, progress)
+}
+
+/// Like [`load`], but charges `payer` for the new content.
+pub fn load_for(
+    payer: Option<&Payer>,
+    store: &Store,
+    path: &Path,
+    name: Option<&Reference>,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<Vec<LoadedImage>, Error> {
     let files = Files::open(store, path)?;
     let images = if files.find("index.json")?.is_some() {
         oci::images(&files, name)?
@@ -110,7 +122,7 @@ pub fn load(
     };
     let mut loaded = Vec::new();
     for image in &images {
-        let mut lease = store.lease();
+        let mut lease = store.lease_for(payer.cloned());
         if let Err(error) = store_image(store, &mut lease, &files, image, &mut advance) {
             // Garbage collection removes anything left over, and the load error matters more.
             let _ = lease.abandon(store);

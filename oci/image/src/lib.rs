@@ -6,6 +6,7 @@
 //!
 //! All calls block. This crate must not know about registries, containers, cells or tokio.
 
+pub mod accounts;
 pub mod binary;
 pub mod content;
 pub mod digest;

@@ -23,4 +23,35 @@ pub struct NodeCeilings {
 pub struct Ceilings {
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub node: NodeCeilings,
+    /// The images that the tenant brings to each node, both packed and unpacked.
+    pub node_image_bytes: Option<u64>,
+    /// The tenant's backups in the cell's store.
+    pub backup_bytes: Option<u64>,
+}
+
+impl Ceilings {
+    /// Takes the ceilings that are not set from `other`.
+    pub fn or(self, other: Ceilings) -> Ceilings {
+        Ceilings {
+            node: NodeCeilings {
+                disk_bytes: self.node.disk_bytes.or(other.node.disk_bytes),
+                log_bytes: self.node.log_bytes.or(other.node.log_bytes),
+                processes: self.node.processes.or(other.node.processes),
+                connections: self.node.connections.or(other.node.connections),
+            },
+            node_image_bytes: self.node_image_bytes.or(other.node_image_bytes),
+            backup_bytes: self.backup_bytes.or(other.backup_bytes),
+        }
+    }
+}
+
+/// The default for a tenant's images on a disk of this size: a tenth. On a small disk it is up to a quarter,
+/// because images do not get smaller with the disk.
+pub fn default_image_bytes(disk_bytes: u64) -> u64 {
+    (disk_bytes / 4).min(8 << 30).max(disk_bytes / 10)
+}
+
+/// The default for a tenant's backups: a quarter of the store if its size is known, but at most 100 GiB.
+pub fn default_backup_bytes(store_bytes: Option<u64>) -> u64 {
+    store_bytes.map_or(u64::MAX, |bytes| bytes / 4).min(100 << 30)
 }

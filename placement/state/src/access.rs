@@ -11,3 +11,4 @@ pub(crate) mod principals;
 pub(crate) mod quota;
 pub(crate) mod removal;
 pub(crate) mod rights;
+pub(crate) mod volume_sizes;

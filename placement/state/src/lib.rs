@@ -702,6 +702,7 @@ impl Ledger {
             Command::Submit { job, document, images, expect, again, force } => {
                 self.check_against_others(&command.documents(), *force)?;
                 self.check_allowed(&command.documents())?;
+                self.check_volume_sizes(&command.documents())?;
                 let before = self.jobs.get(job).cloned();
                 let answer = self.submit(at, job, &at.document(document), images, expect, *again)?;
                 if matches!(answer, Answer::Done { changed: true, .. }) {
@@ -713,6 +714,7 @@ impl Ledger {
             Command::SubmitAll { jobs, again, force } => {
                 self.check_against_others(&command.documents(), *force)?;
                 self.check_allowed(&command.documents())?;
+                self.check_volume_sizes(&command.documents())?;
                 self.submit_all(at, jobs, *again)
             }
             Command::ControlUpdate { job, verb } => self.control_update(at, job, *verb),

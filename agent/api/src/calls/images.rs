@@ -68,12 +68,12 @@ calls! {
         action: |call, action| action.with(&call.path).each("--name ", &call.name),
     }
 
-    /// Removes an image name from all nodes.
+    /// Removes an image name from all nodes. Unless the caller is an admin, it must be one of their own.
     pub struct RemoveImage {
         reference: String [MAX_IMAGE],
     } -> ImageRemoved {
         route: Direct,
-        verb: Verb::new("image rm", Need::Admin, Audited::AtEnd),
+        verb: Verb::new("image rm", Need::Login, Audited::AtEnd).not_for_tasks(),
         action: |call, action| action.with(&call.reference),
     }
 

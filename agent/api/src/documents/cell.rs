@@ -9,7 +9,7 @@ pub mod upgrades;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::{Role, Share};
-use model::{ids::CellId, job::Band, network::Ipv4Net, resources::Resources};
+use model::{ceilings::Ceilings, ids::CellId, job::Band, network::Ipv4Net, resources::Resources};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -132,6 +132,9 @@ pub struct Bounds {
     pub owner: String,
     pub limits: Share,
     pub used: Share,
+    /// The ceilings that an admin has set. Absent unless the owner is a tenant.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ceilings: Option<Ceilings>,
 }
 
 /// The total resources that an owner's tasks may request in a band.

@@ -12,6 +12,9 @@ use rustic_core::Id;
 
 use super::{Files, MAX_FILES, MAX_READ_BYTES, too_much};
 
+/// The depth of a pack below an owner's directory: `JOB/INDEX/data/XX/PACK`.
+const MAX_DEPTH: u32 = 5;
+
 pub(super) struct Directory(PathBuf);
 
 impl Directory {
@@ -45,7 +48,7 @@ fn create(dir: &Path) -> io::Result<()> {
 impl Files for Directory {
     fn list(&self, path: &str) -> io::Result<Vec<(String, u64)>> {
         let mut found = Vec::new();
-        list(&self.0.join(path), 2, &mut found).map(|()| found)
+        list(&self.0.join(path), MAX_DEPTH, &mut found).map(|()| found)
     }
 
     fn read(&self, path: &str, part: Option<(u32, u32)>) -> io::Result<Vec<u8>> {

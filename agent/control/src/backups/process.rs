@@ -121,6 +121,10 @@ pub(super) async fn run(
             ErrorCode::NotFound,
             Some("`covey volume backups JOB/INDEX` and `covey snapshot ls` list what it has"),
         ),
+        Fault::Limit => (
+            ErrorCode::OverQuota,
+            Some("keep fewer backups, or ask an admin for more: covey quota bounds OWNER --backups SIZE"),
+        ),
         Fault::Local => (ErrorCode::Failed, None),
     };
     Err(Refusal::new(code, format_args!("on {node}: {text}"), hint))

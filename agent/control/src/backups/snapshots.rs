@@ -157,6 +157,7 @@ async fn write(
         keep,
         max_pause_ms: 0,
         left_out: Vec::new(),
+        allowance: None,
     };
     let turns = if by.is_some() { &backups.commands } else { &backups.scheduled };
     let request = Request { store, repository: FIRST_REPOSITORY.into(), work: Work::Save(save) };

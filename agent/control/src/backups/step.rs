@@ -213,8 +213,30 @@ impl LocalStep {
         empty_dir(work).await?;
         let source = backups.volumes.index_dir(job, *index);
         let left_out = contents::left_out(backups, &self.index);
-        let save = Save { source, stage: work.into(), host, origin, keep, max_pause_ms, left_out };
-        self.process(store, Work::Save(save)).await
+        let allowance = self.allowance(&store).await?;
+        let limit = allowance.as_ref().map(|allowance| format!("{} MiB", allowance.bytes >> 20));
+        let save = Save { source, stage: work.into(), host, origin, keep, max_pause_ms, left_out, allowance };
+        let saved = self.process(store, Work::Save(save)).await;
+        if let (Err(refusal), Some(limit)) = (&saved, limit)
+            && refusal.code == ErrorCode::OverQuota
+        {
+            backups.journal.tenant_limit(&job.owner, "backup space", limit, Some("--backups SIZE"));
+        }
+        saved
+    }
+
+    /// Returns the limit on all backups of the owner, if they are a tenant.
+    async fn allowance(&self, store: &backup::Store) -> Result<Option<backup::Allowance>, Refusal> {
+        let ceilings = self.backups.cell.state().ceilings_of(&self.index.job.owner);
+        let Some(ceilings) = ceilings else { return Ok(None) };
+        let url = store.url.clone();
+        // A bucket has no size.
+        let store_bytes =
+            self.cancel.or(blocking(move || Ok(oci_image::disk::size(Path::new(&url))))).await??;
+        let default = model::ceilings::default_backup_bytes(store_bytes.filter(|bytes| *bytes > 0));
+        // The path of a repository ends with the job and the index.
+        let directory = repository(&self.index).rsplitn(3, '/').last().unwrap_or_default().to_owned();
+        Ok(Some(backup::Allowance { directory, bytes: ceilings.backup_bytes.unwrap_or(default) }))
     }
 
     /// Runs `before_backup`, if the task runs.

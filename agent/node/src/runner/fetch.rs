@@ -4,12 +4,11 @@
 use std::time::{Duration, Instant};
 
 use agent_core::event::{RunEvent, StartRun};
-use agent_images::{FetchPhase, Fetched, own_manifest};
+use agent_images::{FetchPhase, Fetched, Images, own_manifest};
 use model::image::Pinned;
 use oci_image::{content::Lease, digest::Digest};
 use tokio::{
     sync::{oneshot, watch},
-    task::spawn_blocking,
     time::sleep,
 };
 
@@ -35,13 +34,16 @@ impl Watched {
         start: &StartRun,
         called_off: &mut oneshot::Receiver<()>,
     ) -> Result<Vec<Hold>, Failure> {
+        let tenant = start.spec.ceilings.map(|_| start.spec.job.owner.as_str());
+        let images = self.containers.storage.images.charged_to(tenant);
         let pinned = start.spec.pinned();
         let manifest = own_manifest(&start.spec.image, pinned).map_err(lasting)?;
-        let mut all = vec![self.have_image(&start.spec.image, pinned, manifest, called_off).await?];
+        let mut all = vec![self.have_image(&images, &start.spec.image, pinned, manifest, called_off).await?];
         // The files of a volume are the same on each architecture.
         for (name, digest) in Vec::from_iter(start.spec.container.images()) {
             all.push(
-                self.have_image(name, Pinned(digest), digest.parse().map_err(lasting)?, called_off).await?,
+                self.have_image(&images, name, Pinned(digest), digest.parse().map_err(lasting)?, called_off)
+                    .await?,
             );
         }
         Ok(all)
@@ -49,12 +51,12 @@ impl Watched {
 
     async fn have_image(
         &self,
+        images: &Images,
         name: &str,
         pinned: Pinned<'_>,
         digest: Digest,
         called_off: &mut oneshot::Receiver<()>,
     ) -> Result<Hold, Failure> {
-        let images = &self.containers.storage.images;
         let mut lease = images.store().lease();
         lease.pin(&digest);
         images.store().mark_used(&digest);
@@ -74,9 +76,7 @@ impl Watched {
         }
         self.tell(RunEvent::Phase(format!("unpacking {name}")));
         let begun = Instant::now();
-        let store = images.store().clone();
-        let unpacked = spawn_blocking(move || store.ensure_unpacked(&digest)).await;
-        unpacked.map_err(transient)?.map_err(lasting)?;
+        images.unpack(digest).await.map_err(|why| lasting(why.message))?;
         self.report_phase_done("unpacked", format!("unpacked {name}"), begun);
         images.name_pulled_image(name, pinned, &fetched).await;
         Ok(Hold { _image: lease, _fetch: Some(phase) })

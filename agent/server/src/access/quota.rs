@@ -30,17 +30,31 @@ pub(crate) fn list(ledger: &Ledger) -> Vec<Quota> {
 
 /// Lists the bounds of every owner who has jobs or custom bounds.
 pub(crate) fn all_bounds(ledger: &Ledger) -> Vec<Bounds> {
-    let owners: BTreeSet<&String> =
-        ledger.jobs.keys().map(|job| &job.owner).chain(ledger.bounds.keys()).collect();
+    let owners: BTreeSet<&String> = ledger
+        .jobs
+        .keys()
+        .map(|job| &job.owner)
+        .chain(ledger.bounds.keys())
+        .chain(ledger.ceilings.keys())
+        .collect();
     owners.into_iter().map(|owner| bounds(ledger, owner)).collect()
 }
 
 fn bounds(ledger: &Ledger, owner: &str) -> Bounds {
-    Bounds { owner: owner.into(), limits: ledger.bounds_of(owner), used: ledger.share_of(owner) }
+    Bounds {
+        owner: owner.into(),
+        limits: ledger.bounds_of(owner),
+        used: ledger.share_of(owner),
+        ceilings: ledger.ceilings_of(owner),
+    }
 }
 
 pub(crate) async fn set_bounds(cx: &Context<'_>, owner: &str, new: NewBounds) -> Decided<Bounds> {
     check_owner(&cx.ledger(), owner)?;
+    if !model::is_default(&new.ceilings) && cx.ledger().ceilings_of(owner).is_none() {
+        let message = format!("`{owner}` is an admin, and admins have no limits on nodes or for backups");
+        return Err(Refusal::invalid(message).into());
+    }
     cx.propose(Command::SetBounds { owner: owner.into(), bounds: new }).await?;
     Ok(bounds(&cx.ledger(), owner))
 }

@@ -11,7 +11,7 @@ use std::{
 use agent_control::{errors::invalid, turns::PerPrincipal};
 use agent_core::explain::documents;
 use agent_images::{Images, own_manifest};
-use agent_member::{cell::Cell, journal::Journal};
+use agent_member::journal::Journal;
 use api::documents::{
     Coverage, List,
     images::{Image, ImagePorts, ImageRemoved, ImagesPruned},
@@ -81,9 +81,11 @@ pub(crate) async fn upload(
     read: Incoming<'_>,
     out: &mut Out,
 ) -> Result<List<Image>, Stopped> {
-    let images = &uploads.images;
+    let images = &uploads.images.charged_to(namespace(cx));
     let reference = images.name_of_upload(name, namespace(cx))?;
     let failed = |why: io::Error| invalid(format!("cannot receive the image {name}: {why}"));
+    images.make_room_for(&reference).await?;
+    let _reserved = images.reserve_upload(bytes).await?;
     let mut archive = Upload::new(images.store(), bytes).map_err(failed)?;
     out.request_upload().await?;
     while archive.missing() > 0 {
@@ -96,7 +98,7 @@ pub(crate) async fn upload(
     let what = format!("loading {name}");
     let turn = uploads.loads.semaphore(&cx.stamp.principal).acquire_owned();
     let turn = out.during(&what, MAX_PROGRESS_INTERVAL, turn).await?.ok();
-    load_file(cx.journal, &uploads.images, archive.path().into(), Some(reference), turn, what, out).await
+    load_file(cx.journal, images, archive.path().into(), Some(reference), turn, what, out).await
 }
 
 /// Loads an archive and replicates its images. `turn` is held until loading finishes, even if the client
@@ -111,12 +113,13 @@ async fn load_file(
     out: &mut Out,
 ) -> Result<List<Image>, Stopped> {
     let store = images.store().clone();
+    let payer = images.payer();
     let (tell, mut told) = mpsc::channel(1);
     let work = tokio::task::spawn_blocking(move || {
         let _turn = turn;
         // A progress report is dropped if the previous one was not sent yet, so that loading never waits for
         // the client.
-        oci_image::layout::load(&store, &path, name.as_ref(), &mut |done, total| {
+        oci_image::layout::load_for(payer.as_ref(), &store, &path, name.as_ref(), &mut |done, total| {
             // A later report supersedes a dropped one.
             let _ = tell.try_send((done, total));
         })
@@ -126,7 +129,7 @@ async fn load_file(
     }
     let loaded = work.await.map_err(|_| invalid("loading the image was interrupted"))?;
     let mut items = Vec::new();
-    for image in loaded.map_err(invalid)? {
+    for image in images.explain_limit(loaded.map_err(invalid)).await? {
         journal.node("image_loaded", format!("loaded {} ({})", image.reference, image.digest));
         let name = images.named_image(&image.reference).map_err(invalid)?;
         let name =
@@ -151,6 +154,7 @@ pub(crate) async fn pull(
     out: &mut Out,
 ) -> Result<List<Image>, Stopped> {
     let (tell, mut told) = mpsc::channel(1);
+    let images = &images.charged_to(namespace(cx));
     let mut pulling = std::pin::pin!(images.pull_image(&reference, namespace(cx), tell));
     let mut last = (format!("pulling {reference}"), 0, 0);
     let pulled = loop {
@@ -214,6 +218,7 @@ pub(crate) async fn pin(
     images: &Images,
     job: &Job,
 ) -> Result<BTreeMap<String, String>, Refusal> {
+    let images = &images.charged_to(namespace(cx));
     let mut pinned = BTreeMap::new();
     for name in job.images() {
         let named = |why: Refusal| Refusal {
@@ -243,6 +248,7 @@ pub(crate) async fn ports(cx: &Context<'_>, images: &Images, name: &str) -> Resu
     // Reject `file://` references: resolving one would build an image, which needs a right. Such an image
     // exposes no ports anyway.
     Reference::from_str(name).map_err(invalid)?;
+    let images = &images.charged_to(namespace(cx));
     let pinned = images.resolve_for(name, namespace(cx)).await?;
     let digest = Pinned(&pinned).digest();
     let image = config(images, name, Pinned(&pinned)).await?;
@@ -253,10 +259,17 @@ pub(crate) async fn ports(cx: &Context<'_>, images: &Images, name: &str) -> Resu
 
 /// `covey image rm`: removes the name on all nodes. The content is removed too, unless another name, a task
 /// or a job uses it.
-pub(crate) async fn remove(cell: &Cell, images: &Images, reference: String) -> Result<ImageRemoved, Refusal> {
+pub(crate) async fn remove(
+    cx: &Context<'_>,
+    images: &Images,
+    reference: String,
+) -> Result<ImageRemoved, Refusal> {
     // A job that uses the image may have just been stopped through another node.
-    cell.catch_up().await;
-    images.remove(&reference).await
+    cx.cell.catch_up().await;
+    match namespace(cx) {
+        Some(user) => images.remove_own(&reference, user).await,
+        None => images.remove(&reference).await,
+    }
 }
 
 /// `covey image prune`: removes the images that no job uses, on all nodes.

@@ -11,7 +11,7 @@ use api::{
     observe::audit::{AuditEntry, AuditFilter},
 };
 use ledger::{NewBounds, Role};
-use model::{error::Refusal, resources::Resources};
+use model::{ceilings::Ceilings, error::Refusal, resources::Resources};
 use wire::join::token_text;
 
 use crate::{
@@ -60,9 +60,12 @@ pub(super) fn routes() -> Vec<Route> {
             |c| calls::SetQuota { owner: c.path("owner")?, band: c.path("band")?, limits, until_ms, force }),
         route!(DELETE "/v1/quotas/{owner}/{band}", "Removes a quota", () -> QuotaChange,
             |c| calls::RemoveQuota { owner: c.path("owner")?, band: c.path("band")? }),
-        route!(POST "/v1/bounds/{owner}", "Changes how much ledger space an owner may use",
-            (jobs: Option<u64>, tasks: Option<u64>, ledger_bytes: Option<u64>) -> Bounds,
-            |c| calls::SetBounds { owner: c.path("owner")?, bounds: NewBounds { jobs, tasks, ledger_bytes } }),
+        route!(POST "/v1/bounds/{owner}", "Changes how much of the ledger, the nodes and the store an owner may use",
+            (jobs: Option<u64>, tasks: Option<u64>, ledger_bytes: Option<u64>, ceilings: Option<Ceilings>) -> Bounds,
+            |c| calls::SetBounds {
+                owner: c.path("owner")?,
+                bounds: NewBounds { jobs, tasks, ledger_bytes, ceilings: ceilings.unwrap_or_default() },
+            }),
         route!(GET "/v1/audit", "Reads the audit log, oldest first", (
             user: Option<String>, since_ms: Option<u64>, until_ms: Option<u64>,
             /// Returns at most this many of the newest entries.

@@ -77,7 +77,24 @@ pub(crate) fn bounds(owners: &[Bounds]) -> String {
         .column("LEDGER", |it| {
             format!("{}KiB of {}", it.used.ledger_bytes.div_ceil(1024), format_bytes(it.limits.ledger_bytes))
         })
+        .column("OTHER LIMITS", ceilings)
         .render("no jobs, and the default bounds: `covey quota bounds --help`")
+}
+
+/// Lists the ceilings that an admin has set, by the names of their options.
+fn ceilings(owner: &Bounds) -> String {
+    let Some(ceilings) = owner.ceilings else { return "none".into() };
+    let all = [
+        ("node-disk", ceilings.node.disk_bytes.map(format_bytes)),
+        ("node-images", ceilings.node_image_bytes.map(format_bytes)),
+        ("node-logs", ceilings.node.log_bytes.map(format_bytes)),
+        ("node-processes", ceilings.node.processes.map(|count| count.to_string())),
+        ("node-connections", ceilings.node.connections.map(|count| count.to_string())),
+        ("backups", ceilings.backup_bytes.map(format_bytes)),
+    ];
+    let set: Vec<String> =
+        all.into_iter().filter_map(|(name, limit)| Some(format!("{name} {}", limit?))).collect();
+    if set.is_empty() { "defaults".into() } else { set.join(", ") }
 }
 
 /// Formats the usage of each resource in a quota, such as `cpu 12 of 20`.

@@ -81,6 +81,9 @@ impl Store {
             progress(size);
             return Ok(());
         }
+        if let Some(payer) = &lease.payer {
+            self.charge_blob(payer, digest, size)?;
+        }
         let mut temp = self.temp();
         let mut file = File::create_new(temp.path()).map_err(Error::io("make the file", temp.path()))?;
         let mut hasher = Hasher::default();

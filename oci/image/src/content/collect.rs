@@ -150,6 +150,7 @@ impl Store {
                 bytes += meta.len();
             }
         }
+        self.release_charges();
         Ok(bytes)
     }
 
@@ -185,6 +186,7 @@ impl Store {
         // Deleting a large tree is slow, so it happens without the lock. After a crash, `open` finishes it.
         collected.layer_bytes = trash.iter().map(|temp| disk_usage(temp.path())).sum();
         drop(trash);
+        self.release_charges();
         Ok(collected)
     }
 

@@ -1,6 +1,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::accounts::NoAllowance;
 use crate::digest::Digest;
 use crate::disk::hint;
 use crate::layers;
@@ -43,6 +44,8 @@ pub enum Error {
     Mismatch { what: String, expected: Digest, expected_size: u64, found: Digest, found_size: u64 },
     #[error("{what} {digest} cannot be read from its source: {source}")]
     Source { what: &'static str, digest: Digest, source: io::Error },
+    #[error(transparent)]
+    NoAllowance(#[from] NoAllowance),
     #[error(transparent)]
     Layer(Box<layers::Error>),
 }

@@ -9,16 +9,19 @@ use std::{
     io,
     os::fd::AsRawFd,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use nix::unistd::syncfs;
 
 use super::{
     Error, Lease, Store,
+    charges::Content,
     image::{self, Layer},
     sync_dir,
 };
 use crate::{
+    accounts::Payer,
     digest::Digest,
     disk,
     layers::{self, LayerSize, Limits},
@@ -38,7 +41,12 @@ impl Store {
     ///
     /// The caller must pass the image to [`Store::collect`] as in use, as long as it uses the directories.
     pub fn ensure_unpacked(&self, digest: &Digest) -> Result<Vec<PathBuf>, Error> {
-        let mut lease = self.lease();
+        self.ensure_unpacked_for(None, digest)
+    }
+
+    /// Like [`Store::ensure_unpacked`], but charges `payer` for each file before it is written.
+    pub fn ensure_unpacked_for(&self, payer: Option<Payer>, digest: &Digest) -> Result<Vec<PathBuf>, Error> {
+        let mut lease = self.lease_for(payer);
         self.unpack(&mut lease, digest, ExistingLayer::Trust, &mut |_| {})
     }
 
@@ -76,6 +84,7 @@ impl Store {
                 let found: Vec<&Path> = paths.iter().rev().skip(counted).map(PathBuf::as_path).collect();
                 left.bytes = left.bytes.saturating_sub(disk::used(&found));
                 counted = paths.len() + 1;
+                left.reservation = lease.payer.as_ref().map(|payer| Arc::new(self.accounts.reserve(payer)));
                 let size = match self.unpack_layer(layer, &paths, &left, progress) {
                     Err(Error::Layer(error))
                         if error.fault.is_over_limit() && left.bytes < self.limits.bytes =>
@@ -135,6 +144,9 @@ impl Store {
             true => Error::io("unpack a layer in", self.layers())(out_of_space(room)),
             false => error.into(),
         })?;
+        if let Some(paid) = limits.reservation {
+            self.record_charge(Content::Layer(layer.chain_id), paid)?;
+        }
         // One flush of the file system for all files of the layer, before it gets its final name.
         let dir = File::open(temp.path()).map_err(Error::io("open", temp.path()))?;
         syncfs(dir.as_raw_fd()).map_err(|errno| Error::io("flush the layer", temp.path())(errno.into()))?;

@@ -15,6 +15,7 @@ use super::archive::{Archive, Entry, Kind};
 use super::fault::{Fault, shown};
 use super::tree::{self, Tree};
 use super::{Limits, path};
+use crate::accounts::INODE_BYTES;
 
 const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE: &[u8] = b".wh..wh..opq";
@@ -22,6 +23,8 @@ const OPAQUE: &[u8] = b".wh..wh..opq";
 const AUFS_PREFIX: &[u8] = b".wh..wh.";
 /// Maximum memory for the paths of directories until their times are set.
 const MAX_DIRECTORY_PATHS_BYTES: usize = 64 << 20;
+/// The content that the charge for an entry covers. The rest pays for the unused part of the last block.
+const PREPAID_BYTES: u64 = INODE_BYTES - 4096;
 
 pub(super) struct Applier<'l> {
     tree: Tree,
@@ -35,12 +38,14 @@ pub(super) struct Applier<'l> {
 
 impl<'l> Applier<'l> {
     pub(super) fn new(target: &Path, below: &[PathBuf], limits: &'l Limits) -> Result<Self, Fault> {
-        let tree = Tree::new(target, below)?;
+        let tree = Tree::new(target, below, limits)?;
         Ok(Self { tree, limits, buffer: vec![0; 1 << 17], directory_times: Vec::new(), directory_paths: 0 })
     }
 
     pub(super) fn apply(&mut self, entry: &Entry, archive: &mut Archive<'_, impl Read>) -> Result<(), Fault> {
         let names = path::components(&entry.path, self.limits)?;
+        let xattr_bytes: usize = entry.xattrs.iter().map(|(name, value)| name.len() + value.len()).sum();
+        self.limits.charge(INODE_BYTES + xattr_bytes as u64)?;
         if let Kind::Device { kind, major, minor } = entry.kind {
             // Some base images contain null, zero, full, random, urandom and terminal devices. Skip them,
             // because containers get their own /dev.
@@ -166,7 +171,10 @@ impl<'l> Applier<'l> {
         let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL;
         let fd = tree::open(parent.as_raw_fd(), name, flags, Mode::from_bits_truncate(0o600));
         let mut file = std::fs::File::from(fd.map_err(Fault::io("make the file"))?);
+        let mut prepaid = PREPAID_BYTES;
         while let n @ 1.. = archive.read_content(&mut self.buffer)? {
+            self.limits.charge((n as u64).saturating_sub(prepaid))?;
+            prepaid = prepaid.saturating_sub(n as u64);
             file.write_all(&self.buffer[..n]).map_err(Fault::io("write the file"))?;
         }
         set_attributes(&OwnedFd::from(file), entry)?;

@@ -2,6 +2,7 @@ use std::io;
 
 use super::Limits;
 use super::stream::OverLimit;
+use crate::accounts::NoAllowance;
 use crate::digest::Digest;
 use crate::disk::hint;
 
@@ -68,6 +69,8 @@ pub enum Fault {
     Malformed(&'static str),
     #[error("more than {limit} bytes once decompressed")]
     TooLarge { limit: u64 },
+    #[error(transparent)]
+    NoAllowance(NoAllowance),
     #[error("more than {limit} entries")]
     TooMany { limit: u64 },
     #[error("the paths of its directories take more than {limit} bytes")]

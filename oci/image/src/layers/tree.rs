@@ -15,8 +15,10 @@ use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat, openat2};
 use nix::sys::stat::{FileStat, Mode, SFlag, UtimensatFlags, fchmod, fstatat, mkdirat, mknodat, utimensat};
 use nix::sys::time::TimeSpec;
 
+use super::Limits;
 use super::fault::{Fault, shown};
 use super::path;
+use crate::accounts::INODE_BYTES;
 use crate::os::{done, fd_path, remove_all};
 
 /// The attribute that hides a directory's content in the lower layers.
@@ -24,6 +26,7 @@ const OPAQUE: &[u8] = b"trusted.overlay.opaque";
 
 pub(super) struct Tree {
     root: Rc<OwnedFd>,
+    limits: Limits,
     /// The lower layers, topmost first.
     below: Vec<OwnedFd>,
     /// The directory that was opened last. Most archives list the files of a directory in sequence.
@@ -32,7 +35,9 @@ pub(super) struct Tree {
 
 impl Tree {
     /// Create `target`, which must not exist.
-    pub(super) fn new(target: &Path, below: &[PathBuf]) -> Result<Self, Fault> {
+    pub(super) fn new(target: &Path, below: &[PathBuf], limits: &Limits) -> Result<Self, Fault> {
+        // The directory and the record of its charge.
+        limits.charge(2 * INODE_BYTES)?;
         fs::create_dir(target).map_err(Fault::io("create the layer's directory"))?;
         let open = |dir: &Path| File::open(dir).map(OwnedFd::from);
         let root = open(target).map_err(Fault::io("open the layer's directory"))?;
@@ -40,7 +45,7 @@ impl Tree {
         fchmod(root.as_raw_fd(), Mode::from_bits_truncate(0o755)).map_err(Fault::io("set the mode"))?;
         let below = below.iter().map(|dir| open(dir)).collect::<Result<_, _>>();
         let below = below.map_err(Fault::io("open the layer below"))?;
-        Ok(Self { root: Rc::new(root), below, last: None })
+        Ok(Self { root: Rc::new(root), limits: limits.clone(), below, last: None })
     }
 
     pub(super) fn root(&self) -> Rc<OwnedFd> {
@@ -98,7 +103,10 @@ impl Tree {
             let name = names[depth - 1];
             let next = match open_directory(dir.as_raw_fd(), name) {
                 Ok(fd) => fd,
-                Err(Errno::ENOENT) => self.create_implied_directory(&dir, &names[..depth])?,
+                Err(Errno::ENOENT) => {
+                    self.limits.charge(INODE_BYTES)?;
+                    self.create_implied_directory(&dir, &names[..depth])?
+                }
                 // The layer deletes the lower directory, and creates a new one in its place.
                 Err(Errno::ENOTDIR) if is_whiteout(&dir, name) => {
                     self.remove(&dir, name)?;

@@ -4,6 +4,7 @@
 use alloc::{format, string::String, sync::Arc};
 
 use model::{
+    ceilings::Ceilings,
     error::Refusal,
     ids::JobKey,
     job::{document::memory_bytes, name, quantity::format_bytes},
@@ -31,6 +32,8 @@ pub struct NewBounds {
     pub jobs: Option<u64>,
     pub tasks: Option<u64>,
     pub ledger_bytes: Option<u64>,
+    #[serde(default, skip_serializing_if = "model::is_default")]
+    pub ceilings: Ceilings,
 }
 
 impl JobRecord {
@@ -92,6 +95,12 @@ impl Ledger {
 
     pub(crate) fn set_bounds(&mut self, owner: &str, new: NewBounds) -> Result<Answer, Rejection> {
         check_owner(owner)?;
+        let old_ceilings = self.ceilings.get(owner).copied().unwrap_or_default();
+        let ceilings = new.ceilings.or(old_ceilings);
+        let changes_ceilings = ceilings != old_ceilings;
+        if changes_ceilings && self.ceilings.len() >= MAX_OWNERS && !self.ceilings.contains_key(owner) {
+            return Err(BoundsReason::TooManyOwners.into());
+        }
         let old = self.bounds_of(owner);
         let new = Share {
             jobs: new.jobs.unwrap_or(old.jobs),
@@ -105,7 +114,10 @@ impl Ledger {
         } else {
             return Err(BoundsReason::TooManyOwners.into());
         }
-        Ok(Answer::done(new != old))
+        if changes_ceilings {
+            self.ceilings.insert(owner.into(), ceilings);
+        }
+        Ok(Answer::done(new != old || changes_ceilings))
     }
 }
 
@@ -133,6 +145,7 @@ pub(crate) enum BoundsReason {
     EndedJobs { owner: String },
     TooManyOwners,
     BadOwner { owner: String },
+    SmallerVolume { job: JobKey, name: String, was: u64 },
 }
 
 impl BoundsReason {
@@ -162,6 +175,11 @@ impl BoundsReason {
             Self::EndedJobs { owner } => {
                 let message = format!("`{owner}` has more than {MAX_KEPT_JOBS} ended jobs");
                 over_bounds(owner, &message, "`covey rm JOB` deletes one", "--jobs N")
+            }
+            Self::SmallerVolume { job, name, was } => {
+                let was = format_bytes(*was);
+                Refusal::invalid(format_args!("the volume `{name}` of {job} cannot shrink below {was}"))
+                    .with_hint("keep its `size`, or copy the data into a smaller volume with another name")
             }
             Self::TooManyOwners => {
                 Refusal::invalid(format_args!("at most {MAX_OWNERS} owners can have their own bounds"))

@@ -25,7 +25,7 @@ use model::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::bounds::check_owner;
+use super::{bounds::check_owner, volume_sizes::volume_sizes};
 use crate::{
     Answer, JobRecord, Ledger, Rejection, UnknownFields,
     answer::{CHANGED, UNCHANGED},
@@ -119,7 +119,12 @@ impl JobRecord {
             for job in &jobs {
                 let task = index.map_or(&job.task, |index| job.template(index));
                 let greatest = of_index.entry(job.band).or_default();
-                for (name, amount) in &self.charged_request(task).0 {
+                let mut request = self.charged_request(task);
+                // With `volumes_of`, the other job is charged.
+                if task.container.volumes_of.is_none() {
+                    volume_sizes(task).into_values().for_each(|size| request.increase(DISK, size));
+                }
+                for (name, amount) in &request.0 {
                     greatest.set(name, greatest.get(name).max(*amount));
                 }
             }
@@ -316,7 +321,7 @@ impl Ledger {
         new: &NewQuota,
     ) -> Result<Answer, Rejection> {
         check_owner(owner)?;
-        if band == Band::Free {
+        if band == Band::Free && new.limits.0.keys().any(|name| [CPU, MEMORY].contains(&name.as_str())) {
             return Err(QuotaReason::FreeBand.into());
         }
         if new.limits.is_empty() || new.limits.0.len() > MAX_RESOURCES {
@@ -443,9 +448,12 @@ impl QuotaReason {
                     resource_name(name)
                 );
                 let mut hint = format!(
-                    "an admin can raise it to {}: `covey quota set {owner} {band} …`, with all its limits; `band = \"free\"` needs no quota",
+                    "an admin can raise it to {}: `covey quota set {owner} {band} …`, with all its limits",
                     show(*wants)
                 );
+                if *band != Band::Free {
+                    hint.push_str("; `band = \"free\"` needs no quota");
+                }
                 if *is_estimate {
                     let initial = show(INITIAL_REQUEST.get(name));
                     hint = format!(
@@ -456,8 +464,8 @@ impl QuotaReason {
             }
             Self::FreeBand => {
                 let hint =
-                    "free tasks use only spare capacity; set the quota of batch, production or monitoring";
-                Refusal::invalid("the band free needs no quota").with_hint(hint)
+                    "free tasks use only spare capacity; their quota can limit `disk` and other resources";
+                Refusal::invalid("the band free needs no quota for CPU and memory").with_hint(hint)
             }
             Self::BadResourceCount => {
                 let message = format_args!("a quota must name 1 to {MAX_RESOURCES} resources");

@@ -16,6 +16,7 @@ use alloc::{
 };
 
 use model::{
+    ceilings::Ceilings,
     error::Refusal,
     ids::{JobKey, NodeId, Principal},
     job::{Band, backup::MAX_KEPT_BACKUPS, stack::Published},
@@ -60,6 +61,8 @@ pub struct RestoredCell {
     pub settings: Settings,
     pub quotas: BTreeMap<String, BTreeMap<Band, Quota>>,
     pub bounds: BTreeMap<String, Share>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub ceilings: BTreeMap<String, Ceilings>,
     pub users: BTreeMap<Principal, RestoredUser>,
     pub removed_users: BTreeSet<Principal>,
     /// An upper bound for the fencing tokens issued before the snapshot, or `None` if this ledger already
@@ -105,7 +108,7 @@ impl Ledger {
     /// planning needs.
     pub fn without_members(self, numbers: &BTreeMap<NodeId, NodeId>) -> Ledger {
         let Ledger { cell, applied, level, settings, freeze, fencing_offset, clock_ms, mut jobs, .. } = self;
-        let Ledger { principals, removed_users, quotas, bounds, roster, leases, .. } = self;
+        let Ledger { principals, removed_users, quotas, bounds, ceilings, roster, leases, .. } = self;
         for record in jobs.values_mut().map(Arc::make_mut) {
             let nodes = &mut record.nodes.list;
             nodes.iter_mut().for_each(|(node, _)| *node = numbers.get(node).copied().unwrap_or_default());
@@ -129,7 +132,7 @@ impl Ledger {
         let leases = leases.iter().filter_map(lease).collect::<Vec<_>>().into();
         let cell =
             Ledger { cell, applied, level, settings, freeze, fencing_offset, clock_ms, ..Ledger::default() };
-        Ledger { jobs, principals, removed_users, quotas, bounds, roster, leases, ..cell }
+        Ledger { jobs, principals, removed_users, quotas, bounds, ceilings, roster, leases, ..cell }
     }
 
     pub(crate) fn restore(&mut self, at: &Context<'_>, part: &RestorePart) -> Result<Answer, Rejection> {
@@ -169,8 +172,16 @@ impl Ledger {
         for (owner, &Share { jobs, tasks, ledger_bytes }) in &cell.bounds {
             self.set_bounds(
                 owner,
-                NewBounds { jobs: Some(jobs), tasks: Some(tasks), ledger_bytes: Some(ledger_bytes) },
+                NewBounds {
+                    jobs: Some(jobs),
+                    tasks: Some(tasks),
+                    ledger_bytes: Some(ledger_bytes),
+                    ..NewBounds::default()
+                },
             )?;
+        }
+        for (owner, &ceilings) in &cell.ceilings {
+            self.set_bounds(owner, NewBounds { ceilings, ..NewBounds::default() })?;
         }
         cell.users.iter().try_for_each(|(name, user)| self.restore_user(at, name, user))?;
         self.removed_users

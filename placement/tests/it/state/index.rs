@@ -44,7 +44,7 @@ unsafe impl GlobalAlloc for Counting {
 /// Creates a ledger in which ann may have `jobs` jobs and has a quota of `cores` cores.
 fn ledger(jobs: u64, cores: u64) -> Ledger {
     let mut world = World::new(&[("n1", 16, 64)]);
-    let bounds = NewBounds { jobs: Some(jobs), tasks: None, ledger_bytes: None };
+    let bounds = NewBounds { jobs: Some(jobs), ..NewBounds::default() };
     world.entry(Command::SetBounds { owner: "ann".into(), bounds });
     let limits = Resources::new(cores * 1000, 1 << 50);
     let quota = NewQuota { limits, until_ms: None, force: true, capacity: Resources::default() };

@@ -64,7 +64,7 @@ fn an_owner_never_has_more_bytes_than_his_bound() {
     assert!(world.ledger.jobs[&job("ann", "j18")].summary.is_none());
     let codes = ["a", "b", "c"].map(|name| apply(&mut world, 1, large(name)).map_err(|refusal| refusal.code));
     assert_eq!(codes, [Ok(true), Ok(true), Err(ErrorCode::OverQuota)]);
-    world.entry(bounds(NewBounds { ledger_bytes: Some(1 << 20), jobs: Some(3), tasks: None }));
+    world.entry(bounds(NewBounds { ledger_bytes: Some(1 << 20), jobs: Some(3), ..NewBounds::default() }));
     apply(&mut world, 1, large("c")).unwrap();
     assert!(apply(&mut world, 1, large("d")).unwrap_err().message.contains("has 3 jobs"));
 }

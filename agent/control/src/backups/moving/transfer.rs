@@ -290,7 +290,8 @@ impl Arrival {
                 spec.container.images().filter_map(|(name, digest)| Some((name, digest.parse().ok()?))),
             );
             for (name, digest) in images {
-                let fetched = backups.images.prefetch(name, digest).await;
+                let images = backups.images.charged_to(Some(task.key.owner.as_str()));
+                let fetched = images.prefetch(name, digest).await;
                 fetched.map_err(|why| {
                     failed(format_args!("{} cannot get the image {name}: {why}", backups.cell.own_name()))
                 })?;

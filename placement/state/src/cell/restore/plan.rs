@@ -147,6 +147,7 @@ fn cell(saved: &Ledger, present: &Ledger) -> RestoredCell {
         settings,
         quotas: saved.quotas.clone(),
         bounds: saved.bounds.clone(),
+        ceilings: saved.ceilings.clone(),
         users: users
             .map(|(name, it)| (name.clone(), RestoredUser { role: it.role, grants: it.grants.clone() }))
             .collect(),

@@ -43,6 +43,10 @@ impl Ledger {
             removals: self.removals.clone(),
             recoveries: Arc::new(self.last_recovery(node)),
             settings: Settings { alerts: Arc::new(self.rules_about(&running)), ..Settings::default() },
+            ceilings: owners
+                .iter()
+                .filter_map(|&owner| Some((owner.clone(), *self.ceilings.get(owner)?)))
+                .collect(),
             principals: owners.into_iter().filter_map(|owner| self.host_rights(owner)).collect(),
             jobs: jobs.filter_map(|job| Some((job.clone(), Arc::new(self.outline(&job)?)))).collect(),
             volumes: self.volumes.on_node(node),

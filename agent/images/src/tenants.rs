@@ -1,0 +1,124 @@
+//! Limits the disk space that each tenant's images use on this node.
+
+use host::clock;
+use model::{ceilings::default_image_bytes, error::Refusal};
+use oci_image::{
+    accounts::{Payer, Reservation},
+    content::{Store, StoredImage},
+    digest::Digest,
+    disk,
+    reference::Reference,
+};
+
+use crate::{
+    Images, format_bytes,
+    names::{RUN_NAME_MS, user_of_name},
+};
+
+/// The maximum number of image names of one tenant on a node.
+const MAX_NAMES: usize = 1_000;
+/// An image that was used more recently may belong to a job that is being submitted.
+const MIN_UNUSED_MS: u64 = 60_000;
+
+impl Images {
+    /// Returns a handle that charges `owner` for all content that it brings to this node, if they are a tenant.
+    pub fn charged_to(&self, owner: Option<&str>) -> Images {
+        Images(self.0.clone(), owner.map(str::to_owned))
+    }
+
+    /// The tenant whom this handle charges, with their current limit.
+    pub fn payer(&self) -> Option<Payer> {
+        let owner = self.1.clone()?;
+        let ceilings = self.0.cell.state().ceilings_of(&owner)?;
+        let disk_bytes = disk::size(self.0.store.root()).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX);
+        Some(Payer {
+            owner,
+            limit_bytes: ceilings.node_image_bytes.unwrap_or(default_image_bytes(disk_bytes)),
+        })
+    }
+
+    /// Unpacks an image that has been fetched.
+    pub async fn unpack(&self, digest: Digest) -> Result<(), Refusal> {
+        let payer = self.payer();
+        let unpacked = self.blocking(move |store| store.ensure_unpacked_for(payer, &digest)).await;
+        self.explain_limit(unpacked.map(drop)).await
+    }
+
+    /// Reserves the space for an archive that a client is about to send.
+    pub async fn reserve_upload(&self, bytes: u64) -> Result<Option<Reservation>, Refusal> {
+        let Some(payer) = self.payer() else { return Ok(None) };
+        let reserved = self.blocking(move |store| {
+            let reservation = store.accounts().reserve(&payer);
+            reservation.grow(bytes)?;
+            Ok(Some(reservation))
+        });
+        self.explain_limit(reserved.await).await
+    }
+
+    /// Charges for a blob that the caller has pinned.
+    pub(crate) async fn charge_blob(&self, digest: Digest, size: u64) -> Result<(), Refusal> {
+        let Some(payer) = self.payer() else { return Ok(()) };
+        let charged = self.blocking(move |store| store.charge_blob(&payer, &digest, size)).await;
+        self.explain_limit(charged).await
+    }
+
+    /// Prepares for a further image of the tenant. Fails if they have too many names.
+    pub async fn make_room_for(&self, name: &Reference) -> Result<(), Refusal> {
+        let Some(Payer { owner, limit_bytes }) = self.payer() else { return Ok(()) };
+        if self.0.store.accounts().used_bytes(&owner) > limit_bytes / 2 {
+            self.remove_leftovers(&owner).await;
+        }
+        let names = self.blocking(|store| store.list()).await?.names;
+        let others = names.iter().filter(|named| named.reference != *name);
+        let own = others.filter(|named| user_of_name(&named.reference.to_string()) == Some(owner.as_str()));
+        if own.count() >= MAX_NAMES {
+            let message = format!("`{owner}` has {MAX_NAMES} image names on this node, which is the maximum");
+            return Err(Refusal::over_quota(message, "`covey image rm NAME` removes one"));
+        }
+        Ok(())
+    }
+
+    /// Passes on a result. If the tenant has reached their limit, this reports it, and frees space for the next
+    /// attempt.
+    pub async fn explain_limit<T>(&self, result: Result<T, Refusal>) -> Result<T, Refusal> {
+        let Err(refusal) = result else { return result };
+        let payer = self.payer().filter(|payer| self.0.store.accounts().take_refusal(&payer.owner));
+        let Some(Payer { owner, limit_bytes }) = payer else { return Err(refusal) };
+        self.0.journal.tenant_limit(
+            &owner,
+            "image space",
+            format_bytes(limit_bytes),
+            Some("--node-images SIZE"),
+        );
+        self.remove_leftovers(&owner).await;
+        Err(Refusal::over_quota(refusal.message, "`covey image ls` lists the images"))
+    }
+
+    /// Removes the unused images that `owner` pays for, but cannot remove by name.
+    async fn remove_leftovers(&self, owner: &str) {
+        // Until the ledger arrives, we do not know which images the cell's jobs use.
+        if self.0.cell.state().cell.is_none() {
+            return;
+        }
+        let why = format!("to keep {owner} within their limit");
+        let until = clock::now().wall_ms.saturating_sub(MIN_UNUSED_MS);
+        let store = self.0.store.clone();
+        let owner = owner.to_owned();
+        let select = move |all: &mut Vec<StoredImage>| {
+            all.retain(|image| {
+                image.used_ms <= until && store.is_paid_by(&owner, &image.digest) && !was_named(&store, image)
+            });
+        };
+        match self.collect(select, false).await {
+            Ok(pruned) => self.log_pruned(&pruned, &why),
+            Err(refusal) => tracing::warn!("cannot remove unused images {why}: {refusal}"),
+        }
+    }
+}
+
+/// Whether the image has a name that someone gave it by a command.
+fn was_named(store: &Store, image: &StoredImage) -> bool {
+    let is_from_run =
+        |name: &Reference| matches!(store.lookup(name), Ok(Some(named)) if named.set_ms <= RUN_NAME_MS);
+    !image.names.iter().all(is_from_run)
+}
