@@ -113,6 +113,33 @@ impl Site {
     }
 }
 
+#[testing::needs(root)]
+#[test]
+#[ignore = "slow: run by make long"]
+fn the_backups_of_all_jobs_of_a_tenant_share_one_allowance() {
+    let site = Site::new();
+    site.shell("head -c 600000 /dev/urandom > file");
+    let back_up = |owner: &str, job: &str| {
+        let stage = tempfile::tempdir().unwrap();
+        let work = Work::Save(Save {
+            source: site.path("source"),
+            stage: stage.path().into(),
+            host: "n1".into(),
+            origin: "o".into(),
+            keep: Some(2),
+            max_pause_ms: 60_000,
+            left_out: Vec::new(),
+            allowance: Some(Allowance { directory: format!("volumes/{owner}"), bytes: 1 << 20 }),
+        });
+        let request =
+            Request { store: store(site.dir.path()), repository: format!("volumes/{owner}/{job}/0"), work };
+        run(&request, &mut At(|_: Moment| Vec::<PathBuf>::new()))
+    };
+    back_up("ann", "first").unwrap();
+    assert_eq!(back_up("ann", "second").unwrap_err().fault, Fault::Limit);
+    back_up("bob", "first").unwrap();
+}
+
 const FILES: &str = r#"mkdir -p a/b a.b empty; head -c 3000000 /dev/urandom > a/big; echo x > 'a/"odd\name'; : > a/b/none; echo 1 > gone
     echo u > suid; chown 7:8 suid; chmod 4751 suid; ln suid a/same; ln -s /etc/passwd link; mkfifo pipe; mknod null c 1 3
     truncate -s 40M sparse; echo end >> sparse; setfattr -n user.k -v v a/b; chmod 1777 empty; echo > ../.used"#;

@@ -89,15 +89,9 @@ impl Store {
             accounts: Accounts::default(),
         };
         // Layers contain setuid programs: only root may have access.
-        for dir in [
-            dir.to_owned(),
-            store.blobs(),
-            store.layers(),
-            store.names_dir(),
-            store.partial(),
-            store.tmp(),
-            store.charges_dir(),
-        ] {
+        for dir in
+            [dir.to_owned(), store.blobs(), store.layers(), store.names_dir(), store.partial(), store.tmp()]
+        {
             let made = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
             made.map_err(Error::io("make the directory", &dir))?;
         }

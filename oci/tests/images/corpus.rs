@@ -6,7 +6,7 @@ use oci_image::layers::{Limits, read_all_entries};
 
 use crate::images::support::unpack;
 
-const LIMITS: Limits = Limits { bytes: 1 << 20, entries: 1000, path: 4095, xattrs: 4096 };
+const LIMITS: Limits = Limits { bytes: 1 << 20, entries: 1000, path: 4095, xattrs: 4096, reservation: None };
 
 fn corpus() -> Vec<(String, Vec<u8>)> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus/layer");

@@ -2,6 +2,7 @@
 #![allow(unreachable_pub)]
 
 mod binary;
+mod charges;
 mod corpus;
 mod hostile;
 mod idmap;

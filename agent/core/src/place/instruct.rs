@@ -85,6 +85,7 @@ impl Active {
         }
         for PlannedUpdate { node, key, generation, version, mut spec, added } in plan.updates {
             spec.sizing.quota = self.quota_share(&spec);
+            spec.ceilings = self.ledger.node_ceilings(&spec.job.owner);
             let open = OpenUpdate { generation, version, band: spec.band, added };
             self.update_view(node, |node| node.sent_updates.insert(key, open));
             let offer = Offer::new(key, generation, version, spec);
@@ -130,6 +131,7 @@ impl Active {
         let PlannedOffer { node, key, version, spec, remark, beside, victims, alternatives } = planned;
         let mut spec = Arc::unwrap_or_clone(spec);
         spec.sizing.quota = self.quota_share(&spec);
+        spec.ceilings = self.ledger.node_ceilings(&spec.job.owner);
         let finished = beside.is_none()
             && self.intent.by_uid(key.uid).is_some_and(|wanted| wanted.has_finished_before(key.index));
         let offer = Offer {

@@ -233,6 +233,7 @@ pub(crate) async fn pin(
 
 /// Reads the configuration of an image, from other nodes or the registry if this node does not have it.
 pub(crate) async fn config(
+    cx: &Context<'_>,
     images: &Images,
     name: &str,
     pinned: Pinned<'_>,
@@ -240,7 +241,7 @@ pub(crate) async fn config(
     // Any variant will do, but this node is most likely to have its own.
     let first = || Digest::from_str(pinned.first_manifest()).map_err(|e| invalid(format!("{name}: {e}")));
     let manifest = own_manifest(name, pinned).or_else(|_| first())?;
-    images.describe_promptly(name, manifest).await
+    images.charged_to(namespace(cx)).describe_promptly(name, manifest).await
 }
 
 /// The ports that an image exposes.
@@ -251,7 +252,7 @@ pub(crate) async fn ports(cx: &Context<'_>, images: &Images, name: &str) -> Resu
     let images = &images.charged_to(namespace(cx));
     let pinned = images.resolve_for(name, namespace(cx)).await?;
     let digest = Pinned(&pinned).digest();
-    let image = config(images, name, Pinned(&pinned)).await?;
+    let image = config(cx, images, name, Pinned(&pinned)).await?;
     let ports = image.exposed_ports.iter().filter_map(|port| port.split('/').next()?.parse().ok());
     let volumes = image.volumes.iter().cloned().collect();
     Ok(ImagePorts { digest: digest.to_string(), ports: ports.collect(), volumes })

@@ -71,7 +71,7 @@ async fn current_check(
         return Ok(stored_check(cx, key));
     };
     let Some(pinned) = resolved.get(image) else { return Ok(None) };
-    let config = store::config(images, image, Pinned(pinned)).await?;
+    let config = store::config(cx, images, image, Pinned(pinned)).await?;
     Ok(config.healthcheck.as_ref().and_then(readiness_check))
 }
 

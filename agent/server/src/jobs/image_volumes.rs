@@ -64,7 +64,7 @@ async fn declared_volumes(
     let mut declared = BTreeMap::new();
     for name in job.images() {
         if let Some(pinned) = pinned.get(name) {
-            declared.insert(name.to_owned(), store::config(images, name, Pinned(pinned)).await?.volumes);
+            declared.insert(name.to_owned(), store::config(cx, images, name, Pinned(pinned)).await?.volumes);
         }
     }
     Ok(declared)

@@ -64,6 +64,7 @@ impl Store {
         let temp = self.temp();
         // Unlike a file, a link cannot lose its text in a crash.
         symlink(format!("{} {}", paid.bytes(), paid.owner()), temp.path())
+            .and_then(|()| fs::create_dir_all(self.charges_dir()))
             .and_then(|()| fs::rename(temp.path(), &path))
             .map_err(Error::io("record the owner in", &path))?;
         self.state.lock().charges.insert(content, paid);
@@ -93,6 +94,9 @@ impl Store {
     }
 
     pub(super) fn load_charges(&self) -> Result<(), Error> {
+        if !self.charges_dir().exists() {
+            return Ok(());
+        }
         let read = |path: PathBuf| {
             let content = Content::from_file_name(path.file_name()?.to_str()?)?;
             let text = fs::read_link(&path).ok()?;
@@ -107,7 +111,7 @@ impl Store {
         Ok(())
     }
 
-    pub(super) fn charges_dir(&self) -> PathBuf {
+    fn charges_dir(&self) -> PathBuf {
         self.root.join("charges")
     }
 }

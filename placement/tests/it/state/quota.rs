@@ -1,11 +1,12 @@
 //! Quota, and the rights of users and teams.
 
-use ledger::{Answer, Command, Entry, Expect, NewQuota, Role, Submission, UpdateVerb};
+use ledger::{Answer, Command, Entry, Expect, NewBounds, NewQuota, Role, Submission, UpdateVerb};
 use model::{
+    ceilings::Ceilings,
     error::{ErrorCode, Refusal},
     ids::Principal,
     job::Band,
-    resources::{CPU, MEMORY, Resources},
+    resources::{CPU, DISK, MEMORY, Resources},
 };
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -60,6 +61,37 @@ fn of_five_submissions_of_thirty_percent_each_three_are_accepted() {
     assert!(!world.ledger.jobs.contains_key(&job("ann", "more")));
     submit(&mut world, 2_000, "more", json!({"count": 900, "band": "free"})).unwrap();
     submit(&mut world, 2_000, "small", json!({"count": 1})).unwrap();
+}
+
+fn with_volume(count: u32, size: &str) -> Value {
+    json!({"band": "free", "count": count, "task.volumes": [{"name": "data", "path": "/data", "size": size}]})
+}
+
+#[test]
+fn the_size_of_a_tenants_volume_counts_in_the_free_band_and_cannot_shrink() {
+    let mut world = cell();
+    let limits: Resources = [(DISK, 5_u64 << 30)].into_iter().collect();
+    set(&mut world, "ann", Band::Free, NewQuota { limits, ..quota(0) }).unwrap();
+    submit(&mut world, 2_000, "db", with_volume(2, "1GiB")).unwrap();
+    submit(&mut world, 2_000, "db", with_volume(2, "2GiB")).unwrap();
+    let more = submit(&mut world, 2_000, "more", with_volume(1, "2GiB")).unwrap_err();
+    assert_eq!(more.code, ErrorCode::OverQuota);
+    let smaller = submit(&mut world, 2_000, "db", with_volume(2, "1GiB")).unwrap_err();
+    assert!(smaller.message.ends_with("cannot shrink below 2GiB"), "{smaller}");
+}
+
+#[test]
+fn only_a_tenant_has_ceilings_and_each_is_changed_by_itself() {
+    let mut world = cell();
+    assert_eq!(world.ledger.ceilings_of("root"), None);
+    assert_eq!(world.ledger.ceilings_of("ann"), Some(Ceilings::default()));
+    let images = Ceilings { node_image_bytes: Some(1), ..Ceilings::default() };
+    let backups = Ceilings { backup_bytes: Some(2), ..Ceilings::default() };
+    for ceilings in [images, backups] {
+        let bounds = NewBounds { ceilings, ..NewBounds::default() };
+        assert!(apply(&mut world, 1_000, Command::SetBounds { owner: "ann".into(), bounds }).unwrap());
+    }
+    assert_eq!(world.ledger.ceilings_of("ann"), Some(Ceilings { backup_bytes: Some(2), ..images }));
 }
 
 #[test]
