@@ -20,6 +20,7 @@ mod other_nodes;
 mod parent;
 mod preemptible_limit;
 mod pressure_trigger;
+mod processes;
 mod tree;
 mod weights;
 
@@ -50,6 +51,7 @@ pub use oom::{KernelLog, OutOfMemory};
 pub use other_nodes::OtherNode;
 pub use preemptible_limit::PreemptibleLimit;
 pub use pressure_trigger::{PressureTrigger, TriggerEvent};
+pub use processes::{ProcessCount, machine_process_limit};
 pub use tree::{Capacity, Tree, Warning};
 
 /// The key of the v2 hierarchy in [`Placement::trees`].
@@ -179,7 +181,7 @@ pub struct Limits {
     /// The memory of a production run that the kernel reclaims last. Defaults to the limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_request_bytes: Option<u64>,
-    /// Processes and threads.
+    /// Processes and threads. `None` keeps the limit that [`Placement::limit_processes`] has set, if any.
     pub pids: Option<u64>,
     /// Block IO.
     #[serde(default, skip_serializing_if = "IoLimits::is_unlimited")]

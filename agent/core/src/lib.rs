@@ -26,6 +26,7 @@ pub mod record;
 pub mod recovery;
 pub mod rotation;
 pub mod services;
+pub mod shares;
 mod text;
 pub mod upgrades;
 pub mod worker_reports;

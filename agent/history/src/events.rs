@@ -64,6 +64,35 @@ pub(crate) fn insert(db: &Connection, events: &[EventRecord]) -> Result<()> {
     db.execute("UPDATE file SET last_event = max(last_event, ?)", [int(last)]).map(drop)
 }
 
+/// Who is charged for an event. The events of the node and the cell share the empty name.
+const ORIGINATOR: &str = "coalesce(owner, caused_by, '')";
+
+/// Reduces the table to `total` events by deleting the oldest of the owners who have most. Nobody is reduced to
+/// fewer than `protected` events. One call deletes at most 2,000 events of each owner, because a transaction
+/// needs disk space itself. Returns the number of deleted events.
+pub(crate) fn trim(db: &Connection, total: u64, protected: u64) -> Result<usize> {
+    if db.query_row("SELECT count(*) FROM events", [], |row| uint(row, 0))? <= total.max(protected) {
+        return Ok(0);
+    }
+    let mut select =
+        db.prepare(&format!("SELECT {ORIGINATOR}, count(*) FROM events GROUP BY 1 ORDER BY 2"))?;
+    let counts: Vec<(String, u64)> =
+        select.query_map([], |row| Ok((row.get(0)?, uint(row, 1)?)))?.collect::<Result<_>>()?;
+    let mut delete = db.prepare(&format!(
+        "DELETE FROM events WHERE seq IN (SELECT seq FROM events WHERE {ORIGINATOR} = ? ORDER BY seq LIMIT ?)"
+    ))?;
+    let mut room = total;
+    let mut deleted = 0;
+    for (served, (owner, count)) in counts.iter().enumerate() {
+        let kept = (room / (counts.len() - served) as u64).max(protected).min(*count);
+        room = room.saturating_sub(kept);
+        if kept < *count {
+            deleted += delete.execute(params![owner, int((count - kept).min(2_000))])?;
+        }
+    }
+    Ok(deleted)
+}
+
 fn decode(row: &Row<'_>, node: &str) -> Result<EventRecord> {
     let json = |column| row.get::<_, Option<String>>(column);
     Ok(EventRecord {
@@ -118,4 +147,26 @@ pub(crate) fn latest(
         .filter(|event| event.as_ref().map_or(true, |event| selects(call, owners, event)))
         .take(call.limit() as usize)
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_tenant_pushes_out_only_their_own_events() {
+        let db = Connection::open_in_memory().unwrap();
+        db.execute_batch(SCHEMA).unwrap();
+        let owners = [None, Some("bob")].into_iter().chain([Some("ann"); 8]);
+        for owner in owners {
+            let sql = "INSERT INTO events (time_ms, kind, text, owner) VALUES (0, '', '', ?)";
+            db.execute(sql, [owner]).unwrap();
+        }
+        let left = || after(&db, 0, 100).unwrap().iter().map(|event| event.seq).collect::<Vec<_>>();
+        trim(&db, 5, 0).unwrap();
+        assert_eq!(left(), [1, 2, 8, 9, 10]);
+        trim(&db, 0, 2).unwrap();
+        assert_eq!(left(), [1, 2, 9, 10]);
+    }
 }

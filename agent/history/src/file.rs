@@ -22,7 +22,9 @@ const MAX_BATCH_ROWS: usize = 4_000;
 /// The maximum length of the name of an owner, a job or a node.
 pub(crate) const MAX_NAME_BYTES: usize = 63;
 /// The maximum number of events in a file, so that a flood of events cannot displace the usage data.
-const MAX_EVENTS: usize = 100_000;
+const MAX_EVENTS: u64 = 100_000;
+/// When a file must shrink, owners with more events than this lose them before anything else is deleted.
+const PROTECTED_EVENTS: u64 = 20_000;
 /// The number of events written between checks of `MAX_EVENTS`.
 const EVENTS_PER_CHECK: usize = 1_000;
 
@@ -118,8 +120,7 @@ impl File {
         self.transaction(|db| {
             events::insert(db, events)?;
             if is_due {
-                let last = format!("SELECT seq FROM events ORDER BY seq DESC LIMIT 1 OFFSET {MAX_EVENTS}");
-                db.execute(&format!("DELETE FROM events WHERE seq <= ({last})"), [])?;
+                while events::trim(db, MAX_EVENTS, 0)? > 0 {}
             }
             usage::insert_slots(db, slots)?;
             usage::insert_minutes(db, minutes)
@@ -204,6 +205,7 @@ impl File {
             let events = db.execute(&format!("DELETE FROM events WHERE {}", first("events")), [])?;
             Ok(events + usage::delete_minutes(db, &first("minutes"))?)
         };
+        while self.bytes > bytes && self.transaction(|db| events::trim(db, 0, PROTECTED_EVENTS))? > 0 {}
         while self.bytes > bytes && self.transaction(delete)? > 0 {}
         self.transaction(usage::delete_unused_subjects)?;
         Ok(self.db.query_row("PRAGMA wal_checkpoint", [], |_| Ok(()))?)

@@ -112,6 +112,10 @@ impl Journal {
 
     /// Adds an event, with the time and this node as its writer.
     pub fn add(&self, record: EventRecord) {
+        // What a user has done is always recorded. The audit log limits their changes.
+        if record.by.is_none() && record.owner.as_deref().is_some_and(|owner| !self.admits_event(owner)) {
+            return;
+        }
         let mut record = bounded(record);
         let at_ms = clock::now().wall_ms;
         record.node = self.node.to_string();

@@ -3,6 +3,7 @@
 //! ```text
 //! DIR/left/RUN/upper: the writable layer
 //! DIR/left/RUN/bundle.json: the layers below it, and its user IDs
+//! DIR/left/RUN/tenant: the name of the owner, if that is a tenant
 //! DIR/left/RUN/rootfs: where all layers are mounted for reading
 //! ```
 
@@ -13,8 +14,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use agent_core::event::RunId;
-use agent_member::dir::{DirError, io_error};
+use agent_core::{event::RunId, fair};
+use agent_member::dir::{DirError, if_found, io_error};
 use host::{private_files, sync::locked};
 use model::ids::TaskKey;
 use oci::{bundle::Bundle, container};
@@ -23,6 +24,8 @@ use crate::logs;
 
 /// The maximum number of runs whose files are kept on a node.
 const MAX_RUNS: usize = 20;
+/// The file in the bundle of a tenant's run that contains the owner's name.
+pub(crate) const TENANT: &str = "tenant";
 
 /// Access to the directory with the retained files.
 #[derive(Debug, Clone)]
@@ -51,18 +54,18 @@ impl RetainedFiles {
             container::delete_tree(&dir)?;
             private_files::create_directory(&dir)?;
             fs::copy(bundle.dir().join("bundle.json"), dir.join("bundle.json"))?;
+            if_found(fs::copy(bundle.dir().join(TENANT), dir.join(TENANT)))?;
             // Move the layer last, because its presence marks the entry as complete.
             fs::rename(&upper, Bundle::at(&dir).upper())
         };
         aside().map_err(io_error("move the files in", &upper))?;
         let mut runs = self.runs()?;
         runs.sort_by_key(|(_, ended)| std::cmp::Reverse(*ended));
-        for (place, (old, _)) in runs.into_iter().enumerate() {
-            if place >= MAX_RUNS || old.key == run.key && old != run {
-                self.delete(old)?;
-            }
-        }
-        Ok(())
+        let mut kept: Vec<RunId> = runs.into_iter().map(|(run, _)| run).collect();
+        let mut over: Vec<RunId> = kept.extract_if(.., |old| old.key == run.key && *old != run).collect();
+        let tenant = |run: &RunId| fs::read(self.root.join(run.to_string()).join(TENANT)).ok();
+        over.extend(fair::remove_excess(&mut kept, MAX_RUNS, tenant));
+        over.into_iter().try_for_each(|old| self.delete(old))
     }
 
     /// Deletes the files of runs that ended longer ago than `after`.
@@ -143,5 +146,20 @@ mod tests {
         assert_eq!(left.runs().unwrap().len(), MAX_RUNS);
         left.delete_older_than(Duration::ZERO).unwrap();
         assert_eq!(left.runs().unwrap().len(), 0);
+    }
+
+    #[test]
+    fn a_tenant_pushes_out_only_their_own_files() {
+        let temp = tempfile::tempdir().unwrap();
+        let left = RetainedFiles::new(temp.path().join("left"));
+        for index in 0..2 * MAX_RUNS {
+            let bundle = Bundle::at(temp.path().join("bundle"));
+            fs::create_dir_all(bundle.upper().join("written")).unwrap();
+            fs::write(bundle.dir().join("bundle.json"), "{}").unwrap();
+            fs::write(bundle.dir().join(TENANT), if index == 0 { "bob" } else { "ann" }).unwrap();
+            left.retain(format!("1.7.{index}-1.2.3-0").parse().unwrap(), &bundle).unwrap();
+        }
+        assert_eq!(left.runs().unwrap().len(), MAX_RUNS);
+        assert!(left.newest("1.7.0".parse().unwrap()).is_some());
     }
 }

@@ -12,6 +12,7 @@ mod network;
 mod nfs;
 mod pauses;
 pub(crate) mod prepare;
+mod shares;
 mod sidecar;
 mod update;
 mod watch;
@@ -54,6 +55,7 @@ pub use self::files::TaskFiles;
 pub use self::identities::{Identities, TaskSocket, credential::Credential};
 pub use self::leases::Deadlines;
 pub use self::pauses::Pauses;
+pub use self::shares::Shares;
 pub(crate) use self::watch::oom_cause;
 
 /// The state of the existing containers is unknown. The agent does not start in this case, because it would

@@ -255,6 +255,7 @@ fn containers(
     };
     Ok(Arc::new(Containers {
         exe: config.exe.clone(),
+        shares: agent_node::runner::Shares::load(&bundles),
         cell: cell.clone(),
         server,
         quotas: Quotas::detect(&bundles),

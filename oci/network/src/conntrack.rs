@@ -1,7 +1,11 @@
 //! The kernel's connection tracking table. An entry keeps routing a connection to its original endpoint, even
 //! after the rules have changed.
 
-use std::{fs, io, net::SocketAddrV4};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    net::{Ipv4Addr, SocketAddrV4},
+};
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
 use netlink_sys::protocols::NETLINK_NETFILTER;
@@ -53,6 +57,31 @@ pub(crate) fn find(is_meant: impl Fn(&Flow) -> bool) -> io::Result<Vec<Flow>> {
         found.extend(entry.content.get(4..).and_then(parse).filter(&is_meant));
     })?;
     Ok(found)
+}
+
+/// Counts the entries of each client, whatever their protocol and state. Deletes those of the `departed` clients.
+pub(crate) fn count_by_client(departed: &BTreeSet<Ipv4Addr>) -> io::Result<BTreeMap<Ipv4Addr, u64>> {
+    let mut socket = Socket::open(NETLINK_NETFILTER)?;
+    let mut counts: BTreeMap<Ipv4Addr, u64> = BTreeMap::new();
+    let mut stale = Vec::new();
+    socket.ask(message(GET), NLM_F_DUMP, |entry| {
+        let Some(tuple) = attribute(entry.content.get(4..).unwrap_or_default(), &[ORIGINAL]) else { return };
+        let Some(source) = attribute(tuple, &[1, 1]).and_then(|bytes| bytes.first_chunk::<4>()) else {
+            return;
+        };
+        let client = Ipv4Addr::from(*source);
+        if departed.contains(&client) {
+            stale.push(tuple.to_vec());
+        } else {
+            *counts.entry(client).or_default() += 1;
+        }
+    })?;
+    for tuple in stale {
+        let mut request = message(DELETE);
+        add_attribute(&mut request.content, ORIGINAL | NESTED, &tuple);
+        tolerate(libc::ENOENT, socket.ask(request, NLM_F_ACK, drop))?;
+    }
+    Ok(counts)
 }
 
 /// Deletes the entries of these flows, so that their next packets are routed by the current rules.

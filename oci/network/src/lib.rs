@@ -32,6 +32,7 @@ mod redirects;
 mod routes;
 mod services;
 mod settings;
+mod shares;
 mod sockets;
 
 use std::collections::BTreeMap;
@@ -47,13 +48,17 @@ pub use crate::{
         mesh_device,
         namespace::{Namespace, NamespacePool},
     },
-    nftables::monitor::Monitor,
+    nftables::{
+        monitor::Monitor,
+        table::shares::{Dropped, QUERIES_PER_SECOND, TrafficShare},
+    },
     policy::{Client, PolicyEntry, Refusal},
     public::PublicPort,
     redirects::Redirect,
     routes::{MachineRoutes, machine_routes},
     services::Service,
     settings::{NodeAccess, Resolver, Topology},
+    shares::ConnectionTable,
 };
 use crate::{
     netlink::Socket,

@@ -28,8 +28,8 @@ impl Placement {
                 set_memory_low(&hierarchy, limits.memory_request_bytes.or(limits.memory_bytes))?;
             }
         }
-        if let Some(Hierarchy::V1(dir) | Hierarchy::V2(dir)) = self.controller_dir("pids") {
-            write(&dir.join("pids.max"), &or_max(limits.pids))?;
+        if let Some(limit) = limits.pids {
+            self.limit_processes(limit)?;
         }
         self.set_run_io_weight(limits.yields);
         self.limit_io(&limits.io)

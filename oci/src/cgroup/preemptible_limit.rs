@@ -8,7 +8,7 @@
 //! The two bands also have a fixed limit on their number of processes.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use super::apply::write;
 use super::{Band, Error, PREEMPTIBLE, Tree, UNIFIED, read_number};
@@ -38,11 +38,9 @@ impl Tree {
     /// Jobs choose their own process limits, and any user may run as many free tasks as fit. A node that
     /// cannot fork would not even be able to stop them.
     pub(super) fn limit_preemptible_processes(&self) -> Result<(), Error> {
-        let limits =
-            ["pid_max", "threads-max"].map(|name| read_number(&Path::new("/proc/sys/kernel").join(name)));
         let tree = self.hierarchy_tree("pids").or_else(|| self.hierarchy_tree(UNIFIED));
         let Some(tree) = tree.filter(|_| self.enforces("pids")) else { return Ok(()) };
-        let Some(all) = limits.into_iter().flatten().min() else { return Ok(()) };
+        let Some(all) = super::machine_process_limit() else { return Ok(()) };
         write(&tree.join(PREEMPTIBLE).join("pids.max"), &(all / 2).to_string())?;
         write(&Band::Free.dir(&tree).join("pids.max"), &(all / 4).to_string())
     }

@@ -98,7 +98,7 @@ fn limits_on_v2() {
     assert_eq!(written(), ["25000 100000", "25", "67108864", "0", "99"]);
     clear();
     placement.apply(&Limits { cpu_milli: Some(1), ..Limits::default() }).unwrap();
-    assert_eq!(written(), ["1000 100000", "1", "max", "max", "max"]);
+    assert_eq!(written(), ["1000 100000", "1", "max", "max", ""]);
 
     // A limit below the usage would kill; it is refused as on v1.
     clear();

@@ -5,7 +5,10 @@ use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use model::ids::{JobKey, TaskKey};
 
-use crate::event::{RunId, RunOutcome};
+use crate::{
+    event::{RunId, RunOutcome},
+    fair,
+};
 
 /// `covey logs` shows only the last two runs of a task.
 const MAX_PER_TASK: usize = 2;
@@ -91,9 +94,26 @@ pub fn over_limits(logs: &[RetainedLog]) -> Vec<RunId> {
     if kept.len() > MAX_PER_NODE {
         // The most valuable first. The sort is stable, so among equals the oldest log goes.
         kept.sort_by_key(|one| (one.in_job >= PROTECTED_PER_JOB, Reverse(one.outcome), one.in_job));
-        over.extend(kept.drain(MAX_PER_NODE..));
+        over.extend(fair::remove_excess(&mut kept, MAX_PER_NODE, |one| owner_of(one.log)));
     }
     over.iter().map(|one| one.log.run).collect()
+}
+
+fn owner_of(log: &RetainedLog) -> Option<&str> {
+    log.job.as_ref().map(|job| job.owner.as_str())
+}
+
+/// The oldest logs of `owner`, without which the others take at most `max_bytes`.
+pub fn over_share(logs: &[RetainedLog], owner: &str, max_bytes: u64) -> Vec<RunId> {
+    let mut total = 0;
+    let mut over = Vec::new();
+    for one in rank(logs).iter().filter(|one| owner_of(one.log) == Some(owner)) {
+        total += one.log.bytes;
+        if total > max_bytes {
+            over.push(one.log.run);
+        }
+    }
+    over
 }
 
 /// The logs that are too old at `now_ms`.
@@ -189,5 +209,14 @@ mod tests {
         let logs = [log(1, 0, Failed), log(2, 0, Normal), large(log(3, 0, Failed)), large(log(4, 0, Normal))];
         assert_eq!(expendable(&logs, DiskNeed::Tidy), [logs[3].run]);
         assert_eq!(expendable(&logs, DiskNeed::Urgent), [logs[3].run, logs[2].run]);
+    }
+
+    #[test]
+    fn a_tenant_pushes_out_only_their_own_logs() {
+        let job = Some(JobKey { owner: "bob".into(), name: "web".into() });
+        let mut logs = vec![RetainedLog { job, ..log(1, 0, Normal) }];
+        logs.extend((2..2002).map(|job| log(job, job, Failed)));
+        assert_eq!(over_limits(&logs), [logs[1].run]);
+        assert_eq!(over_share(&logs, "ann", 1998 * 100), [logs[2].run, logs[1].run]);
     }
 }

@@ -28,6 +28,7 @@ use crate::{
         documents::{self, Seen},
         problems::{self, FailedRun, Found},
     },
+    fair,
     place::{PlacerCore, status::census::Census},
     text::rfc3339,
 };
@@ -129,7 +130,8 @@ impl Survey {
 
     /// Returns the runs whose last log line is shown with the most severe problems.
     pub fn failed_runs(&self) -> Vec<FailedRun> {
-        self.problems.iter().filter_map(|(found, _)| found.failed).take(MAX_SUMMARY_ITEMS).collect()
+        let failed = self.problems.iter().filter(|(found, _)| found.failed.is_some());
+        first_problems(failed, MAX_SUMMARY_ITEMS).filter_map(|(found, _)| found.failed).collect()
     }
 
     fn shown<'a>(
@@ -144,7 +146,7 @@ impl Survey {
             let line = lines.find(|(failed, _)| Some(failed.run.key) == task);
             Problem { last_line: line.map(|(_, line)| line.clone()), ..problem.clone() }
         };
-        problems.take(MAX_PROBLEMS).map(show).collect()
+        first_problems(problems, MAX_PROBLEMS).map(show).collect()
     }
 
     /// The answer to `calls::ListProblems`.
@@ -177,7 +179,7 @@ impl Survey {
     /// The answer to `calls::SummarizeCell`.
     pub fn summary(&self, may_read: MayRead<'_>) -> CellSummary {
         let mut summary = self.summary.clone();
-        summary.problems = self.shown(self.problems.iter().take(MAX_SUMMARY_ITEMS), may_read);
+        summary.problems = self.shown(first_problems(self.problems.iter(), MAX_SUMMARY_ITEMS), may_read);
         summary.updates.iter_mut().filter(|update| !may_read(&update.owner)).for_each(updates::redact);
         summary
     }
@@ -306,4 +308,13 @@ fn worst_first(mut jobs: Vec<Tally>, problems: &[Found]) -> Vec<Tally> {
         (rank.get(uid).copied().unwrap_or(usize::MAX), worst, Reverse(row.priority))
     });
     jobs
+}
+
+/// Chooses at most `limit` problems, so that one owner's problems hide neither another's nor their own limits.
+fn first_problems<'a>(
+    problems: impl Iterator<Item = &'a (Found, Problem)>,
+    limit: usize,
+) -> impl Iterator<Item = &'a (Found, Problem)> {
+    let all: Vec<&(Found, Problem)> = problems.collect();
+    fair::take(all, limit, |(found, problem)| (problem.owner.clone(), found.is_about_jobs())).into_iter()
 }

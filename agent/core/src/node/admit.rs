@@ -17,6 +17,7 @@ use crate::{
     event::{Action, about_task, of_cell},
     node::refusal::offer_refusal,
     record::{CopyId, TaskRecord, Trial},
+    shares,
 };
 
 impl NodeCore {
@@ -189,7 +190,20 @@ impl NodeCore {
         if tasks.count() >= max_tasks_per_node(spec.band) {
             return Err(OfferRefusal::Short { resource: TASKS.into(), wanted: 1, free: 0 });
         }
+        // A successor only replaces a task, so a tenant at the limit can still update their jobs.
+        let is_limited = spec.ceilings.is_some() && beside.is_none();
+        if is_limited && self.count_tasks_of(&spec.job.owner) >= shares::MAX_TASKS {
+            return Err(OfferRefusal::Short { resource: TASKS.into(), wanted: 1, free: 0 });
+        }
         self.admit_to_alloc(key, spec)
+    }
+
+    /// The number of an owner's tasks and allocs that hold resources on this node.
+    pub fn count_tasks_of(&self, owner: &str) -> usize {
+        self.tasks
+            .values()
+            .filter(|task| task.holds_resources() && task.record.spec.job.owner == owner)
+            .count()
     }
 
     pub(crate) fn accept(&mut self, copy: CopyId) {

@@ -64,6 +64,15 @@ impl RetainedLogs {
         })
     }
 
+    /// Deletes the oldest logs of `owner` beyond `max_bytes`. Returns whether there were any.
+    pub(crate) fn limit_owner(&self, owner: &str, max_bytes: u64) -> Result<bool, DirError> {
+        self.with_index(|index| {
+            let over = log_retention::over_share(index, owner, max_bytes);
+            over.iter().try_for_each(|old| self.delete(index, *old))?;
+            Ok(!over.is_empty())
+        })
+    }
+
     /// Deletes the logs that are too old.
     pub(crate) fn delete_expired(&self, ages: MaxAges) -> Result<(), DirError> {
         self.with_index(|index| {

@@ -56,6 +56,7 @@ pub struct Containers {
     pub limited_starts: Notify,
     pub deadlines: super::Deadlines,
     pub pauses: super::Pauses,
+    pub shares: super::Shares,
     pub files: super::TaskFiles,
     pub identities: super::Identities,
     /// Whether ID-mapped mounts work, or why they do not. Containers with a user namespace need them for
@@ -92,6 +93,7 @@ impl Containers {
         self.identities.end(run);
         self.remove_run(run, outcome)?;
         self.files.remove(run)?;
+        self.release_share(run);
         self.tree.leave_group(&run.to_string()).map_err(|e| e.to_string())?;
         self.storage.anonymous.run_ended();
         Ok(())

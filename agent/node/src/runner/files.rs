@@ -89,6 +89,11 @@ impl TaskFiles {
         root.runs().into_iter().try_for_each(|run| root.remove(run))
     }
 
+    /// The size of the tmpfs that holds the files. One that has no size is taken to have 1 GiB.
+    pub(super) fn tmpfs_bytes(&self) -> u64 {
+        self.root.tmpfs_bytes().filter(|bytes| *bytes > 0).unwrap_or(1 << 30)
+    }
+
     /// The mounts of a run.
     pub(super) fn binds(&self, start: &StartRun) -> Result<Vec<Bind>, Failure> {
         let bind = |path: &String| {
@@ -180,6 +185,23 @@ impl TaskFiles {
 
     fn labels_in_ledger(&self) -> BTreeMap<String, String> {
         self.cell.state().roster.get(&self.cell.me()).map(|me| me.labels.clone()).unwrap_or_default()
+    }
+}
+
+impl Rendered {
+    /// Estimates how much of the tmpfs a run takes, including its stored state. Each directory counts as a page,
+    /// so that a limit of bytes also limits inodes.
+    pub(super) fn tmpfs_bytes(&self, files: &Files, variables: &BTreeMap<String, String>) -> u64 {
+        const PAGE: usize = 4096;
+        if files.is_empty() {
+            return 0;
+        }
+        let state = serde_json::to_vec(&(files, variables)).map_or(0, |json| json.len());
+        let mut pages = state.div_ceil(PAGE) + self.variables.len().div_ceil(PAGE);
+        for (file, content) in &self.files {
+            pages += content.len().div_ceil(PAGE) + file.path.matches('/').count();
+        }
+        (pages * PAGE) as u64
     }
 }
 

@@ -109,7 +109,10 @@ pub(super) async fn spawn(
         };
         let mut etc = EtcFiles::new(Bundle::at(&dir).etc(), &start.hostname, wired.whose(), resolv_conf);
         start.spec.container.hosts.iter().for_each(|(name, to)| etc.add_host(&wired.host_address(to), name));
-        let (config, spec) = bundle(&containers, &start, idmap, &wired, etc.mounts.clone(), shares)?;
+        let (mut config, spec) = bundle(&containers, &start, idmap, &wired, etc.mounts.clone(), shares)?;
+        containers.reserve_share(&start, &mut config);
+        let file_bytes = files.tmpfs_bytes(&start.spec.container.files, &start.env);
+        containers.reserve_files(start.run, file_bytes).map_err(transient)?;
         // An interrupted start of the same run may have left a bundle. Usually there is nothing to remove.
         let _ = std::fs::remove_dir_all(&dir);
         let bundle = Bundle::create(dir, &config, &spec).map_err(transient)?;
@@ -134,6 +137,7 @@ pub(super) async fn spawn(
                 .limit_group(config.cgroup.band, &alloc.generation.to_string(), cpu_milli)
                 .map_err(transient)?;
         }
+        containers.enforce_share(start.run, &config.cgroup)?;
         devices::allow_devices(&config, &start.spec.container.privileges)?;
         if start.kill_at_ms.is_some() {
             bundle.create_lease(containers.deadlines.get(start.run)).map_err(transient)?;
@@ -366,10 +370,16 @@ pub(super) fn limits(containers: &Containers, spec: &TaskSpec) -> Limits {
         memory_bytes: some(MEMORY),
         cpu_request_milli: sizing.automatic.cpu.map(|_| request.get(CPU)),
         memory_request_bytes: sizing.automatic.memory.map(|_| request.get(MEMORY)),
-        pids: Some(container.pids.unwrap_or(DEFAULT_MAX_PIDS)),
+        // The module `shares` sets the limit of a tenant's run.
+        pids: spec.ceilings.is_none().then(|| max_processes(spec)),
         io: IoLimits { iops: io.iops, bandwidth: io.bandwidth, disk },
         yields: band.is_prod() && container.class == Some(Class::Batch),
     }
+}
+
+/// The maximum number of processes and threads that a task asks for.
+pub(super) fn max_processes(spec: &TaskSpec) -> u64 {
+    spec.container.pids.unwrap_or(DEFAULT_MAX_PIDS)
 }
 
 /// The OOM score adjustment of a container.

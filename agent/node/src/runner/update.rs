@@ -44,6 +44,7 @@ impl Runner {
                 let config = bundle.config().map_err(|e| e.to_string())?;
                 let cgroup = containers.tree.with_io(config.cgroup, &to_limits);
                 cgroup.change_limits(&from, &to_limits).map_err(|e| e.to_string())?;
+                containers.update_share(run, prepare::max_processes(&to));
                 if let Some(score) = new_oom_score {
                     cgroup.change_oom_score(score);
                 }

@@ -219,6 +219,31 @@ fn verdict(attributes: Vec<VerdictAttribute>) -> Rule {
     ])]
 }
 
+/// What a rate counts. The numbers are the kernel's.
+#[derive(Clone, Copy)]
+pub(crate) enum Unit {
+    Packets = 0,
+    Bytes = 1,
+}
+
+/// Matches the packets that exceed a rate. The traffic of one second may arrive at once.
+pub(crate) fn faster_than(per_second: u32, unit: Unit) -> Rule {
+    const OVER: u32 = 1;
+    let long = |kind: u16, value: u64| DefaultNla::new(kind, value.to_be_bytes().to_vec());
+    // For bytes, the kernel adds the rate to the burst.
+    let burst = match unit {
+        Unit::Packets => per_second,
+        Unit::Bytes => 0,
+    };
+    let attributes =
+        vec![long(1, per_second.into()), long(2, 1), word(3, burst), word(4, unit as u32), word(5, OVER)];
+    vec![Expressions::Other { expression_type: "limit".into(), attributes }]
+}
+
+pub(crate) fn count() -> Rule {
+    vec![other("counter", &[])]
+}
+
 pub(crate) fn discard() -> Rule {
     const DROP: Verdict = Verdict::Other(0);
     verdict(vec![VerdictAttribute::Code(DROP)])
@@ -231,7 +256,11 @@ pub(crate) fn accept() -> Rule {
 }
 
 pub(crate) fn jump(chain: impl Into<&'static str>) -> Rule {
-    verdict(vec![VerdictAttribute::Code(Verdict::Jump), VerdictAttribute::Chain(chain.into().into())])
+    jump_to(chain.into())
+}
+
+pub(crate) fn jump_to(chain: &str) -> Rule {
+    verdict(vec![VerdictAttribute::Code(Verdict::Jump), VerdictAttribute::Chain(chain.into())])
 }
 
 /// Rejects the packet with a TCP reset.
@@ -250,6 +279,12 @@ pub(crate) fn unreachable() -> Rule {
 pub(crate) fn is_reply() -> Rule {
     const CT_DIRECTION: u32 = 1;
     vec![other("ct", &[(1, 1), (2, CT_DIRECTION)]), compare(Operator::Equal, [1])]
+}
+
+/// Matches packets that would add an entry to the kernel's table of connections.
+pub(crate) fn opens_connection() -> Rule {
+    const IPS_CONFIRMED: u32 = 1 << 3;
+    conntrack(CT_STATUS, IPS_CONFIRMED, Operator::Equal)
 }
 
 /// Matches the packets of connections that have not completed their handshake.

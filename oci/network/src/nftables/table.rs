@@ -1,6 +1,8 @@
 //! Manages the node's nftables table, either by rewriting it or by applying differences. Each change is one
 //! atomic batch.
 
+pub(crate) mod shares;
+
 use std::io;
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP};
@@ -165,6 +167,7 @@ impl Table {
 
     /// Removes the whole table. A missing table is not an error.
     pub(crate) fn remove(&mut self) -> Result<(), Error> {
+        self.remove_shares().map_err(Error::step("remove the limits of tenants' traffic"))?;
         let gone = TableMessage { attributes: vec![TableAttribute::Name(self.name.clone())] };
         tolerate(libc::ENOENT, self.commit(vec![(NLM_F_ACK, NfTablesMessage::DeleteTable(gone))]))
             .map_err(Error::step(format!("remove the table {} of packet rules", self.name)))?;

@@ -219,3 +219,42 @@ fn only_coveys_packets_are_forwarded_as_long_as_nobody_else_wants_forwarding() {
     later.agent(Networks::disable);
     cell.outside.ask(behind.port(80)).unwrap();
 }
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_tenant_at_their_limit_opens_no_connection_while_others_do() {
+    let cell = Cell::new();
+    let one = cell.node(1);
+    let tenant = one.task(2);
+    let other = one.task(3);
+    one.serve(7400);
+    let limit = |connections_per_second| {
+        let share = TrafficShare { addresses: vec![tenant.address], connections_per_second };
+        one.agent(|networks| networks.limit_traffic(&[share]));
+    };
+    let entries = |departed: &[Ipv4Addr]| {
+        let counts = one.agent(|_| ConnectionTable::count_by_client(&departed.iter().copied().collect()));
+        counts.get(&tenant.address).copied()
+    };
+    limit(100);
+    assert_eq!(tenant.ask_udp(one.port(7400)), one.sees(&tenant));
+    assert_eq!(one.agent(Networks::dropped_traffic), [Dropped::default()]);
+    assert_eq!(entries(&[]), Some(1));
+    entries(&[tenant.address]);
+
+    limit(0);
+    tenant.is_ignored(one.port(7400));
+    assert_eq!(other.ask(one.port(7400)), one.sees(&other));
+    wait_until(|| one.agent(Networks::dropped_traffic)[0].connections > 0);
+    assert_eq!(entries(&[]), None);
+
+    let socket = tenant.udp(5000);
+    wait_until(|| {
+        for _ in 0..100 {
+            socket.send_to(&[0; 30_000], one.port(53)).unwrap();
+        }
+        one.agent(Networks::dropped_traffic)[0].queries > 0
+    });
+    one.agent(|networks| networks.limit_traffic(&[]));
+    assert_eq!(tenant.ask(one.port(7400)), one.sees(&tenant));
+}

@@ -14,7 +14,7 @@ use crate::text::thousandths;
 pub const MAX_JOB_RULES: usize = 10;
 
 /// The valid values of a rule's `problem`: the kinds that `covey why --json` reports.
-pub const PROBLEM_KINDS: [&str; 15] = [
+pub const PROBLEM_KINDS: [&str; 16] = [
     "no_majority",
     "no_placer",
     "nodes_gone",
@@ -29,6 +29,7 @@ pub const PROBLEM_KINDS: [&str; 15] = [
     "update_failed",
     "update_waits",
     "drain_blocked",
+    "tenant_limit",
     "finding",
 ];
 

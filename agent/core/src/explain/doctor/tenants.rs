@@ -23,8 +23,8 @@ pub(super) fn reached_limit(reached: &ReachedLimit, node: &str) -> Finding {
     let owner = &reached.owner;
     let command = match &reached.option {
         Some(option) => format!("covey quota bounds {owner} {option}"),
-        None => format!("covey events --node {node}"),
+        None => format!("covey events --about {node}"),
     };
-    let means = format!("the node gives {owner} no more, so that enough is left for other owners");
+    let means = format!("the node holds {owner} to this limit, so that enough is left for other owners");
     note("tenant_limit", vec![node.to_owned()], describe(reached, node), &means, &command)
 }

@@ -22,7 +22,10 @@ use model::{
     ids::{JobKey, NodeId},
     job::files::{self, Content, Files, OnChange},
 };
-use nix::sys::statfs::{TMPFS_MAGIC, statfs};
+use nix::sys::{
+    statfs::{TMPFS_MAGIC, statfs},
+    statvfs::statvfs,
+};
 use oci::bundle::{BindKind, Bundle, BundleConfig};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
@@ -88,6 +91,11 @@ impl Root {
     fn path(&self) -> io::Result<&Path> {
         let none = || io::Error::other(format!("neither {} is a tmpfs on this node", PLACES.join(" nor ")));
         self.path.as_deref().ok_or_else(none)
+    }
+
+    pub(super) fn tmpfs_bytes(&self) -> Option<u64> {
+        let tmpfs = statvfs(self.path.as_deref()?.parent()?).ok()?;
+        Some(tmpfs.blocks() * tmpfs.fragment_size())
     }
 
     /// Whether the directory belongs to root. This matters because any user can create files in `/dev/shm`.

@@ -142,6 +142,7 @@ impl Followed {
         if used.as_ref() != Some(&inputs) {
             *used = None;
             let rendered = render(&state.files, &inputs, &state.variables)?;
+            containers.reserve_files(self.run, rendered.tmpfs_bytes(&state.files, &state.variables))?;
             let changed = self.unless_ended(|| self.directory.write(state, &rendered))?;
             *used = Some(inputs);
             if !changed.is_empty() {

@@ -1,0 +1,134 @@
+//! Limits the connections and DNS queries of each tenant's tasks.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+};
+
+use host::sync::locked;
+use oci_network::{ConnectionTable, Dropped, Error, QUERIES_PER_SECOND, TrafficShare};
+
+use crate::runner::Containers;
+
+/// By default, a tenant may have one part in this many of the kernel's table of connections.
+const TABLE_PARTS: u64 = 4;
+/// The rate of new connections lets a tenant reach their limit in this time. It bounds how far they overshoot
+/// between two counts.
+const SECONDS_TO_FILL: u64 = 16;
+const MIN_RATE: u64 = 100;
+const MAX_RATE: u64 = 1_000_000;
+
+/// The state of the packet rules.
+#[derive(Default)]
+pub(super) struct Installed {
+    /// The rules by owner, or `None` if they are unknown.
+    shares: Option<BTreeMap<String, TrafficShare>>,
+    /// The counters of the rules at the last check.
+    dropped: Vec<Dropped>,
+    /// The owners who had too many connections at the last count.
+    full: BTreeSet<String>,
+}
+
+#[derive(Default)]
+struct Tenant {
+    addresses: BTreeSet<Ipv4Addr>,
+    ceiling: u64,
+}
+
+impl Containers {
+    /// The tenants who have runs with an address.
+    fn connected_tenants(&self) -> BTreeMap<String, Tenant> {
+        let default = ConnectionTable::read().size / TABLE_PARTS;
+        let mut tenants: BTreeMap<String, Tenant> = BTreeMap::new();
+        for share in locked(&self.shares.runs).values().filter(|share| share.address.is_some()) {
+            let tenant = tenants.entry(share.owner.clone()).or_default();
+            tenant.addresses.extend(share.address);
+            tenant.ceiling = share.ceilings.connections.unwrap_or(default);
+        }
+        tenants
+    }
+
+    /// Writes the packet rules if they have changed. If the kernel rejects them, tasks run without them, and
+    /// `covey doctor` shows a warning.
+    pub(super) fn install_traffic_limits(&self) {
+        let mut installed = locked(&self.shares.traffic);
+        let mut wanted = BTreeMap::new();
+        for (owner, tenant) in self.connected_tenants() {
+            let rate = (tenant.ceiling / SECONDS_TO_FILL).clamp(MIN_RATE, MAX_RATE) as u32;
+            let connections_per_second = if installed.full.contains(&owner) { 0 } else { rate };
+            let addresses = tenant.addresses.into_iter().collect();
+            wanted.insert(owner, TrafficShare { addresses, connections_per_second });
+        }
+        if installed.shares.as_ref() == Some(&wanted) {
+            return;
+        }
+        let shares: Vec<TrafficShare> = wanted.values().cloned().collect();
+        let result = self.networks.limit_traffic(&shares);
+        installed.shares = result.is_ok().then_some(wanted);
+        installed.dropped = vec![Dropped::default(); shares.len()];
+        let failure = result.err().filter(|error| !matches!(error, Error::NotEnabled));
+        self.files.journal.warn_while("the connections and DNS queries of tenants are not limited", failure);
+    }
+
+    pub(super) fn review_traffic(&self) {
+        let tenants = self.connected_tenants();
+        self.report_dropped(&tenants);
+        let counts = self.count_connections(&tenants);
+        self.files
+            .journal
+            .warn_while("only the rate of tenants' connections is limited", counts.as_ref().err());
+        let counts = counts.unwrap_or_default();
+        let mut full = BTreeSet::new();
+        for (owner, tenant) in tenants {
+            let used: u64 = tenant.addresses.iter().filter_map(|address| counts.get(address)).sum();
+            if used >= tenant.ceiling {
+                self.report_connection_limit(&owner, &tenant);
+                full.insert(owner);
+            }
+        }
+        locked(&self.shares.traffic).full = full;
+        self.install_traffic_limits();
+    }
+
+    /// Counts the connections of each address, unless the node has too few for any tenant to be at their limit.
+    fn count_connections(
+        &self,
+        tenants: &BTreeMap<String, Tenant>,
+    ) -> Result<BTreeMap<Ipv4Addr, u64>, Error> {
+        let table = ConnectionTable::read();
+        let has_leftovers =
+            table.used >= table.size / TABLE_PARTS && !locked(&self.shares.departed).is_empty();
+        if !has_leftovers && tenants.values().all(|tenant| table.used < tenant.ceiling) {
+            return Ok(BTreeMap::new());
+        }
+        // Without deleting what ended runs have left, a tenant could fill the table from changing addresses.
+        let mut departed = std::mem::take(&mut *locked(&self.shares.departed));
+        departed.retain(|address| tenants.values().all(|tenant| !tenant.addresses.contains(address)));
+        ConnectionTable::count_by_client(&departed)
+    }
+
+    /// Reports the tenants whose packets were dropped since the last call, and detects missing rules.
+    fn report_dropped(&self, tenants: &BTreeMap<String, Tenant>) {
+        let mut installed = locked(&self.shares.traffic);
+        let Some(shares) = installed.shares.as_ref().filter(|shares| !shares.is_empty()) else { return };
+        let dropped = self.networks.dropped_traffic().unwrap_or_default();
+        if dropped.len() != shares.len() {
+            installed.shares = None;
+            return;
+        }
+        for ((owner, now), before) in shares.keys().zip(&dropped).zip(&installed.dropped) {
+            if now.queries > before.queries {
+                let limit = format!("{QUERIES_PER_SECOND} a second");
+                self.files.journal.tenant_limit(owner, "DNS queries", limit, None);
+            }
+            if let Some(tenant) = tenants.get(owner).filter(|_| now.connections > before.connections) {
+                self.report_connection_limit(owner, tenant);
+            }
+        }
+        installed.dropped = dropped;
+    }
+
+    fn report_connection_limit(&self, owner: &str, tenant: &Tenant) {
+        self.files.journal.tenant_limit(owner, "connections", tenant.ceiling, Some("--node-connections N"));
+    }
+}
