@@ -15,7 +15,7 @@ use std::{
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::{Error, Moment, Outcome, Request, Result, Writers, pause};
+use crate::{Error, Moment, Outcome, Request, Result, Writers, confine, pause};
 
 /// The first argument of the covey binary that selects this process.
 pub const SUBCOMMAND: &str = "backup-process";
@@ -53,12 +53,14 @@ impl Writers for Agent {
 pub fn main() -> ExitCode {
     // Best effort: make the OOM killer choose this process before any task.
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
+    let confined = confine::backup();
     let (sender, lines) = channel();
     thread::spawn(move || {
         stdin().lines().map_while(|line| line.ok()).for_each(|line| drop(sender.send(line)));
         pause::thaw_and_exit()
     });
     let mut agent = Agent(lines);
-    let outcome = agent.read::<Request>().and_then(|request| crate::run(&request, &mut agent));
+    let request = confined.and_then(|()| agent.read::<Request>());
+    let outcome = request.and_then(|request| crate::run(&request, &mut agent));
     if agent.write(&Message::Done(outcome)).is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

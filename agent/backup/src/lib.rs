@@ -1,5 +1,5 @@
 //! Backs up directories to restic-format repositories and restores them (docs/backups.md). All I/O is
-//! blocking. This crate must not know about cells, jobs or any other covey crate.
+//! blocking. This crate must not know about cells, jobs or any covey crate except `sandbox`.
 //!
 //! The agent starts a process for each [`Request`] (see [`child`]), which names a `Store` and the `Work` to
 //! do, and produces an `Outcome`.
@@ -11,6 +11,7 @@
 
 mod allowance;
 pub mod child;
+mod confine;
 mod nodes;
 mod parallel;
 mod pause;

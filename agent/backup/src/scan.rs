@@ -185,13 +185,19 @@ impl Source {
         Source { attributes, ..self }
     }
 
-    /// Returns an `O_PATH` descriptor. Fails if the path contains a symbolic link or escapes the source.
+    /// Returns an `O_PATH` descriptor. Fails if the path contains a symbolic link, escapes the source, or leads into
+    /// a mount inside a volume.
     pub(crate) fn resolve(&self, path: &Path, flags: OFlag) -> io::Result<File> {
-        let rules = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
-        let how = OpenHow::new().flags(flags | OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(rules);
-        let fd = openat2(self.dir.as_raw_fd(), &Path::new(".").join(path), how)?;
-        // SAFETY: the descriptor was just opened and has no other owner.
-        Ok(unsafe { File::from_raw_fd(fd) })
+        match open_beneath(&self.dir, path, flags, ResolveFlag::RESOLVE_NO_XDEV) {
+            // A volume may be a file system of its own.
+            Err(why) if why.kind() == ErrorKind::CrossesDevices => {
+                let mut names = path.iter();
+                let first = Path::new(names.next().ok_or(why)?);
+                let volume = open_beneath(&self.dir, first, OFlag::O_DIRECTORY, ResolveFlag::empty())?;
+                open_beneath(&volume, names.as_path(), flags, ResolveFlag::RESOLVE_NO_XDEV)
+            }
+            found => found,
+        }
     }
 
     /// Opens the regular file that was listed.
@@ -256,6 +262,14 @@ impl Source {
         children.sort_unstable_by(|a, b| a.path.as_os_str().cmp(b.path.as_os_str()));
         Ok(children)
     }
+}
+
+fn open_beneath(dir: &File, path: &Path, flags: OFlag, rules: ResolveFlag) -> io::Result<File> {
+    let rules = rules | ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
+    let how = OpenHow::new().flags(flags | OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(rules);
+    let fd = openat2(dir.as_raw_fd(), &Path::new(".").join(path), how)?;
+    // SAFETY: the descriptor was just opened and has no other owner.
+    Ok(unsafe { File::from_raw_fd(fd) })
 }
 
 /// Returns the descriptor's path in `/proc`, which cannot be redirected by a symbolic link.

@@ -24,7 +24,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use self::{receive::Receiver, send::Sender};
-use crate::{Error, Result};
+use crate::{Error, Result, confine};
 
 /// The first argument of the covey binary that selects the sender. The second one is the source directory.
 pub const SEND_SUBCOMMAND: &str = "move-sender";
@@ -61,6 +61,7 @@ pub struct Flushed {
 /// The entry point of the sending process.
 pub fn send_main(source: Option<OsString>) -> ExitCode {
     run(source, |source| {
+        confine::sender(source)?;
         // Bypass `Stdout`, whose line buffering would scan all data for newlines.
         let output = File::from(io::stdout().as_fd().try_clone_to_owned().map_err(Error::local)?);
         let output = zstd::Encoder::new(output, COMPRESSION_LEVEL).map_err(Error::local)?;
@@ -77,6 +78,7 @@ pub fn send_main(source: Option<OsString>) -> ExitCode {
 /// The entry point of the receiving process.
 pub fn receive_main(dir: Option<OsString>) -> ExitCode {
     run(dir, |dir| {
+        confine::receiver(dir)?;
         let input = zstd::Decoder::new(io::stdin()).map_err(Error::local)?;
         let mut input = BufReader::with_capacity(BUFFER_BYTES, input);
         let mut receiver = Receiver::create(dir)?;

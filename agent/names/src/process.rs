@@ -25,11 +25,12 @@ use nix::{
     },
     unistd::{ForkResult, Pid, chdir, dup2, fork, setsid},
 };
+use sandbox::{Calls, Paths, Sandbox};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     overloads::Overloads,
-    responder::{Pause, Server, Sockets},
+    responder::{Pause, RESOLV_CONF, Server, Sockets},
     zone_file::ZoneFile,
 };
 
@@ -185,14 +186,12 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
     served.inspect_err(|why| eprintln!("{why}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
-/// Detaches the process from the agent's descriptors, session, working directory and cgroups.
+/// Detaches the process from the agent's descriptors, session and cgroups.
 fn detach(cgroups: &[PathBuf]) {
     // SAFETY: nothing in this process owns a descriptor but the standard three.
     unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0) };
     // This fails only for a process group leader, which a freshly forked child is not.
     let _ = setsid();
-    // The responder uses only absolute paths, so it works in any directory.
-    let _ = chdir("/");
     // This cannot fail for a valid name.
     let _ = prctl::set_name(PROCESS_NAME);
     for dir in cgroups {
@@ -205,6 +204,9 @@ fn detach(cgroups: &[PathBuf]) {
 }
 
 fn serve(dir: &Path) -> io::Result<()> {
+    // Without capabilities, the process may not be allowed to pass through the directories above its own.
+    chdir(dir)?;
+    let dir = Path::new(".");
     let zone = ZoneFile::open(dir)?;
     let terminate = SigSet::from(Signal::SIGTERM);
     terminate.thread_block()?;
@@ -218,9 +220,11 @@ fn serve(dir: &Path) -> io::Result<()> {
         State { pid: std::process::id() as i32, port: sockets.port()?, sockets: sockets.descriptors() };
     state.write(&mut file)?;
     let overloads = Overloads::new(dir, Instant::now());
-    close_standard_streams()?;
-
     let mut server = Server::new(sockets, zone, overloads, raise_descriptor_limit());
+    let null = OpenOptions::new().read(true).write(true).open("/dev/null")?;
+    confine(dir)?;
+    close_standard_streams(null)?;
+
     loop {
         match server.run(signals.as_fd(), Instant::now() + REMOVAL_CHECK_INTERVAL)? {
             Pause::Drained => return Ok(()),
@@ -233,6 +237,17 @@ fn serve(dir: &Path) -> io::Result<()> {
             }
         }
     }
+}
+
+/// Gives up everything that answering queries does not need.
+fn confine(dir: &Path) -> io::Result<()> {
+    // Network managers replace `resolv.conf`, or link it to a directory in `/run` that may not exist yet.
+    let mut readable = vec![Path::new("/etc"), Path::new("/run")];
+    let resolv_conf = fs::canonicalize(RESOLV_CONF).unwrap_or_default();
+    readable.extend(resolv_conf.parent());
+    let paths = Paths { readable: &readable, writable: &[dir] };
+    let calls = &[Calls::ReadFiles, Calls::WriteFiles, Calls::UseSockets, Calls::Connect];
+    Sandbox { capabilities: &[], calls, paths: Some(paths) }.enter()
 }
 
 /// Raises the limit on open files as far as allowed, and returns it.
@@ -274,8 +289,7 @@ fn lock_within(file: &File, timeout: Duration) -> bool {
 }
 
 /// Tells the agent that the responder is ready.
-fn close_standard_streams() -> io::Result<()> {
-    let null = OpenOptions::new().read(true).write(true).open("/dev/null")?;
+fn close_standard_streams(null: File) -> io::Result<()> {
     (0..=2).try_for_each(|fd| dup2(null.as_raw_fd(), fd).map(drop))?;
     Ok(())
 }

@@ -29,7 +29,7 @@ use crate::{
     zone_file::ZoneFile,
 };
 
-const RESOLV_CONF: &str = "/etc/resolv.conf";
+pub(crate) const RESOLV_CONF: &str = "/etc/resolv.conf";
 const MAX_RESOLV_CONF_BYTES: u64 = 1 << 16;
 /// The maximum number of client TCP connections, and of queries that are forwarded over TCP.
 const MAX_CONNECTIONS: usize = 2048;

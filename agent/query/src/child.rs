@@ -10,12 +10,10 @@ use std::{
 
 use model::error::{ErrorCode, Refusal};
 use nix::{
-    sys::{
-        prctl,
-        resource::{Resource, setrlimit},
-    },
+    sys::resource::{Resource, setrlimit},
     unistd::{Gid, Uid, alarm, setgid, setgroups, setuid},
 };
+use sandbox::Sandbox;
 use serde::de::DeserializeOwned;
 
 use crate::{
@@ -64,7 +62,6 @@ fn confine(start: &Start) -> io::Result<()> {
         setgid(Gid::from_raw(NOBODY))?;
         setuid(Uid::from_raw(NOBODY))?;
     }
-    prctl::set_no_new_privs()?;
     for (resource, most) in [
         (Resource::RLIMIT_DATA, start.memory_bytes),
         (Resource::RLIMIT_NOFILE, 0),
@@ -76,7 +73,7 @@ fn confine(start: &Start) -> io::Result<()> {
     }
     // This is a backstop in case the agent dies. Normally the agent kills the process sooner.
     alarm::set(start.seconds.max(1));
-    Ok(())
+    Sandbox::default().enter()
 }
 
 /// Reads a message of the agent. Ends the process if the agent has gone.

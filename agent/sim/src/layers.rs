@@ -18,6 +18,7 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
     ("mesh", &["model", "gossip", "oci-network"]),
     ("oci-image", &["oci-network", "libcontainer"]),
     ("oci-network", &["oci-image", "libcontainer"]),
+    ("sandbox", &["model", "oci-image", "tokio"]),
     ("oci", &["model", "tokio"]),
     ("web", &["gossip", "oci-image", "agent-core", "raft"]),
     ("render", &["ledger", "oci-image", "tokio"]),

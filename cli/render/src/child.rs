@@ -8,6 +8,7 @@ use nix::sys::{
     prctl,
     resource::{Resource, setrlimit},
 };
+use sandbox::{Calls, Sandbox};
 use serde::de::DeserializeOwned;
 
 use crate::{
@@ -68,6 +69,9 @@ fn confine() -> io::Result<&'static Position> {
     ] {
         setrlimit(resource, most, most)?;
     }
+    let sandbox = Sandbox { calls: &[Calls::Threads], ..Sandbox::default() };
+    // A client may run in an emulator that has no seccomp. The limits above still keep it from opening files.
+    let _ = sandbox.enter();
     Ok(position)
 }
 

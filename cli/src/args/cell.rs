@@ -35,8 +35,15 @@ pub(crate) struct Token {
     /// Name of the user or admin; required for these roles
     #[arg(long, value_name = "NAME", required_if_eq_any = [("role", "user"), ("role", "admin")], value_parser = parse_user_name)]
     pub(crate) name: Option<String>,
-    /// Time until the token expires
-    #[arg(long, value_name = "DURATION", default_value = "24h", default_value_if("metrics", "true", "365d"))]
+    /// Time until the token expires; a login token lasts 24h unless you set this
+    #[arg(
+        long,
+        value_name = "DURATION",
+        default_value = "1h",
+        default_value_if("metrics", "true", "365d"),
+        default_value_if("role", "user", "24h"),
+        default_value_if("role", "admin", "24h")
+    )]
     pub(crate) ttl: DurationArg,
     /// Number of uses, 1 to 10000 [default: 100 nodes, or 1 login]
     #[arg(long, value_name = "N", value_parser = parse_uses, allow_negative_numbers = true)]

@@ -5,6 +5,7 @@ pub(crate) mod dev;
 pub(crate) mod devices;
 pub(crate) mod disk;
 pub(crate) mod eviction;
+mod helpers;
 pub(crate) mod limits;
 pub(crate) mod node_network;
 pub(crate) mod power;

@@ -30,7 +30,7 @@ fn a_token_is_printed_once_and_only_its_hash_is_sent() {
         role: Role::Node,
         name: None,
         uses: 100,
-        ttl_ms: 86_400_000,
+        ttl_ms: 3_600_000,
     });
     assert_eq!(fake.calls(), [asked]);
 

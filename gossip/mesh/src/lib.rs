@@ -7,6 +7,7 @@
 //! - The *parent* outlives the agent, and keeps a worker running while that file exists.
 //! - The *worker* moves the packets. Its decisions are made by the `router`, which does no I/O.
 
+mod confine;
 mod control;
 mod descriptors;
 mod device;

@@ -24,7 +24,7 @@ use nix::{
     unistd::{ForkResult, Pid, chdir, dup2, fork, getpid, getppid, setsid},
 };
 
-use crate::{descriptors::Descriptors, peers::PEERS_FILE, process::Lock, status::Status, worker};
+use crate::{confine, descriptors::Descriptors, peers::PEERS_FILE, process::Lock, status::Status, worker};
 
 /// The first argument of the mesh's processes.
 pub const SUBCOMMAND: &str = "mesh-process";
@@ -72,6 +72,7 @@ fn serve(dir: &Path, numbers: [RawFd; 4]) -> io::Result<()> {
     let signals = SignalFd::with_flags(&awaited, SfdFlags::SFD_NONBLOCK)?;
     let changes = watch(dir)?;
     let lock = Lock::acquire(dir)?;
+    confine::parent()?;
     close_standard_streams()?;
 
     let mut worker: Option<Child> = None;

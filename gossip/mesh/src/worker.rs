@@ -27,6 +27,7 @@ use self::{
     load::{Priority, Saturation},
 };
 use crate::{
+    confine,
     descriptors::Descriptors,
     device::{self, MTU},
     peers::Peers,
@@ -61,6 +62,10 @@ pub(crate) fn run(dir: &Path, descriptors: &Descriptors) -> io::Result<Infallibl
     let reloads = SignalFd::with_flags(&RELOAD.into(), SfdFlags::SFD_NONBLOCK)?;
     let mut worker = Worker::start(Peers::read(dir)?, descriptors)?;
     let mut priority = Priority::raise(Instant::now());
+    // Without capabilities, the process may not be allowed to pass through the directories above its own.
+    std::env::set_current_dir(dir)?;
+    let dir = Path::new(".");
+    confine::worker(dir)?;
     let mut next_status = None;
     loop {
         worker.batches.flush();

@@ -258,3 +258,17 @@ fn the_port_opens_without_a_tun_device_and_the_mesh_starts_once_there_is_one() {
     nix::mount::umount("/dev/net").unwrap();
     assert!(node.ensure());
 }
+
+#[testing::needs(root, tools)]
+#[test]
+fn the_parent_and_the_worker_are_confined() {
+    use sandbox::Capability::{DacOverride, NetAdmin, SysNice};
+
+    let [one, two] = pair("0.0.0.0:7411", "192.0.2.N:7411", 1500);
+    // A worker reads its first packet only after it has entered its sandbox.
+    Connection::open(&one, &two).transfer();
+    let parent = sandbox::Status::of(two.mesh.pid().unwrap()).unwrap();
+    assert!(parent.is_confined_to(&[DacOverride, NetAdmin, SysNice]), "{parent:x?}");
+    let worker = sandbox::Status::of(two.worker().unwrap()).unwrap();
+    assert!(worker.is_confined_to(&[SysNice]), "{worker:x?}");
+}

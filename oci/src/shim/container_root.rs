@@ -4,6 +4,7 @@ use std::{
     fs::File,
     io::{self, Read as _},
     os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, FromRawFd as _, OwnedFd},
+    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
     path::{Component, Path},
 };
 
@@ -12,7 +13,7 @@ use nix::{
     sys::stat::{Mode, mkdirat},
     unistd::{Gid, Uid, UnlinkatFlags, fchown, unlinkat},
 };
-use oci_image::os::if_found;
+use oci_image::os::{fd_path, if_found};
 
 /// A mounted root file system.
 pub(super) struct ContainerRoot(OwnedFd);
@@ -22,11 +23,22 @@ impl ContainerRoot {
         Ok(ContainerRoot(File::open(root)?.into()))
     }
 
+    /// Opens a path as the container would see it. A link may lead into a mount such as `/sys`, where the host's
+    /// root may read more than the container. So use [`Self::open_in_mount`] for anything whose content is read.
     pub(super) fn open_at(&self, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
+        self.resolve(path, flags, ResolveFlag::empty())
+    }
+
+    /// Like [`Self::open_at`], but fails with `CrossesDevices` if the path leads into another mount.
+    pub(super) fn open_in_mount(&self, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
+        self.resolve(path, flags, ResolveFlag::RESOLVE_NO_XDEV)
+    }
+
+    fn resolve(&self, path: &Path, flags: OFlag, rules: ResolveFlag) -> io::Result<OwnedFd> {
         let how = OpenHow::new()
             .flags(flags | OFlag::O_CLOEXEC)
             .mode(Mode::from_bits_truncate(if flags.contains(OFlag::O_CREAT) { 0o644 } else { 0 }))
-            .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
+            .resolve(rules | ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
         // The kernel returns EAGAIN for paths with `..` if any mount or rename happened meanwhile.
         let mut tries = 0;
         let fd = loop {
@@ -42,23 +54,40 @@ impl ContainerRoot {
     /// Reads a small text file. Returns `None` if it is missing, too large or not a regular file.
     pub(super) fn read(&self, path: &Path) -> Option<String> {
         const MAX_BYTES: u64 = 1 << 20;
-        // Use `O_NONBLOCK` in case the file is a FIFO.
-        let file =
-            File::from(self.open_at(path, OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY).ok()?);
-        if !file.metadata().ok().filter(|m| m.len() <= MAX_BYTES)?.is_file() {
+        // Check the type before opening for reading, because opening a device or a FIFO has effects.
+        let found = self
+            .open_in_mount(path, OFlag::O_PATH)
+            .ok()
+            .map(File::from)
+            .or_else(|| self.mounted_file(path))?;
+        if !found.metadata().ok().filter(|m| m.len() <= MAX_BYTES)?.is_file() {
             return None;
         }
+        // Use `O_NONBLOCK` in case the container holds a lease on the file.
+        let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(fd_path(&found)).ok()?;
         let mut text = Vec::new();
         file.take(MAX_BYTES).read_to_end(&mut text).ok()?;
         Some(String::from_utf8_lossy(&text).into_owned())
+    }
+
+    /// Finds a file that the job has mounted at exactly this path, if every user may read it.
+    fn mounted_file(&self, path: &Path) -> Option<File> {
+        let found = File::from(self.resolve(path, OFlag::O_PATH, ResolveFlag::RESOLVE_NO_SYMLINKS).ok()?);
+        let is_public = found.metadata().ok()?.mode() & libc::S_IROTH != 0;
+        is_public.then_some(found)
+    }
+
+    /// Whether the last name of `path` is a symbolic link.
+    pub(super) fn is_link(&self, path: &Path) -> bool {
+        let found = self.open_at(path, OFlag::O_PATH | OFlag::O_NOFOLLOW);
+        found.and_then(|found| File::from(found).metadata()).is_ok_and(|meta| meta.is_symlink())
     }
 
     /// Remove a dangling symbolic link in the place of a file mount. Images built on a host with systemd-resolved
     /// have such an `/etc/resolv.conf`.
     pub(super) fn remove_dangling_link(&self, path: &Path) -> io::Result<()> {
         let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(()) };
-        let is_link = self.open_at(path, OFlag::O_PATH | OFlag::O_NOFOLLOW).is_ok();
-        if !is_link || self.open_at(path, OFlag::O_PATH).is_ok() {
+        if !self.is_link(path) || self.open_at(path, OFlag::O_PATH).is_ok() {
             return Ok(());
         }
         let parent = self.open_at(parent, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
@@ -105,4 +134,26 @@ impl ContainerRoot {
 /// Set the owner and group of an open file to `id` of the host.
 pub(super) fn set_owner(fd: BorrowedFd<'_>, id: u32) -> io::Result<()> {
     Ok(fchown(fd.as_raw_fd(), Some(Uid::from_raw(id)), Some(Gid::from_raw(id)))?)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::{fs, os::unix::fs::symlink};
+
+    use super::*;
+
+    #[test]
+    fn a_file_is_read_through_a_link_or_in_a_mount_but_not_through_a_link_into_a_mount() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("users"), "ann").unwrap();
+        symlink("/users", dir.path().join("harmless")).unwrap();
+        let image = ContainerRoot::open(dir.path()).unwrap();
+        assert_eq!(image.read(Path::new("/harmless")).unwrap(), "ann");
+
+        symlink("/proc/version", dir.path().join("hostile")).unwrap();
+        let host = ContainerRoot::open(Path::new("/")).unwrap();
+        assert!(host.read(Path::new("/proc/version")).is_some());
+        assert_eq!(host.read(&dir.path().join("hostile")), None);
+    }
 }

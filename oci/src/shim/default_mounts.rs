@@ -15,7 +15,7 @@ use oci_spec::runtime::{Mount, Spec};
 use super::{
     container_root::ContainerRoot,
     mounts::{NONE, SAFE_FLAGS, SYSFS},
-    start::Step as _,
+    start::{Step as _, failed},
 };
 use crate::{bundle::Failure, rootfs::DetachedMount, spec::is_privileged};
 
@@ -46,6 +46,10 @@ pub(super) fn make(spec: &mut Spec, container_root: &ContainerRoot, base: u32) -
         let usual = |mount: &Mount| mount.destination() == path && mount.typ().as_deref() == Some(kind);
         let Some(index) = left.iter().position(usual) else { continue };
         left.remove(index);
+        // Parts of `/sys` are masked later by their paths. By then, another mount could have redirected the link.
+        if target == "/sys" && container_root.is_link(path) {
+            return Err(failed("mount /sys", "it is a symbolic link in the image", "make it a directory"));
+        }
         let made = container_root.make_dirs(path, base).and_then(|()| {
             let on = container_root.open_at(path, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
             let by_number = oci_image::os::fd_path(&on);

@@ -5,7 +5,7 @@ use std::{
     fs::{self, File, FileTimes, Metadata, Permissions},
     io,
     os::{
-        fd::{AsRawFd, FromRawFd as _},
+        fd::AsRawFd,
         unix::fs::{
             DirBuilderExt as _, FileTypeExt as _, MetadataExt as _, PermissionsExt as _, chown, lchown,
             symlink,
@@ -43,9 +43,11 @@ pub(super) fn fill(
         return Err(failed(what(), format!("{} is not a valid path", volume.display()), ""));
     };
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NONBLOCK;
-    let image = match if_found(container_root.open_at(&bind.target, flags)) {
+    let image = match if_found(container_root.open_in_mount(&bind.target, flags)) {
         // What the image has at the target of a part does not belong at the top of the volume.
         _ if matches!(bind.kind, BindKind::VolumePart { .. }) => None,
+        // The path leads into a mount such as `/sys`, whose files are not the image's.
+        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => None,
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
             let hint = "mount the volume on a directory";
             return Err(failed(what(), "the image has a file in its place or above it", hint));
@@ -88,16 +90,17 @@ pub(super) fn fill(
 /// volume were the root directory.
 pub(super) fn open_part(volume: &Path, subpath: &Path, owner: Owner) -> io::Result<File> {
     let root = ContainerRoot::open(volume)?;
-    if if_found(root.open_at(subpath, OFlag::O_PATH))?.is_none() {
+    if if_found(root.open_in_mount(subpath, OFlag::O_PATH))?.is_none() {
         root.make_dirs(subpath, owner.uid)?;
     }
-    root.open_at(subpath, OFlag::O_PATH).map(File::from)
+    root.open_in_mount(subpath, OFlag::O_PATH).map(File::from)
 }
 
 /// Copies from the mounted image, which has host ids, to a directory with container ids.
 ///
 /// The copy runs as root on the host, and a seed may be a volume that a running container is modifying. Each
 /// entry is therefore opened once, without following links, and then only accessed through its descriptor.
+/// Mount points are left out.
 struct Copying {
     owner: Owner,
     /// Whether to make all files owned and writable by the task's user.
@@ -108,18 +111,19 @@ struct Copying {
 
 impl Copying {
     fn directory(&mut self, from: &Path, to: &Path) -> io::Result<()> {
-        for entry in fs::read_dir(from)? {
+        let entries = fs::read_dir(from)?;
+        let dir = ContainerRoot::open(from)?;
+        for entry in entries {
             let name = entry?.file_name();
-            self.entry(&from.join(&name), &to.join(&name))?;
+            match dir.open_in_mount(Path::new(&name), OFlag::O_PATH | OFlag::O_NOFOLLOW) {
+                Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {}
+                found => self.entry(File::from(found?), &to.join(&name))?,
+            }
         }
         self.copy_attributes(&fs::metadata(from)?, to)
     }
 
-    fn entry(&mut self, from: &Path, to: &Path) -> io::Result<()> {
-        // Avoid `File::options`, which drops `O_PATH` on musl and would then open pipes and devices.
-        let fd = nix::fcntl::open(from, OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty())?;
-        // SAFETY: the descriptor is new and has no other owner.
-        let found = unsafe { File::from_raw_fd(fd) };
+    fn entry(&mut self, found: File, to: &Path) -> io::Result<()> {
         let meta = found.metadata()?;
         let kind = meta.file_type();
         if kind.is_dir() {
@@ -132,7 +136,7 @@ impl Copying {
             return fs::hard_link(first, to);
         }
         if kind.is_symlink() {
-            symlink(fs::read_link(from)?, to)?;
+            symlink(nix::fcntl::readlinkat(Some(found.as_raw_fd()), "")?, to)?;
             self.set_owner(&meta, to)?;
         } else if kind.is_file() {
             fs::copy(fd_path(&found), to)?;

@@ -215,3 +215,54 @@ fn a_part_of_a_volume_is_created_and_a_link_does_not_lead_out_of_the_volume() {
     assert_eq!(run.finish().1, "of the volume\nread-only\n");
     assert_eq!(read(volume.join("new/below/file")), "new\n");
 }
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_volume_is_filled_through_a_link_only_from_the_image_itself() {
+    let world = World::new();
+    std::fs::create_dir_all(world.layer.join("run/db")).unwrap();
+    std::fs::create_dir_all(world.layer.join("var")).unwrap();
+    std::fs::write(world.layer.join("run/db/first"), "from the image\n").unwrap();
+    symlink("/run", world.layer.join("var/run")).unwrap();
+    symlink("/sys/class/net/lo/statistics", world.layer.join("peek")).unwrap();
+
+    let harmless = world.dir.path().join("volumes/harmless");
+    let hostile = world.dir.path().join("volumes/hostile");
+    let mut run = world.run("links", "cat /var/run/db/first");
+    run.config.binds =
+        vec![bind(&harmless, "/var/run/db", BindKind::Volume), bind(&hostile, "/peek", BindKind::Volume)];
+    assert_eq!(run.finish().1, "from the image\n");
+    assert_eq!(read(harmless.join("first")), "from the image\n");
+    assert_eq!(std::fs::read_dir(&hostile).unwrap().count(), 0);
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn filling_a_volume_leaves_out_the_mounts_below_its_path() {
+    let world = World::new();
+    // This link makes covey mount the container's `/dev` inside the directory that it copies.
+    std::fs::create_dir_all(world.layer.join("data/mounted")).unwrap();
+    std::fs::write(world.layer.join("data/first"), "from the image\n").unwrap();
+    std::fs::remove_dir(world.layer.join("dev")).unwrap();
+    symlink("/data/mounted", world.layer.join("dev")).unwrap();
+
+    let volume = world.dir.path().join("volumes/data");
+    // The volume is filled before the start fails.
+    let mut run = world.program("below", &["/missing"]);
+    run.config.binds = vec![bind(&volume, "/data", BindKind::Volume)];
+    run.fail();
+    assert_eq!(read(volume.join("first")), "from the image\n");
+    assert!(!volume.join("mounted").exists());
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn an_image_cannot_move_sys_away_from_its_masks() {
+    let world = World::new();
+    std::fs::rename(world.layer.join("sys"), world.layer.join("unmasked")).unwrap();
+    symlink("/unmasked", world.layer.join("tmp/hop")).unwrap();
+    symlink("/tmp/hop", world.layer.join("sys")).unwrap();
+    let mut run = world.run("moved", "ls /unmasked/firmware");
+    run.input.tmpfs = vec![Tmpfs { target: "/tmp".into(), bytes: 1 << 20 }];
+    assert_eq!(run.fail().why, "it is a symbolic link in the image");
+}

@@ -175,7 +175,7 @@ impl Lab {
     /// # Errors
     /// Fails if the cell refuses the request.
     pub fn create_token(&self, host: &str, uses: usize) -> Result<String> {
-        let document = self.json(host, &["token", "--uses", &uses.to_string()]);
+        let document = self.json(host, &["token", "--ttl", "24h", "--uses", &uses.to_string()]);
         let document = document.or_else(|why| self.check_agent_runs(host).and(Err(why)))?;
         let token = document["token"].as_str().map(str::to_owned);
         token.ok_or_else(|| no_json(host, "token", "no field `token`", &document.to_string()))

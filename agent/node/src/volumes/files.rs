@@ -122,11 +122,13 @@ fn relative(path: &str) -> io::Result<PathBuf> {
 }
 
 fn open_directory(volume: &File, path: &Path) -> io::Result<File> {
-    let rules = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
+    let rules =
+        ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS | ResolveFlag::RESOLVE_NO_XDEV;
     let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC).resolve(rules);
     match openat2(volume.as_raw_fd(), &Path::new(".").join(path), how) {
         // SAFETY: the descriptor was just opened, so nothing else owns it.
         Ok(fd) => Ok(unsafe { File::from_raw_fd(fd) }),
+        Err(Errno::EXDEV) => Err(io::Error::new(ErrorKind::InvalidInput, "the path contains a mount point")),
         Err(Errno::ELOOP) => {
             Err(io::Error::new(ErrorKind::InvalidInput, "the path contains a symbolic link"))
         }

@@ -39,7 +39,7 @@ pub(super) fn routes() -> Vec<Route> {
             /// The name of the user or admin.
             name: Option<String>,
             uses: u32 = 1,
-            ttl_ms: u64 = 86_400_000,
+            ttl_ms: u64 = 3_600_000,
             /// 32 random hex digits. Required with an Idempotency-Key, since the cell stores only the hash.
             secret: Option<String>,
         ) -> NewToken, |c| new_token(c, secret, |hash| calls::CreateToken { hash, role, name, uses, ttl_ms }).await?),

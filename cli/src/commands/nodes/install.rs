@@ -65,7 +65,7 @@ const DATA: &str = "/var/lib/covey";
 const MARK: &str = "installed";
 /// The join token's number of uses and lifetime match the defaults of `covey token`.
 const TOKEN_USES: u32 = 100;
-const TOKEN_TTL_MS: u64 = 24 * 3_600_000;
+const TOKEN_TTL_MS: u64 = 3_600_000;
 /// How long to wait, after starting the agent, for the placer to receive its first report. This usually takes
 /// less than a second.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -93,11 +93,11 @@ pub(crate) async fn init(args: Init, out: &Output) -> Result<(), Failure> {
     if out.is_json() {
         return out.print_json(&json!({
             "cell": identity.cell_name, "node": node.name, "addr": addr, "token": token, "expires": made.expires, "join": line,
-            "network_problem": problem,
+            "uses": made.uses, "network_problem": problem,
         }));
     }
     out.print_text(&format!(
-        "{}\n\nTo add a machine, copy the package to it and run this line there, within 24 hours:\n\n  {line}\n\n\
+        "{}\n\nTo add up to {TOKEN_USES} machines, copy the package to each and run this line there, within one hour:\n\n  {line}\n\n\
          Nodes must reach each other on UDP port {PORT}; no other port has to be open.\n\
          If a machine runs a firewall, `covey doctor` prints the rules that its tasks need.\n\
          `covey nodes` lists them; `covey token` creates a new token.",

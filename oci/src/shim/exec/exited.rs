@@ -10,6 +10,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::prctl;
 use nix::sys::signal::Signal;
 use nix::unistd::{chdir, chroot};
+use sandbox::{Calls, Capability, Sandbox};
 
 use super::{Command, Ending, Reporter, Step as _, become_root, failed, set_stdio};
 use crate::bundle::{Bundle, Failure};
@@ -46,7 +47,7 @@ fn enter(
     fds: Vec<OwnedFd>,
     control: &OwnedFd,
     report: Reporter,
-) -> nix::Result<Infallible> {
+) -> std::io::Result<Infallible> {
     let pipes = <[OwnedFd; 3]>::try_from(fds).map_err(|_| nix::Error::EBADF)?;
     chroot(root)?;
     chdir("/")?;
@@ -54,10 +55,10 @@ fn enter(
         setns(users, CloneFlags::CLONE_NEWUSER)?;
         become_root()?;
     }
-    prctl::set_no_new_privs()?;
     prctl::set_pdeathsig(Signal::SIGKILL)?;
     nix::unistd::setsid()?;
     set_stdio([&pipes[0], &pipes[1], &pipes[2]])?;
+    Sandbox { capabilities: &[Capability::DacOverride], calls: &[Calls::ReadFiles], paths: None }.enter()?;
     report.done();
     // Linux releases the descriptor even if `close` reports an error.
     let _ = nix::unistd::close(control.as_raw_fd());

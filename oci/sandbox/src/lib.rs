@@ -1,0 +1,62 @@
+//! Confines a helper process before it parses untrusted input.
+//!
+//! A helper first does the setup that needs privileges, and then enters a [`Sandbox`] that lists what it still
+//! needs. `capabilities` drops all other capabilities, `files` restricts paths with Landlock, and `filter` allows
+//! only the system calls that `calls` lists. No sandbox allows executing a program, mounting, or tracing a process.
+//!
+//! A refused system call fails with `ENOSYS`, so that a C library falls back from a newer call to an older one.
+//! `strace -f -Z` shows the refused calls. This crate must not depend on any other crate of covey.
+
+mod calls;
+mod capabilities;
+mod files;
+mod filter;
+mod processor;
+mod status;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+
+pub use self::{calls::Calls, capabilities::Capability, files::Paths, status::Status};
+
+/// What a process may still do. By default, it can only compute and use the descriptors that it has.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Sandbox<'a> {
+    /// The capabilities that the process keeps, if it has them.
+    pub capabilities: &'a [Capability],
+    pub calls: &'a [Calls],
+    /// `None` leaves access to files to `calls` and the files' permissions.
+    pub paths: Option<Paths<'a>>,
+}
+
+impl Sandbox<'_> {
+    /// Confines the process for good. Call this before starting threads: a thread that exists already gets the
+    /// filter, but keeps its capabilities and paths.
+    ///
+    /// # Errors
+    /// Fails if the kernel refuses a step, for example because it has no seccomp.
+    pub fn enter(&self) -> io::Result<()> {
+        forbid_new_privileges().map_err(failed("set no_new_privs"))?;
+        if let Some(paths) = &self.paths {
+            paths.enforce().map_err(failed("restrict access to files"))?;
+        }
+        capabilities::keep_only(self.capabilities).map_err(failed("drop capabilities"))?;
+        filter::install(&calls::rules(self.calls)).map_err(failed("install a seccomp filter"))
+    }
+}
+
+fn forbid_new_privileges() -> io::Result<()> {
+    // SAFETY: the call takes no pointers.
+    let result = unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1_usize, 0_usize, 0_usize, 0_usize) };
+    checked(result.into()).map(drop)
+}
+
+fn failed(what: &'static str) -> impl FnOnce(io::Error) -> io::Error {
+    move |why| io::Error::new(why.kind(), format!("cannot {what}: {why}"))
+}
+
+/// Converts the return value of a system call.
+fn checked(result: libc::c_long) -> io::Result<libc::c_long> {
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
+}

@@ -1,0 +1,63 @@
+#![allow(clippy::unwrap_used)]
+
+use std::{env, fs, net::UdpSocket, os::unix::net::UnixStream, path::Path, process::Command, thread};
+
+use crate::{Calls, Paths, Sandbox, files};
+
+/// Runs the calling test again in a process of its own, because nothing can leave a sandbox. `test` gets an empty
+/// directory.
+fn in_own_process(test: impl FnOnce(&Path)) {
+    const DIRECTORY: &str = "COVEY_SANDBOX_TEST_DIRECTORY";
+    const PASSED: i32 = 42;
+    if let Some(dir) = env::var_os(DIRECTORY) {
+        test(Path::new(&dir));
+        std::process::exit(PASSED);
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let name = thread::current().name().unwrap().to_owned();
+    let mut command = Command::new(env::current_exe().unwrap());
+    command.args(["--exact", "--nocapture"]).arg(name).env(DIRECTORY, dir.path());
+    let output = command.output().unwrap();
+    assert_eq!(output.status.code(), Some(PASSED), "{output:?}");
+}
+
+#[test]
+fn only_the_listed_calls_are_allowed() {
+    in_own_process(|dir| {
+        let file = dir.join("file");
+        fs::write(&file, "text").unwrap();
+        let calls = &[Calls::Threads, Calls::ReadFiles, Calls::Connect];
+        Sandbox { calls, ..Sandbox::default() }.enter().unwrap();
+
+        assert_eq!(fs::read_to_string(&file).unwrap(), "text");
+        UdpSocket::bind("127.0.0.1:0").unwrap();
+        thread::spawn(|| ()).join().unwrap();
+        let errors = [
+            fs::write(&file, "other").unwrap_err(),
+            fs::remove_file(&file).unwrap_err(),
+            UnixStream::connect(dir.join("agent.sock")).unwrap_err(),
+            Command::new("/bin/true").status().unwrap_err(),
+        ];
+        assert_eq!(errors.map(|error| error.raw_os_error()), [Some(libc::ENOSYS); 4]);
+    });
+}
+
+#[test]
+fn only_the_listed_paths_are_accessible_if_the_kernel_has_landlock() {
+    in_own_process(|dir| {
+        for name in ["readable", "writable", "hidden"] {
+            fs::create_dir(dir.join(name)).unwrap();
+            fs::write(dir.join(name).join("file"), "text").unwrap();
+        }
+        let has_landlock = files::version().is_some();
+        let readable = dir.join("readable");
+        let writable = dir.join("writable");
+        let paths = Paths { readable: &[readable.as_path()], writable: &[writable.as_path()] };
+        Sandbox { capabilities: &[], calls: &[Calls::WriteFiles], paths: Some(paths) }.enter().unwrap();
+
+        fs::read(readable.join("file")).unwrap();
+        fs::write(writable.join("file"), "other").unwrap();
+        assert_eq!(fs::write(readable.join("file"), "other").is_err(), has_landlock);
+        assert_eq!(fs::read(dir.join("hidden/file")).is_err(), has_landlock);
+    });
+}
