@@ -83,6 +83,8 @@ pub struct Save {
     /// A single word that identifies the source and changes when it is replaced. The last backup of an
     /// earlier source is retained longer.
     pub origin: String,
+    /// The id of the user who owns the source. Only backups with the same id count for `keep`.
+    pub owner_id: Option<String>,
     /// The number of backups to retain, or `None` to retain all of them.
     pub keep: Option<u32>,
     /// The backup fails if the writers would be frozen for longer, in milliseconds.
@@ -111,6 +113,8 @@ pub struct Backup {
     pub time_ms: u64,
     pub host: String,
     pub origin: String,
+    /// See [`Save::owner_id`].
+    pub owner_id: Option<String>,
     /// The subdirectories of the source.
     pub names: Vec<String>,
     /// Describes related data that is not in the backup. See [`Save::left_out`].

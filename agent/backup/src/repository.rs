@@ -17,6 +17,7 @@ pub(crate) const COMPLETE: &str = "covey";
 pub(crate) const INCOMPLETE: &str = "covey-incomplete";
 /// The prefixes of tags that carry a value.
 pub(crate) const ORIGIN: &str = "origin=";
+pub(crate) const OWNER: &str = "owner=";
 pub(crate) const PAUSE: &str = "pause_ms=";
 /// An incomplete snapshot older than this is considered abandoned by the node that wrote it.
 const MAX_INCOMPLETE_AGE_MS: u64 = 24 * 3_600_000;
@@ -114,7 +115,10 @@ impl Repo {
     /// unused. Such data is therefore only marked at first. A call 23 hours later deletes it if it is still
     /// unused.
     pub(crate) fn tidy(&self, all: &[SnapshotFile], new: &Backup, keep: Option<u32>) -> Result<()> {
-        let (complete, incomplete): (Vec<_>, Vec<_>) = all.iter().partition(|snapshot| is_complete(snapshot));
+        let (mut complete, incomplete): (Vec<_>, Vec<_>) =
+            all.iter().partition(|snapshot| is_complete(snapshot));
+        // A user must not rotate out the backups of an earlier user of the same name.
+        complete.retain(|snapshot| describe(snapshot).owner_id == new.owner_id);
         let backups: Vec<Backup> = complete.iter().map(|snapshot| describe(snapshot)).collect();
         let expired = keep.map(|keep| expired(&backups, &new.id, keep as usize)).unwrap_or_default();
         let abandoned = incomplete.into_iter().filter(|snapshot| {
@@ -148,6 +152,7 @@ pub(crate) fn describe(snapshot: &SnapshotFile) -> Backup {
         time_ms: u64::try_from(snapshot.time.timestamp().as_millisecond()).unwrap_or(0),
         host: snapshot.hostname.clone(),
         origin: tag(ORIGIN).unwrap_or_default().into(),
+        owner_id: tag(OWNER).map(str::to_owned),
         names: snapshot.paths.iter().map(|path| path.trim_start_matches('/').to_owned()).collect(),
         left_out: snapshot.description.iter().flat_map(|text| text.lines()).map(str::to_owned).collect(),
         bytes: summary.map_or(0, |summary| summary.total_bytes_processed),

@@ -24,7 +24,7 @@ use rustic_core::{
 use crate::{
     Error, Fault, Outcome, Result, Save, Writers, nodes,
     pause::paused,
-    repository::{COMPLETE, INCOMPLETE, Indexed, ORIGIN, PAUSE, Repo, describe},
+    repository::{COMPLETE, INCOMPLETE, Indexed, ORIGIN, OWNER, PAUSE, Repo, describe},
     scan::{Entry, Kind, Source, track_writes},
     stage::Stage,
 };
@@ -188,6 +188,9 @@ pub(crate) fn save(
     snapshot.tags = Default::default();
     snapshot.tags.add(COMPLETE.into());
     snapshot.tags.add(format!("{ORIGIN}{}", save.origin));
+    if let Some(id) = &save.owner_id {
+        snapshot.tags.add(format!("{OWNER}{id}"));
+    }
     pause.into_iter().for_each(|tag| snapshot.tags.add(tag));
     snapshot.description = Some(save.left_out.join("\n")).filter(|text| !text.is_empty());
     snapshot.parent = None;

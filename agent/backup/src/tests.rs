@@ -34,6 +34,7 @@ impl<F: FnMut(Moment) -> Vec<PathBuf>> Writers for At<F> {
 struct Site {
     dir: tempfile::TempDir,
     repo: Repo,
+    owner_id: Option<String>,
 }
 
 /// Thresholds that trust all timestamps. `DIRECT` also sends files straight to the store.
@@ -48,7 +49,11 @@ impl Site {
     fn new() -> Site {
         let dir = tempfile::tempdir().unwrap();
         ["store", "source/data"].iter().for_each(|path| fs::create_dir_all(dir.path().join(path)).unwrap());
-        Site { repo: Repo::open_or_create(&store(dir.path()), FIRST_REPOSITORY).unwrap(), dir }
+        Site {
+            repo: Repo::open_or_create(&store(dir.path()), FIRST_REPOSITORY).unwrap(),
+            dir,
+            owner_id: None,
+        }
     }
 
     fn path(&self, path: &str) -> PathBuf {
@@ -83,6 +88,7 @@ impl Site {
             stage: stage.path().into(),
             host,
             origin,
+            owner_id: self.owner_id.clone(),
             keep: Some(2),
             max_pause_ms,
             left_out: Vec::new(),
@@ -143,6 +149,18 @@ fn the_backups_of_all_jobs_of_a_tenant_share_one_allowance() {
 const FILES: &str = r#"mkdir -p a/b a.b empty; head -c 3000000 /dev/urandom > a/big; echo x > 'a/"odd\name'; : > a/b/none; echo 1 > gone
     echo u > suid; chown 7:8 suid; chmod 4751 suid; ln suid a/same; ln -s /etc/passwd link; mkfifo pipe; mknod null c 1 3
     truncate -s 40M sparse; echo end >> sparse; setfattr -n user.k -v v a/b; chmod 1777 empty; echo > ../.used"#;
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_new_owner_rotates_out_no_backups_of_the_earlier_one() {
+    let mut site = Site::new();
+    site.shell("echo 1 > file");
+    for id in ["old", "new", "new"] {
+        site.owner_id = Some(id.into());
+        assert_eq!(site.save(&TRUSTING, |_| {}).owner_id, site.owner_id);
+    }
+    assert_eq!(site.repo.backups().unwrap().len(), 3);
+}
 
 #[testing::needs(root, tools)]
 #[test]

@@ -2,6 +2,7 @@
 //!
 //! - `volumes` turns a client's request into steps on the nodes that have the volumes.
 //! - `step` performs one step on this node, in a process that `process` runs.
+//! - `owned` selects the backups that a user may list and restore.
 //! - `store` obtains the store's credentials.
 //! - `cell_snapshot` takes a snapshot of the cell.
 //! - `snapshots` keeps the cell's snapshots in the store.
@@ -11,6 +12,7 @@
 pub mod cell_snapshot;
 mod contents;
 pub mod moving;
+pub mod owned;
 mod process;
 pub(crate) mod schedule;
 pub mod snapshots;
@@ -172,8 +174,9 @@ fn unexpected() -> Refusal {
 }
 
 fn document(backup: backup::Backup) -> Backup {
-    let backup::Backup { id, time_ms, host, origin, mut names, left_out, bytes, added_bytes, pause_ms } =
-        backup;
+    let backup::Backup {
+        id, time_ms, host, origin, mut names, left_out, bytes, added_bytes, pause_ms, ..
+    } = backup;
     // This empty volume only ties a task to its node. Its name would suggest that the node's paths are in the backup.
     names.retain(|name| name != STAY_VOLUME);
     Backup {
@@ -191,13 +194,21 @@ fn document(backup: backup::Backup) -> Backup {
 
 /// The backups in a repository, newest first.
 pub async fn list(backups: &Backups, repository: String) -> Result<List<Backup>, Refusal> {
+    read_repository(backups, repository).await.map(list_document)
+}
+
+fn list_document(stored: Vec<backup::Backup>) -> List<Backup> {
+    let items = stored.into_iter().map(document).collect();
+    documents::list(clock::now().wall_ms, Coverage::default(), items)
+}
+
+async fn read_repository(backups: &Backups, repository: String) -> Result<Vec<backup::Backup>, Refusal> {
     let listed = detached(backups, |backups, cancel| async move {
         let store = store::open(&backups).await?;
         let request = backup::Request { store, repository, work: backup::Work::List };
         process::run(&backups, &backups.lists, request, &cancel).await
     });
-    let items = listed.await?.backups.into_iter().map(document).collect();
-    Ok(documents::list(clock::now().wall_ms, Coverage::default(), items))
+    Ok(listed.await?.backups)
 }
 
 /// Sends a request to a node, which may be this one.

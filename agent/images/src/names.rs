@@ -122,12 +122,19 @@ impl Images {
     }
 
     /// Like `resolve`, but for a job that `user` submits. An image that they have pulled or uploaded takes
-    /// precedence, unless an admin has set the name since.
-    pub async fn resolve_for(&self, text: &str, user: Option<&str>) -> Result<String, Refusal> {
+    /// precedence, unless an admin has set the name since. Images from before `user_since_ms` are ignored,
+    /// because they belong to an earlier user of the same name.
+    pub async fn resolve_for(
+        &self,
+        text: &str,
+        user: Option<&str>,
+        user_since_ms: u64,
+    ) -> Result<String, Refusal> {
         if let (Some(user), Some(shared)) = (user, self.0.registries.reference(text))
             && shared.digest().is_none()
             && let Ok(own) = user_image_name(&shared, user)
             && let Ok((pulled_ms, image)) = self.look_up(&own).await
+            && pulled_ms >= user_since_ms
             && !self.look_up(&shared).await.is_ok_and(|(set_ms, _)| set_ms >= pulled_ms)
         {
             self.mark_used(Pinned(&image));

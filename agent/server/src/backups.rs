@@ -7,7 +7,7 @@ mod download;
 mod settings;
 
 use agent_control::backups::{
-    Backups, WORKING_INTERVAL, cell_snapshot::Extra, list, snapshots, step, volumes,
+    Backups, WORKING_INTERVAL, cell_snapshot::Extra, list, owned, snapshots, volumes,
 };
 use api::{JobName, calls, documents::backups::SnapshotPart};
 use ledger::BackupStep;
@@ -33,7 +33,7 @@ impl DirectHandler for calls::ListBackups {
 
     async fn respond(self, cx: &Context<'_>, backups: &Backups, client: Client<'_>) -> Responded<Self> {
         let task = volume_key(cx, &self.job, self.index).await;
-        with_progress(client.out, list(backups, step::repository(&task))).await
+        with_progress(client.out, owned::list(backups, &cx.stamp.principal, &task)).await
     }
 }
 

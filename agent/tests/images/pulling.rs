@@ -242,11 +242,11 @@ async fn a_name_that_a_user_pulls_counts_for_him_alone() {
     nodes[0].images.name_pulled_image(&name, Pinned(&his.to_string()), &pulled.fetched).await;
     for node in &nodes {
         for (user, image) in [(Some("ann"), his), (Some("bob"), shared), (None, shared)] {
-            assert_eq!(node.images.resolve_for(&name, user).await.unwrap(), image.to_string(), "{user:?}");
+            assert_eq!(node.images.resolve_for(&name, user, 0).await.unwrap(), image.to_string(), "{user:?}");
         }
     }
     let newer = load(&nodes[1], &name, 3, &[100_000]);
-    assert_eq!(nodes[0].images.resolve_for(&name, Some("ann")).await.unwrap(), newer.to_string());
+    assert_eq!(nodes[0].images.resolve_for(&name, Some("ann"), 0).await.unwrap(), newer.to_string());
 }
 
 #[testing::needs(root)]

@@ -286,6 +286,48 @@ fn every_verb_has_a_request() {
     assert_eq!(calls::verbs().iter().find(|verb| !tried.contains(verb)), None, "add it to CALLS");
 }
 
+/// Calls that reach into a job. Their action is `entering`, so the receiving node checks the job's rights.
+const ENTER_DIRECTLY: &str =
+    "Exec CopyOut CopyIn PortForward RemoveVolumes MoveVolumes EvacuateVolumes AccessFiles
+    BackUpVolumes RestoreVolumes";
+/// Calls that propose a command, for which the ledger checks the job's rights.
+const ENTER_BY_COMMAND: &str =
+    "Run RunAll Stop Restart Scale DeleteJob Trigger ControlUpdate SetSecret RemoveSecret
+    ForgetVolumes StartEmpty RenameVolumes";
+/// Calls that are no way into a job. An image name is private to its user, and a job keeps the digest that it was
+/// submitted with.
+const STAY_OUTSIDE: &str = "ListUsers ListQuotas CreateHttpKey EndHttpKeys ListAlerts SetAlerts RemoveRule ListBackups
+    ShowCell SummarizeCell ShowRotation ShowUpgrade ExplainJob ExplainTask ListFits ListProblems Predict PredictMore
+    Advise Diagnose ListImages InspectImage PullImage UploadImage ListJobs FindJobs ShowJob SummarizeJob ListVersions
+    DiffJobs Watch ListNodes SummarizeNode ListEvents ShowUsage ShowSeries ShowPastUsage Sql ListTables Export ShowTop
+    ShowMetrics ListSecrets ListTasks ShowTask ListEndpoints Logs ListVolumes";
+
+#[test]
+fn every_call_of_a_user_declares_whether_it_is_a_way_into_a_job() {
+    let samples = calls();
+    for call in calls::all().filter(|call| !matches!(call.verb.need(), Need::Admin | Need::Local)) {
+        let name = call.name;
+        let is_in = |list: &str| list.split_whitespace().any(|listed| listed == name);
+        let lists = [ENTER_DIRECTLY, ENTER_BY_COMMAND, STAY_OUTSIDE].into_iter().filter(|list| is_in(list));
+        assert_eq!(lists.count(), 1, "is {name} a way into a job? Add it to one of the lists");
+
+        let own = samples.iter().filter(|(_, sample)| sample.metadata().name == name);
+        let enters: Vec<bool> = own.map(|(_, sample)| sample.action("ann").enters_job).collect();
+        if is_in(ENTER_DIRECTLY) {
+            assert!(!enters.is_empty() && !enters.contains(&false), "{name} must use `entering`");
+        } else {
+            assert!(
+                !enters.contains(&true) && call.route != calls::route::Kind::Attach,
+                "{name} enters a job"
+            );
+        }
+        assert!(
+            !is_in(ENTER_BY_COMMAND) || call.route == calls::route::Kind::Change,
+            "{name} has no command"
+        );
+    }
+}
+
 /// Otherwise the table in the documentation could lack a verb.
 #[test]
 fn each_call_declares_the_verbs_that_it_uses() {

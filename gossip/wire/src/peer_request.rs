@@ -52,6 +52,8 @@ pub struct ForwardedRequest {
     pub task: Option<TaskKey>,
     /// The run to read, for `Logs`. Defaults to the newest.
     pub run: Option<String>,
+    /// For calls that attach to a task, the rights of a caller who is not an admin. A worker cannot look them up.
+    pub rights: Option<BTreeSet<String>>,
 }
 
 /// The role in which a node receives a forwarded request.

@@ -236,6 +236,9 @@ pub struct Ledger {
     /// Users whose access was revoked. Their names stay reserved while they still own anything.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub removed_users: BTreeSet<Principal>,
+    /// When the name of a removed user was last given to a new user, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub reissued_names: BTreeMap<String, u64>,
     /// Resource quotas, by owner and band.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub quotas: BTreeMap<String, BTreeMap<Band, Quota>>,
@@ -296,6 +299,7 @@ impl Default for Ledger {
             tokens: BTreeMap::new(),
             principals: BTreeMap::new(),
             removed_users: BTreeSet::new(),
+            reissued_names: BTreeMap::new(),
             quotas: BTreeMap::new(),
             bounds: BTreeMap::new(),
             ceilings: BTreeMap::new(),
@@ -576,11 +580,13 @@ pub(crate) enum Right<'a> {
     Admin,
     /// The right to change each job in [`Command::documents`], and all rights that its tasks need.
     SubmitJobs,
-    /// The right to change these jobs, and the rights of their identities.
+    /// The right to change these jobs, and all rights that they use (see `access::entering`).
     ChangeJobs(Vec<&'a JobKey>),
-    /// The right to change this job. A teammate does not need the rights of its identity.
+    /// Like `ChangeJobs`, but the job's owner needs no further rights, because the command brings nothing into the job.
+    OperateJob(&'a JobKey),
+    /// The right to change this job. A user does not need the rights that the job uses.
     EndJob(&'a JobKey),
-    /// The right to change the jobs of the secret's owner, and the rights of the identities that use the secret.
+    /// The right to change the jobs of the secret's owner, and the rights of the jobs that use the secret.
     ChangeSecret(&'a SecretKey),
     /// The right to change the jobs of this owner.
     ActForOwner(&'a str),
@@ -604,10 +610,13 @@ impl Command {
     pub(crate) fn right(&self) -> Right<'_> {
         match self {
             Command::Submit { .. } | Command::SubmitAll { .. } => Right::SubmitJobs,
+            Command::ControlUpdate { job, verb: UpdateVerb::Rollback { .. } } => {
+                Right::ChangeJobs(Vec::from([job]))
+            }
             Command::ControlUpdate { job, .. }
             | Command::Trigger { job, .. }
             | Command::Restart { job, .. }
-            | Command::Scale { job, .. } => Right::ChangeJobs(Vec::from([job])),
+            | Command::Scale { job, .. } => Right::OperateJob(job),
             Command::Stop { job, .. } | Command::Delete { job } => Right::EndJob(job),
             Command::SetSecret { secret, .. } | Command::RemoveSecret { secret } => {
                 Right::ChangeSecret(secret)

@@ -3,6 +3,7 @@
 pub(crate) mod bounds;
 pub(crate) mod default_band;
 pub(crate) mod domains;
+pub(crate) mod entering;
 pub(crate) mod identity;
 pub(crate) mod index;
 pub(crate) mod monitoring;

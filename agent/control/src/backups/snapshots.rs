@@ -150,6 +150,7 @@ async fn write(
     let origin = ledger.cell.as_ref().map(|cell| format!("{:.8}", cell.id.0)).unwrap_or_default();
     let keep = Some(ledger.settings.backups.snapshots.as_ref().map_or(DEFAULT_KEPT_BACKUPS, |it| it.keep));
     let save = Save {
+        owner_id: None,
         source,
         stage,
         host: backups.cell.own_name(),

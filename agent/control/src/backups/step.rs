@@ -215,7 +215,8 @@ impl LocalStep {
         let left_out = contents::left_out(backups, &self.index);
         let allowance = self.allowance(&store).await?;
         let limit = allowance.as_ref().map(|allowance| format!("{} MiB", allowance.bytes >> 20));
-        let save = Save { source, stage: work.into(), host, origin, keep, max_pause_ms, left_out, allowance };
+        let owner_id = backups.cell.state().owner_id(&job.owner);
+        let save = Save { source, stage: work.into(), host, origin, owner_id, keep, max_pause_ms, left_out, allowance };
         let saved = self.process(store, Work::Save(save)).await;
         if let (Err(refusal), Some(limit)) = (&saved, limit)
             && refusal.code == ErrorCode::OverQuota

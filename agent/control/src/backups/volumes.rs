@@ -18,7 +18,7 @@ use placement::{view::NodeStatus, volume_affinity::KnownVolumes};
 use tokio::time::{Instant, sleep};
 use wire::backups::{BackupRequest, BackupResponse, Holder, Step};
 
-use super::{Backups, ask, step, unexpected};
+use super::{Backups, ask, owned, step, unexpected};
 use crate::{errors::no_quorum, roster::find_node};
 
 /// How long the placer may take to learn of a change of volumes.
@@ -261,6 +261,7 @@ pub async fn restore(
     if let (Some(node), false) = (alive.last(), replace) {
         return Err(step::already_exists(volume_key, &backups.cell.name(*node)));
     }
+    let backup = owned::choose(backups, by, volume_key, backup).await?;
     let node = on.or(alive.last().copied()).unwrap_or(backups.cell.me());
     restore_on_node(backups, by, volume_key, node, backup, replace).await
 }

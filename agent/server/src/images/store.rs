@@ -225,7 +225,7 @@ pub(crate) async fn pin(
             message: format!("image `{name}` of job {}: {}", job.name, why.message),
             ..why
         };
-        let image = images.resolve_for(name, namespace(cx)).await.map_err(named)?;
+        let image = images.resolve_for(name, namespace(cx), user_since_ms(cx)).await.map_err(named)?;
         pinned.insert(name.to_owned(), image);
     }
     Ok(pinned)
@@ -244,13 +244,18 @@ pub(crate) async fn config(
     images.charged_to(namespace(cx)).describe_promptly(name, manifest).await
 }
 
+/// When the client got the name of a removed user, or 0 if nobody had the name before.
+fn user_since_ms(cx: &Context<'_>) -> u64 {
+    cx.ledger().reissued_names.get(cx.stamp.principal.owner()).copied().unwrap_or(0)
+}
+
 /// The ports that an image exposes.
 pub(crate) async fn ports(cx: &Context<'_>, images: &Images, name: &str) -> Result<ImagePorts, Refusal> {
     // Reject `file://` references: resolving one would build an image, which needs a right. Such an image
     // exposes no ports anyway.
     Reference::from_str(name).map_err(invalid)?;
     let images = &images.charged_to(namespace(cx));
-    let pinned = images.resolve_for(name, namespace(cx)).await?;
+    let pinned = images.resolve_for(name, namespace(cx), user_since_ms(cx)).await?;
     let digest = Pinned(&pinned).digest();
     let image = config(cx, images, name, Pinned(&pinned)).await?;
     let ports = image.exposed_ports.iter().filter_map(|port| port.split('/').next()?.parse().ok());

@@ -164,7 +164,7 @@ impl<'a> Context<'a> {
 }
 
 fn for_placer(request: Request) -> ForwardedRequest {
-    ForwardedRequest { request, to: ForwardTarget::Placer, images: None, task: None, run: None }
+    ForwardedRequest { request, to: ForwardTarget::Placer, images: None, task: None, run: None, rights: None }
 }
 
 /// Returns the owner of a new job: the one named in the request, or else the caller.

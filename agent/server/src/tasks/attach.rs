@@ -109,6 +109,7 @@ pub(crate) async fn serve_client(
     };
     cx.forwarded.to = ForwardTarget::Node;
     cx.forwarded.task = Some(task);
+    cx.forwarded.rights = cx.cell.state().vouched_rights(&cx.stamp.principal);
     if node != cx.cell.me() {
         return relay(&cx, node, read, out).await;
     }
@@ -170,13 +171,17 @@ async fn begin(
 ) -> Answered {
     let Context { cell, stamp, .. } = local.cx;
     let job = &local.about.job;
-    // A worker knows no rights, and relies on the check by the full node that forwarded the request.
-    if !local.over && !cell.peers.is_worker_here() {
+    if !local.over {
         // Check the running container itself, because the ledgers consulted so far may not know its version.
         let copy = local.run.copy();
         let container = local.tasks.node.read(move |core| core.container_settings(copy)).await.flatten();
         let gone = || Refusal::new(ErrorCode::NotFound, format_args!("{job} is no longer running"), None);
-        cell.state().authorize_container(&stamp.principal, job, &container.ok_or_else(gone)?)?;
+        let container = container.ok_or_else(gone)?;
+        if !cell.peers.is_worker_here() {
+            cell.state().authorize_container(&stamp.principal, job, &container)?;
+        } else if let Some(vouched) = &local.cx.forwarded.rights {
+            cell.state().authorize_vouched(&stamp.principal, vouched, job, &container)?;
+        }
     }
     call.attach(local, read, &mut Sink::new(out, None)).await
 }

@@ -1,29 +1,16 @@
-//! The rights of tasks with an identity, and the checks that stop a task or a teammate from escalating
-//! privileges through a job (PROTOCOL 301 to 303).
+//! The rights of tasks with an identity (PROTOCOL 301).
 
-use alloc::{
-    collections::BTreeSet,
-    format,
-    string::{String, ToString},
-    vec::Vec,
-};
+use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
 
 use model::{
     error::{ErrorCode, Refusal},
-    ids::{JobKey, Principal, base_name, fingerprint},
-    job::{
-        Job, Template,
-        container::{Container, Source},
-        document::{identity_in, task_tables},
-    },
+    ids::{Principal, fingerprint},
+    job::document::identity_in,
 };
 use serde_json::Value;
 
-use super::grants::{container_rights, covered, is_right, known_rights};
-use crate::{Command, JobRecord, Ledger, ROOT, Right, Role};
-
-/// covey's own jobs and secrets belong to root, and their names begin with this.
-const OWN_PREFIX: &str = "covey-";
+use super::grants::{covered, is_right, known_rights};
+use crate::{Command, JobRecord, Ledger};
 
 impl Ledger {
     /// Returns the task's job if that job currently has an identity.
@@ -111,136 +98,15 @@ impl Ledger {
         Ok(())
     }
 
-    /// Checks the additional rights that a command needs because of identities, beyond the right to change
-    /// the owner's jobs.
+    /// Checks the `identity` of each job that a command submits.
     pub(crate) fn authorize_identities(
         &self,
         principal: &Principal,
         command: &Command,
     ) -> Result<(), Refusal> {
-        let mut touched: Vec<(&JobKey, Option<&Value>)> = Vec::new();
         for (key, document) in command.documents() {
             if let Some(listed) = identity_in(document) {
                 self.authorize_identity(principal, &key.owner, &key.name, &listed)?;
-            }
-            touched.push((key, Some(document)));
-        }
-        match command.right() {
-            // A teammate gains no rights by stopping a job.
-            Right::EndJob(_) if !principal.is_task() => {}
-            Right::EndJob(job) => touched.push((job, None)),
-            Right::ChangeJobs(jobs) => touched.extend(jobs.into_iter().map(|job| (job, None))),
-            Right::ChangeSecret(secret) => return self.authorize_secret(principal, secret),
-            Right::Admin | Right::SubmitJobs | Right::ActForOwner(_) => {}
-        }
-        let owners: BTreeSet<&str> = touched.iter().map(|(key, _)| key.owner.as_str()).collect();
-        owners.into_iter().try_for_each(|owner| {
-            let of_owner = touched.iter().filter(|(key, _)| key.owner == owner);
-            self.authorize_linked(principal, owner, of_owner.copied())
-        })
-    }
-
-    /// Checks that a principal who may change the owner's jobs may also enter this job or change its volumes.
-    ///
-    /// # Errors
-    /// Returns `denied` if the job, or a job that shares volumes with it, has rights that the principal
-    /// lacks.
-    pub fn authorize_entry(&self, principal: &Principal, job: &JobKey) -> Result<(), Refusal> {
-        self.authorize_linked(principal, &job.owner, [(job, None)].into_iter())
-    }
-
-    /// Checks that a principal may enter a running container, whose version this ledger may not know yet.
-    ///
-    /// # Errors
-    /// Returns `denied` with the missing rights.
-    pub fn authorize_container(
-        &self,
-        principal: &Principal,
-        job: &JobKey,
-        container: &Container,
-    ) -> Result<(), Refusal> {
-        if self.has_all_of(principal, &job.owner) {
-            return Ok(());
-        }
-        let what = format!("the job {job}");
-        self.require(principal, &what, container.identity.clone().unwrap_or_default())?;
-        if principal.is_task() {
-            self.require(principal, &what, container_rights(container))?;
-            check_no_links(&what, container)?;
-        }
-        Ok(())
-    }
-
-    /// Whether the principal already has every right that the owner's jobs could give them.
-    fn has_all_of(&self, principal: &Principal, owner: &str) -> bool {
-        principal.0 == owner || self.role(principal) == Some(Role::Admin)
-    }
-
-    /// Checks the jobs, and all jobs that share a volume or an alloc with them. Each job is paired with its
-    /// new document, if any.
-    fn authorize_linked<'a>(
-        &self,
-        principal: &Principal,
-        owner: &str,
-        jobs: impl Iterator<Item = (&'a JobKey, Option<&'a Value>)>,
-    ) -> Result<(), Refusal> {
-        if self.has_all_of(principal, owner) {
-            return Ok(());
-        }
-        let mut names = BTreeSet::new();
-        let mut even_if_ended = BTreeSet::new();
-        for (key, new) in jobs {
-            if principal.is_task() {
-                check_not_reserved(key)?;
-            }
-            // A submission replaces an ended job, but a restart revives it, so its rights still matter.
-            even_if_ended.extend(new.is_none().then_some(key));
-            let old = self.jobs.get(key).map(|record| &*record.document);
-            names.extend(
-                new.into_iter().chain(old).flat_map(|document| links(key, document)).map(String::from),
-            );
-        }
-        let mut linked = self.jobs_of(owner).filter(|(key, record)| {
-            links(key, &record.document).any(|name| names.contains(name))
-                && (even_if_ended.contains(key) || !record.is_ended())
-        });
-        linked.try_for_each(|(key, record)| self.authorize_versions(principal, key, record))
-    }
-
-    /// Checks the rights of every job that uses the secret, because a secret can hold code or configuration
-    /// for those jobs.
-    fn authorize_secret(&self, principal: &Principal, secret: &JobKey) -> Result<(), Refusal> {
-        if self.has_all_of(principal, &secret.owner) {
-            return Ok(());
-        }
-        if principal.is_task() {
-            check_not_reserved(secret)?;
-        }
-        let mut users =
-            self.jobs_of(&secret.owner).filter(|(_, job)| job.needed_secrets().contains(&secret.name));
-        users.try_for_each(|(key, record)| self.authorize_versions(principal, key, record))
-    }
-
-    /// Checks that a task has all of a job's rights, or that a teammate has the rights in its identity. Every
-    /// version is checked, because any of them may still be running or may run again with another version's
-    /// settings.
-    fn authorize_versions(
-        &self,
-        principal: &Principal,
-        key: &JobKey,
-        record: &JobRecord,
-    ) -> Result<(), Refusal> {
-        for known in record.versions.iter().rev() {
-            if !principal.is_task() && !known.document.mentions("\"identity\"") {
-                continue;
-            }
-            let document = known.document.value();
-            let what = format!("version {} of the job {key}", known.version.number);
-            self.require(principal, &what, identity_in(&document).unwrap_or_default())?;
-            if principal.is_task() {
-                let job = known.document.job()?;
-                self.require(principal, &what, self.missing_for_job(principal, &key.owner, &job))?;
-                job.templates().try_for_each(|task| check_no_links(&what, &task.container))?;
             }
         }
         Ok(())
@@ -250,7 +116,7 @@ impl Ledger {
         rights.into_iter().filter(|right| !self.has_right(principal, right)).collect()
     }
 
-    fn require(
+    pub(super) fn require(
         &self,
         principal: &Principal,
         what: &str,
@@ -260,7 +126,7 @@ impl Ledger {
         if missing.is_empty() { Ok(()) } else { Err(self.lacks(principal, what, &missing)) }
     }
 
-    fn lacks(&self, principal: &Principal, what: &str, rights: &[String]) -> Refusal {
+    pub(super) fn lacks(&self, principal: &Principal, what: &str, rights: &[String]) -> Refusal {
         if principal.is_task() {
             return self.task_lacks(principal, what, rights);
         }
@@ -269,48 +135,4 @@ impl Ledger {
         let hint = format!("an admin can grant it: covey grant {who} {rights}");
         Refusal::denied(format_args!("`{who}` lacks rights that {what} needs: {rights}"), &hint)
     }
-}
-
-/// Returns the job's own name, the jobs whose volumes or namespaces it uses, and its alloc set. Two jobs that
-/// have one of these names in common can share files.
-fn links<'a>(key: &'a JobKey, document: &'a Value) -> impl Iterator<Item = &'a str> {
-    let others = task_tables(document)
-        .flat_map(|task| [&task["volumes_of"], &task["sidecar_of"]])
-        .chain([&document["alloc"]]);
-    others.filter_map(Value::as_str).chain([base_name(&key.name)])
-}
-
-/// Rejects covey's own jobs and secrets, so that a task owned by root cannot reach the proxy or the
-/// certificate keys.
-fn check_not_reserved(key: &JobKey) -> Result<(), Refusal> {
-    if key.owner != ROOT || !key.name.starts_with(OWN_PREFIX) {
-        return Ok(());
-    }
-    let message = format_args!("a task may not use {key}: names that begin with `{OWN_PREFIX}` are covey's");
-    Err(Refusal::denied(message, "choose another name"))
-}
-
-/// Checks the extra restrictions on a job that a task submits.
-pub(crate) fn check_job_of_task(key: &JobKey, job: &Job) -> Result<(), Refusal> {
-    for Template { container, .. } in job.templates() {
-        for name in container.files.secret_names() {
-            check_not_reserved(&JobKey { owner: key.owner.clone(), name: name.to_string() })?;
-        }
-        check_no_links(&format!("the job {key}"), container)?;
-    }
-    Ok(())
-}
-
-/// Requires `no_links` on every host path. The node follows symlinks with the owner's rights, and the task
-/// may have created one. `what` names the container's job in the error.
-fn check_no_links(what: &str, container: &Container) -> Result<(), Refusal> {
-    let mut volumes = container.volumes.iter();
-    let Some(volume) = volumes.find(|it| matches!(it.source, Source::Host(_)) && !it.no_links) else {
-        return Ok(());
-    };
-    let message = format_args!(
-        "a task may use paths of the node only without symbolic links, and {what} allows them at {}",
-        volume.path
-    );
-    Err(Refusal::denied(message, "add no_links = true to that volume"))
 }

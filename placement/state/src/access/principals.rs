@@ -18,6 +18,7 @@ use model::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::owner_ids::new_owner_id;
 use crate::{
     Access, Answer, Ledger, Rejection, UnknownFields,
     answer::{CHANGED, UNCHANGED},
@@ -74,6 +75,9 @@ impl TokenRecord {
 /// A user or an admin who has logged in.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrincipalRecord {
+    /// Distinguishes the user from all others who have had or will have the same name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
     pub role: Role,
     /// Time of the first login, milliseconds since 1970.
     pub created_ms: u64,
@@ -101,7 +105,7 @@ impl PrincipalRecord {
     /// Creates a record without logins or grants.
     pub(crate) fn new(role: Role, created_ms: u64, by: Option<Principal>) -> PrincipalRecord {
         let (logins, grants, unknown_fields) = Default::default();
-        PrincipalRecord { role, created_ms, by, logins, restored: false, grants, unknown_fields }
+        PrincipalRecord { id: None, role, created_ms, by, logins, restored: false, grants, unknown_fields }
     }
 }
 
@@ -174,7 +178,7 @@ impl Ledger {
             return Err(AccessReason::TooManyTokens.into());
         }
         if let Some(name) = new.name {
-            self.removed_users.remove(&Principal(name.into()));
+            self.reissue_name(at, name);
         }
         self.tokens.insert(new.hash.into(), record);
         Ok(CHANGED)
@@ -236,8 +240,10 @@ impl Ledger {
             return Err(AccessReason::TooManyUsers.into());
         }
         let mut changed = self.count_use(token_hash, key.into()) || is_new;
-        let record =
-            self.principals.entry(principal.clone()).or_insert(PrincipalRecord::new(role, at.ms, by));
+        let record = self.principals.entry(principal.clone()).or_insert_with(|| PrincipalRecord {
+            id: Some(new_owner_id(at)),
+            ..PrincipalRecord::new(role, at.ms, by)
+        });
         if !record.logins.iter().any(|login| login.key == key) {
             record.logins.push(Login { key: key.into(), at_ms: at.ms });
             let old = record.logins.len().saturating_sub(MAX_LOGINS);

@@ -14,7 +14,7 @@ use model::{
 };
 use serde_json::Value;
 
-use super::{grants, identity::check_job_of_task, principals::ROOT};
+use super::{grants, principals::ROOT};
 use crate::{Command, Ledger, Right, role::Role};
 
 impl Ledger {
@@ -55,12 +55,14 @@ impl Ledger {
             };
             self.authorize_job(principal, &key.owner, &job)?;
             self.authorize_growth(principal, key, job.count)?;
-            if principal.is_task() {
-                check_job_of_task(key, &job)?;
-            }
+            self.check_borrowed_rights(principal, key, &job)?;
+        }
+        if role != Role::Admin {
+            self.authorize_domains(&command.documents())?;
         }
         self.authorize_new_tasks(principal, command)?;
-        self.authorize_identities(principal, command)
+        self.authorize_identities(principal, command)?;
+        self.authorize_entered_jobs(principal, command)
     }
 
     /// Whether a principal may change an owner's jobs, as that owner, as a team member, or with the right to
@@ -153,7 +155,9 @@ impl Ledger {
             Right::ChangeJobs(jobs) => {
                 jobs.into_iter().try_for_each(|job| self.check_may_change(principal, job))
             }
-            Right::EndJob(key) | Right::ChangeSecret(key) => self.check_may_change(principal, key),
+            Right::OperateJob(key) | Right::EndJob(key) | Right::ChangeSecret(key) => {
+                self.check_may_change(principal, key)
+            }
             Right::ActForOwner(owner) => {
                 self.check_may_change(principal, &JobKey { owner: owner.into(), name: "*".into() })
             }

@@ -189,6 +189,40 @@ impl Ledger {
         all
     }
 
+    /// Checks that a non-admin takes no name below or above another owner's domain. The nearest domain at or above
+    /// a name decides, so an admin can delegate a name by submitting a job with it for another owner.
+    pub(crate) fn authorize_domains(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Refusal> {
+        let mut cached = None;
+        for &(key, document) in jobs {
+            for route in routes_in(document) {
+                let taken: &Vec<JobRoute> = cached.get_or_insert_with(|| self.routes());
+                let above = taken.iter().filter(|it| is_within(&route.name, &it.route.name));
+                let rival = match above.max_by_key(|it| it.route.name.len()) {
+                    // `check_domains` rejects the very name of another owner, also for admins.
+                    Some(nearest) if nearest.route.name == route.name || nearest.job.owner == key.owner => {
+                        None
+                    }
+                    Some(nearest) => Some(nearest),
+                    None => taken
+                        .iter()
+                        .find(|it| it.job.owner != key.owner && is_within(&it.route.name, &route.name)),
+                };
+                if let Some(rival) = rival {
+                    let message = format!(
+                        "the domain {} overlaps {}, which belongs to `{}`",
+                        route.name, rival.route.name, rival.job.owner
+                    );
+                    let hint = format!(
+                        "choose another name, or ask an admin to submit the job once: covey run FILE --owner {}",
+                        key.owner
+                    );
+                    return Err(Refusal::conflict(message, &hint));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Checks that these jobs' routes stay within the limits and do not conflict with other jobs.
     pub(crate) fn check_domains(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Rejection> {
         let mut new =
@@ -263,6 +297,11 @@ impl Ledger {
         domains.insert(name.into(), record);
         Ok(CHANGED)
     }
+}
+
+/// Whether `name` is `domain` or a name below it.
+fn is_within(name: &str, domain: &str) -> bool {
+    name.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
 /// Why the ledger rejects a domain, a certificate or their settings.

@@ -73,6 +73,9 @@ pub struct RestoredCell {
 /// A user without their logins.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RestoredUser {
+    /// The id with which the user's backups are tagged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
     pub role: Role,
     pub grants: BTreeSet<String>,
 }
@@ -189,14 +192,16 @@ impl Ledger {
         cell.last_fencing_token.map_or(Ok(()), |token| self.continue_tokens_above(at, token))
     }
 
-    /// Restores a user, unless this cell has removed them or given them a different role.
+    /// Restores a user, unless this cell has removed them, changed their role, or given their name to somebody else.
     fn restore_user(
         &mut self,
         at: &Context<'_>,
         name: &Principal,
         user: &RestoredUser,
     ) -> Result<(), Rejection> {
-        if self.removed_users.contains(name)
+        let is_reissued = self.reissued_names.contains_key(&name.0) && self.owner_id(&name.0) != user.id;
+        if is_reissued
+            || self.removed_users.contains(name)
             || self.principals.get(name).is_some_and(|it| it.role != user.role)
         {
             return Ok(());
@@ -206,6 +211,7 @@ impl Ledger {
             restored: true,
             ..PrincipalRecord::new(user.role, at.ms, at.by.cloned())
         });
+        record.id.clone_from(&user.id);
         record.grants.clear();
         self.grant(name, &user.grants, &BTreeSet::new()).map(drop)
     }

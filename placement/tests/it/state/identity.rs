@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Creates a cell with three users: ann has some rights, bob may change her jobs, and ops is an admin.
-fn cell() -> World {
+pub(super) fn cell() -> World {
     let mut world = three();
     for (number, (name, role)) in
         [("ann", Role::User), ("bob", Role::User), ("ops", Role::Admin)].into_iter().enumerate()
@@ -35,12 +35,12 @@ fn cell() -> World {
     world
 }
 
-fn grant(world: &mut World, who: &str, give: &[&str], take: &[&str]) {
+pub(super) fn grant(world: &mut World, who: &str, give: &[&str], take: &[&str]) {
     let set = |rights: &[&str]| rights.iter().map(ToString::to_string).collect();
     world.entry(Command::Grant { principal: user(who), give: set(give), take: set(take) });
 }
 
-fn user(name: &str) -> Principal {
+pub(super) fn user(name: &str) -> Principal {
     Principal(name.into())
 }
 
@@ -52,7 +52,7 @@ fn task(world: &mut World, owner: &str, identity: Value) -> Principal {
     Principal::of_task(&job(owner, "ctl"), world.key(owner, "ctl", 0), &listed)
 }
 
-fn run(owner: &str, name: &str, keys: Value) -> Command {
+pub(super) fn run(owner: &str, name: &str, keys: Value) -> Command {
     let job = job(owner, name);
     let document = document(name, keys);
     let images = Default::default();
@@ -60,12 +60,12 @@ fn run(owner: &str, name: &str, keys: Value) -> Command {
 }
 
 /// Returns `yes` if the command is authorized, and the error message otherwise.
-fn may(world: &World, who: &Principal, command: &Command) -> String {
+pub(super) fn may(world: &World, who: &Principal, command: &Command) -> String {
     world.ledger.authorize(who, command).map_or_else(|refusal| refusal.message, |()| "yes".into())
 }
 
 #[track_caller]
-fn lacks(world: &World, who: &Principal, command: &Command, right: &str) {
+pub(super) fn lacks(world: &World, who: &Principal, command: &Command, right: &str) {
     let said = may(world, who, command);
     assert!(said.contains("lacks rights") && said.ends_with(right), "{command:?}: {said}");
 }
@@ -161,6 +161,7 @@ fn nobody_gets_more_through_a_job_that_has_more() {
         (&task, "strong", false),
         (&task, "earlier", false),
         (&user("bob"), "ctl", true),
+        (&user("bob"), "unwalled", false),
         (&user("bob"), "strong", false),
         (&user("bob"), "earlier", false),
         (&user("ann"), "strong", true),

@@ -173,6 +173,26 @@ fn a_user_gets_his_rights_back_but_no_login_and_a_removed_one_stays_removed() {
 }
 
 #[test]
+fn backups_follow_a_user_into_a_new_cell_but_not_to_a_new_user_of_the_name() {
+    let mut saved = cell("old");
+    log_in(&mut saved, 1);
+    let id = saved.owner_id("ann").unwrap();
+    let may_use =
+        |ledger: &Ledger, who: &str| ledger.may_use_backup(&Principal(who.into()), "ann", Some(id.as_str()));
+    let mut present = cell("new");
+    assert!(may_use(&present, "root"));
+    restore(&saved, &mut present, 1_000);
+    log_in(&mut present, 2);
+    assert!(may_use(&present, "ann"));
+
+    apply(&mut present, Command::RemoveUser { principal: Principal("ann".into()), login: None });
+    log_in(&mut present, 3);
+    assert!(!may_use(&present, "ann") && may_use(&present, "root"));
+    restore(&saved, &mut present, 1_000);
+    assert!(!may_use(&present, "ann"));
+}
+
+#[test]
 fn fencing_tokens_go_on_above_those_of_the_old_cell_and_of_earlier_restores() {
     let next_token = |ledger: &mut Ledger| {
         let key = TaskKey { uid: Default::default(), index: ledger.applied as u32 };

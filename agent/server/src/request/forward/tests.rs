@@ -150,7 +150,7 @@ fn stop() -> ForwardedRequest {
         id: RequestId("7".into()),
         call: Call::from(calls::Stop { job: JobName { owner: None, name: "web".into() }, index: None }),
     };
-    ForwardedRequest { request, to: ForwardTarget::Placer, images: None, task: None, run: None }
+    ForwardedRequest { request, to: ForwardTarget::Placer, images: None, task: None, run: None, rights: None }
 }
 
 fn done() -> Encoded {

@@ -149,7 +149,9 @@ fn cell(saved: &Ledger, present: &Ledger) -> RestoredCell {
         bounds: saved.bounds.clone(),
         ceilings: saved.ceilings.clone(),
         users: users
-            .map(|(name, it)| (name.clone(), RestoredUser { role: it.role, grants: it.grants.clone() }))
+            .map(|(name, it)| {
+                (name.clone(), RestoredUser { id: it.id.clone(), role: it.role, grants: it.grants.clone() })
+            })
             .collect(),
         removed_users: saved.removed_users.clone(),
         last_fencing_token: (!is_same_cell || last > present.last_fencing_token()).then_some(last),

@@ -1,0 +1,110 @@
+//! Whoever enters a job needs the rights that the job uses, and nobody takes a part of another owner's domain.
+
+use ledger::{Command, UpdateVerb, VolumeStep};
+use model::volume::VolumeKey;
+use serde_json::{Value, json};
+
+use super::identity::{cell, grant, lacks, may, run, user};
+use crate::world::job;
+
+const RIGHT: &str = "kernel.host_users";
+
+fn privileged() -> Value {
+    json!({
+        "task.privileges": {"host_users": true},
+        "task.secrets": ["script"],
+        "task.volumes": [{"name": "data", "path": "/data"}],
+    })
+}
+
+fn with_volumes_of(name: &str) -> Value {
+    json!({"task.volumes_of": name, "task.volumes": [{"name": "data", "path": "/data"}]})
+}
+
+#[test]
+fn neither_a_teammate_nor_the_owner_enters_a_job_that_they_may_not_submit() {
+    let bob = user("bob");
+    for owner in ["ann", "bob"] {
+        let mut world = cell();
+        let key = job(owner, "priv");
+        let volumes = |name| VolumeKey { job: job(owner, name), index: 0 };
+        let commands = [
+            Command::RemoveSecret { secret: job(owner, "script") },
+            Command::Volumes(VolumeStep::Rename { from: volumes("mine"), to: volumes("priv") }),
+            Command::Volumes(VolumeStep::SetAside(volumes("priv"))),
+            Command::ControlUpdate { job: key.clone(), verb: UpdateVerb::Rollback { to: None } },
+            run(owner, "beside", with_volumes_of("priv")),
+        ];
+        world.submit(owner, "priv", privileged());
+        let running = world.clone();
+        world.submit(owner, "priv", json!({}));
+        let updated = world.clone();
+        world.entry(Command::Stop { job: key.clone(), index: None });
+        assert_eq!(may(&world, &bob, &run(owner, "priv", json!({}))), "yes", "an ended job can be replaced");
+        for mut world in [running, updated, world] {
+            assert!(world.ledger.authorize_entry(&bob, &key).is_err());
+            for command in &commands {
+                lacks(&world, &bob, command, RIGHT);
+            }
+            grant(&mut world, "bob", &[RIGHT], &[]);
+            world.ledger.authorize_entry(&bob, &key).unwrap();
+            for command in &commands {
+                assert_eq!(may(&world, &bob, command), "yes");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_chain_of_plain_jobs_does_not_lead_into_a_privileged_one() {
+    let mut world = cell();
+    world.submit("ann", "priv", privileged());
+    world.submit("ann", "between", with_volumes_of("priv"));
+    let sidecar = run("ann", "last", json!({"task.sidecar_of": "between", "task.share": ["pid"]}));
+    lacks(&world, &user("bob"), &sidecar, RIGHT);
+}
+
+#[test]
+fn a_worker_checks_the_running_container_against_the_vouched_rights() {
+    let mut world = cell();
+    world.submit("ann", "priv", privileged());
+    let key = job("ann", "priv");
+    let container = world.ledger.jobs[&key].job().unwrap().task.container.clone();
+    let enters = [user("ann"), user("bob")].map(|who| {
+        let vouched = world.ledger.vouched_rights(&who).unwrap();
+        ledger::Ledger::default().authorize_vouched(&who, &vouched, &key, &container).is_ok()
+    });
+    assert_eq!(enters, [true, false]);
+}
+
+#[test]
+fn a_teammate_of_root_gets_neither_the_keys_of_the_proxy_nor_where_a_link_leads() {
+    let mut world = cell();
+    grant(&mut world, "bob", &["jobs:root", "host.write:/srv"], &[]);
+    let submits = |owner, keys| may(&world, &user("bob"), &run(owner, "web", keys));
+    assert!(submits("root", json!({"task.secrets": ["covey-proxy.json"]})).ends_with("are covey's"));
+    let mounts = json!({"task.volumes": [{"host": "/srv/a", "path": "/a"}]});
+    assert!(submits("root", mounts.clone()).contains("only without symbolic links"));
+    assert_eq!(submits("ann", mounts), "yes");
+}
+
+#[test]
+fn the_owner_of_a_domain_has_the_names_below_it_unless_an_admin_delegates_one() {
+    let site = |name: &str| json!({"domain": name, "task.ports": ["http"]});
+    let mut world = cell();
+    world.submit("ann", "web", site("shop.example.org"));
+    assert_eq!(may(&world, &user("ops"), &run("bob", "web", site("bob.shop.example.org"))), "yes");
+    world.submit("bob", "web", site("bob.shop.example.org"));
+    for (who, name, expected) in [
+        ("bob", "login.shop.example.org", "belongs to `ann`"),
+        ("bob", "example.org", "belongs to `ann`"),
+        ("bob", "myshop.example.org", "yes"),
+        ("bob", "api.bob.shop.example.org", "yes"),
+        ("ann", "api.bob.shop.example.org", "belongs to `bob`"),
+        ("ann", "login.shop.example.org", "yes"),
+        ("ann", "shop.example.org", "yes"),
+    ] {
+        let said = may(&world, &user(who), &run(who, "web", site(name)));
+        assert!(said.ends_with(expected), "{who}, {name}: {said}");
+    }
+}
