@@ -230,6 +230,8 @@ pub(crate) async fn examine_with(
     }
     peers.sort_by_key(|reach| reach.node);
     let oom_killed = examiner.node.read(|core| core.oom_killed()).await.unwrap_or_default();
+    let mut warnings = examiner.journal.warnings();
+    warnings.extend(examiner.node.read(|core| core.busy_ports_warning()).await.flatten());
     let min_free_disk = examiner.node.read(|core| core.min_free_disk()).await.flatten();
     let slow = examiner.node.read(|core| core.slow_part(clock::now().mono_ms)).await.flatten();
     let certificate = examiner.containers.bundles.parent().and_then(certificate_validity);
@@ -256,7 +258,7 @@ pub(crate) async fn examine_with(
         brake,
         unavailable_volumes,
         held_jobs,
-        warnings: examiner.journal.warnings(),
+        warnings,
         tenant_limits: examiner.journal.tenant_limits(),
         oom_killed,
         missed_backups: examiner.backups.statuses.missed(),

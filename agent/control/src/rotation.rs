@@ -12,6 +12,7 @@ use agent_member::{
     identity::IdentityHandle,
     join::MISSED_HINT,
     journal::Journal,
+    retry::Retry,
 };
 use ledger::Ledger;
 use model::ids::NodeId;
@@ -35,22 +36,26 @@ const MAX_CHECKED_NODES: usize = 8;
 pub async fn follow(cell: Cell, who: IdentityHandle, journal: Journal) {
     let mut applied = cell.ledger.applied_index();
     let mut role = cell.ledger.role();
-    let mut told = String::new();
+    let mut retry = Retry::new(
+        &journal,
+        "this node cannot follow the rotation of the cell's authority yet",
+        RETRY_INTERVAL,
+    );
     loop {
         applied.mark_unchanged();
         role.mark_unchanged();
         let ledger = cell.state();
         let is_open = ledger.rotation.as_ref().is_some_and(|it| it.is_running() || !it.missed.is_empty());
+        let mut pause = RETRY_INTERVAL;
         let must_repeat = match make_move(&cell, &who, &journal, &ledger).await {
             Ok(true) => continue,
-            Ok(false) => is_open && !supply_leader(&cell, &who, &ledger).await,
+            Ok(false) => {
+                retry.reset();
+                is_open && !supply_leader(&cell, &who, &ledger).await
+            }
             Err(error) => {
-                let why =
-                    format!("this node cannot follow the rotation of the cell's authority yet: {error}");
-                if why != told {
-                    tracing::warn!("{why}");
-                    told = why;
-                }
+                // A node that pauses for long could miss the rotation's grace period.
+                pause = retry.failed(error).min(ANSWER_TIMEOUT);
                 true
             }
         };
@@ -58,7 +63,7 @@ pub async fn follow(cell: Cell, who: IdentityHandle, journal: Journal) {
         tokio::select! {
             changed = applied.changed(), if !must_repeat => if changed.is_err() { return },
             Ok(()) = role.changed(), if is_open => {}
-            () = sleep(RETRY_INTERVAL), if must_repeat => {}
+            () = sleep(pause), if must_repeat => {}
         }
     }
 }

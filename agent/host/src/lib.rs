@@ -7,6 +7,7 @@ pub mod clock;
 pub mod compact;
 pub mod own_thread;
 pub mod private_files;
+pub mod reserved_file;
 pub mod root_cause;
 pub mod supervision;
 pub mod sync;

@@ -8,7 +8,9 @@ use std::{
     path::Path,
 };
 
-use redb::{Builder, Database, DatabaseError, backends::FileBackend};
+use redb::{Builder, Database, DatabaseError};
+
+use crate::reserved_file::{Reserve, ReservedFile};
 
 /// The mode of private directories.
 pub const DIRECTORY_MODE: u32 = 0o700;
@@ -25,7 +27,16 @@ pub fn open_file(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(FILE_MODE).open(path)
 }
 
-/// Opens a database, or creates an empty one.
+/// Opens a database with a small reserve of disk space, or creates an empty one.
 pub fn open_database(builder: &Builder, path: &Path) -> Result<Database, DatabaseError> {
-    builder.create_with_backend(FileBackend::new(open_file(path)?)?)
+    open_database_with(builder, path, Reserve::SMALL)
+}
+
+/// Like [`open_database`], with another reserve.
+pub fn open_database_with(
+    builder: &Builder,
+    path: &Path,
+    reserve: Reserve,
+) -> Result<Database, DatabaseError> {
+    builder.create_with_backend(ReservedFile::new(open_file(path)?, reserve)?)
 }

@@ -90,6 +90,15 @@ impl Audit {
         locked(&self.0.recorder).admits(user, clock::now())
     }
 
+    /// Checks that tenants may add entries. While the log cannot be written, they must leave room for those of admins.
+    pub fn admits_tenants(&self) -> Result<(), Refusal> {
+        if locked(&self.0.recorder).unwritten.len() < recorder::MAX_UNWRITTEN / 4 {
+            return Ok(());
+        }
+        let hint = "`covey doctor` says why; try again later, or ask another node: --node HOST:PORT";
+        Err(Refusal::new(ErrorCode::Failed, "this node cannot write its audit log", Some(hint)))
+    }
+
     /// Adds an entry. Does not wait for the disk.
     pub fn record(&self, report: Report) {
         locked(&self.0.recorder).record(report, clock::now());

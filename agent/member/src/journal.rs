@@ -90,13 +90,27 @@ impl Journal {
         match (state.warnings.iter().position(|warned| warned.text.starts_with(&prefix)), text) {
             (Some(at), text) => {
                 state.warnings.remove(at);
-                state.warnings.extend(text.map(|text| NodeWarning { text, at_ms: clock::now().wall_ms }));
+                state.warnings.extend(text.map(|text| NodeWarning {
+                    text,
+                    at_ms: clock::now().wall_ms,
+                    stuck: false,
+                }));
             }
             (None, Some(text)) => {
                 drop(state);
                 self.warn(text);
             }
             (None, None) => {}
+        }
+    }
+
+    /// Like a failure in `warn_while`, but `covey doctor` shows a problem instead of a note.
+    pub(crate) fn report_stuck(&self, what: &str, why: impl Display) {
+        self.warn_while(what, Some(why));
+        let prefix = format!("{what}: ");
+        let mut state = locked(&self.state);
+        for warned in &mut state.warnings {
+            warned.stuck |= warned.text.starts_with(&prefix);
         }
     }
 
@@ -126,7 +140,7 @@ impl Journal {
             if state.warnings.len() == MAX_WARNINGS {
                 state.warnings.pop_front();
             }
-            state.warnings.push_back(NodeWarning { text: record.text.clone(), at_ms });
+            state.warnings.push_back(NodeWarning { text: record.text.clone(), at_ms, stuck: false });
         }
         record.seq = state.next;
         state.next += 1;

@@ -20,6 +20,7 @@ pub mod node_handle;
 pub mod peers;
 pub mod placer_handle;
 pub mod removed;
+pub mod retry;
 pub mod secrets;
 pub mod session;
 pub mod settings;

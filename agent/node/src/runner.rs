@@ -29,7 +29,7 @@ use std::{
 use agent_core::event::{
     ContainerExit, Event, FoundRun, PortsNeeded, RunEvent, RunId, RunOutcome, Signal, StartRun,
 };
-use agent_member::node_handle::NodeHandle;
+use agent_member::{journal::Journal, node_handle::NodeHandle, retry::Retry};
 use host::{clock, sync::locked};
 use model::job::{Check, Health};
 use oci::{
@@ -72,6 +72,7 @@ pub enum ScanError {
 pub struct Runner {
     containers: Arc<Containers>,
     node: NodeHandle,
+    journal: Journal,
     probes: BTreeMap<(RunId, Check), AbortHandle>,
     /// Runs whose ports do not accept connections yet.
     awaited: BTreeMap<RunId, AbortHandle>,
@@ -118,11 +119,11 @@ async fn signal_when_ready(run: RunId, init: Process, signal: i32) {
 const REMOVE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Runner {
-    pub fn new(containers: Arc<Containers>, node: NodeHandle) -> Runner {
+    pub fn new(containers: Arc<Containers>, node: NodeHandle, journal: Journal) -> Runner {
         let probes = BTreeMap::new();
         let awaited = BTreeMap::new();
         let starts = BTreeMap::new();
-        Runner { containers, node, probes, awaited, starts, inits: Arc::default() }
+        Runner { containers, node, journal, probes, awaited, starts, inits: Arc::default() }
     }
 
     /// Finds every run that has a bundle or a cgroup, with its state. Call it once, before the loop starts.
@@ -276,15 +277,17 @@ impl Runner {
         locked(&self.inits).remove(&run);
         let containers = self.containers.clone();
         let node = self.node.clone();
+        let mut retry =
+            Retry::new(&self.journal, format!("cannot remove the container {run}"), REMOVE_RETRY_INTERVAL);
         spawn_for(run, async move {
             loop {
                 let containers = containers.clone();
-                match spawn_blocking(move || containers.remove(run, outcome)).await {
+                let pause = match spawn_blocking(move || containers.remove(run, outcome)).await {
                     Ok(Ok(())) => break,
-                    Ok(Err(why)) => tracing::warn!("cannot remove {run} yet: {why}"),
-                    Err(_) => tracing::warn!("the removal of {run} was interrupted"),
-                }
-                sleep(REMOVE_RETRY_INTERVAL).await;
+                    Ok(Err(why)) => retry.failed(why),
+                    Err(_) => retry.failed("the removal was interrupted"),
+                };
+                sleep(pause).await;
             }
             node.tell(Event::Run { run, event: RunEvent::Removed });
         });

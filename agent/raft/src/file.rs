@@ -14,7 +14,7 @@ use std::{
     thread,
 };
 
-use host::{compact::compact, private_files, supervision::unsupervised};
+use host::{compact::compact, private_files, reserved_file::Reserve, supervision::unsupervised};
 use model::ids::NodeId;
 use parking_lot::{Mutex, RwLock};
 use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, TableDefinition, TableError};
@@ -118,6 +118,10 @@ impl LedgerFile {
         self.inner.close();
     }
 
+    pub(crate) fn path(&self) -> &Path {
+        &self.inner.path
+    }
+
     /// Watches whether the disk is stalled.
     pub(crate) fn stalled(&self) -> watch::Receiver<bool> {
         self.inner.stalled.subscribe()
@@ -203,7 +207,8 @@ impl Inner {
         let mut builder = Database::builder();
         // The file is small, so all of it is read once, to detect damaged pages.
         builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true);
-        let opened = self.guard("the file", || private_files::open_database(&builder, &self.path))?;
+        let opened = self
+            .guard("the file", || private_files::open_database_with(&builder, &self.path, Reserve::LEDGER))?;
         let mut database = opened.map_err(|e| self.cannot_open(e))?;
         let meta =
             |what, key| self.guard(what, || get(&database, META, key))?.map_err(|e| self.not_a_ledger(e));

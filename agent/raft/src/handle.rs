@@ -10,7 +10,7 @@ use std::{
     },
 };
 
-use host::{clock, supervision};
+use host::{clock, reserved_file::ReserveState, supervision};
 use ledger::{Answer, CellGeneration, Entry, Ledger};
 use model::{ids::NodeId, job::Job};
 use openraft::Raft;
@@ -68,6 +68,11 @@ impl fmt::Debug for LedgerHandle {
 }
 
 impl LedgerHandle {
+    /// Returns whether the disk is full, and the ledger has used much of the space that it allocated in advance.
+    pub fn is_reserve_low(&self) -> bool {
+        self.view.log_bytes.reserve() == ReserveState::Low
+    }
+
     /// Opens or creates `ledger.redb`. When this returns, a sole voter leads and has applied its whole log.
     /// Must run in a tokio runtime.
     pub async fn open(path: &Path, node: NodeId) -> Result<LedgerHandle, ProposeError> {

@@ -34,6 +34,8 @@ const MAX_BATCH_ENTRIES: usize = 1024;
 const MAX_BATCH_BYTES: usize = 1 << 20;
 /// Time between two attempts to restart the core.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause grows up to this, because each attempt reads the whole file.
+const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Entries to commit together.
 #[derive(Debug)]
@@ -196,6 +198,7 @@ impl RaftSupervisor {
     ) -> End {
         // A core that failed right after its start is not restarted immediately.
         let mut wait = self.started.elapsed() < RETRY_INTERVAL;
+        let mut pause = RETRY_INTERVAL;
         loop {
             // This fails only if the core panicked, in which case it has stopped anyway.
             let _ = self.raft.shutdown().await;
@@ -205,7 +208,8 @@ impl RaftSupervisor {
                     Err(new) => error = new,
                 }
             }
-            let mut again = std::pin::pin!(sleep(RETRY_INTERVAL));
+            let mut again = std::pin::pin!(sleep(pause));
+            pause = (pause + pause / 4).min(MAX_RETRY_INTERVAL);
             loop {
                 select! {
                     biased;
@@ -314,6 +318,7 @@ async fn start_core(setup: &Setup) -> Result<Raft<TokioTypeConfig>, ProposeError
     let raft = Raft::new(*node, config.clone(), transport, machine.log(), machine).await;
     let raft = raft.map_err(|e| reason(file, &e))?;
     wait_until_caught_up(&raft, *node).await.map_err(|e| reason(file, &e))?;
+    view.log_bytes.file.get_or_init(|| file.path().to_owned());
     if raft.config().snapshot_policy != openraft::SnapshotPolicy::Never {
         tokio::spawn(limit_log(raft.clone(), view.log_bytes.clone()));
     }

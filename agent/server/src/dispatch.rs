@@ -6,10 +6,13 @@ pub mod peers;
 mod route;
 
 use agent_member::removed;
-use api::{Call, Request, calls::route::Kind};
+use api::{Call, Request, access::Audited, calls::route::Kind};
 use gossip::{frame::FrameError, parts::Part, transport::Stream};
 use ledger::RequestStamp;
-use model::ids::{Principal, RequestId};
+use model::{
+    error::Refusal,
+    ids::{Principal, RequestId},
+};
 use ring::digest::{SHA256, digest};
 use tracing::{Instrument, info_span};
 use web::Caller;
@@ -21,7 +24,7 @@ use crate::{
         connection::{Incoming, Out, Stopped, finish, finish_stream},
         context::Context,
         limits::admit,
-        on_worker,
+        on_worker, pace,
     },
     state::Server,
 };
@@ -56,13 +59,18 @@ pub(crate) async fn serve_call(
     client: Caller,
     server: &Server,
 ) -> Result<(), FrameError> {
-    let (request, _held) = match server.intake.read(&mut read, &client.user).await {
+    let is_tenant = pace::is_tenant(&server.common.cell.state(), &client.user);
+    let intake = if is_tenant { &server.intake } else { &server.admin_intake };
+    let (request, _held) = match intake.read(&mut read, &client.user).await {
         Ok(Some((request, held))) => (sent_by(request, &client.user), held),
         Ok(None) => return Ok(()),
         Err(Stopped::Frame(error)) => return Err(error),
         Err(refused) => return finish(&mut out, Err(refused)).await,
     };
     let request = Request { call: original.unwrap_or(request.call), ..request };
+    if is_tenant && let Err(refusal) = admit_tenant(&request.call, &client.user, server).await {
+        return finish(&mut out, Err(refusal.into())).await;
+    }
     let admitted = on_worker::admits(&server.common.cell, &server.common.identity, &client, &request.call)
         .and_then(|()| admit(&request, server.common.cell.me()))
         .and_then(|stamp| removed::admits(&server.common.identity, &request.call).map(|()| stamp));
@@ -72,6 +80,15 @@ pub(crate) async fn serve_call(
     };
     let span = info_span!("request", id = ?stamp.id.0, user = client.user.name(), call = request.call.metadata().name);
     execute(request, stamp, client, read, out, server).instrument(span).await
+}
+
+/// Waits until a tenant's call may proceed, and checks that the audit log has room for it.
+async fn admit_tenant(call: &Call, tenant: &Principal, server: &Server) -> Result<(), Refusal> {
+    server.pace.wait(tenant, call).await?;
+    match call.action(tenant.owner()).verb.audited() {
+        Audited::IfDenied => Ok(()),
+        Audited::AtStart | Audited::AtEnd => server.audit.admits_tenants(),
+    }
 }
 
 /// Checks the client's rights, runs the handler, and writes the audit log.

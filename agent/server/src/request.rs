@@ -13,5 +13,6 @@ pub(crate) mod gather;
 pub(crate) mod handler;
 pub(crate) mod limits;
 pub mod on_worker;
+pub(crate) mod pace;
 pub(crate) mod read;
 pub(crate) mod sink;

@@ -17,7 +17,7 @@ use crate::{
     images::store::Uploads,
     nodes::Nodes,
     observe::{cell_history::Queries, metrics::Exporter, sql::Statements},
-    request::{context::Common, limits::Intake},
+    request::{context::Common, limits::Intake, pace::Pace},
     tasks::{Tasks, endpoints::Directory},
 };
 
@@ -40,8 +40,11 @@ pub struct Parts {
 pub struct Server {
     pub(crate) common: Common,
     pub(crate) control: Control,
-    /// Limits the memory that clients' requests use.
+    /// Limits the memory that tenants' requests use.
     pub(crate) intake: Intake,
+    /// The same for admins, so that tenants cannot take their memory.
+    pub(crate) admin_intake: Intake,
+    pub(crate) pace: Pace,
     pub(crate) audit: Audit,
     /// The HTTPS site, or `None` if this node has no HTTPS port.
     pub(crate) https: Option<Site>,
@@ -68,6 +71,8 @@ impl Server {
         let queries = Arc::new(Queries::new(handles));
         Server {
             intake: Intake::default(),
+            admin_intake: Intake::default(),
+            pace: Pace::default(),
             node: handles.node.clone(),
             uploads: Uploads::new(images.clone()),
             tasks: Tasks::new(handles, containers.clone()),

@@ -88,7 +88,7 @@ pub(super) fn assemble(config: &Config, opened: &mut Opened) -> Result<Agent, Ag
     info.volumes = containers.storage.volumes.list();
     info.failures = take(&mut opened.state.failures);
 
-    let runner = Runner::new(containers.clone(), opened.node.clone());
+    let runner = Runner::new(containers.clone(), opened.node.clone(), opened.journal.clone());
     let epoch = opened.state.epoch;
     let found = runner.scan()?;
     let (core, first) = restore_core(config, opened, info.clone(), found);

@@ -195,6 +195,9 @@ pub struct NodeWarning {
     pub text: String,
     /// When it last occurred, in milliseconds since 1970.
     pub at_ms: u64,
+    /// Whether an operation has failed for a long time, and is still being retried.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stuck: bool,
 }
 
 /// The size and free space of a node's disk.

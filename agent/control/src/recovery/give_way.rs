@@ -12,6 +12,7 @@ use agent_core::recovery::gives_way;
 use agent_member::{
     cell::Cell,
     dir::{quarantine, remove, write_json},
+    retry::Retry,
 };
 use host::ticks::next_tick;
 use ledger::Surplus;
@@ -58,6 +59,7 @@ async fn follow(recovery: &Recovery, path: &Path) {
     let mut other: Option<(NodeId, bool)> = None;
     let mut ask_at = next_tick(ASK_INTERVAL);
     let mut asked = cell.me();
+    let mut retry = Retry::new(&recovery.journal, "cannot follow the recovered cell", DISK_RETRY_INTERVAL);
     loop {
         tokio::select! {
             Ok(()) = acting.changed() => {
@@ -78,11 +80,11 @@ async fn follow(recovery: &Recovery, path: &Path) {
                 Err(why) if why.code == ErrorCode::NoQuorum => {
                     tracing::debug!("cannot get the cell generation of another node: {why}")
                 }
-                Err(why) => {
-                    recovery.journal.warn(format!("cannot follow the recovered cell: {why}"));
-                    sleep(DISK_RETRY_INTERVAL).await;
-                }
+                Err(why) => sleep(retry.failed(why)).await,
             }
+        }
+        if other.is_none() {
+            retry.reset();
         }
         if must_report {
             let reported = report(recovery, path).await;

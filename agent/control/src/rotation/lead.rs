@@ -13,6 +13,7 @@ use agent_member::{
     certificates::hand_authority,
     identity::IdentityHandle,
     journal::{Journal, of_cell},
+    retry::Retry,
     secrets,
 };
 use futures_util::{StreamExt, stream};
@@ -39,6 +40,8 @@ pub async fn run(cell: Cell, who: IdentityHandle, journal: Journal) {
     let mut members = cell.peers.watch();
     // The current stage and its authority, and the monotonic time at which this placer first saw them.
     let mut last = None;
+    let mut retry =
+        Retry::new(&journal, "cannot continue the rotation of the cell's authority", RETRY_INTERVAL);
     loop {
         applied.mark_unchanged();
         members.mark_unchanged();
@@ -50,6 +53,7 @@ pub async fn run(cell: Cell, who: IdentityHandle, journal: Journal) {
             open.filter(|it| it.is_running() || !to_ask(&ledger, &cell.peers.alive()).is_empty())
         else {
             last = None;
+            retry.reset();
             drop(ledger);
             tokio::select! {
                 changed = role.changed() => if changed.is_err() { return },
@@ -67,12 +71,12 @@ pub async fn run(cell: Cell, who: IdentityHandle, journal: Journal) {
         let acts = cell.acting().borrow().is_some_and(|acting| acting.node == cell.me());
         match next_step(&ledger, &seen).filter(|_| acts) {
             Some(step) => match apply_step(&cell, &who, &rotation, step).await {
-                Ok(true) => record(&journal, &rotation, &cell.state()),
-                Ok(false) => sleep(POLL_INTERVAL).await,
-                Err(why) => {
-                    tracing::warn!("retrying a step of the rotation of the cell's authority: {why}");
-                    sleep(RETRY_INTERVAL).await;
+                Ok(true) => {
+                    retry.reset();
+                    record(&journal, &rotation, &cell.state());
                 }
+                Ok(false) => sleep(POLL_INTERVAL).await,
+                Err(why) => sleep(retry.failed(why)).await,
             },
             None => sleep(POLL_INTERVAL).await,
         }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use agent_core::upgrades::choice::{Candidate, Choice, Trial};
-use agent_member::{cell::Cell, journal::Journal};
+use agent_member::{cell::Cell, journal::Journal, retry::Retry};
 use host::sync::locked;
 use ledger::Upgrade;
 use nix::unistd::alarm;
@@ -176,10 +176,11 @@ impl Upgrades {
         sleep(Duration::from_millis(trial.watch_ms)).await;
         // This cannot fail, because `cell` owns the sender.
         let _ = cell.acting().wait_for(Option::is_some).await;
+        let mut retry = Retry::new(journal, "cannot save the new binary", RETRY_INTERVAL);
         while let Err(why) = on_disk(binaries, |it| it.change_choice(Choice::confirm_trial)).await {
-            journal.warn(format!("cannot save the new binary: {why}"));
-            sleep(RETRY_INTERVAL).await;
+            sleep(retry.failed(why)).await;
         }
+        retry.reset();
         alarm::cancel();
         journal.node("upgraded", format!("covey {} is healthy on this node", trial.binary.version));
         let _alone = self.changing_files.lock().await;

@@ -6,6 +6,7 @@ use model::{
     text::truncate,
 };
 use serde_json::json;
+use wire::diagnosis::NodeWarning;
 
 use super::{
     NodeCore,
@@ -22,6 +23,10 @@ use crate::{
 /// The maximum length of a reason. Errors may quote text from the job, and the reasons of all tasks must fit
 /// in one report.
 const MAX_REASON_BYTES: usize = 1_000;
+/// After this many busy ports in a row, the search continues in another part of the range.
+const MAX_ADJACENT_BUSY_PORTS: u32 = 5;
+/// After this many busy ports in a row, each further one is a failed start, with a backoff.
+const MAX_BUSY_PORTS: u32 = 12;
 
 impl NodeCore {
     pub(crate) fn on_run(&mut self, id: RunId, what: RunEvent) {
@@ -36,6 +41,12 @@ impl NodeCore {
         let copy = id.copy();
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         let Some(run) = task.run.as_mut().filter(|r| r.number == id.run) else { return };
+        if matches!(
+            what,
+            RunEvent::Started { .. } | RunEvent::Initializing { .. } | RunEvent::StartFailed { .. }
+        ) {
+            task.busy_ports = 0;
+        }
         match (what, run.stage) {
             (RunEvent::Phase(text), Stage::Starting) if task.goal == Goal::Run => {
                 self.set_reason(copy, &text)
@@ -146,6 +157,10 @@ impl NodeCore {
         let used = self.ports_used(&Default::default());
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         task.run = None;
+        task.busy_ports = task.busy_ports.saturating_add(1);
+        if task.busy_ports > MAX_ADJACENT_BUSY_PORTS {
+            self.ports.jump();
+        }
         let names: Vec<String> =
             task.record.ports.iter().filter(|(_, p)| **p == port).map(|(name, _)| name.clone()).collect();
         let Ok(others) = self.ports.allot(&names, &used, self.now.mono_ms) else {
@@ -154,10 +169,21 @@ impl NodeCore {
         };
         task.record.ports.extend(others);
         task.record.shutdown_ms = None;
+        if task.busy_ports > MAX_BUSY_PORTS {
+            let why = format!("port {port} and all ports tried before it are in use by other processes");
+            return self.after_failure(copy, Fault::External, 0, &why);
+        }
         if let Goal::Restart(_) = task.goal {
             task.goal = Goal::Run;
         }
         self.dirty.insert(copy.key);
+    }
+
+    /// Returns a warning for `covey doctor` while a task finds no free port.
+    pub fn busy_ports_warning(&self) -> Option<NodeWarning> {
+        let is_stuck = self.tasks.values().any(|task| task.busy_ports > MAX_BUSY_PORTS);
+        let text = "cannot start tasks: other processes use the ports that this node allocates";
+        is_stuck.then(|| NodeWarning { text: text.into(), at_ms: self.now.wall_ms, stuck: true })
     }
 
     pub(crate) fn on_exited(&mut self, copy: CopyId, ended: ContainerExit) {

@@ -124,6 +124,8 @@ pub(crate) struct Task {
     pub(crate) depends_since: Option<u64>,
     /// Failures in a row, for the back-off.
     pub(crate) failures: u32,
+    /// Starts in a row that found an allocated port in use.
+    pub(crate) busy_ports: u32,
     /// The number of evictions, which determines the next backoff.
     pub(crate) evictions: u32,
     pub(crate) evicted_for: Option<EvictedFor>,
@@ -272,6 +274,7 @@ impl Task {
             waits_for: None,
             depends_since: None,
             failures: 0,
+            busy_ports: 0,
             evictions: 0,
             evicted_for: None,
             has_image_volumes: false,

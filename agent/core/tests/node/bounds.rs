@@ -24,13 +24,16 @@ struct Node {
     seq: u64,
     refused: Vec<OfferRefusal>,
     failures: Vec<FailureRecord>,
+    starts: usize,
 }
 
 impl Node {
     fn new() -> Node {
-        let core = NodeCore::new(config());
+        let mut config = config();
+        config.ports = 20_000..=31_999;
+        let core = NodeCore::new(config);
         let session = SessionId { placer: 1, agent: 1 };
-        let mut node = Node { core, session, seq: 0, refused: Vec::new(), failures: Vec::new() };
+        let mut node = Node { core, session, seq: 0, refused: Vec::new(), failures: Vec::new(), starts: 0 };
         let activation = Activation { cell: 1, index: 3 };
         let hello = Hello { protocol: PROTOCOL.into(), placer: NodeId(1), activation, nonce: 1 };
         node.tell(Event::Hello { hello, nonce: 1 });
@@ -48,7 +51,11 @@ impl Node {
                 }
                 Action::Welcome(Welcome::Open { session, .. }) => self.session = session,
                 Action::Start(start) => {
-                    let event = RunEvent::StartFailed { reason: "x".repeat(2_000), fault: Fault::Job };
+                    self.starts += 1;
+                    let event = match start.ports.values().next() {
+                        Some(port) => RunEvent::PortBusy { port: *port },
+                        None => RunEvent::StartFailed { reason: "x".repeat(2_000), fault: Fault::Job },
+                    };
                     self.tell(Event::Run { run: start.run, event });
                 }
                 Action::Send(from) => {
@@ -119,4 +126,15 @@ fn a_node_asks_for_another_block_when_three_quarters_of_its_addresses_are_taken(
     assert_eq!(node.core.node_info().network.wanted_blocks, 0);
     node.offer_spec(1, 189, private);
     assert_eq!(node.core.node_info().network.wanted_blocks, 2);
+}
+
+#[test]
+fn a_task_whose_ports_are_all_taken_backs_off_and_becomes_a_problem() {
+    let mut node = Node::new();
+    assert_eq!(node.core.busy_ports_warning(), None);
+    let mut spec = spec("web", Kind::Service);
+    spec.ports = vec!["http".into()];
+    node.offer_spec(1, 0, spec);
+    assert_eq!(node.starts, 13);
+    assert!(node.core.busy_ports_warning().is_some_and(|warning| warning.stuck));
 }

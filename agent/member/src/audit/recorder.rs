@@ -26,7 +26,7 @@ pub(super) const MAX_DAILY_CHANGES: u32 = 20_000;
 const DAY_MS: u64 = 24 * 3_600_000;
 /// The maximum number of entries waiting to be written. Once half of it is reached, only root may make
 /// changes.
-const MAX_UNWRITTEN: usize = 10_000;
+pub(super) const MAX_UNWRITTEN: usize = 10_000;
 const MAX_ARGUMENT_BYTES: usize = 500;
 const MAX_DETAIL_BYTES: usize = 200;
 

@@ -1,5 +1,5 @@
-//! `DIR/reserve`: space that an agent frees when it starts on a full disk. Databases and addresses must be written
-//! at each start.
+//! `DIR/reserve`: space that an agent frees when it starts on a full disk. It is for the small files that are written
+//! at each start. The databases have their own reserves, see `host::reserved_file`.
 
 use std::{
     fs::{self, File},

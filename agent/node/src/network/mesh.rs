@@ -125,6 +125,7 @@ impl MeshHandle {
         let mut applied = cell.ledger.applied_index();
         let mut members = cell.peers.watch();
         let mut has_cell_changed = true;
+        let mut exit_pause = MIN_PAUSE;
         loop {
             let handle = self.clone();
             let changed_cell = has_cell_changed.then(|| cell.clone());
@@ -140,10 +141,14 @@ impl MeshHandle {
                 Ok(()) = members.changed() => true,
                 () = readable(exit) => {
                     // The process may keep exiting, or somebody may be in the middle of deleting its directory.
-                    sleep(MIN_PAUSE).await;
+                    sleep(exit_pause).await;
+                    exit_pause = (exit_pause + exit_pause / 4).min(CHECK_INTERVAL);
                     false
                 }
-                () = tick(CHECK_INTERVAL) => false,
+                () = tick(CHECK_INTERVAL) => {
+                    exit_pause = MIN_PAUSE;
+                    false
+                }
             };
         }
     }

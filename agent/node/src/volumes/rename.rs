@@ -12,6 +12,7 @@ use agent_member::{
     cell::Cell,
     journal::{Journal, of_job},
     node_handle::NodeHandle,
+    retry::Retry,
 };
 use api::EventRecord;
 use host::private_files;
@@ -45,18 +46,19 @@ impl Renamer {
     /// Applies renames as the ledger changes, for the lifetime of the agent.
     pub async fn run(self) {
         let mut applied = self.cell.ledger.applied_index();
+        let mut retry = Retry::new(&self.journal, "cannot rename volumes", RETRY_INTERVAL);
         loop {
             applied.mark_unchanged();
-            if !self.rename_all().await {
-                sleep(RETRY_INTERVAL).await;
+            if let Some(pause) = self.rename_all(&mut retry).await {
+                sleep(pause).await;
             } else if applied.changed().await.is_err() {
                 return;
             }
         }
     }
 
-    /// Attempts all pending renames, and returns whether they are all done.
-    async fn rename_all(&self) -> bool {
+    /// Attempts all pending renames. Returns the pause before the next attempt, unless they are all done.
+    async fn rename_all(&self, retry: &mut Retry) -> Option<Duration> {
         let renames = self.cell.state().volumes.clone();
         let renames: Vec<_> = renames.renames_on(self.cell.me()).collect();
         let mut is_done = true;
@@ -74,9 +76,11 @@ impl Renamer {
                 Err(error) => failure = Some(format!("{from} to {to}: {error}")),
             }
         }
-        is_done &= failure.is_none();
-        self.journal.warn_while("cannot rename volumes", failure);
-        is_done
+        if let Some(why) = failure {
+            return Some(retry.failed(why));
+        }
+        retry.reset();
+        (!is_done).then_some(RETRY_INTERVAL)
     }
 
     /// Stops the tasks that still use the volumes under their old name, and renames the volumes once those have ended.

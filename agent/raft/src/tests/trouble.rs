@@ -2,6 +2,8 @@
 
 use std::{
     fs,
+    io::{self, Seek},
+    os::fd::AsRawFd,
     path::{Path, PathBuf},
 };
 
@@ -324,4 +326,34 @@ async fn a_cleared_file_keeps_its_number_of_commits() {
         file.write(vec![change]).await.unwrap();
     }
     assert_eq!(fs::read_to_string(CommitCount::path(&path)).unwrap().parse(), Ok(2));
+}
+
+#[testing::needs(root)]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_that_another_writer_keeps_full_costs_no_entry_snapshot_or_restart() {
+    let small = Small::new("256m,nr_inodes=16");
+    let path = small.0.path().join("ledger.redb");
+    let mut ledger = LedgerHandle::open(&path, NODE).await.unwrap();
+    ledger.initialize(first()).await.unwrap();
+    let mut hog = fs::File::create(small.0.path().join("hog")).unwrap();
+    // Allocating is quicker than writing.
+    nix::fcntl::posix_fallocate(hog.as_raw_fd(), 0, 240 << 20).unwrap();
+    hog.seek(io::SeekFrom::End(0)).unwrap();
+    let mut fill = || io::copy(&mut io::repeat(0), &mut hog).unwrap_err().kind();
+    assert!((0..16).any(|name| fs::File::create(small.0.path().join(format!("{name}"))).is_err()));
+
+    // Together, the entries are larger than the reserve.
+    let entry = submit("web", 60 << 10);
+    for _ in 0..2 {
+        for _ in 0..100 {
+            assert_eq!(fill(), io::ErrorKind::StorageFull);
+            ledger.propose(&entry).await.unwrap();
+        }
+        let before = ledger.state();
+        ledger.shutdown().await;
+        assert_eq!(fill(), io::ErrorKind::StorageFull);
+        ledger = LedgerHandle::open(&path, NODE).await.unwrap();
+        assert_eq!(ledger.state(), before);
+    }
+    ledger.shutdown().await;
 }

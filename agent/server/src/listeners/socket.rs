@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use agent_member::settings::SOCKET;
+use agent_member::{retry::Retry, settings::SOCKET};
 use gossip::frame::FrameError;
 use ledger::ROOT;
 use model::ids::Principal;
@@ -65,9 +65,12 @@ pub async fn listen(path: &Path) -> Result<UnixListener, ServerError> {
 /// Accepts connections; does not return.
 pub(crate) async fn serve(listener: UnixListener, server: Arc<Server>) {
     let web = Arc::new(OnceLock::new());
+    let mut retry =
+        Retry::new(&server.common.journal, "cannot accept on the local socket", Duration::from_millis(100));
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
+                retry.reset();
                 let server = server.clone();
                 let web = web.clone();
                 tokio::spawn(async move {
@@ -78,10 +81,7 @@ pub(crate) async fn serve(listener: UnixListener, server: Arc<Server>) {
                     }
                 });
             }
-            Err(error) => {
-                tracing::warn!("cannot accept on the local socket: {error}");
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
+            Err(error) => tokio::time::sleep(retry.failed(error)).await,
         }
     }
 }

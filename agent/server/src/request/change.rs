@@ -19,6 +19,7 @@ use super::{
     context::Context,
     encoded::Encoded,
     forward::{ForwardError, forward_with_retry},
+    pace::is_tenant,
 };
 
 /// Handles a call that changes the ledger.
@@ -65,12 +66,25 @@ pub(crate) fn decide<'a>(
         check_is_leader(cx.cell).await?;
         let action = cx.forwarded.request.call.action(cx.stamp.principal.owner());
         authorization::check_rights(&cx.ledger(), &cx.stamp.principal, &action)?;
+        check_reserve(cx)?;
         let _sealing =
             if call.uses_sealed_values() { Some(cx.identity.sealing().read().await) } else { None };
         let document = call.decide(cx).await?;
         let frozen = agent_core::explain::documents::frozen(&cx.ledger());
         Ok(Encoded::new(Envelope::of_change(document, frozen)).cast())
     })
+}
+
+/// Keeps the rest of the ledger's reserve on a full disk for admins and for covey itself.
+fn check_reserve(cx: &Context<'_>) -> Result<(), Refusal> {
+    if is_tenant(&cx.ledger(), &cx.stamp.principal) && cx.cell.ledger.is_reserve_low() {
+        let message = "the placer's disk is full, so the ledger accepts only changes by admins";
+        return Err(Refusal::over_quota(
+            message,
+            "ask an admin to free some space; `covey why` names the node",
+        ));
+    }
+    Ok(())
 }
 
 /// How long to wait until a new leader acts as placer. Before that, it may not have applied all entries that

@@ -11,6 +11,7 @@ use agent_member::{
     dir::{DataDir, HTTP_KEYS, ROTATION_KEYS, SURPLUS, WORKER, if_found, quarantine},
     identity::{Identity, IdentityError, IdentityHandle},
     journal::Journal,
+    retry::Retry,
 };
 use agent_node::recording;
 use tokio::{sync::mpsc::UnboundedSender, time::sleep};
@@ -54,19 +55,23 @@ pub(crate) fn tidy(dir: &DataDir, identity: &Identity) -> Result<bool, AgentErro
 /// Restarts the agent once the node has obtained a certificate for a different role. Never returns.
 pub(crate) async fn follow(cell: Cell, held: IdentityHandle, journal: Journal, ends: UnboundedSender<End>) {
     let was_worker = cell.peers.is_worker_here();
+    let mut retry = Retry::new(&journal, "cannot get a certificate for this node's new role", RETRY_INTERVAL);
     loop {
         let differs =
             || cell.state().roster.get(&cell.me()).is_some_and(|me| me.worker.is_some() != was_worker);
+        if !differs() {
+            retry.reset();
+        }
         tokio::select! {
             () = cell.wait_until(differs) => {}
             () = cell.called_worker.notified() => {}
         }
-        match renew(&cell, &held, was_worker).await {
+        let pause = match renew(&cell, &held, was_worker).await {
             Ok(true) => break,
-            Ok(false) => {}
-            Err(error) => tracing::debug!("no certificate for this node's new role yet: {error}"),
-        }
-        sleep(RETRY_INTERVAL).await;
+            Ok(false) => RETRY_INTERVAL,
+            Err(error) => retry.failed(error),
+        };
+        sleep(pause).await;
     }
     recording::copy_now(journal.history(), &cell).await;
     // If the receiver is gone, the agent is already shutting down.

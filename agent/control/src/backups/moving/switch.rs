@@ -8,7 +8,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use agent_member::{cell::Cell, journal::of_job};
+use agent_member::{cell::Cell, journal::of_job, retry::Retry};
 use api::{EventRecord, JobName, calls};
 use ledger::JobRecord;
 use model::{
@@ -305,9 +305,10 @@ impl Switch {
 
     /// Repeats [`Switch::conclude`] until it succeeds. Holds the claim on the volumes until then.
     pub(super) async fn conclude_with_retries(mut self, backups: Arc<Backups>, _claim: Claim) {
+        let what = format!("cannot finish the move of {}/{}", self.job, self.index);
+        let mut retry = Retry::new(&backups.journal, what, RETRY_INTERVAL);
         while let Err(why) = self.conclude(&backups).await {
-            tracing::warn!("cannot finish the move of {}/{} yet: {why}", self.job, self.index);
-            sleep(RETRY_INTERVAL).await;
+            sleep(retry.failed(why)).await;
         }
     }
 

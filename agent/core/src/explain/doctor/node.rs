@@ -108,7 +108,8 @@ pub(super) fn versions<'a>(nodes: impl Iterator<Item = (&'a str, &'a str)>) -> O
 pub(super) fn warnings(facts: &CellFacts, found: &mut Vec<Finding>) {
     let mut by: BTreeMap<&str, (Vec<String>, u64)> = BTreeMap::new();
     for node in facts.examined.values() {
-        for warned in &node.warnings {
+        found.extend(stuck(node));
+        for warned in node.warnings.iter().filter(|warned| !warned.stuck) {
             let (nodes, at_ms) = by.entry(&warned.text).or_default();
             nodes.push(node.name.clone());
             *at_ms = warned.at_ms.max(*at_ms);
@@ -122,6 +123,21 @@ pub(super) fn warnings(facts: &CellFacts, found: &mut Vec<Finding>) {
         let hint = "follow the warning; a restart of the agent checks again and does not affect containers";
         found.push(note("warning", nodes, text, &means, hint));
     }
+}
+
+/// Operations that a node has been retrying for a long time.
+fn stuck(node: &NodeDiagnosis) -> Option<Finding> {
+    let stuck = node.warnings.iter().filter(|warned| warned.stuck);
+    let mut texts: Vec<&str> = stuck.map(|warned| warned.text.as_str()).collect();
+    if texts.is_empty() {
+        return None;
+    }
+    // Each attempt reorders the warnings, which must not count as a new finding.
+    texts.sort_unstable();
+    let text = format!("{} keeps retrying: {}", node.name, texts.join("; "));
+    let means = "whatever depends on that operation waits";
+    let hint = "remove the cause; the agent then continues by itself";
+    Some(finding("retrying", vec![node.name.clone()], text, means, hint))
 }
 
 /// Disks without IO weights. A hint only, since most machines are set up like this.

@@ -144,7 +144,8 @@ fn orphans_are_reported_with_the_command_that_removes_them() {
 #[test]
 fn equal_warnings_of_several_nodes_are_one_finding() {
     let mut facts = well();
-    let warned = |text: &str, ago_s: u64| NodeWarning { text: text.into(), at_ms: NOW - ago_s * 1000 };
+    let warned =
+        |text: &str, ago_s: u64| NodeWarning { text: text.into(), at_ms: NOW - ago_s * 1000, stuck: false };
     facts.node(1).warnings = vec![warned("no PSI", 600)];
     facts.node(3).warnings = vec![warned("no PSI", 60), warned("its cgroups lie", 7)];
     let found = diagnose(&facts);
@@ -394,7 +395,7 @@ fn a_ledger_is_behind_if_it_lacks_what_others_had_at_the_check_before() {
 fn a_node_pings_all_its_neighbours_in_turn_and_a_note_causes_no_more_checks() {
     let mut facts = well();
     let check = &mut SelfCheck::default();
-    facts.node(1).warnings.push(NodeWarning { text: "it is dark".into(), at_ms: NOW });
+    facts.node(1).warnings.push(NodeWarning { text: "it is dark".into(), at_ms: NOW, stuck: false });
     let neighbours: Vec<_> = (2..9).map(NodeId).collect();
     let mut pinged: BTreeSet<_> = BTreeSet::new();
     for round in 0..4 {
@@ -417,4 +418,14 @@ fn a_slow_node_reports_the_finding_that_placement_reads() {
         SelfCheck::default().judge(facts.node(1).clone(), BTreeMap::new(), &BTreeMap::new(), NOW).unwrap();
     assert_eq!(found[0].kind, model::node::SLOW_NODE);
     assert!(found[0].text.starts_with("n1 is slow: for five minutes, waits for its disk"), "{found:?}");
+}
+
+#[test]
+fn an_operation_that_keeps_failing_is_a_problem_in_the_self_check() {
+    let warning = NodeWarning { text: "cannot write: full".into(), at_ms: NOW, stuck: true };
+    let own = NodeDiagnosis { name: "n1".into(), warnings: vec![warning], ..Default::default() };
+    let found =
+        SelfCheck::default().judge(own, Default::default(), &Default::default(), NOW).unwrap_or_default();
+    let text = "n1 keeps retrying: cannot write: full";
+    assert!(found.iter().any(|finding| finding.severity.is_problem() && finding.text == text), "{found:?}");
 }

@@ -63,6 +63,14 @@ impl Ports {
         self.busy.insert(port, mono_ms + BUSY_PORT_RETRY_MS);
     }
 
+    /// Moves the cursor far ahead, to leave a block of ports that other processes use. The step is the golden section of the range,
+    /// which spreads repeated jumps evenly.
+    pub(crate) fn jump(&mut self) {
+        let length = self.range.len().max(1);
+        let offset = usize::from(self.cursor.saturating_sub(*self.range.start())) + length * 382 / 1000;
+        self.cursor = *self.range.start() + (offset % length) as u16;
+    }
+
     fn after(&self, port: u16) -> u16 {
         if port < *self.range.start() || port >= *self.range.end() { *self.range.start() } else { port + 1 }
     }
