@@ -49,7 +49,7 @@ pub async fn answer(alerts: &Alerts, request: MonitoringRequest) -> Result<Monit
         MonitoringRequest::Metrics { task, select } => {
             MonitoringResponse::Metrics(Box::new(alerts.scraper.of_task(task, select).await))
         }
-        MonitoringRequest::Figures => MonitoringResponse::Figures(alerts.scraper.figures().await),
+        MonitoringRequest::Figures => MonitoringResponse::Figures(alerts.scraper.figures()),
         MonitoringRequest::TakeAlerts(firing) => {
             alerts.hand_over.take(firing)?;
             MonitoringResponse::Taken

@@ -1,12 +1,8 @@
 //! Limits how much work runs at once, so that no single user can take all of it.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, Weak},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
-use host::sync::locked;
+use host::lanes::PerKey;
 use model::{error::Refusal, ids::Principal};
 use placement::whatif::out_of_time;
 use tokio::{
@@ -16,20 +12,12 @@ use tokio::{
 
 /// One semaphore per principal, kept only while it is in use. All tasks of an owner share one semaphore.
 #[derive(Debug, Default)]
-pub struct PerPrincipal<const PERMITS: usize>(Mutex<BTreeMap<Principal, Weak<Semaphore>>>);
+pub struct PerPrincipal<const PERMITS: usize>(PerKey<Semaphore>);
 
 impl<const PERMITS: usize> PerPrincipal<PERMITS> {
     /// Returns the semaphore of the principal's account.
     pub fn semaphore(&self, principal: &Principal) -> Arc<Semaphore> {
-        let principal = &principal.account();
-        let mut each = locked(&self.0);
-        if let Some(known) = each.get(principal).and_then(Weak::upgrade) {
-            return known;
-        }
-        each.retain(|_, room| room.strong_count() > 0);
-        let room = Arc::new(Semaphore::new(PERMITS));
-        each.insert(principal.clone(), Arc::downgrade(&room));
-        room
+        self.0.get(&principal.account().0, || Semaphore::new(PERMITS))
     }
 }
 

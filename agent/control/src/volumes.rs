@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use agent_member::{cell::Cell, handles::Handles, node_handle::NodeHandle};
 use agent_node::{runner::Containers, volumes::Volumes};
+use host::own_thread::in_own_thread;
 use model::{
     error::{ErrorCode, Refusal},
     volume::VolumeKey,
 };
 use serde_json::json;
-use tokio::task::spawn_blocking;
 use wire::peer_request::{VolumeList, VolumeSelector};
 
 use crate::errors::{failed, invalid};
@@ -41,7 +41,7 @@ pub async fn find_or_remove_local(
     remove: bool,
 ) -> Result<VolumeList, Refusal> {
     // Prevents a task from starting to use the volumes between the check and the removal.
-    let quiet = local_volumes.volumes.block_starts().await;
+    let quiet = local_volumes.volumes.block_starts(&of.job.owner).await;
     let VolumeSelector { job, index, name } = of.clone();
     let owner = job.clone();
     let wanted = name.clone();
@@ -49,7 +49,7 @@ pub async fn find_or_remove_local(
     let user = user.ok_or_else(|| invalid("the agent is shutting down"))?;
     let volumes = local_volumes.volumes.clone();
     let bundles = local_volumes.containers.bundles.clone();
-    let done = spawn_blocking(move || {
+    let done = in_own_thread(move || {
         // This thread holds the guard, because it keeps running if the request is cancelled.
         let _quiet = quiet;
         let name = name.as_deref();

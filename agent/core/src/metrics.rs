@@ -24,6 +24,13 @@ const MAX_REGEX_BYTES: usize = 256 << 10;
 /// have dozens of them.
 const MAX_SMALL_REGEX_BYTES: usize = 16 << 10;
 
+/// The maximum size of a series whose labels are compared. Matching one series cannot be interrupted, and its cost
+/// grows with the size.
+const MAX_MATCHED_BYTES: usize = 8 << 10;
+
+/// Called between the steps of an evaluation. An error stops the evaluation, and all later calls must fail too.
+pub type Checkpoint<'a> = &'a dyn Fn() -> Result<(), String>;
+
 /// One sample line, parsed without allocating.
 pub struct Series<'t> {
     /// The metric and its labels, as the task writes them.
@@ -143,6 +150,18 @@ impl Matcher {
             Err(format!("the regular expression `{}` is {why}", label.value))
         };
         Ok(Matcher { metric, labels: labels.into_iter().map(compile).collect::<Result<_, String>>()? })
+    }
+
+    /// Rejects a series that is too costly to match. Skipping it instead could hide errors from an alert.
+    fn check_size(&self, series: &Series<'_>) -> Result<(), String> {
+        if !self.labels.is_empty() && series.id.len() > MAX_MATCHED_BYTES {
+            return Err(format!(
+                "a series of {} has more than {} KiB of labels",
+                self.metric,
+                MAX_MATCHED_BYTES >> 10
+            ));
+        }
+        Ok(())
     }
 
     /// Returns whether the series satisfies all label conditions. The metric name is not compared.

@@ -3,8 +3,10 @@
 //! `supervision::Supervisor` runs the agent's components, and reports when one of them ends. This crate must
 //! not know about cells.
 
+pub mod budget;
 pub mod clock;
 pub mod compact;
+pub mod lanes;
 pub mod own_thread;
 pub mod private_files;
 pub mod reserved_file;

@@ -24,6 +24,7 @@ mod shared_fetch;
 pub mod start;
 mod tenants;
 mod transfer;
+mod turns;
 mod variants;
 mod workers;
 
@@ -66,12 +67,6 @@ pub use crate::{
     workers::handle_for_worker,
 };
 
-/// The maximum number of concurrent blob downloads. Each stream's window is an eighth of the connection's
-/// receive window, which leaves half of it for urgent messages.
-const MAX_INCOMING_BLOBS: usize = 4;
-/// The maximum number of concurrent downloads of blobs that no node has. One slot stays free, so that a slow
-/// registry cannot delay an image that is already in the cell.
-const MAX_REGISTRY_BLOBS: usize = MAX_INCOMING_BLOBS - 1;
 /// The maximum number of stored blobs sent to other nodes concurrently. Further requests wait briefly, and
 /// are then rejected as busy.
 const MAX_OUTGOING_BLOBS: usize = 8;
@@ -133,8 +128,7 @@ struct Inner {
     pulls: Mutex<BTreeMap<Digest, pull_claims::Pull>>,
     /// The number of blobs that each node is currently sending to this one.
     active_sources: Mutex<BTreeMap<NodeId, usize>>,
-    incoming: Semaphore,
-    from_registries: Semaphore,
+    turns: turns::Turns,
     outgoing: Semaphore,
     proxied: Semaphore,
     /// The proxy for each registry that this node cannot reach.
@@ -165,8 +159,7 @@ impl Images {
             blob_locks: Mutex::default(),
             pulls: Mutex::default(),
             active_sources: Mutex::default(),
-            incoming: Semaphore::new(MAX_INCOMING_BLOBS),
-            from_registries: Semaphore::new(MAX_REGISTRY_BLOBS),
+            turns: turns::Turns::new(),
             outgoing: Semaphore::new(MAX_OUTGOING_BLOBS),
             proxied: Semaphore::new(MAX_PROXIED_REQUESTS),
             proxies: Mutex::default(),

@@ -37,13 +37,6 @@ impl Images {
         })
     }
 
-    /// Unpacks an image that has been fetched.
-    pub async fn unpack(&self, digest: Digest) -> Result<(), Refusal> {
-        let payer = self.payer();
-        let unpacked = self.blocking(move |store| store.ensure_unpacked_for(payer, &digest)).await;
-        self.explain_limit(unpacked.map(drop)).await
-    }
-
     /// Reserves the space for an archive that a client is about to send.
     pub async fn reserve_upload(&self, bytes: u64) -> Result<Option<Reservation>, Refusal> {
         let Some(payer) = self.payer() else { return Ok(None) };

@@ -119,8 +119,14 @@ impl Images {
         phase: &watch::Sender<FetchPhase>,
     ) -> Result<Lease, FetchError> {
         let lock = self.lock_blob(blob.digest).await;
-        let _turn = if nodes.is_empty() { Some(self.0.from_registries.acquire().await) } else { None };
-        let _slot = self.0.incoming.acquire().await;
+        let _slot = if nodes.is_empty() {
+            let registries = &self.0.registries;
+            let registry =
+                registries.reference(image).map(|it| registries.registry_host(&it)).unwrap_or_default();
+            self.0.turns.registry_slot(&registry).await
+        } else {
+            self.0.turns.node_slot().await
+        };
         let mut lease = self.0.store.lease();
         lease.pin(&blob.digest);
         let already_here =

@@ -280,9 +280,12 @@ impl Runner {
         let mut retry =
             Retry::new(&self.journal, format!("cannot remove the container {run}"), REMOVE_RETRY_INTERVAL);
         spawn_for(run, async move {
+            // A run can leave millions of files, so each job has its own threads for deleting them.
+            static REMOVALS: host::lanes::Lanes<16> = host::lanes::Lanes::new();
+            let job = run.key.uid.to_string();
             loop {
                 let containers = containers.clone();
-                let pause = match spawn_blocking(move || containers.remove(run, outcome)).await {
+                let pause = match REMOVALS.run(&job, move || containers.remove(run, outcome)).await {
                     Ok(Ok(())) => break,
                     Ok(Err(why)) => retry.failed(why),
                     Err(_) => retry.failed("the removal was interrupted"),

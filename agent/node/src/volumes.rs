@@ -26,7 +26,7 @@ use std::{
 
 use agent_core::event::Event;
 use agent_member::node_handle::NodeHandle;
-use host::{private_files, sync::locked};
+use host::{lanes::PerKey, private_files, sync::locked};
 use model::{
     ids::{Generation, JobKey},
     node::IndexVolumes,
@@ -62,8 +62,8 @@ const LAST_USE_FILE: &str = ".used";
 pub struct Volumes {
     root: PathBuf,
     changed: Arc<Notify>,
-    /// Held while a run starts to use volumes, and while volumes are removed.
-    starts: Arc<tokio::sync::Mutex<()>>,
+    /// Held while a run starts to use volumes, and while volumes are removed. Each owner has a lock.
+    starts: Arc<PerKey<tokio::sync::Mutex<()>>>,
     /// The last measured size in bytes of each index directory.
     sizes: Arc<Mutex<BTreeMap<PathBuf, u64>>>,
 }
@@ -101,7 +101,7 @@ impl Volumes {
     /// Records that a copy of this generation is about to mount volumes. Performs blocking I/O, so do not
     /// call it from async code.
     pub fn mark_used(&self, job: &JobKey, index: u32, generation: Generation) -> io::Result<()> {
-        let _starts = self.starts.blocking_lock();
+        let _starts = self.starts.get(&job.owner, Default::default).blocking_lock_owned();
         let dir = self.index_dir(job, index);
         private_files::create_directory(&dir)?;
         // While this marker exists, a cancelled move may discard the volumes. So no task may start before it is gone.

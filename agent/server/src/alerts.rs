@@ -11,11 +11,15 @@ use api::{
     calls::{self, AlertDocument},
     observe::monitoring::AlertsChanged,
 };
+use host::{
+    budget::{Payer, compute},
+    lanes::Lanes,
+};
 use ledger::{Command, Monitoring, Receiver};
 use model::{
     error::{ErrorCode, Refusal},
     ids::JobKey,
-    job::monitoring::{AlertFile, NewReceiver},
+    job::monitoring::{AlertFile, NewReceiver, Rule},
 };
 
 use crate::request::{
@@ -66,7 +70,7 @@ pub(crate) async fn set(
     document: &AlertDocument,
 ) -> Decided<AlertsChanged> {
     let AlertFile { rules, receivers } = AlertFile::from_document(&document.0).map_err(Refusal::from)?;
-    check_rules(&rules)?;
+    check_within_budget(cx, rules.clone()).await?;
     let sealed = receivers.into_iter().map(|new| Ok((new.name.clone(), seal(cx.cell, cx.identity, new)?)));
     let receivers: BTreeMap<String, Receiver> = sealed.collect::<Result<_, Refusal>>()?;
     let rule_names = rules.iter().map(|rule| rule.name.clone()).collect();
@@ -80,8 +84,29 @@ pub(crate) async fn set(
     .await
 }
 
+/// Runs [`check_rules`] in the caller's lane, because a request can contain thousands of regular expressions.
+pub(crate) async fn check_within_budget(cx: &Context<'_>, rules: Vec<Rule>) -> Result<(), Refusal> {
+    static COMPILING: Lanes<1> = Lanes::new();
+    if rules.is_empty() {
+        return Ok(());
+    }
+    let owner = owner_of(&cx.stamp, None)?;
+    let is_tenant = cx.ledger().node_ceilings(&owner).is_some();
+    let checked = compute(&COMPILING, Payer { owner: &owner, is_tenant }, move |budget| {
+        rules.chunks(1).try_for_each(|rule| {
+            let hint = Some("simplify their regular expressions, or submit fewer rules at once");
+            let refusal = |why: String| {
+                Refusal::new(ErrorCode::Invalid, format!("cannot check the rules: {why}"), hint)
+            };
+            budget.check().map_err(refusal)?;
+            check_rules(rule)
+        })
+    });
+    checked.await.map_err(Refusal::failed)?
+}
+
 /// Refuses a rule whose regular expressions the nodes could not use. The ledger checks only their syntax.
-pub(crate) fn check_rules(rules: &[model::job::monitoring::Rule]) -> Result<(), Refusal> {
+pub(crate) fn check_rules(rules: &[Rule]) -> Result<(), Refusal> {
     for (name, gate) in rules.iter().filter_map(|rule| Some((&rule.name, rule.gate()?))) {
         if let Err(why) = agent_core::metrics::gate::Meter::small(&gate) {
             let hint = "simplify it; character classes in rules match only ASCII";

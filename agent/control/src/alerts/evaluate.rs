@@ -226,7 +226,7 @@ async fn figures(alerts: &Alerts, mut nodes: BTreeMap<NodeId, BTreeSet<JobKey>>)
     let mut asked =
         cell.peers.ask_each(others, &PeerRequest::Monitoring(MonitoringRequest::Figures), TIMEOUT);
     if nodes.contains_key(&cell.me()) {
-        all.add(alerts.scraper.figures().await);
+        all.add(alerts.scraper.figures());
     }
     while let Some((node, answer)) = asked.next().await {
         match answer {

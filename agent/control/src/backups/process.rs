@@ -84,6 +84,7 @@ pub(super) async fn run(
     let _turn = cancel.or(turns.take(&request.repository)).await?;
     let mut child = spawn(&mut command(backups, SUBCOMMAND))?;
     let cgroup = join_cgroup(backups, &child).await;
+    limit_memory(backups, &cgroup, &request.repository);
     let mut process = Process { containers: backups.containers.clone(), cgroup, frozen: Vec::new() };
     let most = if matches!(request.work, Work::List | Work::Prepare) { LIST_TIMEOUT } else { COPY_TIMEOUT };
     let outcome = cancel.or(timeout(most, process.attend(&mut child, &request))).await;
@@ -157,6 +158,23 @@ pub(super) async fn join_cgroup(backups: &Backups, child: &Child) -> Placement {
     let _ = blocking(join).await;
     set_weight(&cgroup, false);
     cgroup
+}
+
+/// Limits the memory of a tenant's copy process, which grows with the number of files in the volume.
+fn limit_memory(backups: &Backups, cgroup: &Placement, repository: &str) {
+    const MIN_BYTES: u64 = 1 << 30;
+    const NODE_SHARE: u64 = 8;
+    let owner = repository.strip_prefix("volumes/").and_then(|rest| rest.split('/').next());
+    if owner.and_then(|owner| backups.cell.state().node_ceilings(owner)).is_none() {
+        return;
+    }
+    let bytes = MIN_BYTES.max(backups.containers.tree.capacity().memory_bytes / NODE_SHARE);
+    for dir in cgroup.dirs() {
+        for file in ["memory.max", "memory.limit_in_bytes"] {
+            // Each hierarchy has at most one of these files, so the other write is expected to fail.
+            let _ = fs::write(dir.join(file), bytes.to_string());
+        }
+    }
 }
 
 /// Sets the CPU weight of a copy process. `is_urgent` means that a task is waiting for it.

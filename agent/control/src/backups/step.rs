@@ -76,7 +76,7 @@ pub(super) async fn run_claimed(
 /// Deletes the copy of a failed move. Returns true instead if a task has used the copy, or is about to.
 async fn discard(backups: &Backups, volume_key: VolumeKey, generation: Generation) -> Result<bool, Refusal> {
     let volumes = backups.volumes.clone();
-    let quiet = volumes.block_starts().await;
+    let quiet = volumes.block_starts(&volume_key.job.owner).await;
     if is_in_use(backups, &volume_key).await? {
         return Ok(true);
     }
@@ -216,7 +216,17 @@ impl LocalStep {
         let allowance = self.allowance(&store).await?;
         let limit = allowance.as_ref().map(|allowance| format!("{} MiB", allowance.bytes >> 20));
         let owner_id = backups.cell.state().owner_id(&job.owner);
-        let save = Save { source, stage: work.into(), host, origin, owner_id, keep, max_pause_ms, left_out, allowance };
+        let save = Save {
+            source,
+            stage: work.into(),
+            host,
+            origin,
+            owner_id,
+            keep,
+            max_pause_ms,
+            left_out,
+            allowance,
+        };
         let saved = self.process(store, Work::Save(save)).await;
         if let (Err(refusal), Some(limit)) = (&saved, limit)
             && refusal.code == ErrorCode::OverQuota
@@ -272,7 +282,7 @@ impl LocalStep {
         let volumes = self.backups.volumes.clone();
         let VolumeKey { job, index } = self.index.clone();
         let new = new.to_owned();
-        let _quiet = volumes.block_starts().await;
+        let _quiet = volumes.block_starts(&job.owner).await;
         self.check_replaceable(replace).await?;
         blocking(move || volumes.replace(&job, index, &new, generation).map(|()| volumes.request_report()))
             .await

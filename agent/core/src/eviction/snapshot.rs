@@ -46,6 +46,7 @@ pub struct RunningContainer {
 pub struct MetricsSource {
     pub run: RunId,
     pub job: JobKey,
+    pub is_tenant: bool,
     pub metrics: Arc<Metrics>,
     /// The port inside the container.
     pub port: u16,
@@ -55,6 +56,8 @@ pub struct MetricsSource {
 #[derive(Debug, Clone, PartialEq)]
 pub struct GateSource {
     pub run: RunId,
+    pub owner: String,
+    pub is_tenant: bool,
     pub gate: Gate,
     /// The port inside the container.
     pub port: Option<u16>,

@@ -7,7 +7,7 @@ use std::{
 
 use model::job::update::Gate;
 
-use crate::metrics::{Matcher, is_counter, series};
+use crate::metrics::{Checkpoint, Matcher, is_counter, series};
 
 /// The maximum number of counter series that one alert selector may match.
 const MAX_SMALL_SERIES: usize = 5_000;
@@ -95,10 +95,15 @@ impl Meter {
     ///
     /// # Errors
     /// Returns the reason if no value can be computed.
-    pub fn read(&mut self, text: &str, at_ms: u64) -> Result<Option<i64>, String> {
+    pub fn read(
+        &mut self,
+        text: &str,
+        at_ms: u64,
+        checkpoint: Checkpoint<'_>,
+    ) -> Result<Option<i64>, String> {
         self.is_idle = false;
-        let metric = self.metric.read(text);
-        let of = self.of.as_mut().map(|of| of.read(text));
+        let metric = self.metric.read(text, checkpoint);
+        let of = self.of.as_mut().map(|of| of.read(text, checkpoint));
         let now = Reading { at_ms, metric: metric?, of: of.transpose()? };
         if self.readings.is_empty() {
             let start = |total| if let Total::Gauge(_) = total { total } else { Total::Counter(0.0) };
@@ -144,13 +149,16 @@ struct Sum {
 }
 
 impl Sum {
-    fn read(&mut self, text: &str) -> Result<Total, String> {
+    fn read(&mut self, text: &str, checkpoint: Checkpoint<'_>) -> Result<Total, String> {
+        checkpoint()?;
         let metric = &self.matcher.metric;
         let counts = is_counter(text, metric);
         let mut values = Vec::new();
         let mut sum = 0.0;
         let mut known = false;
         for series in series(text, metric) {
+            checkpoint()?;
+            self.matcher.check_size(&series)?;
             known = known || self.matcher.knows(&series);
             if self.matcher.matches(&series) {
                 sum += series.value;

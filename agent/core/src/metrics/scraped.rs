@@ -12,7 +12,7 @@ use model::{
 };
 use wire::monitoring::RuleFigures;
 
-use crate::metrics::{Matcher, Series, gate::Meter, is_counter};
+use crate::metrics::{Checkpoint, Matcher, Series, gate::Meter, is_counter};
 
 /// A response with more series than this is rejected.
 const MAX_SERIES: usize = 50_000;
@@ -87,8 +87,12 @@ fn count(text: &str) -> Result<usize, String> {
 }
 
 /// Returns the series that match any selector. With no selectors, returns all series except histogram
-/// buckets.
-fn chosen<'t>(text: &'t str, matchers: &'t [Matcher]) -> impl Iterator<Item = Series<'t>> {
+/// buckets. Ends early if the checkpoint fails.
+fn chosen<'t>(
+    text: &'t str,
+    matchers: &'t [Matcher],
+    checkpoint: Checkpoint<'t>,
+) -> impl Iterator<Item = Series<'t>> {
     let may_match = move |line: &&str| {
         matchers.is_empty() || matchers.iter().any(|matcher| line.starts_with(&matcher.metric))
     };
@@ -97,6 +101,7 @@ fn chosen<'t>(text: &'t str, matchers: &'t [Matcher]) -> impl Iterator<Item = Se
         _ => matchers.iter().any(|matcher| matcher.metric == series.metric && matcher.matches(series)),
     };
     let all = text.lines().map(str::trim_ascii_start).filter(may_match).filter_map(Series::read);
+    let all = all.take_while(move |_| checkpoint().is_ok());
     all.filter(|series| series.id.len() <= MAX_NAME_BYTES).filter(matches)
 }
 
@@ -104,7 +109,7 @@ fn chosen<'t>(text: &'t str, matchers: &'t [Matcher]) -> impl Iterator<Item = Se
 ///
 /// # Errors
 /// Fails if the selector is invalid, or if the response has too many series.
-pub fn select(text: &str, selector: &str) -> Result<TaskMetrics, String> {
+pub fn select(text: &str, selector: &str, checkpoint: Checkpoint<'_>) -> Result<TaskMetrics, String> {
     let series = count(text)? as u32;
     let matchers = [Matcher::small(selector)?];
     let counter = is_counter(text, &matchers[0].metric);
@@ -112,9 +117,10 @@ pub fn select(text: &str, selector: &str) -> Result<TaskMetrics, String> {
         let value = Some(series.value).filter(|value| value.is_finite());
         MetricSeries { name: series.id.into(), counter, value, points: Vec::new() }
     };
-    let mut found = chosen(text, &matchers);
+    let mut found = chosen(text, &matchers, checkpoint);
     let items = found.by_ref().take(MAX_SELECTED).map(item).collect();
     let truncated = found.next().is_some();
+    checkpoint()?;
     Ok(TaskMetrics { enabled: true, series, items, truncated, ..TaskMetrics::default() })
 }
 
@@ -125,12 +131,18 @@ impl Scraped {
     }
 
     /// Processes the result of a scrape. `rules` are the alert rules on the job's metrics.
-    pub fn read(&mut self, answer: Result<&str, String>, rules: &[Rule], at: Now) {
+    pub fn read(
+        &mut self,
+        answer: Result<&str, String>,
+        rules: &[Rule],
+        at: Now,
+        checkpoint: Checkpoint<'_>,
+    ) {
         let counted = answer.and_then(|text| Ok((text, count(text)?)));
         self.series = counted.as_ref().map_or(0, |(_, series)| *series);
         let answer = counted.map(|(text, _)| text);
         push(&mut self.times_ms, at.wall_ms);
-        self.error = answer.clone().and_then(|text| self.keep_series(text, at.mono_ms)).err();
+        self.error = answer.clone().and_then(|text| self.keep_series(text, at.mono_ms, checkpoint)).err();
         if self.error.is_some() {
             self.kept.iter_mut().for_each(|kept| kept.push(None, at.mono_ms));
         }
@@ -138,18 +150,21 @@ impl Scraped {
         for (name, gate) in rules.iter().filter_map(|rule| Some((&rule.name, rule.gate()?))) {
             let known = before.remove(name).filter(|judge| judge.gate == gate);
             let mut judge = known.unwrap_or_else(|| Judge::new(gate));
-            judge.read(answer.clone(), at.mono_ms);
+            judge.read(answer.clone(), at.mono_ms, checkpoint);
             self.judges.insert(name.clone(), judge);
         }
     }
 
     /// Appends the new values to the kept series, and drops any series that is missing from the response.
-    fn keep_series(&mut self, text: &str, at_ms: u64) -> Result<(), String> {
+    fn keep_series(&mut self, text: &str, at_ms: u64, checkpoint: Checkpoint<'_>) -> Result<(), String> {
         let compile = || self.keep.iter().map(|selector| Matcher::small(selector)).collect();
         let matchers = self.matchers.get_or_insert_with(compile).as_ref().map_err(String::clone)?;
-        let mut found = chosen(text, matchers);
+        let mut found = chosen(text, matchers, checkpoint);
+        let first: Vec<Series<'_>> = found.by_ref().take(MAX_KEPT).collect();
+        self.is_truncated = found.next().is_some();
+        checkpoint()?;
         let mut before = std::mem::take(&mut self.kept);
-        for series in found.by_ref().take(MAX_KEPT) {
+        for series in first {
             let mut kept = match before.iter().position(|kept| kept.name == series.id) {
                 Some(at) => before.remove(at),
                 None => {
@@ -160,7 +175,6 @@ impl Scraped {
             kept.push(Some(series.value), at_ms);
             self.kept.push(kept);
         }
-        self.is_truncated = found.next().is_some();
         Ok(())
     }
 
@@ -209,7 +223,8 @@ impl Scraped {
 #[derive(Debug)]
 struct Judge {
     gate: Gate,
-    meter: Result<Meter, String>,
+    /// Compiled on first use, because compiling counts against the budget too.
+    meter: Option<Result<Meter, String>>,
     /// Whether a reading has succeeded before. The first reading of a counter is only a baseline.
     was_read: bool,
     has_figure: bool,
@@ -221,16 +236,20 @@ struct Judge {
 
 impl Judge {
     fn new(gate: Gate) -> Judge {
-        let meter = Meter::small(&gate);
-        Judge { gate, meter, was_read: false, has_figure: false, above: None, text: String::new() }
+        Judge { gate, meter: None, was_read: false, has_figure: false, above: None, text: String::new() }
     }
 
-    fn read(&mut self, answer: Result<&str, String>, at_ms: u64) {
-        let figure = match (answer, &mut self.meter) {
-            (_, Err(why)) => Err(why.clone()),
-            (Err(why), _) => Err(why),
+    fn read(&mut self, answer: Result<&str, String>, at_ms: u64, checkpoint: Checkpoint<'_>) {
+        let meter = match checkpoint() {
+            Ok(()) => {
+                self.meter.get_or_insert_with(|| Meter::small(&self.gate)).as_mut().map_err(|why| why.clone())
+            }
+            Err(why) => Err(why),
+        };
+        let figure = match (answer, meter) {
+            (_, Err(why)) | (Err(why), _) => Err(why),
             (Ok(text), Ok(meter)) => {
-                let figure = meter.read(text, at_ms);
+                let figure = meter.read(text, at_ms, checkpoint);
                 if meter.is_idle() { Ok(None) } else { figure }
             }
         };

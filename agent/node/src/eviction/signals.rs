@@ -15,13 +15,16 @@ use agent_core::{
     metrics::series,
 };
 use agent_member::{journal::Journal, node_handle::NodeHandle};
-use host::{clock, ticks::tick};
+use host::{clock, lanes::Lanes, ticks::tick};
 use model::{
     job::signal::{self, PressureResource},
     resources::MEMORY,
 };
 use oci::cgroup::Tree;
-use tokio::task::spawn_blocking;
+use tokio::{
+    task::{JoinSet, spawn_blocking},
+    time::{Instant, timeout_at},
+};
 
 use super::{Snapshots, memory_candidates};
 use crate::{
@@ -32,6 +35,15 @@ use crate::{
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// If a task takes longer than this to respond, its metric has no value.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(900);
+/// The time limit for reading all metrics of a round, however many tasks hang.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Limits the concurrent requests of each owner, and with them the memory for responses.
+static REQUESTS: Lanes<8> = Lanes::new();
+static PARSING: Lanes<1> = Lanes::new();
+
+/// The value of a signal, or why it has none.
+type Figure = Result<f64, String>;
 
 /// The state kept between readings of one signal.
 #[derive(Debug, Default)]
@@ -107,10 +119,11 @@ impl Signals {
         readings: &mut BTreeMap<RunId, Reading>,
     ) -> Option<(&'a SignalSource, String)> {
         readings.retain(|run, _| sources.iter().any(|source| source.run == *run));
+        let mut scraped = self.scrape_all(sources).await;
         let mut high = None;
         for source in sources {
             let reading = readings.entry(source.run).or_default();
-            let figure = self.read_value(source, reading).await;
+            let figure = self.read_value(source, reading, scraped.remove(&source.run));
             let above = source.signal.above;
             let now = clock::now().mono_ms;
             match figure {
@@ -136,7 +149,31 @@ impl Signals {
         high
     }
 
-    async fn read_value(&self, source: &SignalSource, reading: &mut Reading) -> Result<f64, String> {
+    /// Reads the signals that are metrics concurrently.
+    async fn scrape_all(&self, sources: &[SignalSource]) -> BTreeMap<RunId, Figure> {
+        let mut requests = JoinSet::new();
+        for source in sources {
+            let signal::SignalSource::Metric { http, metric, .. } = &source.signal.source else { continue };
+            let run = source.run;
+            let owner = source.name.split('/').next().unwrap_or_default().to_owned();
+            let to = match source.port {
+                Some(port) => (self.address_of)(run).map(|address| SocketAddr::from((address, port))),
+                None => Err("it has no such port".to_string()),
+            };
+            let figure = read_metric(owner, to, http.clone(), metric.clone());
+            requests.spawn(async move { (run, figure.await) });
+        }
+        let deadline = Instant::now() + ROUND_TIMEOUT;
+        let mut figures = BTreeMap::new();
+        while let Ok(Some(ended)) = timeout_at(deadline, requests.join_next()).await {
+            if let Ok((run, figure)) = ended {
+                figures.insert(run, figure);
+            }
+        }
+        figures
+    }
+
+    fn read_value(&self, source: &SignalSource, reading: &mut Reading, scraped: Option<Figure>) -> Figure {
         match &source.signal.source {
             signal::SignalSource::Pressure { pressure } => {
                 let cgroup = self.tree.placement(cgroup_band(source.band), &source.run.to_string());
@@ -150,11 +187,8 @@ impl Signals {
                 let Some(before) = before else { return Ok(0.0) };
                 Ok(stalled.saturating_sub(before) as f64 / 10.0 / now.saturating_sub(at).max(1) as f64)
             }
-            signal::SignalSource::Metric { http, metric, .. } => {
-                let port = source.port.ok_or("it has no such port")?;
-                let to = SocketAddr::from(((self.address_of)(source.run)?, port));
-                let text = scrape(to, http, ANSWER_TIMEOUT).await?;
-                largest(&text, metric).ok_or_else(|| format!("http://{to}{http} has no metric {metric}"))
+            signal::SignalSource::Metric { .. } => {
+                scraped.unwrap_or_else(|| Err("the tasks of its owner respond too slowly".into()))
             }
         }
     }
@@ -166,6 +200,15 @@ impl Signals {
             self.node.tell(Event::Evict(eviction));
         }
     }
+}
+
+async fn read_metric(owner: String, to: Result<SocketAddr, String>, http: String, metric: String) -> Figure {
+    let to = to?;
+    let _place = REQUESTS.enter(&owner).await;
+    let text = scrape(to, &http, ANSWER_TIMEOUT).await?;
+    let parse =
+        move || largest(&text, &metric).ok_or_else(|| format!("http://{to}{http} has no metric {metric}"));
+    PARSING.run(&owner, parse).await.map_err(|why| why.to_string())?
 }
 
 /// The largest value of `metric`, whatever its labels.

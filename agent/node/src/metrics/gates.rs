@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
+    sync::Arc,
     time::Duration,
 };
 
@@ -12,8 +13,13 @@ use agent_core::{
     metrics::gate::Meter,
 };
 use agent_member::node_handle::NodeHandle;
-use host::{clock, ticks::tick};
-use tokio::task::{JoinSet, spawn_blocking};
+use host::{
+    budget::{Payer, compute},
+    clock,
+    lanes::Lanes,
+    ticks::tick,
+};
+use tokio::task::{AbortHandle, JoinSet};
 
 use crate::{
     eviction::Snapshots,
@@ -22,58 +28,79 @@ use crate::{
 
 const READ_INTERVAL: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The maximum number of concurrent scrapes, which limits the memory used for responses.
+/// The maximum number of concurrent scrapes for one owner, which limits the memory used for responses.
 const MAX_AT_ONCE: usize = 8;
 
-/// A run, its new value if there is one, and the meter for the next reading.
-type Measured = (RunId, Option<Result<i64, String>>, Option<Meter>);
+/// What the readings of all runs share.
+struct Reader {
+    node: NodeHandle,
+    requests: Lanes<MAX_AT_ONCE>,
+    parsing: Lanes<1>,
+}
 
-/// Runs until the node's loop ends.
+/// Runs until the node's loop ends. No reading waits for a reading of another owner.
 pub async fn run(tasks: Snapshots, address_of: AddressOf, node: NodeHandle) {
+    let reader = Arc::new(Reader { node, requests: Lanes::new(), parsing: Lanes::new() });
     let mut meters: BTreeMap<RunId, Meter> = BTreeMap::new();
+    let mut readings: JoinSet<(RunId, Option<Meter>)> = JoinSet::new();
+    let mut open: BTreeMap<RunId, AbortHandle> = BTreeMap::new();
     while tasks.has_changed().is_ok() {
         tick(READ_INTERVAL).await;
-        let tasks = tasks.borrow().clone();
-        meters.retain(|run, _| tasks.gates.iter().any(|source| source.run == *run));
-        for sources in tasks.gates.chunks(MAX_AT_ONCE) {
-            let mut readings = JoinSet::new();
-            for source in sources {
-                let meter = meters.remove(&source.run);
-                let address = address_of(source.run);
-                readings.spawn(read(source.clone(), meter, address));
-            }
-            while let Some(reading) = readings.join_next().await {
-                let Ok((run, figure, meter)) = reading else { continue };
-                meters.extend(meter.map(|meter| (run, meter)));
-                if let Some(figure) = figure {
-                    node.tell(Event::GateRead { run, figure });
+        while let Some(ended) = readings.try_join_next_with_id() {
+            let id = match ended {
+                Ok((id, (run, meter))) => {
+                    meters.extend(meter.map(|meter| (run, meter)));
+                    id
                 }
-            }
+                Err(error) => error.id(),
+            };
+            open.retain(|_, reading| reading.id() != id);
+        }
+        let tasks = tasks.borrow().clone();
+        let is_wanted = |run: &RunId| tasks.gates.iter().any(|source| source.run == *run);
+        meters.retain(|run, _| is_wanted(run));
+        open.iter().filter(|(run, _)| !is_wanted(run)).for_each(|(_, reading)| reading.abort());
+        for source in &tasks.gates {
+            let run = source.run;
+            open.entry(run).or_insert_with(|| {
+                let reading = reader.clone().read(source.clone(), meters.remove(&run), address_of(run));
+                readings.spawn(async move { (run, reading.await) })
+            });
         }
     }
 }
 
-async fn read(source: GateSource, meter: Option<Meter>, address: Result<IpAddr, String>) -> Measured {
-    let GateSource { run, gate, port, from_start } = source;
-    let own = gate.clone();
-    let meter = match spawn_blocking(move || meter.map_or_else(|| Meter::new(&own, from_start), Ok)).await {
-        Ok(Ok(meter)) => meter,
-        Ok(Err(why)) => return (run, Some(Err(why)), None),
-        Err(_) => return (run, None, None),
-    };
-    let Some(port) = port else {
-        return (run, Some(Err(format!("it has no port {}", gate.port))), Some(meter));
-    };
-    let answer = async { scrape(SocketAddr::from((address?, port)), &gate.http, ANSWER_TIMEOUT).await };
-    let text = match answer.await {
-        Ok(text) => text,
-        Err(why) => return (run, Some(Err(why)), Some(meter)),
-    };
-    // Parsing a large response would block the agent's other tasks for too long.
-    let read = spawn_blocking(move || {
-        let mut meter = meter;
-        let figure = meter.read(&text, clock::now().mono_ms).transpose();
-        (run, figure, Some(meter))
-    });
-    read.await.unwrap_or((run, None, None))
+impl Reader {
+    /// Reads a gate's metric once, and reports it. Returns the meter for the next reading.
+    async fn read(
+        self: Arc<Self>,
+        source: GateSource,
+        meter: Option<Meter>,
+        address: Result<IpAddr, String>,
+    ) -> Option<Meter> {
+        let GateSource { run, owner, is_tenant, gate, port, from_start } = source;
+        let _place = self.requests.enter(&owner).await;
+        let answer = match (port, address) {
+            (None, _) => Err(format!("it has no port {}", gate.port)),
+            (_, Err(why)) => Err(why),
+            (Some(port), Ok(address)) => {
+                scrape(SocketAddr::from((address, port)), &gate.http, ANSWER_TIMEOUT).await
+            }
+        };
+        let at_ms = clock::now().mono_ms;
+        let measured = compute(&self.parsing, Payer { owner: &owner, is_tenant }, move |budget| match meter
+            .map_or_else(|| Meter::new(&gate, from_start), Ok)
+        {
+            Ok(mut meter) => {
+                let figure = answer.and_then(|text| meter.read(&text, at_ms, &|| budget.check()));
+                (figure, Some(meter))
+            }
+            Err(why) => (Err(why), None),
+        });
+        let (figure, meter) = measured.await.ok()?;
+        if let Some(figure) = figure.transpose() {
+            self.node.tell(Event::GateRead { run, figure });
+        }
+        meter
+    }
 }

@@ -15,12 +15,17 @@ use agent_core::{
 };
 use agent_member::cell::Cell;
 use api::observe::monitoring::TaskMetrics;
-use host::{clock, sync::locked, ticks::next_tick};
+use host::{
+    budget::{Payer, compute},
+    clock,
+    lanes::Lanes,
+    sync::locked,
+    ticks::next_tick,
+};
 use model::{ids::TaskKey, time::Now};
-use nix::time::{ClockId, clock_gettime};
 use tokio::{
-    sync::{Mutex as AsyncMutex, Semaphore},
-    task::{AbortHandle, JoinSet, spawn_blocking},
+    sync::Mutex as AsyncMutex,
+    task::{AbortHandle, JoinSet},
     time::{sleep, sleep_until},
 };
 use wire::monitoring::RuleFigures;
@@ -46,19 +51,23 @@ const PAUSE_FACTOR: u32 = 50;
 #[derive(Default)]
 pub struct Scraper {
     targets: Mutex<BTreeMap<RunId, (Arc<Target>, AbortHandle)>>,
-    /// Held while a response is parsed, so that parsing uses at most one thread.
-    parsing: Arc<AsyncMutex<()>>,
+    requests: Lanes<MAX_AT_ONCE>,
+    parsing: Lanes<1>,
 }
 
 struct Target {
     source: MetricsSource,
     address_of: Arc<AddressOf>,
-    /// Shared by the tasks of an owner.
-    turns: Arc<Semaphore>,
-    scraped: Arc<AsyncMutex<Scraped>>,
+    scraped: AsyncMutex<Scraped>,
+    /// The results of the last scrape. The alerts of all owners are collected together, so they must not wait for `scraped`.
+    figures: Mutex<Vec<RuleFigures>>,
 }
 
 impl Target {
+    fn payer(&self) -> Payer<'_> {
+        Payer { owner: &self.source.job.owner, is_tenant: self.source.is_tenant }
+    }
+
     async fn get(&self) -> Result<String, String> {
         let to = SocketAddr::from(((self.address_of)(self.source.run)?, self.source.port));
         scrape(to, &self.source.metrics.http, ANSWER_TIMEOUT).await
@@ -84,14 +93,11 @@ impl Scraper {
                     if targets.contains_key(&run) {
                         continue;
                     }
-                    let sibling =
-                        targets.values().find(|(other, _)| other.source.job.owner == source.job.owner);
                     let target = Arc::new(Target {
                         source: source.clone(),
                         address_of: address_of.clone(),
-                        turns: sibling
-                            .map_or_else(|| Arc::new(Semaphore::new(MAX_AT_ONCE)), |it| it.0.turns.clone()),
-                        scraped: Arc::new(AsyncMutex::new(Scraped::new(source.metrics.keep.clone()))),
+                        scraped: AsyncMutex::new(Scraped::new(source.metrics.keep.clone())),
+                        figures: Mutex::default(),
                     });
                     let reader = readers.spawn(self.clone().follow(target.clone(), cell.clone()));
                     targets.insert(run, (target, reader));
@@ -118,19 +124,21 @@ impl Scraper {
             // Use the scheduled time. With the actual time, two samples could be slightly less than a rule's
             // `for` apart.
             let mono_ms = (due - *first.get_or_insert(due)).as_millis() as u64;
-            let turn = target.turns.acquire().await;
+            let turn = self.requests.enter(&target.source.job.owner).await;
             let answer = target.get().await;
             answers = answers.saturating_add(answer.is_ok().into());
             readings = readings.saturating_add(1);
             let at = Now { mono_ms, wall_ms: clock::now().wall_ms };
             let ledger = cell.state();
             let job = job.clone();
-            let scraped = target.scraped.clone();
-            let cost = self.parse(move || {
-                let begun = cpu_time();
+            let own = target.clone();
+            let cost = compute(&self.parsing, target.payer(), move |budget| {
                 let answer = answer.as_deref().map_err(String::clone);
-                scraped.blocking_lock().read(answer, &ledger.metric_rules(&job), at);
-                cpu_time().saturating_sub(begun)
+                let mut scraped = own.scraped.blocking_lock();
+                scraped.read(answer, &ledger.metric_rules(&job), at, &|| budget.check());
+                let figures = scraped.figures(&own.source.job, own.source.run.key.index);
+                *locked(&own.figures) = figures;
+                budget.spent()
             });
             let pause = cost.await.unwrap_or_default() * PAUSE_FACTOR;
             drop(turn);
@@ -138,17 +146,6 @@ impl Scraper {
                 sleep(pause).await;
             }
         }
-    }
-
-    /// Runs `work` on a blocking thread, because parsing a large response would stall other parts of the
-    /// agent.
-    async fn parse<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-        let turn = self.parsing.clone().lock_owned().await;
-        let work = move || {
-            let _turn = turn;
-            work()
-        };
-        spawn_blocking(work).await.ok()
     }
 
     /// Returns a task's retained series or, if `selector` is given, the current values of the matching
@@ -159,25 +156,22 @@ impl Scraper {
             locked(&self.targets).iter().rfind(|(run, _)| run.key == task).map(|(_, it)| it.0.clone());
         let Some(target) = target else { return failed("the task has no active run with metrics".into()) };
         let Some(selector) = selector else { return target.scraped.lock().await.document() };
-        let _turn = target.turns.acquire().await;
+        let _turn = self.requests.enter(&target.source.job.owner).await;
         let answer = target.get().await;
-        let selected = self.parse(move || select(&answer?, &selector)).await;
-        selected.unwrap_or_else(|| Err("the agent is shutting down".into())).unwrap_or_else(failed)
+        let selected = compute(&self.parsing, target.payer(), move |budget| {
+            select(&answer?, &selector, &|| budget.check())
+        });
+        selected.await.flatten().unwrap_or_else(failed)
     }
 
     /// Returns the values of the alert rules for this node's tasks.
-    pub async fn figures(&self) -> Vec<RuleFigures> {
+    pub fn figures(&self) -> Vec<RuleFigures> {
         let targets: Vec<Arc<Target>> =
             locked(&self.targets).values().map(|(target, _)| target.clone()).collect();
         let mut all = Figures::default();
         for target in targets {
-            all.add(target.scraped.lock().await.figures(&target.source.job, target.source.run.key.index));
+            all.add(locked(&target.figures).clone());
         }
         all.into_sums()
     }
-}
-
-/// Returns the CPU time used by the current thread.
-fn cpu_time() -> Duration {
-    clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map(Duration::from).unwrap_or_default()
 }

@@ -68,7 +68,7 @@ impl Watched {
         let fetched = tokio::select! {
             fetched = self.fetched(name, &mut phase) => fetched?,
             // A dropped sender cancels the start just as a message does.
-            _ = called_off => return Err(transient("its start was cancelled")),
+            _ = &mut *called_off => return Err(transient("its start was cancelled")),
         };
         if fetched.bytes > 0 {
             let text = format!("fetched {name}: {fetched}");
@@ -76,7 +76,10 @@ impl Watched {
         }
         self.tell(RunEvent::Phase(format!("unpacking {name}")));
         let begun = Instant::now();
-        images.unpack(digest).await.map_err(|why| lasting(why.message))?;
+        tokio::select! {
+            unpacked = images.unpack(digest) => unpacked.map_err(|why| lasting(why.message))?,
+            _ = called_off => return Err(transient("its start was cancelled")),
+        }
         self.report_phase_done("unpacked", format!("unpacked {name}"), begun);
         images.name_pulled_image(name, pinned, &fetched).await;
         Ok(Hold { _image: lease, _fetch: Some(phase) })

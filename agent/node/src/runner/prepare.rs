@@ -9,6 +9,7 @@ use std::{
 
 use agent_core::event::{Fault, StartRun};
 use agent_member::store::MAX_OWNERS;
+use host::lanes::Lanes;
 use model::{
     job::container::{Class, Container, HostNamespace, Network, ProcessKind},
     network::{block_of, node_address, range_of},
@@ -28,7 +29,6 @@ use oci_network::{
     files::{EtcFiles, NetworkMode, host_resolv_conf, override_resolv_conf},
 };
 use oci_spec::runtime::LinuxNamespaceType;
-use tokio::task::spawn_blocking;
 
 use super::{
     Containers,
@@ -58,6 +58,9 @@ const DEFAULT_MAX_LOG_BYTES: u64 = 64 << 20;
 const STOP_SIGNAL: &str = "org.opencontainers.image.stopSignal";
 /// Default maximum number of processes in a task.
 const DEFAULT_MAX_PIDS: u64 = 4096;
+
+/// A start can take as long as its owner likes, for example to fill a volume from the image.
+static STARTS: Lanes<16> = Lanes::new();
 
 /// Returns the first port that another process listens on. The container binds its ports later. If another
 /// process takes a port in between, the start fails.
@@ -100,7 +103,8 @@ pub(super) async fn spawn(
     };
     let containers = containers.clone();
     let dns = dns_server(&containers, &start).await;
-    let made = spawn_blocking(move || {
+    let owner = start.spec.job.owner.clone();
+    let made = STARTS.run(&owner, move || {
         let dir = containers.bundles.join(start.run.to_string());
         let wired = containers.wire(&start, sidecar::open(&containers, &start, idmap)?)?;
         let resolv_conf = match &wired.shared.network {

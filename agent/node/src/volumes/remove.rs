@@ -16,9 +16,9 @@ use super::{LAST_USE_FILE, Volumes, subdirectories};
 pub(super) const DELETED_SUFFIX: &str = ".gone";
 
 impl Volumes {
-    /// Returns a guard that prevents runs from starting to use any volume.
-    pub async fn block_starts(&self) -> OwnedMutexGuard<()> {
-        self.starts.clone().lock_owned().await
+    /// Returns a guard that prevents runs from starting to use any volume of this owner.
+    pub async fn block_starts(&self, owner: &str) -> OwnedMutexGuard<()> {
+        self.starts.get(owner, Default::default).lock_owned().await
     }
 
     /// The volumes of an index, or only the named one.
@@ -83,6 +83,14 @@ mod tests {
     use model::ids::Generation;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_removal_blocks_only_the_starts_of_its_owner() {
+        let volumes = Volumes::new("/unused".into());
+        let _eve = volumes.block_starts("eve").await;
+        let _ann = volumes.block_starts("ann").await;
+        assert!(tokio::time::timeout(std::time::Duration::ZERO, volumes.block_starts("eve")).await.is_err());
+    }
 
     #[test]
     fn the_named_one_or_all_of_an_index_and_nothing_else() {

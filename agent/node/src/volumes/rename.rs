@@ -90,7 +90,11 @@ impl Renamer {
         if !spawn_blocking(move || volumes.has_any(&key)).await? {
             return Ok(Outcome::NothingToRename);
         }
-        let starts = self.volumes.block_starts().await;
+        // The set orders the locks, so that two renames cannot deadlock.
+        let mut starts = Vec::new();
+        for owner in std::collections::BTreeSet::from([from.job.owner.clone(), to.job.owner.clone()]) {
+            starts.push(self.volumes.block_starts(&owner).await);
+        }
         let key = from.clone();
         let Some(copies) = self.node.read(move |core| core.copies_using(&key)).await else {
             return Ok(Outcome::InUse);

@@ -72,7 +72,7 @@ impl NewJobs<'_> {
 pub(crate) async fn run(cx: &Context<'_>, call: &calls::Run) -> Decided<Submitted> {
     let job = call.document.job()?;
     check_count(job.count)?;
-    alerts::check_rules(&job.alerts)?;
+    alerts::check_within_budget(cx, job.alerts.to_vec()).await?;
     let key = JobKey { owner: owner_of(&cx.stamp, call.owner.as_ref())?, name: job.name.clone() };
     let mut completed = call.document.clone();
     let mut notes = defaults::limit_notes(cx, slice::from_ref(&completed)).await;
@@ -162,6 +162,16 @@ pub(crate) async fn run_all(
     again: bool,
     force: bool,
 ) -> Decided<SubmittedAll> {
+    let mut rules = Vec::new();
+    for job in jobs {
+        // An invalid document is reported below.
+        if job.document.json().get("alert").is_some()
+            && let Ok(parsed) = job.document.job()
+        {
+            rules.extend_from_slice(&parsed.alerts);
+        }
+    }
+    alerts::check_within_budget(cx, rules).await?;
     let images = cx.forwarded.images.clone().unwrap_or_default();
     let mut completed: Vec<JobDocument> = jobs.iter().map(|job| job.document.clone()).collect();
     let mut notes = defaults::limit_notes(cx, &completed).await;
@@ -171,7 +181,6 @@ pub(crate) async fn run_all(
         |RunJob { read, origin, .. }: &RunJob, document: &JobDocument| -> Result<Submission, Refusal> {
             let job = document.job()?;
             check_count(job.count)?;
-            alerts::check_rules(&job.alerts)?;
             let expect = read.map_or(Expect::Absent, as_read);
             let document = document.json().clone();
             let images = digests_of(&job, &images);

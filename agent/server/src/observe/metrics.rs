@@ -37,6 +37,9 @@ use crate::{
     tasks::endpoints::Directory,
 };
 
+/// Bounds the time for compiling a selector, which cannot be interrupted.
+const MAX_SELECTOR_BYTES: usize = 1_000;
+
 /// Produces the pages that Prometheus scrapes.
 pub(crate) struct Exporter {
     pub(crate) common: Common,
@@ -52,6 +55,9 @@ pub(crate) async fn task_metrics(
     select: Option<String>,
 ) -> Result<TaskMetrics, Refusal> {
     if let Some(text) = &select {
+        if text.len() > MAX_SELECTOR_BYTES {
+            return Err(invalid(format!("the selector has more than {MAX_SELECTOR_BYTES} bytes")));
+        }
         Selector::parse(text).map_err(|why| invalid(format!("the selector {why}")))?;
     }
     // Return early for jobs without metrics, because the web page queries every task that it shows.

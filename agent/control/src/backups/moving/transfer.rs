@@ -366,7 +366,7 @@ impl Arrival {
     async fn install(&self, copy: &Path, generation: Generation) -> Result<(), Refusal> {
         let backups = &*self.backups;
         let volumes = backups.volumes.clone();
-        let _quiet = volumes.block_starts().await;
+        let _quiet = volumes.block_starts(&self.volume_key.job.owner).await;
         let VolumeKey { job, index } = self.volume_key.clone();
         if is_in_use(backups, &self.volume_key).await? {
             return Err(failed(format_args!(

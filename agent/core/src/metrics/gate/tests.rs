@@ -21,7 +21,7 @@ fn answer(good: u64, bad: u64) -> String {
 #[test]
 fn counters_count_by_their_increase_within_the_window() {
     let mut meter = share(10_000, true);
-    let mut read = |at, good, bad| meter.read(&answer(good, bad), at).unwrap();
+    let mut read = |at, good, bad| meter.read(&answer(good, bad), at, &|| Ok(())).unwrap();
     assert_eq!(read(2_000, 90, 10), Some(10_000), "since the start: 10 %");
     assert_eq!(read(4_000, 190, 10), Some(5_000));
     assert_eq!(read(6_000, 190, 10), None, "nothing was asked");
@@ -32,22 +32,23 @@ fn counters_count_by_their_increase_within_the_window() {
 #[test]
 fn without_a_window_each_reading_counts_alone() {
     let mut meter = share(0, true);
-    let figures = [(0, 7), (93, 7), (93, 8)].map(|(good, bad)| meter.read(&answer(good, bad), 9).unwrap());
+    let figures =
+        [(0, 7), (93, 7), (93, 8)].map(|(good, bad)| meter.read(&answer(good, bad), 9, &|| Ok(())).unwrap());
     assert_eq!(figures, [Some(100_000), Some(0), Some(100_000)]);
 }
 
 #[test]
 fn a_counter_that_is_reset_starts_from_zero() {
     let mut meter = share(0, true);
-    meter.read(&answer(1_000, 1_000), 0).unwrap();
-    assert_eq!(meter.read(&answer(9, 1), 2_000).unwrap(), Some(10_000));
+    meter.read(&answer(1_000, 1_000), 0, &|| Ok(())).unwrap();
+    assert_eq!(meter.read(&answer(9, 1), 2_000, &|| Ok(())).unwrap(), Some(10_000));
 }
 
 #[test]
 fn what_was_counted_before_the_agent_looked_does_not_count() {
     let mut meter = share(10_000, false);
-    assert_eq!(meter.read(&answer(0, 1_000), 0).unwrap_err(), "r_total has not increased yet");
-    assert_eq!(meter.read(&answer(99, 1_001), 2_000).unwrap(), Some(1_000));
+    assert_eq!(meter.read(&answer(0, 1_000), 0, &|| Ok(())).unwrap_err(), "r_total has not increased yet");
+    assert_eq!(meter.read(&answer(99, 1_001), 2_000, &|| Ok(())).unwrap(), Some(1_000));
 }
 
 #[test]
@@ -58,18 +59,18 @@ fn why_there_is_no_figure() {
         ("r_total{code=\"500\"} NaN", "r_total{code=~\"5..\"} is NaN"),
         ("r_total{code=\"200\"} 0", "r_total has not increased yet"),
     ] {
-        assert_eq!(share(10_000, true).read(text, 0).unwrap_err(), why, "{text}");
+        assert_eq!(share(10_000, true).read(text, 0, &|| Ok(())).unwrap_err(), why, "{text}");
     }
     // Without errors there is often no counter for them.
-    assert_eq!(share(0, true).read("r_total{code=\"200\"} 9", 0).unwrap(), Some(0));
+    assert_eq!(share(0, true).read("r_total{code=\"200\"} 9", 0, &|| Ok(())).unwrap(), Some(0));
 
     let mut gauges = Meter::new(&gate("waiting", Some("workers"), 0), true).unwrap();
-    assert_eq!(gauges.read("waiting 3\nworkers 0", 0).unwrap_err(), "3 / 0 is not a number");
-    assert_eq!(gauges.read("waiting 3\nworkers 4", 0).unwrap(), Some(75_000));
+    assert_eq!(gauges.read("waiting 3\nworkers 0", 0, &|| Ok(())).unwrap_err(), "3 / 0 is not a number");
+    assert_eq!(gauges.read("waiting 3\nworkers 4", 0, &|| Ok(())).unwrap(), Some(75_000));
     let mut gauge = Meter::new(&gate("age", None, 0), true).unwrap();
-    assert_eq!(gauge.read("age +Inf", 0).unwrap(), Some(i64::MAX));
+    assert_eq!(gauge.read("age +Inf", 0, &|| Ok(())).unwrap(), Some(i64::MAX));
     assert_eq!(
-        gauges.read("waiting{queue=\"a\"} 1\nwaiting{queue=\"b\"} 1\nworkers 4", 0).unwrap(),
+        gauges.read("waiting{queue=\"a\"} 1\nwaiting{queue=\"b\"} 1\nworkers 4", 0, &|| Ok(())).unwrap(),
         Some(50_000)
     );
 }
@@ -86,7 +87,7 @@ proptest! {
     ) {
         let mut meter = share(for_ms, from_start);
         for (at, text) in texts.iter().enumerate() {
-            let _ = meter.read(text, at as u64);
+            let _ = meter.read(text, at as u64, &|| Ok(()));
         }
     }
 
@@ -95,7 +96,7 @@ proptest! {
     fn a_share_is_a_share(counts in prop::collection::vec((0u64..9, 0u64..9), 1..20), for_ms in 0u64..9_000) {
         let mut meter = share(for_ms, true);
         for (at, (good, bad)) in counts.into_iter().enumerate() {
-            if let Ok(Some(figure)) = meter.read(&answer(good, bad), at as u64 * 2_000) {
+            if let Ok(Some(figure)) = meter.read(&answer(good, bad), at as u64 * 2_000, &|| Ok(())) {
                 prop_assert!((0..=100_000).contains(&figure), "{figure}");
             }
         }

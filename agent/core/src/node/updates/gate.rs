@@ -62,7 +62,9 @@ impl Task {
         let (run, _) = self.running_container()?;
         let port = self.record.port(&gate.port);
         let from_start = self.run.as_ref()?.gate.from_start;
-        Some(GateSource { run, gate, port, from_start })
+        let owner = self.record.spec.job.owner.clone();
+        let is_tenant = self.record.spec.ceilings.is_some();
+        Some(GateSource { run, owner, is_tenant, gate, port, from_start })
     }
 
     /// Returns where to scrape the task's `metrics`. They are read even while the task is not ready, because
@@ -72,7 +74,7 @@ impl Task {
         let metrics = spec.container.metrics.clone()?;
         let (run, _) = self.running_container().filter(|_| self.is_running() && !self.is_on_trial())?;
         let port = self.record.port(&metrics.port)?;
-        Some(MetricsSource { run, job: spec.job.clone(), port, metrics })
+        Some(MetricsSource { run, job: spec.job.clone(), is_tenant: spec.ceilings.is_some(), port, metrics })
     }
 
     pub(crate) fn gate_report(&self) -> Option<GateReport> {
