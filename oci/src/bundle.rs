@@ -255,11 +255,35 @@ impl Bundle {
     }
     /// The writable layer.
     pub fn upper(&self) -> PathBuf {
-        self.dir.join("upper")
+        self.layer().join("upper")
     }
     /// Overlayfs's work directory.
     pub fn work(&self) -> PathBuf {
-        self.dir.join("work")
+        self.layer().join("work")
+    }
+    /// The link to the directory with `upper` and `work`. It exists only if they are outside the bundle.
+    pub fn layer_link(&self) -> PathBuf {
+        self.dir.join("layer")
+    }
+    fn layer(&self) -> PathBuf {
+        fs::read_link(self.layer_link()).unwrap_or_else(|_| self.dir.clone())
+    }
+    /// Puts the writable layer of a new bundle into the directory `layer`, which then belongs to the bundle.
+    pub fn place_layer(&self, layer: &Path) -> io::Result<()> {
+        crate::delete_tree::delete(layer)?;
+        fs::remove_dir(self.upper())?;
+        std::os::unix::fs::symlink(layer, self.layer_link())?;
+        fs::DirBuilder::new().recursive(true).mode(0o755).create(self.upper())
+    }
+    /// Deletes the directory and the writable layer.
+    pub fn delete(&self) -> io::Result<()> {
+        if let Ok(layer) = fs::read_link(self.layer_link())
+            && let Err(error) = crate::delete_tree::delete(&layer)
+        {
+            // A damaged file system elsewhere must not keep the run from ending.
+            tracing::warn!("cannot delete {}: {error}", layer.display());
+        }
+        crate::delete_tree::delete(&self.dir)
     }
     /// The files that are mounted over the container's `/etc`, if any.
     pub fn etc(&self) -> PathBuf {

@@ -26,7 +26,7 @@ use crate::{
     cgroup, pidfd,
 };
 
-pub use crate::delete_tree::delete as delete_tree;
+pub use crate::delete_tree::{delete as delete_tree, empty as empty_tree};
 
 pub use accepts_signal::accepts_signal;
 pub use fork_server::ForkServer;
@@ -131,7 +131,8 @@ pub fn exit_record(bundle: &Bundle) -> Result<Option<ExitRecord>, Error> {
 /// Removes a run: kills its remaining processes and deletes its cgroups and directory. This is idempotent.
 pub fn remove(bundle: &Bundle) -> Result<(), Error> {
     stop(bundle)?;
-    delete_tree(bundle.dir())
+    bundle
+        .delete()
         .map_err(|source| Error::Io { step: format!("delete the bundle {}", bundle.dir().display()), source })
 }
 

@@ -33,7 +33,7 @@ pub fn delete(dir: &Path) -> io::Result<()> {
 }
 
 /// Like `delete`, but keeps `dir` itself.
-pub(crate) fn empty(dir: &Path) -> io::Result<()> {
+pub fn empty(dir: &Path) -> io::Result<()> {
     let mut top = Dir::open(dir, OPEN, Mode::empty())?;
     let mut heap = Heap { top: top.as_raw_fd(), dir: None, count: 0 };
     heap.empty(&mut top, MAX_DEPTH_IN_PLACE)?;

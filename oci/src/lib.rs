@@ -25,6 +25,7 @@ pub mod quota;
 mod sealed;
 pub mod seccomp;
 pub mod shim;
+pub mod sized_dir;
 pub mod spec;
 pub mod stats;
 pub mod supervisor;

@@ -49,10 +49,11 @@ pub async fn find_or_remove_local(
     let user = user.ok_or_else(|| invalid("the agent is shutting down"))?;
     let volumes = local_volumes.volumes.clone();
     let bundles = local_volumes.containers.bundles.clone();
-    let done = in_own_thread(move || {
+    let done = in_own_thread(move || -> std::io::Result<_> {
         // This thread holds the guard, because it keeps running if the request is cancelled.
         let _quiet = quiet;
         let name = name.as_deref();
+        let _hold = volumes.hold_pool(&job.owner)?;
         let found = volumes.find(&job, index, name);
         let mounted = !found.names.is_empty() && volumes.are_mounted(&job, index, name, &bundles);
         match remove && user.is_none() && !mounted {

@@ -1,7 +1,7 @@
 //! Keeps the writable layer of each task's latest ended run for a while, so that `covey cp` can read it.
 //!
 //! ```text
-//! DIR/left/RUN/upper: the writable layer
+//! DIR/left/RUN/upper: the writable layer; a tenant's stays in their pool, and `layer` links to it
 //! DIR/left/RUN/bundle.json: the layers below it, and its user IDs
 //! DIR/left/RUN/tenant: the name of the owner, if that is a tenant
 //! DIR/left/RUN/rootfs: where all layers are mounted for reading
@@ -56,7 +56,10 @@ impl RetainedFiles {
             fs::copy(bundle.dir().join("bundle.json"), dir.join("bundle.json"))?;
             if_found(fs::copy(bundle.dir().join(TENANT), dir.join(TENANT)))?;
             // Move the layer last, because its presence marks the entry as complete.
-            fs::rename(&upper, Bundle::at(&dir).upper())
+            match bundle.layer_link().is_symlink() {
+                true => fs::rename(bundle.layer_link(), Bundle::at(&dir).layer_link()),
+                false => fs::rename(&upper, Bundle::at(&dir).upper()),
+            }
         };
         aside().map_err(io_error("move the files in", &upper))?;
         let mut runs = self.runs()?;
@@ -92,7 +95,7 @@ impl RetainedFiles {
     fn delete(&self, run: RunId) -> Result<(), DirError> {
         let dir = self.root.join(run.to_string());
         let _alone = locked(&self.deleting);
-        container::delete_tree(&dir).map_err(io_error("delete the files in", &dir))
+        Bundle::at(&dir).delete().map_err(io_error("delete the files in", &dir))
     }
 }
 

@@ -4,6 +4,7 @@
 mod arguments;
 mod containers;
 mod devices;
+mod disk_limits;
 mod fetch;
 mod files;
 mod identities;

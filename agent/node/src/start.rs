@@ -78,6 +78,8 @@ fn start_storage(supervisor: &Supervisor, handles: &Handles, containers: &Arc<Co
     let unused =
         anonymous::remove_unused(storage.anonymous.clone(), containers.bundles.clone(), node.clone());
     supervisor.spawn("anonymous volumes", unused);
+    supervisor.spawn("pool space", containers.clone().balance_pools(journal.clone()));
+    supervisor.spawn("pools", containers.clone().maintain_pools(journal.clone()));
     supervisor.spawn("secrets", containers.clone().watch_secrets(node.clone()));
 }
 

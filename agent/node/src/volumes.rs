@@ -6,21 +6,25 @@
 //!                            /.used     the generation of the newest copy that mounted a volume
 //! ```
 //! The path has the job's name, not its uid, so that a job that is stopped and run again finds its data. Only a user's command
-//! deletes a volume.
+//! deletes a volume. A tenant's directory is a file system of its own (`pools`), and so is a volume with a size (`sizes`).
 
 pub mod anonymous;
 mod copies;
 mod files;
+mod holds;
 mod moves;
+mod pools;
 mod remove;
 mod rename;
+mod sizes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Write as _,
     fs, io,
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -41,6 +45,7 @@ use tokio::{
 };
 
 pub use self::copies::relative_path;
+pub use self::holds::Hold;
 pub use self::rename::Renamer;
 
 /// Volumes by `OWNER/NAME` and index, as they appear in the node's report.
@@ -66,6 +71,9 @@ pub struct Volumes {
     starts: Arc<PerKey<tokio::sync::Mutex<()>>>,
     /// The last measured size in bytes of each index directory.
     sizes: Arc<Mutex<BTreeMap<PathBuf, u64>>>,
+    locks: Arc<holds::Locks>,
+    /// The last list has remembered volumes, because a pool could not be read.
+    is_list_stale: Arc<AtomicBool>,
 }
 
 /// The content of `.used`.
@@ -77,7 +85,14 @@ struct LastUse {
 impl Volumes {
     /// Manages the volumes under `root`, which is created on demand.
     pub fn new(root: PathBuf) -> Volumes {
-        Volumes { root, changed: Arc::default(), starts: Arc::default(), sizes: Arc::default() }
+        Volumes {
+            root,
+            changed: Arc::default(),
+            starts: Arc::default(),
+            sizes: Arc::default(),
+            locks: Arc::default(),
+            is_list_stale: Arc::default(),
+        }
     }
 
     fn job_dir(&self, job: &JobKey) -> PathBuf {
@@ -101,6 +116,7 @@ impl Volumes {
     /// Records that a copy of this generation is about to mount volumes. Performs blocking I/O, so do not
     /// call it from async code.
     pub fn mark_used(&self, job: &JobKey, index: u32, generation: Generation) -> io::Result<()> {
+        let _hold = self.hold_pool(&job.owner)?;
         let _starts = self.starts.get(&job.owner, Default::default).blocking_lock_owned();
         let dir = self.index_dir(job, index);
         private_files::create_directory(&dir)?;
@@ -127,11 +143,12 @@ impl Volumes {
         self.changed.notify_one();
     }
 
-    /// Lists all volumes, except those that are being created or deleted.
-    pub fn list(&self) -> VolumesByJob {
-        let sizes = locked(&self.sizes).clone();
+    /// Lists the volumes that can be seen in an owner's directory.
+    fn list_owner(&self, owner: &str) -> VolumesByJob {
         let mut all = VolumesByJob::new();
-        for (job, dir) in self.jobs() {
+        for (name, dir) in subdirectories(&self.root.join(encode_component(owner))) {
+            let Some(name) = decode_component(&name) else { continue };
+            let job = JobKey { owner: owner.to_owned(), name };
             for (name, dir) in subdirectories(&dir) {
                 let Ok(index) = name.parse::<u32>() else { continue };
                 // Read first, because a move deletes the volumes before its record.
@@ -143,7 +160,7 @@ impl Volumes {
                 }
                 let used: Option<LastUse> = read_json(&dir.join(LAST_USE_FILE));
                 let generation = used.map(|used| used.generation).unwrap_or_default();
-                let bytes = sizes.get(&dir).copied().unwrap_or_default();
+                let bytes = locked(&self.sizes).get(&dir).copied().unwrap_or_default();
                 let held = IndexVolumes { generation, names, bytes, moving };
                 all.entry(job.to_string()).or_default().insert(index, held);
             }
@@ -163,7 +180,7 @@ impl Volumes {
 
     fn measure(&self) {
         let indexes = self.jobs().into_iter().flat_map(|(_, dir)| subdirectories(&dir));
-        let sizes = indexes.map(|(_, dir)| (dir.clone(), oci_image::disk::used(&[&dir]))).collect();
+        let sizes = indexes.map(|(_, dir)| (dir.clone(), used_by_index(&dir))).collect();
         *locked(&self.sizes) = sizes;
     }
 
@@ -173,7 +190,7 @@ impl Volumes {
         let new: Vec<PathBuf> =
             indexes.map(|(_, dir)| dir).filter(|dir| !locked(&self.sizes).contains_key(dir)).collect();
         for dir in &new {
-            let bytes = oci_image::disk::used(&[dir]);
+            let bytes = used_by_index(dir);
             locked(&self.sizes).insert(dir.clone(), bytes);
         }
         !new.is_empty()
@@ -210,6 +227,13 @@ pub async fn report(volumes: Volumes, node: NodeHandle) {
         // Both a notification and a timeout lead to the next report.
         let _ = timeout_at(due, volumes.changed.notified()).await;
     }
+}
+
+/// The bytes of the files in an index's volumes, without the images that contain those files.
+fn used_by_index(dir: &Path) -> u64 {
+    let images = holds::sized_in(dir).into_iter().filter_map(|volume| volume.image().metadata().ok());
+    let reserved: u64 = images.map(|image| image.blocks() * 512).sum();
+    oci_image::disk::used(&[dir]).saturating_sub(reserved)
 }
 
 /// The host paths that containers have mounted.

@@ -245,10 +245,12 @@ fn containers(
         let text = "containers have no user namespace here, so only tasks with `host_users` start";
         warnings.push(format!("{text}: {error}"));
     }
+    let volumes = Volumes::new(dir.join("volumes"));
+    warnings.extend(volumes.mount_all());
     let server = ForkServer::start(&config.exe, tree).map_err(|e| AgentError::ForkServer(Box::new(e)))?;
     let storage = Storage {
         images,
-        volumes: Volumes::new(dir.join("volumes")),
+        volumes,
         anonymous: AnonymousVolumes::new(dir.join("anonymous")),
         logs: RetainedLogs::new(logs),
         retained: RetainedFiles::new(dir.join("left")),

@@ -138,6 +138,9 @@ impl Running {
                 if !stays {
                     containers.end_all(DEV_GRACE_PERIOD);
                 }
+                if let Err(error) = containers.storage.volumes.unmount_all() {
+                    tracing::warn!("cannot unmount the volumes: {error}");
+                }
                 if let Err(error) = containers.networks.disable() {
                     tracing::debug!("cannot remove the node's packet rules and routes: {error}");
                 }
@@ -181,7 +184,11 @@ impl Running {
 
 /// Removes everything that ties the data directory to the cell that the node has left.
 pub(super) fn forget_cell(dir: &DataDir) -> Result<(), DirError> {
-    let volumes = dir.join("volumes");
-    Volumes::new(volumes.clone()).forget_generations().map_err(io_error("change", &volumes))?;
+    let path = dir.join("volumes");
+    let volumes = Volumes::new(path.clone());
+    for error in volumes.mount_all() {
+        tracing::warn!("{error}");
+    }
+    volumes.forget_generations().and(volumes.unmount_all()).map_err(io_error("change", &path))?;
     dir.forget_cell()
 }

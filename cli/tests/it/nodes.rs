@@ -9,4 +9,5 @@ mod helpers;
 pub(crate) mod limits;
 pub(crate) mod node_network;
 pub(crate) mod power;
+pub(crate) mod tenant_disk;
 pub(crate) mod unreadable;

@@ -47,6 +47,9 @@ pub(super) struct PreparedMounts {
     changes: File,
     known: String,
     may_have_changed: bool,
+    /// The prepared namespace's own `mountinfo`. That namespace loses a mount when the host deletes the mount point. A
+    /// new mount in the same place can look identical in the host's `mountinfo`.
+    losses: File,
 }
 
 impl PreparedMounts {
@@ -58,15 +61,27 @@ impl PreparedMounts {
         let known = reread(&mut changes).map_err(step("read /proc/self/mountinfo"))?;
         unshare(CloneFlags::CLONE_NEWNS).map_err(step("make a mount namespace"))?;
         let made = assemble().and_then(|unified| Ok((unified, open()?)));
+        let losses = File::open("/proc/self/mountinfo").map_err(step("open /proc/self/mountinfo"));
         setns(host.as_fd(), CloneFlags::CLONE_NEWNS).map_err(step("return to the host's mounts"))?;
         let (unified, prepared) = made?;
-        Ok(PreparedMounts { host, prepared, unified, changes, known, may_have_changed: false })
+        Ok(PreparedMounts {
+            host,
+            prepared,
+            unified,
+            changes,
+            known,
+            may_have_changed: false,
+            losses: losses?,
+        })
     }
 
     /// Whether the host's mounts have changed since the namespace was prepared, in which case a container may
     /// need the new ones. The contents are compared because many changes are reverted immediately, for
     /// example when other runtimes start containers.
     pub(super) fn is_outdated(&mut self) -> bool {
+        if poll(&mut [PollFd::new(self.losses.as_fd(), PollFlags::POLLPRI)], PollTimeout::ZERO) != Ok(0) {
+            return true;
+        }
         let mut fds = [PollFd::new(self.changes.as_fd(), PollFlags::POLLPRI)];
         // Each change is reported only once.
         let may_have_changed = poll(&mut fds, PollTimeout::ZERO) != Ok(0) || self.may_have_changed;

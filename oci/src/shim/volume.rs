@@ -22,7 +22,14 @@ use super::{
     container_root::ContainerRoot,
     start::{Step as _, failed},
 };
-use crate::bundle::{Bind, BindKind, Failure};
+use crate::{
+    bundle::{Bind, BindKind, Failure},
+    delete_tree,
+    sized_dir::{SizedDir, Space},
+};
+
+/// The directories of a volume's path that can have an image: `OWNER/JOB/INDEX/NAME`.
+const OWN_LEVELS: usize = 4;
 
 /// Creates the volume's directory if it is missing. The directory appears atomically, after its content has
 /// been flushed to disk. If `seed` is set, the content comes from that directory instead of the image, and is
@@ -36,7 +43,15 @@ pub(super) fn fill(
     let volume = &bind.source;
     let target = bind.target.display();
     let what = || format!("make the volume {target}");
-    if volume.is_dir() {
+    if let Some(dir) =
+        volume.ancestors().take(OWN_LEVELS).find(|dir| SizedDir::at(*dir, Space::Reserved).is_offline())
+    {
+        return Err(failed(what(), format!("the file system of {} is not mounted", dir.display()), ""));
+    }
+    // A new volume with a size is a mount point already, so it is filled in place while this marker exists.
+    let marker = SizedDir::at(volume, Space::Reserved).empty_marker();
+    let is_filled = || volume.is_dir() && !marker.exists();
+    if is_filled() {
         return Ok(());
     }
     let (Some(parent), Some(name)) = (volume.parent(), volume.file_name()) else {
@@ -60,11 +75,12 @@ pub(super) fn fill(
         // Containers that share the volume may start at the same time.
         let parent = File::open(parent)?;
         parent.lock()?;
-        if volume.is_dir() {
+        if is_filled() {
             return Ok(());
         }
-        if_found(fs::remove_dir_all(&fresh))?;
-        fs::create_dir(&fresh)?;
+        let fresh = if volume.is_dir() { volume.clone() } else { fresh.clone() };
+        fs::create_dir_all(&fresh)?;
+        delete_tree::empty(&fresh)?;
         match seed.map(Path::to_path_buf).or(image.as_ref().map(|dir| fd_path(dir).into())) {
             Some(from) => {
                 Copying { owner, to_user: seed.is_some(), links: HashMap::new() }.directory(&from, &fresh)?
@@ -80,7 +96,12 @@ pub(super) fn fill(
         }
         // Flush everything to disk before the directory gets its final name.
         nix::unistd::syncfs(File::open(&fresh)?.as_raw_fd())?;
-        fs::rename(&fresh, volume)?;
+        if fresh != *volume {
+            fs::rename(&fresh, volume)?;
+        }
+        if marker.exists() {
+            fs::remove_file(&marker)?;
+        }
         parent.sync_all()
     };
     make().map_err(|e| failed(what(), e, "check the free space of the node's data directory"))

@@ -3,7 +3,11 @@
 use std::{io::ErrorKind, path::Path, sync::Arc};
 
 use agent_member::journal::of_job;
-use agent_node::{health::probe, machine, volumes::relative_path};
+use agent_node::{
+    health::probe,
+    machine,
+    volumes::{Hold, relative_path},
+};
 use api::{EventRecord, backups::FilesRequest};
 use backup::{Outcome, Request, Restore, Save, Work};
 use host::private_files;
@@ -63,7 +67,17 @@ pub(super) async fn run_claimed(
         if let Step::Files(request) = step {
             return local.files(request).await;
         }
-        let work = local.backups.volumes.work_dir(&repository(&local.index));
+        let is_restore = matches!(step, Step::Restore { .. });
+        let held = match is_restore {
+            true => hold_for_arrival(&local.backups, &local.index).await,
+            false => hold_contents(&local.backups, &local.index).await,
+        };
+        let _hold = held.inspect_err(|why| local.record(&step, &Err(why.clone())))?;
+        // A backup is staged outside the owner's pool, so that a full pool can still be backed up.
+        let work = match is_restore {
+            true => local.backups.volumes.arrival_dir(&local.index.job, &repository(&local.index)),
+            false => local.backups.volumes.work_dir(&repository(&local.index)),
+        };
         let done = local.step(&step, &work).await;
         // The error is logged, and leftovers are deleted at the agent's next start.
         let _ = blocking(move || delete_tree(&work)).await.inspect_err(|why| tracing::warn!("{why}"));
@@ -129,6 +143,24 @@ pub(super) fn in_use(VolumeKey { job, index }: &VolumeKey, node: &str) -> Refusa
 pub(super) fn already_exists(VolumeKey { job, index }: &VolumeKey, node: &str) -> Refusal {
     let hint = "--replace discards their data; `covey volume backup` saves it first";
     Refusal::conflict(format_args!("{job}/{index} has volumes on {node}"), hint)
+}
+
+/// Keeps the volumes of an index mounted, so that they are never copied as if they were empty.
+pub(super) async fn hold_contents(backups: &Backups, key: &VolumeKey) -> Result<Hold, Refusal> {
+    let volumes = backups.volumes.clone();
+    let VolumeKey { job, index } = key.clone();
+    blocking(move || volumes.hold(&job, index)).await
+}
+
+/// Provides the pool into which a tenant's volumes are restored or moved.
+pub(super) async fn hold_for_arrival(backups: &Backups, key: &VolumeKey) -> Result<Hold, Refusal> {
+    let volumes = backups.volumes.clone();
+    let bundles = backups.containers.bundles.clone();
+    let owner = key.job.owner.clone();
+    // A worker cannot tell who is a tenant. The first task that starts there moves the volumes into a pool.
+    let ceilings =
+        backups.cell.state().node_ceilings(&owner).filter(|_| !backups.cell.peers.is_worker_here());
+    blocking(move || volumes.provide_pool(&owner, ceilings, &bundles)).await
 }
 
 /// Creates an empty directory, deleting any previous contents.

@@ -114,6 +114,7 @@ impl Containers {
             // If the files cannot be retained, they are deleted, so that the removal does not wait. If disk
             // space is low, no files are retained.
             if !is_disk_short(&self.bundles)
+                && !is_disk_short(&bundle.upper())
                 && let Err(error) = self.storage.retained.retain(run, &bundle)
             {
                 tracing::warn!("{run}: {error}");

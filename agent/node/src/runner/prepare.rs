@@ -106,6 +106,7 @@ pub(super) async fn spawn(
     let owner = start.spec.job.owner.clone();
     let made = STARTS.run(&owner, move || {
         let dir = containers.bundles.join(start.run.to_string());
+        let space = containers.writable_space(&start)?;
         let wired = containers.wire(&start, sidecar::open(&containers, &start, idmap)?)?;
         let resolv_conf = match &wired.shared.network {
             Some(network) => Some(network.resolv_conf.clone()),
@@ -119,8 +120,14 @@ pub(super) async fn spawn(
         containers.reserve_files(start.run, file_bytes).map_err(transient)?;
         // An interrupted start of the same run may have left a bundle. Usually there is nothing to remove.
         let _ = std::fs::remove_dir_all(&dir);
+        let volumes_lock = containers.size_volumes(&start)?;
         let bundle = Bundle::create(dir, &config, &spec).map_err(transient)?;
+        drop(volumes_lock);
+        if space.is_pooled {
+            containers.create_pooled_layer(&start, &bundle)?;
+        }
         if let (Some(quotas), Some(project)) = (&containers.quotas, config.project)
+            && !space.is_pooled
             && let Some(bytes) = layer_quota(&start.spec)
             && let Err(error) = quotas.limit_bundle(&bundle, project, bytes)
         {

@@ -48,7 +48,11 @@ impl Watched {
     }
 
     pub(super) async fn start(self, start: StartRun, called_off: oneshot::Receiver<()>) {
-        if let Err(failure) = self.run_to_end(start, called_off).await {
+        let owner = start.spec.job.owner.clone();
+        if let Err(mut failure) = self.run_to_end(start, called_off).await {
+            if failure.fault != Fault::Job {
+                failure = self.containers.blame_full_pool(&owner, &failure.why).unwrap_or(failure);
+            }
             self.failed(failure).await;
         }
     }

@@ -7,9 +7,12 @@
 //! ```text
 //! DIR/anonymous/KEY-GENERATION/PATH     PATH is encoded: %2fvar%2flib%2fdata
 //! ```
+//! For a tenant, `KEY-GENERATION` is a link into their pool.
 
 use std::{
     collections::BTreeSet,
+    fs, io,
+    os::unix::fs::symlink,
     path::{Component, Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -17,15 +20,17 @@ use std::{
 
 use agent_core::{event::RunId, record::CopyId};
 use agent_member::node_handle::NodeHandle;
+use host::private_files;
 use model::job::container::{Source, Volume};
 use oci::container;
+use oci_image::os::{if_found, tolerate};
 use tokio::{
     sync::Notify,
     task::spawn_blocking,
     time::{sleep, timeout},
 };
 
-use super::{encode_component, mounted_sources, subdirectories};
+use super::{encode_component, mounted_sources};
 
 /// The maximum interval between cleanups. `MIN_CHECK_INTERVAL` delays each one, because a run's record
 /// briefly outlives the run.
@@ -47,7 +52,14 @@ impl AnonymousVolumes {
 
     /// The directory with all anonymous volumes of a run's copy.
     pub fn copy_dir(&self, run: RunId) -> PathBuf {
-        self.root.join(format!("{}-{}", run.key, run.generation))
+        resolve(&self.root.join(name_of(run.copy())))
+    }
+
+    /// Keeps the volumes of a copy below `dir`, unless the copy has volumes already.
+    pub(crate) fn redirect(&self, copy: CopyId, dir: &Path) -> io::Result<()> {
+        let name = name_of(copy);
+        private_files::create_directory(&self.root)?;
+        tolerate(libc::EEXIST, symlink(dir.join(&name), self.root.join(&name))).map(drop)
     }
 
     /// The directory for the container's path `target`.
@@ -67,8 +79,18 @@ impl AnonymousVolumes {
 
     fn copies(&self) -> Vec<(CopyId, PathBuf)> {
         let copy = |name: &str| format!("{name}-0").parse::<RunId>().ok().map(|run| run.copy());
-        subdirectories(&self.root).into_iter().filter_map(|(name, dir)| Some((copy(&name)?, dir))).collect()
+        let entries = fs::read_dir(&self.root).into_iter().flatten().flatten();
+        entries.filter_map(|entry| Some((copy(entry.file_name().to_str()?)?, entry.path()))).collect()
     }
+}
+
+fn name_of(copy: CopyId) -> String {
+    format!("{}-{}", copy.key, copy.generation)
+}
+
+/// Follows the entry of a copy if it is a link.
+fn resolve(entry: &Path) -> PathBuf {
+    fs::read_link(entry).unwrap_or_else(|_| entry.to_owned())
 }
 
 /// Deletes the volumes of copies that have ended. Runs for the lifetime of the agent.
@@ -90,11 +112,12 @@ pub async fn remove_unused(anonymous: AnonymousVolumes, bundles: PathBuf, node: 
 }
 
 fn remove_ended(there: Vec<(CopyId, PathBuf)>, live: &BTreeSet<CopyId>, mounted: &BTreeSet<PathBuf>) {
-    for (copy, dir) in there {
+    for (copy, entry) in there {
+        let dir = resolve(&entry);
         if live.contains(&copy) || mounted.iter().any(|source| source.starts_with(&dir)) {
             continue;
         }
-        if let Err(error) = container::delete_tree(&dir) {
+        if let Err(error) = container::delete_tree(&dir).and_then(|()| if_found(fs::remove_file(&entry))) {
             tracing::warn!(
                 "cannot remove the anonymous volumes of an ended task, {}: {error}",
                 dir.display()
@@ -131,8 +154,6 @@ fn normalize_path(entry: &str) -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use std::fs;
-
     use super::*;
 
     #[test]

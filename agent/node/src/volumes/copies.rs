@@ -15,7 +15,7 @@ use std::{
 use host::private_files;
 use model::ids::{Generation, JobKey, NodeId};
 use nix::fcntl::{RenameFlags, renameat2};
-use oci::container;
+use oci::{container, sized_dir::unmount_images_below};
 use ring::digest::{SHA256, digest};
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -24,7 +24,7 @@ use super::{
     write_json,
 };
 
-const WORK_DIR: &str = ".work";
+pub(super) const WORK_DIR: &str = ".work";
 const STATE_FILE: &str = ".backups";
 
 /// The path of an index below the volumes' directory, and of its repository in a store.
@@ -45,7 +45,13 @@ impl Volumes {
 
     /// Deletes the scratch directories that an earlier agent left behind.
     pub fn delete_work(&self) -> io::Result<()> {
-        container::delete_tree(&self.root.join(WORK_DIR))
+        let pools = self.pool_owners().into_iter().map(|owner| self.pool(&owner).path().to_owned());
+        for dir in [self.root.clone()].into_iter().chain(pools) {
+            let work = dir.join(WORK_DIR);
+            unmount_images_below(&work)?;
+            container::delete_tree(&work)?;
+        }
+        Ok(())
     }
 
     /// Returns an identifier that changes whenever the volumes of an index are recreated, or `None` if the
@@ -62,6 +68,7 @@ impl Volumes {
     /// Atomically swaps the volumes of an index with the subdirectories of `new`, so that `new` ends up
     /// holding the old volumes. The caller must ensure that they are not in use (see `block_starts`).
     pub fn replace(&self, job: &JobKey, index: u32, new: &Path, generation: Generation) -> io::Result<()> {
+        let _hold = self.hold_pool(&job.owner)?;
         if !subdirectories(new).iter().all(|(name, _)| self.has_room_for(job, index, name)) {
             let why = format!("{} has {MAX_VOLUMES_PER_OWNER} volumes on this node, the maximum", job.owner);
             return Err(io::Error::other(why));
@@ -72,7 +79,9 @@ impl Volumes {
         private_files::create_directory(&dir)?;
         renameat2(None, new, None, &dir, RenameFlags::RENAME_EXCHANGE)?;
         // The directories of the job and of its owner may be new too.
-        dir.ancestors().skip(1).take(3).try_for_each(|parent| File::open(parent)?.sync_all())
+        dir.ancestors().skip(1).take(3).try_for_each(|parent| File::open(parent)?.sync_all())?;
+        // The mounts of the old volumes have moved with their directory.
+        unmount_images_below(new)
     }
 
     /// All indexes that have a directory here.

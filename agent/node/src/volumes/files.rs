@@ -10,7 +10,7 @@ use std::{
     io::{self, ErrorKind},
     os::{
         fd::{AsRawFd as _, FromRawFd as _},
-        unix::fs::MetadataExt as _,
+        unix::fs::{MetadataExt as _, OpenOptionsExt as _},
     },
     path::{Component, Path, PathBuf},
 };
@@ -22,7 +22,7 @@ use nix::{
     errno::Errno,
     fcntl::{OFlag, OpenHow, ResolveFlag, openat2},
 };
-use oci::container::delete_tree;
+use oci::container::{delete_tree, empty_tree};
 
 use super::{Volumes, subdirectories};
 
@@ -34,6 +34,7 @@ const TRASH: &str = ".files.gone";
 impl Volumes {
     /// The entries of a directory in a volume, largest first.
     pub fn list_files(&self, job: &JobKey, index: u32, volume: &str, path: &str) -> io::Result<VolumeFiles> {
+        let _hold = self.hold(job, index)?;
         let path = relative(path)?;
         let dir = open_directory(&self.open_volume(job, index, volume)?, &path)?;
         let mut listed = VolumeFiles::default();
@@ -62,6 +63,7 @@ impl Volumes {
         volume: &str,
         paths: &[String],
     ) -> io::Result<VolumeFiles> {
+        let _hold = self.hold(job, index)?;
         let volume = self.open_volume(job, index, volume)?;
         let find = |path: &str| {
             let path = relative(path)?;
@@ -165,8 +167,16 @@ fn delete(path: &Path, trash: &Path) -> io::Result<()> {
         Err(_) => Ok(()),
     };
     empty_trash()?;
-    fs::rename(path, trash)?;
-    empty_trash()
+    match fs::rename(path, trash) {
+        // A volume with a size is a file system of its own, so the directory is emptied through a descriptor.
+        Err(why) if why.kind() == ErrorKind::CrossesDevices => {
+            let dir =
+                File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(path)?;
+            empty_tree(&path_of(&dir))?;
+            fs::remove_dir(path)
+        }
+        renamed => renamed.and_then(|()| empty_trash()),
+    }
 }
 
 #[cfg(test)]

@@ -88,6 +88,7 @@ impl Volumes {
     /// Deletes the volumes that a move with this generation has installed, unless a task has used them. Returns whether volumes of
     /// that generation or of a later one remain. The caller must hold `block_starts`.
     pub fn discard_moved(&self, job: &JobKey, index: u32, generation: Generation) -> io::Result<bool> {
+        let _hold = self.hold_pool(&job.owner)?;
         let dir = self.index_dir(job, index);
         if read_json(&dir.join(ARRIVED_FILE)) != Some(LastUse { generation }) {
             return Ok(

@@ -6,7 +6,10 @@ use std::{
 };
 
 use model::ids::JobKey;
-use oci::container;
+use oci::{
+    container,
+    sized_dir::{SizedDir, Space, unmount_images_below},
+};
 use tokio::sync::OwnedMutexGuard;
 use wire::peer_request::VolumeList;
 
@@ -37,13 +40,16 @@ impl Volumes {
     /// Removes the volumes, and deletes their content before it returns. The caller must make sure that they
     /// are not in use, see `block_starts`.
     pub fn remove(&self, job: &JobKey, index: u32, name: Option<&str>) -> io::Result<VolumeList> {
+        let _hold = self.hold_pool(&job.owner)?;
         let removed = self.find(job, index, name);
         let home = self.index_dir(job, index);
         for (name, dir) in self.dirs(job, index, name) {
             // The rename removes the volume at once, however long the deletion takes.
             let gone = home.join(format!(".{name}{DELETED_SUFFIX}"));
             container::delete_tree(&gone)?;
+            unmount_images_below(&dir)?;
             fs::rename(&dir, &gone)?;
+            SizedDir::at(dir, Space::Reserved).delete_image()?;
         }
         delete_removed(&home)?;
         if subdirectories(&home).is_empty() {

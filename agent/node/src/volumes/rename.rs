@@ -119,12 +119,15 @@ impl Renamer {
 }
 
 impl Volumes {
-    /// Returns whether the index has volumes on this node. Performs blocking I/O.
+    /// Returns whether the index has volumes on this node, or may have some in a pool that is not mounted.
+    /// Performs blocking I/O.
     pub fn has_any(&self, key: &VolumeKey) -> bool {
-        !subdirectories(&self.index_dir(&key.job, key.index)).is_empty()
+        self.pool(&key.job.owner).is_offline()
+            || !subdirectories(&self.index_dir(&key.job, key.index)).is_empty()
     }
 
     fn rename(&self, from: &VolumeKey, to: &VolumeKey) -> io::Result<()> {
+        let _hold = self.hold_pool(&from.job.owner)?;
         let target = self.index_dir(&to.job, to.index);
         if self.has_any(to) {
             return Err(io::Error::other(format!("{} has volumes already", target.display())));

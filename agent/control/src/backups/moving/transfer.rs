@@ -4,6 +4,7 @@ use std::{future::pending, path::Path, process::Stdio, sync::Arc, time::Duration
 
 use agent_images::own_manifest;
 use agent_member::cell::Cell;
+use agent_node::volumes::Hold;
 use api::backups::Upload;
 use backup::transfer::{COPY_DIR, Flushed, Pass, RECEIVE_SUBCOMMAND, SEND_SUBCOMMAND};
 use gossip::{frame, transport::Stream};
@@ -112,6 +113,7 @@ pub(super) struct Transfer<'a> {
     sender: Copier,
     pipes: Pipes,
     _turn: Option<Turn>,
+    _hold: Hold,
 }
 
 impl<'a> Transfer<'a> {
@@ -133,9 +135,10 @@ impl<'a> Transfer<'a> {
         if response(&backups.cell, to, &mut stream.incoming).await? != BackupResponse::Ready {
             return Err(unexpected());
         }
+        let hold = step::hold_contents(backups, volume_key).await?;
         let source = backups.volumes.index_dir(&volume_key.job, volume_key.index);
         let (sender, pipes) = Copier::start(backups, SEND_SUBCOMMAND, &source).await?;
-        Ok(Transfer { backups, to, stream, sender, pipes, _turn: turn })
+        Ok(Transfer { backups, to, stream, sender, pipes, _turn: turn, _hold: hold })
     }
 
     /// Copies one pass, and waits until the target has flushed it to disk.
@@ -256,7 +259,8 @@ impl Arrival {
         let claim = backups.claim(&repository)?;
         let _turn = cancel.or(backups.arrivals.take(&repository)).await?;
         cancel.or(self.fetch_images()).await??;
-        let work = backups.volumes.work_dir(&repository);
+        let hold = step::hold_for_arrival(backups, &self.volume_key).await?;
+        let work = backups.volumes.arrival_dir(&self.volume_key.job, &repository);
         empty_dir(&work).await?;
         let (mut receiver, pipes) = Copier::start(backups, RECEIVE_SUBCOMMAND, &work).await?;
         let copied = tokio::select! {
@@ -272,6 +276,7 @@ impl Arrival {
             receiver.end().await;
             // The error is logged, and leftovers are deleted at the agent's next start.
             let _ = blocking(move || delete_tree(&work)).await.inspect_err(|why| tracing::warn!("{why}"));
+            drop(hold);
             drop(claim);
         });
         installed

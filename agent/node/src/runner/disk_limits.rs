@@ -1,0 +1,152 @@
+//! Puts what a run writes into its owner's pool and into volumes with a size, and maintains the pools.
+
+use std::{
+    fs::{self, File},
+    io,
+    sync::Arc,
+    time::Duration,
+};
+
+use agent_core::event::{RunId, StartRun};
+use agent_member::journal::Journal;
+use host::ticks::tick;
+use model::job::container::Source;
+use oci::{bundle::Bundle, container::delete_tree};
+use oci_image::os::if_found;
+use tokio::task::spawn_blocking;
+
+use super::{
+    Containers,
+    prepare::{Failure, transient},
+};
+use crate::{machine::is_disk_full, volumes::Hold};
+
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Where a starting run will write. It must exist until the run's bundle is complete.
+pub(super) struct WritableSpace {
+    pub(super) is_pooled: bool,
+    _hold: Hold,
+}
+
+impl Containers {
+    /// Provides the pool of a run's owner, and directs the anonymous and shared volumes of a tenant's run into it.
+    pub(super) fn writable_space(&self, start: &StartRun) -> Result<WritableSpace, Failure> {
+        let owner = &start.spec.job.owner;
+        let volumes = &self.storage.volumes;
+        // The ceilings in the spec date from when the task was placed, but a worker knows no others.
+        let ceilings = match start.spec.ceilings {
+            Some(_) if !self.cell.peers.is_worker_here() => self.cell.state().node_ceilings(owner),
+            offered => offered,
+        };
+        let failed =
+            |error: io::Error| transient(format!("cannot provide the disk space of {owner}: {error}"));
+        let hold = volumes.provide_pool(owner, ceilings, &self.bundles).map_err(failed)?;
+        if ceilings.is_some() {
+            if is_disk_full(volumes.pool(owner).path()) {
+                self.delete_ended_layers(owner).map_err(failed)?;
+            }
+            let dir = volumes.anonymous_dir(owner);
+            for copy in [start.run.copy()].into_iter().chain(start.alloc.map(|(alloc, _)| alloc)) {
+                self.storage.anonymous.redirect(copy, &dir).map_err(failed)?;
+            }
+        }
+        Ok(WritableSpace { is_pooled: ceilings.is_some(), _hold: hold })
+    }
+
+    /// Applies the sizes of a run's volumes. The returned lock keeps other runs from rebuilding these volumes, until
+    /// the run's bundle shows that they are in use. The shim takes the same lock.
+    pub(super) fn size_volumes(&self, start: &StartRun) -> Result<Option<File>, Failure> {
+        let container = &start.spec.container;
+        if container.kept_volumes().next().is_none() {
+            return Ok(None);
+        }
+        let volumes = &self.storage.volumes;
+        let (job, index) = container.volume_holder(&start.spec.job, start.run.key.index);
+        let lock = File::open(volumes.index_dir(&job, index)).map_err(transient)?;
+        lock.lock().map_err(transient)?;
+        for volume in &container.volumes {
+            let Source::Name(name) = &volume.source else { continue };
+            let applied = volumes.apply_size(&job, index, name, volume.size, &self.bundles);
+            applied.map_err(|error| transient(format!("cannot give the volume {name} its size: {error}")))?;
+        }
+        Ok(Some(lock))
+    }
+
+    /// Creates the writable layer of a new bundle in its owner's pool.
+    pub(super) fn create_pooled_layer(&self, start: &StartRun, bundle: &Bundle) -> Result<(), Failure> {
+        let layer = self.storage.volumes.layers_dir(&start.spec.job.owner).join(start.run.to_string());
+        bundle
+            .place_layer(&layer)
+            .map_err(|error| transient(format!("cannot create the writable layer: {error}")))
+    }
+
+    /// Names a full pool as the cause of a failed start.
+    pub(super) fn blame_full_pool(&self, owner: &str, why: &str) -> Option<Failure> {
+        let pool = self.storage.volumes.pool(owner);
+        (pool.has_image() && is_disk_full(pool.path()))
+            .then(|| transient(format!("{owner} has no disk space left on this node: {why}")))
+    }
+
+    /// Deletes the layers that a crash has left in a pool. In a full pool, it also deletes those kept for `covey cp`.
+    fn delete_ended_layers(&self, owner: &str) -> io::Result<()> {
+        let layers = self.storage.volumes.layers_dir(owner);
+        let is_full = is_disk_full(&layers);
+        for entry in fs::read_dir(&layers).into_iter().flatten().flatten() {
+            let Ok(run) = entry.file_name().to_string_lossy().parse::<RunId>() else { continue };
+            // A layer is created after its bundle, and is retained before its bundle is deleted.
+            if !self.bundle(run).dir().try_exists()?
+                && (is_full || self.storage.retained.bundle(run).is_none())
+            {
+                // Another thread may be deleting the same layer.
+                if_found(delete_tree(&entry.path()))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Divides the disk among the pools, and reports those that are full. Runs as long as the agent.
+    pub(crate) async fn balance_pools(self: Arc<Self>, journal: Journal) {
+        loop {
+            tick(MAINTENANCE_INTERVAL).await;
+            let volumes = self.storage.volumes.clone();
+            for full in spawn_blocking(move || volumes.balance_pools()).await.unwrap_or_default() {
+                journal.tenant_limit(&full.owner, full.resource, &full.limit, Some("--node-disk SIZE"));
+            }
+            self.storage.volumes.refresh_stale_list();
+        }
+    }
+
+    /// Applies new ceilings, and deletes what is no longer needed. This can be slow, so it is separate from the
+    /// balancing. Runs as long as the agent.
+    pub(crate) async fn maintain_pools(self: Arc<Self>, journal: Journal) {
+        loop {
+            tick(MAINTENANCE_INTERVAL).await;
+            let containers = self.clone();
+            let round = spawn_blocking(move || {
+                let mut failure = None;
+                for owner in containers.storage.volumes.pool_owners() {
+                    if let Err(error) = containers.maintain_pool(&owner) {
+                        failure = Some(format!("{owner}: {error}"));
+                    }
+                }
+                failure
+            });
+            let failure: Option<String> = round.await.unwrap_or_default();
+            journal.warn_while("cannot maintain the disk space of a tenant", failure);
+        }
+    }
+
+    fn maintain_pool(&self, owner: &str) -> io::Result<()> {
+        let volumes = &self.storage.volumes;
+        if volumes.pool(owner).is_offline() {
+            return Ok(());
+        }
+        if !self.cell.peers.is_worker_here() {
+            let ceilings = self.cell.state().node_ceilings(owner);
+            volumes.follow_ceiling(owner, ceilings, &self.bundles)?;
+        }
+        self.delete_ended_layers(owner)?;
+        volumes.delete_pool_if_empty(owner)
+    }
+}

@@ -1,0 +1,193 @@
+//! Keeps the free space of all pools together below the free space of the disk.
+//!
+//! The images are sparse, so their sizes may add up to more than the disk. Each pool therefore has a ballast: a file
+//! whose blocks are allocated but never written. It takes space in the pool and none on the disk. A tenant can use only
+//! the rest, however fast they write, and also while no agent runs. The ballast enforces a lowered ceiling too.
+
+use std::{
+    fs::File,
+    io,
+    os::{fd::AsRawFd as _, unix::fs::MetadataExt as _},
+};
+
+use host::{private_files, sync::locked};
+use model::{obstacle::format_amount, resources::DISK};
+use nix::{
+    errno::Errno,
+    fcntl::{FallocateFlags, fallocate},
+    sys::statvfs::fstatvfs,
+};
+use oci::sized_dir::SizedDir;
+use oci_image::disk;
+
+use super::{Volumes, ceiling_of};
+
+pub(super) const FILE: &str = ".ballast";
+/// Tenants leave the disk's size divided by this free, up to `MAX_KEPT_FREE`.
+const KEPT_FREE_DIVISOR: u64 = 10;
+const MAX_KEPT_FREE: u64 = 4 << 30;
+/// A pool with fewer free bytes or inodes than these counts as full.
+const FULL_BYTES: u64 = 1 << 20;
+const FULL_INODES: u64 = 16;
+/// The ballast is changed in multiples of this many bytes.
+const STEP_BYTES: u64 = 64 << 10;
+
+/// A pool that has no space or no inodes left.
+pub(crate) struct FullPool {
+    pub(crate) owner: String,
+    pub(crate) resource: &'static str,
+    pub(crate) limit: String,
+}
+
+/// The state of a pool. Amounts are in bytes, and `used` excludes the ballast.
+#[derive(Debug, Clone, Copy, Default)]
+struct Usage {
+    ceiling: u64,
+    used: u64,
+    free: u64,
+    ballast: u64,
+    /// What the image takes on the disk. `used` is larger if the tenant has allocated blocks without writing them.
+    on_disk: u64,
+    inodes: u64,
+    free_inodes: u64,
+}
+
+impl Usage {
+    /// The free space that the pool would have on an empty disk.
+    fn wanted(&self) -> u64 {
+        self.ceiling.saturating_sub(self.used).min(self.free + self.ballast)
+    }
+}
+
+/// Returns the most free space that any pool may have, so that all pools together can write at most `room` more bytes.
+fn fair_share(room: u64, pools: &[Usage]) -> u64 {
+    let promised: u64 = pools.iter().map(|pool| pool.used.saturating_sub(pool.on_disk)).sum();
+    let mut left = room.saturating_sub(promised);
+    let mut wishes: Vec<u64> = pools.iter().map(Usage::wanted).collect();
+    wishes.sort_unstable();
+    for (served, wish) in wishes.iter().enumerate() {
+        let share = left / (wishes.len() - served) as u64;
+        if *wish > share {
+            return share;
+        }
+        left -= wish;
+    }
+    u64::MAX
+}
+
+struct Measured {
+    owner: String,
+    ballast: File,
+    usage: Usage,
+}
+
+impl Measured {
+    fn new(owner: &str, pool: &SizedDir) -> io::Result<Measured> {
+        let ballast = private_files::open_file(&pool.path().join(FILE))?;
+        let image = pool.image().metadata()?;
+        let stat = fstatvfs(&ballast)?;
+        let block = stat.fragment_size() as u64;
+        let ballast_bytes = ballast.metadata()?.len();
+        let taken = stat.blocks().saturating_sub(stat.blocks_free()) as u64 * block;
+        let usage = Usage {
+            ceiling: ceiling_of(pool).unwrap_or(image.len()),
+            used: taken.saturating_sub(ballast_bytes),
+            free: stat.blocks_available() as u64 * block,
+            ballast: ballast_bytes,
+            on_disk: image.blocks() * 512,
+            inodes: stat.files() as u64,
+            free_inodes: stat.files_available() as u64,
+        };
+        Ok(Measured { owner: owner.to_owned(), ballast, usage })
+    }
+
+    /// Resizes the ballast so that the pool has `free` bytes left.
+    fn leave_free(&self, free: u64) -> io::Result<()> {
+        let now = self.usage.ballast;
+        let target = (now + self.usage.free).saturating_sub(free) / STEP_BYTES * STEP_BYTES;
+        // Do not write to an idle pool for every small change of the disk's free space.
+        if target.abs_diff(now) <= (free / 64).min(MAX_KEPT_FREE / 64) {
+            return Ok(());
+        }
+        if target < now {
+            return self.ballast.set_len(target);
+        }
+        match fallocate(self.ballast.as_raw_fd(), FallocateFlags::empty(), now as i64, (target - now) as i64)
+        {
+            // The tenant has written meanwhile, and the ballast has taken what was left.
+            Ok(()) | Err(Errno::ENOSPC) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn fullness(&self, share: u64) -> Option<FullPool> {
+        let usage = &self.usage;
+        let full = |resource, limit| Some(FullPool { owner: self.owner.clone(), resource, limit });
+        if usage.wanted() < FULL_BYTES {
+            full("disk space", format_amount(DISK, usage.ceiling))
+        } else if share < FULL_BYTES {
+            full("disk space", "the node's disk has no more room for tenants".to_owned())
+        } else if usage.free_inodes < FULL_INODES {
+            full("files", usage.inodes.to_string())
+        } else {
+            None
+        }
+    }
+}
+
+impl Volumes {
+    /// Divides the disk's free space among the pools, and returns the pools that are full. Performs blocking I/O.
+    pub(crate) fn balance_pools(&self) -> Vec<FullPool> {
+        let _balancing = locked(&self.locks.balancing);
+        let mut guards = Vec::new();
+        let mut pools = Vec::new();
+        for owner in self.pool_owners() {
+            let pool = self.pool(&owner);
+            let Ok(guard) = self.locks.of(pool.path()).try_read_owned() else { continue };
+            guards.push(guard);
+            if pool.has_image() && !pool.is_offline() {
+                // This fails if the pool has become read-only, and then it cannot take more space.
+                pools.extend(Measured::new(&owner, &pool).ok());
+            }
+        }
+        // The disk is measured last, so that what is written meanwhile counts twice rather than not at all.
+        let Some(size) = disk::size(&self.root) else { return Vec::new() };
+        let Some(free) = disk::free(&self.root) else { return Vec::new() };
+        let room = free.saturating_sub((size / KEPT_FREE_DIVISOR).min(MAX_KEPT_FREE));
+        let usages: Vec<Usage> = pools.iter().map(|pool| pool.usage).collect();
+        let share = fair_share(room, &usages);
+        for pool in &pools {
+            if let Err(error) = pool.leave_free(pool.usage.wanted().min(share)) {
+                tracing::debug!("cannot adjust the free disk space of {}: {error}", pool.owner);
+            }
+        }
+        pools.iter().filter_map(|pool| pool.fullness(share)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pool(used: u64, on_disk: u64) -> Usage {
+        Usage { ceiling: 100, used, free: 100 - used, on_disk, ..Usage::default() }
+    }
+
+    #[test]
+    fn pools_together_get_no_more_than_the_disk_has() {
+        assert_eq!(fair_share(300, &[pool(0, 0); 3]), u64::MAX);
+        assert_eq!(fair_share(300, &[pool(0, 0); 6]), 50);
+        assert_eq!(fair_share(100, &[pool(0, 0), pool(90, 90)]), 90);
+    }
+
+    #[test]
+    fn blocks_that_are_allocated_but_not_written_count_as_taken() {
+        assert_eq!(fair_share(130, &[pool(100, 0), pool(0, 0)]), 30);
+        assert_eq!(fair_share(50, &[pool(100, 0), pool(0, 0)]), 0);
+    }
+
+    #[test]
+    fn a_pool_above_its_lowered_ceiling_gets_nothing_more() {
+        assert_eq!(Usage { ceiling: 10, ..pool(40, 40) }.wanted(), 0);
+    }
+}
