@@ -52,6 +52,7 @@ fn has_mounts(node: &Node) -> bool {
 #[test]
 fn a_tenant_fills_only_their_own_pool_and_why_names_them() {
     let node = Node::start(CAPACITY);
+    succeeds(&node, &["token", "--role", "user", "--name", "eve"]);
     succeeds(&node, &["quota", "bounds", "eve", "--node-disk", "16MiB"]);
     start(&node, "eve", "");
     start(&node, "root", "");
