@@ -33,7 +33,7 @@ use crate::{
     args::jobs::stack::ComposeOptions,
     document,
     failure::Failure,
-    jobfile::{self, DocumentOverride, Excerpt, JobFile, JobFileError},
+    jobfile::{self, DocumentOverride, Excerpt, JobFile, JobFileError, readable::Readable},
     output::{current_user, printable},
     session::Session,
 };
@@ -134,12 +134,14 @@ pub(crate) async fn read(
     let owner = request.owner.map_or(current_user(), String::as_str);
     let cell = ask_cell(owner, session).await;
     let mut facts = Facts::default();
-    let disk = RealDisk::default();
+    let named: Vec<PathBuf> = input.files.iter().chain(&input.env_files).cloned().collect();
+    let disk = RealDisk::new(Readable::new(first.parent().unwrap_or(&first), &named));
     facts.volumes.extend(cell.iter().flat_map(|(_, volumes)| volumes.iter().cloned()));
     // Validate the files before building anything. Skip `domain` for now, because its port may come from the
     // image.
     let draft = compose::convert(&input, &disk, &facts).map_err(failure)?;
     check(&draft, |key| key != "domain")?;
+    note_outside_paths(&draft, &disk);
     let jobs = match cell {
         Ok((jobs, _)) => {
             check_names(&draft, &jobs)?;
@@ -191,6 +193,20 @@ pub(crate) async fn read(
         secrets: stack.secrets,
         places: Places(stack.jobs),
     })
+}
+
+/// Lists what the files read outside their folder, before any of it is sent.
+fn note_outside_paths(stack: &Stack, disk: &RealDisk) {
+    for build in stack.jobs.iter().filter_map(|job| job.build.as_ref()).filter(|build| !build.is_url) {
+        disk.record(&build.context);
+        build.dockerfile.iter().for_each(|file| disk.record(file));
+    }
+    for path in disk.outside_paths() {
+        say!(
+            "note: the Compose file reads {}, which is outside its folder",
+            printable(&path.to_string_lossy())
+        );
+    }
 }
 
 /// Returns the converter's input and the absolute path of the first file.

@@ -40,8 +40,10 @@ pub(crate) struct Described {
 }
 
 /// Loads the jobs from all files. `sets` act as overrides for job files, and as arguments for configurations.
+/// Job files may read below their own folders, and below the paths in `allowed`.
 pub(crate) async fn read(
     paths: &[String],
+    allowed: &[PathBuf],
     sets: &[DocumentOverride],
     session: &Session,
 ) -> Result<Vec<Described>, Failure> {
@@ -54,7 +56,10 @@ pub(crate) async fn read(
     let mut jobs = Vec::new();
     for path in paths {
         if !is_configuration(path) {
-            jobs.push(Described { file: jobfile::read(Path::new(path), sets)?, origin: None });
+            jobs.push(Described {
+                file: jobfile::read_allowing(Path::new(path), allowed, sets)?,
+                origin: None,
+            });
             continue;
         }
         let found = evaluate(path, arguments(sets)?, false, None, session).await?;

@@ -6,6 +6,7 @@ mod excerpt;
 pub(crate) mod files;
 mod json;
 mod overrides;
+pub(crate) mod readable;
 mod spans;
 mod toml;
 
@@ -13,12 +14,13 @@ use std::{
     fs::File,
     io::{self, Read},
     ops::Range,
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use model::job::{DocumentError, Job, monitoring::AlertFile};
 use serde_json::Value;
 
+use self::readable::Readable;
 use crate::printable::printable;
 
 pub use self::{excerpt::Excerpt, overrides::DocumentOverride, toml::to_toml};
@@ -94,8 +96,27 @@ impl JobFileError {
 
 /// Reads the job file at `path`, or standard input for `-`, and applies the overrides.
 pub fn read(path: &Path, sets: &[DocumentOverride]) -> Result<JobFile, JobFileError> {
+    read_allowing(path, &[], sets)
+}
+
+/// Like [`read`], but the job file may also read below the paths in `allowed`.
+pub(crate) fn read_allowing(
+    path: &Path,
+    allowed: &[PathBuf],
+    sets: &[DocumentOverride],
+) -> Result<JobFile, JobFileError> {
     let (file, text) = read_text(path)?;
-    parse_in(path.parent(), &file, &text, sets)
+    let readable = match path.parent() {
+        Some(folder) if !is_stream(path) => Readable::new(folder, allowed),
+        _ => Readable::only(allowed),
+    };
+    parse_in(path.parent(), &readable, &file, &text, sets)
+}
+
+/// Whether a job comes from standard input or a pipe. Such a job has no folder: the current directory is often
+/// the user's home, with all their keys.
+fn is_stream(path: &Path) -> bool {
+    path == Path::new("-") || path == Path::new("/dev/stdin") || !path.is_file()
 }
 
 /// Reads and validates a file for `covey alert set`, and returns its document. A path of `-` means standard
@@ -131,19 +152,20 @@ pub(crate) fn read_limited(from: impl Read, most: u64) -> io::Result<Vec<u8>> {
 
 /// Parses the text of a job file. `file` is its name in errors. A text that begins with `{` is JSON.
 pub fn parse(file: &str, text: &str, sets: &[DocumentOverride]) -> Result<JobFile, JobFileError> {
-    parse_in(None, file, text, sets)
+    parse_in(None, &Readable::only(&[]), file, text, sets)
 }
 
 /// Parses a job file. Paths in `from` keys are relative to `directory`, and are not allowed if it is `None`.
 fn parse_in(
     directory: Option<&Path>,
+    readable: &Readable,
     file: &str,
     text: &str,
     sets: &[DocumentOverride],
 ) -> Result<JobFile, JobFileError> {
     let (mut document, located) = parse_text(file, text)?;
     if let Some(directory) = directory {
-        files::read_all(&mut document, directory).map_err(&located)?;
+        files::read_all(&mut document, directory, readable).map_err(&located)?;
     }
     finish(document, sets, located)
 }

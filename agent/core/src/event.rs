@@ -413,6 +413,11 @@ pub fn of_cell(kind: &str, text: String) -> EventRecord {
     EventRecord { kind: kind.to_string(), text, ..EventRecord::default() }
 }
 
+/// An event about something that plain users may not list, such as tokens. It is hidden like root's jobs.
+pub fn of_admins(kind: &str, text: String) -> EventRecord {
+    EventRecord { owner: Some(ledger::ROOT.to_owned()), ..of_cell(kind, text) }
+}
+
 /// An event about the node of this name.
 pub fn of_node(kind: &str, node: &str, text: String) -> EventRecord {
     EventRecord { about: Some(node.to_string()), ..of_cell(kind, text) }

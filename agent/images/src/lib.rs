@@ -12,6 +12,7 @@ mod fetch_error;
 mod login;
 mod names;
 mod peer_requests;
+pub mod private_names;
 mod proxies;
 mod prune;
 mod pull;

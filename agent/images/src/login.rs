@@ -46,7 +46,11 @@ impl Images {
         let set_ms = known.map_or(0, |credential| credential.set_ms + 1).max(clock::now().wall_ms);
         let credential = Credential { registry: registry.clone(), login, set_ms };
         let changed = self.merge_credentials(vec![credential])?;
-        self.0.journal.node("registry_login", format!("{done} registry {registry} as {user}"));
+        self.0.journal.node_for(
+            Some(ledger::ROOT.to_owned()),
+            "registry_login",
+            format!("{done} registry {registry} as {user}"),
+        );
         let (mut nodes, missing) = self.send_credentials(self.other_nodes()).await;
         nodes.push(self.node_name(self.0.cell.me()));
         nodes.sort();

@@ -16,6 +16,7 @@ use wire::images::{ImageName, ImageRequest, ImageResponse};
 
 use crate::{
     Images, agent_ending, invalid, join_names,
+    private_names::user_of,
     registry::Resolved,
     variants::{checked, pin_index, pin_named, pin_own},
 };
@@ -67,7 +68,8 @@ impl Images {
     /// or differs only in its tag.
     async fn with_similar_name(&self, text: &str, refusal: Refusal) -> Refusal {
         let (Ok(wanted), Ok(all)) = (Reference::from_str(text), self.list().await) else { return refusal };
-        let names: Vec<&str> = all.names.iter().map(|image| image.name.reference.as_str()).collect();
+        let names = all.names.iter().map(|image| image.name.reference.as_str());
+        let names: Vec<&str> = names.filter(|name| user_of(name).is_none()).collect();
         let is_other_tag =
             |name: &&str| Reference::from_str(name).is_ok_and(|name| name.name() == wanted.name());
         let similar = nearest(text, &names).or_else(|| names.iter().copied().find(is_other_tag));
@@ -339,7 +341,11 @@ impl Images {
         };
         self.blocking(remove).await?;
         let digest = Pinned(&pin_named(&named)).digest().to_owned();
-        self.0.journal.node("image_removed", format!("removed {} ({digest})", named.reference));
+        crate::private_names::record(
+            &self.0.journal,
+            "image_removed",
+            format!("removed {} ({digest})", named.reference),
+        );
         self.notify_changed();
         Ok(Some(digest))
     }

@@ -278,7 +278,9 @@ impl Images {
             images => join_names(images),
         };
         let text = format!("removed {what}, {why}; freed {}", format_bytes(pruned.freed_bytes));
-        self.0.journal.node("images_collected", text);
+        // The list can have the private names of several users, so none of them may own the event.
+        let is_private = pruned.images.iter().any(|name| crate::private_names::user_of(name).is_some());
+        self.0.journal.node_for(is_private.then(|| ledger::ROOT.to_owned()), "images_collected", text);
         self.notify_changed();
     }
 }

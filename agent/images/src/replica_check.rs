@@ -127,7 +127,7 @@ impl Images {
                     holders.insert(node);
                     known.entry(node).or_default().push(name.clone());
                     let text = format!("{} got another copy, on {}", name.reference, self.node_name(node));
-                    self.0.journal.node("image_kept", text);
+                    crate::private_names::record(&self.0.journal, "image_kept", text);
                 }
                 Err(why) => drop(failed.insert(node, why)),
             }
@@ -148,7 +148,7 @@ impl Images {
         let Some(older) = older else { return Ok(false) };
         self.0.store.remove(&reference).map_err(invalid)?;
         let text = format!("{reference} is {} now, no longer {}", name.digest, older.digest);
-        self.0.journal.node("image_superseded", text);
+        crate::private_names::record(&self.0.journal, "image_superseded", text);
         Ok(true)
     }
 }

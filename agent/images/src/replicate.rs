@@ -160,9 +160,11 @@ impl Images {
                 0 => ", whose content was here already".to_owned(),
                 n => format!(": {} from {from}", super::format_bytes(n)),
             };
-            self.0
-                .journal
-                .node("image_copied", format!("stored a copy of {} ({digest}){how}", name.reference));
+            crate::private_names::record(
+                &self.0.journal,
+                "image_copied",
+                format!("stored a copy of {} ({digest}){how}", name.reference),
+            );
             self.notify_changed();
         }
         Ok(new)

@@ -15,7 +15,7 @@ use model::ids::Principal;
 use tokio::sync::{Notify, broadcast};
 use wire::{diagnosis::NodeWarning, history::Query};
 
-pub use agent_core::event::{of_cell, of_job, of_node};
+pub use agent_core::event::{of_admins, of_cell, of_job, of_node};
 
 /// How many events a follower can lag behind. Beyond that, it misses events and is told how many.
 const MAX_BUFFERED_EVENTS: usize = 1_024;
@@ -73,6 +73,11 @@ impl Journal {
     /// Adds an event about this node.
     pub fn node(&self, kind: &str, text: String) {
         self.add(of_node(kind, &self.node, text));
+    }
+
+    /// Adds an event about this node. If it has an `owner`, it is hidden like that owner's jobs.
+    pub fn node_for(&self, owner: Option<String>, kind: &str, text: String) {
+        self.add(EventRecord { owner, ..of_node(kind, &self.node, text) });
     }
 
     /// Adds a warning about a limitation of the node, and writes it to the log.

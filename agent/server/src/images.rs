@@ -2,6 +2,7 @@
 
 pub(crate) mod registries;
 pub(crate) mod store;
+mod visibility;
 
 use agent_images::Images;
 use api::calls;
@@ -17,8 +18,10 @@ use crate::request::{
 impl DirectHandler for calls::ListImages {
     type State = Images;
 
-    async fn respond(self, _: &Context<'_>, images: &Images, _: Client<'_>) -> Responded<Self> {
-        Ok(store::list(images).await?)
+    async fn respond(self, cx: &Context<'_>, images: &Images, _: Client<'_>) -> Responded<Self> {
+        let mut list = store::list(images).await?;
+        list.items.retain(|image| visibility::check(cx, &image.reference).is_ok());
+        Ok(list)
     }
 }
 
@@ -26,6 +29,7 @@ impl DirectHandler for calls::InspectImage {
     type State = Images;
 
     async fn respond(self, cx: &Context<'_>, images: &Images, _: Client<'_>) -> Responded<Self> {
+        visibility::check(cx, &self.reference)?;
         Ok(store::ports(cx, images, &self.reference).await?)
     }
 }
@@ -34,6 +38,7 @@ impl DirectHandler for calls::PullImage {
     type State = Images;
 
     async fn respond(self, cx: &Context<'_>, images: &Images, client: Client<'_>) -> Responded<Self> {
+        visibility::check(cx, &self.reference)?;
         store::pull(cx, images, self.reference, client.out).await
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{
     cell::RefCell,
-    collections::{BTreeMap, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     fs::{self, File},
     io::{self, Read as _},
     path::{Path, PathBuf},
@@ -19,12 +19,15 @@ use super::send_image;
 use crate::{
     document,
     failure::Failure,
-    jobfile::{self, MAX_SIZE},
+    jobfile::{self, MAX_SIZE, readable::Readable},
     session::Session,
 };
 
-#[derive(Default)]
 pub(super) struct RealDisk {
+    /// The folder of the first Compose file, and the files that the command line names.
+    expected: Readable,
+    /// The other paths that the Compose files read.
+    outside: RefCell<BTreeSet<PathBuf>>,
     /// The packed images, keyed by local path and path in the task.
     packed: RefCell<BTreeMap<(PathBuf, String), Packed>>,
 }
@@ -37,6 +40,22 @@ struct Packed {
 }
 
 impl RealDisk {
+    pub(super) fn new(expected: Readable) -> RealDisk {
+        RealDisk { expected, outside: RefCell::default(), packed: RefCell::default() }
+    }
+
+    /// Records that a path is read. A path that cannot be resolved is left to its reader to report.
+    pub(super) fn record(&self, path: &Path) {
+        self.outside.borrow_mut().extend(self.expected.outside(path).ok().flatten());
+    }
+
+    /// The paths that were read outside the folder. A directory stands for everything below it.
+    pub(super) fn outside_paths(&self) -> Vec<PathBuf> {
+        let mut paths: Vec<PathBuf> = self.outside.borrow().iter().cloned().collect();
+        paths.dedup_by(|path, earlier| path.starts_with(earlier.as_path()));
+        paths
+    }
+
     /// Sends the images that the cell lacks.
     pub(super) async fn send_images(&self, session: &Session) -> Result<(), Failure> {
         let packed = self.packed.take();
@@ -56,6 +75,7 @@ impl RealDisk {
 
 impl compose::Disk for RealDisk {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        self.record(path);
         let mut bytes = Vec::new();
         match File::open(path)?.take(MAX_SIZE + 1).read_to_end(&mut bytes)? as u64 {
             0..=MAX_SIZE => Ok(bytes),
@@ -68,10 +88,14 @@ impl compose::Disk for RealDisk {
     }
 
     fn entries(&self, path: &Path, target: &str) -> Result<Vec<Value>, String> {
-        jobfile::files::entries(path, target)
+        jobfile::files::entries(path, target, |source| {
+            self.record(source);
+            Ok(())
+        })
     }
 
     fn image(&self, path: &Path, target: &str, name: &str) -> io::Result<String> {
+        self.record(path);
         let mut all = self.packed.borrow_mut();
         let packed = match all.entry((path.into(), target.into())) {
             Entry::Occupied(known) => known.into_mut(),
@@ -82,5 +106,30 @@ impl compose::Disk for RealDisk {
             }
         };
         Ok(format!("{}@{}", packed.name, packed.digest))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use compose::Disk as _;
+
+    use super::*;
+
+    #[test]
+    fn what_a_compose_file_reads_outside_its_folder_is_listed_also_behind_links() {
+        let dir = tempfile::tempdir().unwrap();
+        let home = dir.path().canonicalize().unwrap();
+        let stack = home.join("stack");
+        fs::create_dir(&stack).unwrap();
+        fs::create_dir(home.join("keys")).unwrap();
+        for file in ["env", "keys/first", "stack/own"] {
+            fs::write(home.join(file), "text").unwrap();
+        }
+        std::os::unix::fs::symlink("../keys", stack.join("link")).unwrap();
+        let disk = RealDisk::new(Readable::new(&stack, &[]));
+        disk.read(&stack.join("../env")).unwrap();
+        disk.entries(&stack, "/srv").unwrap();
+        assert_eq!(disk.outside_paths(), [home.join("env"), home.join("keys")]);
     }
 }

@@ -14,19 +14,26 @@ use model::job::{
 };
 use serde_json::{Value, json};
 
+use super::readable::Readable;
+
 /// Returns the `files` items that place a file, or a whole directory tree, at `target` in a task.
 ///
 /// Symbolic links are followed. Every user in the task may read the files, and may execute those that are
-/// executable by their owner.
+/// executable by their owner. `check` is called with each path before it is read, and may refuse it.
 ///
 /// # Errors
 /// Returns a complete sentence if the source cannot be read or is too large for a job.
-pub(crate) fn entries(source: &Path, target: &str) -> Result<Vec<Value>, String> {
+pub(crate) fn entries(
+    source: &Path,
+    target: &str,
+    check: impl Fn(&Path) -> Result<(), String>,
+) -> Result<Vec<Value>, String> {
     let mut found = Vec::new();
     let mut left = MAX_DOCUMENT_BYTES;
     let mut rest = vec![(source.to_path_buf(), target.trim_end_matches('/').to_owned())];
     while let Some((at, path)) = rest.pop() {
         let failed = |error: io::Error| format!("cannot read {}: {error}", at.display());
+        check(&at)?;
         let meta = fs::metadata(&at).map_err(failed)?;
         if meta.is_dir() {
             let names =
@@ -65,7 +72,11 @@ fn too_large(source: &Path) -> String {
 
 /// Replaces each `from` in a document with the files that it names. Relative paths are resolved against
 /// `directory`.
-pub(super) fn read_all(document: &mut Value, directory: &Path) -> Result<(), DocumentError> {
+pub(super) fn read_all(
+    document: &mut Value,
+    directory: &Path,
+    readable: &Readable,
+) -> Result<(), DocumentError> {
     let key = |name: &str| PathSegment::Key(name.into());
     let overrides = 0..document["override"].as_array().map_or(0, Vec::len);
     let overrides =
@@ -73,7 +84,7 @@ pub(super) fn read_all(document: &mut Value, directory: &Path) -> Result<(), Doc
     for (pointer, table) in [("/task".into(), vec![key("task")])].into_iter().chain(overrides) {
         let Some(Value::Array(files)) = document.pointer_mut(&format!("{pointer}/files")) else { continue };
         for at in 0..files.len() {
-            let mut items = read_one(&files[at], directory).map_err(|message| DocumentError {
+            let mut items = read_one(&files[at], directory, readable).map_err(|message| DocumentError {
                 path: [&table[..], &[key("files"), PathSegment::Index(at), key("from")]].concat(),
                 about_key: false,
                 message,
@@ -91,7 +102,7 @@ pub(super) fn read_all(document: &mut Value, directory: &Path) -> Result<(), Doc
 }
 
 /// Expands one `files` item into one or more items, each of which inherits the applicable keys of `item`.
-fn read_one(item: &Value, directory: &Path) -> Result<Vec<Value>, String> {
+fn read_one(item: &Value, directory: &Path, readable: &Readable) -> Result<Vec<Value>, String> {
     let Some(from) = item.get("from") else { return Ok(vec![item.clone()]) };
     let (Some(from), Some(path)) = (from.as_str(), item["path"].as_str()) else {
         return Err("`from` and `path` must both be strings".into());
@@ -99,7 +110,7 @@ fn read_one(item: &Value, directory: &Path) -> Result<Vec<Value>, String> {
     if CONTENT_KEYS.iter().chain(&["directory"]).any(|key| item.get(key).is_some()) {
         return Err("a file has only one of `content`, `from`, `base64` and `directory`".into());
     }
-    let mut items = entries(&directory.join(from), path)?;
+    let mut items = entries(&directory.join(from), path, |source| readable.check(source))?;
     for new in &mut items {
         for (key, value) in item.as_object().into_iter().flatten() {
             let applies = match key.as_str() {
@@ -119,6 +130,8 @@ fn read_one(item: &Value, directory: &Path) -> Result<Vec<Value>, String> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use std::os::unix::{fs::symlink, net::UnixListener};
+
     use super::*;
 
     fn files_of(dir: &Path, item: &str) -> Result<Value, String> {
@@ -146,14 +159,37 @@ mod tests {
     }
 
     #[test]
+    fn a_job_file_reads_outside_its_folder_only_what_the_user_allows() {
+        let home = tempfile::tempdir().unwrap();
+        let folder = home.path().join("job");
+        let key = home.path().join("job-key");
+        fs::create_dir_all(folder.join("conf")).unwrap();
+        fs::write(&key, "private").unwrap();
+        symlink(&key, folder.join("conf/link")).unwrap();
+        symlink("..", folder.join("up")).unwrap();
+        symlink("job.toml", folder.join("inside")).unwrap();
+        let of = |from: &str| files_of(&folder, &format!("{{ path = '/a', from = '{from}' }}"));
+        let allowed = [key.clone()];
+        for from in ["../job-key", key.to_str().unwrap(), "conf/link", "conf", "up/job-key"] {
+            let error = of(from).unwrap_err();
+            assert!(
+                error.contains("job-key is outside the folder") && error.contains("--allow-read"),
+                "{error}"
+            );
+            crate::jobfile::read_allowing(&folder.join("job.toml"), &allowed, &[]).unwrap();
+        }
+        of("conf/../inside").unwrap();
+    }
+
+    #[test]
     fn what_cannot_be_sent_is_refused_with_its_line() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("large"), "x".repeat(10_000_000)).unwrap();
         fs::write(dir.path().join("fits"), "x".repeat(200_000)).unwrap();
         let of = |from: &str| files_of(dir.path(), &format!("{{ path = '/a', from = '{from}' }}"));
+        let _socket = UnixListener::bind(dir.path().join("socket")).unwrap();
         assert!(of("fits").is_ok());
-        for (from, why) in
-            [("large", "is too large"), ("none", "No such file"), ("/dev/zero", "neither a file")]
+        for (from, why) in [("large", "is too large"), ("none", "No such file"), ("socket", "neither a file")]
         {
             let error = of(from).unwrap_err();
             assert!(error.contains("job.toml:4:") && error.contains(why), "{error}");

@@ -1,5 +1,6 @@
 //! Tests of the commands that show the state and history of a cell.
 
+mod hidden;
 pub(crate) mod monitoring;
 pub(crate) mod problems;
 pub(crate) mod sql;

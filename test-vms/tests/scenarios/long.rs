@@ -9,6 +9,7 @@ mod compose;
 mod cycles;
 mod domains;
 mod false_deaths;
+mod hostile_tenant;
 mod names;
 mod placer_kills;
 mod rotation;

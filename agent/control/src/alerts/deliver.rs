@@ -155,5 +155,10 @@ fn describe(error: reqwest::Error) -> String {
     if error.is_timeout() {
         return format!("no response within {} s", REQUEST_TIMEOUT.as_secs());
     }
-    root_cause(&error.without_url()).replace(char::is_control, " ")
+    let cause = root_cause(&error.without_url());
+    // This TLS error lists host names, and only admins may see a receiver's host.
+    if cause.contains("not valid for name") {
+        return "its certificate is for another host name".into();
+    }
+    cause.replace(char::is_control, " ")
 }

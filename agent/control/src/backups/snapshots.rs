@@ -4,7 +4,7 @@
 use std::{fs, io::Read as _, path::Path, sync::Arc};
 
 use agent_member::{
-    journal::of_cell,
+    journal::of_admins,
     secrets::{is_value_lost, saved},
 };
 use api::documents::backups::Backup;
@@ -45,7 +45,7 @@ pub(super) async fn seal(
             by.0,
             backups.cell.name(from)
         );
-        backups.journal.by(&by, of_cell("secrets_saved", text));
+        backups.journal.by(&by, of_admins("secrets_saved", text));
     }
     let ledger = backups.cell.state();
     let who = backups.identity.clone();
@@ -110,12 +110,12 @@ pub(super) async fn save_claimed(
         let Outcome { backups: made, warning } = saved.inspect_err(|why| {
             backups
                 .journal
-                .add(of_cell("backup_failed", format!("no snapshot was saved to the store: {why}")));
+                .add(of_admins("backup_failed", format!("no snapshot was saved to the store: {why}")));
         })?;
         let backup = document(made.into_iter().next().ok_or_else(unexpected)?);
         let mut text = format!("snapshot {:.8} was saved to the store", backup.id);
         text.extend(warning.map(|warning| format!("; {warning}")));
-        backups.journal.add(api::EventRecord { by: by.map(|by| by.0), ..of_cell("snapshot_saved", text) });
+        backups.journal.add(api::EventRecord { by: by.map(|by| by.0), ..of_admins("snapshot_saved", text) });
         backups.statuses.succeeded(&None);
         Ok(backup)
     })

@@ -13,8 +13,6 @@ use oci::supervisor::{self, Console, HookList, Hooks, NamedProcess, Processes};
 
 use super::prepare::{Failure, impossible, lasting};
 
-/// The number of characters of an oversized argument that an error shows.
-const MAX_SHOWN: usize = 20;
 /// The timeout for all `post_start` hooks of a task together.
 const POST_START_TIMEOUT_MS: u64 = 10 * 60 * 1000;
 
@@ -117,13 +115,13 @@ fn named_process(process: &Process, env: &BTreeMap<String, String>) -> Result<Na
 }
 
 /// Checks the size limits up front, because `execve` only fails with "Argument list too long" and does not
-/// name the culprit.
+/// say which limit was exceeded.
 pub(super) fn check_size(args: &[String], env: &[String]) -> Result<(), Failure> {
     let all = || env.iter().map(|text| ("variable", text)).chain(args.iter().map(|text| ("argument", text)));
     if let Some((what, text)) = all().find(|(_, text)| text.len() > MAX_ARGUMENT_BYTES) {
-        let start: String = text.chars().take(MAX_SHOWN).collect();
+        // The message quotes nothing, because it becomes the task's reason, which all users see.
         return Err(impossible(format_args!(
-            "the {what} `{start}…` has {} bytes, and Linux passes at most {MAX_ARGUMENT_BYTES} to a program in one {what}",
+            "one {what} has {} bytes, and Linux passes at most {MAX_ARGUMENT_BYTES} to a program in one {what}",
             text.len()
         )));
     }
@@ -197,12 +195,8 @@ mod tests {
         };
         let text = |length: usize| "x".repeat(length);
         assert_eq!(why(&[text(131_071)], &[text(131_071)]), "");
-        assert!(
-            why(&[text(131_072)], &[]).starts_with("the argument `xxxxxxxxxxxxxxxxxxxx…` has 131072 bytes")
-        );
-        assert!(
-            why(&[], &[text(131_072)]).starts_with("the variable `xxxxxxxxxxxxxxxxxxxx…` has 131072 bytes")
-        );
+        assert!(why(&[text(131_072)], &[]).starts_with("one argument has 131072 bytes"));
+        assert!(why(&[], &[text(131_072)]).starts_with("one variable has 131072 bytes"));
         assert!(why(&vec![text(100_000); 63], &[]).contains("have more than"));
         // A short job may refer to a long variable many times.
         let env = [("BIG".to_string(), text(100_000))].into();

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use agent_control::errors::invalid;
-use agent_member::{cell::Cell, journal::of_cell, placer_handle::PlacerHandle};
+use agent_member::{cell::Cell, journal::of_admins, placer_handle::PlacerHandle};
 use api::documents::{
     OpenEnum,
     cell::{self, KnownToken, Removed, Token},
@@ -42,7 +42,7 @@ pub(crate) async fn create_token(
         let whom = name.as_deref().map(|name| format!(" for {name}")).unwrap_or_default();
         let times = if uses == 1 { "for one use".to_owned() } else { format!("for {uses} uses") };
         let text = format!("{by} made a token of role {role}{whom}, {times} until {expires}");
-        cx.record(of_cell("token_made", text));
+        cx.record(of_admins("token_made", text));
     }
     let cell = ledger.cell.as_ref();
     // Prefer the ledger's new authority, because this node may switch to it a moment later.
@@ -67,7 +67,7 @@ pub(crate) async fn create_metrics_token(cx: &Context<'_>, hash: &str, ttl_ms: u
     let expires = token_expiry(&cx.ledger(), hash, ttl_ms);
     if changed {
         let text = format!("{} made a token for metrics, until {expires}", cx.by());
-        cx.record(of_cell("token_made", text));
+        cx.record(of_admins("token_made", text));
     }
     Ok(Token {
         cell: Some(cx.identity.identity().cell),
@@ -138,7 +138,7 @@ pub(crate) async fn remove_token(cx: &Context<'_>, id: &str) -> Decided<Removed>
     };
     let (_, changed) = cx.propose(Command::RemoveToken { hash: hash.clone() }).await?;
     let name = short_hash(&hash);
-    cx.record(of_cell("token_removed", format!("{} removed the token {name}", cx.by())));
+    cx.record(of_admins("token_removed", format!("{} removed the token {name}", cx.by())));
     // Also consult the ledger from before the removal. It knows the nodes that joined before member records
     // included their token.
     let nodes: BTreeSet<_> = [ledger.nodes_of_token(&hash), cx.ledger().nodes_of_token(&hash)]

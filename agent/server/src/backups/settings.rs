@@ -7,7 +7,7 @@ use agent_control::{
     },
     errors::{failed, invalid},
 };
-use agent_member::{cell::Cell, journal::of_cell, secrets};
+use agent_member::{cell::Cell, journal::of_admins, secrets};
 use api::{
     backups::NewStore,
     documents::backups::{PartRestored, Store},
@@ -63,14 +63,14 @@ pub(crate) async fn restore(cx: &Context<'_>, part: &RestorePart) -> Decided<Par
         Some(_) => "settings, quotas and rights".into(),
         None => format!("{} jobs submitted, {} stopped", part.jobs.len(), part.stop.len()),
     };
-    let event = of_cell("snapshot_restored", format!("{} restored a part of a snapshot: {what}", cx.by()));
+    let event = of_admins("snapshot_restored", format!("{} restored a part of a snapshot: {what}", cx.by()));
     cx.commit(Command::Backup(BackupStep::Restore(Box::new(part.clone()))), event).await?;
     Ok(PartRestored { submitted: part.jobs.len(), stopped: part.stop.len() })
 }
 
 /// Commits a change of the store's settings. `text` describes it in the event.
 pub(crate) async fn change(cx: &Context<'_>, step: BackupStep, text: &str) -> Decided<Store> {
-    let event = of_cell("cell_set", format!("{} {text}", cx.by()));
+    let event = of_admins("cell_set", format!("{} {text}", cx.by()));
     let changed = cx.commit(Command::Backup(step), event).await?;
     Ok(describe(cx.cell, changed))
 }

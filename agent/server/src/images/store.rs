@@ -10,7 +10,7 @@ use std::{
 
 use agent_control::{errors::invalid, turns::PerPrincipal};
 use agent_core::explain::documents;
-use agent_images::{Images, own_manifest};
+use agent_images::{Images, own_manifest, private_names};
 use agent_member::journal::Journal;
 use api::documents::{
     Coverage, List,
@@ -130,7 +130,11 @@ async fn load_file(
     let loaded = work.await.map_err(|_| invalid("loading the image was interrupted"))?;
     let mut items = Vec::new();
     for image in images.explain_limit(loaded.map_err(invalid)).await? {
-        journal.node("image_loaded", format!("loaded {} ({})", image.reference, image.digest));
+        private_names::record(
+            journal,
+            "image_loaded",
+            format!("loaded {} ({})", image.reference, image.digest),
+        );
         let name = images.named_image(&image.reference).map_err(invalid)?;
         let name =
             name.ok_or_else(|| invalid(format!("{} was removed while it was loaded", image.reference)))?;
@@ -225,6 +229,7 @@ pub(crate) async fn pin(
             message: format!("image `{name}` of job {}: {}", job.name, why.message),
             ..why
         };
+        super::visibility::check(cx, name).map_err(named)?;
         let image = images.resolve_for(name, namespace(cx), user_since_ms(cx)).await.map_err(named)?;
         pinned.insert(name.to_owned(), image);
     }

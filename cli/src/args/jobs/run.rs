@@ -1,6 +1,6 @@
 //! The arguments of `covey run`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 
@@ -62,6 +62,9 @@ pub(crate) struct Run {
     /// Override a value, for example task.memory=64MiB; may be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) set: Vec<DocumentOverride>,
+    /// Let a job file read this path outside its folder; may be repeated
+    #[arg(long, value_name = "PATH")]
+    pub(crate) allow_read: Vec<PathBuf>,
     /// Override the number of tasks
     #[arg(long, value_name = "N", value_parser = number::<u32>, allow_negative_numbers = true)]
     pub(crate) count: Option<u32>,

@@ -1,5 +1,7 @@
 //! The arguments of the verbs for updates.
 
+use std::path::PathBuf;
+
 use api::JobName;
 use clap::Args;
 
@@ -46,6 +48,9 @@ pub(crate) struct Diff {
     /// Override a value, for example task.memory=64MiB; may be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) set: Vec<DocumentOverride>,
+    /// Let a job file read this path outside its folder; may be repeated
+    #[arg(long, value_name = "PATH")]
+    pub(crate) allow_read: Vec<PathBuf>,
     /// Owner of the jobs, such as a team [default: you]
     #[arg(long, value_name = "OWNER", value_parser = crate::args::cell::parse_user_name)]
     pub(crate) owner: Option<String>,

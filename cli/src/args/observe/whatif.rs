@@ -77,6 +77,9 @@ pub(crate) struct FileOptions {
     /// Override a value of the file; may be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) set: Vec<DocumentOverride>,
+    /// Let a job file read this path outside its folder; may be repeated
+    #[arg(long, value_name = "PATH")]
+    pub(crate) allow_read: Vec<std::path::PathBuf>,
     /// Owner of the file's job [default: you]
     #[arg(long, value_name = "OWNER", value_parser = crate::args::cell::parse_user_name)]
     pub(crate) owner: Option<String>,

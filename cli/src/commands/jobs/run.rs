@@ -44,7 +44,7 @@ pub(crate) async fn run(args: args::Run, session: &Session) -> Result<(), Failur
             "--stack, --profile and --env-file are only for Compose files".into(),
         ));
     } else {
-        (configuration::read(&args.sources, &sets, session).await?, Places::default())
+        (configuration::read(&args.sources, &args.allow_read, &sets, session).await?, Places::default())
     };
     described.iter().for_each(|it| note_paths_without_backup(&it.file.job));
     if args.dry_run {

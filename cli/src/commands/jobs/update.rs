@@ -9,7 +9,7 @@ use model::job::document::hide_env;
 use crate::{args::jobs::update::Diff, configuration, failure::Failure, output, session::Session};
 
 pub(crate) async fn diff(args: Diff, session: &Session) -> Result<(), Failure> {
-    let jobs = configuration::read(&args.files, &args.set, session).await?;
+    let jobs = configuration::read(&args.files, &args.allow_read, &args.set, session).await?;
     session.out.print(&changes(&jobs, args.owner, session).await?, output::diff)
 }
 

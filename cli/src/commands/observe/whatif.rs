@@ -36,9 +36,9 @@ pub(crate) async fn whatif(
             let labels = label.into_iter().map(|label| (label.0, label.1)).collect();
             WhatIfCall::Add { count, like, capacity, labels }
         }
-        WhatIf::Run { files, count, options: FileOptions { mut set, owner } } => {
+        WhatIf::Run { files, count, options: FileOptions { mut set, allow_read, owner } } => {
             set.extend(count.map(DocumentOverride::count));
-            WhatIfCall::Run { documents: documents(&files, &set, session).await?, owner }
+            WhatIfCall::Run { documents: documents(&files, &allow_read, &set, session).await?, owner }
         }
         WhatIf::More { source, options } => {
             let of = more(source, options, session).await?;
@@ -58,13 +58,14 @@ pub(crate) async fn whatif(
 
 async fn more(
     source: String,
-    FileOptions { set, owner }: FileOptions,
+    FileOptions { set, allow_read, owner }: FileOptions,
     session: &Session,
 ) -> Result<MoreOf, Failure> {
     let (message, hint) = match parse_job(&source) {
         Ok(job) if set.is_empty() && owner.is_none() => return Ok(MoreOf::Existing { job }),
         Ok(_) => ("--set and --owner need a file, and this is the name of a job", "write a file as ./NAME"),
-        Err(_) => match <[JobDocument; 1]>::try_from(documents(&[source], &set, session).await?) {
+        Err(_) => match <[JobDocument; 1]>::try_from(documents(&[source], &allow_read, &set, session).await?)
+        {
             Ok([document]) => return Ok(MoreOf::New { document, owner }),
             Err(_) => ("the file must describe exactly one job", "`covey render FILE` prints its jobs"),
         },
@@ -74,9 +75,10 @@ async fn more(
 
 async fn documents(
     files: &[String],
+    allowed: &[PathBuf],
     sets: &[DocumentOverride],
     session: &Session,
 ) -> Result<Vec<JobDocument>, Failure> {
-    let jobs = configuration::read(files, sets, session).await?;
+    let jobs = configuration::read(files, allowed, sets, session).await?;
     Ok(jobs.into_iter().map(|job| job.file.document.into()).collect())
 }

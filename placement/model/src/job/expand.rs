@@ -19,14 +19,12 @@ pub enum BadExpansion {
     Name { name: String },
     #[error("`${{{name}}}`: there is no variable `{name}` in the task's environment")]
     Unknown { name: String },
+    /// The message quotes nothing, because it becomes the task's reason, which all users see.
     #[error(
-        "`{start}…` becomes longer than {MAX_ARGUMENT_BYTES} bytes, the most that Linux passes in one argument or variable"
+        "a value becomes longer than {MAX_ARGUMENT_BYTES} bytes, the most that Linux passes in one argument or variable"
     )]
-    TooLong { start: String },
+    TooLong,
 }
-
-/// How many characters of a long string an error message shows.
-const MAX_SHOWN: usize = 20;
 
 enum Piece<'a> {
     Text(&'a str),
@@ -45,7 +43,7 @@ pub fn expand(text: &str, variables: &BTreeMap<String, String>) -> Result<String
             }
         };
         if out.len() + piece.len() > MAX_ARGUMENT_BYTES {
-            return Err(BadExpansion::TooLong { start: text.chars().take(MAX_SHOWN).collect() });
+            return Err(BadExpansion::TooLong);
         }
         out.push_str(piece);
     }
@@ -131,7 +129,7 @@ mod tests {
         let variables = [("A".to_string(), "x".repeat(1000))].into();
         assert_eq!(expand(&"${A}".repeat(131), &variables).unwrap().len(), 131_000);
         let error = expand(&"${A}".repeat(132), &variables).unwrap_err().to_string();
-        assert!(error.starts_with("`${A}${A}${A}${A}${A}…` becomes longer than 131071 bytes"), "{error}");
+        assert!(error.starts_with("a value becomes longer than 131071 bytes"), "{error}");
         assert_eq!(min_length("a$$b${A}"), 3);
     }
 

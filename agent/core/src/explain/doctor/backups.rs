@@ -34,9 +34,12 @@ pub(super) fn missed(node: &NodeDiagnosis, now_ms: u64) -> Option<Finding> {
         ),
         None => ("snapshot of the cell".into(), "covey snapshot save --stored tries it now".into()),
     };
-    let how = failure
-        .as_ref()
-        .map_or_else(|| "is more than an hour late".into(), |why| format!("has failed: {why}"));
+    // All users see findings, but a failure can name the store, a volume's files and the output of a hook.
+    let how = match failure {
+        None => "is more than an hour late",
+        Some(why) if why.contains("No space left") => "has failed: No space left on device",
+        Some(_) => "has failed",
+    };
     let mut text = format!("the scheduled {what} on {} {how}", node.name);
     let age = last_ms.map(|ms| approximate_duration(now_ms.saturating_sub(ms)));
     text.extend(age.map(|age| format!("; the last one is {age} old")));
