@@ -1,51 +1,46 @@
 //! Drops capabilities. The bounding set stays, because it only matters to `execve`, which the filter refuses.
 
-use std::io;
+use caps::{CapSet, errors::CapsError};
 
-use crate::checked;
-
-/// The version of `capget` and `capset` that splits each set into two halves of 32 bits.
-const VERSION_3: u32 = 0x2008_0522;
-
-/// The capabilities that some helper needs, with their numbers. All are in the lower half of a set.
+/// The capabilities that some helper needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Capability {
-    Chown = 0,
-    DacOverride = 1,
-    Fowner = 3,
-    Fsetid = 4,
-    NetAdmin = 12,
-    SysAdmin = 21,
-    SysNice = 23,
-    Setfcap = 31,
+    Chown,
+    DacOverride,
+    Fowner,
+    Fsetid,
+    NetAdmin,
+    SysAdmin,
+    SysNice,
+    Setfcap,
 }
 
-#[repr(C)]
-struct Header {
-    version: u32,
-    pid: i32,
+impl From<Capability> for caps::Capability {
+    fn from(capability: Capability) -> Self {
+        match capability {
+            Capability::Chown => Self::CAP_CHOWN,
+            Capability::DacOverride => Self::CAP_DAC_OVERRIDE,
+            Capability::Fowner => Self::CAP_FOWNER,
+            Capability::Fsetid => Self::CAP_FSETID,
+            Capability::NetAdmin => Self::CAP_NET_ADMIN,
+            Capability::SysAdmin => Self::CAP_SYS_ADMIN,
+            Capability::SysNice => Self::CAP_SYS_NICE,
+            Capability::Setfcap => Self::CAP_SETFCAP,
+        }
+    }
 }
 
-#[repr(C)]
-#[derive(Clone, Copy, Default)]
-struct Half {
-    effective: u32,
-    permitted: u32,
-    inheritable: u32,
-}
-
-pub(crate) fn mask(capabilities: &[Capability]) -> u32 {
-    capabilities.iter().fold(0, |mask, capability| mask | (1_u32 << (*capability as u32)))
+pub(crate) fn mask(capabilities: &[Capability]) -> u64 {
+    capabilities.iter().fold(0, |mask, capability| mask | caps::Capability::from(*capability).bitmask())
 }
 
 /// Drops all other capabilities of the calling thread. Emptying the inheritable set also empties the ambient set.
-pub(crate) fn keep_only(capabilities: &[Capability]) -> io::Result<()> {
-    let mut header = Header { version: VERSION_3, pid: 0 };
-    let mut held = [Half::default(); 2];
-    // SAFETY: the kernel writes at most the header and two halves.
-    checked(unsafe { libc::syscall(libc::SYS_capget, &raw mut header, held.as_mut_ptr()) })?;
-    let kept = held[0].permitted & mask(capabilities);
-    let wanted = [Half { effective: kept, permitted: kept, inheritable: 0 }, Half::default()];
-    // SAFETY: the kernel reads the header and two halves.
-    checked(unsafe { libc::syscall(libc::SYS_capset, &raw mut header, wanted.as_ptr()) }).map(drop)
+pub(crate) fn keep_only(capabilities: &[Capability]) -> Result<(), CapsError> {
+    let allowed = mask(capabilities);
+    let mut kept = caps::read(None, CapSet::Permitted)?;
+    kept.retain(|held| held.bitmask() & allowed != 0);
+    caps::clear(None, CapSet::Inheritable)?;
+    // The effective set shrinks first, because it must stay within the permitted set.
+    caps::set(None, CapSet::Effective, &kept)?;
+    caps::set(None, CapSet::Permitted, &kept)
 }

@@ -1,21 +1,12 @@
-//! Compiles rules into a seccomp filter.
-//!
-//! The filter is a plain list. The kernel caches the verdict for each call that is allowed without conditions, so
-//! the length of the list does not slow down those calls.
+//! Turns rules into a seccomp filter. A call in the processor's 32-bit mode kills the process.
 
-use std::io;
+use std::{collections::BTreeMap, env};
 
-use libc::{BPF_ABS, BPF_ALU, BPF_AND, BPF_JEQ, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W, c_long, sock_filter};
-
-use crate::{checked, processor};
-
-/// Offsets in the kernel's `seccomp_data`.
-const NUMBER_OFFSET: u32 = 0;
-const ARCHITECTURE_OFFSET: u32 = 4;
-const ARGUMENTS_OFFSET: u32 = 16;
-const ARGUMENT_BYTES: u32 = 8;
-const INSTRUCTIONS_PER_CONDITION: usize = 3;
-const REFUSE: u32 = libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32;
+use libc::c_long;
+use seccompiler::{
+    BackendError, BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter,
+    SeccompRule,
+};
 
 /// Allows a system call if all conditions hold. A call may have several rules.
 pub(crate) struct Rule {
@@ -25,7 +16,7 @@ pub(crate) struct Rule {
 
 /// A test of an argument's lower 32 bits. It suits only arguments whose upper bits the kernel ignores.
 struct Condition {
-    argument: u32,
+    argument: u8,
     mask: u32,
     value: u32,
 }
@@ -36,67 +27,39 @@ impl Rule {
     }
 
     /// Requires that the argument with this index equals `value`.
-    pub(crate) fn when(self, argument: u32, value: u32) -> Rule {
+    pub(crate) fn when(self, argument: u8, value: u32) -> Rule {
         self.when_bits(argument, u32::MAX, value)
     }
 
     /// Requires that the bits of the argument that `mask` selects equal `value`.
-    pub(crate) fn when_bits(mut self, argument: u32, mask: u32, value: u32) -> Rule {
+    pub(crate) fn when_bits(mut self, argument: u8, mask: u32, value: u32) -> Rule {
         self.conditions.push(Condition { argument, mask, value });
         self
     }
+}
 
-    fn append_to(&self, program: &mut Vec<sock_filter>) {
-        let mut remaining = self.conditions.len() * INSTRUCTIONS_PER_CONDITION + 1;
-        program.push(load(NUMBER_OFFSET));
-        program.push(skip_unless(self.call as u32, remaining));
-        for condition in &self.conditions {
-            remaining -= INSTRUCTIONS_PER_CONDITION;
-            program.push(load(ARGUMENTS_OFFSET + condition.argument * ARGUMENT_BYTES));
-            program.push(instruction(BPF_ALU | BPF_AND | BPF_K, condition.mask));
-            program.push(skip_unless(condition.value, remaining));
-        }
-        program.push(instruction(BPF_RET | BPF_K, libc::SECCOMP_RET_ALLOW));
+impl Condition {
+    fn compile(&self) -> Result<SeccompCondition, BackendError> {
+        let comparison = SeccompCmpOp::MaskedEq(self.mask.into());
+        SeccompCondition::new(self.argument, SeccompCmpArgLen::Dword, comparison, self.value.into())
     }
 }
 
-fn instruction(code: u32, k: u32) -> sock_filter {
-    sock_filter { code: code as u16, jt: 0, jf: 0, k }
-}
-
-fn load(offset: u32) -> sock_filter {
-    instruction(BPF_LD | BPF_W | BPF_ABS, offset)
-}
-
-/// Skips `count` instructions unless the loaded word equals `value`.
-fn skip_unless(value: u32, count: usize) -> sock_filter {
-    sock_filter { jf: count as u8, ..instruction(BPF_JMP | BPF_JEQ | BPF_K, value) }
-}
-
-fn compile(rules: &[Rule]) -> Vec<sock_filter> {
-    let refuse = instruction(BPF_RET | BPF_K, REFUSE);
-    // The numbers mean other calls in the processor's 32-bit mode.
-    let skip_if_native =
-        sock_filter { jt: 1, ..instruction(BPF_JMP | BPF_JEQ | BPF_K, processor::ARCHITECTURE) };
-    let mut program = vec![load(ARCHITECTURE_OFFSET), skip_if_native, refuse];
-    for rule in rules {
-        rule.append_to(&mut program);
+fn compile(rules: &[Rule]) -> Result<BpfProgram, BackendError> {
+    let mut calls: BTreeMap<c_long, Vec<SeccompRule>> = BTreeMap::new();
+    for rule in rules.iter().filter(|rule| !rule.conditions.is_empty()) {
+        let conditions = rule.conditions.iter().map(Condition::compile).collect::<Result<_, _>>()?;
+        calls.entry(rule.call).or_default().push(SeccompRule::new(conditions)?);
     }
-    program.push(refuse);
-    program
+    // An empty list allows any arguments, so it replaces the narrower rules of other groups.
+    for rule in rules.iter().filter(|rule| rule.conditions.is_empty()) {
+        calls.insert(rule.call, Vec::new());
+    }
+    let refuse = SeccompAction::Errno(libc::ENOSYS as u32);
+    SeccompFilter::new(calls, refuse, SeccompAction::Allow, env::consts::ARCH.try_into()?)?.try_into()
 }
 
-/// Installs the filter in all threads. Needs `no_new_privs`.
-pub(crate) fn install(rules: &[Rule]) -> io::Result<()> {
-    let mut instructions = compile(rules);
-    let len = u16::try_from(instructions.len()).map_err(io::Error::other)?;
-    let program = libc::sock_fprog { len, filter: instructions.as_mut_ptr() };
-    let flags = libc::SECCOMP_FILTER_FLAG_TSYNC;
-    // SAFETY: the kernel copies the program and does not change it.
-    let result =
-        unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, flags, &raw const program) };
-    match checked(result)? {
-        0 => Ok(()),
-        thread => Err(io::Error::other(format!("thread {thread} has another filter"))),
-    }
+/// Sets `no_new_privs` and installs the filter in all threads.
+pub(crate) fn install(rules: &[Rule]) -> seccompiler::Result<()> {
+    seccompiler::apply_filter_all_threads(&compile(rules)?)
 }

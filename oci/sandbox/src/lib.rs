@@ -16,7 +16,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-use std::io;
+use std::{fmt::Display, io};
 
 pub use self::{calls::Calls, capabilities::Capability, files::Paths, status::Status};
 
@@ -37,7 +37,6 @@ impl Sandbox<'_> {
     /// # Errors
     /// Fails if the kernel refuses a step, for example because it has no seccomp.
     pub fn enter(&self) -> io::Result<()> {
-        forbid_new_privileges().map_err(failed("set no_new_privs"))?;
         if let Some(paths) = &self.paths {
             paths.enforce().map_err(failed("restrict access to files"))?;
         }
@@ -46,17 +45,6 @@ impl Sandbox<'_> {
     }
 }
 
-fn forbid_new_privileges() -> io::Result<()> {
-    // SAFETY: the call takes no pointers.
-    let result = unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1_usize, 0_usize, 0_usize, 0_usize) };
-    checked(result.into()).map(drop)
-}
-
-fn failed(what: &'static str) -> impl FnOnce(io::Error) -> io::Error {
-    move |why| io::Error::new(why.kind(), format!("cannot {what}: {why}"))
-}
-
-/// Converts the return value of a system call.
-fn checked(result: libc::c_long) -> io::Result<libc::c_long> {
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
+fn failed<E: Display>(what: &'static str) -> impl FnOnce(E) -> io::Error {
+    move |why| io::Error::other(format!("cannot {what}: {why}"))
 }

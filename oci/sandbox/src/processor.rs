@@ -1,4 +1,4 @@
-//! What depends on the processor: its identifier in a filter, and its additions to the groups in `calls`.
+//! Each processor's additions to the groups in `calls`.
 
 pub(crate) use self::native::*;
 
@@ -7,7 +7,6 @@ pub(crate) use self::native::*;
 mod native {
     use libc::c_long;
 
-    pub(crate) const ARCHITECTURE: u32 = 0xc000_003e;
     pub(crate) const OPEN: Option<c_long> = Some(libc::SYS_open);
     pub(crate) const BASIC: &[c_long] =
         &[libc::SYS_dup2, libc::SYS_poll, libc::SYS_stat, libc::SYS_lstat, libc::SYS_time];
@@ -35,7 +34,6 @@ mod native {
     const RENAMEAT: c_long = 38;
     const SYNC_FILE_RANGE: c_long = 84;
 
-    pub(crate) const ARCHITECTURE: u32 = 0xc000_00b7;
     pub(crate) const OPEN: Option<c_long> = None;
     pub(crate) const BASIC: &[c_long] = &[];
     pub(crate) const READ_FILES: &[c_long] = &[];

@@ -31,7 +31,7 @@ impl Status {
 
     /// Whether the process has a filter, cannot gain privileges, and has no capability beyond `allowed`.
     pub fn is_confined_to(&self, allowed: &[Capability]) -> bool {
-        let others = (self.effective | self.permitted) & !u64::from(capabilities::mask(allowed));
+        let others = (self.effective | self.permitted) & !capabilities::mask(allowed);
         others == 0 && self.no_new_privileges && self.has_filter
     }
 }

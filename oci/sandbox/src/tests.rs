@@ -2,7 +2,14 @@
 
 use std::{env, fs, net::UdpSocket, os::unix::net::UnixStream, path::Path, process::Command, thread};
 
-use crate::{Calls, Paths, Sandbox, files};
+use crate::{Calls, Capability, Paths, Sandbox, Status};
+
+/// Asks the kernel directly, so that the tests notice a sandbox that wrongly skips Landlock.
+fn has_landlock() -> bool {
+    const ASK_VERSION: usize = 1;
+    // SAFETY: with this flag, the kernel expects a null pointer.
+    unsafe { libc::syscall(libc::SYS_landlock_create_ruleset, 0_usize, 0_usize, ASK_VERSION) >= 2 }
+}
 
 /// Runs the calling test again in a process of its own, because nothing can leave a sandbox. `test` gets an empty
 /// directory.
@@ -49,7 +56,7 @@ fn only_the_listed_paths_are_accessible_if_the_kernel_has_landlock() {
             fs::create_dir(dir.join(name)).unwrap();
             fs::write(dir.join(name).join("file"), "text").unwrap();
         }
-        let has_landlock = files::version().is_some();
+        let has_landlock = has_landlock();
         let readable = dir.join("readable");
         let writable = dir.join("writable");
         let paths = Paths { readable: &[readable.as_path()], writable: &[writable.as_path()] };
@@ -59,5 +66,51 @@ fn only_the_listed_paths_are_accessible_if_the_kernel_has_landlock() {
         fs::write(writable.join("file"), "other").unwrap();
         assert_eq!(fs::write(readable.join("file"), "other").is_err(), has_landlock);
         assert_eq!(fs::read(dir.join("hidden/file")).is_err(), has_landlock);
+    });
+}
+
+#[test]
+fn a_path_may_be_a_link_to_a_single_file_or_be_missing() {
+    in_own_process(|dir| {
+        let link = dir.join("link");
+        fs::write(dir.join("listed"), "text").unwrap();
+        fs::write(dir.join("hidden"), "text").unwrap();
+        std::os::unix::fs::symlink("listed", &link).unwrap();
+        let has_landlock = has_landlock();
+        let paths = Paths { readable: &[&link, &dir.join("missing")], writable: &[] };
+        Sandbox { capabilities: &[], calls: &[Calls::ReadFiles], paths: Some(paths) }.enter().unwrap();
+
+        fs::read(&link).unwrap();
+        assert_eq!(fs::read(dir.join("hidden")).is_err(), has_landlock);
+    });
+}
+
+#[test]
+fn a_supervised_process_can_narrow_its_sandbox() {
+    in_own_process(|dir| {
+        let calls = &[Calls::Supervise, Calls::WriteFiles, Calls::ReadFiles];
+        let capabilities = &[Capability::Chown, Capability::SysNice];
+        Sandbox { capabilities, calls, paths: None }.enter().unwrap();
+        let calls = &[Calls::WriteFiles, Calls::ReadFiles];
+        let paths = Paths { readable: &[Path::new("/proc")], writable: &[dir] };
+        Sandbox { capabilities: &[Capability::SysNice], calls, paths: Some(paths) }.enter().unwrap();
+
+        assert!(Status::of("thread-self").unwrap().is_confined_to(&[Capability::SysNice]));
+        // The condition that `ReadFiles` puts on opening files must not restrict `WriteFiles`.
+        fs::write(dir.join("file"), "text").unwrap();
+        fs::create_dir(dir.join("below")).unwrap();
+        fs::rename(dir.join("file"), dir.join("below/file")).unwrap();
+    });
+}
+
+#[test]
+fn a_listed_capability_is_kept() {
+    in_own_process(|_| {
+        let mut expected = caps::read(None, caps::CapSet::Permitted).unwrap();
+        expected.retain(|held| *held == caps::Capability::CAP_CHOWN);
+        Sandbox { capabilities: &[Capability::Chown], calls: &[Calls::Supervise], paths: None }
+            .enter()
+            .unwrap();
+        assert_eq!(caps::read(None, caps::CapSet::Effective).unwrap(), expected);
     });
 }
