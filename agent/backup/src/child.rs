@@ -4,8 +4,11 @@
 //! Each message is a line of JSON. The process reads a [`Request`] and writes [`Message`]s. The agent
 //! responds to `Writers` with a list of cgroup paths. When standard input closes, the process thaws any
 //! cgroups that it has frozen and exits.
+//!
+//! The arguments after the subcommand are the cgroup directories at or below which the process may freeze tasks.
 
 use std::{
+    env,
     io::{Write as _, stdin, stdout},
     path::PathBuf,
     process::ExitCode,
@@ -33,8 +36,7 @@ struct Agent(Receiver<String>);
 
 impl Agent {
     fn read<T: DeserializeOwned>(&self) -> Result<T> {
-        let line = self.0.recv().map_err(Error::local)?;
-        serde_json::from_str(&line).map_err(|_| Error::local("the agent's message cannot be read"))
+        parse(&self.0.recv().map_err(Error::local)?)
     }
 
     fn write(&self, message: &Message) -> Result<()> {
@@ -49,18 +51,31 @@ impl Writers for Agent {
     }
 }
 
+fn parse<T: DeserializeOwned>(line: &str) -> Result<T> {
+    serde_json::from_str(line).map_err(|_| Error::local("the agent's message cannot be read"))
+}
+
+/// Reads the request and enters its sandbox. No other thread may exist yet, because it would keep all paths.
+fn accept_request() -> Result<Request> {
+    let mut line = String::new();
+    stdin().read_line(&mut line).map_err(Error::local)?;
+    let request: Request = parse(&line)?;
+    let cgroups: Vec<PathBuf> = env::args_os().skip(2).map(PathBuf::from).collect();
+    confine::backup(&request, &cgroups)?;
+    Ok(request)
+}
+
 /// The entry point of the backup process.
 pub fn main() -> ExitCode {
     // Best effort: make the OOM killer choose this process before any task.
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
-    let confined = confine::backup();
+    let request = accept_request();
     let (sender, lines) = channel();
     thread::spawn(move || {
         stdin().lines().map_while(|line| line.ok()).for_each(|line| drop(sender.send(line)));
         pause::thaw_and_exit()
     });
     let mut agent = Agent(lines);
-    let request = confined.and_then(|()| agent.read::<Request>());
     let outcome = request.and_then(|request| crate::run(&request, &mut agent));
     if agent.write(&Message::Done(outcome)).is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

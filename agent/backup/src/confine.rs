@@ -3,7 +3,10 @@
 //! Both sides of a move also keep `SysAdmin`, without which the attributes `trusted.*` would be lost silently. The
 //! filter refuses the calls that this capability is known for, such as `mount`, `setns`, `bpf` and `ioctl`.
 
-use std::path::Path;
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+};
 
 use sandbox::{
     Calls,
@@ -11,10 +14,93 @@ use sandbox::{
     Paths, Sandbox,
 };
 
-use crate::{Error, Result};
+use crate::{Error, Request, Result, Work};
 
-/// Paths are not restricted, because the process learns the cgroups to freeze only while it runs.
-pub(crate) fn backup() -> Result<()> {
+const RESOLV_CONF: &str = "/etc/resolv.conf";
+/// The settings and modules with which the C library resolves names.
+const RESOLVER_PATHS: &[&str] = &[
+    RESOLV_CONF,
+    "/etc/hosts",
+    "/etc/host.conf",
+    "/etc/gai.conf",
+    "/etc/nsswitch.conf",
+    "/etc/ld.so.cache",
+    "/lib",
+    "/lib64",
+    "/usr/lib",
+    "/usr/lib64",
+];
+/// Where distributions keep root certificates. `/etc/ssl` and `/etc/pki` as a whole also contain private keys.
+const CERTIFICATE_PATHS: &[&str] = &[
+    "/etc/ca-certificates",
+    "/etc/pki/ca-trust",
+    "/etc/pki/tls/certs",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+    "/etc/ssl/certs",
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/usr/local/share/ca-certificates",
+    "/usr/share/ca-certificates",
+    "/var/lib/ca-certificates",
+];
+
+/// The paths that the backup process needs for one request.
+struct Access {
+    readable: Vec<PathBuf>,
+    writable: Vec<PathBuf>,
+}
+
+impl Access {
+    fn of(request: &Request, cgroups: &[PathBuf]) -> Access {
+        let mut readable = Vec::new();
+        let mut writable = Vec::new();
+        if request.store.url.starts_with('/') {
+            // The rule covers the whole store, because a hostile store could make a repository a link to anywhere.
+            // The dot triggers an automount, which would otherwise hide the directory that has the rule.
+            let store = Path::new(&request.store.url).join(".");
+            match &request.work {
+                Work::Prepare | Work::Save(_) => writable.push(store),
+                Work::List | Work::Restore(_) => readable.push(store),
+            }
+        } else {
+            readable.extend(network_paths());
+        }
+        match &request.work {
+            Work::Prepare | Work::List => {}
+            Work::Save(save) => {
+                readable.push(save.source.clone());
+                writable.push(save.stage.clone());
+                writable.extend_from_slice(cgroups);
+            }
+            Work::Restore(restore) => writable.push(restore.into.clone()),
+        }
+        Access { readable, writable }
+    }
+}
+
+/// What DNS and TLS read.
+fn network_paths() -> Vec<PathBuf> {
+    let mut paths: Vec<PathBuf> = RESOLVER_PATHS.iter().chain(CERTIFICATE_PATHS).map(PathBuf::from).collect();
+    paths.extend(env::var_os("SSL_CERT_FILE").map(PathBuf::from));
+    if let Some(dirs) = env::var_os("SSL_CERT_DIR") {
+        paths.extend(env::split_paths(&dirs));
+    }
+    // A network manager keeps `resolv.conf` in a directory of its own, and may replace the file during a backup.
+    let resolv_conf = fs::canonicalize(RESOLV_CONF).unwrap_or_default();
+    if let Some(dir) = resolv_conf.parent()
+        && dir.parent().is_some_and(|above| above.starts_with("/run"))
+    {
+        paths.push(dir.to_path_buf());
+    }
+    paths
+}
+
+/// Confines the process to the paths of `request`. A backup may also freeze the tasks at or below `cgroups`.
+pub(crate) fn backup(request: &Request, cgroups: &[PathBuf]) -> Result<()> {
+    let access = Access::of(request, cgroups);
+    let readable: Vec<&Path> = access.readable.iter().map(PathBuf::as_path).collect();
+    let writable: Vec<&Path> = access.writable.iter().map(PathBuf::as_path).collect();
+    let paths = Paths { readable: &readable, writable: &writable };
     let capabilities = &[Chown, DacOverride, Fowner, Fsetid];
     let calls = &[
         Calls::Threads,
@@ -25,7 +111,7 @@ pub(crate) fn backup() -> Result<()> {
         Calls::Connect,
         Calls::EventLoop,
     ];
-    Sandbox { capabilities, calls, paths: None }.enter().map_err(Error::local)
+    Sandbox { capabilities, calls, paths: Some(paths) }.enter().map_err(Error::local)
 }
 
 pub(crate) fn sender(source: &Path) -> Result<()> {
@@ -42,4 +128,33 @@ pub(crate) fn receiver(dir: &Path) -> Result<()> {
     let calls = &[Calls::Threads, Calls::ReadFiles, Calls::WriteFiles, Calls::RestoreFiles];
     let paths = Paths { readable: &[], writable: &[dir] };
     Sandbox { capabilities, calls, paths: Some(paths) }.enter().map_err(Error::local)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Restore, Store};
+
+    fn access(url: &str, work: Work) -> Access {
+        let store = Store { url: url.into(), ..Store::default() };
+        Access::of(&Request { store, repository: "cell".into(), work }, &[PathBuf::from("/cgroups")])
+    }
+
+    #[test]
+    fn a_restore_reads_only_the_store_and_writes_only_its_destination() {
+        let access = access("/store", Work::Restore(Restore { backup: None, into: "/new".into() }));
+        assert_eq!(access.readable, [PathBuf::from("/store")]);
+        assert_eq!(access.writable, [PathBuf::from("/new")]);
+    }
+
+    #[test]
+    fn a_bucket_needs_the_resolver_but_not_the_passwords_of_the_node() {
+        let access = access("s3:https://example.com/bucket", Work::Prepare);
+        let can_read = |file: &str| {
+            access.readable.iter().any(|path| path.is_absolute() && Path::new(file).starts_with(path))
+        };
+        assert!(can_read(RESOLV_CONF));
+        assert!(!can_read("/etc/shadow"));
+        assert!(access.writable.is_empty());
+    }
 }

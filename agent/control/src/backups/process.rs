@@ -82,9 +82,9 @@ pub(super) async fn run(
     cancel: &Cancel,
 ) -> Result<Outcome, Refusal> {
     let _turn = cancel.or(turns.take(&request.repository)).await?;
-    let mut child = spawn(&mut command(backups, SUBCOMMAND))?;
-    let cgroup = join_cgroup(backups, &child).await;
-    limit_memory(backups, &cgroup, &request.repository);
+    let freezable = freezable_cgroups(backups, &request.work).await?;
+    let mut child = spawn(command(backups, SUBCOMMAND).args(freezable))?;
+    let cgroup = join_cgroup(backups, &child, &request.repository).await;
     let mut process = Process { containers: backups.containers.clone(), cgroup, frozen: Vec::new() };
     let most = if matches!(request.work, Work::List | Work::Prepare) { LIST_TIMEOUT } else { COPY_TIMEOUT };
     let outcome = cancel.or(timeout(most, process.attend(&mut child, &request))).await;
@@ -131,6 +131,20 @@ pub(super) async fn run(
     Err(Refusal::new(code, format_args!("on {node}: {text}"), hint))
 }
 
+/// The cgroup directories that the sandbox of a copy process must leave writable.
+async fn freezable_cgroups(backups: &Backups, work: &Work) -> Result<Vec<PathBuf>, Refusal> {
+    let Work::Save(save) = work else { return Ok(Vec::new()) };
+    let bundles = backups.containers.bundles.clone();
+    let source = save.source.clone();
+    // A task that an earlier agent started may be in another tree.
+    let running = blocking(move || writers(&bundles, &source)).await?;
+    let mut dirs: Vec<PathBuf> = running.iter().filter_map(|(_, cgroup)| unified(cgroup)).collect();
+    // A task that starts during the backup may be in any band. The production band lies at the top of the tree.
+    let placement = backups.containers.tree.placement(Band::Production, CGROUP_PREFIX);
+    dirs.extend(placement.trees.get(UNIFIED).cloned());
+    Ok(dirs)
+}
+
 /// Builds the command for a copy process, with piped input and output.
 pub(super) fn command(backups: &Backups, subcommand: &str) -> Command {
     // Use `/proc/self/exe`, because an upgrade may have replaced the binary at its path.
@@ -145,8 +159,8 @@ pub(super) fn spawn(command: &mut Command) -> Result<Child, Refusal> {
 }
 
 /// Moves a process into a new cgroup with a low CPU weight, which the caller must remove. If that fails, the process stays in the
-/// agent's cgroup.
-pub(super) async fn join_cgroup(backups: &Backups, child: &Child) -> Placement {
+/// agent's cgroup. If `repository` belongs to a tenant, the cgroup also limits memory.
+pub(super) async fn join_cgroup(backups: &Backups, child: &Child, repository: &str) -> Placement {
     let pid = child.id().unwrap_or_default();
     let cgroup = backups.containers.tree.placement(Band::Production, &format!("{CGROUP_PREFIX}{pid}"));
     let new = cgroup.clone();
@@ -157,6 +171,7 @@ pub(super) async fn join_cgroup(backups: &Backups, child: &Child) -> Placement {
     // The copy also works in the agent's cgroup, just without its own CPU weight.
     let _ = blocking(join).await;
     set_weight(&cgroup, false);
+    limit_memory(backups, &cgroup, repository);
     cgroup
 }
 

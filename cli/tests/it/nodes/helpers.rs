@@ -2,6 +2,7 @@
 
 use std::{
     io::Write as _,
+    net::TcpListener,
     process::{Command, Stdio},
     thread,
     time::{Duration, Instant},
@@ -48,7 +49,13 @@ fn the_processes_that_evaluate_sql_and_starlark_are_confined() {
 
 #[test]
 fn the_processes_that_copy_volumes_are_confined() {
-    assert_confined(backup::child::SUBCOMMAND, "", &[Chown, DacOverride, Fowner, Fsetid]);
+    // This store never responds, so the backup process keeps waiting.
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("s3:http://{}/bucket", listener.local_addr().unwrap());
+    let store = backup::Store { url, ..backup::Store::default() };
+    let request = backup::Request { store, repository: "cell".into(), work: backup::Work::List };
+    let line = serde_json::to_string(&request).unwrap() + "\n";
+    assert_confined(backup::child::SUBCOMMAND, &line, &[Chown, DacOverride, Fowner, Fsetid]);
     assert_confined(backup::transfer::SEND_SUBCOMMAND, "", &[DacOverride, SysAdmin]);
     let of_receiver = [Chown, DacOverride, Fowner, Fsetid, Setfcap, SysAdmin];
     assert_confined(backup::transfer::RECEIVE_SUBCOMMAND, "", &of_receiver);

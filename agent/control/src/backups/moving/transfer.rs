@@ -54,13 +54,18 @@ struct Pipes {
 }
 
 impl Copier {
-    async fn start(backups: &Backups, subcommand: &str, dir: &Path) -> Result<(Copier, Pipes), Refusal> {
+    async fn start(
+        backups: &Backups,
+        subcommand: &str,
+        dir: &Path,
+        volume_key: &VolumeKey,
+    ) -> Result<(Copier, Pipes), Refusal> {
         let mut child =
             process::spawn(process::command(backups, subcommand).arg(dir).stderr(Stdio::piped()))?;
         let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) else {
             return Err(failed("the copy process has no pipes"));
         };
-        let cgroup = process::join_cgroup(backups, &child).await;
+        let cgroup = process::join_cgroup(backups, &child, &step::repository(volume_key)).await;
         Ok((Copier { child, cgroup }, Pipes { input, output }))
     }
 
@@ -137,7 +142,7 @@ impl<'a> Transfer<'a> {
         }
         let hold = step::hold_contents(backups, volume_key).await?;
         let source = backups.volumes.index_dir(&volume_key.job, volume_key.index);
-        let (sender, pipes) = Copier::start(backups, SEND_SUBCOMMAND, &source).await?;
+        let (sender, pipes) = Copier::start(backups, SEND_SUBCOMMAND, &source, volume_key).await?;
         Ok(Transfer { backups, to, stream, sender, pipes, _turn: turn, _hold: hold })
     }
 
@@ -262,7 +267,8 @@ impl Arrival {
         let hold = step::hold_for_arrival(backups, &self.volume_key).await?;
         let work = backups.volumes.arrival_dir(&self.volume_key.job, &repository);
         empty_dir(&work).await?;
-        let (mut receiver, pipes) = Copier::start(backups, RECEIVE_SUBCOMMAND, &work).await?;
+        let (mut receiver, pipes) =
+            Copier::start(backups, RECEIVE_SUBCOMMAND, &work, &self.volume_key).await?;
         let copied = tokio::select! {
             copied = cancel.or(self.copy(&mut incoming, &mut receiver, pipes)) => copied.flatten(),
             why = wait_until_gone(&backups.cell, self.source) => Err(why),
