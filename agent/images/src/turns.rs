@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use host::lanes::{Lanes, Place};
 use model::error::Refusal;
-use oci_image::digest::Digest;
+use oci_image::{cancellation::CancelOnDrop, digest::Digest};
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
     time::sleep,
@@ -74,15 +74,18 @@ impl Turns {
 
 impl Images {
     /// Unpacks an image that has been fetched. Each tenant has a lane for this, and the admins share one.
+    /// Dropping the future cancels the work.
     pub async fn unpack(&self, digest: Digest) -> Result<(), Refusal> {
         let payer = self.payer();
         let lane = payer.as_ref().map(|payer| payer.owner.clone()).unwrap_or_default();
         let key = format!("{lane} {digest}");
         let place = self.0.turns.same_image.enter(&key).await;
         let store = self.0.store.clone();
+        let waiting = CancelOnDrop::default();
+        let cancellation = waiting.cancellation();
         let work = move || {
             let _place = place;
-            store.ensure_unpacked_for(payer, &digest).map(drop)
+            store.ensure_unpacked_for(payer, cancellation, &digest).map(drop)
         };
         let unpacked = self.0.turns.unpacking.run(&lane, work).await.map_err(invalid)?;
         self.explain_limit(unpacked.map_err(invalid)).await

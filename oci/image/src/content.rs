@@ -37,6 +37,7 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::{
     accounts::{Accounts, Payer},
+    cancellation::Cancellation,
     digest::Digest,
     layers::Limits,
     os::{if_found, remove_all},
@@ -136,12 +137,18 @@ impl Store {
 
     /// A lease protects the content of an image from garbage collection until it has a name.
     pub fn lease(&self) -> Lease {
-        self.lease_for(None)
+        self.lease_for(None, Cancellation::NEVER)
     }
 
     /// Like [`Store::lease`], but `payer` is charged for what is loaded or unpacked under the lease.
-    pub(crate) fn lease_for(&self, payer: Option<Payer>) -> Lease {
-        Lease { state: Arc::clone(&self.state), payer, held: Vec::new(), fresh: BTreeSet::new() }
+    pub(crate) fn lease_for(&self, payer: Option<Payer>, cancellation: Cancellation) -> Lease {
+        Lease {
+            state: Arc::clone(&self.state),
+            payer,
+            cancellation,
+            held: Vec::new(),
+            fresh: BTreeSet::new(),
+        }
     }
 }
 
@@ -178,6 +185,7 @@ impl Drop for TempPath {
 pub struct Lease {
     state: Arc<Mutex<State>>,
     payer: Option<Payer>,
+    cancellation: Cancellation,
     held: Vec<Digest>,
     fresh: BTreeSet<Digest>,
 }

@@ -18,7 +18,7 @@ use std::{
 };
 
 use self::apply::Applier;
-use crate::{accounts::Reservation, digest::Digest};
+use crate::{accounts::Reservation, cancellation::Cancellation, digest::Digest};
 
 pub use self::fault::{Error, Fault};
 
@@ -38,6 +38,8 @@ pub struct Limits {
     pub xattrs: usize,
     /// Grows with the files of the current layer, if a tenant pays for them.
     pub reservation: Option<Arc<Reservation>>,
+    /// Checked at each read from a layer.
+    pub cancellation: Cancellation,
 }
 
 impl Limits {
@@ -52,7 +54,14 @@ impl Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { bytes: 32 << 30, entries: 2_000_000, path: 4095, xattrs: 256 << 10, reservation: None }
+        Self {
+            bytes: 32 << 30,
+            entries: 2_000_000,
+            path: 4095,
+            xattrs: 256 << 10,
+            reservation: None,
+            cancellation: Cancellation::NEVER,
+        }
     }
 }
 
@@ -92,7 +101,7 @@ pub fn unpack(
     let layer = source.blob;
     let whole = |fault| Error { layer, entry: None, fault };
     let stream =
-        Decompressed::new(blob, limits.bytes, progress).map_err(|error| whole(Fault::read(error, limits)))?;
+        Decompressed::new(blob, limits, progress).map_err(|error| whole(Fault::read(error, limits)))?;
     let mut archive = Archive::new(stream.unpacked_to(target), limits);
     let mut applier = Applier::new(target, below, limits).map_err(whole)?;
     while let Some(entry) =
@@ -115,7 +124,7 @@ pub(crate) fn verify(
     progress: &mut dyn FnMut(u64),
 ) -> Result<(), Error> {
     let whole = |error| Error { layer: source.blob, entry: None, fault: Fault::read(error, limits) };
-    let stream = Decompressed::new(blob, limits.bytes, progress).map_err(whole)?;
+    let stream = Decompressed::new(blob, limits, progress).map_err(whole)?;
     compare(source, &stream.finish().map_err(whole)?.0)
 }
 

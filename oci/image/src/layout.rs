@@ -13,6 +13,7 @@ use std::{io::Read, path::Path};
 use self::files::Files;
 use crate::{
     accounts::Payer,
+    cancellation::Cancellation,
     content::{ExistingLayer, Lease, Store},
     digest::Digest,
     documents::{Descriptor, ImageConfig, MAX_LAYERS, Manifest, is_config, is_layer},
@@ -91,18 +92,19 @@ pub fn load(
     name: Option<&Reference>,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Vec<LoadedImage>, Error> {
-    load_for(None, store, path, name, progress)
+    load_for(None, &Cancellation::NEVER, store, path, name, progress)
 }
 
-/// Like [`load`], but charges `payer` for the new content.
+/// Like [`load`], but charges `payer` for the new content, and can be cancelled.
 pub fn load_for(
     payer: Option<&Payer>,
+    cancellation: &Cancellation,
     store: &Store,
     path: &Path,
     name: Option<&Reference>,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Vec<LoadedImage>, Error> {
-    let files = Files::open(store, path)?;
+    let files = Files::open(store, path, cancellation)?;
     let images = if files.find("index.json")?.is_some() {
         oci::images(&files, name)?
     } else if files.is_archive() && files.find("manifest.json")?.is_some() {
@@ -122,7 +124,7 @@ pub fn load_for(
     };
     let mut loaded = Vec::new();
     for image in &images {
-        let mut lease = store.lease_for(payer.cloned());
+        let mut lease = store.lease_for(payer.cloned(), cancellation.clone());
         if let Err(error) = store_image(store, &mut lease, &files, image, &mut advance) {
             // Garbage collection removes anything left over, and the load error matters more.
             let _ = lease.abandon(store);

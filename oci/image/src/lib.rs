@@ -8,6 +8,7 @@
 
 pub mod accounts;
 pub mod binary;
+pub mod cancellation;
 pub mod content;
 pub mod digest;
 pub mod disk;

@@ -1,7 +1,8 @@
-//! Tests of the limit on a tenant's images.
+//! Tests of the images of tenants: their limit, their verification and their cancellation.
 
 use oci_image::{
     accounts::Payer,
+    cancellation::{CancelOnDrop, Cancellation},
     content::Store,
     digest::Digest,
     layout::{self, LoadedImage},
@@ -22,7 +23,8 @@ fn load(world: &World, owner: &str, layer: Tar) -> Result<LoadedImage, String> {
         "application/vnd.oci.image.layer.v1.tar+gzip",
     );
     let dir = image.files().write_dir(&world.dir.path().join("layout"));
-    let loaded = layout::load_for(Some(&payer(owner)), &world.store, &dir, None, &mut |_, _| {});
+    let loaded =
+        layout::load_for(Some(&payer(owner)), &Cancellation::NEVER, &world.store, &dir, None, &mut |_, _| {});
     loaded.map(|mut all| all.remove(0)).map_err(|error| error.to_string())
 }
 
@@ -67,4 +69,56 @@ fn downloads_of_a_tenant_count_together_before_they_arrive() {
     charge(b"second").unwrap_err();
     lease.abandon(&world.store).unwrap();
     charge(b"second").unwrap();
+}
+
+#[testing::needs(root)]
+#[test]
+fn a_load_that_is_cancelled_while_it_copies_or_unpacks_stops_and_leaves_nothing() {
+    // The first half of the progress is copying, and the second half is unpacking.
+    for percent in [10, 60] {
+        let world = World::new();
+        let image = Image::new("large:1").layer(Tar::default().file("data", vec![1_u8; 2 << 20]));
+        let dir = image.files().write_dir(&world.dir.path().join("layout"));
+        let empty = world.content();
+        let waiting = CancelOnDrop::default();
+        let cancellation = waiting.cancellation();
+        let mut waiting = Some(waiting);
+        let mut reached = 0;
+        let loaded = layout::load_for(None, &cancellation, &world.store, &dir, None, &mut |done, total| {
+            reached = done * 100 / total;
+            if reached >= percent {
+                drop(waiting.take());
+            }
+        });
+        let error = loaded.unwrap_err().to_string();
+        assert!(error.contains("cancelled"), "{error}");
+        assert!(reached < percent + 30, "{reached}");
+        assert_eq!(world.content(), empty);
+    }
+}
+
+#[testing::needs(root)]
+#[test]
+fn a_tenant_gets_a_stored_layer_only_by_sending_its_content() {
+    let world = World::new();
+    let layer = Tar::default().file("code", "secret");
+    let honest = Image::new("app:1").layer(layer.clone()).files();
+    world.load(&honest).unwrap();
+    let layer = layer.bytes();
+    let mut forged = honest.clone();
+    let (_, content) = forged.0.iter_mut().find(|(_, content)| *content == layer).unwrap();
+    content.fill(0);
+    for (files, is_accepted) in [(forged, false), (honest, true)] {
+        let dir = files.write_dir(&world.dir.path().join("layout"));
+        let loaded = layout::load_for(
+            Some(&payer("eve")),
+            &Cancellation::NEVER,
+            &world.store,
+            &dir,
+            None,
+            &mut |_, _| {},
+        );
+        assert_eq!(loaded.is_ok(), is_accepted, "{loaded:?}");
+    }
+    assert_eq!(world.store.accounts().used_bytes("eve"), 0);
 }

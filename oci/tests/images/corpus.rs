@@ -6,7 +6,14 @@ use oci_image::layers::{Limits, read_all_entries};
 
 use crate::images::support::unpack;
 
-const LIMITS: Limits = Limits { bytes: 1 << 20, entries: 1000, path: 4095, xattrs: 4096, reservation: None };
+const LIMITS: Limits = Limits {
+    bytes: 1 << 20,
+    entries: 1000,
+    path: 4095,
+    xattrs: 4096,
+    reservation: None,
+    cancellation: oci_image::cancellation::Cancellation::NEVER,
+};
 
 fn corpus() -> Vec<(String, Vec<u8>)> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus/layer");

@@ -16,10 +16,10 @@ use api::documents::{
     Coverage, List,
     images::{Image, ImagePorts, ImageRemoved, ImagesPruned},
 };
-use host::clock;
+use host::{clock, own_thread::in_own_thread};
 use ledger::Role;
 use model::{error::Refusal, ids::NodeId, image::Pinned, job::Job};
-use oci_image::{digest::Digest, layout::Upload, reference::Reference};
+use oci_image::{cancellation::CancelOnDrop, digest::Digest, layout::Upload, reference::Reference};
 use tokio::{
     io::AsyncReadExt as _,
     sync::{OwnedSemaphorePermit, mpsc},
@@ -101,8 +101,8 @@ pub(crate) async fn upload(
     load_file(cx.journal, images, archive.path().into(), Some(reference), turn, what, out).await
 }
 
-/// Loads an archive and replicates its images. `turn` is held until loading finishes, even if the client
-/// disconnects. `what` is the progress text.
+/// Loads an archive and replicates its images. Loading is cancelled if the client disconnects, and `turn` is
+/// held until it has stopped. `what` is the progress text.
 async fn load_file(
     journal: &Journal,
     images: &Images,
@@ -115,19 +115,38 @@ async fn load_file(
     let store = images.store().clone();
     let payer = images.payer();
     let (tell, mut told) = mpsc::channel(1);
-    let work = tokio::task::spawn_blocking(move || {
+    let waiting = CancelOnDrop::default();
+    let cancellation = waiting.cancellation();
+    let work = in_own_thread(move || {
         let _turn = turn;
         // A progress report is dropped if the previous one was not sent yet, so that loading never waits for
         // the client.
-        oci_image::layout::load_for(payer.as_ref(), &store, &path, name.as_ref(), &mut |done, total| {
-            // A later report supersedes a dropped one.
-            let _ = tell.try_send((done, total));
-        })
+        oci_image::layout::load_for(
+            payer.as_ref(),
+            &cancellation,
+            &store,
+            &path,
+            name.as_ref(),
+            &mut |done, total| {
+                // A later report supersedes a dropped one.
+                let _ = tell.try_send((done, total));
+            },
+        )
     });
-    while let Some((done, total)) = told.recv().await {
+    let mut work = std::pin::pin!(work);
+    let mut last = (0, 0);
+    let loaded = loop {
+        tokio::select! {
+            biased;
+            Some(progress) = told.recv() => last = progress,
+            loaded = &mut work => break loaded,
+            // Only sending reveals that the client has left.
+            () = sleep(MAX_PROGRESS_INTERVAL) => {}
+        }
+        let (done, total) = last;
         out.progress(&what, done, total).await?;
-    }
-    let loaded = work.await.map_err(|_| invalid("loading the image was interrupted"))?;
+    };
+    let loaded = loaded.map_err(|why| invalid(format!("loading the image was interrupted: {why}")))?;
     let mut items = Vec::new();
     for image in images.explain_limit(loaded.map_err(invalid)).await? {
         private_names::record(

@@ -67,6 +67,9 @@ impl Store {
 
     /// Store the content of `source` as the blob `digest` of `size` bytes. Stores nothing if digest or size do not
     /// match. `progress` is called with the number of bytes done since the last call.
+    ///
+    /// A tenant's source is verified even if the blob is stored already. Otherwise, naming another user's layer
+    /// would be enough to get it.
     pub(crate) fn insert_blob(
         &self,
         lease: &mut Lease,
@@ -77,12 +80,14 @@ impl Store {
         progress: &mut dyn FnMut(u64),
     ) -> Result<(), Error> {
         lease.pin(digest);
-        if self.has_whole_blob(digest, size)? {
-            progress(size);
-            return Ok(());
-        }
-        if let Some(payer) = &lease.payer {
-            self.charge_blob(payer, digest, size)?;
+        let is_stored = self.has_whole_blob(digest, size)?;
+        match &lease.payer {
+            None if is_stored => {
+                progress(size);
+                return Ok(());
+            }
+            Some(payer) if !is_stored => self.charge_blob(payer, digest, size)?,
+            _ => {}
         }
         let mut temp = self.temp();
         let mut file = File::create_new(temp.path()).map_err(Error::io("make the file", temp.path()))?;
@@ -91,13 +96,15 @@ impl Store {
         // One byte more than announced is enough to detect a longer source.
         let mut source = source.take(size.saturating_add(1));
         loop {
+            lease.cancellation.check()?;
             let n = match source.read(&mut buffer) {
                 Ok(0) => break,
                 Ok(n) => n,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(source) => return Err(Error::Source { what, digest: *digest, source }),
             };
-            let written = file.write_all(&buffer[..n]).and_then(|()| hasher.write_all(&buffer[..n]));
+            let written = if is_stored { Ok(()) } else { file.write_all(&buffer[..n]) };
+            let written = written.and_then(|()| hasher.write_all(&buffer[..n]));
             written.map_err(Error::io("write the blob", self.blob_path(digest)))?;
             progress(n as u64);
         }
@@ -107,8 +114,10 @@ impl Store {
             let expected_size = size;
             return Err(Error::Mismatch { what: what.into(), expected, expected_size, found, found_size });
         }
-        self.adopt_blob(&mut temp, &file, digest, Flush::Now)?;
-        lease.created(digest);
+        if !is_stored {
+            self.adopt_blob(&mut temp, &file, digest, Flush::Now)?;
+            lease.created(digest);
+        }
         Ok(())
     }
 

@@ -2,6 +2,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::accounts::NoAllowance;
+use crate::cancellation::Cancelled;
 use crate::digest::Digest;
 use crate::disk::hint;
 use crate::layers;
@@ -46,6 +47,8 @@ pub enum Error {
     Source { what: &'static str, digest: Digest, source: io::Error },
     #[error(transparent)]
     NoAllowance(#[from] NoAllowance),
+    #[error(transparent)]
+    Cancelled(#[from] Cancelled),
     #[error(transparent)]
     Layer(Box<layers::Error>),
 }

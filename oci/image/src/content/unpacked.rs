@@ -10,6 +10,7 @@ use std::{
     os::fd::AsRawFd,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use nix::unistd::syncfs;
@@ -22,10 +23,14 @@ use super::{
 };
 use crate::{
     accounts::Payer,
+    cancellation::Cancellation,
     digest::Digest,
     disk,
     layers::{self, LayerSize, Limits},
 };
+
+/// How often a thread that waits for another thread's layer checks whether it was cancelled.
+const CANCELLATION_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How to treat a layer that is unpacked already.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,12 +46,18 @@ impl Store {
     ///
     /// The caller must pass the image to [`Store::collect`] as in use, as long as it uses the directories.
     pub fn ensure_unpacked(&self, digest: &Digest) -> Result<Vec<PathBuf>, Error> {
-        self.ensure_unpacked_for(None, digest)
+        self.ensure_unpacked_for(None, Cancellation::NEVER, digest)
     }
 
-    /// Like [`Store::ensure_unpacked`], but charges `payer` for each file before it is written.
-    pub fn ensure_unpacked_for(&self, payer: Option<Payer>, digest: &Digest) -> Result<Vec<PathBuf>, Error> {
-        let mut lease = self.lease_for(payer);
+    /// Like [`Store::ensure_unpacked`], but charges `payer` for each file before it is written. After a
+    /// cancellation, only the finished layers stay.
+    pub fn ensure_unpacked_for(
+        &self,
+        payer: Option<Payer>,
+        cancellation: Cancellation,
+        digest: &Digest,
+    ) -> Result<Vec<PathBuf>, Error> {
+        let mut lease = self.lease_for(payer, cancellation);
         self.unpack(&mut lease, digest, ExistingLayer::Trust, &mut |_| {})
     }
 
@@ -72,12 +83,13 @@ impl Store {
             lease.pin(&layer.chain_id);
         }
         let mut paths: Vec<PathBuf> = Vec::with_capacity(layers.len());
+        let limits = Limits { cancellation: lease.cancellation.clone(), ..self.limits.clone() };
         // A small image may contain the same layer many times, and each one is unpacked.
-        let mut left = self.limits.clone();
+        let mut left = limits.clone();
         let mut counted = 0;
         for layer in &layers {
             let path = self.layer_path(&layer.chain_id);
-            if self.claim(layer, &path) {
+            if self.claim(layer, &path, &limits.cancellation)? {
                 let claim = Claim { store: self, chain_id: &layer.chain_id };
                 // Count layers that were already unpacked too. Otherwise, repeated attempts could get around
                 // the limit.
@@ -100,7 +112,7 @@ impl Store {
             } else if unpacked == ExistingLayer::Compare {
                 // The layer exists: verify that the blob has the same content.
                 let blob = self.open_blob("layer", &layer.expected.blob)?;
-                layers::verify(blob, &layer.expected, &self.limits, progress)?;
+                layers::verify(blob, &layer.expected, &limits, progress)?;
             } else {
                 progress(layer.expected.size);
             }
@@ -114,16 +126,17 @@ impl Store {
     }
 
     /// Whether this thread has to unpack the layer. Waits while another thread does so.
-    fn claim(&self, layer: &Layer, path: &Path) -> bool {
+    fn claim(&self, layer: &Layer, path: &Path, cancellation: &Cancellation) -> Result<bool, Error> {
         let mut state = self.state.lock();
         loop {
             if path.exists() {
-                return false;
+                return Ok(false);
             }
             if state.unpacking.insert(layer.chain_id) {
-                return true;
+                return Ok(true);
             }
-            self.unpacked.wait(&mut state);
+            cancellation.check()?;
+            self.unpacked.wait_for(&mut state, CANCELLATION_INTERVAL);
         }
     }
 

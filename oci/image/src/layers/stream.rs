@@ -6,7 +6,8 @@ use std::path::Path;
 
 use flate2::bufread::MultiGzDecoder;
 
-use super::ExpectedLayer;
+use super::{ExpectedLayer, Limits};
+use crate::cancellation::Cancellation;
 use crate::digest::Hasher;
 use crate::disk;
 
@@ -34,6 +35,7 @@ pub(crate) struct Decompressed<'a> {
     hasher: Hasher,
     limit: u64,
     left: u64,
+    cancellation: Cancellation,
     /// Where the archive is unpacked.
     target: Option<&'a Path>,
 }
@@ -47,7 +49,7 @@ enum Decoder<'a> {
 }
 
 impl<'a> Decompressed<'a> {
-    pub(crate) fn new(blob: File, limit: u64, progress: &'a mut dyn FnMut(u64)) -> io::Result<Self> {
+    pub(crate) fn new(blob: File, limits: &Limits, progress: &'a mut dyn FnMut(u64)) -> io::Result<Self> {
         let hashed = Hashed { file: blob, hasher: Hasher::default(), progress };
         let mut blob = BufReader::with_capacity(BUFFER_BYTES, hashed);
         let decoder = match blob.fill_buf()? {
@@ -55,7 +57,14 @@ impl<'a> Decompressed<'a> {
             start if is_zstd(start) => Decoder::Zstd(zstd::Decoder::with_buffer(blob)?),
             _ => Decoder::Plain(blob),
         };
-        Ok(Self { decoder, hasher: Hasher::default(), limit, left: limit, target: None })
+        Ok(Self {
+            decoder,
+            hasher: Hasher::default(),
+            limit: limits.bytes,
+            left: limits.bytes,
+            cancellation: limits.cancellation.clone(),
+            target: None,
+        })
     }
 
     /// Makes reads also fail with `OverLimit` once the file system of `target` has no more room for images.
@@ -84,6 +93,7 @@ impl<'a> Decompressed<'a> {
 
 impl Read for Decompressed<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.cancellation.check().map_err(io::Error::other)?;
         let n = match &mut self.decoder {
             Decoder::Plain(blob) => blob.read(buffer)?,
             Decoder::Gzip(decoder) => decoder.read(buffer)?,

@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 
 use super::Error;
 use crate::{
+    cancellation::Cancellation,
     content::{Store, TempPath},
     digest::Digest,
     documents::{Descriptor, MAX_DOCUMENT_BYTES},
@@ -32,6 +33,7 @@ const OTHER_COMPRESSIONS: [(&[u8], &str); 3] =
 pub(super) struct Files {
     pub(super) path: PathBuf,
     kind: Kinds,
+    cancellation: Cancellation,
 }
 
 enum Kinds {
@@ -59,12 +61,16 @@ fn open(path: &Path) -> io::Result<File> {
 }
 
 impl Files {
-    pub(super) fn open(store: &Store, path: &Path) -> Result<Self, Error> {
+    pub(super) fn open(store: &Store, path: &Path, cancellation: &Cancellation) -> Result<Self, Error> {
         let at = |doing| move |source| Error::Io { doing, path: path.to_owned(), source };
         let mut file = open(path).map_err(at("open"))?;
         let found = file.metadata().map_err(at("stat"))?;
         if found.is_dir() {
-            return Ok(Self { path: path.to_owned(), kind: Kinds::Directory });
+            return Ok(Self {
+                path: path.to_owned(),
+                kind: Kinds::Directory,
+                cancellation: cancellation.clone(),
+            });
         }
         if !found.is_file() {
             return Err(Error::NotAFile { path: path.to_owned() });
@@ -75,14 +81,18 @@ impl Files {
         file.rewind().map_err(at("read"))?;
         if is_compressed(&magic) {
             let plain = store.temp();
-            file = decompress(path, file, plain.path())?;
+            file = decompress(path, file, plain.path(), cancellation)?;
             temp = Some(plain);
         }
         let members = members(path, &file).map_err(|error| {
             let other = OTHER_COMPRESSIONS.iter().find(|(start, _)| magic.starts_with(start));
             other.map_or(error, |&(_, program)| Error::Compression { path: path.to_owned(), program })
         })?;
-        Ok(Self { path: path.to_owned(), kind: Kinds::Archive { file, members, _temp: temp } })
+        Ok(Self {
+            path: path.to_owned(),
+            kind: Kinds::Archive { file, members, _temp: temp },
+            cancellation: cancellation.clone(),
+        })
     }
 
     pub(super) fn is_archive(&self) -> bool {
@@ -93,6 +103,7 @@ impl Files {
     /// is not validated and must not be untrusted input.
     pub(super) fn find(&self, name: &str) -> Result<Option<(File, u64)>, Error> {
         let at = |doing| move |source| Error::Io { doing, path: self.path.join(name), source };
+        self.cancellation.check().map_err(io::Error::other).map_err(at("open"))?;
         match &self.kind {
             Kinds::Directory => {
                 let path = self.path.join(name);
@@ -178,14 +189,14 @@ pub(super) fn blob_name(digest: &Digest) -> String {
     format!("blobs/sha256/{}", digest.hex())
 }
 
-fn decompress(path: &Path, file: File, to: &Path) -> Result<File, Error> {
+fn decompress(path: &Path, file: File, to: &Path, cancellation: &Cancellation) -> Result<File, Error> {
     let at = |doing, path: &Path| {
         let path = path.to_owned();
         move |source| Error::Io { doing, path, source }
     };
+    let limits = Limits { bytes: MAX_ARCHIVE_BYTES, cancellation: cancellation.clone(), ..Limits::default() };
     let mut silent = |_| {};
-    let mut reader =
-        Decompressed::new(file, MAX_ARCHIVE_BYTES, &mut silent).map_err(at("decompress", path))?;
+    let mut reader = Decompressed::new(file, &limits, &mut silent).map_err(at("decompress", path))?;
     let mut plain =
         File::options().read(true).write(true).create_new(true).open(to).map_err(at("make", to))?;
     io::copy(&mut reader, &mut plain).map_err(at("decompress", path))?;

@@ -8,6 +8,7 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
         path: 4095,
         xattrs: 4096,
         reservation: None,
+        cancellation: oci_image::cancellation::Cancellation::NEVER,
     };
     let _ = oci_image::layers::read_all_entries(bytes, &limits);
 });
