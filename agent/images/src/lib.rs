@@ -31,13 +31,13 @@ mod workers;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use agent_core::event::Event;
 use agent_member::{cell::Cell, journal::Journal, node_handle::NodeHandle};
-use host::sync::locked;
+use host::{lanes::Lanes, sync::locked};
 use model::{
     error::{ErrorCode, Refusal},
     ids::NodeId,
@@ -73,6 +73,8 @@ pub use crate::{
 const MAX_OUTGOING_BLOBS: usize = 8;
 /// The maximum number of concurrent registry requests on behalf of other nodes. Further ones are rejected as busy.
 const MAX_PROXIED_REQUESTS: usize = 64;
+/// How many of the proxied requests may be for one tenant.
+const MAX_PROXIED_PER_TENANT: usize = 16;
 /// The maximum number of image digests in a node's report.
 const MAX_REPORTED_IMAGES: usize = 256;
 
@@ -124,7 +126,7 @@ struct Inner {
     /// Running fetches.
     fetches: Mutex<BTreeMap<shared_fetch::FetchKey, watch::Sender<FetchPhase>>>,
     /// Held during the transfer of a blob, so that two images do not download it twice.
-    blob_locks: Mutex<BTreeMap<Digest, Weak<tokio::sync::Mutex<()>>>>,
+    blob_locks: Lanes<1>,
     /// Blobs that this node pulls from a registry, or is about to.
     pulls: Mutex<BTreeMap<Digest, pull_claims::Pull>>,
     /// The number of blobs that each node is currently sending to this one.
@@ -132,6 +134,7 @@ struct Inner {
     turns: turns::Turns,
     outgoing: Semaphore,
     proxied: Semaphore,
+    proxied_per_tenant: Lanes<MAX_PROXIED_PER_TENANT>,
     /// The proxy for each registry that this node cannot reach.
     proxies: Mutex<BTreeMap<String, proxies::KnownProxy>>,
     /// Images that were fetched since the agent's start.
@@ -157,12 +160,13 @@ impl Images {
             registries,
             timing,
             fetches: Mutex::default(),
-            blob_locks: Mutex::default(),
+            blob_locks: Lanes::new(),
             pulls: Mutex::default(),
             active_sources: Mutex::default(),
             turns: turns::Turns::new(),
             outgoing: Semaphore::new(MAX_OUTGOING_BLOBS),
             proxied: Semaphore::new(MAX_PROXIED_REQUESTS),
+            proxied_per_tenant: Lanes::new(),
             proxies: Mutex::default(),
             fetched: Mutex::default(),
             changed: watch::Sender::new(0),

@@ -145,6 +145,7 @@ impl Images {
             registry: self.0.registries.registry_host(reference),
             reference: reference.to_string(),
             target: ProxyTarget::Probe,
+            tenant: self.1.clone(),
         }));
         // A node gives up connecting after half the response timeout.
         let limit = self.0.registries.response_timeout() / 2 + self.0.timing.request_timeout;
@@ -180,6 +181,7 @@ impl Images {
             node,
             node_name: self.node_name(node),
             registry: registry.to_owned(),
+            tenant: self.1.clone(),
             timeout: self.0.registries.response_timeout() + self.0.timing.request_timeout,
         }
     }

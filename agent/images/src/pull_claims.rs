@@ -46,6 +46,8 @@ pub(crate) struct Pull {
 pub(crate) struct PullClaim {
     images: Images,
     digest: Digest,
+    /// Whether this is the claim that other nodes see.
+    is_announced: bool,
     readable: watch::Sender<Option<Readable>>,
 }
 
@@ -69,7 +71,9 @@ impl PullClaim {
 
 impl Drop for PullClaim {
     fn drop(&mut self) {
-        locked(&self.images.0.pulls).remove(&self.digest);
+        if self.is_announced {
+            locked(&self.images.0.pulls).remove(&self.digest);
+        }
     }
 }
 
@@ -111,12 +115,14 @@ impl Answers {
 }
 
 impl Images {
-    /// Claims a blob. The caller must hold the blob's lock, which rules out another claim on this node.
+    /// Claims a blob. If this node pulls it from several registries at once, other nodes see only the first claim.
     pub(crate) fn claim_pull(&self, digest: Digest) -> PullClaim {
         let (readable, watched) = watch::channel(None);
         let pull = Pull { readable: watched, receivers: Arc::new(Semaphore::new(MAX_RECEIVERS)) };
-        locked(&self.0.pulls).insert(digest, pull);
-        PullClaim { images: self.clone(), digest, readable }
+        let mut pulls = locked(&self.0.pulls);
+        let is_announced = !pulls.contains_key(&digest);
+        pulls.entry(digest).or_insert(pull);
+        PullClaim { images: self.clone(), digest, is_announced, readable }
     }
 
     pub(crate) fn pull_of(&self, digest: &Digest) -> Option<Pull> {

@@ -67,8 +67,9 @@ struct Inner {
     clients: Mutex<BTreeMap<(String, bool), Client>>,
     /// The hosts of mirrors that did not respond, each with the time until which it is tried last.
     silent_mirrors: Mutex<BTreeMap<String, Instant>>,
-    /// The blobs that a registry failed to deliver, each with the earliest time for a retry.
-    failed: Mutex<BTreeMap<Digest, (Instant, RegistryError)>>,
+    /// The blobs that a registry failed to deliver, each with the earliest time for a retry. The key includes
+    /// the image's name, so that one user's registry cannot block a blob for other users.
+    failed: Mutex<BTreeMap<(String, Digest), (Instant, RegistryError)>>,
 }
 
 /// The download of a blob.
@@ -197,10 +198,10 @@ impl Registries {
     }
 
     /// The last failure for this blob, if the registry should not be asked again yet.
-    pub(crate) fn recent_failure(&self, digest: &Digest) -> Option<RegistryError> {
+    pub(crate) fn recent_failure(&self, image: &str, digest: &Digest) -> Option<RegistryError> {
         let mut failed = locked(&self.0.failed);
         failed.retain(|_, (until, _)| *until > Instant::now());
-        failed.get(digest).map(|(_, error)| error.clone())
+        failed.get(&(image.to_owned(), *digest)).map(|(_, error)| error.clone())
     }
 
     /// Forgets all failures, so that a user's new request reaches the registry.
@@ -208,8 +209,8 @@ impl Registries {
         locked(&self.0.failed).clear();
     }
 
-    pub(crate) fn note_failure(&self, digest: &Digest, error: &RegistryError, quiet: Duration) {
-        locked(&self.0.failed).insert(*digest, (Instant::now() + quiet, error.clone()));
+    pub(crate) fn note_failure(&self, image: &str, digest: &Digest, error: &RegistryError, quiet: Duration) {
+        locked(&self.0.failed).insert((image.to_owned(), *digest), (Instant::now() + quiet, error.clone()));
     }
 
     /// Checks whether the registry accepts this user.

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use crate::{FetchError, Images, format_bytes, join_names, locked};
 
 /// Tenants do not share fetches, so that one tenant's limit cannot hold up anyone else. Each blob is still
-/// transferred only once.
+/// transferred only once from each registry.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FetchKey {
     pub(crate) digest: Digest,

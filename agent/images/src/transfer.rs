@@ -30,6 +30,7 @@ use crate::{
     pull_claims::Origin,
     registry::{Order, RegistryError},
     shared_fetch::FetchPhase,
+    turns::Slot,
 };
 
 pub(crate) use self::download::update_progress;
@@ -91,6 +92,7 @@ struct Transfer<'a> {
     image: &'a str,
     blob: ImageBlob,
     lock: &'a BlobLock,
+    slot: Slot<'a>,
     /// The image's registry reference, if its name has a registry.
     registry: Option<Reference>,
     /// Nodes that have the blob.
@@ -118,12 +120,12 @@ impl Images {
         nodes: Vec<NodeId>,
         phase: &watch::Sender<FetchPhase>,
     ) -> Result<Lease, FetchError> {
-        let lock = self.lock_blob(blob.digest).await;
-        let _slot = if nodes.is_empty() {
-            let registries = &self.0.registries;
-            let registry =
-                registries.reference(image).map(|it| registries.registry_host(&it)).unwrap_or_default();
-            self.0.turns.registry_slot(&registry).await
+        let registry = self.0.registries.reference(image);
+        let registry_host =
+            registry.as_ref().map(|it| self.0.registries.registry_host(it)).unwrap_or_default();
+        let lock = self.lock_blob(blob.digest, &registry_host).await;
+        let slot = if nodes.is_empty() {
+            self.0.turns.registry_slot(&registry_host).await
         } else {
             self.0.turns.node_slot().await
         };
@@ -146,7 +148,8 @@ impl Images {
             image,
             blob,
             lock: &lock,
-            registry: self.0.registries.reference(image),
+            slot,
+            registry,
             nodes,
             incoming,
             contributors: BTreeSet::new(),
@@ -206,7 +209,7 @@ impl Transfer<'_> {
                 TransferEnd::RegistryFailed(error) if gained => self.fail(source, 1, error.to_string()),
                 TransferEnd::RegistryFailed(error) => {
                     let quiet = self.images.0.timing.retry_interval * FAILURE_RETRY_FACTOR;
-                    self.images.0.registries.note_failure(&self.blob.digest, &error, quiet);
+                    self.images.0.registries.note_failure(self.image, &self.blob.digest, &error, quiet);
                     self.fail(source, MAX_FAILURES, error.to_string());
                 }
             }
@@ -237,6 +240,9 @@ impl Transfer<'_> {
         let Some(reference) = self.registry.clone().filter(|_| self.is_usable(Source::Registry)) else {
             return Err(self.all_sources_failed());
         };
+        let images = self.images;
+        let registry_host = images.0.registries.registry_host(&reference);
+        images.0.turns.switch_to_registry(&mut self.slot, &registry_host).await;
         let claim = self.images.claim_pull(self.blob.digest);
         let others = self.usable(&self.images.other_nodes());
         match self.images.find_origin(&self.blob, others).await {

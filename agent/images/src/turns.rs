@@ -35,8 +35,9 @@ pub(crate) struct Turns {
 
 /// Held during a download.
 pub(crate) struct Slot<'a> {
-    _places: Vec<Place>,
-    _permits: Vec<SemaphorePermit<'a>>,
+    /// The places in the lanes of a registry. A download from a node has none.
+    places: Vec<Place>,
+    permits: Vec<SemaphorePermit<'a>>,
 }
 
 impl Turns {
@@ -54,7 +55,16 @@ impl Turns {
     /// Waits until a download from another node may begin.
     pub(crate) async fn node_slot(&self) -> Slot<'_> {
         let permit = self.incoming.acquire().await;
-        Slot { _places: Vec::new(), _permits: permit.into_iter().collect() }
+        Slot { places: Vec::new(), permits: permit.into_iter().collect() }
+    }
+
+    /// Exchanges the slot of a download that falls back from other nodes to its registry. Otherwise a slow
+    /// registry could hold the slot that is kept free for downloads from nodes.
+    pub(crate) async fn switch_to_registry<'a>(&'a self, slot: &mut Slot<'a>, registry: &str) {
+        if slot.places.is_empty() {
+            slot.permits.clear();
+            *slot = self.registry_slot(registry).await;
+        }
     }
 
     /// Waits until a download from this registry may begin.
@@ -66,8 +76,8 @@ impl Turns {
             self.spare_per_registry.enter(registry).await
         };
         tokio::select! {
-            permits = shared => Slot { _places: vec![place], _permits: permits.into_iter().flatten().collect() },
-            spare = spare => Slot { _places: vec![place, spare], _permits: Vec::new() },
+            permits = shared => Slot { places: vec![place], permits: permits.into_iter().flatten().collect() },
+            spare = spare => Slot { places: vec![place, spare], permits: Vec::new() },
         }
     }
 }

@@ -11,5 +11,6 @@ mod mirrors;
 mod node;
 mod pulling;
 mod real;
+mod tenants;
 mod third_hosts;
 mod variants;

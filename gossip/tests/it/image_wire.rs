@@ -27,7 +27,12 @@ fn name() -> ImageName {
 fn questions() -> Vec<PeerRequest> {
     let digest = || name().digest;
     let proxy = |target| {
-        ImageRequest::Proxy(ProxyRequest { registry: "docker.io".into(), reference: "web:1".into(), target })
+        ImageRequest::Proxy(ProxyRequest {
+            registry: "docker.io".into(),
+            reference: "web:1".into(),
+            target,
+            tenant: None,
+        })
     };
     [
         ImageRequest::Have { digests: vec![digest()] },

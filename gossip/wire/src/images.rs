@@ -46,6 +46,9 @@ pub struct ProxyRequest {
     pub registry: String,
     pub reference: String,
     pub target: ProxyTarget,
+    /// The tenant who needs the image. Each tenant gets only a part of the proxy's slots.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
 }
 
 /// What a node requests from a registry on behalf of another node.

@@ -24,6 +24,7 @@ pub(crate) struct Proxy {
     pub(crate) node: NodeId,
     pub(crate) node_name: String,
     pub(crate) registry: String,
+    pub(crate) tenant: Option<String>,
     /// The time limit for a response, and for each chunk.
     pub(crate) timeout: Duration,
 }
@@ -59,8 +60,12 @@ impl Proxy {
     }
 
     async fn begin(&self, reference: &Reference, target: ProxyTarget) -> Result<BlobDownload, RegistryError> {
-        let request =
-            ProxyRequest { registry: self.registry.clone(), reference: reference.to_string(), target };
+        let request = ProxyRequest {
+            registry: self.registry.clone(),
+            reference: reference.to_string(),
+            target,
+            tenant: self.tenant.clone(),
+        };
         let request = PeerRequest::Image(ImageRequest::Proxy(request));
         timeout(self.timeout, self.send(&request)).await.map_err(|_| self.timed_out())?
     }

@@ -4,9 +4,10 @@
 use gossip::{frame::FrameError, transport::Stream};
 use model::error::{ErrorCode, Refusal};
 use oci_image::digest::Digest;
+use tokio::time::timeout;
 use wire::images::{ImageResponse, ProxyRequest, ProxyTarget};
 
-use super::{STREAM_PRIORITY, respond, write};
+use super::{QUEUE_TIMEOUT, STREAM_PRIORITY, respond, write};
 use crate::{
     Images, invalid,
     registry::{BlobDownload, Order, RegistryError},
@@ -26,6 +27,14 @@ pub(super) async fn answer(
     stream: &mut Stream,
     images: &Images,
 ) -> Result<(), FrameError> {
+    let place = match &request.tenant {
+        Some(tenant) => timeout(QUEUE_TIMEOUT, images.0.proxied_per_tenant.enter(tenant)).await.map(Some),
+        None => Ok(None),
+    };
+    let Ok(_place) = place else {
+        let refusal = Refusal::new(ErrorCode::Busy, "it handles too many pulls for this owner", None);
+        return respond(stream, Err(refusal)).await;
+    };
     let Ok(_permit) = images.0.proxied.try_acquire() else {
         let refusal = Refusal::new(ErrorCode::Busy, "it handles too many pulls for other nodes", None);
         return respond(stream, Err(refusal)).await;

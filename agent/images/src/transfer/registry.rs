@@ -32,7 +32,7 @@ impl Transfer<'_> {
     /// Downloads the rest of the blob from the registry, as far as it sends it.
     pub(super) async fn pull(&mut self, pull: &RegistryPull) -> Result<TransferEnd, content::Error> {
         let registries = &self.images.0.registries;
-        if let Some(error) = registries.recent_failure(&self.blob.digest) {
+        if let Some(error) = registries.recent_failure(self.image, &self.blob.digest) {
             return Ok(TransferEnd::Interrupted(error.to_string()));
         }
         let Some(size) = self.blob.size else { return self.pull_manifest(&pull.reference).await };

@@ -1,0 +1,32 @@
+//! What one tenant's images and registries cannot do to other owners.
+
+use agent_images::FetchPhase;
+use tokio::time::timeout;
+
+use super::{
+    fake::{Answers, Fake},
+    image::load,
+    node::{TIMEOUT, cell, is_over},
+};
+
+#[testing::needs(root)]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_registry_does_not_hold_up_the_same_layer_from_another_registry() {
+    let elsewhere = cell(&["elsewhere"]).await;
+    let image = load(&elsewhere[0], "web:1", 1, &[2_000_000]);
+    let slow = Fake::start().await;
+    let fast = Fake::start().await;
+    let slow_name = slow.publish(elsewhere[0].images.store(), &image, "web", "1");
+    let fast_name = fast.publish(elsewhere[0].images.store(), &image, "web", "1");
+    slow.answers(Answers::Held);
+    let nodes = cell(&["h1"]).await;
+    let mut held = nodes[0].images.charged_to(Some("eve")).fetch(&slow_name, image);
+    let has_begun =
+        held.wait_for(|phase| matches!(phase, FetchPhase::Fetching(it) if it.bytes_done > 100_000));
+    timeout(TIMEOUT, has_begun).await.unwrap().unwrap();
+
+    let (_kept, end) = nodes[0].fetch_until(&fast_name, image, is_over).await;
+    assert!(matches!(end, FetchPhase::Done(_)), "{end:?}");
+    assert_eq!(slow.layers().len(), 1);
+    assert_eq!(fast.layers().len(), 1);
+}
