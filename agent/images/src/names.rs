@@ -32,11 +32,6 @@ pub(crate) fn user_image_name(reference: &Reference, user: &str) -> Result<Refer
     format!("{user}.user.invalid/{name}:{}", reference.tag().unwrap_or_default()).parse().map_err(invalid)
 }
 
-/// Returns the user to whom a stored name is private.
-pub(crate) fn user_of_name(name: &str) -> Option<&str> {
-    name.split_once('/')?.0.strip_suffix(".user.invalid")
-}
-
 /// A name in the cell, and the nodes that have its complete image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CellImage {
@@ -286,7 +281,7 @@ impl Images {
 
     /// Removes a name that `user` has pulled or uploaded. `text` may be the short or the stored name.
     pub async fn remove_own(&self, text: &str, user: &str) -> Result<ImageRemoved, Refusal> {
-        if user_of_name(text) == Some(user) {
+        if user_of(text).as_deref() == Some(user) {
             return self.remove(text).await;
         }
         let own = user_image_name(&Reference::from_str(text).map_err(invalid)?, user)?;

@@ -16,7 +16,7 @@ use wire::{
 
 use crate::{
     FetchPhase, Images, agent_ending, invalid, locked,
-    names::user_of_name,
+    private_names::user_of,
     variants::{own_manifest, variants_of},
 };
 
@@ -131,7 +131,7 @@ impl Images {
     pub(crate) async fn store_replica(&self, name: &ImageName) -> Result<bool, Refusal> {
         let digest = own_manifest(&name.reference, name.pinned())?;
         let reference: Reference = name.reference.parse().map_err(invalid)?;
-        let charged = self.charged_to(user_of_name(&name.reference));
+        let charged = self.charged_to(user_of(&name.reference).as_deref());
         charged.make_room_for(&reference).await?;
         let mut phase = charged.fetch(&name.reference, digest);
         let fetched = loop {

@@ -10,10 +10,7 @@ use oci_image::{
     reference::Reference,
 };
 
-use crate::{
-    Images, format_bytes,
-    names::{RUN_NAME_MS, user_of_name},
-};
+use crate::{Images, format_bytes, names::RUN_NAME_MS, private_names::user_of};
 
 /// The maximum number of image names of one tenant on a node.
 const MAX_NAMES: usize = 1_000;
@@ -63,7 +60,8 @@ impl Images {
         }
         let names = self.blocking(|store| store.list()).await?.names;
         let others = names.iter().filter(|named| named.reference != *name);
-        let own = others.filter(|named| user_of_name(&named.reference.to_string()) == Some(owner.as_str()));
+        let own =
+            others.filter(|named| user_of(&named.reference.to_string()).as_deref() == Some(owner.as_str()));
         if own.count() >= MAX_NAMES {
             let message = format!("`{owner}` has {MAX_NAMES} image names on this node, which is the maximum");
             return Err(Refusal::over_quota(message, "`covey image rm NAME` removes one"));
