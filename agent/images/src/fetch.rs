@@ -69,6 +69,10 @@ impl Images {
         name: &str,
         digest: Digest,
     ) -> Result<oci_image::content::Image, FetchError> {
+        if let Ok(image) = self.0.store.image(&digest) {
+            return Ok(image);
+        }
+        let images = self.free_if_shared(name, digest).await;
         let phase = watch::Sender::new(FetchPhase::Locating);
         let mut leases = Vec::new();
         // Fetch the manifest and then the config, which is listed before the layers.
@@ -83,7 +87,7 @@ impl Images {
             }
             let nodes =
                 self.locate_blobs(&[blob.digest]).await.nodes.remove(&blob.digest).unwrap_or_default();
-            leases.push(self.transfer(name, blob, nodes, &phase).await?);
+            leases.push(images.transfer(name, blob, nodes, &phase).await?);
         }
         let image = self.0.store.image(&digest);
         image.map_err(|error| FetchError::NotAnImage {

@@ -35,6 +35,7 @@ impl Images {
     /// `progress_sender` gets the progress, if there is a receiver.
     pub async fn replicate(&self, name: ImageName, progress_sender: mpsc::Sender<ReplicaProgress>) -> Image {
         self.notify_changed();
+        self.refund_if_shared(&name).await;
         let announcement = ImageRequest::Loaded { name: name.clone() };
         for (node, answer) in self.request_each(self.other_nodes(), announcement).await {
             if let Err(error) = answer {

@@ -74,7 +74,11 @@ async fn answer(request: ImageRequest, stream: &mut Stream, images: &Images) -> 
         ImageRequest::Loaded { name } => {
             let removed = images.remove_superseded(&name);
             images.notify_changed();
+            images.refund_if_shared(&name).await;
             removed.map(changed)
+        }
+        ImageRequest::IsShared { reference, digest } => {
+            images.is_shared_here(&reference, &digest).await.map(|shared| ImageResponse::Shared { shared })
         }
     };
     respond(stream, response).await

@@ -95,14 +95,15 @@ impl Images {
     /// # Errors
     /// The first failure. Unlike the start of a task, this does not wait for the image to become available.
     pub async fn prefetch(&self, name: &str, digest: Digest) -> Result<(), String> {
-        let mut phase = self.fetch(name, digest);
+        let images = self.free_if_shared(name, digest).await;
+        let mut phase = images.fetch(name, digest);
         let ended = phase.wait_for(|it| !matches!(it, FetchPhase::Locating | FetchPhase::Fetching(_))).await;
         let ended = ended.map(|it| it.clone()).map_err(|why| why.to_string())?;
         if let FetchPhase::Waiting(why) | FetchPhase::Failed(why) = ended {
             return Err(why.to_string());
         }
         self.0.store.mark_used(&digest);
-        self.unpack(digest).await.map_err(|why| why.message)
+        images.unpack(digest).await.map_err(|why| why.message)
     }
 
     async fn run_fetch(&self, name: &str, digest: Digest, phase: watch::Sender<FetchPhase>) {

@@ -1,5 +1,7 @@
 //! Limits the disk space that each tenant's images use on this node.
 
+mod shared;
+
 use host::clock;
 use model::{ceilings::default_image_bytes, error::Refusal};
 use oci_image::{

@@ -31,7 +31,9 @@ pub async fn handle_for_worker(from: NodeId, request: ImageRequest, mut stream: 
             digests.retain(is_allowed);
             handle_request(ImageRequest::Have { digests }, stream, images).await
         }
-        ImageRequest::Blob { ref digest, .. } if is_allowed(digest) => {
+        ImageRequest::Blob { ref digest, .. } | ImageRequest::IsShared { ref digest, .. }
+            if is_allowed(digest) =>
+        {
             handle_request(request, stream, images).await
         }
         _ => {

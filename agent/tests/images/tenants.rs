@@ -1,7 +1,7 @@
 //! What one tenant's images and registries cannot do to other owners.
 
 use agent_images::FetchPhase;
-use tokio::time::timeout;
+use tokio::{sync::mpsc, time::timeout};
 
 use super::{
     fake::{Answers, Fake},
@@ -29,4 +29,24 @@ async fn a_slow_registry_does_not_hold_up_the_same_layer_from_another_registry()
     assert!(matches!(end, FetchPhase::Done(_)), "{end:?}");
     assert_eq!(slow.layers().len(), 1);
     assert_eq!(fast.layers().len(), 1);
+}
+
+#[testing::needs(root)]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_pays_only_for_images_that_no_admin_has_loaded() {
+    let nodes = cell(&["h1", "h2"]).await;
+    let shared = load(&nodes[0], "base:1", 1, &[1000]);
+    let own = load(&nodes[0], "ann.user.invalid/web:1", 2, &[1000]);
+    let ann = nodes[1].images.charged_to(Some("ann"));
+    let used = || ann.store().accounts().used_bytes("ann");
+    ann.describe("base:1", shared).await.unwrap();
+    ann.prefetch("base:1", shared).await.unwrap();
+    assert_eq!(used(), 0);
+    ann.prefetch("web:1", own).await.unwrap();
+    assert!(used() > 0);
+
+    load(&nodes[1], "web:1", 2, &[1000]);
+    let name = nodes[1].images.named_image(&"web:1".parse().unwrap()).unwrap().unwrap();
+    nodes[1].images.replicate(name, mpsc::channel(1).0).await;
+    assert_eq!(used(), 0);
 }

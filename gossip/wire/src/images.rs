@@ -37,6 +37,9 @@ pub enum ImageRequest {
     Credentials { registries: Vec<Credential> },
     /// Asks the node to contact a registry that the sender cannot reach.
     Proxy(ProxyRequest),
+    /// Asks whether an admin has provided the manifest `digest` in the repository of `reference`, so that no
+    /// tenant pays for it. The response is `Shared`.
+    IsShared { reference: String, digest: String },
 }
 
 /// A request to a registry through another node. That node builds the URL, and uses its own settings and credentials.
@@ -86,6 +89,9 @@ pub enum ImageResponse {
     },
     Names {
         names: Vec<ImageName>,
+    },
+    Shared {
+        shared: bool,
     },
     Copying {
         done: u64,

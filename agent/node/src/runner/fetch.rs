@@ -63,7 +63,8 @@ impl Watched {
         if images.store().is_unpacked(&digest) {
             return Ok(Hold { _image: lease, _fetch: None });
         }
-        let mut phase = images.fetch(name, digest);
+        let charged = images.free_if_shared(name, digest).await;
+        let mut phase = charged.fetch(name, digest);
         let begun = Instant::now();
         let fetched = tokio::select! {
             fetched = self.fetched(name, &mut phase) => fetched?,
@@ -77,7 +78,7 @@ impl Watched {
         self.tell(RunEvent::Phase(format!("unpacking {name}")));
         let begun = Instant::now();
         tokio::select! {
-            unpacked = images.unpack(digest) => unpacked.map_err(|why| lasting(why.message))?,
+            unpacked = charged.unpack(digest) => unpacked.map_err(|why| lasting(why.message))?,
             _ = called_off => return Err(transient("its start was cancelled")),
         }
         self.report_phase_done("unpacked", format!("unpacked {name}"), begun);

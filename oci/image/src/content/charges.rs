@@ -3,10 +3,11 @@
 
 use std::{collections::BTreeMap, fs, os::unix::fs::symlink, path::PathBuf, sync::Arc};
 
-use super::{Error, Store, list_dir};
+use super::{Error, Store, image::chain_ids, list_dir};
 use crate::{
     accounts::{Accounts, INODE_BYTES, Payer, Reservation},
     digest::Digest,
+    os::if_found,
 };
 
 pub(super) type Charges = BTreeMap<Content, Arc<Reservation>>;
@@ -56,6 +57,19 @@ impl Store {
     /// Whether `owner` pays for a blob.
     pub fn is_paid_by(&self, owner: &str, blob: &Digest) -> bool {
         self.state.lock().charges.get(&Content::Blob(*blob)).is_some_and(|paid| paid.owner() == owner)
+    }
+
+    /// Ends all charges for the content of an image. Does nothing if the image is not on this node.
+    pub fn refund(&self, image: &Digest) -> Result<(), Error> {
+        let Ok((manifest, config, _)) = self.documents(image) else { return Ok(()) };
+        let blobs = manifest.blobs().map(|blob| blob.digest).chain([*image]).map(Content::Blob);
+        let layers = chain_ids(&config.rootfs.diff_ids).into_iter().map(Content::Layer);
+        for content in blobs.chain(layers) {
+            let path = self.charges_dir().join(content.file_name());
+            if_found(fs::remove_file(&path)).map_err(Error::io("remove the charge", &path))?;
+            self.state.lock().charges.remove(&content);
+        }
+        Ok(())
     }
 
     /// Keeps a reservation for as long as its content exists or is pinned.

@@ -40,7 +40,7 @@ impl NamedImage {
     }
 
     /// Returns the manifests for all architectures. The store may not have the ones for other architectures.
-    pub(super) fn manifests(&self) -> impl Iterator<Item = &Digest> {
+    pub fn manifests(&self) -> impl Iterator<Item = &Digest> {
         self.variants.iter().flat_map(|variants| variants.manifests.values()).chain([&self.digest])
     }
 }
