@@ -198,7 +198,7 @@ impl Images {
 
     /// Returns when a name was set, and to which image. Prefers this node's entry, and otherwise takes the
     /// newest on other nodes.
-    async fn look_up(&self, reference: &Reference) -> Result<(u64, String), Refusal> {
+    pub(crate) async fn look_up(&self, reference: &Reference) -> Result<(u64, String), Refusal> {
         let here =
             self.0.store.lookup(reference).map_err(invalid)?.map(|named| (named.set_ms, pin_named(&named)));
         // Any user's task may have left the name here, so that must not hide what an admin has set on other nodes.

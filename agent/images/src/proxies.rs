@@ -14,7 +14,7 @@ use wire::{
 
 use crate::{
     Images, locked,
-    registry::{BlobDownload, Order, Proxy, RegistryError, Resolved, is_localhost},
+    registry::{BlobDownload, DOCKER_HUB, Order, Proxy, RegistryError, Resolved, is_localhost},
 };
 
 /// How long a proxy is used before the registry is tried directly again. Otherwise each blob would wait for a
@@ -46,12 +46,14 @@ impl Images {
         wanted: &[&str],
     ) -> Result<Resolved, RegistryError> {
         let registries = &self.0.registries;
+        // Docker Hub accepts an index only together with its manifests, and counts each request for one.
+        let trusts_index = self.1.is_none() || registries.registry_host(reference) == DOCKER_HUB;
         // Other nodes resolve no tags for a worker.
         if self.0.cell.peers.is_worker_here() {
-            return registries.resolve(reference, wanted, None).await;
+            return registries.resolve(reference, wanted, trusts_index, None).await;
         }
         let resolving = self.try_routes(reference, move |proxy: Option<Proxy>| async move {
-            registries.resolve(reference, wanted, proxy.as_ref()).await
+            registries.resolve(reference, wanted, trusts_index, proxy.as_ref()).await
         });
         // The error must reach `covey run` before that stops waiting.
         let response_timeout = registries.response_timeout() * 7 / 4;

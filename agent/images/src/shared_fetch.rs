@@ -100,10 +100,10 @@ impl Images {
         let ended = phase.wait_for(|it| !matches!(it, FetchPhase::Locating | FetchPhase::Fetching(_))).await;
         let ended = ended.map(|it| it.clone()).map_err(|why| why.to_string())?;
         if let FetchPhase::Waiting(why) | FetchPhase::Failed(why) = ended {
-            return Err(why.to_string());
+            return Err(self.public_text(&why.to_string()));
         }
         self.0.store.mark_used(&digest);
-        images.unpack(digest).await.map_err(|why| why.message)
+        images.unpack(digest).await.map_err(|why| self.public_text(&why.message))
     }
 
     async fn run_fetch(&self, name: &str, digest: Digest, phase: watch::Sender<FetchPhase>) {

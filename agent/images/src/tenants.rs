@@ -1,5 +1,6 @@
-//! Limits the disk space that each tenant's images use on this node.
+//! Limits the disk space that each tenant's images use on this node. `access` keeps those images private.
 
+mod access;
 mod shared;
 
 use host::clock;

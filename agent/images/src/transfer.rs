@@ -316,7 +316,7 @@ impl Transfer<'_> {
         let text =
             format!("discarded {what} {digest} of {} from {from}: it does not match its digest", self.image);
         tracing::warn!("{text}");
-        self.images.0.journal.node("image_mismatch", text);
+        self.images.0.journal.node("image_mismatch", self.images.public_text(&text));
     }
 
     fn fail(&mut self, source: Source, weight: u32, why: String) {

@@ -19,9 +19,7 @@ impl DirectHandler for calls::ListImages {
     type State = Images;
 
     async fn respond(self, cx: &Context<'_>, images: &Images, _: Client<'_>) -> Responded<Self> {
-        let mut list = store::list(images).await?;
-        list.items.retain(|image| visibility::check(cx, &image.reference).is_ok());
-        Ok(list)
+        Ok(store::list(cx, images).await?)
     }
 }
 
@@ -29,7 +27,6 @@ impl DirectHandler for calls::InspectImage {
     type State = Images;
 
     async fn respond(self, cx: &Context<'_>, images: &Images, _: Client<'_>) -> Responded<Self> {
-        visibility::check(cx, &self.reference)?;
         Ok(store::ports(cx, images, &self.reference).await?)
     }
 }

@@ -1,6 +1,8 @@
 //! What one tenant's images and registries cannot do to other owners.
 
 use agent_images::FetchPhase;
+use model::error::ErrorCode;
+use serde_json::json;
 use tokio::{sync::mpsc, time::timeout};
 
 use super::{
@@ -49,4 +51,24 @@ async fn a_tenant_pays_only_for_images_that_no_admin_has_loaded() {
     let name = nodes[1].images.named_image(&"web:1".parse().unwrap()).unwrap().unwrap();
     nodes[1].images.replicate(name, mpsc::channel(1).0).await;
     assert_eq!(used(), 0);
+}
+
+#[testing::needs(root)]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenants_registry_must_have_the_manifests_that_its_index_lists() {
+    let nodes = cell(&["h1"]).await;
+    let private = load(&nodes[0], "ann.user.invalid/web:1", 1, &[1000]);
+    let entry = json!({
+        "mediaType": "application/vnd.oci.image.manifest.v1+json", "digest": private.to_string(), "size": 1,
+    });
+    let index = json!({"schemaVersion": 2, "manifests": [entry]}).to_string();
+    let fake = Fake::start().await;
+    fake.put_manifest("web", "1", "application/vnd.oci.image.index.v1+json", index.as_bytes());
+    let name = format!("{}/web:1", fake.host);
+    let eve = nodes[0].images.charged_to(Some("eve"));
+    assert_eq!(eve.resolve(&name).await.unwrap_err().code, ErrorCode::NotFound);
+    assert!(eve.pull_image(&name, Some("eve"), mpsc::channel(1).0).await.is_err());
+
+    fake.publish(nodes[0].images.store(), &private, "web", "2");
+    assert_eq!(eve.resolve(&name).await.unwrap(), private.to_string());
 }

@@ -5,6 +5,7 @@ pub(crate) mod confinement;
 pub(crate) mod failed_updates;
 pub(crate) mod gate;
 pub(crate) mod once;
+pub(crate) mod own_images;
 pub(crate) mod schedule;
 pub(crate) mod selectors;
 pub(crate) mod stop;

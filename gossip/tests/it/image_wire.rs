@@ -56,6 +56,7 @@ fn questions() -> Vec<PeerRequest> {
         proxy(ProxyTarget::Probe),
         proxy(ProxyTarget::Manifest),
         proxy(ProxyTarget::Blob { digest: digest(), from: 262_144, registry_first: false }),
+        ImageRequest::IsShared { reference: "web:1".into(), digest: digest() },
     ]
     .map(PeerRequest::Image)
     .into()
@@ -85,6 +86,7 @@ fn told() -> Vec<PeerResponse> {
         },
         ImageResponse::Reachable,
         ImageResponse::Proxied { size: Some(1_234), from_mirror: false },
+        ImageResponse::Shared { shared: true },
     ]
     .map(PeerResponse::Image)
     .into()

@@ -1,6 +1,6 @@
 //! Resolves a name at its registry: to a manifest, or to an index and its manifest for each architecture.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use oci_image::{
     digest::Digest,
@@ -29,24 +29,31 @@ fn unusable(reference: &Reference, why: impl ToString) -> RegistryError {
 impl Registries {
     /// Resolves a reference at its registry. If the result is an index, it must have a variant for one of the
     /// `wanted` architectures.
+    ///
+    /// Unless `trusts_index` is set, the registry must also deliver the manifests that an index lists. Otherwise a
+    /// user's registry could list the digest of another user's image, which the nodes would then supply.
     pub(crate) async fn resolve(
         &self,
         reference: &Reference,
         wanted: &[&str],
+        trusts_index: bool,
         proxy: Option<&Proxy>,
     ) -> Result<Resolved, RegistryError> {
         // Limit the total time, because `covey run` is waiting and this may involve several mirrors and
         // indexes.
         let response_timeout = self.0.settings.response_timeout * 5 / 4;
-        timeout(response_timeout, self.resolve_variants(reference, wanted, proxy)).await.unwrap_or_else(
-            |_| Err(RegistryError::Timeout { registry: self.registry_host(reference), response_timeout }),
-        )
+        timeout(response_timeout, self.resolve_variants(reference, wanted, trusts_index, proxy))
+            .await
+            .unwrap_or_else(|_| {
+                Err(RegistryError::Timeout { registry: self.registry_host(reference), response_timeout })
+            })
     }
 
     async fn resolve_variants(
         &self,
         reference: &Reference,
         wanted: &[&str],
+        trusts_index: bool,
         proxy: Option<&Proxy>,
     ) -> Result<Resolved, RegistryError> {
         let document = self.manifest(reference, proxy).await?;
@@ -60,6 +67,13 @@ impl Registries {
         }
         if let Some(why) = missing.first().filter(|_| missing.len() == wanted.len()) {
             return Err(unusable(reference, why));
+        }
+        if !trusts_index {
+            let mut listed: BTreeSet<Digest> = manifests.values().copied().collect();
+            listed.remove(&Digest::of(&document));
+            for digest in listed {
+                self.manifest(&reference.with_digest(digest), proxy).await?;
+            }
         }
         // The document is a manifest, or an index that does not tell architectures apart.
         let is_for_all = |one: &Digest| ARCHITECTURES.iter().all(|name| manifests.get(*name) == Some(one));

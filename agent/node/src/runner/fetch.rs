@@ -67,7 +67,7 @@ impl Watched {
         let mut phase = charged.fetch(name, digest);
         let begun = Instant::now();
         let fetched = tokio::select! {
-            fetched = self.fetched(name, &mut phase) => fetched?,
+            fetched = self.fetched(images, name, &mut phase) => fetched?,
             // A dropped sender cancels the start just as a message does.
             _ = &mut *called_off => return Err(transient("its start was cancelled")),
         };
@@ -78,7 +78,7 @@ impl Watched {
         self.tell(RunEvent::Phase(format!("unpacking {name}")));
         let begun = Instant::now();
         tokio::select! {
-            unpacked = charged.unpack(digest) => unpacked.map_err(|why| lasting(why.message))?,
+            unpacked = charged.unpack(digest) => unpacked.map_err(|why| lasting(images.public_text(&why.message)))?,
             _ = called_off => return Err(transient("its start was cancelled")),
         }
         self.report_phase_done("unpacked", format!("unpacked {name}"), begun);
@@ -91,16 +91,21 @@ impl Watched {
         self.tell(RunEvent::PhaseDone { kind, text: format!("{text} in {ms} ms"), duration_ms: ms });
     }
 
-    async fn fetched(&self, name: &str, phase: &mut watch::Receiver<FetchPhase>) -> Result<Fetched, Failure> {
+    async fn fetched(
+        &self,
+        images: &Images,
+        name: &str,
+        phase: &mut watch::Receiver<FetchPhase>,
+    ) -> Result<Fetched, Failure> {
         let mut said = String::new();
         loop {
             let now = phase.borrow_and_update().clone();
             let text = match now {
                 FetchPhase::Done(fetched) => return Ok(fetched),
-                FetchPhase::Failed(error) => return Err(lasting(error)),
+                FetchPhase::Failed(error) => return Err(lasting(images.public_text(&error.to_string()))),
                 FetchPhase::Locating => String::new(),
                 FetchPhase::Fetching(moving) => format!("fetching {name}{moving}"),
-                FetchPhase::Waiting(error) => error.to_string(),
+                FetchPhase::Waiting(error) => images.public_text(&error.to_string()),
             };
             if text != said {
                 self.tell(RunEvent::Phase(text.clone()));

@@ -224,9 +224,12 @@ async fn replicate(images: &Images, name: ImageName, out: &mut Out) -> Result<Im
     }
 }
 
-/// `covey image ls`: lists the images of all nodes.
-pub(crate) async fn list(images: &Images) -> Result<List<Image>, Refusal> {
-    let all = images.list().await?;
+/// `covey image ls`: lists the images of all nodes that the client may see.
+pub(crate) async fn list(cx: &Context<'_>, images: &Images) -> Result<List<Image>, Refusal> {
+    let mut all = images.list().await?;
+    if namespace(cx).is_some() {
+        all.names.retain(|row| images.is_visible_to(&cx.stamp.principal, &row.name));
+    }
     let items = all.names.into_iter().map(|row| {
         let nodes: BTreeSet<String> = row.nodes.iter().map(|node| images.node_name(*node)).collect();
         row.name.document(nodes.into_iter().collect())
@@ -241,18 +244,26 @@ pub(crate) async fn pin(
     images: &Images,
     job: &Job,
 ) -> Result<BTreeMap<String, String>, Refusal> {
-    let images = &images.charged_to(namespace(cx));
     let mut pinned = BTreeMap::new();
     for name in job.images() {
         let named = |why: Refusal| Refusal {
             message: format!("image `{name}` of job {}: {}", job.name, why.message),
             ..why
         };
-        super::visibility::check(cx, name).map_err(named)?;
-        let image = images.resolve_for(name, namespace(cx), user_since_ms(cx)).await.map_err(named)?;
+        let image = resolve(cx, images, name).await.map_err(named)?;
         pinned.insert(name.to_owned(), image);
     }
     Ok(pinned)
+}
+
+/// Resolves an image name for the client, if they may use that image.
+async fn resolve(cx: &Context<'_>, images: &Images, name: &str) -> Result<String, Refusal> {
+    super::visibility::check(cx, name)?;
+    let user = namespace(cx);
+    if user.is_some() {
+        images.check_access(&cx.stamp.principal, name).await?;
+    }
+    images.charged_to(user).resolve_for(name, user, user_since_ms(cx)).await
 }
 
 /// Reads the configuration of an image, from other nodes or the registry if this node does not have it.
@@ -278,8 +289,7 @@ pub(crate) async fn ports(cx: &Context<'_>, images: &Images, name: &str) -> Resu
     // Reject `file://` references: resolving one would build an image, which needs a right. Such an image
     // exposes no ports anyway.
     Reference::from_str(name).map_err(invalid)?;
-    let images = &images.charged_to(namespace(cx));
-    let pinned = images.resolve_for(name, namespace(cx), user_since_ms(cx)).await?;
+    let pinned = resolve(cx, images, name).await?;
     let digest = Pinned(&pinned).digest();
     let image = config(cx, images, name, Pinned(&pinned)).await?;
     let ports = image.exposed_ports.iter().filter_map(|port| port.split('/').next()?.parse().ok());

@@ -44,7 +44,7 @@ impl Service<'_> {
             at.says(format!("cannot send {}: {why}", path.display())).hint(hint)
         })?;
         self.push(&["task", "volumes"], json!({"image": image, "path": target}), at);
-        let text = "does not fit into the job, so it is sent as an image, which any user who learns its digest can read";
+        let text = "does not fit into the job, so it is sent as an image, which all users can read if an admin sends it";
         project.note(at, format!("{} {text}", path.display()));
         Ok(Vec::new())
     }

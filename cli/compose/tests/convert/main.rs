@@ -532,7 +532,7 @@ fn what_does_not_fit_into_the_job_becomes_an_image() {
         {"image": "files.invalid/shop-a/covey-fill-dir-c@digest", "path": "/.covey/fill/dir-c"},
     ]);
     assert_eq!((&task["volumes"], task["files"].as_array().unwrap().len()), (&wanted, 2));
-    assert_eq!(notes(&stack).matches("any user who learns its digest can read").count(), 2);
+    assert_eq!(notes(&stack).matches("all users can read if an admin sends it").count(), 2);
 }
 
 #[test]

@@ -89,7 +89,7 @@ fn list(source: &Path, target: &str) -> io::Result<Vec<Entry>> {
     while let Some(Entry { path, name, meta }) = all.get(done).cloned() {
         done += 1;
         if meta.mode() & 0o004 == 0 {
-            let why = "only its owner or group may read it, and all users of the cell can read an image";
+            let why = "only its owner or group may read it, and the files in an image are readable by all";
             return Err(with_path_context(&path)(io::Error::other(why)));
         }
         bytes += if meta.is_file() { meta.len() } else { 0 };
