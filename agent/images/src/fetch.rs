@@ -31,10 +31,10 @@ impl Images {
         phase: &watch::Sender<FetchPhase>,
         leases: &mut Vec<Lease>,
     ) -> Result<Fetched, FetchError> {
-        let mut lease = self.0.store.lease();
+        let mut lease = self.inner.store.lease();
         lease.pin(&digest);
         leases.push(lease);
-        let mut members = self.0.cell.peers.watch();
+        let mut members = self.inner.cell.peers.watch();
         let mut changed = self.changed();
         let mut progress = FetchProgress::default();
         let mut pause = 1;
@@ -55,7 +55,7 @@ impl Images {
             }
             pause = if progress.bytes_done > before { 1 } else { (pause * 2).min(MAX_RETRY_FACTOR) };
             tokio::select! {
-                () = sleep(self.0.timing.retry_interval * pause) => {}
+                () = sleep(self.inner.timing.retry_interval * pause) => {}
                 // This cannot fail, because `self` keeps the sender alive.
                 _ = changed.changed() => {}
                 Ok(()) = members.changed() => {}
@@ -69,7 +69,7 @@ impl Images {
         name: &str,
         digest: Digest,
     ) -> Result<oci_image::content::Image, FetchError> {
-        if let Ok(image) = self.0.store.image(&digest) {
+        if let Ok(image) = self.inner.store.image(&digest) {
             return Ok(image);
         }
         let images = self.free_if_shared(name, digest).await;
@@ -77,7 +77,7 @@ impl Images {
         let mut leases = Vec::new();
         // Fetch the manifest and then the config, which is listed before the layers.
         for _ in 0..2 {
-            if self.0.store.image(&digest).is_ok() {
+            if self.inner.store.image(&digest).is_ok() {
                 break;
             }
             let Some(blob) = self.missing_blobs(name, digest).await?.into_iter().next() else { break };
@@ -89,7 +89,7 @@ impl Images {
                 self.locate_blobs(&[blob.digest]).await.nodes.remove(&blob.digest).unwrap_or_default();
             leases.push(images.transfer(name, blob, nodes, &phase).await?);
         }
-        let image = self.0.store.image(&digest);
+        let image = self.inner.store.image(&digest);
         image.map_err(|error| FetchError::NotAnImage {
             image: name.to_string(),
             digest,
@@ -116,7 +116,7 @@ impl Images {
             let locations = self.locate_blobs(&digests).await;
             let nowhere = blobs.iter().find(|blob| !locations.nodes.contains_key(&blob.digest));
             if let Some(blob) = nowhere
-                && self.0.registries.reference(name).is_none()
+                && self.inner.registries.reference(name).is_none()
             {
                 return Err(self.not_found(name, blob, &locations));
             }
@@ -168,7 +168,7 @@ impl Images {
     }
 
     async fn missing_blobs(&self, name: &str, digest: Digest) -> Result<Vec<ImageBlob>, FetchError> {
-        let store = self.0.store.clone();
+        let store = self.inner.store.clone();
         let image = || name.to_string();
         match spawn_blocking(move || store.missing_blobs(&digest)).await {
             Ok(Ok(blobs)) => Ok(blobs),

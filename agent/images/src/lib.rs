@@ -110,11 +110,11 @@ impl Default for Timing {
 
 /// The images of this node, and access to those of other nodes. Clones share their state.
 #[derive(Clone)]
-pub struct Images(
-    Arc<Inner>,
+pub struct Images {
+    inner: Arc<Inner>,
     /// The owner who is charged for new content. See [`Images::charged_to`].
-    Option<String>,
-);
+    owner: Option<String>,
+}
 
 struct Inner {
     store: Arc<Store>,
@@ -171,27 +171,27 @@ impl Images {
             fetched: Mutex::default(),
             changed: watch::Sender::new(0),
         };
-        Images(Arc::new(inner), None)
+        Images { inner: Arc::new(inner), owner: None }
     }
 
     /// Returns this node's content store.
     pub fn store(&self) -> &Arc<Store> {
-        &self.0.store
+        &self.inner.store
     }
 
     /// Changes each time that an image may have become available, on any node.
     pub fn changed(&self) -> watch::Receiver<u64> {
-        self.0.changed.subscribe()
+        self.inner.changed.subscribe()
     }
 
     /// The digests of all complete images on this node, for its report. If there are too many, named images
     /// come first.
     pub async fn complete_images(&self) -> BTreeSet<String> {
-        let used = self.0.node.read(|core| core.images()).await.unwrap_or_default();
+        let used = self.inner.node.read(|core| core.images()).await.unwrap_or_default();
         let images = self.clone();
         let whole = spawn_blocking(move || {
-            let named = images.0.store.list().map(|listing| listing.names).unwrap_or_default();
-            let fetched = locked(&images.0.fetched).clone();
+            let named = images.inner.store.list().map(|listing| listing.names).unwrap_or_default();
+            let fetched = locked(&images.inner.fetched).clone();
             let used = used.iter().filter_map(|digest| digest.parse().ok());
             let mut seen = BTreeSet::new();
             let all = named.into_iter().map(|named| named.digest).chain(fetched).chain(used);
@@ -203,7 +203,7 @@ impl Images {
 
     /// Whether the image has all its blobs.
     fn is_complete(&self, digest: &Digest) -> bool {
-        self.0.store.missing_blobs(digest).is_ok_and(|missing| missing.is_empty())
+        self.inner.store.missing_blobs(digest).is_ok_and(|missing| missing.is_empty())
     }
 
     /// Runs `work` on the store in a blocking thread.
@@ -211,22 +211,22 @@ impl Images {
         &self,
         work: impl FnOnce(&Store) -> Result<T, content::Error> + Send + 'static,
     ) -> Result<T, Refusal> {
-        let store = self.0.store.clone();
+        let store = self.inner.store.clone();
         spawn_blocking(move || work(&store)).await.map_err(agent_ending)?.map_err(invalid)
     }
 
     fn notify_changed(&self) {
-        self.0.changed.send_modify(|times| *times += 1);
+        self.inner.changed.send_modify(|times| *times += 1);
     }
 
     /// A node's name, for messages.
     pub fn node_name(&self, node: NodeId) -> String {
-        self.0.cell.name(node)
+        self.inner.cell.name(node)
     }
 
     /// Returns a registry's name for messages that would otherwise name a node.
     fn registry_name(&self, reference: &Reference) -> String {
-        let registry = self.0.registries.registry_host(reference);
+        let registry = self.inner.registries.registry_host(reference);
         match self.known_proxy(reference) {
             Some(node) => format!("registry {registry} (through {})", self.node_name(node)),
             None => format!("registry {registry}"),

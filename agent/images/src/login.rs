@@ -15,7 +15,7 @@ impl Images {
     pub async fn login(&self, registry: &str, login: Login) -> Result<RegistryLogin, Refusal> {
         let registry = host(registry)?;
         let refused = |error: registry::RegistryError| Refusal::new(error.code(), error, None);
-        self.0.registries.try_login(&registry, &login).await.map_err(refused)?;
+        self.inner.registries.try_login(&registry, &login).await.map_err(refused)?;
         let user = login.user.clone();
         self.change_login(registry, Some(login), user).await
     }
@@ -31,7 +31,7 @@ impl Images {
     }
 
     fn credential_for(&self, registry: &str) -> Option<Credential> {
-        self.0.registries.credentials().into_iter().find(|credential| credential.registry == registry)
+        self.inner.registries.credentials().into_iter().find(|credential| credential.registry == registry)
     }
 
     async fn change_login(
@@ -46,13 +46,13 @@ impl Images {
         let set_ms = known.map_or(0, |credential| credential.set_ms + 1).max(clock::now().wall_ms);
         let credential = Credential { registry: registry.clone(), login, set_ms };
         let changed = self.merge_credentials(vec![credential])?;
-        self.0.journal.node_for(
+        self.inner.journal.node_for(
             Some(ledger::ROOT.to_owned()),
             "registry_login",
             format!("{done} registry {registry} as {user}"),
         );
         let (mut nodes, missing) = self.send_credentials(self.other_nodes()).await;
-        nodes.push(self.node_name(self.0.cell.me()));
+        nodes.push(self.node_name(self.inner.cell.me()));
         nodes.sort();
         Ok(RegistryLogin { registry, user: Some(user), changed, nodes, missing })
     }
@@ -60,7 +60,7 @@ impl Images {
     /// Sends all of this node's credentials to `nodes`, which keep the newest for each registry. Returns the
     /// names of the nodes that responded and of those that did not.
     pub(crate) async fn send_credentials(&self, nodes: Vec<NodeId>) -> (Vec<String>, Vec<String>) {
-        let registries = self.0.registries.credentials();
+        let registries = self.inner.registries.credentials();
         if registries.is_empty() || nodes.is_empty() {
             return (Vec::new(), Vec::new());
         }
@@ -82,7 +82,7 @@ impl Images {
     }
 
     pub(crate) fn merge_credentials(&self, credentials: Vec<Credential>) -> Result<bool, Refusal> {
-        self.0.registries.merge(credentials).map_err(invalid)
+        self.inner.registries.merge(credentials).map_err(invalid)
     }
 }
 

@@ -90,10 +90,10 @@ impl Images {
             }
             Err(refusal) => refusal,
         };
-        let reference = self.0.registries.reference(text).filter(|_| refusal.code == ErrorCode::NotFound);
+        let reference = self.inner.registries.reference(text).filter(|_| refusal.code == ErrorCode::NotFound);
         let Some(reference) = reference else { return Err(refusal) };
         let begun = std::time::Instant::now();
-        self.0.registries.clear_failures();
+        self.inner.registries.clear_failures();
         match self.registry_resolve(&reference, &ARCHITECTURES).await {
             Ok(resolved) => {
                 let image = match resolved {
@@ -104,7 +104,7 @@ impl Images {
                 let from = self.registry_name(&reference);
                 let ms = begun.elapsed().as_millis();
                 let text = format!("{from} resolved {reference} to {digest} in {ms} ms");
-                self.0.journal.node("image_resolved", text);
+                self.inner.journal.node("image_resolved", text);
                 Ok(image)
             }
             Err(error) if error.code() == ErrorCode::Invalid => Err(invalid(error)),
@@ -127,7 +127,7 @@ impl Images {
         user: Option<&str>,
         user_since_ms: u64,
     ) -> Result<String, Refusal> {
-        if let (Some(user), Some(shared)) = (user, self.0.registries.reference(text))
+        if let (Some(user), Some(shared)) = (user, self.inner.registries.reference(text))
             && shared.digest().is_none()
             && let Ok(own) = user_image_name(&shared, user)
             && let Ok((pulled_ms, image)) = self.look_up(&own).await
@@ -146,7 +146,7 @@ impl Images {
         let reference = Reference::from_str(text).map_err(invalid)?;
         match user {
             None => Ok(reference),
-            Some(_) if self.0.registries.has_allow_list() => {
+            Some(_) if self.inner.registries.has_allow_list() => {
                 let message = format!("only admins may send the image {text}: `registry.allow` is set");
                 Err(Refusal::denied(message, "push it to one of those registries, or ask an admin"))
             }
@@ -157,7 +157,7 @@ impl Images {
     /// Checks that a non-admin user may use an image's registry. An image that the cell already has is always
     /// allowed, unless `pulls` is set.
     pub async fn check_registry(&self, text: &str, pulls: bool) -> Result<(), Refusal> {
-        let Some(registry) = self.0.registries.restricted(text) else { return Ok(()) };
+        let Some(registry) = self.inner.registries.restricted(text) else { return Ok(()) };
         if !pulls && self.resolve_in_cell(text).await.is_ok() {
             return Ok(());
         }
@@ -174,7 +174,7 @@ impl Images {
         let hint = format!("load it on any node: covey image load FILE --name {text}");
         if let Some(digest) = reference.digest() {
             let digest = *digest;
-            if self.0.store.blob_size(&digest).is_some() {
+            if self.inner.store.blob_size(&digest).is_some() {
                 return Ok(digest.to_string());
             }
             let locations = self.locate_blobs(&[digest]).await;
@@ -199,8 +199,12 @@ impl Images {
     /// Returns when a name was set, and to which image. Prefers this node's entry, and otherwise takes the
     /// newest on other nodes.
     pub(crate) async fn look_up(&self, reference: &Reference) -> Result<(u64, String), Refusal> {
-        let here =
-            self.0.store.lookup(reference).map_err(invalid)?.map(|named| (named.set_ms, pin_named(&named)));
+        let here = self
+            .inner
+            .store
+            .lookup(reference)
+            .map_err(invalid)?
+            .map(|named| (named.set_ms, pin_named(&named)));
         // Any user's task may have left the name here, so that must not hide what an admin has set on other nodes.
         if let Some(named) = here.as_ref().filter(|(set_ms, _)| *set_ms > RUN_NAME_MS) {
             return Ok(named.clone());
@@ -221,7 +225,7 @@ impl Images {
     pub async fn list(&self) -> Result<CellImages, Refusal> {
         let here = self.local_names(None).await?;
         let (names, asked) = self.remote_names(None).await;
-        let me = self.0.cell.me();
+        let me = self.inner.cell.me();
         let mut merged = BTreeMap::<(String, String), CellImage>::new();
         let mine = here.into_iter().map(|name| (me, name));
         for (node, name) in mine.chain(names) {
@@ -239,7 +243,7 @@ impl Images {
         let reference = Reference::from_str(text).map_err(invalid)?;
         if self.refuse_if_used(&reference).is_err() {
             // The job may have been stopped through another node just now.
-            self.0.cell.catch_up().await;
+            self.inner.cell.catch_up().await;
             self.refuse_if_used(&reference)?;
         }
         let asked_for = reference.to_string();
@@ -263,7 +267,7 @@ impl Images {
             }
         }
         asked.unanswered.extend(self.absent_nodes());
-        nodes.extend(mine.is_some().then(|| self.node_name(self.0.cell.me())));
+        nodes.extend(mine.is_some().then(|| self.node_name(self.inner.cell.me())));
         nodes.sort();
         match mine.or(theirs) {
             Some(digest) if !nodes.is_empty() => {
@@ -290,7 +294,7 @@ impl Images {
 
     /// Fails if an active job uses the name, because the job needs it for its next change.
     fn refuse_if_used(&self, reference: &Reference) -> Result<(), Refusal> {
-        let ledger = self.0.cell.state();
+        let ledger = self.inner.cell.state();
         let is_it = |name: &str, owner: &str| {
             Reference::from_str(name).is_ok_and(|name| {
                 name == *reference || user_image_name(&name, owner).is_ok_and(|own| own == *reference)
@@ -315,13 +319,13 @@ impl Images {
 
     /// Looks up an image name on this node, and returns it in the form that is sent to other nodes.
     pub fn named_image(&self, reference: &Reference) -> Result<Option<ImageName>, oci_image::content::Error> {
-        Ok(self.0.store.lookup(reference)?.map(|named| image_name(&self.0.store, named)))
+        Ok(self.inner.store.lookup(reference)?.map(|named| image_name(&self.inner.store, named)))
     }
 
     /// Removes the name from this node. Returns the digest that it had.
     pub(crate) async fn remove_local(&self, text: &str) -> Result<Option<String>, Refusal> {
         let reference = Reference::from_str(text).map_err(invalid)?;
-        let named = self.0.store.lookup(&reference).map_err(invalid)?;
+        let named = self.inner.store.lookup(&reference).map_err(invalid)?;
         let Some(named) = named.filter(|named| named.is_meant_by(&reference)) else { return Ok(None) };
         let in_use = self.in_use().await?;
         let remove = move |store: &oci_image::content::Store| {
@@ -337,7 +341,7 @@ impl Images {
         self.blocking(remove).await?;
         let digest = Pinned(&pin_named(&named)).digest().to_owned();
         crate::private_names::record(
-            &self.0.journal,
+            &self.inner.journal,
             "image_removed",
             format!("removed {} ({digest})", named.reference),
         );
@@ -347,8 +351,8 @@ impl Images {
 
     /// Images of all tasks on this node, and of all jobs in the cell.
     pub(crate) async fn in_use(&self) -> Result<Vec<Digest>, Refusal> {
-        let mut used = self.0.node.read(|core| core.images()).await.ok_or_else(|| agent_ending(()))?;
-        let ledger = self.0.cell.state();
+        let mut used = self.inner.node.read(|core| core.images()).await.ok_or_else(|| agent_ending(()))?;
+        let ledger = self.inner.cell.state();
         let wanted = ledger.jobs.values().filter(|job| !job.is_ended());
         let manifests =
             wanted.flat_map(|job| job.needed_images()).flat_map(|image| Pinned(image).manifests());

@@ -34,8 +34,8 @@ type Answered = (NodeId, Result<ImageResponse, String>);
 impl Images {
     async fn ask(self, node: NodeId, request: ImageRequest) -> Answered {
         let request = PeerRequest::Image(request);
-        let within = self.0.timing.request_timeout;
-        match self.0.cell.peers.ask_within(node, &request, within).await {
+        let within = self.inner.timing.request_timeout;
+        match self.inner.cell.peers.ask_within(node, &request, within).await {
             Ok(PeerResponse::Image(response)) => (node, Ok(response)),
             Ok(_) => (node, Err(format!("unexpected response from node {node}"))),
             Err(error) => (node, Err(error.to_string())),
@@ -45,20 +45,26 @@ impl Images {
     /// Returns all other live full nodes. Workers keep no names or replicas, and never serve images.
     pub fn other_nodes(&self) -> Vec<NodeId> {
         let mut nodes = self.other_members();
-        nodes.retain(|node| !self.0.cell.peers.is_worker(*node));
+        nodes.retain(|node| !self.inner.cell.peers.is_worker(*node));
         nodes
     }
 
     /// All other nodes that are alive.
     pub(crate) fn other_members(&self) -> Vec<NodeId> {
-        self.0.cell.peers.members().into_keys().filter(|node| self.0.cell.is_admitted(*node)).collect()
+        self.inner
+            .cell
+            .peers
+            .members()
+            .into_keys()
+            .filter(|node| self.inner.cell.is_admitted(*node))
+            .collect()
     }
 
     /// Returns the names of the full nodes that are not alive, and so are not queried.
     pub(crate) fn absent_nodes(&self) -> Vec<String> {
-        let me = self.0.cell.me();
-        let alive = self.0.cell.peers.alive();
-        let ledger = self.0.cell.state();
+        let me = self.inner.cell.me();
+        let alive = self.inner.cell.peers.alive();
+        let ledger = self.inner.cell.state();
         let absent = ledger.full_nodes().filter(|(id, _)| **id != me && !alive.contains(id));
         absent.map(|(_, member)| member.name.clone()).collect()
     }
@@ -80,7 +86,7 @@ impl Images {
         let request = ImageRequest::Have { digests: digests.iter().map(ToString::to_string).collect() };
         let mut nodes = self.other_nodes();
         // Each node starts at another place in the list, so that not all nodes ask the same ones first.
-        let first = nodes.partition_point(|node| *node < self.0.cell.me());
+        let first = nodes.partition_point(|node| *node < self.inner.cell.me());
         nodes.rotate_left(first);
         let mut nodes = nodes.into_iter();
         let mut asking = JoinSet::new();
@@ -92,7 +98,7 @@ impl Images {
             {
                 asking.spawn(self.clone().ask(node, request.clone()));
             }
-            let until = enough.unwrap_or_else(|| Instant::now() + self.0.timing.request_timeout * 2);
+            let until = enough.unwrap_or_else(|| Instant::now() + self.inner.timing.request_timeout * 2);
             let answered = tokio::select! {
                 answered = asking.join_next() => answered,
                 () = sleep_until(until), if enough.is_some() => None,
@@ -113,7 +119,7 @@ impl Images {
                 Some(Err(_)) => {}
             }
             if enough.is_none() && digests.iter().all(|digest| locations.nodes.contains_key(digest)) {
-                enough = Some(Instant::now() + self.0.timing.extra_answers_timeout);
+                enough = Some(Instant::now() + self.inner.timing.extra_answers_timeout);
             }
         }
     }

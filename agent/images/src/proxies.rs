@@ -45,11 +45,11 @@ impl Images {
         reference: &Reference,
         wanted: &[&str],
     ) -> Result<Resolved, RegistryError> {
-        let registries = &self.0.registries;
+        let registries = &self.inner.registries;
         // Docker Hub accepts an index only together with its manifests, and counts each request for one.
-        let trusts_index = self.1.is_none() || registries.registry_host(reference) == DOCKER_HUB;
+        let trusts_index = self.owner.is_none() || registries.registry_host(reference) == DOCKER_HUB;
         // Other nodes resolve no tags for a worker.
-        if self.0.cell.peers.is_worker_here() {
+        if self.inner.cell.peers.is_worker_here() {
             return registries.resolve(reference, wanted, trusts_index, None).await;
         }
         let resolving = self.try_routes(reference, move |proxy: Option<Proxy>| async move {
@@ -64,7 +64,7 @@ impl Images {
 
     /// Fetches a manifest from its registry.
     pub(crate) async fn registry_manifest(&self, reference: &Reference) -> Result<Vec<u8>, RegistryError> {
-        let registries = &self.0.registries;
+        let registries = &self.inner.registries;
         self.try_routes(reference, move |proxy: Option<Proxy>| async move {
             registries.manifest(reference, proxy.as_ref()).await
         })
@@ -80,7 +80,7 @@ impl Images {
         from: u64,
         order: Order,
     ) -> Result<BlobDownload, RegistryError> {
-        let registries = &self.0.registries;
+        let registries = &self.inner.registries;
         self.try_routes(reference, move |proxy: Option<Proxy>| async move {
             match proxy {
                 Some(proxy) => proxy.blob(reference, digest, from, order).await,
@@ -93,8 +93,8 @@ impl Images {
 
     /// The node through which this node currently reaches the reference's registry, if it needs one.
     pub(crate) fn known_proxy(&self, reference: &Reference) -> Option<NodeId> {
-        let registry = self.0.registries.registry_host(reference);
-        let mut known = locked(&self.0.proxies);
+        let registry = self.inner.registries.registry_host(reference);
+        let mut known = locked(&self.inner.proxies);
         known.retain(|_, proxy| proxy.until > Instant::now());
         known.get(&registry).map(|proxy| proxy.node)
     }
@@ -105,7 +105,7 @@ impl Images {
         reference: &Reference,
         ask: impl Fn(Option<Proxy>) -> F,
     ) -> Result<T, RegistryError> {
-        let registry = self.0.registries.registry_host(reference);
+        let registry = self.inner.registries.registry_host(reference);
         if let Some(node) = self.known_proxy(reference) {
             // Forget the proxy after any error, since this node may have other credentials or mirrors.
             if self.other_nodes().contains(&node)
@@ -113,7 +113,7 @@ impl Images {
             {
                 return Ok(response);
             }
-            locked(&self.0.proxies).remove(&registry);
+            locked(&self.inner.proxies).remove(&registry);
         }
         let direct = match ask(None).await {
             Err(error) if error.is_unreachable() && !is_localhost(&registry) => error,
@@ -144,18 +144,18 @@ impl Images {
     /// Returns the first node that reaches the registry. Skips the nodes in `failures`, and adds those that fail.
     async fn find_proxy(&self, reference: &Reference, failures: &mut Failures) -> Option<NodeId> {
         let request = PeerRequest::Image(ImageRequest::Proxy(ProxyRequest {
-            registry: self.0.registries.registry_host(reference),
+            registry: self.inner.registries.registry_host(reference),
             reference: reference.to_string(),
             target: ProxyTarget::Probe,
-            tenant: self.1.clone(),
+            tenant: self.owner.clone(),
         }));
         // A node gives up connecting after half the response timeout.
-        let limit = self.0.registries.response_timeout() / 2 + self.0.timing.request_timeout;
+        let limit = self.inner.registries.response_timeout() / 2 + self.inner.timing.request_timeout;
         let mut nodes = self.other_nodes();
         nodes.retain(|node| !failures.contains_key(node));
         while !nodes.is_empty() {
             let batch = nodes.split_off(nodes.len().saturating_sub(MAX_PARALLEL_PROBES));
-            let mut asked = self.0.cell.peers.ask_each(batch, &request, limit);
+            let mut asked = self.inner.cell.peers.ask_each(batch, &request, limit);
             while let Some((node, response)) = asked.next().await {
                 let why = match response {
                     Ok(PeerResponse::Image(ImageResponse::Reachable)) => return Some(node),
@@ -170,7 +170,7 @@ impl Images {
     }
 
     fn remember_proxy(&self, node: NodeId, registry: &str) {
-        let mut known = locked(&self.0.proxies);
+        let mut known = locked(&self.inner.proxies);
         if known.len() >= MAX_KNOWN_PROXIES {
             known.clear();
         }
@@ -179,12 +179,12 @@ impl Images {
 
     fn proxy(&self, node: NodeId, registry: &str) -> Proxy {
         Proxy {
-            peers: self.0.cell.peers.clone(),
+            peers: self.inner.cell.peers.clone(),
             node,
             node_name: self.node_name(node),
             registry: registry.to_owned(),
-            tenant: self.1.clone(),
-            timeout: self.0.registries.response_timeout() + self.0.timing.request_timeout,
+            tenant: self.owner.clone(),
+            timeout: self.inner.registries.response_timeout() + self.inner.timing.request_timeout,
         }
     }
 }

@@ -79,7 +79,7 @@ pub async fn collect_garbage(images: Images, policy: GcPolicy, ended_runs: impl 
     let mut is_full = false;
     loop {
         sleep(every.min(DISK_CHECK_INTERVAL)).await;
-        if images.0.cell.state().cell.is_none() {
+        if images.inner.cell.state().cell.is_none() {
             // It is not known yet which images the cell's jobs use.
             continue;
         }
@@ -121,7 +121,7 @@ impl Images {
             all.retain(|held| held.used_ms <= until && (loaded || !held.loaded))
         };
         let pruned = self.collect(select, unused_ms == 0).await;
-        let node = self.node_name(self.0.cell.me());
+        let node = self.node_name(self.inner.cell.me());
         let pruned = match pruned {
             Ok(pruned) => NodePruned { node, ..pruned },
             Err(refusal) => NodePruned { node, trouble: Some(refusal.message), ..NodePruned::default() },
@@ -158,7 +158,7 @@ impl Images {
             return false;
         };
         let below = policy.low_threshold_percent;
-        let root = self.0.store.root().to_path_buf();
+        let root = self.inner.store.root().to_path_buf();
         let enough = move || disk_usage_percent(&root).is_none_or(|used| used <= below);
         let removed = self.free_until(enough, ended_runs, DiskNeed::Tidy).await;
         let now = used().await.unwrap_or(before);
@@ -166,10 +166,10 @@ impl Images {
         if now > policy.high_threshold_percent && !was_full {
             let text = format!(
                 "the disk of {} is {now} % full, and only images that are in use or were loaded from files are left: free some space",
-                self.0.store.root().display()
+                self.inner.store.root().display()
             );
             tracing::warn!("{text}");
-            self.0.journal.node("disk_full", text);
+            self.inner.journal.node("disk_full", text);
         }
         now > policy.high_threshold_percent
     }
@@ -195,7 +195,7 @@ impl Images {
         self.mark_images_in_use().await;
         let mut removed = NodePruned::default();
         // Until the ledger arrives, we do not know which images the cell's jobs use.
-        while self.0.cell.state().cell.is_some() && !enough() {
+        while self.inner.cell.state().cell.is_some() && !enough() {
             match self.collect_oldest().await {
                 Ok(one) if one.images.is_empty() && one.freed_bytes == 0 => break,
                 Ok(one) => {
@@ -219,7 +219,7 @@ impl Images {
                 Ok(Ok(count @ 1..)) => {
                     let text =
                         format!("deleted the logs of {} to free disk space", counted(count, "ended run"));
-                    self.0.journal.node("logs_deleted", text);
+                    self.inner.journal.node("logs_deleted", text);
                 }
                 Ok(Err(error)) => tracing::warn!("cannot delete logs of ended runs: {error}"),
                 Ok(Ok(0)) | Err(_) => {}
@@ -280,7 +280,7 @@ impl Images {
         let text = format!("removed {what}, {why}; freed {}", format_bytes(pruned.freed_bytes));
         // The list can have the private names of several users, so none of them may own the event.
         let is_private = pruned.images.iter().any(|name| crate::private_names::user_of(name).is_some());
-        self.0.journal.node_for(is_private.then(|| ledger::ROOT.to_owned()), "images_collected", text);
+        self.inner.journal.node_for(is_private.then(|| ledger::ROOT.to_owned()), "images_collected", text);
         self.notify_changed();
     }
 }

@@ -43,7 +43,7 @@ impl Images {
         progress_sender: mpsc::Sender<PullProgress>,
     ) -> Result<PulledImage, Refusal> {
         let wanted: Reference = text.parse().map_err(invalid)?;
-        let Some(reference) = self.0.registries.reference(text) else {
+        let Some(reference) = self.inner.registries.reference(text) else {
             let message = format!("{wanted} has no registry");
             let hint = "name one: REGISTRY/NAME:TAG; or load the image from a file: covey image load FILE";
             return Err(Refusal::new(ErrorCode::Invalid, message, Some(hint)));
@@ -54,7 +54,7 @@ impl Images {
         };
         self.make_room_for(&stored).await?;
         let begun = Instant::now();
-        self.0.registries.clear_failures();
+        self.inner.registries.clear_failures();
         let from = self.registry_name(&reference);
         // Progress is best effort: a slow or disconnected client just misses it.
         let _ = progress_sender.try_send((format!("asking {from} for {wanted}"), 0, 0));
@@ -80,7 +80,7 @@ impl Images {
             tokio::select! {
                 changed = phase.changed() => changed.map_err(agent_ending)?,
                 // Clients close the connection if they receive nothing for too long.
-                () = sleep(self.0.timing.request_timeout) => {}
+                () = sleep(self.inner.timing.request_timeout) => {}
             }
         };
         // Progress is best effort: a slow or disconnected client just misses it.
@@ -102,7 +102,7 @@ impl Images {
             0 => format!("pulled {wanted} ({digest}), which was here already, in {ms} ms"),
             _ => format!("pulled {wanted} ({digest}): {fetched}, in {ms} ms"),
         };
-        self.0.journal.node("image_pulled", text);
+        self.inner.journal.node("image_pulled", text);
         self.notify_changed();
         let name = match wanted.digest() {
             None => self.named_image(&stored).map_err(invalid)?,
@@ -132,19 +132,19 @@ impl Images {
     /// image that the owner uploaded.
     pub async fn name_pulled_image(&self, name: &str, image: Pinned<'_>, fetched: &Fetched) {
         let Some(reference) =
-            self.0.registries.reference(name).filter(|r| fetched.from_registry && r.digest().is_none())
+            self.inner.registries.reference(name).filter(|r| fetched.from_registry && r.digest().is_none())
         else {
             return;
         };
         // A worker cannot resolve a tag through a proxy, and a direct attempt would delay the task's start.
-        if self.0.cell.peers.is_worker_here() && self.known_proxy(&reference).is_some() {
+        if self.inner.cell.peers.is_worker_here() && self.known_proxy(&reference).is_some() {
             return;
         }
         let Ok((digest, variants)) = self.ask_registry(name, &reference).await else { return };
         if own_manifest(name, image).ok() != Some(digest) {
             return;
         }
-        let store = self.0.store.clone();
+        let store = self.inner.store.clone();
         let named =
             spawn_blocking(move || store.set_name_at(&reference, &digest, variants, RUN_NAME_MS)).await;
         match named {
@@ -160,10 +160,10 @@ impl Images {
             let hint = "write three slashes: file:///usr/local/bin/server";
             return Err(Refusal::new(ErrorCode::Invalid, format!("{text} has no absolute path"), Some(hint)));
         }
-        let store = self.0.store.clone();
+        let store = self.inner.store.clone();
         let made = spawn_blocking(move || binary::image_from_file(&store, &path));
         let made = made.await.map_err(agent_ending)?.map_err(invalid)?;
-        self.0.store.mark_used(&made.digest);
+        self.inner.store.mark_used(&made.digest);
         if let Some(name) = self.named_image(&made.reference).map_err(invalid)? {
             let images = self.clone();
             // Replicate in the background, because the job can already start on this node.

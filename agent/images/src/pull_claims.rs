@@ -72,7 +72,7 @@ impl PullClaim {
 impl Drop for PullClaim {
     fn drop(&mut self) {
         if self.is_announced {
-            locked(&self.images.0.pulls).remove(&self.digest);
+            locked(&self.images.inner.pulls).remove(&self.digest);
         }
     }
 }
@@ -119,18 +119,18 @@ impl Images {
     pub(crate) fn claim_pull(&self, digest: Digest) -> PullClaim {
         let (readable, watched) = watch::channel(None);
         let pull = Pull { readable: watched, receivers: Arc::new(Semaphore::new(MAX_RECEIVERS)) };
-        let mut pulls = locked(&self.0.pulls);
+        let mut pulls = locked(&self.inner.pulls);
         let is_announced = !pulls.contains_key(&digest);
         pulls.entry(digest).or_insert(pull);
         PullClaim { images: self.clone(), digest, is_announced, readable }
     }
 
     pub(crate) fn pull_of(&self, digest: &Digest) -> Option<Pull> {
-        locked(&self.0.pulls).get(digest).cloned()
+        locked(&self.inner.pulls).get(digest).cloned()
     }
 
     pub(crate) fn pulls_under_way(&self, digests: &[Digest]) -> Vec<images::IncomingBlob> {
-        let pulls = locked(&self.0.pulls);
+        let pulls = locked(&self.inner.pulls);
         let found = digests.iter().filter_map(|digest| {
             let begun = pulls.get(digest)?.readable.borrow().is_some();
             Some(images::IncomingBlob { digest: digest.to_string(), begun })
@@ -145,12 +145,12 @@ impl Images {
             return Origin::Registry;
         }
         let mut answers = self.query_claims(&wanted.digest, nodes).await;
-        let until = Instant::now() + self.0.timing.request_timeout * 2;
+        let until = Instant::now() + self.inner.timing.request_timeout * 2;
         loop {
-            match answers.origin(self.0.cell.me()) {
+            match answers.origin(self.inner.cell.me()) {
                 Some(origin) => return origin,
                 None if Instant::now() >= until => return Origin::Registry,
-                None => sleep(self.0.timing.retry_interval / 10).await,
+                None => sleep(self.inner.timing.retry_interval / 10).await,
             }
             // Query only the claimants again. Any other node will see this node's claim.
             answers = self.query_claims(&wanted.digest, answers.claimed).await;

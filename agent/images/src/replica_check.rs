@@ -19,7 +19,7 @@ type NamesByNode = BTreeMap<NodeId, Vec<ImageName>>;
 
 /// Checks every minute, and soon after nodes joined or left. Runs as long as the agent.
 pub async fn maintain_replicas(images: Images) {
-    let mut members = images.0.cell.peers.watch();
+    let mut members = images.inner.cell.peers.watch();
     let mut known = NamesByNode::new();
     let mut seen = BTreeSet::new();
     loop {
@@ -33,10 +33,10 @@ pub async fn maintain_replicas(images: Images) {
             tracing::warn!("cannot check the copies of images: {refusal}");
         }
         tokio::select! {
-            () = sleep(images.0.timing.replica_check_interval) => {}
+            () = sleep(images.inner.timing.replica_check_interval) => {}
             changed = members.changed() => match changed {
                 // Wait briefly, because many nodes often change at once.
-                Ok(()) => sleep(images.0.timing.replica_check_interval / 12).await,
+                Ok(()) => sleep(images.inner.timing.replica_check_interval / 12).await,
                 Err(_) => return,
             }
         }
@@ -103,7 +103,7 @@ impl Images {
     /// All nodes that have the image, including this one.
     fn replica_nodes(&self, known: &NamesByNode, name: &ImageName) -> BTreeSet<NodeId> {
         let others = known.iter().filter(|(_, names)| names.iter().any(|theirs| is_same_image(name, theirs)));
-        others.map(|(node, _)| *node).chain([self.0.cell.me()]).collect()
+        others.map(|(node, _)| *node).chain([self.inner.cell.me()]).collect()
     }
 
     fn lacks_replicas(&self, known: &NamesByNode, name: &ImageName) -> bool {
@@ -113,7 +113,7 @@ impl Images {
     /// Adds the missing replicas, if this node is the one with the lowest id.
     async fn add_replicas(&self, known: &mut NamesByNode, name: &ImageName) {
         let mut holders = self.replica_nodes(known, name);
-        if holders.first() != Some(&self.0.cell.me()) {
+        if holders.first() != Some(&self.inner.cell.me()) {
             return;
         }
         let mut failed = BTreeMap::new();
@@ -127,7 +127,7 @@ impl Images {
                     holders.insert(node);
                     known.entry(node).or_default().push(name.clone());
                     let text = format!("{} got another copy, on {}", name.reference, self.node_name(node));
-                    crate::private_names::record(&self.0.journal, "image_kept", text);
+                    crate::private_names::record(&self.inner.journal, "image_kept", text);
                 }
                 Err(why) => drop(failed.insert(node, why)),
             }
@@ -138,7 +138,7 @@ impl Images {
     /// until garbage collection.
     pub(crate) fn remove_superseded(&self, name: &ImageName) -> Result<bool, Refusal> {
         let reference: Reference = name.reference.parse().map_err(invalid)?;
-        let here = self.0.store.lookup(&reference).map_err(invalid)?;
+        let here = self.inner.store.lookup(&reference).map_err(invalid)?;
         let older = here.filter(|here| {
             let digest = here.digest.to_string();
             !here.built_here
@@ -146,9 +146,9 @@ impl Images {
                 && (here.set_ms, &digest) < (name.set_ms, &name.digest)
         });
         let Some(older) = older else { return Ok(false) };
-        self.0.store.remove(&reference).map_err(invalid)?;
+        self.inner.store.remove(&reference).map_err(invalid)?;
         let text = format!("{reference} is {} now, no longer {}", name.digest, older.digest);
-        crate::private_names::record(&self.0.journal, "image_superseded", text);
+        crate::private_names::record(&self.inner.journal, "image_superseded", text);
         Ok(true)
     }
 }

@@ -46,7 +46,7 @@ impl Images {
                 );
             }
         }
-        let mut replicas = BTreeSet::from([self.0.cell.me()]);
+        let mut replicas = BTreeSet::from([self.inner.cell.me()]);
         let mut failed = BTreeMap::new();
         let mut copying = JoinSet::new();
         loop {
@@ -84,7 +84,7 @@ impl Images {
         replicas: &BTreeSet<NodeId>,
         failed: &BTreeMap<NodeId, String>,
     ) -> Option<NodeId> {
-        let ledger = self.0.cell.state();
+        let ledger = self.inner.cell.state();
         let rack = |node: &NodeId| ledger.roster.get(node).and_then(|member| member.labels.get(RACK_LABEL));
         let crowd = |node: &NodeId| match rack(node) {
             Some(here) => replicas.iter().filter(|other| rack(other) == Some(here)).count(),
@@ -106,7 +106,7 @@ impl Images {
         let request = PeerRequest::Image(ImageRequest::Copy { name: name.clone() });
         let no_progress = |_| format!("sent no progress for {} s", PROGRESS_TIMEOUT.as_secs());
         let copied = async {
-            let begun = timeout(PROGRESS_TIMEOUT, self.0.cell.peers.begin(node, &request))
+            let begun = timeout(PROGRESS_TIMEOUT, self.inner.cell.peers.begin(node, &request))
                 .await
                 .map_err(no_progress)?;
             let mut answers = begun.map_err(|error| error.to_string())?;
@@ -162,7 +162,7 @@ impl Images {
                 n => format!(": {} from {from}", super::format_bytes(n)),
             };
             crate::private_names::record(
-                &self.0.journal,
+                &self.inner.journal,
                 "image_copied",
                 format!("stored a copy of {} ({digest}){how}", name.reference),
             );
@@ -174,7 +174,7 @@ impl Images {
     /// Returns the bytes done and the total bytes of a running fetch.
     pub(crate) fn fetch_progress(&self, digest: &str) -> (u64, u64) {
         let digest = digest.parse::<Digest>().ok();
-        let fetch = locked(&self.0.fetches)
+        let fetch = locked(&self.inner.fetches)
             .iter()
             .find(|(key, _)| Some(key.digest) == digest)
             .map(|(_, phase)| phase.clone());

@@ -109,7 +109,7 @@ impl Images {
         // between appears in at least one list.
         let coming = self.pulls_under_way(&known);
         let held = digests.iter().filter_map(|digest| {
-            let size = self.0.store.blob_size(&digest.parse().ok()?)?;
+            let size = self.inner.store.blob_size(&digest.parse().ok()?)?;
             Some(StoredBlob { digest: digest.clone(), size })
         });
         Ok(ImageResponse::Blobs { blobs: held.collect(), coming })
@@ -125,7 +125,7 @@ impl Images {
         };
         // A pull has its own slots, because it occupies them for as long as the registry takes.
         let pull = self.pull_of(&digest);
-        let slots = pull.as_ref().map_or(&self.0.outgoing, |pull| &*pull.receivers);
+        let slots = pull.as_ref().map_or(&self.inner.outgoing, |pull| &*pull.receivers);
         let Ok(Ok(_permit)) = timeout(QUEUE_TIMEOUT, slots.acquire()).await else {
             let refusal = Refusal::new(ErrorCode::Busy, "too many transfers from this node", None);
             return respond(stream, Err(refusal)).await;
@@ -135,7 +135,7 @@ impl Images {
         {
             return send_chunks(&digest, readable, from, begun.size, stream).await;
         }
-        match self.0.store.blob(&digest) {
+        match self.inner.store.blob(&digest) {
             Ok((file, size)) => {
                 let (_, whole) = watch::channel(Some(Readable { file: Arc::new(file), size, written: size }));
                 send_chunks(&digest, whole, from, size, stream).await

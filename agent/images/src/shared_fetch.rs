@@ -72,13 +72,13 @@ impl fmt::Display for Fetched {
 
 impl Images {
     fn fetch_key(&self, digest: Digest) -> FetchKey {
-        FetchKey { digest, owner: self.1.clone() }
+        FetchKey { digest, owner: self.owner.clone() }
     }
 
     /// Starts a fetch of the image, or joins the running one. It ends when the last receiver is dropped. `name`
     /// is for messages.
     pub fn fetch(&self, name: &str, digest: Digest) -> watch::Receiver<FetchPhase> {
-        let mut fetches = locked(&self.0.fetches);
+        let mut fetches = locked(&self.inner.fetches);
         if let Some(fetch) = fetches.get(&self.fetch_key(digest)) {
             return fetch.subscribe();
         }
@@ -102,7 +102,7 @@ impl Images {
         if let FetchPhase::Waiting(why) | FetchPhase::Failed(why) = ended {
             return Err(self.public_text(&why.to_string()));
         }
-        self.0.store.mark_used(&digest);
+        self.inner.store.mark_used(&digest);
         images.unpack(digest).await.map_err(|why| self.public_text(&why.message))
     }
 
@@ -115,7 +115,7 @@ impl Images {
                     result = &mut work => break Some(result),
                     () = phase.closed() => {
                         // A caller may have joined meanwhile. Callers join while they hold this lock.
-                        let mut fetches = locked(&self.0.fetches);
+                        let mut fetches = locked(&self.inner.fetches);
                         if phase.receiver_count() == 0 {
                             fetches.remove(&self.fetch_key(digest));
                             break None;
@@ -127,17 +127,17 @@ impl Images {
         match result {
             Some(Ok(fetched)) => {
                 if fetched.bytes > 0 {
-                    locked(&self.0.fetched).insert(digest);
+                    locked(&self.inner.fetched).insert(digest);
                     self.notify_changed();
                 }
-                locked(&self.0.fetches).remove(&self.fetch_key(digest));
+                locked(&self.inner.fetches).remove(&self.fetch_key(digest));
                 phase.send_replace(FetchPhase::Done(fetched));
                 // The callers keep the last phase until they have a lease or a name for the image. Until then
                 // the leases of this fetch protect it.
                 phase.closed().await;
             }
             failed => {
-                let store = self.0.store.clone();
+                let store = self.inner.store.clone();
                 let abandoned = tokio::task::spawn_blocking(move || {
                     leases.into_iter().try_for_each(|lease: oci_image::content::Lease| lease.abandon(&store))
                 });
@@ -147,7 +147,7 @@ impl Images {
                     );
                 }
                 if let Some(Err(error)) = failed {
-                    locked(&self.0.fetches).remove(&self.fetch_key(digest));
+                    locked(&self.inner.fetches).remove(&self.fetch_key(digest));
                     phase.send_replace(FetchPhase::Failed(error));
                 }
             }

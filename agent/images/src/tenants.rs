@@ -23,14 +23,14 @@ const MIN_UNUSED_MS: u64 = 60_000;
 impl Images {
     /// Returns a handle that charges `owner` for all content that it brings to this node, if they are a tenant.
     pub fn charged_to(&self, owner: Option<&str>) -> Images {
-        Images(self.0.clone(), owner.map(str::to_owned))
+        Images { inner: self.inner.clone(), owner: owner.map(str::to_owned) }
     }
 
     /// The tenant whom this handle charges, with their current limit.
     pub fn payer(&self) -> Option<Payer> {
-        let owner = self.1.clone()?;
-        let ceilings = self.0.cell.state().ceilings_of(&owner)?;
-        let disk_bytes = disk::size(self.0.store.root()).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX);
+        let owner = self.owner.clone()?;
+        let ceilings = self.inner.cell.state().ceilings_of(&owner)?;
+        let disk_bytes = disk::size(self.inner.store.root()).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX);
         Some(Payer {
             owner,
             limit_bytes: ceilings.node_image_bytes.unwrap_or(default_image_bytes(disk_bytes)),
@@ -58,7 +58,7 @@ impl Images {
     /// Prepares for a further image of the tenant. Fails if they have too many names.
     pub async fn make_room_for(&self, name: &Reference) -> Result<(), Refusal> {
         let Some(Payer { owner, limit_bytes }) = self.payer() else { return Ok(()) };
-        if self.0.store.accounts().used_bytes(&owner) > limit_bytes / 2 {
+        if self.inner.store.accounts().used_bytes(&owner) > limit_bytes / 2 {
             self.remove_leftovers(&owner).await;
         }
         let names = self.blocking(|store| store.list()).await?.names;
@@ -76,9 +76,9 @@ impl Images {
     /// attempt.
     pub async fn explain_limit<T>(&self, result: Result<T, Refusal>) -> Result<T, Refusal> {
         let Err(refusal) = result else { return result };
-        let payer = self.payer().filter(|payer| self.0.store.accounts().take_refusal(&payer.owner));
+        let payer = self.payer().filter(|payer| self.inner.store.accounts().take_refusal(&payer.owner));
         let Some(Payer { owner, limit_bytes }) = payer else { return Err(refusal) };
-        self.0.journal.tenant_limit(
+        self.inner.journal.tenant_limit(
             &owner,
             "image space",
             format_bytes(limit_bytes),
@@ -91,12 +91,12 @@ impl Images {
     /// Removes the unused images that `owner` pays for, but cannot remove by name.
     async fn remove_leftovers(&self, owner: &str) {
         // Until the ledger arrives, we do not know which images the cell's jobs use.
-        if self.0.cell.state().cell.is_none() {
+        if self.inner.cell.state().cell.is_none() {
             return;
         }
         let why = format!("to keep {owner} within their limit");
         let until = clock::now().wall_ms.saturating_sub(MIN_UNUSED_MS);
-        let store = self.0.store.clone();
+        let store = self.inner.store.clone();
         let owner = owner.to_owned();
         let select = move |all: &mut Vec<StoredImage>| {
             all.retain(|image| {

@@ -120,16 +120,16 @@ impl Images {
         nodes: Vec<NodeId>,
         phase: &watch::Sender<FetchPhase>,
     ) -> Result<Lease, FetchError> {
-        let registry = self.0.registries.reference(image);
+        let registry = self.inner.registries.reference(image);
         let registry_host =
-            registry.as_ref().map(|it| self.0.registries.registry_host(it)).unwrap_or_default();
+            registry.as_ref().map(|it| self.inner.registries.registry_host(it)).unwrap_or_default();
         let lock = self.lock_blob(blob.digest, &registry_host).await;
         let slot = if nodes.is_empty() {
-            self.0.turns.registry_slot(&registry_host).await
+            self.inner.turns.registry_slot(&registry_host).await
         } else {
-            self.0.turns.node_slot().await
+            self.inner.turns.node_slot().await
         };
-        let mut lease = self.0.store.lease();
+        let mut lease = self.inner.store.lease();
         lease.pin(&blob.digest);
         let already_here =
             |bytes| update_progress(phase, |it| it.bytes_total = it.bytes_total.saturating_sub(bytes));
@@ -161,7 +161,7 @@ impl Images {
         };
         let lease = transfer.run(lease).await?;
         // The size of a manifest is known only now.
-        let size = self.0.store.blob_size(&blob.digest).unwrap_or_default();
+        let size = self.inner.store.blob_size(&blob.digest).unwrap_or_default();
         if let Err(why) = self.charge_blob(blob.digest, size).await {
             self.blocking(move |store| lease.abandon(store)).await.map_err(refused)?;
             return Err(refused(why));
@@ -208,8 +208,8 @@ impl Transfer<'_> {
                 }
                 TransferEnd::RegistryFailed(error) if gained => self.fail(source, 1, error.to_string()),
                 TransferEnd::RegistryFailed(error) => {
-                    let quiet = self.images.0.timing.retry_interval * FAILURE_RETRY_FACTOR;
-                    self.images.0.registries.note_failure(self.image, &self.blob.digest, &error, quiet);
+                    let quiet = self.images.inner.timing.retry_interval * FAILURE_RETRY_FACTOR;
+                    self.images.inner.registries.note_failure(self.image, &self.blob.digest, &error, quiet);
                     self.fail(source, MAX_FAILURES, error.to_string());
                 }
             }
@@ -241,8 +241,8 @@ impl Transfer<'_> {
             return Err(self.all_sources_failed());
         };
         let images = self.images;
-        let registry_host = images.0.registries.registry_host(&reference);
-        images.0.turns.switch_to_registry(&mut self.slot, &registry_host).await;
+        let registry_host = images.inner.registries.registry_host(&reference);
+        images.inner.turns.switch_to_registry(&mut self.slot, &registry_host).await;
         let claim = self.images.claim_pull(self.blob.digest);
         let others = self.usable(&self.images.other_nodes());
         match self.images.find_origin(&self.blob, others).await {
@@ -274,7 +274,7 @@ impl Transfer<'_> {
 
     /// What has arrived so far, or an empty blob of this size.
     fn take_incoming(&mut self, size: u64) -> Result<IncomingBlob, content::Error> {
-        self.incoming.take().map_or_else(|| self.images.0.store.receive_blob(&self.blob, size), Ok)
+        self.incoming.take().map_or_else(|| self.images.inner.store.receive_blob(&self.blob, size), Ok)
     }
 
     /// Verifies and stores the complete blob, whose last bytes came from `source`. Returns false if the
@@ -282,7 +282,7 @@ impl Transfer<'_> {
     async fn store(&mut self, mut lease: Lease, source: Source) -> Result<(Lease, bool), FetchError> {
         let Some(blob) = self.incoming.take() else { return Ok((lease, false)) };
         let size = blob.size();
-        let store = self.images.0.store.clone();
+        let store = self.images.inner.store.clone();
         let done = self.lock.blocking(move || (store.store_blob(blob, &mut lease), lease)).await;
         let (stored, lease) = done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
         match stored {
@@ -316,7 +316,7 @@ impl Transfer<'_> {
         let text =
             format!("discarded {what} {digest} of {} from {from}: it does not match its digest", self.image);
         tracing::warn!("{text}");
-        self.images.0.journal.node("image_mismatch", self.images.public_text(&text));
+        self.images.inner.journal.node("image_mismatch", self.images.public_text(&text));
     }
 
     fn fail(&mut self, source: Source, weight: u32, why: String) {
@@ -334,7 +334,7 @@ impl Transfer<'_> {
 
     async fn wait_while_busy(&mut self) {
         self.busy_answers += 1;
-        sleep(self.images.0.timing.retry_interval).await;
+        sleep(self.images.inner.timing.retry_interval).await;
         if self.busy_answers.is_multiple_of(MAX_BUSY_ANSWERS) {
             let mut locations = self.images.locate_blobs(&[self.blob.digest]).await;
             if let Some(nodes) = locations.nodes.remove(&self.blob.digest) {

@@ -89,15 +89,15 @@ impl Images {
         let payer = self.payer();
         let lane = payer.as_ref().map(|payer| payer.owner.clone()).unwrap_or_default();
         let key = format!("{lane} {digest}");
-        let place = self.0.turns.same_image.enter(&key).await;
-        let store = self.0.store.clone();
+        let place = self.inner.turns.same_image.enter(&key).await;
+        let store = self.inner.store.clone();
         let waiting = CancelOnDrop::default();
         let cancellation = waiting.cancellation();
         let work = move || {
             let _place = place;
             store.ensure_unpacked_for(payer, cancellation, &digest).map(drop)
         };
-        let unpacked = self.0.turns.unpacking.run(&lane, work).await.map_err(invalid)?;
+        let unpacked = self.inner.turns.unpacking.run(&lane, work).await.map_err(invalid)?;
         self.explain_limit(unpacked.map_err(invalid)).await
     }
 }

@@ -91,7 +91,7 @@ impl Images {
     /// Protects an image from garbage collection until its job is in the ledger.
     pub fn mark_used(&self, image: Pinned<'_>) {
         let manifests = image.manifests().filter_map(|(_, manifest)| manifest.parse::<Digest>().ok());
-        manifests.for_each(|manifest| self.0.store.mark_used(&manifest));
+        manifests.for_each(|manifest| self.inner.store.mark_used(&manifest));
     }
 }
 

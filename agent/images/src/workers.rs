@@ -48,13 +48,13 @@ pub async fn handle_for_worker(from: NodeId, request: ImageRequest, mut stream: 
 impl Images {
     /// The images of a worker's tasks: each name with the text of a `Pinned`.
     fn entrusted_to(&self, worker: NodeId) -> BTreeSet<(String, String)> {
-        let entrusted = self.0.cell.state().entrusted_to(worker);
+        let entrusted = self.inner.cell.state().entrusted_to(worker);
         entrusted.tasks.values().flat_map(|task| &task.images).cloned().collect()
     }
 
     async fn blobs_for(&self, worker: NodeId) -> BTreeSet<Digest> {
         let images = self.entrusted_to(worker);
-        let store = self.0.store.clone();
+        let store = self.inner.store.clone();
         let blobs = spawn_blocking(move || {
             let manifests = images.iter().flat_map(|(_, pinned)| Pinned(pinned).manifests());
             let manifests = manifests.filter_map(|(_, manifest)| manifest.parse::<Digest>().ok());
@@ -72,7 +72,7 @@ impl Images {
             ProxyTarget::Manifest => reference.digest().is_some_and(|digest| manifests.contains(digest)),
             ProxyTarget::Blob { digest, .. } => {
                 let Ok(blob) = digest.parse::<Digest>() else { return false };
-                self.0.registries.check_proxy_request(request).is_ok()
+                self.inner.registries.check_proxy_request(request).is_ok()
                     && self.is_blob_of(&request.reference, manifests, blob).await
             }
         }
@@ -81,7 +81,7 @@ impl Images {
     /// Whether one of the manifests lists the blob. Fetches the manifests that this node lacks.
     async fn is_blob_of(&self, name: &str, manifests: Vec<Digest>, blob: Digest) -> bool {
         for manifest in manifests {
-            if self.0.store.blob_size(&manifest).is_none()
+            if self.inner.store.blob_size(&manifest).is_none()
                 && let Err(refusal) = self.describe_promptly(name, manifest).await
             {
                 tracing::debug!("cannot fetch a manifest of {name} for a worker: {refusal}");
@@ -96,7 +96,7 @@ impl Images {
 
     /// The cell's credentials for the registries of a worker's tasks.
     pub fn credentials_for(&self, worker: NodeId) -> Vec<Credential> {
-        let registries = &self.0.registries;
+        let registries = &self.inner.registries;
         let hosts: BTreeSet<String> =
             self.entrusted_to(worker).iter().flat_map(|(name, _)| registries.hosts_of(name)).collect();
         registries
@@ -109,13 +109,13 @@ impl Images {
     /// On a worker, requests the credentials that its tasks currently need from the placer, and keeps them in
     /// memory only. If there is no response, the earlier credentials are used.
     pub(crate) async fn borrow_credentials(&self, image: &str) {
-        let cell = &self.0.cell;
-        let is_needed = cell.peers.is_worker_here() && self.0.registries.reference(image).is_some();
+        let cell = &self.inner.cell;
+        let is_needed = cell.peers.is_worker_here() && self.inner.registries.reference(image).is_some();
         let Some(placer) = cell.placer().filter(|_| is_needed) else { return };
         if let Ok(PeerResponse::Credentials(lent)) =
             cell.peers.ask(placer, &PeerRequest::Worker(WorkerRequest::Credentials)).await
         {
-            self.0.registries.replace_credentials(lent);
+            self.inner.registries.replace_credentials(lent);
         }
     }
 }

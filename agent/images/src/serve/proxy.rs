@@ -28,14 +28,14 @@ pub(super) async fn answer(
     images: &Images,
 ) -> Result<(), FrameError> {
     let place = match &request.tenant {
-        Some(tenant) => timeout(QUEUE_TIMEOUT, images.0.proxied_per_tenant.enter(tenant)).await.map(Some),
+        Some(tenant) => timeout(QUEUE_TIMEOUT, images.inner.proxied_per_tenant.enter(tenant)).await.map(Some),
         None => Ok(None),
     };
     let Ok(_place) = place else {
         let refusal = Refusal::new(ErrorCode::Busy, "it handles too many pulls for this owner", None);
         return respond(stream, Err(refusal)).await;
     };
-    let Ok(_permit) = images.0.proxied.try_acquire() else {
+    let Ok(_permit) = images.inner.proxied.try_acquire() else {
         let refusal = Refusal::new(ErrorCode::Busy, "it handles too many pulls for other nodes", None);
         return respond(stream, Err(refusal)).await;
     };
@@ -52,7 +52,7 @@ pub(super) async fn answer(
 }
 
 async fn ask_registry(request: &ProxyRequest, images: &Images) -> Result<Content, Refusal> {
-    let registries = &images.0.registries;
+    let registries = &images.inner.registries;
     let reference = registries.check_proxy_request(request).map_err(invalid)?;
     let refused = |error: RegistryError| Refusal::new(error.code(), error, None);
     match &request.target {

@@ -15,7 +15,7 @@ impl Images {
     /// Whether `reader` may see and use a stored name.
     pub fn is_visible_to(&self, reader: &Principal, name: &ImageName) -> bool {
         let Some(user) = user_of(&name.reference) else { return true };
-        let ledger = self.0.cell.state();
+        let ledger = self.inner.cell.state();
         ledger.may_read(reader, &user) && !is_of_removed_user(&ledger, &user, name.set_ms)
     }
 
@@ -29,7 +29,7 @@ impl Images {
         let Some(digest) = reference.digest() else {
             if let Some(user) = user_of(text)
                 && let Ok((set_ms, _)) = self.look_up(&reference).await
-                && is_of_removed_user(&self.0.cell.state(), &user, set_ms)
+                && is_of_removed_user(&self.inner.cell.state(), &user, set_ms)
             {
                 return Err(Refusal::not_found(message, hint));
             }
@@ -38,7 +38,8 @@ impl Images {
         if self.is_known_to(reader, digest).await? {
             return Ok(());
         }
-        if self.0.registries.reference(text).is_none() || self.0.registries.restricted(text).is_some() {
+        if self.inner.registries.reference(text).is_none() || self.inner.registries.restricted(text).is_some()
+        {
             return Err(Refusal::not_found(message, hint));
         }
         // The reader could pull any image that the registry has.
@@ -50,7 +51,7 @@ impl Images {
     /// Whether a job or a name that `reader` may read refers to the digest.
     async fn is_known_to(&self, reader: &Principal, digest: &Digest) -> Result<bool, Refusal> {
         let digest = digest.to_string();
-        let ledger = self.0.cell.state();
+        let ledger = self.inner.cell.state();
         if ledger
             .jobs
             .iter()
@@ -69,7 +70,7 @@ impl Images {
     /// Prepares a text about a tenant's image for all users. With the full digest of a layer, another user's
     /// registry could offer an image that contains the layer.
     pub fn public_text(&self, text: &str) -> String {
-        if self.1.is_some() { shorten_digests(text) } else { text.to_owned() }
+        if self.owner.is_some() { shorten_digests(text) } else { text.to_owned() }
     }
 }
 

@@ -29,11 +29,11 @@ impl Images {
     /// Waits until no other transfer for this registry or this tenant uses the blob.
     pub(super) async fn lock_blob(&self, blob: Digest, registry: &str) -> BlobLock {
         // A tenant pays for a blob once, so they must not download it from many registries at once.
-        let of_tenant = self.1.as_ref().map(|owner| format!("{blob} for {owner}"));
+        let of_tenant = self.owner.as_ref().map(|owner| format!("{blob} for {owner}"));
         let of_registry = format!("{blob} from {registry}");
         let mut places = Vec::new();
         for key in of_tenant.into_iter().chain([of_registry]) {
-            places.push(self.0.blob_locks.enter(&key).await);
+            places.push(self.inner.blob_locks.enter(&key).await);
         }
         BlobLock(Arc::new(places))
     }

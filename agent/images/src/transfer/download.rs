@@ -38,14 +38,14 @@ pub(super) enum MinRate {
 
 impl Images {
     pub(super) fn has_blob(&self, blob: &ImageBlob) -> bool {
-        let size = self.0.store.blob_size(&blob.digest);
+        let size = self.inner.store.blob_size(&blob.digest);
         size.is_some() && (blob.size.is_none() || blob.size == size) && self.is_readable(blob)
     }
 
     /// Whether a stored blob is usable. A manifest is parsed, because it may be damaged; other blobs are
     /// verified when they are unpacked.
     fn is_readable(&self, blob: &ImageBlob) -> bool {
-        let missing = || self.0.store.missing_blobs(&blob.digest);
+        let missing = || self.inner.store.missing_blobs(&blob.digest);
         blob.size.is_some() || missing().is_ok_and(|missing| missing.iter().all(|blob| blob.size.is_some()))
     }
 
@@ -56,7 +56,7 @@ impl Images {
         blob: &ImageBlob,
         lock: &BlobLock,
     ) -> Result<Option<IncomingBlob>, FetchError> {
-        let (Some(size), store, blob) = (blob.size, self.0.store.clone(), *blob) else { return Ok(None) };
+        let (Some(size), store, blob) = (blob.size, self.inner.store.clone(), *blob) else { return Ok(None) };
         match lock.blocking(move || store.receive_blob(&blob, size)).await {
             Ok(incoming) => incoming.map(Some).map_err(|error| store_failed(image, error)),
             Err(_) => Err(FetchError::Aborted { image: image.to_string() }),
@@ -71,7 +71,7 @@ impl Transfer<'_> {
         node: NodeId,
         min_rate: &MinRate,
     ) -> Result<TransferEnd, content::Error> {
-        let Timing { chunk_timeout, request_timeout, .. } = self.images.0.timing;
+        let Timing { chunk_timeout, request_timeout, .. } = self.images.inner.timing;
         let (min_bytes, answer_timeout) = match min_rate {
             MinRate::Bytes(bytes) => (*bytes, chunk_timeout),
             // The node may still be asking the others whether it should pull.
@@ -125,7 +125,7 @@ impl Transfer<'_> {
         blob: &IncomingBlob,
         pace: &mut Pace,
     ) -> Option<&'static str> {
-        if !self.images.0.cell.peers.is_alive(node) {
+        if !self.images.inner.cell.peers.is_alive(node) {
             return Some("is gone");
         }
         let sample = pace.due_sample(Instant::now(), blob.received(), blob.size())?;
@@ -144,7 +144,7 @@ impl Transfer<'_> {
             AskError::Refused { refusal, .. } => TransferEnd::Invalid(refusal.message),
             other => TransferEnd::Interrupted(other.without_node_name()),
         };
-        let mut answers = self.images.0.cell.peers.begin(node, &request).await.map_err(failed)?;
+        let mut answers = self.images.inner.cell.peers.begin(node, &request).await.map_err(failed)?;
         match answers.next().await.map_err(failed)? {
             PeerResponse::Image(ImageResponse::Blob { size }) => Ok((size, answers.stream)),
             _ => Err(TransferEnd::Invalid("sent an unexpected response".into())),

@@ -83,7 +83,9 @@ impl Images {
         sample: Sample,
     ) -> bool {
         let request = self.registry_blob(reference, blob, 0, Order::MirrorsFirst);
-        let Ok(Ok(mut download)) = timeout(self.0.timing.chunk_timeout, request).await else { return false };
+        let Ok(Ok(mut download)) = timeout(self.inner.timing.chunk_timeout, request).await else {
+            return false;
+        };
         let read = async {
             let mut received = 0;
             while received < sample.bytes {

@@ -31,7 +31,7 @@ pub(super) struct RegistryPull {
 impl Transfer<'_> {
     /// Downloads the rest of the blob from the registry, as far as it sends it.
     pub(super) async fn pull(&mut self, pull: &RegistryPull) -> Result<TransferEnd, content::Error> {
-        let registries = &self.images.0.registries;
+        let registries = &self.images.inner.registries;
         if let Some(error) = registries.recent_failure(self.image, &self.blob.digest) {
             return Ok(TransferEnd::Interrupted(error.to_string()));
         }
@@ -65,7 +65,7 @@ impl Transfer<'_> {
         if size > ImageBlob::MAX_MANIFEST_BYTES {
             return Ok(TransferEnd::Invalid(format!("has {size} bytes under that digest")));
         }
-        let mut blob = self.images.0.store.receive_blob(&self.blob, size)?;
+        let mut blob = self.images.inner.store.receive_blob(&self.blob, size)?;
         blob.write(&bytes)?;
         self.incoming = Some(blob);
         self.add_progress(Source::Registry, bytes.len());
@@ -83,7 +83,7 @@ impl Transfer<'_> {
         }
         let mut blob = self.take_incoming(size)?;
         let mut chunk = Vec::with_capacity(CHUNK_BYTES);
-        let write_interval = self.images.0.timing.chunk_timeout / MIN_WRITES_PER_TIMEOUT;
+        let write_interval = self.images.inner.timing.chunk_timeout / MIN_WRITES_PER_TIMEOUT;
         let mut written_at = Instant::now();
         loop {
             let left = usize::try_from(size - blob.received()).unwrap_or(usize::MAX);

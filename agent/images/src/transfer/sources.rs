@@ -13,7 +13,7 @@ pub(super) struct ActiveSource {
 
 impl Drop for ActiveSource {
     fn drop(&mut self) {
-        let mut active = locked(&self.images.0.active_sources);
+        let mut active = locked(&self.images.inner.active_sources);
         if let Some(count) = active.get_mut(&self.node) {
             *count -= 1;
             if *count == 0 {
@@ -32,7 +32,7 @@ impl Images {
         failures: impl Fn(NodeId) -> u32,
         blob: &Digest,
     ) -> Option<ActiveSource> {
-        let mut active = locked(&self.0.active_sources);
+        let mut active = locked(&self.inner.active_sources);
         let load = |node: &NodeId| active.get(node).copied().unwrap_or_default();
         let order = |node: &NodeId| Digest::of(format!("{blob} {node}").as_bytes());
         let node = *nodes.iter().min_by_key(|node| (failures(**node), load(node), order(node)))?;
