@@ -304,8 +304,9 @@ impl MembershipLoop {
                 let own = self.membership.me().addr;
                 return drop(self.sought.spawn(async move {
                     // The address is this node's own, so there is no duplicate.
-                    let age = if later.addr == own { None } else { transport.duplicate_at(later.addr).await };
-                    (later, age.map(|age| age >= transport.uptime()))
+                    let is_older =
+                        if later.addr == own { None } else { transport.is_duplicate_older(later.addr).await };
+                    (later, is_older)
                 }));
             }
             Output::InvalidMessage(why) => MembershipEvent::InvalidMessage(why),

@@ -11,6 +11,8 @@ use crate::tls::Subject;
 
 /// How long to wait for the close message after the handshake.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often two uptimes are compared if they differ by less than the comparison takes.
+const MAX_COMPARISONS: usize = 8;
 
 /// Closes the connection and tells the other agent this one's uptime.
 pub(super) fn turn_away(connection: &Connection, here_for: Duration) {
@@ -31,8 +33,23 @@ impl Transport {
         self.shared.begun.elapsed()
     }
 
+    /// Returns whether the agent with this node's key at `addr` started before this one, or `None` if there is none.
+    pub async fn is_duplicate_older(&self, addr: SocketAddr) -> Option<bool> {
+        for _ in 0..MAX_COMPARISONS {
+            // The other agent reads its uptime at some moment between these two readings.
+            let before = self.uptime();
+            let other = self.duplicate_at(addr).await?;
+            let after = self.uptime();
+            if !(before..after).contains(&other) {
+                return Some(other >= after);
+            }
+        }
+        // In doubt, this agent continues, so that the two never both give up.
+        Some(false)
+    }
+
     /// Checks whether an agent with this node's key is listening on `addr`, and returns its uptime if so.
-    pub async fn duplicate_at(&self, addr: SocketAddr) -> Option<Duration> {
+    async fn duplicate_at(&self, addr: SocketAddr) -> Option<Duration> {
         let (cell, config) = self.shared.trusted.borrow().dialling();
         let name = Subject::server_name(self.shared.links.me, &cell);
         let connection = connect(&self.shared.endpoint, config, addr, &name, addr).await.ok()?;

@@ -328,12 +328,10 @@ async fn a_copy_of_a_node_is_turned_away_and_told_how_long_the_node_was_there() 
     assert_eq!(transport::duplicate_at(other.peer().addr, &me).await.unwrap(), None, "that is another node");
 
     let copy = Node::new(&me);
-    let seen = copy.transport.duplicate_at(at).await.expect("the key is there");
-    assert!(seen > copy.transport.uptime(), "it was there first");
+    assert_eq!(copy.transport.is_duplicate_older(at).await, Some(true));
     assert!(matches!(first.next().await, Event::Refused { why: Refused::DuplicateNode, .. }));
-    let seen = first.transport.duplicate_at(copy.peer().addr).await.expect("and here is its copy");
-    assert!(seen < first.transport.uptime());
-    assert_eq!(copy.transport.duplicate_at(other.peer().addr).await, None);
+    assert_eq!(first.transport.is_duplicate_older(copy.peer().addr).await, Some(false));
+    assert_eq!(copy.transport.is_duplicate_older(other.peer().addr).await, None);
 }
 
 /// For a member whose clock is in the past, the certificates of all others are not valid yet.
