@@ -38,8 +38,8 @@ pub(crate) use self::{
         context::{ContextCredentials, ContextItem, contexts},
         secrets::{secret_changed, secrets},
         user::{
-            amounts, bounds, granted, login_removed, quota_capacity, quota_changed, quota_removed, quotas,
-            token_removed, tokens, user_removed, users,
+            amounts, bounds, granted, login_removed, node_limits, quota_capacity, quota_changed,
+            quota_removed, quotas, token_removed, tokens, user_removed, users,
         },
     },
     backups::{

@@ -135,6 +135,11 @@ fn filter(table: &Table, source: &Source, request: &PageRequest) -> (String, Vec
             &format!(" AND (owner IS NULL OR owner IN (SELECT value FROM json_each(?{})))", values.len() + 4);
         values.push(Value::Text(json!(owners).to_string()));
     }
+    for (owner, &at_ms) in request.hidden_before.iter().filter(|_| table.name == "events") {
+        let next = values.len() + 4;
+        filter += &format!(" AND NOT (owner IS ?{next} AND time_ms < ?{})", next + 1);
+        values.extend([Value::Text(owner.clone()), Value::Integer(i64::try_from(at_ms).unwrap_or(i64::MAX))]);
+    }
     (filter, values, [from, to])
 }
 

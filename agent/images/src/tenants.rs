@@ -4,7 +4,10 @@ mod access;
 mod shared;
 
 use host::clock;
-use model::{ceilings::default_image_bytes, error::Refusal};
+use model::{
+    ceilings::{CeilingUse, Ceilings, default_image_bytes},
+    error::Refusal,
+};
 use oci_image::{
     accounts::{Payer, Reservation},
     content::{Store, StoredImage},
@@ -30,11 +33,20 @@ impl Images {
     pub fn payer(&self) -> Option<Payer> {
         let owner = self.owner.clone()?;
         let ceilings = self.inner.cell.state().ceilings_of(&owner)?;
+        Some(Payer { owner, limit_bytes: self.tenant_limit_bytes(ceilings) })
+    }
+
+    /// The space that a tenant's images use and may use.
+    pub fn tenant_use(&self, owner: &str, ceilings: Ceilings) -> CeilingUse {
+        CeilingUse {
+            used: self.inner.store.accounts().used_bytes(owner),
+            limit: self.tenant_limit_bytes(ceilings),
+        }
+    }
+
+    fn tenant_limit_bytes(&self, ceilings: Ceilings) -> u64 {
         let disk_bytes = disk::size(self.inner.store.root()).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX);
-        Some(Payer {
-            owner,
-            limit_bytes: ceilings.node_image_bytes.unwrap_or(default_image_bytes(disk_bytes)),
-        })
+        ceilings.node_image_bytes.unwrap_or(default_image_bytes(disk_bytes))
     }
 
     /// Reserves the space for an archive that a client is about to send.

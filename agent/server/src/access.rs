@@ -3,6 +3,7 @@
 
 mod audit_log;
 mod http_keys;
+pub(crate) mod node_limits;
 mod quota;
 mod tokens;
 mod users;

@@ -116,6 +116,7 @@ macro_rules! handler_states {
 }
 
 handler_states! {
+    Arc<Containers> => containers,
     Audit => audit,
     Backups => control.backups,
     Directory => directory,

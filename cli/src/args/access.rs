@@ -4,7 +4,10 @@ pub(crate) mod secrets;
 
 use api::observe::audit::MAX_ENTRIES;
 use clap::{Args, Subcommand};
-use model::job::{Band, quantity::parse_bytes};
+use model::{
+    ceilings::CeilingName,
+    job::{Band, quantity::parse_bytes},
+};
 
 use crate::values::times::{TimeArg, parse_date};
 
@@ -74,6 +77,14 @@ pub(crate) enum Quota {
     /// Show the cell's capacity, and how much of it production and monitoring quotas promise
     #[command(after_help = "Example: covey quota capacity")]
     Capacity,
+    /// Show how much disk, image space, log space and processes you may use on a node
+    ///
+    /// Each limit is shown with its use, for the node on which you are closest to it.
+    #[command(after_help = "Examples:\n  covey quota limits\n  covey quota limits shop")]
+    Limits {
+        /// Show the limits of this user or team instead of your own
+        owner: Option<String>,
+    },
     /// Show or change the limits that owners have in all bands together
     ///
     /// Every node keeps the ledger in memory, so each owner is limited by default to 1000 jobs that have not
@@ -136,6 +147,14 @@ pub(crate) struct Bounds {
     /// Limit on backups in the store
     #[arg(long, value_name = "SIZE", requires = "owner", value_parser = parse_bytes)]
     pub(crate) backups: Option<u64>,
+    /// Return a limit to its default: node-disk, another node limit, backups, or all of these
+    #[arg(long, value_name = "LIMIT", requires = "owner", value_parser = parse_ceiling_name)]
+    pub(crate) reset: Option<CeilingName>,
+}
+
+fn parse_ceiling_name(text: &str) -> Result<CeilingName, String> {
+    let names = "node-disk, node-images, node-logs, node-processes, node-connections, backups or all";
+    serde_json::from_value(text.into()).map_err(|_| format!("expected {names}"))
 }
 
 /// Show who has changed what, and who was denied

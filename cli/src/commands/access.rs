@@ -67,6 +67,7 @@ pub(super) async fn quota(verb: Quota, session: &Session) -> Result<(), Failure>
             let call = calls::SetQuota { owner, band, limits: limits.clone(), until_ms, force };
             session.show(call, |quota| output::quota_changed(quota, &limits)).await
         }
+        Quota::Limits { owner } => session.show(calls::ListLimits { owner }, output::node_limits).await,
         Quota::Bounds(args) => bounds(args, session).await,
         Quota::Rm { owner, band } => {
             session.show(calls::RemoveQuota { owner, band }, output::quota_removed).await
@@ -82,7 +83,13 @@ async fn bounds(args: Bounds, session: &Session) -> Result<(), Failure> {
         connections: args.node_connections,
     };
     let ceilings = Ceilings { node, node_image_bytes: args.node_images, backup_bytes: args.backups };
-    let bounds = NewBounds { jobs: args.jobs, tasks: args.tasks, ledger_bytes: args.ledger, ceilings };
+    let bounds = NewBounds {
+        jobs: args.jobs,
+        tasks: args.tasks,
+        ledger_bytes: args.ledger,
+        ceilings,
+        reset: args.reset,
+    };
     if let Some(owner) = args.owner.clone().filter(|_| bounds != NewBounds::default()) {
         let answer = session.ask(calls::SetBounds { owner, bounds }).await?;
         return session.out.print(&answer, |owner| output::bounds(std::slice::from_ref(owner)));

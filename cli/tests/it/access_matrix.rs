@@ -26,6 +26,7 @@ const CALLS: &str = r#"
 {"cell": {"show_cell": {}}}
 {"access": {"list_users": {}}}
 {"access": {"list_quotas": {}}}
+{"access": {"list_limits": {"owner": "ann"}}}
 {"access": {"list_tokens": {}}}
 {"jobs": {"show_job": {JOB}}}
 {"jobs": {"list_versions": {JOB}}}
@@ -300,7 +301,7 @@ const STAY_OUTSIDE: &str = "ListUsers ListQuotas CreateHttpKey EndHttpKeys ListA
     ShowCell SummarizeCell ShowRotation ShowUpgrade ExplainJob ExplainTask ListFits ListProblems Predict PredictMore
     Advise Diagnose ListImages InspectImage PullImage UploadImage ListJobs FindJobs ShowJob SummarizeJob ListVersions
     DiffJobs Watch ListNodes SummarizeNode ListEvents ShowUsage ShowSeries ShowPastUsage Sql ListTables Export ShowTop
-    ShowMetrics ListSecrets ListTasks ShowTask ListEndpoints Logs ListVolumes";
+    ShowMetrics ListSecrets ListTasks ShowTask ListEndpoints Logs ListVolumes ListLimits";
 
 #[test]
 fn every_call_of_a_user_declares_whether_it_is_a_way_into_a_job() {

@@ -6,6 +6,7 @@ pub(crate) mod failed_updates;
 pub(crate) mod gate;
 pub(crate) mod once;
 pub(crate) mod own_images;
+mod ownership;
 pub(crate) mod schedule;
 pub(crate) mod selectors;
 pub(crate) mod stop;

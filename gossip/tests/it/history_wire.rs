@@ -53,7 +53,13 @@ fn the_messages_of_sql_do_not_change() {
     let conditions =
         vec![("job".into(), Condition::OneOf(vec!["web".into()])), ("seq".into(), Condition::Between(-1, 9))];
     let scan = Scan { table: "events".into(), columns: vec!["kind".into()], conditions };
-    let page = PageRequest { scan, owners: Some(["ann".into()].into()), file: Some(file), from: Some(4) };
+    let page = PageRequest {
+        scan,
+        owners: Some(["ann".into()].into()),
+        file: Some(file),
+        from: Some(4),
+        ..PageRequest::default()
+    };
     let node = "n1".into();
     let owner = "ann".into();
     let (cpu_core_hours, memory_gib_hours) = Default::default();

@@ -11,6 +11,7 @@ use api::{
 };
 use ledger::CellGeneration;
 use model::{
+    ceilings::{Ceilings, TenantUse},
     error::Refusal,
     ids::{Activation, CellId, JobKey, NodeId, Principal, TaskKey},
     job::Band,
@@ -160,6 +161,11 @@ pub enum PeerRequest {
         /// The `index` of the value that the node already has, or 0 if it has none.
         have: u64,
     },
+    /// Asks what a tenant with these ceilings uses and may use on the node. The response is `TenantUse`.
+    TenantUse {
+        owner: String,
+        ceilings: Box<Ceilings>,
+    },
     /// Stops orphaned containers on the node's host. The response is `Orphans`.
     EndOrphans,
     Worker(worker::WorkerRequest),
@@ -268,6 +274,7 @@ pub enum PeerResponse {
         index: u64,
         sealed: Option<String>,
     },
+    TenantUse(TenantUse),
     /// The orphaned containers that the node stopped.
     Orphans(Vec<Orphan>),
     Switch(crate::upgrades::Switch),

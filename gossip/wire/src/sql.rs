@@ -1,6 +1,6 @@
 //! Messages that nodes exchange about the rows that `covey sql` reads.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::observe::series::Amounts;
 use model::job::Band;
@@ -33,6 +33,9 @@ pub struct PageRequest {
     pub scan: Scan,
     /// The owners whose jobs the reader may see. `None` means all owners.
     pub owners: Option<BTreeSet<String>>,
+    /// Omits the events of these owners from before the given times, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub hidden_before: BTreeMap<String, u64>,
     /// The history file to read, or `None` for the node's daily sums.
     pub file: Option<FileId>,
     /// The `next` cursor from the previous page.

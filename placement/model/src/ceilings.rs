@@ -29,7 +29,50 @@ pub struct Ceilings {
     pub backup_bytes: Option<u64>,
 }
 
+/// Selects one ceiling or all of them. The names are those of the options of `covey quota bounds`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum CeilingName {
+    NodeDisk,
+    NodeImages,
+    NodeLogs,
+    NodeProcesses,
+    NodeConnections,
+    Backups,
+    All,
+}
+
+/// How much of one ceiling a tenant uses on a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct CeilingUse {
+    pub used: u64,
+    pub limit: u64,
+}
+
+/// What a tenant uses and may use on one node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct TenantUse {
+    pub disk_bytes: CeilingUse,
+    pub image_bytes: CeilingUse,
+    pub log_bytes: CeilingUse,
+    pub processes: CeilingUse,
+}
+
 impl Ceilings {
+    /// Returns the ceilings with the named one at its default.
+    pub fn without(mut self, name: CeilingName) -> Ceilings {
+        match name {
+            CeilingName::NodeDisk => self.node.disk_bytes = None,
+            CeilingName::NodeImages => self.node_image_bytes = None,
+            CeilingName::NodeLogs => self.node.log_bytes = None,
+            CeilingName::NodeProcesses => self.node.processes = None,
+            CeilingName::NodeConnections => self.node.connections = None,
+            CeilingName::Backups => self.backup_bytes = None,
+            CeilingName::All => return Ceilings::default(),
+        }
+        self
+    }
+
     /// Takes the ceilings that are not set from `other`.
     pub fn or(self, other: Ceilings) -> Ceilings {
         Ceilings {

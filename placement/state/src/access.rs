@@ -13,4 +13,5 @@ pub(crate) mod principals;
 pub(crate) mod quota;
 pub(crate) mod removal;
 pub(crate) mod rights;
+mod volume_rights;
 pub(crate) mod volume_sizes;

@@ -87,6 +87,9 @@ impl Ledger {
         let mut answer = self.within_quota(&jobs, |ledger| ledger.execute(&at, &entry.command));
         if matches!(answer, Ok(Answer::Done { .. })) {
             self.follow_versions_with_secrets(&at, &entry.command);
+            for (job, _) in entry.command.documents() {
+                self.protect_volumes_of_job(job);
+            }
         }
         if let (Some(before), Ok(answer)) = (before, &mut answer) {
             self.note_asked(&at, &entry.command, &before, answer);

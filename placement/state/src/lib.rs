@@ -88,6 +88,7 @@ pub use crate::{
         bounds::NewBounds,
         default_band::DefaultBands,
         measured::Resize,
+        owner_ids::Reissue,
         principals::{Login, MAX_TOKEN_TTL_MS, PrincipalRecord, ROOT, TokenRecord},
         quota::{EarlierQuotas, NewQuota, Quota},
     },
@@ -236,9 +237,12 @@ pub struct Ledger {
     /// Users whose access was revoked. Their names stay reserved while they still own anything.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub removed_users: BTreeSet<Principal>,
-    /// When the name of a removed user was last given to a new user, in milliseconds since 1970.
+    /// Teams whose last job was deleted at some time. They may have jobs again.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub emptied_teams: BTreeSet<String>,
+    /// When the name of a removed user or a former team was last given to a new user.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub reissued_names: BTreeMap<String, u64>,
+    pub reissued_names: BTreeMap<String, Reissue>,
     /// Resource quotas, by owner and band.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub quotas: BTreeMap<String, BTreeMap<Band, Quota>>,
@@ -299,6 +303,7 @@ impl Default for Ledger {
             tokens: BTreeMap::new(),
             principals: BTreeMap::new(),
             removed_users: BTreeSet::new(),
+            emptied_teams: BTreeSet::new(),
             reissued_names: BTreeMap::new(),
             quotas: BTreeMap::new(),
             bounds: BTreeMap::new(),

@@ -38,6 +38,9 @@ const MAX_STEM_BYTES: usize = 50;
 /// A restored job waits for the volumes of at most this many indexes, because each needs a record.
 const MAX_AWAITED_INDEXES: usize = 1_000;
 
+/// The maximum total length of the rights in one record.
+const MAX_RIGHTS_BYTES: usize = 1_024;
+
 /// The volumes of one task on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeCopy {
@@ -64,6 +67,9 @@ pub struct VolumeRecord {
     /// Whether the node may still have the volumes under an earlier name.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub renaming: bool,
+    /// The rights of the jobs that have mounted the volumes (see `access::volume_rights`).
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub rights: BTreeSet<String>,
     /// The index of the last entry that changed this record.
     pub revision: u64,
 }
@@ -204,6 +210,28 @@ impl Volumes {
         }
     }
 
+    /// Adds rights to all records of a job. If they do not all fit, the longest are left out, which are paths.
+    pub(crate) fn add_rights(&mut self, job: &JobKey, rights: &[String]) {
+        let mut changed = Vec::new();
+        for (key, record) in self.of_job(job) {
+            let mut new: Vec<&String> =
+                rights.iter().filter(|right| !record.rights.contains(*right)).collect();
+            new.sort_by_key(|right| right.len());
+            let mut all = record.rights.clone();
+            for right in new {
+                if all.iter().map(String::len).sum::<usize>() + right.len() <= MAX_RIGHTS_BYTES {
+                    all.insert(right.clone());
+                }
+            }
+            if all != record.rights {
+                changed.push((key.clone(), VolumeRecord { rights: all, ..record.clone() }));
+            }
+        }
+        for (key, record) in changed {
+            self.records.insert(key, Arc::new(record));
+        }
+    }
+
     /// Stores a record under a new name, and asks its node to rename the directory.
     fn insert_renamed(&mut self, from: &VolumeKey, to: VolumeKey, record: VolumeRecord) {
         let node = record.copy.node;
@@ -277,6 +305,7 @@ impl Ledger {
         match step {
             VolumeStep::Update(updates) => {
                 let applied = updates.iter().filter(|update| self.update_volumes(at, update)).count();
+                self.protect_volumes(updates.iter().map(|update| &update.key.job).collect());
                 Ok(Answer::done(applied > 0))
             }
             VolumeStep::SetAside(key) => {
@@ -285,7 +314,15 @@ impl Ledger {
                 self.set_aside(at, key, record);
                 Ok(CHANGED)
             }
-            VolumeStep::Rename { from, to } => self.rename_volumes(at, from, to),
+            VolumeStep::Rename { from, to } => {
+                self.rename_volumes(at, from, to)?;
+                // The user has the recorded rights, and deliberately gives the data to another job.
+                if let Some(record) = self.volumes.records.get_mut(to) {
+                    Arc::make_mut(record).rights.clear();
+                }
+                self.protect_volumes(BTreeSet::from([&to.job]));
+                Ok(CHANGED)
+            }
             VolumeStep::Deleted { key, node, names } => Ok(self.forget_volumes(at, key, *node, names)),
         }
     }
@@ -358,6 +395,7 @@ impl Ledger {
             stack: None,
             set_aside_from: None,
             renaming: false,
+            rights: self.volumes.get(key).map(|present| present.rights.clone()).unwrap_or_default(),
             revision: at.index,
         })
     }
@@ -463,10 +501,12 @@ impl Ledger {
                 stack: container.stack_of_volumes().cloned(),
                 set_aside_from: None,
                 renaming: false,
+                rights: BTreeSet::new(),
                 revision: at.index,
             };
             self.volumes.records.insert(key, Arc::new(record));
         }
+        self.protect_volumes_of_job(name);
     }
 
     /// Forgets the volumes on a node that was removed, unless a job still exists that would otherwise start without them.

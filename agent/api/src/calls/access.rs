@@ -14,7 +14,7 @@ use crate::{
     bounds::{Bounded, Checked, MAX_HASH, MAX_NAME, MAX_RIGHT, Texts, fixed_size},
     documents::{
         List, Single,
-        cell::{Bounds, KnownToken, QuotaChange, Quotas, Removed, Token, User},
+        cell::{Bounds, KnownToken, NodeLimit, QuotaChange, Quotas, Removed, Token, User},
     },
     http::{KeysEnded, Link, NewKey},
     observe::audit::{AuditEntry, AuditFilter},
@@ -110,6 +110,15 @@ calls! {
     pub struct ListQuotas {} -> Single<Quotas> {
         route: Read,
         verb: Verb::new("quota ls", Need::Login, Audited::IfDenied),
+    }
+
+    /// Lists the limits that a tenant has on nodes, each for the node where it is fullest.
+    pub struct ListLimits {
+        /// Defaults to the caller.
+        owner: Option<String> [MAX_NAME],
+    } -> List<NodeLimit> {
+        route: Direct,
+        verb: Verb::new("quota limits", Need::Login, Audited::IfDenied),
     }
 
     /// Sets how much an owner's tasks may request in a band.

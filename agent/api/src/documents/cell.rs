@@ -137,6 +137,19 @@ pub struct Bounds {
     pub ceilings: Option<Ceilings>,
 }
 
+/// One limit of a tenant, on the node where they use the largest part of it, as listed by `covey quota limits`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct NodeLimit {
+    /// `disk_bytes`, `image_bytes`, `log_bytes` or `processes`.
+    pub resource: String,
+    pub node: String,
+    pub used: u64,
+    pub limit: u64,
+    /// Whether the limit is the node's default, rather than set by an admin.
+    pub is_default: bool,
+}
+
 /// The total resources that an owner's tasks may request in a band.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

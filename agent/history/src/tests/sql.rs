@@ -73,7 +73,9 @@ fn a_copy_continues_a_scan_and_rights_and_conditions_select_rows() {
         ("seq".into(), Condition::Between(5, 99)),
         ("time_s".into(), Condition::Between(0, (T0 + 13).cast_signed())),
     ];
-    assert_eq!(read(some).0, [7, 10, 13]);
+    assert_eq!(read(some.clone()).0, [7, 10, 13]);
+    some.hidden_before.insert("ann".into(), (T0 + 10) * 1000);
+    assert_eq!(read(some).0, [10, 13]);
 }
 
 #[test]

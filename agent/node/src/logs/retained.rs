@@ -73,6 +73,14 @@ impl RetainedLogs {
         })
     }
 
+    /// The size of all logs of `owner`.
+    pub(crate) fn bytes_of(&self, owner: &str) -> Result<u64, DirError> {
+        self.with_index(|index| {
+            let own = index.iter().filter(|log| log.job.as_ref().is_some_and(|job| job.owner == owner));
+            Ok(own.map(|log| log.bytes).sum())
+        })
+    }
+
     /// Deletes the logs that are too old.
     pub(crate) fn delete_expired(&self, ages: MaxAges) -> Result<(), DirError> {
         self.with_index(|index| {

@@ -4,6 +4,7 @@
 
 mod processes;
 mod traffic;
+mod usage;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -69,12 +69,13 @@ pub(crate) fn is_team(ledger: &Ledger, name: &str) -> bool {
 
 /// Rejects an owner name that the cell does not know. Otherwise a typo would silently leave the intended
 /// owner without limits.
-fn check_owner(ledger: &Ledger, owner: &str) -> Result<(), Refusal> {
+pub(super) fn check_owner(ledger: &Ledger, owner: &str) -> Result<(), Refusal> {
     let team = format!("{}{owner}", grants::JOBS);
     let is_known = ledger.role(&Principal(owner.into())).is_some()
         || is_team(ledger, owner)
         || ledger.quotas.contains_key(owner)
         || ledger.bounds.contains_key(owner)
+        || ledger.ceilings.contains_key(owner)
         || ledger.tokens.values().any(|token| token.name.as_deref() == Some(owner));
     if is_known {
         return Ok(());

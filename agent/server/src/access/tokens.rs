@@ -10,7 +10,7 @@ use api::documents::{
 };
 use host::clock;
 use ledger::{Command, Ledger, Monitoring, Role, RotationStage};
-use model::{error::Refusal, ids::Principal};
+use model::error::Refusal;
 
 use super::quota;
 use crate::request::{audit::short_hash, connection::Decided, context::Context};
@@ -78,16 +78,16 @@ pub(crate) async fn create_metrics_token(cx: &Context<'_>, hash: &str, ttl_ms: u
     })
 }
 
-/// Rejects the name of a removed user whose volumes still exist, since volumes outlive their jobs. The ledger
+/// Rejects the name of a former owner whose volumes still exist, since volumes outlive their jobs. The ledger
 /// does the other checks.
 pub(crate) async fn check_volumes(cell: &Cell, placer: &PlacerHandle, name: &str) -> Result<(), Refusal> {
-    if !cell.state().removed_users.contains(&Principal(name.into())) {
+    if !cell.state().is_former_owner(name) {
         return Ok(());
     }
     let nodes = placer.read(|core| core.nodes()).await.unwrap_or_default();
     let mut jobs = nodes.iter().filter_map(|node| node.info.as_ref()).flat_map(|info| info.volumes.keys());
     let Some(job) = jobs.find(|job| job.split('/').next() == Some(name)) else { return Ok(()) };
-    let message = format!("the user `{name}` was removed, and still has volumes: the name is taken");
+    let message = format!("the former owner `{name}` still has volumes: the name is taken");
     let hint = format!("choose another name, or first: covey volume rm {job}/INDEX");
     Err(Refusal::conflict(message, &hint))
 }

@@ -20,6 +20,7 @@ use wire::peer_request::{ForwardedRequest, PeerRequest, PeerResponse};
 
 use super::route::Dispatch;
 use crate::{
+    access::node_limits,
     explain::advise,
     nodes::orphans,
     observe::cell_history,
@@ -82,6 +83,11 @@ pub async fn answer_peer_request(request: &PeerRequest, server: &Server) -> Opti
             .map(|text| PeerResponse::LastLine { text }),
         PeerRequest::Volumes { of, remove } => {
             volumes::find_or_remove_local(&server.local_volumes, of, *remove).await.map(PeerResponse::Volumes)
+        }
+        PeerRequest::TenantUse { owner, ceilings } => {
+            node_limits::measure(&server.containers, owner.clone(), **ceilings)
+                .await
+                .map(PeerResponse::TenantUse)
         }
         PeerRequest::History { job } => advise::answer_history(&server.node, job.clone()).await,
         PeerRequest::StoreAudit { entries } => {

@@ -281,7 +281,7 @@ pub(crate) async fn config(
 
 /// When the client got the name of a removed user, or 0 if nobody had the name before.
 fn user_since_ms(cx: &Context<'_>) -> u64 {
-    cx.ledger().reissued_names.get(cx.stamp.principal.owner()).copied().unwrap_or(0)
+    cx.ledger().reissued_names.get(cx.stamp.principal.owner()).map_or(0, |reissue| reissue.at_ms)
 }
 
 /// The ports that an image exposes.

@@ -56,6 +56,8 @@ pub(crate) struct EventFilter {
     /// The owners whose jobs the reader may see, or `None` for all. Events need this restriction because they
     /// contain commands, paths and reasons.
     owners: Option<BTreeSet<String>>,
+    /// For each reissued name, the time before which its events are those of an earlier owner.
+    hidden_before: BTreeMap<String, u64>,
 }
 
 impl EventFilter {
@@ -66,7 +68,14 @@ impl EventFilter {
         // A worker knows no users, so the requesting node filters its events.
         let owners =
             cx.ledger().readable_owners(&cx.stamp.principal).filter(|_| !cx.cell.peers.is_worker_here());
-        Ok(EventFilter { call, reader: cx.stamp.principal.clone(), owners })
+        let hidden_before = cx.ledger().events_hidden_before(&cx.stamp.principal);
+        Ok(EventFilter { call, reader: cx.stamp.principal.clone(), owners, hidden_before })
+    }
+
+    /// The client's node checks this, because it is the only one that is sure to know of the reissue.
+    fn is_of_earlier_owner(&self, event: &EventRecord) -> bool {
+        let reissued_ms = event.owner.as_ref().and_then(|owner| self.hidden_before.get(owner));
+        reissued_ms.is_some_and(|&at_ms| clock::parse_rfc3339(&event.time).unwrap_or(0) < at_ms)
     }
 
     fn takes(&self, event: &EventRecord) -> bool {
@@ -135,6 +144,8 @@ pub(crate) async fn stream_cell(
     let found = filter.gather(queries).await?;
     let Found { answer, coverage, as_of_ms } = Arc::unwrap_or_clone(found);
     let mut events = answer.events;
+    let is_cut_off = events.len() == filter.call.limit() as usize;
+    events.retain(|event| !filter.is_of_earlier_owner(event));
     if events.is_empty() {
         names::check(cx, queries, &filter).await?;
     }
@@ -146,7 +157,7 @@ pub(crate) async fn stream_cell(
     }
     // Each node resends its past events, so that none is missed in between. Exclude those that the limit has
     // cut off.
-    if events.len() == filter.call.limit() as usize {
+    if is_cut_off {
         filter.call.since_ms =
             events.first().and_then(|first| clock::parse_rfc3339(&first.time)).or(Some(as_of_ms));
     }
@@ -282,7 +293,7 @@ async fn follow(
                 events.retain(|event| filter.takes(event));
             }
             events.sort_by_key(|event| event.seq);
-            events.retain(|event| passed_on.is_news(event));
+            events.retain(|event| passed_on.is_news(event) && !filter.is_of_earlier_owner(event));
             for event in events {
                 out.item(event).await?;
             }

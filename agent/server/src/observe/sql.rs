@@ -111,7 +111,7 @@ async fn start<'a>(
     let machine_bytes = statements.tree.capacity().memory_bytes;
     let memory_bytes = (machine_bytes / MEMORY_DIVISOR).clamp(MIN_MEMORY_BYTES, MAX_MEMORY_BYTES);
     let start = Start { sql, user: user.owner().into(), memory_bytes, seconds: limit.as_secs() as u32 + 5 };
-    Statement::start(start, Sources::new(&statements.queries, cx.cell.state().readable_owners(user))).await
+    Statement::start(start, Sources::new(&statements.queries, user)).await
 }
 
 /// Runs a statement and responds with a `SqlAnswer`.

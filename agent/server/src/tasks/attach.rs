@@ -103,6 +103,9 @@ pub(crate) async fn serve_client(
         Ok(node) => node,
         Err(nothing) => {
             let (run, node) = retained_files::find(tasks, task, earlier.as_ref(), nothing).await?;
+            if cx.ledger().hides_earlier_job(&cx.stamp.principal, &about.job.owner, run.key.uid) {
+                return Err(no_earlier_run(&about).into());
+            }
             cx.forwarded.run = Some(run.to_string());
             node
         }

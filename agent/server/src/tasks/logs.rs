@@ -49,7 +49,9 @@ pub(crate) async fn logs(
     loop {
         let Located { task, node: likely, .. } = locate(cx, about.job, about.index).await?;
         let found = find(tasks, task, likely, wanted.previous.then_some(about.job)).await?;
-        let run = found.choose(task, wanted.previous).filter(|_| follow || !found.newest_missing);
+        let run = found.choose(task, wanted.previous).filter(|_| follow || !found.newest_missing).filter(
+            |(run, _)| !cx.ledger().hides_earlier_job(&cx.stamp.principal, &about.job.owner, run.key.uid),
+        );
         if wanted.previous {
             // The run is named explicitly: the run before the newest may be on another node, and is the
             // newest one there.

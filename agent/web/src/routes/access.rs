@@ -6,12 +6,16 @@ use api::{
     calls,
     documents::{
         List, Single,
-        cell::{Bounds, KnownToken, NewToken, QuotaChange, Quotas, Removed, Token, User},
+        cell::{Bounds, KnownToken, NewToken, NodeLimit, QuotaChange, Quotas, Removed, Token, User},
     },
     observe::audit::{AuditEntry, AuditFilter},
 };
 use ledger::{NewBounds, Role};
-use model::{ceilings::Ceilings, error::Refusal, resources::Resources};
+use model::{
+    ceilings::{CeilingName, Ceilings},
+    error::Refusal,
+    resources::Resources,
+};
 use wire::join::token_text;
 
 use crate::{
@@ -51,6 +55,10 @@ pub(super) fn routes() -> Vec<Route> {
         route!(DELETE "/v1/tokens/{id}", "Revokes a token", () -> Removed,
             |c| calls::RemoveToken { id: c.path("id")? }),
         route!(GET "/v1/quotas", "Lists quotas and bounds", () -> Single<Quotas>, |_| calls::ListQuotas {}),
+        route!(GET "/v1/limits", "Lists a tenant's limits on nodes, and their use", (
+            /// Defaults to the caller.
+            owner: Option<String>,
+        ) -> List<NodeLimit>, |_| calls::ListLimits { owner }),
         route!(POST "/v1/quotas/{owner}/{band}", "Sets a quota", (
             limits: Resources,
             until_ms: Option<u64>,
@@ -61,10 +69,11 @@ pub(super) fn routes() -> Vec<Route> {
         route!(DELETE "/v1/quotas/{owner}/{band}", "Removes a quota", () -> QuotaChange,
             |c| calls::RemoveQuota { owner: c.path("owner")?, band: c.path("band")? }),
         route!(POST "/v1/bounds/{owner}", "Changes how much of the ledger, the nodes and the store an owner may use",
-            (jobs: Option<u64>, tasks: Option<u64>, ledger_bytes: Option<u64>, ceilings: Option<Ceilings>) -> Bounds,
+            (jobs: Option<u64>, tasks: Option<u64>, ledger_bytes: Option<u64>, ceilings: Option<Ceilings>,
+                reset: Option<CeilingName>) -> Bounds,
             |c| calls::SetBounds {
                 owner: c.path("owner")?,
-                bounds: NewBounds { jobs, tasks, ledger_bytes, ceilings: ceilings.unwrap_or_default() },
+                bounds: NewBounds { jobs, tasks, ledger_bytes, ceilings: ceilings.unwrap_or_default(), reset },
             }),
         route!(GET "/v1/audit", "Reads the audit log, oldest first", (
             user: Option<String>, since_ms: Option<u64>, until_ms: Option<u64>,

@@ -19,10 +19,16 @@ use crate::{
 };
 
 pub(super) async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
-    let snapshot = load(&args.source, session).await?;
-    let Opened { secrets, receivers } = open_secrets(&args, &snapshot)?;
+    let mut snapshot = load(&args.source, session).await?;
+    let Opened { mut secrets, receivers } = open_secrets(&args, &snapshot)?;
     let present = download(Call::from(calls::SaveSnapshot {}), session).await?;
     let present = snapshot_file::parse(&present, "the present state".as_ref())?;
+    let earlier_owners = snapshot.ledger.omit_earlier_owners(&present.ledger);
+    for name in &earlier_owners {
+        let name = name.escape_debug();
+        say!("covey: warning: `{name}` is now another user, so jobs and secrets of that name are left out");
+        say!("  hint: check whether a restored job's `allow` or a receiver's `owners` still names `{name}`");
+    }
     let tables = receivers.iter().filter_map(|document| document["receiver"].as_array()).flatten();
     let named: Vec<&str> = tables.filter_map(|table| table["name"].as_str()).collect();
     let key_changes = KeyChange::since(&snapshot.covey_snapshot.version, KEY_CHANGES);
@@ -35,12 +41,16 @@ pub(super) async fn restore(args: Restore, session: &Session) -> Result<(), Fail
     )?;
     let omitted = snapshot.omitted_secrets
         + snapshot.secrets.as_ref().map_or(0, |it| it.count).saturating_sub(secrets.len());
+    secrets.retain(|secret| !earlier_owners.contains(&secret.owner));
     let mut document = json!({
         "restored": !args.dry_run, "start": names(&plan.start), "change": names(&plan.change), "stop": names(&plan.stop),
         "unchanged": plan.unchanged, "ended": plan.ended, "with_volumes": names(&plan.with_volumes),
         "secrets": secrets.len(), "omitted_secrets": omitted, "receivers": named,
         "removed_keys": removed_keys(&plan), "new_defaults": new_defaults(&plan),
     });
+    if !earlier_owners.is_empty() {
+        document["omitted_owners"] = json!(earlier_owners);
+    }
     let planned = output::restore_plan(&snapshot, &plan, secrets.len(), omitted, &named);
     if args.dry_run {
         document["parts"] = json!(plan.parts);

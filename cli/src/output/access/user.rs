@@ -2,18 +2,18 @@
 
 use api::documents::{
     List,
-    cell::{Bounds, KnownToken, Quota, QuotaChange, Quotas, Removed, User},
+    cell::{Bounds, KnownToken, NodeLimit, Quota, QuotaChange, Quotas, Removed, User},
 };
 use ledger::Role;
 use model::{
     job::quantity::format_bytes,
     obstacle::{format_amount, resource_name},
-    resources::Resources,
+    resources::{DISK, Resources},
 };
 
 use crate::output::{
     joined, notes, optional,
-    table::{RowStyle, Table},
+    table::{RowStyle, Table, paragraph},
     text,
 };
 
@@ -70,20 +70,45 @@ pub(crate) fn token_removed(token: &Removed, with_nodes: bool) -> String {
 }
 
 pub(crate) fn bounds(owners: &[Bounds]) -> String {
-    Table::new(owners)
+    let mut shown = Table::new(owners)
         .column("OWNER", |it| text(&it.owner))
         .column("JOBS", |it| format!("{} of {}", it.used.jobs, it.limits.jobs))
         .column("TASKS", |it| format!("{} of {}", it.used.tasks, it.limits.tasks))
         .column("LEDGER", |it| {
             format!("{}KiB of {}", it.used.ledger_bytes.div_ceil(1024), format_bytes(it.limits.ledger_bytes))
         })
-        .column("OTHER LIMITS", ceilings)
-        .render("no jobs, and the default bounds: `covey quota bounds --help`")
+        .render("no jobs, and the default bounds: `covey quota bounds --help`");
+    for owner in owners {
+        let set = ceilings(owner);
+        if !set.is_empty() {
+            let line = paragraph(&format!("set for {}: {}", text(&owner.owner), set.join(", ")));
+            shown += line.trim_end();
+            shown.push('\n');
+        }
+    }
+    if owners.iter().any(|owner| owner.ceilings.is_some()) {
+        shown += "`covey quota limits OWNER` shows a tenant's limits on nodes, and their use\n";
+    }
+    shown
+}
+
+pub(crate) fn node_limits(list: &List<NodeLimit>) -> String {
+    let amount = |row: &NodeLimit, value: u64| {
+        if row.resource.ends_with("_bytes") { format_amount(DISK, value) } else { value.to_string() }
+    };
+    Table::fitting(&list.items, false)
+        .column("RESOURCE", |row| text(row.resource.replace("_bytes", " space")))
+        .column(">USED", |row| amount(row, row.used))
+        .column(">LIMIT", |row| amount(row, row.limit))
+        .column("SET BY", |row| text(if row.is_default { "default" } else { "admin" }))
+        .column("FULLEST NODE", |row| text(&row.node))
+        .render("admins have no limits on nodes; `covey quota limits OWNER` shows those of a tenant")
+        + &notes(&list.coverage)
 }
 
 /// Lists the ceilings that an admin has set, by the names of their options.
-fn ceilings(owner: &Bounds) -> String {
-    let Some(ceilings) = owner.ceilings else { return "none".into() };
+fn ceilings(owner: &Bounds) -> Vec<String> {
+    let ceilings = owner.ceilings.unwrap_or_default();
     let all = [
         ("node-disk", ceilings.node.disk_bytes.map(format_bytes)),
         ("node-images", ceilings.node_image_bytes.map(format_bytes)),
@@ -92,9 +117,7 @@ fn ceilings(owner: &Bounds) -> String {
         ("node-connections", ceilings.node.connections.map(|count| count.to_string())),
         ("backups", ceilings.backup_bytes.map(format_bytes)),
     ];
-    let set: Vec<String> =
-        all.into_iter().filter_map(|(name, limit)| Some(format!("{name} {}", limit?))).collect();
-    if set.is_empty() { "defaults".into() } else { set.join(", ") }
+    all.into_iter().filter_map(|(name, limit)| Some(format!("{name} {}", limit?))).collect()
 }
 
 /// Formats the usage of each resource in a quota, such as `cpu 12 of 20`.

@@ -42,6 +42,7 @@ const FORBIDDEN: &str = r#"
 {"last_line": {"task": TASK}}
 {"volumes": {"of": {"job": JOB, "index": 0}, "remove": true}}
 {"history": {}}
+{"tenant_use": {"owner": "ann", "ceilings": {}}}
 "end_orphans"
 {"upgrade": {"switch": {"id": 1}}}
 {"upgrade": "known_level"}

@@ -85,6 +85,7 @@ impl PeerRequest {
             | PeerRequest::Authorities
             | PeerRequest::Runs { .. }
             | PeerRequest::LastLine { .. }
+            | PeerRequest::TenantUse { .. }
             | PeerRequest::Volumes { .. }
             | PeerRequest::History { .. }
             | PeerRequest::EndOrphans => ToWorker,

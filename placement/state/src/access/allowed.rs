@@ -39,6 +39,12 @@ impl Ledger {
         Ok(())
     }
 
+    /// Returns a job that has not ended and names `owner` in its `allow`.
+    pub(super) fn job_that_allows(&self, owner: &str) -> Option<&JobKey> {
+        let mut live = self.jobs.iter().filter(|(_, record)| !record.is_ended());
+        live.find(|(_, record)| allowed_owners(&record.document).contains(owner)).map(|(job, _)| job)
+    }
+
     /// The users, and the teams that have a job or a quota.
     fn known_owners(&self) -> BTreeSet<&str> {
         let mut known = BTreeSet::from([ROOT]);

@@ -4,7 +4,7 @@
 use alloc::{format, string::String, sync::Arc};
 
 use model::{
-    ceilings::Ceilings,
+    ceilings::{CeilingName, Ceilings},
     error::Refusal,
     ids::JobKey,
     job::{document::memory_bytes, name, quantity::format_bytes},
@@ -34,6 +34,9 @@ pub struct NewBounds {
     pub ledger_bytes: Option<u64>,
     #[serde(default, skip_serializing_if = "model::is_default")]
     pub ceilings: Ceilings,
+    /// The ceiling that returns to its default, unless `ceilings` sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reset: Option<CeilingName>,
 }
 
 impl JobRecord {
@@ -96,7 +99,8 @@ impl Ledger {
     pub(crate) fn set_bounds(&mut self, owner: &str, new: NewBounds) -> Result<Answer, Rejection> {
         check_owner(owner)?;
         let old_ceilings = self.ceilings.get(owner).copied().unwrap_or_default();
-        let ceilings = new.ceilings.or(old_ceilings);
+        let kept = new.reset.map_or(old_ceilings, |name| old_ceilings.without(name));
+        let ceilings = new.ceilings.or(kept);
         let changes_ceilings = ceilings != old_ceilings;
         if changes_ceilings && self.ceilings.len() >= MAX_OWNERS && !self.ceilings.contains_key(owner) {
             return Err(BoundsReason::TooManyOwners.into());
@@ -114,7 +118,9 @@ impl Ledger {
         } else {
             return Err(BoundsReason::TooManyOwners.into());
         }
-        if changes_ceilings {
+        if ceilings == Ceilings::default() {
+            self.ceilings.remove(owner);
+        } else {
             self.ceilings.insert(owner.into(), ceilings);
         }
         Ok(Answer::done(new != old || changes_ceilings))

@@ -126,6 +126,7 @@ impl Ledger {
                 check_not_reserved(&JobKey { owner: key.owner.clone(), name: name.to_string() })?;
             }
             self.check_host_links(principal, &key.owner, &format!("the job {key}"), container)?;
+            self.authorize_stack_volumes(principal, &key.owner, container)?;
         }
         Ok(())
     }
@@ -176,6 +177,7 @@ impl Ledger {
             }
         }
         let mut checked = BTreeSet::new();
+        let mut reached = BTreeSet::new();
         while let Some(name) = names.pop() {
             for (key, record) in by_link.remove(&name).unwrap_or_default() {
                 if checked.insert(key) {
@@ -183,8 +185,9 @@ impl Ledger {
                     names.extend(links_of_versions(key, record));
                 }
             }
+            reached.insert(JobKey { owner: owner.into(), name });
         }
-        Ok(())
+        reached.iter().try_for_each(|job| self.authorize_volumes(principal, job))
     }
 
     /// Checks every stored version, because any of them may still be running, or may run again with another
@@ -250,7 +253,7 @@ impl Ledger {
 }
 
 /// The rights that a process in the container can use.
-fn rights_inside(container: &Container) -> Vec<String> {
+pub(super) fn rights_inside(container: &Container) -> Vec<String> {
     let mut rights = container_rights(container);
     rights.extend(container.identity.iter().flatten().cloned());
     rights
@@ -258,7 +261,7 @@ fn rights_inside(container: &Container) -> Vec<String> {
 
 /// Returns the job's own name, the jobs whose volumes or namespaces it uses, and its alloc set. Two jobs that
 /// have one of these names in common can share files.
-fn links(key: &JobKey, document: &Value) -> BTreeSet<String> {
+pub(super) fn links(key: &JobKey, document: &Value) -> BTreeSet<String> {
     let others = task_tables(document)
         .flat_map(|task| [&task["volumes_of"], &task["sidecar_of"]])
         .chain([&document["alloc"]]);

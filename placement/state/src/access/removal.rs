@@ -56,9 +56,10 @@ impl Ledger {
         Ok(CHANGED)
     }
 
-    /// Rejects the name of a removed user who still owns something, because a new user would inherit it.
+    /// Rejects the name of a removed user or a former team while anything refers to it, because a new user would
+    /// inherit that.
     pub(crate) fn check_removed(&self, name: &str) -> Result<(), Rejection> {
-        if !self.removed_users.contains(&Principal(name.into())) {
+        if !self.is_former_owner(name) {
             return Ok(());
         }
         if self.has_live_jobs(name) {
@@ -96,7 +97,12 @@ impl Ledger {
         let band = self.quotas.get(owner).and_then(|bands| bands.keys().next());
         let secret = self.secrets.of(owner).next().map(|(key, _)| Remains::Secret(key));
         let volume = self.volumes.of_owner(owner).next().map(|(key, _)| Remains::Volume(key.clone()));
-        job.or(band.copied().map(Remains::Quota)).or(secret).or(volume)
+        let allowed = self.job_that_allows(owner).cloned().map(Remains::AllowedBy);
+        let mut receivers = self.settings.alerts.receivers.iter();
+        let receiver = receivers
+            .find(|(_, receiver)| receiver.owners.iter().any(|listed| listed == owner))
+            .map(|(name, _)| Remains::Receiver(name.clone()));
+        job.or(band.copied().map(Remains::Quota)).or(secret).or(volume).or(allowed).or(receiver)
     }
 }
 
@@ -104,7 +110,7 @@ fn no_user(principal: &Principal) -> Rejection {
     RemovalReason::NoUser { name: excerpt(&principal.0) }.into()
 }
 
-/// Something of a removed user that keeps their name from being reused.
+/// Something of a former owner that keeps their name from being reused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Remains {
@@ -112,6 +118,8 @@ pub(crate) enum Remains {
     Quota(Band),
     Secret(JobKey),
     Volume(VolumeKey),
+    AllowedBy(JobKey),
+    Receiver(String),
 }
 
 /// Why the ledger rejects the removal of a user, a login or a token, or the name of a removed user.
@@ -152,9 +160,14 @@ impl RemovalReason {
                     Remains::Quota(band) => ("a quota", format!("covey quota rm {name} {band}")),
                     Remains::Secret(key) => ("secrets", format!("covey secret rm {key}")),
                     Remains::Volume(key) => ("volumes", format!("covey volume rm {key}")),
+                    Remains::AllowedBy(job) => {
+                        ("access to another job", format!("remove it from `allow` in {job}"))
+                    }
+                    Remains::Receiver(receiver) => {
+                        ("an alert receiver", format!("remove it from `owners` of the receiver {receiver}"))
+                    }
                 };
-                let message =
-                    format_args!("the user `{name}` was removed, and still has {what}: the name is taken");
+                let message = format_args!("the former owner `{name}` still has {what}: the name is taken");
                 Refusal::conflict(message, &format!("choose another name, or first: {command}"))
             }
             Self::NoToken => Refusal::not_found(

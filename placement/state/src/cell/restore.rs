@@ -112,6 +112,7 @@ impl Ledger {
     pub fn without_members(self, numbers: &BTreeMap<NodeId, NodeId>) -> Ledger {
         let Ledger { cell, applied, level, settings, freeze, fencing_offset, clock_ms, mut jobs, .. } = self;
         let Ledger { principals, removed_users, quotas, bounds, ceilings, roster, leases, .. } = self;
+        let reissued_names = self.reissued_names;
         for record in jobs.values_mut().map(Arc::make_mut) {
             let nodes = &mut record.nodes.list;
             nodes.iter_mut().for_each(|(node, _)| *node = numbers.get(node).copied().unwrap_or_default());
@@ -135,7 +136,18 @@ impl Ledger {
         let leases = leases.iter().filter_map(lease).collect::<Vec<_>>().into();
         let cell =
             Ledger { cell, applied, level, settings, freeze, fencing_offset, clock_ms, ..Ledger::default() };
-        Ledger { jobs, principals, removed_users, quotas, bounds, ceilings, roster, leases, ..cell }
+        Ledger {
+            jobs,
+            principals,
+            removed_users,
+            reissued_names,
+            quotas,
+            bounds,
+            ceilings,
+            roster,
+            leases,
+            ..cell
+        }
     }
 
     pub(crate) fn restore(&mut self, at: &Context<'_>, part: &RestorePart) -> Result<Answer, Rejection> {

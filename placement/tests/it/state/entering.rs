@@ -1,7 +1,7 @@
 //! Whoever enters a job needs the rights that the job uses, and nobody takes a part of another owner's domain.
 
-use ledger::{Command, UpdateVerb, VolumeStep};
-use model::volume::VolumeKey;
+use ledger::{Command, Role, UpdateVerb, VolumeChange, VolumeCopy, VolumeStep, VolumeUpdate};
+use model::{ids::Generation, volume::VolumeKey};
 use serde_json::{Value, json};
 
 use super::identity::{cell, grant, lacks, may, run, user};
@@ -107,4 +107,51 @@ fn the_owner_of_a_domain_has_the_names_below_it_unless_an_admin_delegates_one() 
         let said = may(&world, &user(who), &run(who, "web", site(name)));
         assert!(said.ends_with(expected), "{who}, {name}: {said}");
     }
+}
+
+#[test]
+fn the_volumes_of_a_removed_job_need_its_rights_until_they_are_renamed() {
+    let bob = user("bob");
+    let volumes = |name| VolumeKey { job: job("ann", name), index: 0 };
+    for first in [privileged(), json!({})] {
+        let mut world = cell();
+        world.submit("ann", "priv", first);
+        let node = *world.ledger.roster.keys().next().unwrap();
+        let copy = VolumeCopy { node, generation: Generation::default(), names: ["data".to_owned()].into() };
+        let change = VolumeChange::Current { copy, stack: None };
+        let update = VolumeUpdate { key: volumes("priv"), revision: None, change };
+        world.entry(Command::Volumes(VolumeStep::Update(vec![update])));
+        if world.ledger.authorize_entry(&bob, &job("ann", "priv")).is_ok() {
+            world.submit("ann", "priv", privileged());
+        }
+        world.entry(Command::Stop { job: job("ann", "priv"), index: None });
+        lacks(&world, &bob, &run("ann", "priv", json!({})), RIGHT);
+        world.entry(Command::Delete { job: job("ann", "priv") });
+        lacks(&world, &bob, &run("ann", "beside", with_volumes_of("priv")), RIGHT);
+
+        world.entry(Command::Volumes(VolumeStep::SetAside(volumes("priv"))));
+        let rename =
+            Command::Volumes(VolumeStep::Rename { from: volumes("priv-old-1"), to: volumes("plain") });
+        lacks(&world, &bob, &rename, RIGHT);
+        world.entry(rename);
+        world.ledger.authorize_entry(&bob, &job("ann", "plain")).unwrap();
+    }
+}
+
+#[test]
+fn a_name_stays_taken_while_another_job_allows_it() {
+    let mut world = cell();
+    world.submit("ann", "web", json!({"allow": ["bob"]}));
+    world.entry(Command::RemoveUser { principal: user("bob"), login: None });
+    let token = Command::Token {
+        hash: "a".repeat(64),
+        role: Role::User,
+        name: Some("bob".into()),
+        uses: 1,
+        ttl_ms: 9,
+    };
+    let refusal = world.ledger.clone().try_command(0, token.clone()).unwrap_err().refusal();
+    assert!(refusal.hint.unwrap().ends_with("`allow` in ann/web"));
+    world.submit("ann", "web", json!({}));
+    world.ledger.try_command(0, token).unwrap();
 }

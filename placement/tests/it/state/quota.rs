@@ -2,7 +2,7 @@
 
 use ledger::{Answer, Command, Entry, Expect, NewBounds, NewQuota, Role, Submission, UpdateVerb};
 use model::{
-    ceilings::Ceilings,
+    ceilings::{CeilingName, Ceilings},
     error::{ErrorCode, Refusal},
     ids::Principal,
     job::Band,
@@ -92,6 +92,11 @@ fn only_a_tenant_has_ceilings_and_each_is_changed_by_itself() {
         assert!(apply(&mut world, 1_000, Command::SetBounds { owner: "ann".into(), bounds }).unwrap());
     }
     assert_eq!(world.ledger.ceilings_of("ann"), Some(Ceilings { backup_bytes: Some(2), ..images }));
+    for (name, left) in [(CeilingName::Backups, Some(images)), (CeilingName::All, None)] {
+        let bounds = NewBounds { reset: Some(name), ..NewBounds::default() };
+        assert!(apply(&mut world, 1_000, Command::SetBounds { owner: "ann".into(), bounds }).unwrap());
+        assert_eq!(world.ledger.ceilings.get("ann").copied(), left);
+    }
 }
 
 #[test]

@@ -321,3 +321,32 @@ fn jobs_of_an_earlier_major_version_lose_removed_keys_and_are_listed_with_new_de
     assert_eq!(present.jobs[&key].document, valid);
     assert_eq!(plan_of("1.0.0", &present).unwrap().unchanged, 2, "a second restore changes nothing");
 }
+
+#[test]
+fn a_new_user_inherits_nothing_from_a_removed_user_or_a_former_team() {
+    let ann = Principal("ann".into());
+    for was_user in [true, false] {
+        let mut present = cell("one");
+        if was_user {
+            log_in(&mut present, 1);
+        }
+        apply(&mut present, submission("web", json!({})));
+        let uid = present.jobs[&job("ann", "web")].uid;
+        let mut saved = present.clone();
+        apply(&mut present, Command::Stop { job: job("ann", "web"), index: None });
+        apply(&mut present, Command::Delete { job: job("ann", "web") });
+        if was_user {
+            apply(&mut present, Command::RemoveUser { principal: ann.clone(), login: None });
+        }
+        log_in(&mut present, 2);
+
+        assert!(!present.may_use_backup(&ann, "ann", saved.owner_id("ann").as_deref()));
+        assert!(present.hides_earlier_job(&ann, "ann", uid));
+        assert!(!present.hides_earlier_job(&Principal("root".into()), "ann", uid));
+        assert_eq!(present.events_hidden_before(&ann).get("ann"), Some(&1_000));
+        let downloaded = present.clone().without_members(&Default::default());
+        assert!(saved.omit_earlier_owners(&downloaded).contains("ann"));
+        assert!(plan(&saved, &present).start.is_empty());
+        assert!(present.omit_earlier_owners(&downloaded).is_empty());
+    }
+}

@@ -18,11 +18,11 @@ use crate::runner::{
 const MACHINE_PARTS: u64 = 8;
 
 impl Share {
-    fn process_ceiling(&self) -> u64 {
+    pub(super) fn process_ceiling(&self) -> u64 {
         self.ceilings.processes.unwrap_or_else(|| machine_process_limit().unwrap_or(1 << 15) / MACHINE_PARTS)
     }
 
-    fn count_processes(&self) -> ProcessCount {
+    pub(super) fn count_processes(&self) -> ProcessCount {
         self.cgroup.as_ref().and_then(Placement::count_processes).unwrap_or_default()
     }
 

@@ -11,7 +11,11 @@ use std::{
 };
 
 use host::{private_files, sync::locked};
-use model::{obstacle::format_amount, resources::DISK};
+use model::{
+    ceilings::{CeilingUse, NodeCeilings},
+    obstacle::format_amount,
+    resources::DISK,
+};
 use nix::{
     errno::Errno,
     fcntl::{FallocateFlags, fallocate},
@@ -136,6 +140,25 @@ impl Measured {
 }
 
 impl Volumes {
+    /// Returns what a tenant's pool holds and may hold. Performs blocking I/O.
+    pub(crate) fn pool_use(&self, owner: &str, ceilings: NodeCeilings) -> io::Result<CeilingUse> {
+        private_files::create_directory(&self.root)?;
+        let limit = self.ceiling_bytes(Some(ceilings))?;
+        let pool = self.pool(owner);
+        if !pool.has_image() {
+            return Ok(CeilingUse { used: 0, limit });
+        }
+        let _balancing = locked(&self.locks.balancing);
+        let guard = self.locks.of(pool.path()).try_read_owned();
+        let is_readable = guard.is_ok() && pool.has_image() && !pool.is_offline();
+        let measured = if is_readable { Measured::new(owner, &pool).ok() } else { None };
+        let used = match measured {
+            Some(measured) => measured.usage.used,
+            None => pool.image().metadata().map_or(0, |image| image.blocks() * 512),
+        };
+        Ok(CeilingUse { used, limit })
+    }
+
     /// Divides the disk's free space among the pools, and returns the pools that are full. Performs blocking I/O.
     pub(crate) fn balance_pools(&self) -> Vec<FullPool> {
         let _balancing = locked(&self.locks.balancing);

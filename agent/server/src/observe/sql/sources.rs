@@ -11,7 +11,7 @@ use std::{
 use agent_member::peers::{AskError, Peers};
 use history::History;
 use host::sync::locked;
-use model::ids::NodeId;
+use model::ids::{NodeId, Principal};
 use query::{message::NextPage, tables::Table};
 use tokio::{task::JoinSet, time::timeout};
 use wire::{
@@ -55,18 +55,23 @@ pub(super) struct Sources<'a> {
     queries: &'a Queries,
     /// The owners whose jobs the user may see, or `None` for all owners.
     owners: Option<BTreeSet<String>>,
+    /// See [`PageRequest::hidden_before`].
+    hidden_before: BTreeMap<String, u64>,
     fetcher: Arc<Fetcher>,
     /// The files, and the full nodes that responded. Filled in by the first scan.
     known: Option<(Vec<Source>, BTreeSet<NodeId>)>,
 }
 
 impl<'a> Sources<'a> {
-    pub(super) fn new(queries: &'a Queries, owners: Option<BTreeSet<String>>) -> Sources<'a> {
+    pub(super) fn new(queries: &'a Queries, reader: &Principal) -> Sources<'a> {
+        let ledger = queries.cell.state();
+        let owners = ledger.readable_owners(reader);
+        let hidden_before = ledger.events_hidden_before(reader);
         let peers = queries.cell.peers.clone();
         let history = queries.journal.history().clone();
         let fetcher =
             Arc::new(Fetcher { peers, history, missing: Mutex::default(), silent: Mutex::default() });
-        Sources { queries, owners, fetcher, known: None }
+        Sources { queries, owners, hidden_before, fetcher, known: None }
     }
 
     /// Returns the sorted names of the nodes whose data may be missing.
@@ -104,7 +109,13 @@ impl<'a> Sources<'a> {
                 nodes.iter().map(|node| Source { number: 0, file: None, holders: vec![*node] }).collect()
             }
         };
-        let request = PageRequest { scan, owners: self.owners.clone(), file: None, from: None };
+        let request = PageRequest {
+            scan,
+            owners: self.owners.clone(),
+            hidden_before: self.hidden_before.clone(),
+            file: None,
+            from: None,
+        };
         Some(OpenScan { fetcher: self.fetcher.clone(), request, waiting, fetching: JoinSet::new() })
     }
 }
