@@ -265,14 +265,18 @@ impl Bundle {
     pub fn layer_link(&self) -> PathBuf {
         self.dir.join("layer")
     }
-    fn layer(&self) -> PathBuf {
+    /// The directory with `upper` and `work`.
+    pub fn layer(&self) -> PathBuf {
         fs::read_link(self.layer_link()).unwrap_or_else(|_| self.dir.clone())
     }
     /// Puts the writable layer of a new bundle into the directory `layer`, which then belongs to the bundle.
-    pub fn place_layer(&self, layer: &Path) -> io::Result<()> {
+    /// `limit` is called while that directory is still empty.
+    pub fn place_layer(&self, layer: &Path, limit: impl FnOnce()) -> io::Result<()> {
         crate::delete_tree::delete(layer)?;
         fs::remove_dir(self.upper())?;
         std::os::unix::fs::symlink(layer, self.layer_link())?;
+        fs::DirBuilder::new().recursive(true).mode(0o755).create(layer)?;
+        limit();
         fs::DirBuilder::new().recursive(true).mode(0o755).create(self.upper())
     }
     /// Deletes the directory and the writable layer.

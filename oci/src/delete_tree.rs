@@ -15,6 +15,7 @@ use nix::errno::Errno;
 use nix::fcntl::{OFlag, renameat};
 use nix::sys::stat::{Mode, mkdirat};
 use nix::unistd::{UnlinkatFlags, unlinkat};
+use oci_image::project_id::ProjectId;
 
 const OPEN: OFlag = OFlag::O_RDONLY.union(OFlag::O_DIRECTORY).union(OFlag::O_CLOEXEC);
 /// Directories up to this depth are deleted in place. Enough for what the kernel leaves in overlayfs's `work`.
@@ -93,7 +94,17 @@ impl Heap {
             none => none.insert(new_directory(self.top)?),
         };
         self.count += 1;
-        Ok(renameat(Some(parent), name, Some(dir.as_raw_fd()), self.count.to_string().as_str())?)
+        let number = self.count.to_string();
+        let heap: &Dir = dir;
+        let rename = || renameat(Some(parent), name, Some(heap.as_raw_fd()), number.as_str());
+        match rename() {
+            // The tree contains several quota projects.
+            Err(Errno::EXDEV) => {
+                ProjectId { is_inherited: false, ..ProjectId::of(heap)? }.assign(heap)?;
+                Ok(rename()?)
+            }
+            other => Ok(other?),
+        }
     }
 }
 

@@ -3,7 +3,9 @@
 //! `FS_IOC_FSSETXATTR`.
 //!
 //! Everything created in a directory with a project belongs to that project. Writes beyond the limit fail with
-//! `EDQUOT`.
+//! `EDQUOT`, or with `ENOSPC` on XFS. [`project`] uses the same mechanism for pools and for volumes with a size.
+
+pub mod project;
 
 use std::{
     fs::{self, File},
@@ -13,7 +15,10 @@ use std::{
     sync::atomic::{AtomicU32, Ordering},
 };
 
-use oci_image::os::{done, now_ms, tolerate};
+use oci_image::{
+    os::{done, now_ms, tolerate},
+    project_id::ProjectId,
+};
 
 use crate::bundle::Bundle;
 
@@ -25,7 +30,7 @@ pub struct Quotas {
     next: AtomicU32,
 }
 
-/// The first project id that covey uses. Administrators number their projects from 1.
+/// The first project id for writable layers outside of pools. Administrators number their projects from 1.
 const FIRST_PROJECT: u32 = 1 << 30;
 /// An upper bound on container starts per second, averaged over years.
 const PROJECTS_PER_SECOND: u64 = 8;
@@ -38,23 +43,6 @@ const PROJECTS: u32 = 2;
 const ENFORCED: u16 = 1 << 5;
 /// The unit of limits, in bytes.
 const BLOCK: u64 = 1024;
-/// `FS_XFLAG_PROJINHERIT`: new files below inherit the project.
-const INHERIT: u32 = 0x200;
-
-/// The kernel's `struct fsxattr`.
-#[repr(C)]
-#[derive(Default)]
-struct Attributes {
-    flags: u32,
-    extent_size: u32,
-    extents: u32,
-    project: u32,
-    cow_extent_size: u32,
-    pad: [u8; 8],
-}
-
-const GET_ATTRIBUTES: libc::Ioctl = 0x801c_581f_u32 as libc::Ioctl;
-const SET_ATTRIBUTES: libc::Ioctl = 0x401c_5820;
 
 /// The kernel's `struct fs_quota_stat`; only the fields in use have names.
 #[repr(C, align(8))]
@@ -101,14 +89,7 @@ impl Quotas {
 }
 
 fn set_project(dir: &File, project: u32) -> io::Result<()> {
-    let mut attributes = Attributes::default();
-    // SAFETY: the structure matches the kernel's, and outlives both calls.
-    unsafe {
-        done(libc::ioctl(dir.as_raw_fd(), GET_ATTRIBUTES, &raw mut attributes))?;
-        attributes.project = project;
-        attributes.flags |= INHERIT;
-        done(libc::ioctl(dir.as_raw_fd(), SET_ATTRIBUTES, &raw const attributes))
-    }
+    ProjectId { id: project, is_inherited: true }.assign(dir)
 }
 
 /// `quotactl_fd`, since Linux 5.14: unlike quotactl(2) it needs no device path.
@@ -127,7 +108,7 @@ mod tests {
     fn file_systems_without_quotas_are_detected() {
         assert!(Quotas::detect(Path::new("/proc")).is_none());
         assert!(Quotas::detect(Path::new("/nowhere")).is_none());
-        assert_eq!((size_of::<Attributes>(), size_of::<State>()), (28, 128));
+        assert_eq!(size_of::<State>(), 128);
     }
 
     #[test]

@@ -1,15 +1,18 @@
-//! Directories whose bytes and inodes the kernel limits: each is an ext4 file system in a file.
+//! Directories whose bytes and inodes the kernel limits. Each is a project if its file system enforces project quotas,
+//! and otherwise an ext4 file system in a file. A directory that has such an image keeps it.
 //!
 //! ```text
 //! NAME               the mount point
 //! .NAME.ext4         the image; once it exists, the directory's data is in it
 //! .NAME.unfinished   the image while it is created, mounted on .NAME.filling
 //! .NAME.growing      exists while the file system may be smaller than the image
+//! .NAME.copy         a project while it is filled with the files of NAME
 //! .NAME.empty        exists until a shim has filled the new volume from its container image
 //! ```
 //!
 //! Containers never see an image or a loop device, so the kernel parses only what it has written itself.
 
+mod as_project;
 mod loop_device;
 
 use std::{
@@ -34,10 +37,14 @@ use oci_image::{
     os::{done, fd_path, if_found, unescaped},
 };
 
-use crate::delete_tree;
+use crate::{
+    delete_tree,
+    quota::{Quotas, project::Project},
+};
 
 /// The smallest image. Its journal takes 4 MiB.
 const MIN_BYTES: u64 = 16 << 20;
+const COPY_SUFFIX: &str = "copy";
 const BLOCK_BYTES: u64 = 4096;
 /// A new image reads as zeros, so neither its inode tables nor its journal need to be written.
 const FORMAT_OPTIONS: &str = "-q -F -b 4096 -m 0 -i 8192 -I 256 -O ^resize_inode \
@@ -47,16 +54,16 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const EXT4_IOC_RESIZE_FS: libc::Ioctl = 0x4008_6610;
 
-/// When an image takes space on the file system that contains it.
+/// When a directory takes space on the file system that contains it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Space {
-    /// As files are written. Deleting them returns the space.
+    /// As files are written. Deleting them returns the space. Such a directory is a pool, and can contain others.
     OnDemand,
     /// In advance.
     Reserved,
 }
 
-/// A directory that has, or can get, a file system of its own.
+/// A directory that has, or can get, a limit of its own.
 #[derive(Debug, Clone)]
 pub struct SizedDir {
     path: PathBuf,
@@ -95,6 +102,16 @@ impl SizedDir {
         self.image().exists()
     }
 
+    /// The directory's project, if it is limited by one.
+    pub fn project(&self) -> Option<Project> {
+        if self.has_image() { None } else { Project::at(&self.path) }
+    }
+
+    /// Whether the directory has a limit of either kind.
+    pub fn is_limited(&self) -> bool {
+        self.has_image() || self.project().is_some()
+    }
+
     /// Whether the directory has data that cannot be seen, because its image is not mounted.
     pub fn is_offline(&self) -> bool {
         self.has_image() && !self.is_mount_point()
@@ -111,7 +128,7 @@ impl SizedDir {
         self.path.parent().unwrap_or(&self.path)
     }
 
-    /// Creates and mounts the file system. Files that the directory already has are moved into it, and the file system
+    /// Limits the directory. It keeps the files that it already has, and the limit
     /// is made larger than `bytes` if they need that. Nothing may use the directory meanwhile.
     pub fn create(&self, bytes: u64) -> io::Result<()> {
         if self.image().try_exists()? || !mounts_below(&self.path)?.is_empty() {
@@ -121,6 +138,13 @@ impl SizedDir {
             )));
         }
         self.delete_unfinished()?;
+        match Quotas::detect(self.parent()) {
+            Some(_) => self.create_project(bytes),
+            None => self.create_image(bytes),
+        }
+    }
+
+    fn create_image(&self, bytes: u64) -> io::Result<()> {
         let old = if_found(File::open(&self.path))?;
         if let Err(error) = self.build_image(bytes, old.is_some()) {
             // The next attempt deletes whatever remains.
@@ -146,7 +170,7 @@ impl SizedDir {
         let used = disk::used(&[&self.path]);
         self.check_room(used)?;
         let path = self.beside("unfinished");
-        let bytes = image_bytes(bytes.max(used + used / 6 + MIN_BYTES / 2));
+        let bytes = image_bytes(bytes.max(bytes_to_hold(used)));
         let image = File::options().write(true).create_new(true).mode(0o600).open(&path)?;
         image.set_len(bytes)?;
         run(program("mkfs.ext4").args(FORMAT_OPTIONS.split_whitespace()).arg(&path), 0)?;
@@ -167,6 +191,7 @@ impl SizedDir {
         let filling = self.beside("filling");
         unmount_below(&filling)?;
         if_found(fs::remove_dir(filling))?;
+        delete_tree::delete(&self.beside(COPY_SUFFIX))?;
         if_found(fs::remove_file(self.beside("unfinished"))).map(drop)
     }
 
@@ -221,15 +246,22 @@ impl SizedDir {
         Ok(())
     }
 
-    /// Whether the file system has to grow to have `bytes`.
+    /// Whether the directory has to grow to have `bytes`. A pool that is a project has no size apart from its limit.
     pub fn is_smaller_than(&self, bytes: u64) -> bool {
+        if let Some(project) = self.project() {
+            return self.space == Space::Reserved
+                && project.size().is_ok_and(|size| size < image_bytes(bytes));
+        }
         self.beside("growing").exists()
             || self.image().metadata().is_ok_and(|image| image.len() < image_bytes(bytes))
     }
 
-    /// Grows the mounted file system. Fails with `PermissionDenied` if the process lacks `CAP_SYS_RESOURCE`.
+    /// Grows the directory while it is in use. An image fails with `PermissionDenied` if the process lacks `CAP_SYS_RESOURCE`.
     /// [`SizedDir::finish_growing`] can then do the rest.
     pub fn grow(&self, bytes: u64) -> io::Result<()> {
+        if let Some(project) = self.project() {
+            return project.resize(&self.path, image_bytes(bytes));
+        }
         let root = File::open(&self.path)?;
         if root.metadata()?.dev() == self.parent().metadata()?.dev() {
             return Err(io::Error::other("the file system is not mounted"));
@@ -315,6 +347,11 @@ fn mounts_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
     points.dedup();
     points.reverse();
     Ok(points)
+}
+
+/// The size that files of `used` bytes need, with room for a file system's own data.
+fn bytes_to_hold(used: u64) -> u64 {
+    used + used / 6 + MIN_BYTES / 2
 }
 
 fn image_bytes(bytes: u64) -> u64 {

@@ -11,4 +11,5 @@ mod nfs;
 mod package;
 mod scenarios;
 mod stock_images;
+mod tenant_pools;
 mod vm;

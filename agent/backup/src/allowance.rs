@@ -10,6 +10,8 @@ pub struct Allowance {
     /// The directory with the owner's repositories, relative to the store.
     pub directory: String,
     pub bytes: u64,
+    /// The limit on the copies that a backup stages on the local disk.
+    pub stage_bytes: Option<u64>,
 }
 
 /// Creates a backup, and stops before the first write that would exceed the allowance.

@@ -235,7 +235,8 @@ fn cut(
     parent: &Parent,
     writers: &mut dyn Writers,
 ) -> Result<Cut> {
-    let mut stage = Stage::new(save.stage.clone());
+    let max_bytes = save.allowance.as_ref().and_then(|allowance| allowance.stage_bytes);
+    let mut stage = Stage::new(save.stage.clone(), max_bytes.unwrap_or(u64::MAX));
     let mut longest_pause = None;
     for attempt in 1..=MAX_PAUSES {
         for _ in 0..MAX_PASSES {

@@ -6,8 +6,12 @@ use std::{
     fs::{self, File},
     io::{self, ErrorKind},
     ops::Range,
-    os::{fd::AsRawFd as _, unix::fs::FileExt as _},
+    os::{
+        fd::AsRawFd as _,
+        unix::fs::{FileExt as _, MetadataExt as _},
+    },
     path::PathBuf,
+    sync::atomic::{AtomicU64, Ordering},
     thread::available_parallelism,
     time::Duration,
 };
@@ -35,11 +39,14 @@ pub(crate) struct Stage {
     /// For each copy, the stamp that the original has while the two are identical. With `None`, their content
     /// must be compared.
     copies: HashMap<FileId, Option<Stamp>>,
+    /// The data in all copies.
+    bytes: AtomicU64,
+    max_bytes: u64,
 }
 
 impl Stage {
-    pub(crate) fn new(dir: PathBuf) -> Stage {
-        Stage { dir, copies: HashMap::new() }
+    pub(crate) fn new(dir: PathBuf, max_bytes: u64) -> Stage {
+        Stage { dir, copies: HashMap::new(), bytes: AtomicU64::new(0), max_bytes }
     }
 
     pub(crate) fn path(&self, id: FileId) -> PathBuf {
@@ -60,8 +67,12 @@ impl Stage {
     pub(crate) fn retain(&mut self, files: &[&Entry]) {
         let wanted: HashSet<FileId> = files.iter().map(|file| file.id).collect();
         for id in self.copies.keys().filter(|id| !wanted.contains(id)) {
+            let freed = self.path(*id).metadata().map_or(0, |copy| copy.blocks() * 512);
             // A leftover copy only wastes space until the agent deletes the staging directory.
-            let _ = fs::remove_file(self.path(*id));
+            if fs::remove_file(self.path(*id)).is_ok() {
+                let bytes = self.bytes.get_mut();
+                *bytes = bytes.saturating_sub(freed);
+            }
         }
         self.copies.retain(|id, _| wanted.contains(id));
     }
@@ -132,9 +143,29 @@ impl Stage {
             if !is_empty {
                 copy.read_exact_at(old, offset)?;
             }
+            self.charge(new, old)?;
             written += write_differences(&copy, offset, new, old)?;
         }
         Ok(written)
+    }
+
+    /// Counts the holes of a copy that `new` is about to fill. The size of the source is no bound, because a task can
+    /// keep moving its data ahead of the copy in a huge sparse file.
+    fn charge(&self, new: &[u8], old: &[u8]) -> io::Result<()> {
+        static HOLE: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
+        let mut more = 0;
+        for (new, old) in new.chunks(PAGE_BYTES).zip(old.chunks(PAGE_BYTES)) {
+            if HOLE.starts_with(old) && new != old {
+                more += new.len() as u64;
+            }
+        }
+        if self.bytes.fetch_add(more, Ordering::Relaxed) + more <= self.max_bytes {
+            return Ok(());
+        }
+        Err(io::Error::other(format!(
+            "the local copies of changing files exceed the owner's disk limit of {} MiB; try again when the task writes less",
+            self.max_bytes >> 20
+        )))
     }
 }
 
@@ -165,4 +196,30 @@ pub(crate) fn write_differences(file: &File, offset: u64, new: &[u8], old: &[u8]
         at = end_of(at);
     }
     Ok(written)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn data_that_moves_through_a_sparse_file_cannot_grow_the_stage_beyond_its_limit() {
+        let volumes = tempfile::tempdir().unwrap();
+        let copies = tempfile::tempdir().unwrap();
+        fs::create_dir(volumes.path().join("v")).unwrap();
+        let file = File::create(volumes.path().join("v/file")).unwrap();
+        let source = Source::open(volumes.path()).unwrap();
+        let mut stage = Stage::new(copies.path().into(), 2 * PAGE_BYTES as u64);
+        let mut fits = |page: u64, byte: u8| {
+            file.set_len(0).unwrap();
+            file.write_all_at(&[byte; PAGE_BYTES], page * PAGE_BYTES as u64).unwrap();
+            let entries = source.list().unwrap();
+            let files: Vec<&Entry> = entries.iter().filter(|entry| entry.path.ends_with("file")).collect();
+            stage.update(&source, &files, None).is_ok()
+        };
+        assert!((1..5).all(|byte| fits(0, byte)), "overwriting takes no more space");
+        assert!(fits(1, 1));
+        assert!(!fits(2, 1));
+    }
 }

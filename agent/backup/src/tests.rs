@@ -135,7 +135,11 @@ fn the_backups_of_all_jobs_of_a_tenant_share_one_allowance() {
             keep: Some(2),
             max_pause_ms: 60_000,
             left_out: Vec::new(),
-            allowance: Some(Allowance { directory: format!("volumes/{owner}"), bytes: 1 << 20 }),
+            allowance: Some(Allowance {
+                directory: format!("volumes/{owner}"),
+                bytes: 1 << 20,
+                stage_bytes: None,
+            }),
         });
         let request =
             Request { store: store(site.dir.path()), repository: format!("volumes/{owner}/{job}/0"), work };

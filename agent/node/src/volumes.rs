@@ -6,7 +6,7 @@
 //!                            /.used     the generation of the newest copy that mounted a volume
 //! ```
 //! The path has the job's name, not its uid, so that a job that is stopped and run again finds its data. Only a user's command
-//! deletes a volume. A tenant's directory is a file system of its own (`pools`), and so is a volume with a size (`sizes`).
+//! deletes a volume. A tenant's directory has a limit of its own (`pools`), and so has a volume with a size (`sizes`).
 
 pub mod anonymous;
 mod copies;
@@ -67,6 +67,7 @@ const LAST_USE_FILE: &str = ".used";
 pub struct Volumes {
     root: PathBuf,
     changed: Arc<Notify>,
+    pool_created: Arc<Notify>,
     /// Held while a run starts to use volumes, and while volumes are removed. Each owner has a lock.
     starts: Arc<PerKey<tokio::sync::Mutex<()>>>,
     /// The last measured size in bytes of each index directory.
@@ -88,6 +89,7 @@ impl Volumes {
         Volumes {
             root,
             changed: Arc::default(),
+            pool_created: Arc::default(),
             starts: Arc::default(),
             sizes: Arc::default(),
             locks: Arc::default(),

@@ -19,4 +19,5 @@ pub mod manifest;
 pub mod os;
 mod platform;
 pub mod processor;
+pub mod project_id;
 pub mod reference;

@@ -244,11 +244,11 @@ fn mount_rootfs(bundle: &Bundle, config: &BundleConfig) -> Result<(), Failure> {
     let target = Path::new(mounts::ROOTFS);
     let mount =
         || rootfs::mount(&config.layers, &bundle.upper(), &bundle.work(), target, config.idmap.as_ref());
-    let mounted = match config.project {
-        None => mount(),
+    let mounted = match config.project.is_some() || bundle.layer_link().is_symlink() {
+        false => mount(),
         // Overlayfs writes with the capabilities of the process that mounted it. CAP_SYS_RESOURCE would ignore the
         // quota.
-        Some(_) => {
+        true => {
             capability::without(capability::SYS_RESOURCE, mount).step("enforce the container's disk limit")?
         }
     };

@@ -19,6 +19,7 @@ use oci_image::os::{fd_path, if_found};
 
 use super::{
     binds::Owner,
+    capability,
     container_root::ContainerRoot,
     start::{Step as _, failed},
 };
@@ -48,7 +49,7 @@ pub(super) fn fill(
     {
         return Err(failed(what(), format!("the file system of {} is not mounted", dir.display()), ""));
     }
-    // A new volume with a size is a mount point already, so it is filled in place while this marker exists.
+    // A new volume with a size has its directory already, so it is filled in place while this marker exists.
     let marker = SizedDir::at(volume, Space::Reserved).empty_marker();
     let is_filled = || volume.is_dir() && !marker.exists();
     if is_filled() {
@@ -70,7 +71,7 @@ pub(super) fn fill(
         image => image.step(what())?,
     };
     let fresh = parent.join(format!(".{}.new", name.to_string_lossy()));
-    let make = || {
+    let make = || -> io::Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
         // Containers that share the volume may start at the same time.
         let parent = File::open(parent)?;
@@ -104,7 +105,9 @@ pub(super) fn fill(
         }
         parent.sync_all()
     };
-    make().map_err(|e| failed(what(), e, "check the free space of the node's data directory"))
+    // With this capability, the copy would ignore project quotas.
+    let made = capability::without(capability::SYS_RESOURCE, make).step(what())?;
+    made.map_err(|e| failed(what(), e, "check the free space of the node's data directory"))
 }
 
 /// Opens `subpath` in a volume, and creates it as a directory if it is missing. Symbolic links are resolved as if the

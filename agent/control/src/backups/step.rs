@@ -279,7 +279,14 @@ impl LocalStep {
         let default = model::ceilings::default_backup_bytes(store_bytes.filter(|bytes| *bytes > 0));
         // The path of a repository ends with the job and the index.
         let directory = repository(&self.index).rsplitn(3, '/').last().unwrap_or_default().to_owned();
-        Ok(Some(backup::Allowance { directory, bytes: ceilings.backup_bytes.unwrap_or(default) }))
+        let volumes = self.backups.volumes.clone();
+        let owner = self.index.job.owner.clone();
+        let stage_bytes = blocking(move || Ok(volumes.pool_capacity(&owner))).await?;
+        Ok(Some(backup::Allowance {
+            directory,
+            bytes: ceilings.backup_bytes.unwrap_or(default),
+            stage_bytes,
+        }))
     }
 
     /// Runs `before_backup`, if the task runs.

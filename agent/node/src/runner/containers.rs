@@ -16,7 +16,7 @@ use oci::{
     bundle::{Bundle, bundles_in},
     cgroup::{self, Tree},
     container::{self, ForkServer, LiveRun},
-    quota::Quotas,
+    quota::{Quotas, project::retire},
 };
 use oci_network::{NamespacePool, Networks};
 use tokio::{sync::Notify, task::spawn_blocking};
@@ -111,6 +111,7 @@ impl Containers {
                 // name.
                 self.tree.kill(&name).and_then(|()| self.tree.remove(&name)).map_err(|e| e.to_string())?;
             }
+            let layer = bundle.layer();
             // If the files cannot be retained, they are deleted, so that the removal does not wait. If disk
             // space is low, no files are retained.
             if !is_disk_short(&self.bundles)
@@ -118,6 +119,9 @@ impl Containers {
                 && let Err(error) = self.storage.retained.retain(run, &bundle)
             {
                 tracing::warn!("{run}: {error}");
+            }
+            if let Err(error) = retire(&layer) {
+                tracing::warn!("{run}: cannot return its unused disk space to its pool: {error}");
             }
             container::remove(&bundle).map_err(|e| e.to_string())?;
             if let Some(project) = config.and_then(|config| config.project)

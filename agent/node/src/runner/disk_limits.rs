@@ -10,14 +10,14 @@ use std::{
 use agent_core::event::{RunId, StartRun};
 use agent_member::journal::Journal;
 use host::ticks::tick;
-use model::job::container::Source;
-use oci::{bundle::Bundle, container::delete_tree};
+use model::{job::container::Source, task::TaskSpec};
+use oci::{bundle::Bundle, container::delete_tree, quota::project::Project};
 use oci_image::os::if_found;
 use tokio::task::spawn_blocking;
 
 use super::{
     Containers,
-    prepare::{Failure, transient},
+    prepare::{Failure, layer_quota, transient},
 };
 use crate::{machine::is_disk_full, volumes::Hold};
 
@@ -43,8 +43,14 @@ impl Containers {
             |error: io::Error| transient(format!("cannot provide the disk space of {owner}: {error}"));
         let hold = volumes.provide_pool(owner, ceilings, &self.bundles).map_err(failed)?;
         if ceilings.is_some() {
-            if is_disk_full(volumes.pool(owner).path()) {
+            let pool = volumes.pool(owner);
+            if is_disk_full(pool.path()) {
                 self.delete_ended_layers(owner).map_err(failed)?;
+                volumes.balance_pools();
+                // A project's limit would not stop the directories that the agent creates for the run.
+                if pool.project().is_some() && is_disk_full(pool.path()) {
+                    return Err(failed(io::ErrorKind::QuotaExceeded.into()));
+                }
             }
             let dir = volumes.anonymous_dir(owner);
             for copy in [start.run.copy()].into_iter().chain(start.alloc.map(|(alloc, _)| alloc)) {
@@ -76,15 +82,41 @@ impl Containers {
     /// Creates the writable layer of a new bundle in its owner's pool.
     pub(super) fn create_pooled_layer(&self, start: &StartRun, bundle: &Bundle) -> Result<(), Failure> {
         let layer = self.storage.volumes.layers_dir(&start.spec.job.owner).join(start.run.to_string());
+        let limit = || {
+            if let Some(bytes) = layer_quota(&start.spec)
+                && self.storage.volumes.pool(&start.spec.job.owner).project().is_some()
+                && let Err(error) = Project::create_sized(&layer, bytes)
+            {
+                tracing::debug!("{}: its layer shares the pool's limit, and is measured: {error}", start.run);
+            }
+        };
         bundle
-            .place_layer(&layer)
+            .place_layer(&layer, limit)
             .map_err(|error| transient(format!("cannot create the writable layer: {error}")))
+    }
+
+    /// Applies a changed `disk` to a writable layer that has a project. `unpooled` is the project in the bundle's configuration.
+    pub(super) fn resize_layer(
+        &self,
+        bundle: &Bundle,
+        unpooled: Option<u32>,
+        spec: &TaskSpec,
+    ) -> io::Result<()> {
+        let layer = bundle.layer();
+        if let Some(project) = Project::at(&layer) {
+            // A project without a limit would escape its pool, so the layer keeps its size if `disk` is removed.
+            return layer_quota(spec).map_or(Ok(()), |bytes| project.resize(&layer, bytes));
+        }
+        match (&self.quotas, unpooled) {
+            (Some(quotas), Some(project)) => quotas.set_limit(project, layer_quota(spec)),
+            _ => Ok(()),
+        }
     }
 
     /// Names a full pool as the cause of a failed start.
     pub(super) fn blame_full_pool(&self, owner: &str, why: &str) -> Option<Failure> {
         let pool = self.storage.volumes.pool(owner);
-        (pool.has_image() && is_disk_full(pool.path()))
+        (pool.is_limited() && is_disk_full(pool.path()))
             .then(|| transient(format!("{owner} has no disk space left on this node: {why}")))
     }
 
@@ -108,6 +140,7 @@ impl Containers {
     /// Divides the disk among the pools, and reports those that are full. Runs as long as the agent.
     pub(crate) async fn balance_pools(self: Arc<Self>, journal: Journal) {
         loop {
+            self.storage.volumes.wait_for_pool().await;
             tick(MAINTENANCE_INTERVAL).await;
             let volumes = self.storage.volumes.clone();
             for full in spawn_blocking(move || volumes.balance_pools()).await.unwrap_or_default() {
@@ -121,6 +154,7 @@ impl Containers {
     /// balancing. Runs as long as the agent.
     pub(crate) async fn maintain_pools(self: Arc<Self>, journal: Journal) {
         loop {
+            self.storage.volumes.wait_for_pool().await;
             tick(MAINTENANCE_INTERVAL).await;
             let containers = self.clone();
             let round = spawn_blocking(move || {

@@ -50,9 +50,7 @@ impl Runner {
                 }
                 // As at the start, a quota error is not fatal: the disk usage is measured instead, and the
                 // other limits have changed.
-                if let (Some(quotas), Some(project)) = (&containers.quotas, config.project)
-                    && let Err(error) = quotas.set_limit(project, prepare::layer_quota(&to))
-                {
+                if let Err(error) = containers.resize_layer(&bundle, config.project, &to) {
                     tracing::warn!("{run}: its quota cannot be changed: {error}");
                 }
                 if let Err(error) = bundle.change_limits(&cgroup, &to_limits) {

@@ -1,18 +1,18 @@
-//! Pools: a file system for each tenant, which holds everything that their tasks write on this node. These
+//! Pools: a limited directory for each tenant, which holds everything that their tasks write on this node. These
 //! operations perform blocking I/O.
 //!
 //! ```text
-//! DIR/volumes/.OWNER.ext4            the pool's sparse image
+//! DIR/volumes/.OWNER.ext4            the pool's sparse image, unless the pool is a project
 //!            /.OWNER.ceiling         its limit in bytes
 //!            /.OWNER.list            its volumes, for reports while it cannot be mounted
-//!            /OWNER                  its mount point, with the named volumes
+//!            /OWNER                  its directory, with the named volumes
 //!            /OWNER/.layers/RUN      a writable layer; the run's bundle links to it
 //!            /OWNER/.anonymous/COPY  anonymous and shared volumes; DIR/anonymous links to them
 //!            /OWNER/.work/NAME       an incomplete restore or move
-//!            /OWNER/.ballast         see `ballast`
+//!            /OWNER/.ballast         see `balance`
 //! ```
 
-mod ballast;
+mod balance;
 
 use std::{
     fs, io,
@@ -25,6 +25,7 @@ use host::private_files;
 use model::{ceilings::NodeCeilings, ids::JobKey};
 use oci::sized_dir::{SizedDir, Space, unmount_below};
 use oci_image::{disk, os::if_found};
+use tokio::task::spawn_blocking;
 
 use super::{
     Hold, Volumes, VolumesByJob,
@@ -51,7 +52,17 @@ impl Volumes {
     /// The owners who have a pool on this node.
     pub(crate) fn pool_owners(&self) -> Vec<String> {
         let owners = subdirectories(&self.root).into_iter().filter_map(|(name, _)| decode_component(&name));
-        owners.filter(|owner| self.pool(owner).has_image()).collect()
+        owners.filter(|owner| self.pool(owner).is_limited()).collect()
+    }
+
+    /// Returns once this node has a pool. It uses no timer, so that an idle agent without tenants stays asleep.
+    pub(crate) async fn wait_for_pool(&self) {
+        // Subscribe first, because a pool may be created during the search.
+        let created = self.pool_created.notified();
+        let volumes = self.clone();
+        if spawn_blocking(move || volumes.pool_owners().is_empty()).await.unwrap_or_default() {
+            created.await;
+        }
     }
 
     pub(crate) fn layers_dir(&self, owner: &str) -> PathBuf {
@@ -65,7 +76,7 @@ impl Volumes {
     /// The scratch directory for volumes that are restored or moved here. The caller must hold the pool.
     pub fn arrival_dir(&self, job: &JobKey, repository: &str) -> PathBuf {
         let pool = self.pool(&job.owner);
-        match pool.has_image() {
+        match pool.is_limited() {
             true => pool.path().join(WORK_DIR).join(repository.replace('/', ".")),
             false => self.work_dir(repository),
         }
@@ -85,9 +96,12 @@ impl Volumes {
         let _setup = self.locks.exclusive(&pool.image(), SETUP_TIMEOUT)?;
         private_files::create_directory(&self.root)?;
         let bytes = self.ceiling_bytes(ceilings)?;
-        let is_new = !pool.has_image();
+        let is_new = !pool.is_limited();
         if is_new {
-            self.create_pool(&pool, bytes, bundles)?;
+            let created = self.create_pool(&pool, bytes, bundles);
+            // The pool may exist even after an error.
+            self.pool_created.notify_waiters();
+            created?;
         }
         self.mount(&pool)?;
         if is_new || ceiling_of(&pool) != Some(bytes) || pool.is_smaller_than(bytes) {
@@ -153,19 +167,21 @@ impl Volumes {
         let mut has_ballast = false;
         for entry in fs::read_dir(pool.path())? {
             let entry = entry?;
-            if entry.file_name() == ballast::FILE {
+            if entry.file_name() == balance::BALLAST_FILE {
                 has_ballast = true;
             } else if fs::remove_dir(entry.path()).is_err() {
                 return Ok(());
             }
         }
-        if !has_ballast || pool.is_offline() {
+        if (pool.has_image() && !has_ballast) || pool.is_offline() {
             return Ok(());
         }
         if_found(fs::remove_file(pool.beside(LIST_SUFFIX)))?;
         if_found(fs::remove_file(pool.beside(CEILING_SUFFIX)))?;
         unmount_below(pool.path())?;
         pool.delete_image()?;
+        // The last report may have remembered volumes, and after the last pool no loop refreshes it.
+        self.request_report();
         fs::remove_dir(pool.path())
     }
 
@@ -182,7 +198,7 @@ impl Volumes {
             if pool.has_image() {
                 let file = pool.beside(LIST_SUFFIX);
                 let last: Option<VolumesByJob> = read_json(&file);
-                if !was_readable || pool.is_offline() || !dir.join(ballast::FILE).exists() {
+                if !was_readable || pool.is_offline() || !dir.join(balance::BALLAST_FILE).exists() {
                     found = last.unwrap_or(found);
                     // A lock is held only briefly, and the list may have changed.
                     self.is_list_stale.store(true, Ordering::Relaxed);
@@ -215,6 +231,21 @@ mod tests {
     use model::ids::Generation;
 
     use super::*;
+
+    #[tokio::test]
+    async fn the_loops_for_pools_wait_until_there_is_a_pool() {
+        let dir = tempfile::tempdir().unwrap();
+        let volumes = Volumes::new(dir.path().into());
+        let pool = volumes.pool("ann");
+        fs::create_dir(pool.path()).unwrap();
+        let mut waiting = std::pin::pin!(volumes.wait_for_pool());
+        assert!(tokio::time::timeout(Duration::from_millis(50), &mut waiting).await.is_err());
+
+        fs::write(pool.image(), "").unwrap();
+        volumes.pool_created.notify_waiters();
+        waiting.await;
+        volumes.wait_for_pool().await;
+    }
 
     #[test]
     fn the_volumes_of_a_pool_that_cannot_be_mounted_are_listed_but_never_used() {

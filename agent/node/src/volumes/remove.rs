@@ -8,6 +8,7 @@ use std::{
 use model::ids::JobKey;
 use oci::{
     container,
+    quota::project,
     sized_dir::{SizedDir, Space, unmount_images_below},
 };
 use tokio::sync::OwnedMutexGuard;
@@ -48,6 +49,7 @@ impl Volumes {
             let gone = home.join(format!(".{name}{DELETED_SUFFIX}"));
             container::delete_tree(&gone)?;
             unmount_images_below(&dir)?;
+            project::retire(&dir)?;
             fs::rename(&dir, &gone)?;
             SizedDir::at(dir, Space::Reserved).delete_image()?;
         }

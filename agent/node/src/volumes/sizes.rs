@@ -1,7 +1,7 @@
-//! Enforces the `size` of volumes. Such a volume is a file system of its own, whose image lies beside it. The
-//! image is therefore renamed with the index, and counts against the pool of a tenant.
+//! Enforces the `size` of volumes. Such a volume is a project, or a file system whose image lies beside it. Either
+//! way, its limit is renamed with the index, and counts against the pool of a tenant.
 //!
-//! A volume gets its image when a task starts. That includes a volume that was restored or moved as plain files.
+//! A volume gets its limit when a task starts. That includes a volume that was restored or moved as plain files.
 
 use std::{
     fs::File,
@@ -18,7 +18,7 @@ use oci::{
 
 use super::{Volumes, holds::sized_of_owner};
 
-/// The maximum number of volumes with a size in one pool. Each takes a loop device and a kernel thread.
+/// The maximum number of volumes with an image in one pool. Each takes a loop device and a kernel thread.
 const MAX_SIZED_PER_POOL: usize = 100;
 /// How long a start waits for others to release a directory that it must rebuild.
 pub(super) const EXCLUSIVE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,7 +38,7 @@ impl Volumes {
         self.mount(&volume)?;
         let Some(bytes) = size else { return Ok(()) };
         let index_dir = self.index_dir(job, index);
-        if volume.has_image() {
+        if volume.is_limited() {
             self.grow(&volume, bytes, &index_dir, bundles);
             return Ok(());
         }
@@ -68,7 +68,8 @@ impl Volumes {
             return;
         }
         let grown = dir.grow(bytes).or_else(|error| {
-            if error.kind() != ErrorKind::PermissionDenied || is_in_use(dir.path(), bundles) {
+            let needs_unmounting = dir.has_image() && error.kind() == ErrorKind::PermissionDenied;
+            if !needs_unmounting || is_in_use(dir.path(), bundles) {
                 return Err(error);
             }
             let _alone = self.locks.exclusive(lock, EXCLUSIVE_TIMEOUT)?;

@@ -1,8 +1,9 @@
 //! Keeps the free space of all pools together below the free space of the disk.
 //!
-//! The images are sparse, so their sizes may add up to more than the disk. Each pool therefore has a ballast: a file
-//! whose blocks are allocated but never written. It takes space in the pool and none on the disk. A tenant can use only
-//! the rest, however fast they write, and also while no agent runs. The ballast enforces a lowered ceiling too.
+//! The ceilings may add up to more than the disk. A pool that is a project then gets a lower limit. A pool in an image
+//! has a ballast: a file whose blocks are allocated but never written. It takes space in the pool and none on the disk.
+//! A tenant can use only the rest, however fast they write, and also while no agent runs. A lowered ceiling is enforced
+//! in the same way.
 
 use std::{
     fs::File,
@@ -19,14 +20,17 @@ use model::{
 use nix::{
     errno::Errno,
     fcntl::{FallocateFlags, fallocate},
-    sys::statvfs::fstatvfs,
+    sys::statvfs::{fstatvfs, statvfs},
 };
-use oci::sized_dir::SizedDir;
+use oci::{
+    quota::project::{Amount, Project, promised_outside_pools},
+    sized_dir::SizedDir,
+};
 use oci_image::disk;
 
 use super::{Volumes, ceiling_of};
 
-pub(super) const FILE: &str = ".ballast";
+pub(super) const BALLAST_FILE: &str = ".ballast";
 /// Tenants leave the disk's size divided by this free, up to `MAX_KEPT_FREE`.
 const KEPT_FREE_DIVISOR: u64 = 10;
 const MAX_KEPT_FREE: u64 = 4 << 30;
@@ -43,20 +47,22 @@ pub(crate) struct FullPool {
     pub(crate) limit: String,
 }
 
-/// The state of a pool. Amounts are in bytes, and `used` excludes the ballast.
+/// The bytes or the inodes of a pool. `used` excludes the ballast.
 #[derive(Debug, Clone, Copy, Default)]
 struct Usage {
     ceiling: u64,
     used: u64,
     free: u64,
     ballast: u64,
-    /// What the image takes on the disk. `used` is larger if the tenant has allocated blocks without writing them.
+    /// What the pool takes on the disk. `used` is larger if the tenant has allocated blocks without writing them.
     on_disk: u64,
-    inodes: u64,
-    free_inodes: u64,
 }
 
 impl Usage {
+    fn without_ballast(ceiling: u64, used: u64, on_disk: u64) -> Usage {
+        Usage { ceiling, used, free: ceiling.saturating_sub(used), ballast: 0, on_disk }
+    }
+
     /// The free space that the pool would have on an empty disk.
     fn wanted(&self) -> u64 {
         self.ceiling.saturating_sub(self.used).min(self.free + self.ballast)
@@ -79,15 +85,42 @@ fn fair_share(room: u64, pools: &[Usage]) -> u64 {
     u64::MAX
 }
 
+/// How the free space of a pool is adjusted.
+enum Control {
+    Ballast(File),
+    Quota(Project),
+}
+
 struct Measured {
     owner: String,
-    ballast: File,
+    control: Control,
     usage: Usage,
+    inodes: Usage,
 }
 
 impl Measured {
     fn new(owner: &str, pool: &SizedDir) -> io::Result<Measured> {
-        let ballast = private_files::open_file(&pool.path().join(FILE))?;
+        match pool.project() {
+            Some(project) => Measured::of_project(owner, pool, project),
+            None if pool.has_image() && !pool.is_offline() => Measured::of_image(owner, pool),
+            None => Err(io::Error::other("the pool is not available")),
+        }
+    }
+
+    fn of_project(owner: &str, pool: &SizedDir, project: Project) -> io::Result<Measured> {
+        let ceiling = ceiling_of(pool).ok_or_else(|| io::Error::other("the pool's ceiling is unknown"))?;
+        let ceiling = Amount::of_bytes(ceiling);
+        let now = project.pool_usage()?;
+        Ok(Measured {
+            owner: owner.to_owned(),
+            control: Control::Quota(project),
+            usage: Usage::without_ballast(ceiling.bytes, now.committed.bytes, now.written.bytes),
+            inodes: Usage::without_ballast(ceiling.inodes, now.committed.inodes, now.written.inodes),
+        })
+    }
+
+    fn of_image(owner: &str, pool: &SizedDir) -> io::Result<Measured> {
+        let ballast = private_files::open_file(&pool.path().join(BALLAST_FILE))?;
         let image = pool.image().metadata()?;
         let stat = fstatvfs(&ballast)?;
         let block = stat.fragment_size() as u64;
@@ -99,14 +132,30 @@ impl Measured {
             free: stat.blocks_available() as u64 * block,
             ballast: ballast_bytes,
             on_disk: image.blocks() * 512,
-            inodes: stat.files() as u64,
-            free_inodes: stat.files_available() as u64,
         };
-        Ok(Measured { owner: owner.to_owned(), ballast, usage })
+        let files = stat.files() as u64;
+        let inodes = Usage::without_ballast(files, files.saturating_sub(stat.files_available() as u64), 0);
+        Ok(Measured { owner: owner.to_owned(), control: Control::Ballast(ballast), usage, inodes })
+    }
+
+    /// An image has inodes of its own.
+    fn takes_inodes_of_disk(&self) -> bool {
+        matches!(self.control, Control::Quota(_))
+    }
+
+    /// Leaves the pool as much free space as its ceiling allows, but at most `share`.
+    fn limit(&self, share: Amount) -> io::Result<()> {
+        match &self.control {
+            Control::Ballast(ballast) => self.leave_free(ballast, self.usage.wanted().min(share.bytes)),
+            Control::Quota(project) => project.limit_pool(Amount {
+                bytes: self.usage.ceiling.min(self.usage.used.saturating_add(share.bytes)),
+                inodes: self.inodes.ceiling.min(self.inodes.used.saturating_add(share.inodes)),
+            }),
+        }
     }
 
     /// Resizes the ballast so that the pool has `free` bytes left.
-    fn leave_free(&self, free: u64) -> io::Result<()> {
+    fn leave_free(&self, ballast: &File, free: u64) -> io::Result<()> {
         let now = self.usage.ballast;
         let target = (now + self.usage.free).saturating_sub(free) / STEP_BYTES * STEP_BYTES;
         // Do not write to an idle pool for every small change of the disk's free space.
@@ -114,25 +163,26 @@ impl Measured {
             return Ok(());
         }
         if target < now {
-            return self.ballast.set_len(target);
+            return ballast.set_len(target);
         }
-        match fallocate(self.ballast.as_raw_fd(), FallocateFlags::empty(), now as i64, (target - now) as i64)
-        {
+        match fallocate(ballast.as_raw_fd(), FallocateFlags::empty(), now as i64, (target - now) as i64) {
             // The tenant has written meanwhile, and the ballast has taken what was left.
             Ok(()) | Err(Errno::ENOSPC) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 
-    fn fullness(&self, share: u64) -> Option<FullPool> {
+    fn fullness(&self, share: Amount) -> Option<FullPool> {
         let usage = &self.usage;
         let full = |resource, limit| Some(FullPool { owner: self.owner.clone(), resource, limit });
         if usage.wanted() < FULL_BYTES {
             full("disk space", format_amount(DISK, usage.ceiling))
-        } else if share < FULL_BYTES {
+        } else if share.bytes < FULL_BYTES {
             full("disk space", "the node's disk has no more room for tenants".to_owned())
-        } else if usage.free_inodes < FULL_INODES {
-            full("files", usage.inodes.to_string())
+        } else if self.inodes.free < FULL_INODES {
+            full("files", self.inodes.ceiling.to_string())
+        } else if self.takes_inodes_of_disk() && share.inodes < FULL_INODES {
+            full("files", "the node's disk has no more inodes for tenants".to_owned())
         } else {
             None
         }
@@ -168,23 +218,42 @@ impl Volumes {
             let pool = self.pool(&owner);
             let Ok(guard) = self.locks.of(pool.path()).try_read_owned() else { continue };
             guards.push(guard);
-            if pool.has_image() && !pool.is_offline() {
-                // This fails if the pool has become read-only, and then it cannot take more space.
-                pools.extend(Measured::new(&owner, &pool).ok());
-            }
+            // This fails if the pool is not mounted or has become read-only, and then it cannot take more space.
+            pools.extend(Measured::new(&owner, &pool).ok());
         }
+        let promised = promised_outside_pools(&self.root);
         // The disk is measured last, so that what is written meanwhile counts twice rather than not at all.
         let Some(size) = disk::size(&self.root) else { return Vec::new() };
         let Some(free) = disk::free(&self.root) else { return Vec::new() };
         let room = free.saturating_sub((size / KEPT_FREE_DIVISOR).min(MAX_KEPT_FREE));
         let usages: Vec<Usage> = pools.iter().map(|pool| pool.usage).collect();
-        let share = fair_share(room, &usages);
+        let share = Amount {
+            bytes: fair_share(room.saturating_sub(promised), &usages),
+            inodes: self.inode_share(&pools),
+        };
         for pool in &pools {
-            if let Err(error) = pool.leave_free(pool.usage.wanted().min(share)) {
+            if let Err(error) = pool.limit(share) {
                 tracing::debug!("cannot adjust the free disk space of {}: {error}", pool.owner);
             }
         }
         pools.iter().filter_map(|pool| pool.fullness(share)).collect()
+    }
+
+    /// Divides the disk's free inodes among the pools that are projects.
+    fn inode_share(&self, pools: &[Measured]) -> u64 {
+        let Ok(stat) = statvfs(&self.root) else { return u64::MAX };
+        let room = stat.files_available().saturating_sub(stat.files() / KEPT_FREE_DIVISOR);
+        let projects = pools.iter().filter(|pool| pool.takes_inodes_of_disk());
+        let usages: Vec<Usage> = projects.map(|pool| pool.inodes).collect();
+        fair_share(room, &usages)
+    }
+
+    /// The most data that an owner's pool can contain now, in bytes, or `None` if the owner has no pool. The caller
+    /// must hold the pool. Performs blocking I/O.
+    pub fn pool_capacity(&self, owner: &str) -> Option<u64> {
+        let pool = self.pool(owner);
+        let used = Measured::new(owner, &pool).map_or(0, |measured| measured.usage.used);
+        ceiling_of(&pool).map(|ceiling| ceiling.max(used))
     }
 }
 
