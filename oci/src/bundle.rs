@@ -265,6 +265,12 @@ impl Bundle {
     pub fn layer_link(&self) -> PathBuf {
         self.dir.join("layer")
     }
+    /// The directory that holds this run's layer beside those of other runs. Each tenant has a separate one.
+    pub fn layer_parent(&self) -> PathBuf {
+        let mut dir = self.layer();
+        dir.pop();
+        dir
+    }
     /// The directory with `upper` and `work`.
     pub fn layer(&self) -> PathBuf {
         fs::read_link(self.layer_link()).unwrap_or_else(|_| self.dir.clone())

@@ -128,6 +128,7 @@ fn the_backups_of_all_jobs_of_a_tenant_share_one_allowance() {
     let back_up = |owner: &str, job: &str| {
         let stage = tempfile::tempdir().unwrap();
         let work = Work::Save(Save {
+            owner_id: None,
             source: site.path("source"),
             stage: stage.path().into(),
             host: "n1".into(),

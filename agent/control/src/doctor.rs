@@ -232,6 +232,7 @@ pub(crate) async fn examine_with(
     let oom_killed = examiner.node.read(|core| core.oom_killed()).await.unwrap_or_default();
     let mut warnings = examiner.journal.warnings();
     warnings.extend(examiner.node.read(|core| core.busy_ports_warning()).await.flatten());
+    warnings.extend(examiner.node.read(|core| core.failed_writes_warning()).await.flatten());
     let min_free_disk = examiner.node.read(|core| core.min_free_disk()).await.flatten();
     let slow = examiner.node.read(|core| core.slow_part(clock::now().mono_ms)).await.flatten();
     let certificate = examiner.containers.bundles.parent().and_then(certificate_validity);

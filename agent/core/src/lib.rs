@@ -12,6 +12,7 @@
 
 pub mod addresses;
 pub mod alerts;
+pub mod backoff;
 pub mod cell;
 pub mod device;
 pub mod domains;

@@ -39,7 +39,7 @@ use model::{
     task::ResourcePressure,
     time::Now,
 };
-use wire::{AgentReport, PlacerCommand, ToAgent};
+use wire::{AgentReport, PlacerCommand, ToAgent, diagnosis::NodeWarning};
 
 use self::{
     resources::{
@@ -50,6 +50,7 @@ use self::{
 };
 use crate::{
     addresses::AddressBook,
+    backoff::Backoff,
     device::Device,
     event::{Action, Event, RunId, StoreChange, Ticket},
     record::{CopyId, Trial},
@@ -59,7 +60,7 @@ use crate::{
 pub(crate) use self::task::total_backoff_ms;
 pub use self::{resources::estimate::EstimatorConfig, shutdown::ShutdownProgress};
 
-/// Time until a failed write is retried.
+/// The first pause before a failed write is retried.
 const WRITE_RETRY_INTERVAL_MS: u64 = 1_000;
 
 /// What the core needs to know at the agent's start.
@@ -109,6 +110,8 @@ pub struct NodeCore {
     removed: bool,
     /// A session that opens once its promise is written.
     opening: Option<Opening>,
+    /// Shared by all writes, because they go to the same file.
+    write_backoff: Backoff,
     session: Option<Session>,
     /// Tasks that have changed, and tasks that were removed, since the last report of the session.
     dirty: BTreeSet<TaskKey>,
@@ -153,6 +156,7 @@ impl NodeCore {
             promise: config.promise,
             removed: false,
             opening: None,
+            write_backoff: Backoff::urgent(WRITE_RETRY_INTERVAL_MS),
             session: None,
             dirty: BTreeSet::new(),
             gone: BTreeSet::new(),
@@ -321,7 +325,20 @@ impl NodeCore {
         self.store(vec![self.stored_copies(key)]);
     }
 
+    /// Returns a warning for `covey doctor` while a write keeps failing.
+    pub fn failed_writes_warning(&self) -> Option<NodeWarning> {
+        if !self.write_backoff.is_stuck(self.now.mono_ms) {
+            return None;
+        }
+        let of_promise = self.opening.as_ref().and_then(|opening| opening.write_error.clone());
+        let text = of_promise.or_else(|| self.tasks.values().find_map(|task| task.write_error.clone()))?;
+        Some(NodeWarning { text, at_ms: self.now.wall_ms, stuck: true })
+    }
+
     fn on_stored(&mut self, ticket: Ticket, result: Result<(), String>) {
+        if result.is_ok() {
+            self.write_backoff.reset();
+        }
         if self.opening.as_ref().is_some_and(|o| o.ticket == ticket) {
             return self.on_promise_stored(result);
         }
@@ -351,8 +368,8 @@ impl NodeCore {
             }
             (Writing::Save | Writing::Drop, Err(why)) => {
                 task.unsaved = true;
-                task.retry_at = Some(self.now.mono_ms + WRITE_RETRY_INTERVAL_MS);
-                let text = format!("cannot write the task's record: {why}; retrying every second");
+                task.retry_at = Some(self.now.mono_ms + self.write_backoff.failed(self.now.mono_ms));
+                let text = format!("cannot write the task's record: {why}; retrying");
                 task.write_error = Some(text.clone());
                 self.dirty.insert(copy.key);
                 // One event only: a disk that stays full must not push older events out of the journal.

@@ -12,5 +12,6 @@ pub mod private_files;
 pub mod reserved_file;
 pub mod root_cause;
 pub mod supervision;
+pub mod sweeps;
 pub mod sync;
 pub mod ticks;

@@ -23,14 +23,17 @@ use crate::{
     cell::Cell,
     identity::{Identity, IdentityError, IdentityHandle},
     join::{self, JoinError},
+    journal::Journal,
     peers::AskError,
+    retry::Retry,
 };
 
 /// Longest interval between checks: clocks can be changed, and machines can be suspended.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// The delay between renewal attempts while the certificate is still valid. Half of its lifetime is available
+/// The longest delay between renewal attempts while the certificate is still valid. Half of its lifetime is available
 /// for these attempts.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+/// A node without a valid certificate is cut off from its cell, so this delay does not grow.
 const EXPIRED_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum number of nodes contacted in one attempt.
 const MAX_ASKED_NODES: usize = 8;
@@ -90,24 +93,27 @@ pub fn due(from: SystemTime, renew: SystemTime, until: SystemTime, now: SystemTi
 
 /// Renews this node's certificate as long as the agent runs. It logs each new reason for a failure
 /// once. `removed` receives the proof if the cell has removed the node.
-pub async fn renew_certificates(cell: Cell, held: IdentityHandle, removed: impl Fn(&str)) {
+pub async fn renew_certificates(cell: Cell, held: IdentityHandle, journal: Journal, removed: impl Fn(&str)) {
+    let what = "cannot renew this node's certificate";
+    let mut retry = Retry::urgent(&journal, what, EXPIRED_RETRY_INTERVAL).up_to(RETRY_INTERVAL);
     let mut told = String::new();
     loop {
         let wait = match renew_if_due(&cell, &held).await {
             Ok(wait) => {
                 told.clear();
+                retry.reset();
                 wait
             }
             Err((error, wait)) => {
                 if let CertificateError::Join(JoinError::Removed { proof }) = &error {
                     removed(proof);
                 }
-                let why = format!("cannot renew this node's certificate: {error}");
+                let why = format!("{what}: {error}");
                 if why != told {
                     tracing::warn!("{why}");
                     told = why;
                 }
-                wait
+                retry.failed(error).min(wait)
             }
         };
         tokio::time::sleep(wait).await;

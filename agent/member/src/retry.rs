@@ -2,46 +2,69 @@
 
 use std::{fmt::Display, time::Duration};
 
-use crate::journal::Journal;
+use agent_core::backoff::Backoff;
+use host::clock;
 
-/// The pause is the time waited so far divided by this number, so a backoff prolongs an outage only by that fraction.
-const PAUSE_DIVISOR: u32 = 4;
-const MAX_PAUSE: Duration = Duration::from_secs(15);
-/// Shorter failures are usual while a placer is elected or a node restarts.
-const STUCK_AFTER: Duration = Duration::from_secs(30);
+use crate::journal::Journal;
 
 /// Computes growing pauses, and reports an operation that keeps failing to `covey doctor` and `covey why`. A success, or dropping
 /// the value, withdraws the report.
 pub struct Retry {
     journal: Journal,
     what: String,
-    first_pause: Duration,
-    /// The sum of the pauses since the last success.
-    waited: Duration,
+    backoff: Backoff,
+    /// Short failures are normal, and cause no warning in the log.
+    is_quiet: bool,
+    is_reported: bool,
 }
 
 impl Retry {
     /// `what` starts the report, as in "cannot save the new binary".
     pub fn new(journal: &Journal, what: impl Into<String>, first_pause: Duration) -> Retry {
-        Retry { journal: journal.clone(), what: what.into(), first_pause, waited: Duration::ZERO }
+        let backoff = Backoff::new(first_pause.as_millis() as u64);
+        Retry { journal: journal.clone(), what: what.into(), backoff, is_quiet: false, is_reported: false }
+    }
+
+    /// For an operation that fails during a fail-over or a partition, and must resume promptly. See [`Backoff::urgent`].
+    pub fn urgent(journal: &Journal, what: impl Into<String>, first_pause: Duration) -> Retry {
+        let backoff = Backoff::urgent(first_pause.as_millis() as u64);
+        Retry { journal: journal.clone(), what: what.into(), backoff, is_quiet: true, is_reported: false }
+    }
+
+    /// Sets the longest pause.
+    #[must_use]
+    pub fn up_to(mut self, max_pause: Duration) -> Retry {
+        self.backoff = self.backoff.up_to(max_pause.as_millis() as u64);
+        self
     }
 
     /// Records a failed attempt, and returns the pause before the next one.
     #[must_use]
     pub fn failed(&mut self, why: impl Display) -> Duration {
-        if self.waited.is_zero() {
-            tracing::warn!("{}: {why}; retrying", self.what);
-        } else if self.waited >= STUCK_AFTER {
+        self.failed_at(clock::now().mono_ms, why)
+    }
+
+    fn failed_at(&mut self, now_ms: u64, why: impl Display) -> Duration {
+        if self.backoff.is_stuck(now_ms) {
+            self.is_reported = true;
             self.journal.report_stuck(&self.what, why);
+        } else if self.is_quiet || self.is_failing() {
+            tracing::debug!("{}: {why}; retrying", self.what);
+        } else {
+            tracing::warn!("{}: {why}; retrying", self.what);
         }
-        let pause = (self.waited / PAUSE_DIVISOR).min(MAX_PAUSE).max(self.first_pause);
-        self.waited += pause;
-        pause
+        Duration::from_millis(self.backoff.failed(now_ms))
+    }
+
+    /// Whether an attempt has failed since the last reset.
+    pub fn is_failing(&self) -> bool {
+        self.backoff.is_failing()
     }
 
     /// Records that the operation has succeeded, or is no longer needed.
     pub fn reset(&mut self) {
-        if std::mem::take(&mut self.waited) >= STUCK_AFTER {
+        self.backoff.reset();
+        if std::mem::take(&mut self.is_reported) {
             self.journal.withdraw(&self.what);
         }
     }
@@ -69,12 +92,12 @@ mod tests {
         let journal = Journal::new("n1", last.seq, history);
         let first = Duration::from_millis(200);
         let mut retry = Retry::new(&journal, "cannot write", first);
-        assert_eq!(retry.failed("full"), first);
+        assert_eq!(retry.failed_at(0, "full"), first);
         assert!(journal.warnings().is_empty());
 
-        let pauses: Vec<Duration> = (0..100).map(|_| retry.failed("full")).collect();
+        let pauses: Vec<Duration> = (0..100).map(|second| retry.failed_at(second * 1_000, "full")).collect();
         assert!(pauses.is_sorted());
-        assert_eq!(pauses.last(), Some(&MAX_PAUSE));
+        assert_eq!(pauses.last(), Some(&Duration::from_secs(15)));
         assert!(matches!(&journal.warnings()[..], [only] if only.stuck && only.text == "cannot write: full"));
         assert_eq!(journal.read(EventsCall::default(), None).await.0.len(), 1);
 

@@ -26,8 +26,10 @@ pub fn start(supervisor: &Supervisor, handles: &Handles, audit: &Audit, reserve_
         let journal = journal.clone();
         move |proof: &str| removed::learn(&identity, &node, &journal, proof)
     };
-    supervisor
-        .spawn("certificates", certificates::renew_certificates(cell.clone(), identity.clone(), on_removal));
+    supervisor.spawn(
+        "certificates",
+        certificates::renew_certificates(cell.clone(), identity.clone(), journal.clone(), on_removal),
+    );
     if let Some(dir) = reserve_dir {
         supervisor.spawn("disk reserve", reserve::refill_periodically(dir));
     }

@@ -16,11 +16,12 @@ pub mod stored;
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, thread, time::Duration};
 
 use agent_core::{
+    backoff::Backoff,
     event::{Event, RunEvent, RunId},
     services::{LocalServices, Peer, Peers, Phase},
 };
-use agent_member::{cell::Cell, journal::Journal, node_handle::NodeHandle};
-use host::sync::send_if_changed;
+use agent_member::{cell::Cell, journal::Journal, node_handle::NodeHandle, retry::Retry};
+use host::{clock, sync::send_if_changed};
 use model::network::Ipv4Net;
 use oci_network::{Monitor, Resolver};
 use tokio::{
@@ -38,8 +39,13 @@ use crate::{
     runner::Containers,
 };
 
-/// The delay before a failed write of the packet rules, or a failed start of the DNS responder, is retried.
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The first delay before a failed write of the packet rules, or a failed start of the DNS responder, is retried.
+const RETRY_INTERVAL_MS: u64 = 5_000;
+/// The delays before a DNS responder that has exited is restarted. They are short, because tasks have no DNS meanwhile.
+const MIN_RESTART_DELAY: Duration = Duration::from_millis(10);
+const MAX_RESTART_DELAY: Duration = Duration::from_secs(2);
+/// A responder that has run for this long counts as working.
+const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// Timeout when there is nothing to wait for. Its length does not matter.
 const IDLE: Duration = Duration::from_secs(3_600);
 const NAMES_WARNING: &str = "job names do not work on this node";
@@ -70,6 +76,13 @@ pub struct Discovery {
     /// Set once the cell has had a job. Until then, the machine's network is left alone.
     is_needed: bool,
     retry: Option<Instant>,
+    /// The pauses for `retry`. The findings `names` and `task_network` report those failures.
+    backoff: Backoff,
+    restarts: Retry,
+    /// When the responder that has exited is started again.
+    restart_at: Option<Instant>,
+    /// When the restarted responder counts as working.
+    stable_at: Option<Instant>,
 }
 
 impl Discovery {
@@ -86,6 +99,11 @@ impl Discovery {
             resolver: None,
             is_needed: false,
             retry: None,
+            backoff: Backoff::new(RETRY_INTERVAL_MS),
+            restarts: Retry::new(&journal, "cannot keep the DNS responder running", MIN_RESTART_DELAY)
+                .up_to(MAX_RESTART_DELAY),
+            restart_at: None,
+            stable_at: None,
             containers,
             node,
             journal,
@@ -141,7 +159,9 @@ impl Discovery {
                     node.tell(Event::Run { run, event: RunEvent::Withdrawn });
                 });
             }
-            let next = [self.retry, self.rules.next(), self.dns.next_write()].into_iter().flatten().min();
+            let timers =
+                [self.retry, self.restart_at, self.stable_at, self.rules.next(), self.dns.next_write()];
+            let next = timers.into_iter().flatten().min();
             tokio::select! {
                 change = services.changed() => if change.is_err() { return },
                 next = withdrawals.recv() => match next {
@@ -150,7 +170,10 @@ impl Discovery {
                 },
                 change = peers.changed() => if change.is_err() { return },
                 change = self.dns.changed() => match change {
-                    DnsChange::Ended => self.resolver = None,
+                    DnsChange::Ended => {
+                        self.stable_at = None;
+                        self.restart_at = Some(Instant::now() + self.restarts.failed("it has exited"));
+                    }
                     DnsChange::Written(failure) => self.warn_of_dns(failure),
                 },
                 () = sleep_until(next.unwrap_or_else(|| Instant::now() + IDLE)) => {}
@@ -162,6 +185,13 @@ impl Discovery {
         self.is_needed |= !services.tasks.is_empty() || services.list.iter().next().is_some();
         if self.retry.take_if(|at| *at <= Instant::now()).is_some() {
             self.resolver.take_if(|resolver| resolver.is_err());
+        }
+        if self.restart_at.take_if(|at| *at <= Instant::now()).is_some() {
+            self.resolver = None;
+            self.stable_at = Some(Instant::now() + STABLE_AFTER);
+        }
+        if self.stable_at.take_if(|at| *at <= Instant::now()).is_some() {
+            self.restarts.reset();
         }
         // Without the members, new rules would treat every worker as a full node.
         let knows_members = peers.contains_key(&services.node);
@@ -187,6 +217,7 @@ impl Discovery {
         self.journal.warn_while(NAMES_WARNING, working.as_ref().err());
         match working {
             Ok(range) => {
+                self.backoff.reset();
                 // Do not wait for the zone to be written. The packet rules must keep up even on a slow or full
                 // disk, because a stopping task waits only briefly for them.
                 self.dns.follow(services, peers, range);
@@ -203,7 +234,8 @@ impl Discovery {
             Err(problem) => {
                 self.dns.pause();
                 self.dns.set_state(DnsState::Off(problem));
-                self.retry.get_or_insert(Instant::now() + RETRY_INTERVAL);
+                let pause = Duration::from_millis(self.backoff.failed(clock::now().mono_ms));
+                self.retry.get_or_insert(Instant::now() + pause);
             }
         }
     }

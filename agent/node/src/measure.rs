@@ -33,7 +33,7 @@ use oci::cgroup::{KernelLog, MemoryUsage, Placement, Tree};
 use tokio::task::spawn_blocking;
 
 use self::{
-    disk::Disks,
+    disk::{Disks, Walk},
     figure::{Counted, CpuCounter, Machine, Trouble},
 };
 use crate::{
@@ -133,7 +133,7 @@ impl Known {
     /// One round of measurements. Returns the events for the node's core.
     fn measure(
         &mut self,
-        containers: &Containers,
+        containers: &Arc<Containers>,
         running: &[RunningContainer],
         has_allocs: bool,
     ) -> Vec<Event> {
@@ -163,7 +163,8 @@ impl Known {
                     Err(_) => {}
                 }
             }
-            used.set(DISK, self.disks.used(containers, run, &cgroup, disk, now.cpu_us, now.at_ms));
+            self.disks
+                .consider(containers, Walk { run, cgroup: cgroup.clone(), limit: disk, cpu_us: now.cpu_us });
             usage.insert(run, used);
             strain.extend(now.strain(&cgroup, last.as_ref()).map(|strain| (run, strain)));
             if now.oom_kills > last.map_or(0, |last| last.oom_kills) {
@@ -173,6 +174,10 @@ impl Known {
             let bundle = containers.bundle(run);
             self.marks.update(run, &bundle.log(), now.cpu_us, clock::now());
             self.runs.insert(run, now);
+        }
+        self.disks.walk(containers.clone());
+        for (run, used) in &mut usage {
+            used.set(DISK, self.disks.used(*run));
         }
         let on: BTreeSet<Band> = running.iter().map(|container| container.band).collect();
         let bands = self.look_at_bands(&containers.tree, &on, clock::now().mono_ms);

@@ -16,7 +16,7 @@ use std::{
 
 use agent_core::{event::RunId, fair};
 use agent_member::dir::{DirError, if_found, io_error};
-use host::{private_files, sync::locked};
+use host::{lanes::PerKey, private_files, sync::locked};
 use model::ids::TaskKey;
 use oci::{bundle::Bundle, container};
 
@@ -31,8 +31,8 @@ pub(crate) const TENANT: &str = "tenant";
 #[derive(Debug, Clone)]
 pub struct RetainedFiles {
     root: PathBuf,
-    /// Held during a deletion: runs that end at the same time would delete the same files.
-    deleting: Arc<Mutex<()>>,
+    /// Held while a run's files are deleted: runs that end at the same time would delete the same files.
+    deleting: Arc<PerKey<Mutex<()>>>,
 }
 
 impl RetainedFiles {
@@ -92,10 +92,13 @@ impl RetainedFiles {
         logs::list_runs(&self.root).map_err(io_error("list the files in", &self.root))
     }
 
+    /// A tenant's layer only loses its link here. The maintenance of their pool then deletes it, so that no other
+    /// owner waits for that.
     fn delete(&self, run: RunId) -> Result<(), DirError> {
         let dir = self.root.join(run.to_string());
-        let _alone = locked(&self.deleting);
-        Bundle::at(&dir).delete().map_err(io_error("delete the files in", &dir))
+        let lock = self.deleting.get(&run.to_string(), Mutex::default);
+        let _alone = locked(&lock);
+        container::delete_tree(&dir).map_err(io_error("delete the files in", &dir))
     }
 }
 
@@ -149,6 +152,25 @@ mod tests {
         assert_eq!(left.runs().unwrap().len(), MAX_RUNS);
         left.delete_older_than(Duration::ZERO).unwrap();
         assert_eq!(left.runs().unwrap().len(), 0);
+    }
+
+    #[test]
+    fn a_tenants_layer_is_left_to_the_maintenance_of_their_pool() {
+        let temp = tempfile::tempdir().unwrap();
+        let left = RetainedFiles::new(temp.path().join("left"));
+        let bundle = Bundle::at(temp.path().join("bundle"));
+        fs::create_dir_all(bundle.upper()).unwrap();
+        fs::write(bundle.dir().join("bundle.json"), "{}").unwrap();
+        bundle.place_layer(&temp.path().join("pool/layer")).unwrap();
+        assert_eq!(bundle.layer_parent(), temp.path().join("pool"));
+        let file = bundle.upper().join("file");
+        fs::write(&file, "").unwrap();
+        let run: RunId = "1.7.0-1.2.3-0".parse().unwrap();
+        left.retain(run, &bundle).unwrap();
+        assert!(left.bundle(run).is_some());
+        left.delete(run).unwrap();
+        assert!(left.bundle(run).is_none());
+        assert!(file.exists());
     }
 
     #[test]

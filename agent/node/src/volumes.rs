@@ -17,6 +17,7 @@ mod pools;
 mod remove;
 mod rename;
 mod sizes;
+mod usage;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,12 +26,12 @@ use std::{
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, atomic::AtomicBool},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use agent_core::event::Event;
 use agent_member::node_handle::NodeHandle;
-use host::{lanes::PerKey, private_files, sync::locked};
+use host::{lanes::PerKey, private_files, sweeps::Sweeps};
 use model::{
     ids::{Generation, JobKey},
     node::IndexVolumes,
@@ -38,11 +39,7 @@ use model::{
 use oci::bundle::BundleConfig;
 use oci_image::os::if_found;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use tokio::{
-    sync::Notify,
-    task::spawn_blocking,
-    time::{Instant, timeout_at},
-};
+use tokio::{sync::Notify, task::spawn_blocking, time::timeout};
 
 pub use self::copies::relative_path;
 pub use self::holds::Hold;
@@ -51,10 +48,8 @@ pub use self::rename::Renamer;
 /// Volumes by `OWNER/NAME` and index, as they appear in the node's report.
 type VolumesByJob = BTreeMap<String, BTreeMap<u32, IndexVolumes>>;
 
-/// The lower bound on the interval between size measurements. The interval is 1,000 times the duration of a
-/// measurement, up to `MAX_MEASURE_INTERVAL`.
-const MIN_MEASURE_INTERVAL: Duration = Duration::from_secs(20);
-const MAX_MEASURE_INTERVAL: Duration = Duration::from_secs(300);
+/// How long a regular report waits for new sizes. A slower measurement requests another report.
+const MEASURE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The maximum number of named volumes per owner on a node. They all appear in the node's report, which must
 /// fit in one message.
@@ -70,8 +65,8 @@ pub struct Volumes {
     pool_created: Arc<Notify>,
     /// Held while a run starts to use volumes, and while volumes are removed. Each owner has a lock.
     starts: Arc<PerKey<tokio::sync::Mutex<()>>>,
-    /// The last measured size in bytes of each index directory.
-    sizes: Arc<Mutex<BTreeMap<PathBuf, u64>>>,
+    /// The last measurement of each owner's directory.
+    usage: Arc<Mutex<BTreeMap<PathBuf, usage::OwnerUsage>>>,
     locks: Arc<holds::Locks>,
     /// The last list has remembered volumes, because a pool could not be read.
     is_list_stale: Arc<AtomicBool>,
@@ -91,7 +86,7 @@ impl Volumes {
             changed: Arc::default(),
             pool_created: Arc::default(),
             starts: Arc::default(),
-            sizes: Arc::default(),
+            usage: Arc::default(),
             locks: Arc::default(),
             is_list_stale: Arc::default(),
         }
@@ -162,7 +157,7 @@ impl Volumes {
                 }
                 let used: Option<LastUse> = read_json(&dir.join(LAST_USE_FILE));
                 let generation = used.map(|used| used.generation).unwrap_or_default();
-                let bytes = locked(&self.sizes).get(&dir).copied().unwrap_or_default();
+                let bytes = self.measured_bytes(&dir).unwrap_or_default();
                 let held = IndexVolumes { generation, names, bytes, moving };
                 all.entry(job.to_string()).or_default().insert(index, held);
             }
@@ -179,55 +174,30 @@ impl Volumes {
         };
         subdirectories(&self.root).into_iter().flat_map(of_owner).collect()
     }
-
-    fn measure(&self) {
-        let indexes = self.jobs().into_iter().flat_map(|(_, dir)| subdirectories(&dir));
-        let sizes = indexes.map(|(_, dir)| (dir.clone(), used_by_index(&dir))).collect();
-        *locked(&self.sizes) = sizes;
-    }
-
-    /// Measures the volumes that have no size yet, such as those that were moved here or renamed. Returns whether there were any.
-    fn measure_new(&self) -> bool {
-        let indexes = self.jobs().into_iter().flat_map(|(_, dir)| subdirectories(&dir));
-        let new: Vec<PathBuf> =
-            indexes.map(|(_, dir)| dir).filter(|dir| !locked(&self.sizes).contains_key(dir)).collect();
-        for dir in &new {
-            let bytes = used_by_index(dir);
-            locked(&self.sizes).insert(dir.clone(), bytes);
-        }
-        !new.is_empty()
-    }
 }
 
 /// Reports the volumes to the node's core after each change, and regularly with new sizes. Runs as long as the
 /// agent.
 pub async fn report(volumes: Volumes, node: NodeHandle) {
-    let mut due = Instant::now();
+    let sweeps = Sweeps::default();
+    let mut current_round: Option<Instant> = None;
     loop {
+        current_round.take_if(|round| round.elapsed() >= usage::ROUND_INTERVAL);
+        // Between rounds, a task may be waiting for the report.
+        let wait = if current_round.is_none() { MEASURE_TIMEOUT } else { Duration::ZERO };
+        let round = *current_round.get_or_insert_with(Instant::now);
         let here = volumes.clone();
-        let begun = Instant::now();
-        let measure = begun >= due;
+        let sweeps = sweeps.clone();
         let look = spawn_blocking(move || {
-            if measure {
-                here.measure();
-            }
+            here.measure(&sweeps, round, wait);
             here.list()
         });
         if let Ok(all) = look.await {
             node.tell(Event::VolumesChanged(all));
         }
-        if measure {
-            due =
-                Instant::now() + (begun.elapsed() * 1_000).clamp(MIN_MEASURE_INTERVAL, MAX_MEASURE_INTERVAL);
-        }
-        // Measure only after reporting, because measuring can be slow and a task may be waiting for the
-        // report.
-        let here = volumes.clone();
-        if spawn_blocking(move || here.measure_new()).await.unwrap_or_default() {
-            continue;
-        }
         // Both a notification and a timeout lead to the next report.
-        let _ = timeout_at(due, volumes.changed.notified()).await;
+        let _ =
+            timeout(usage::ROUND_INTERVAL.saturating_sub(round.elapsed()), volumes.changed.notified()).await;
     }
 }
 
@@ -338,7 +308,7 @@ mod tests {
         fs::create_dir(volumes.path(&job("a.b"), 12, "data")).unwrap();
         fs::create_dir(volumes.path(&job("a.b"), 12, ".more.new")).unwrap();
         fs::write(volumes.path(&job("a.b"), 12, "data").join("x"), [1; 10_000]).unwrap();
-        volumes.measure();
+        volumes.measure(&Sweeps::default(), Instant::now(), Duration::MAX);
         let all = volumes.list();
         let held = &all["a.b/db"][&12];
         assert_eq!((all["a.b/db"].len(), held.generation), (1, generation));

@@ -7,7 +7,7 @@ mod stream;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -21,12 +21,14 @@ use agent_member::{
     journal::Journal,
     node_handle::NodeHandle,
     placer_handle::{PlacerHandle, PlacerMsg},
+    retry::Retry,
     session::PlacerEnd,
     silent_machine,
     standby::is_large,
 };
 use host::{
     clock,
+    sync::locked,
     ticks::{instant_at, next_tick},
 };
 use ledger::{Answer, Command, Member};
@@ -59,6 +61,10 @@ pub struct PlacerLoop {
     tell: UnboundedSender<PlacerMsg>,
     changed: watch::Sender<u64>,
     sessions: BTreeMap<NodeId, Link>,
+    /// The backoff of each node's session, which outlives a single stream.
+    redials: BTreeMap<NodeId, Arc<Mutex<Retry>>>,
+    /// Tracks the failures of the activation and of the core's entries.
+    commits: Arc<Mutex<Retry>>,
     /// The roster that `liveness` was last updated with. `unreached` holds the nodes that may need a new
     /// stream.
     roster: SharedMap<NodeId, Member>,
@@ -82,7 +88,7 @@ struct Link {
     open: Option<(SessionId, UnboundedSender<ToAgent>)>,
 }
 
-/// Pause before the next attempt to connect to a live agent, or to activate.
+/// The first pause before another attempt to connect to a live agent, or to activate.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How often an active placer checks that it still has a quorum. It also checks before each event.
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -111,6 +117,7 @@ impl PlacerLoop {
         let (tell, inbox) = unbounded_channel();
         let (changed, seen) = watch::channel(0);
         let handle = PlacerHandle { inbox: tell.clone(), changed: seen };
+        let commits = Retry::urgent(&journal, "cannot commit the placer's entries", RETRY_INTERVAL);
         let placer = PlacerLoop {
             core: PlacerCore::new(PlacerConfig::default()),
             lease: PlacerLease::new(cell.me()),
@@ -122,6 +129,8 @@ impl PlacerLoop {
             tell,
             changed,
             sessions: BTreeMap::new(),
+            redials: BTreeMap::new(),
+            commits: Arc::new(Mutex::new(commits)),
             roster: SharedMap::new(),
             unreached: BTreeSet::new(),
             opening: Arc::new(Semaphore::new(MAX_OPENING_SESSIONS)),
@@ -173,7 +182,10 @@ impl PlacerLoop {
             };
             tokio::select! {
                 biased;
-                change = role.changed() => if change.is_err() { return },
+                change = role.changed() => match change {
+                    Ok(()) => locked(&self.commits).reset(),
+                    Err(_) => return,
+                },
                 change = entries => match change {
                     Ok(()) => {
                         self.new_entries().await;
@@ -203,6 +215,9 @@ impl PlacerLoop {
     }
 
     async fn new_entries(&mut self) {
+        if self.lease.activation().is_some() {
+            locked(&self.commits).reset();
+        }
         let begun = Instant::now();
         let ledger = self.cell.state();
         let has_new_roster = !ledger.roster.changes_since(&self.roster).is_empty();
@@ -273,6 +288,7 @@ impl PlacerLoop {
         match step {
             LeaseStep::Propose => self.activate(),
             LeaseStep::Activate(activation) => {
+                locked(&self.commits).reset();
                 self.cell.record_placer(Acting { node: self.cell.me(), activation });
                 self.journal.node("placer", "acts as the placer from now on".to_string());
                 let ledger = self.cell.state();
@@ -288,6 +304,7 @@ impl PlacerLoop {
                 for link in std::mem::take(&mut self.sessions).into_values() {
                     link.task.abort();
                 }
+                self.redials.clear();
                 self.wake = None;
                 self.journal.node("placer", "no longer acts as the placer".to_string());
                 self.handle(vec![PlacerEvent::Deposed]);
@@ -301,18 +318,30 @@ impl PlacerLoop {
         let cell = self.cell.clone();
         let journal = self.journal.clone();
         let tell = self.tell.clone();
+        let commits = self.commits.clone();
         tokio::spawn(async move {
-            let done = match cell.propose(Command::Activate { node: cell.me() }).await {
-                Ok(Answer::Done { .. }) => true,
+            let is_first = !locked(&commits).is_failing();
+            let failure = match cell.propose(Command::Activate { node: cell.me() }).await {
+                Ok(Answer::Done { .. }) => None,
                 Ok(Answer::Refused(refusal)) => {
-                    journal.node("placer_failed", format!("cannot act as placer: {refusal}"));
-                    false
+                    if is_first {
+                        journal.node("placer_failed", format!("cannot act as placer: {refusal}"));
+                    }
+                    Some(refusal.to_string())
                 }
                 Err(error) => {
-                    tracing::warn!("cannot act as placer yet: {error}");
-                    false
+                    if is_first {
+                        tracing::warn!("cannot act as placer yet: {error}");
+                    }
+                    Some(error.to_string())
                 }
             };
+            let done = failure.is_none();
+            if let Some(why) = failure {
+                let pause = locked(&commits).failed(why);
+                // The loop waits for the rest of the pause.
+                tokio::time::sleep(pause.saturating_sub(RETRY_INTERVAL)).await;
+            }
             // The placer's loop only stops receiving when the agent shuts down.
             let _ = tell.send(PlacerMsg::Proposed { done });
         });
@@ -361,6 +390,9 @@ impl PlacerLoop {
     fn open_missing_sessions(&mut self, activation: Activation) {
         let state = self.cell.state();
         let mut missing = std::mem::take(&mut self.unreached);
+        for node in missing.iter().filter(|node| !state.roster.contains_key(*node)) {
+            self.redials.remove(node);
+        }
         missing.retain(|node| state.roster.contains_key(node) && !self.sessions.contains_key(node));
         for node in missing {
             self.attempts += 1;

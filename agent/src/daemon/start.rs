@@ -79,7 +79,8 @@ impl Agent {
         );
         supervisor
             .spawn("members file", member_events::persist_addresses(cell.clone(), member_events::path(&dir)));
-        supervisor.spawn("ledger copy", ledger_copy::sync_copy(cell.clone(), copy, node.clone()));
+        supervisor
+            .spawn("ledger copy", ledger_copy::sync_copy(cell.clone(), copy, node.clone(), journal.clone()));
         start_membership(supervisor, &handles, &control.upgrades, ends);
 
         agent_control::start(supervisor, &handles, control.clone(), dir.path());

@@ -32,6 +32,11 @@ pub const SUBCOMMAND: &str = "mesh-process";
 const PROCESS_NAME: &CStr = c"covey-mesh";
 /// The minimum time between two starts of a worker, so that one that keeps failing does not occupy a core.
 const START_INTERVAL: Duration = Duration::from_millis(200);
+const MAX_START_INTERVAL: Duration = Duration::from_secs(5);
+/// A worker that has run for this long counts as working.
+const STABLE_AFTER: Duration = Duration::from_secs(2);
+/// After this many failed workers in a row, the interval grows and the agent is told.
+const MAX_QUICK_RESTARTS: u32 = 5;
 
 /// Run as `covey mesh-process DIRECTORY DESCRIPTORS CGROUP…`, with the arguments after the first. Must be called
 /// before any thread exists or any file is opened.
@@ -77,13 +82,27 @@ fn serve(dir: &Path, numbers: [RawFd; 4]) -> io::Result<()> {
 
     let mut worker: Option<Child> = None;
     let mut next_start = Instant::now();
+    let mut last_start = next_start;
+    let mut unstable_starts = 0_u32;
     while !lock.is_lost(dir) {
         let has_peers = dir.join(PEERS_FILE).try_exists().unwrap_or(true);
-        worker = worker.filter(|worker| has_peers && worker.is_running());
+        if worker.take_if(|worker| !has_peers || !worker.is_running()).is_some() {
+            if !has_peers || last_start.elapsed() >= STABLE_AFTER {
+                unstable_starts = 0;
+                next_start = last_start + START_INTERVAL;
+            } else if unstable_starts > MAX_QUICK_RESTARTS
+                && Status::read(&descriptors.status).failure.is_none()
+            {
+                // A worker that a signal has killed could not report anything.
+                report(&descriptors, &io::Error::other("it keeps crashing"));
+            }
+        }
         if !has_peers {
             Status::default().write(&descriptors.status);
         } else if worker.is_none() && Instant::now() >= next_start {
-            next_start = Instant::now() + START_INTERVAL;
+            unstable_starts = unstable_starts.saturating_add(1);
+            last_start = Instant::now();
+            next_start = last_start + start_interval(unstable_starts);
             worker = Child::start(dir, &descriptors).inspect_err(|error| report(&descriptors, error)).ok();
         }
         let timeout = match has_peers && worker.is_none() {
@@ -98,13 +117,21 @@ fn serve(dir: &Path, numbers: [RawFd; 4]) -> io::Result<()> {
         if signals.read_signal()?.is_some_and(|signal| signal.ssi_signo == Signal::SIGTERM as u32) {
             break;
         }
-        if changes.read_events().is_ok()
-            && let Some(worker) = &worker
-        {
-            kill(worker.0, worker::RELOAD)?;
+        if changes.read_events().is_ok() {
+            match &worker {
+                Some(worker) => kill(worker.0, worker::RELOAD)?,
+                // A new peers file may have removed the cause of the failures.
+                None => next_start = next_start.min(last_start + START_INTERVAL),
+            }
         }
     }
     Ok(())
+}
+
+/// The minimum time until the next start, given the number of starts since a worker last worked.
+fn start_interval(unstable_starts: u32) -> Duration {
+    let factor = 2_u32.saturating_pow(unstable_starts.saturating_sub(MAX_QUICK_RESTARTS));
+    START_INTERVAL.saturating_mul(factor).min(MAX_START_INTERVAL)
 }
 
 /// Watches for a new or deleted file in `dir`, and for a move of `dir` or a directory above it.
@@ -161,5 +188,16 @@ impl Drop for Child {
     fn drop(&mut self) {
         // Neither call can fail for a child that has not been reaped.
         let _ = kill(self.0, Signal::SIGKILL).and_then(|()| waitpid(self.0, None));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_worker_that_keeps_failing_is_restarted_more_slowly() {
+        let intervals = [1, 5, 6, 7, u32::MAX].map(|starts| start_interval(starts).as_millis());
+        assert_eq!(intervals, [200, 200, 400, 800, 5_000]);
     }
 }

@@ -8,6 +8,7 @@ mod batch;
 mod compose;
 mod cycles;
 mod domains;
+mod exhausted_node;
 mod false_deaths;
 mod hostile_tenant;
 mod names;

@@ -29,7 +29,7 @@ use wire::recovery::{RecoveryRequest, ReportPart};
 use super::{Recovery, failed, strangers, survey};
 use crate::errors::no_quorum;
 
-/// Pause after a failed attempt.
+/// The first pause after a failed request. A new placer or a newer generation ends any pause at once.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The delay before a retry after a disk failure.
 const DISK_RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -60,6 +60,9 @@ async fn follow(recovery: &Recovery, path: &Path) {
     let mut ask_at = next_tick(ASK_INTERVAL);
     let mut asked = cell.me();
     let mut retry = Retry::new(&recovery.journal, "cannot follow the recovered cell", DISK_RETRY_INTERVAL);
+    let mut requests =
+        Retry::urgent(&recovery.journal, "cannot report to the recovered cell", RETRY_INTERVAL);
+    let mut pause = RETRY_INTERVAL;
     loop {
         tokio::select! {
             Ok(()) = acting.changed() => {
@@ -68,7 +71,7 @@ async fn follow(recovery: &Recovery, path: &Path) {
                 other = placer.map(|placer| (placer.node, true)).filter(|(node, _)| *node != cell.me());
             }
             Ok(()) = newer.changed() => other = newer.borrow_and_update().map(|node| (node, false)).or(other),
-            () = sleep(RETRY_INTERVAL), if must_report || other.is_some() => {}
+            () = sleep(pause), if must_report || other.is_some() => {}
             () = sleep_until(ask_at) => {
                 other = newer_member(cell, &mut asked).await.map(|node| (node, false)).or(other);
                 ask_at = next_tick(ASK_INTERVAL);
@@ -78,7 +81,7 @@ async fn follow(recovery: &Recovery, path: &Path) {
             match give_way(recovery, node, is_promised, path).await {
                 Ok(has_changed) => (other, must_report) = (None, must_report || has_changed),
                 Err(why) if why.code == ErrorCode::NoQuorum => {
-                    tracing::debug!("cannot get the cell generation of another node: {why}")
+                    pause = requests.failed(why);
                 }
                 Err(why) => sleep(retry.failed(why)).await,
             }
@@ -87,10 +90,14 @@ async fn follow(recovery: &Recovery, path: &Path) {
             retry.reset();
         }
         if must_report {
-            let reported = report(recovery, path).await;
-            must_report = reported
-                .inspect_err(|why| tracing::debug!("cannot send the recovery report yet: {why}"))
-                .is_err();
+            match report(recovery, path).await {
+                Ok(()) => must_report = false,
+                Err(why) => pause = requests.failed(why),
+            }
+        }
+        if other.is_none() && !must_report {
+            requests.reset();
+            pause = RETRY_INTERVAL;
         }
     }
 }

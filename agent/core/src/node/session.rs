@@ -12,7 +12,7 @@ use model::{
 use wire::{AgentReport, Delta, FromAgent, Hello, OfferRefusal, SessionId, Welcome};
 
 use super::{
-    NodeCore, WRITE_RETRY_INTERVAL_MS,
+    NodeCore,
     task::{Goal, Stored},
 };
 use crate::{
@@ -82,6 +82,7 @@ pub(crate) struct Opening {
     pub(crate) ticket: Ticket,
     /// Monotonic time of the retry after a failed write.
     pub(crate) retry_at: Option<u64>,
+    pub(crate) write_error: Option<String>,
 }
 
 impl NodeCore {
@@ -96,7 +97,7 @@ impl NodeCore {
         let newer = hello.activation > self.promise || self.opening.is_some();
         self.promise = hello.activation;
         let ticket = if newer { self.store(vec![StoreChange::Promise(self.promise)]) } else { Ticket::MAX };
-        self.opening = Some(Opening { hello, fresh, ticket, retry_at: None });
+        self.opening = Some(Opening { hello, fresh, ticket, retry_at: None, write_error: None });
         if !newer {
             self.open_session();
         }
@@ -104,12 +105,12 @@ impl NodeCore {
 
     pub(crate) fn on_promise_stored(&mut self, result: Result<(), String>) {
         let Err(why) = result else { return self.open_session() };
-        if let Some(opening) = self.opening.as_mut() {
-            opening.retry_at = Some(self.now.mono_ms + WRITE_RETRY_INTERVAL_MS);
+        let Some(opening) = self.opening.as_mut() else { return };
+        opening.retry_at = Some(self.now.mono_ms + self.write_backoff.failed(self.now.mono_ms));
+        let text = format!("cannot answer the placer: cannot write the promise: {why}; retrying");
+        if opening.write_error.replace(text.clone()).is_none() {
+            self.record_node_event("store_failed", text);
         }
-        let text =
-            format!("cannot answer the placer: cannot write the promise: {why}; retrying every second");
-        self.record_node_event("store_failed", text);
     }
 
     pub(crate) fn write_promise_again(&mut self) {

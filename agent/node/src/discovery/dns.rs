@@ -9,8 +9,11 @@ use std::{
     time::Duration,
 };
 
-use agent_core::services::{LocalServices, Peers, policy::service_address};
-use host::{private_files, sync::send_if_changed};
+use agent_core::{
+    backoff::Backoff,
+    services::{LocalServices, Peers, policy::service_address},
+};
+use host::{clock, private_files, sync::send_if_changed};
 use model::{
     ids::JobKey,
     job::network::Group,
@@ -65,6 +68,9 @@ pub(super) struct Dns {
     writing: Option<JoinHandle<Result<LocalServices, String>>>,
     /// Why the last write has failed.
     failure: Option<String>,
+    backoff: Backoff,
+    /// The pause after the last write if it has failed, and otherwise zero.
+    retry_pause: Duration,
     /// When the last write began.
     last_write: Instant,
     /// When the next write is due, or `None` if nothing has changed.
@@ -100,6 +106,8 @@ impl Dns {
             peers: Arc::default(),
             writing: None,
             failure: None,
+            backoff: Backoff::urgent(MIN_WRITE_INTERVAL.as_millis() as u64),
+            retry_pause: Duration::ZERO,
             last_write: Instant::now(),
             next_write: None,
             next_store: None,
@@ -167,8 +175,8 @@ impl Dns {
             self.peers = peers.clone();
             self.next_store.get_or_insert(Instant::now() + STORE_DELAY);
         }
-        let shortest = if self.failure.is_some() { MIN_WRITE_INTERVAL } else { Duration::ZERO };
-        let due = write_interval(&self.written, services).map(|it| self.last_write + it.max(shortest));
+        let due =
+            write_interval(&self.written, services).map(|it| self.last_write + it.max(self.retry_pause));
         self.next_write = due.or(self.next_store);
         if self.next_write().is_some_and(|at| at <= Instant::now()) {
             if self.written.list != services.list {
@@ -199,7 +207,11 @@ impl Dns {
             self.writing = None;
             self.failure = result.map(|written| self.written = written).err();
             if self.failure.is_some() {
-                self.next_store = Some(Instant::now() + STORE_DELAY);
+                self.retry_pause = Duration::from_millis(self.backoff.failed(clock::now().mono_ms));
+                self.next_store = Some(Instant::now() + STORE_DELAY.max(self.retry_pause));
+            } else {
+                self.backoff.reset();
+                self.retry_pause = Duration::ZERO;
             }
         }
         self.failure.clone()

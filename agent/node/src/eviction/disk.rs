@@ -2,9 +2,9 @@
 //! old logs first, then evicts batch and free tasks if that frees enough.
 
 use std::{
-    collections::BTreeSet,
-    path::Path,
-    sync::Arc,
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+    sync::{Arc, mpsc},
     time::{Duration, Instant},
 };
 
@@ -18,7 +18,7 @@ use agent_core::{
 };
 use agent_member::node_handle::NodeHandle;
 use history::History;
-use host::{clock, ticks::tick};
+use host::{clock, sweeps::Sweeps, ticks::tick};
 use oci::bundle::Bundle;
 use tokio::task::spawn_blocking;
 
@@ -51,7 +51,8 @@ pub async fn run(
 ) {
     let mut pressure = DiskPressure::default();
     let victims = DiskVictims::default();
-    let mut evictor = DiskEvictor { containers, tasks, node, history, victims, collected: None };
+    let mut evictor =
+        DiskEvictor { containers, tasks, node, history, victims, walks: Sweeps::default(), collected: None };
     let mut reported = false;
     let mut pause = Duration::from_millis(0);
     loop {
@@ -84,6 +85,7 @@ struct DiskEvictor {
     node: NodeHandle,
     history: History,
     victims: DiskVictims,
+    walks: Sweeps,
     /// When the last cleanup ran, and whether the disk was still short afterwards. If it was not, the cleanup
     /// may have left deletable files.
     collected: Option<(Instant, bool)>,
@@ -123,10 +125,12 @@ impl DiskEvictor {
         let mut candidates: Vec<Candidate> =
             self.tasks.borrow().preemptible.iter().map(|task| task.disk_candidate()).collect();
         let tree = self.containers.tree.clone();
+        let walks = self.walks.clone();
         let measured = spawn_blocking(move || {
-            let processes =
-                |task: &Candidate| tree.placement(cgroup_band(task.band), &task.run.to_string()).processes();
-            measure(&bundles, processes, &mut candidates);
+            let processes = move |task: &Candidate| {
+                tree.placement(cgroup_band(task.band), &task.run.to_string()).processes()
+            };
+            measure(&walks, MEASURE_TIMEOUT, &bundles, processes, &mut candidates);
             Some(DiskUsage { at_ms: clock::now().mono_ms, disk: disk(&bundles)?, tasks: candidates })
         });
         let Ok(Some(usage)) = measured.await else { return };
@@ -137,15 +141,34 @@ impl DiskEvictor {
 }
 
 /// Measures how much evicting each task would free: its root file system and its log. Volumes are never
-/// deleted.
-fn measure(bundles: &Path, processes: impl Fn(&Candidate) -> BTreeSet<i32>, candidates: &mut [Candidate]) {
-    let until = Instant::now() + MEASURE_TIMEOUT;
-    for candidate in candidates {
-        if Instant::now() < until {
-            let bundle = Bundle::at(bundles.join(candidate.run.to_string()));
-            candidate.used = oci_image::disk::used(&[&bundle.upper(), &bundle.log()])
-                + oci_image::disk::used_by_deleted(&processes(candidate));
+/// deleted. Each tenant's tasks are measured in a separate thread.
+fn measure(
+    walks: &Sweeps,
+    timeout: Duration,
+    bundles: &Path,
+    processes: impl Fn(&Candidate) -> BTreeSet<i32> + Clone + Send + 'static,
+    candidates: &mut [Candidate],
+) {
+    let until = Instant::now() + timeout;
+    let bundles = bundles.to_owned();
+    let bundle_of = move |task: &Candidate| Bundle::at(bundles.join(task.run.to_string()));
+    let mut groups: BTreeMap<PathBuf, Vec<Candidate>> = BTreeMap::new();
+    for candidate in candidates.iter() {
+        groups.entry(bundle_of(candidate).layer_parent()).or_default().push(candidate.clone());
+    }
+    let (sender, results) = mpsc::channel();
+    walks.run(groups, timeout, move |tasks: Vec<Candidate>| {
+        for task in tasks.iter().take_while(|_| Instant::now() < until) {
+            let bundle = bundle_of(task);
+            let used = oci_image::disk::used(&[&bundle.upper(), &bundle.log()])
+                + oci_image::disk::used_by_deleted(&processes(task));
+            // Nobody receives a result that comes too late.
+            let _ = sender.send((task.run, used));
         }
+    });
+    let measured: BTreeMap<_, u64> = results.try_iter().collect();
+    for candidate in candidates {
+        candidate.used = measured.get(&candidate.run).copied().unwrap_or(candidate.used);
         if candidate.used < MIN_WRITTEN {
             candidate.used = 0;
         }
@@ -185,7 +208,7 @@ mod tests {
             since_ms: 0,
         };
         let mut candidates = runs.map(candidate);
-        measure(&bundles, |_| BTreeSet::new(), &mut candidates);
+        measure(&Sweeps::default(), Duration::from_secs(600), &bundles, |_| BTreeSet::new(), &mut candidates);
         assert_eq!(candidates.map(|candidate| candidate.used >> 20), [3, 0]);
     }
 }

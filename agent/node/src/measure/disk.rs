@@ -7,14 +7,18 @@
 //!
 //! A run is measured early if the file system has lost more free space than the run is still allowed to
 //! write.
+//!
+//! Each tenant's runs are walked in a separate thread. A run keeps its last value until its walk has finished.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::Path,
-    time::Instant,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use agent_core::event::RunId;
+use host::{clock, sweeps::Sweeps, sync::locked};
 use oci::cgroup::Placement;
 
 use crate::runner::Containers;
@@ -27,12 +31,28 @@ const MIN_UNLIMITED_INTERVAL_MS: u64 = 30_000;
 const LIMITED_PAUSE_FACTOR: u64 = 20;
 const URGENT_PAUSE_FACTOR: u64 = 3;
 const UNLIMITED_PAUSE_FACTOR: u64 = 100;
+/// How long a round waits for its walks. A later round reports the results of slower walks.
+const WALK_TIMEOUT: Duration = Duration::from_millis(250);
 
 #[derive(Default)]
 pub(super) struct Disks {
-    runs: BTreeMap<RunId, Look>,
+    runs: Arc<Looks>,
+    sweeps: Sweeps,
+    /// The walks of this round, grouped by the directory that holds their layers.
+    due: BTreeMap<PathBuf, Vec<Walk>>,
     /// Free space of the file system now, in bytes.
     free: u64,
+}
+
+type Looks = Mutex<BTreeMap<RunId, Look>>;
+
+/// A run whose files may have to be walked.
+pub(super) struct Walk {
+    pub(super) run: RunId,
+    pub(super) cgroup: Placement,
+    /// The run's disk limit in bytes.
+    pub(super) limit: Option<u64>,
+    pub(super) cpu_us: Option<u64>,
 }
 
 /// The last walk of a run.
@@ -52,41 +72,58 @@ impl Disks {
     /// Starts a round for these runs, and forgets all others.
     pub(super) fn begin(&mut self, bundles: &Path, runs: impl Iterator<Item = RunId>) {
         let there: BTreeSet<RunId> = runs.collect();
-        self.runs.retain(|run, _| there.contains(run));
+        locked(&self.runs).retain(|run, _| there.contains(run));
         self.free = oci_image::disk::free(bundles).unwrap_or(0);
     }
 
-    /// Returns a run's disk usage in bytes, and walks its files again if that is due. `most` is the run's
-    /// disk limit.
-    pub(super) fn used(
-        &mut self,
-        containers: &Containers,
-        run: RunId,
-        cgroup: &Placement,
-        most: Option<u64>,
-        cpu_us: Option<u64>,
-        now_ms: u64,
-    ) -> u64 {
-        if let Some(last) = self.runs.get(&run)
-            && !last.is_due(most, cpu_us, now_ms, self.free)
-        {
-            return last.used;
+    /// Adds a walk to this round if it is due.
+    pub(super) fn consider(&mut self, containers: &Containers, walk: Walk) {
+        if walk.is_due(&self.runs, self.free) {
+            self.due.entry(containers.bundle(walk.run).layer_parent()).or_default().push(walk);
         }
-        let bundle = containers.bundle(run);
+    }
+
+    /// Starts the walks of this round, and waits briefly for them.
+    pub(super) fn walk(&mut self, containers: Arc<Containers>) {
+        let looks = self.runs.clone();
+        let free = self.free;
+        self.sweeps.run(std::mem::take(&mut self.due), WALK_TIMEOUT, move |walks: Vec<Walk>| {
+            for walk in walks {
+                // An earlier round may have walked the run while this round was waiting.
+                if walk.is_due(&looks, free) {
+                    let look = walk.measure(&containers, free);
+                    locked(&looks).insert(walk.run, look);
+                }
+            }
+        });
+    }
+
+    /// A run's last measured disk usage in bytes.
+    pub(super) fn used(&self, run: RunId) -> u64 {
+        locked(&self.runs).get(&run).map_or(0, |look| look.used)
+    }
+}
+
+impl Walk {
+    fn is_due(&self, looks: &Looks, free: u64) -> bool {
+        let now_ms = clock::now().mono_ms;
+        locked(looks).get(&self.run).is_none_or(|last| last.is_due(self.limit, self.cpu_us, now_ms, free))
+    }
+
+    fn measure(&self, containers: &Containers, free: u64) -> Look {
+        let bundle = containers.bundle(self.run);
         let anonymous = &containers.storage.anonymous;
-        let began = Instant::now();
-        let used = oci_image::disk::used(&[&bundle.upper(), &bundle.log(), &anonymous.copy_dir(run)])
-            + oci_image::disk::used_by_deleted(&cgroup.processes());
-        let took = began.elapsed().as_millis() as u64;
-        let pause = match most {
+        let began_ms = clock::now().mono_ms;
+        let used = oci_image::disk::used(&[&bundle.upper(), &bundle.log(), &anonymous.copy_dir(self.run)])
+            + oci_image::disk::used_by_deleted(&self.cgroup.processes());
+        let took = clock::now().mono_ms.saturating_sub(began_ms);
+        let pause = match self.limit {
             Some(_) => MIN_LIMITED_INTERVAL_MS.max(took * LIMITED_PAUSE_FACTOR),
             None => MIN_UNLIMITED_INTERVAL_MS.max(took * UNLIMITED_PAUSE_FACTOR),
         };
-        let free = self.free;
-        let next_ms = now_ms + pause;
-        let soonest_ms = now_ms + took * URGENT_PAUSE_FACTOR;
-        self.runs.insert(run, Look { used, cpu_us, free, next_ms, soonest_ms });
-        used
+        let next_ms = began_ms + pause;
+        let soonest_ms = began_ms + took * URGENT_PAUSE_FACTOR;
+        Look { used, cpu_us: self.cpu_us, free, next_ms, soonest_ms }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Puts what a run writes into its owner's pool and into volumes with a size, and maintains the pools.
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File},
     io,
     sync::Arc,
@@ -9,7 +10,7 @@ use std::{
 
 use agent_core::event::{RunId, StartRun};
 use agent_member::journal::Journal;
-use host::ticks::tick;
+use host::{sweeps::Sweeps, ticks::tick};
 use model::{job::container::Source, task::TaskSpec};
 use oci::{bundle::Bundle, container::delete_tree, quota::project::Project};
 use oci_image::os::if_found;
@@ -120,7 +121,7 @@ impl Containers {
             .then(|| transient(format!("{owner} has no disk space left on this node: {why}")))
     }
 
-    /// Deletes the layers that a crash has left in a pool. In a full pool, it also deletes those kept for `covey cp`.
+    /// Deletes the layers in a pool that no run has any more. In a full pool, it also deletes those kept for `covey cp`.
     fn delete_ended_layers(&self, owner: &str) -> io::Result<()> {
         let layers = self.storage.volumes.layers_dir(owner);
         let is_full = is_disk_full(&layers);
@@ -151,23 +152,27 @@ impl Containers {
     }
 
     /// Applies new ceilings, and deletes what is no longer needed. This can be slow, so it is separate from the
-    /// balancing. Runs as long as the agent.
+    /// balancing, and each pool has its own thread. Runs as long as the agent.
     pub(crate) async fn maintain_pools(self: Arc<Self>, journal: Journal) {
+        let sweeps = Sweeps::default();
         loop {
             self.storage.volumes.wait_for_pool().await;
             tick(MAINTENANCE_INTERVAL).await;
             let containers = self.clone();
+            let sweeps = sweeps.clone();
+            let journal = journal.clone();
             let round = spawn_blocking(move || {
-                let mut failure = None;
+                let mut owners = BTreeMap::new();
                 for owner in containers.storage.volumes.pool_owners() {
-                    if let Err(error) = containers.maintain_pool(&owner) {
-                        failure = Some(format!("{owner}: {error}"));
-                    }
+                    owners.insert(containers.storage.volumes.layers_dir(&owner), owner);
                 }
-                failure
+                sweeps.run(owners, Duration::ZERO, move |owner: String| {
+                    let failure = containers.maintain_pool(&owner).err();
+                    journal.warn_while(&format!("cannot maintain the disk space of {owner}"), failure);
+                });
             });
-            let failure: Option<String> = round.await.unwrap_or_default();
-            journal.warn_while("cannot maintain the disk space of a tenant", failure);
+            // The next round repeats one that was interrupted.
+            drop(round.await);
         }
     }
 
@@ -176,11 +181,13 @@ impl Containers {
         if volumes.pool(owner).is_offline() {
             return Ok(());
         }
+        // Neither step may keep the other from running.
+        let deleted = self.delete_ended_layers(owner);
         if !self.cell.peers.is_worker_here() {
             let ceilings = self.cell.state().node_ceilings(owner);
             volumes.follow_ceiling(owner, ceilings, &self.bundles)?;
         }
-        self.delete_ended_layers(owner)?;
+        deleted?;
         volumes.delete_pool_if_empty(owner)
     }
 }

@@ -10,7 +10,7 @@
 //! For a tenant, `KEY-GENERATION` is a link into their pool.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     os::unix::fs::symlink,
     path::{Component, Path, PathBuf},
@@ -20,7 +20,7 @@ use std::{
 
 use agent_core::{event::RunId, record::CopyId};
 use agent_member::node_handle::NodeHandle;
-use host::private_files;
+use host::{private_files, sweeps::Sweeps};
 use model::job::container::{Source, Volume};
 use oci::container;
 use oci_image::os::{if_found, tolerate};
@@ -95,6 +95,7 @@ fn resolve(entry: &Path) -> PathBuf {
 
 /// Deletes the volumes of copies that have ended. Runs for the lifetime of the agent.
 pub async fn remove_unused(anonymous: AnonymousVolumes, bundles: PathBuf, node: NodeHandle) {
+    let sweeps = Sweeps::default();
     loop {
         sleep(MIN_CHECK_INTERVAL).await;
         // List the volumes before the live copies. A copy's volumes are created after its record, so a live
@@ -103,20 +104,39 @@ pub async fn remove_unused(anonymous: AnonymousVolumes, bundles: PathBuf, node: 
         if !there.is_empty() {
             let Some(live) = node.read(|core| core.live_copies()).await else { return };
             let bundles = bundles.clone();
-            // `remove_ended` logs its own errors, and the next round tries again.
-            drop(spawn_blocking(move || remove_ended(there, &live, &mounted_sources(&bundles))).await);
+            let sweeps = sweeps.clone();
+            let round = spawn_blocking(move || {
+                sweeps.run(unused(there, &live, &mounted_sources(&bundles)), Duration::ZERO, delete);
+            });
+            // `delete` logs its own errors, and the next round tries again.
+            drop(round.await);
         }
         // Both a notification and a timeout lead to the next round.
         let _ = timeout(MAX_CHECK_INTERVAL, anonymous.ended.notified()).await;
     }
 }
 
-fn remove_ended(there: Vec<(CopyId, PathBuf)>, live: &BTreeSet<CopyId>, mounted: &BTreeSet<PathBuf>) {
+/// Returns the entries of ended copies, grouped by the directory that holds their volumes. Each tenant has a separate one.
+fn unused(
+    there: Vec<(CopyId, PathBuf)>,
+    live: &BTreeSet<CopyId>,
+    mounted: &BTreeSet<PathBuf>,
+) -> BTreeMap<PathBuf, Vec<PathBuf>> {
+    let mut groups: BTreeMap<PathBuf, Vec<PathBuf>> = BTreeMap::new();
     for (copy, entry) in there {
-        let dir = resolve(&entry);
+        let mut dir = resolve(&entry);
         if live.contains(&copy) || mounted.iter().any(|source| source.starts_with(&dir)) {
             continue;
         }
+        dir.pop();
+        groups.entry(dir).or_default().push(entry);
+    }
+    groups
+}
+
+fn delete(entries: Vec<PathBuf>) {
+    for entry in entries {
+        let dir = resolve(&entry);
         if let Err(error) = container::delete_tree(&dir).and_then(|()| if_found(fs::remove_file(&entry))) {
             tracing::warn!(
                 "cannot remove the anonymous volumes of an ended task, {}: {error}",
@@ -196,9 +216,9 @@ mod tests {
         let there = || anonymous.copies().into_iter().map(|(copy, _)| copy).collect::<BTreeSet<_>>();
         assert_eq!(there(), copies(&runs));
         let mounted = BTreeSet::from([anonymous.path(runs[2], Path::new("/var/lib/x"))]);
-        remove_ended(anonymous.copies(), &copies(&runs[1..2]), &mounted);
+        unused(anonymous.copies(), &copies(&runs[1..2]), &mounted).into_values().for_each(delete);
         assert_eq!(there(), copies(&runs[1..]));
-        remove_ended(anonymous.copies(), &copies(&[]), &BTreeSet::new());
+        unused(anonymous.copies(), &copies(&[]), &BTreeSet::new()).into_values().for_each(delete);
         assert_eq!(there(), copies(&[]));
     }
 }

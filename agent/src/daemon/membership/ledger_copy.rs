@@ -11,7 +11,10 @@ use agent_core::cell::{
     standby::standby_report,
     voters::copy_source,
 };
-use agent_member::{cell::Cell, node_handle::NodeHandle, peers::AskError, session, standby::is_large};
+use agent_member::{
+    cell::Cell, journal::Journal, node_handle::NodeHandle, peers::AskError, retry::Retry, session,
+    standby::is_large,
+};
 use gossip::transport::Stream;
 use host::sync::locked;
 use ledger::{CellGeneration, Ledger, level::EntryLevel};
@@ -32,6 +35,8 @@ use wire::peer_request::{PeerRequest, PeerResponse, worker::WorkerRequest};
 const MAX_WAIT: Duration = Duration::from_secs(10);
 /// The interval between a voter's pulls, which let it detect that it has been demoted.
 const VOTER_PULL_INTERVAL: Duration = Duration::from_secs(3);
+/// The first pause after a failed pull, and the interval at which a node without a source looks for one.
+const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// A worker waits one extra pull delay for every this many members.
 const MEMBERS_PER_DELAY: u32 = 50;
 /// The maximum number of bytes of ledger text in one message.
@@ -51,7 +56,7 @@ enum PullError {
 ///
 /// Also keeps a connection to each voter, so that the next placer needs no handshakes (PROTOCOL 135), and in
 /// a large cell leaves a standby report with the voters (PROTOCOL 310).
-pub(crate) async fn sync_copy(cell: Cell, copy: LedgerCopy, node: NodeHandle) {
+pub(crate) async fn sync_copy(cell: Cell, copy: LedgerCopy, node: NodeHandle, journal: Journal) {
     let sources = watch::Sender::new(CopySources::default());
     let voters = || sources.borrow().voters() | &cell.ledger.voters();
     let leave_report = |mut voters: BTreeSet<NodeId>| {
@@ -62,34 +67,41 @@ pub(crate) async fn sync_copy(cell: Cell, copy: LedgerCopy, node: NodeHandle) {
         cell.own_report.refresh(&cell.peers, voters, read)
     };
     tokio::select! {
-        () = pull_all(&cell, copy, &sources) => {}
+        () = pull_all(&cell, copy, &sources, &journal) => {}
         () = cell.peers.keep_connected(voters, || is_large(&cell.state()), leave_report) => {}
     }
 }
 
-async fn pull_all(cell: &Cell, copy: LedgerCopy, sources: &watch::Sender<CopySources>) {
+async fn pull_all(cell: &Cell, copy: LedgerCopy, sources: &watch::Sender<CopySources>, journal: &Journal) {
     let copy = Arc::new(Mutex::new(copy));
-    let mut failed = false;
+    let mut retry = Retry::urgent(journal, "cannot update this node's copy of the ledger", RETRY_INTERVAL);
     let mut role = cell.ledger.role();
-    while role.wait_for(|role| !role.is_leader()).await.is_ok() {
+    loop {
         let Some((from, wait)) = choose_source(cell, sources) else {
-            sleep(VOTER_PULL_INTERVAL / 10).await;
+            // A leader needs no source, and other problems name a node that sees no other node.
+            retry.reset();
+            let is_leader = role.borrow().is_leader();
+            if !is_leader {
+                sleep(RETRY_INTERVAL).await;
+            } else if role.wait_for(|role| !role.is_leader()).await.is_err() {
+                return;
+            }
             continue;
         };
         let had = cell.state().applied;
+        let begun = Instant::now();
         if let Err(error) = pull(cell, from, wait, copy.clone(), sources).await {
             if matches!(&error, PullError::Ask(AskError::Refused { refusal, .. }) if refusal.code == ErrorCode::Worker)
             {
                 cell.called_worker.notify_one();
             }
             sources.send_modify(|sources| sources.pulled(from, BTreeSet::new(), false));
-            if !std::mem::replace(&mut failed, true) {
-                tracing::debug!("the copy of the ledger lags: {error}");
-            }
-            sleep(VOTER_PULL_INTERVAL / 10).await;
+            // A pull that ran into a timeout, as in a partition, has waited long enough.
+            let pause = retry.failed(error).saturating_sub(begun.elapsed());
+            sleep(pause.max(RETRY_INTERVAL)).await;
             continue;
         }
-        failed = false;
+        retry.reset();
         let has = cell.state().applied;
         let members = cell.state().roster.len();
         if wait.is_zero() {

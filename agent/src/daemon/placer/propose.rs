@@ -2,7 +2,7 @@
 
 use agent_member::journal::{of_cell, of_job};
 use api::EventRecord;
-use host::clock;
+use host::{clock, sync::locked};
 use ledger::{Answer, Command, Entry, UpdateStep};
 use model::ids::NodeId;
 
@@ -23,12 +23,18 @@ impl PlacerLoop {
         let entry = Entry::new(None, clock::now().wall_ms, command);
         let ledger = self.cell.ledger.clone();
         let journal = self.journal.clone();
+        let commits = self.commits.clone();
         tokio::spawn(async move {
             match (ledger.propose(&entry).await, event) {
                 (Ok(Answer::Done { changed: true, .. }), Some(event)) => journal.add(event),
                 (Ok(_), _) => {}
                 (Err(error), _) => {
-                    tracing::warn!("cannot commit the placer's entry yet: {error}")
+                    let mut commits = locked(&commits);
+                    if !commits.is_failing() {
+                        tracing::warn!("cannot commit the placer's entry yet: {error}");
+                    }
+                    // The core has its own timeouts. It stops proposing when the placer loses its quorum.
+                    let _ = commits.failed(error);
                 }
             }
         });

@@ -1,14 +1,19 @@
 //! The placer's stream to one agent.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
 
 use agent_member::{
     placer_handle::PlacerMsg,
+    retry::Retry,
     session::{self, Opening, PlacerEnd},
     standby::{OwnReport, is_large},
 };
 use api::PROTOCOL;
 use gossip::transport::StreamKind;
+use host::sync::locked;
 use model::ids::{Activation, NodeId};
 use tokio::{sync::Notify, time::timeout};
 use wire::Hello;
@@ -16,7 +21,8 @@ use wire::Hello;
 use super::{PlacerLoop, RETRY_INTERVAL};
 use crate::daemon::streams::session_stream::SessionStream;
 
-/// Pause before the next attempt to connect to a node that is not alive.
+/// Pause before the next attempt to connect to a node that is not alive. It does not grow, because these attempts
+/// also notice the end of a partition. The problem `nodes_gone` names such a node.
 const DEAD_NODE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Buffer size of the stream to this node's own agent, in bytes.
 const PIPE_BYTES: usize = 64 << 10;
@@ -28,7 +34,7 @@ const MAX_OPENING_TIME: Duration = Duration::from_secs(2);
 impl PlacerLoop {
     /// Serves a session with a node, from the opening of its stream to its end.
     pub(super) fn serve(
-        &self,
+        &mut self,
         node: NodeId,
         activation: Activation,
         attempt: u64,
@@ -40,6 +46,9 @@ impl PlacerLoop {
         let hello =
             Hello { protocol: PROTOCOL.to_string(), placer: me, activation, nonce: session::random_nonce() };
         let opening = self.opening.clone();
+        // All nodes share one report, so that a large cell does not flood the journal.
+        let new_retry = || Retry::urgent(&self.journal, "cannot open a session", RETRY_INTERVAL);
+        let retry = self.redials.entry(node).or_insert_with(|| Arc::new(Mutex::new(new_retry()))).clone();
         async move {
             let reported = Arc::new(Notify::new());
             if cell.peers.is_alive(node) {
@@ -52,6 +61,7 @@ impl PlacerLoop {
             let forward = |end| {
                 if let PlacerEnd::Report { .. } = end {
                     reported.notify_one();
+                    locked(&retry).reset();
                 }
                 // The placer's loop only stops receiving when the agent shuts down.
                 let _ = tell.send(PlacerMsg::Session(end));
@@ -61,6 +71,7 @@ impl PlacerLoop {
                 standby: cell.kept_reports.take(node),
                 is_large: is_large(&cell.state()),
             };
+            let begun = Instant::now();
             let ended = if node == me {
                 let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
                 tokio::spawn(async move {
@@ -80,15 +91,17 @@ impl PlacerLoop {
                     Err(error) => Err(error.to_string()),
                 }
             };
-            if let Err(error) = ended {
-                tracing::debug!("the session with {}: {error}", cell.name(node));
-            }
-            tokio::time::sleep(if cell.peers.is_alive(node) {
-                RETRY_INTERVAL
+            let why = ended.err().unwrap_or_else(|| "the stream was closed".to_owned());
+            let why = format!("{}: {why}", cell.name(node));
+            let pause = if cell.peers.is_alive(node) {
+                // An attempt that ran into a timeout, as in a partition, has waited long enough.
+                locked(&retry).failed(why).saturating_sub(begun.elapsed()).max(RETRY_INTERVAL)
             } else {
+                tracing::debug!("the session with {why}");
+                locked(&retry).reset();
                 DEAD_NODE_RETRY_INTERVAL
-            })
-            .await;
+            };
+            tokio::time::sleep(pause).await;
             // The placer's loop only stops receiving when the agent shuts down.
             let _ = tell.send(PlacerMsg::Over { node, attempt });
         }

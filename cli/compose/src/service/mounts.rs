@@ -270,7 +270,7 @@ impl Service<'_> {
         let mut keys = json!({"of_stack": true});
         for (key, value) in definition.get("x-covey").map(Node::entries).transpose()?.into_iter().flatten() {
             match (key, value.text()?) {
-                ("size", _) => keys[key] = units::show_size(units::size(value)?),
+                ("size", _) => keys[key] = show_size(units::size(value)?),
                 ("on_node_loss", policy @ ("wait" | "empty")) => keys[key] = policy.into(),
                 ("on_node_loss", other) => {
                     return value

@@ -16,7 +16,7 @@ use test_vms::threads::in_background;
 
 use crate::scenarios::fixture::{Cell, stdout_of};
 
-const DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/hostile");
+pub(super) const DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/hostile");
 /// The interval in `shop.toml`.
 const METRICS_INTERVAL_MS: u64 = 2_000;
 const REQUESTS_PER_SECOND: u32 = 20;
@@ -75,8 +75,33 @@ fn a_hostile_tenant_does_not_harm_a_production_service() {
     assert!(!limits.is_empty() && limits.iter().all(|problem| problem["owner"] == "eve"), "{limits:?}");
 }
 
+#[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
+#[test]
+fn costly_alert_rules_do_not_stop_the_metrics_and_alerts_of_another_owner() {
+    let cell = Cell::with_namespaces("costly", 1);
+    prepare(&cell, "h1");
+    let ann = Tenant::log_in(&cell, "h1", "ann");
+    let eve = Tenant::log_in(&cell, "h1", "eve");
+    cell.run_script("h1", "covey quota set ann production cpu=4 memory=512MiB");
+    ann.run("covey run $DATA/shop.toml --wait --timeout 90s");
+    let first_scrape = scrapes_until_now(&cell)[0];
+
+    eve.run("covey run $DATA/costly.toml --wait --timeout 90s");
+    cell.wait("the costly series has been evaluated", || {
+        let metrics = cell.json("h1", &["metrics", "eve/costly/0"]).map_err(|why| why.to_string())?;
+        if metrics["series"] == 1 { Ok(()) } else { Err(metrics.to_string()) }
+    });
+    fire_alert(&ann);
+    cell.stop("eve/costly");
+
+    let scrapes = scrapes_until_now(&cell);
+    assert_eq!(scrapes[0], first_scrape);
+    assert!(scrapes.windows(2).all(|pair| pair[1] - pair[0] <= 3 * METRICS_INTERVAL_MS), "{scrapes:?}");
+}
+
 /// Loads the image, and labels the host on which the jobs of both tenants run.
-fn prepare(cell: &Cell, target: &str) {
+pub(super) fn prepare(cell: &Cell, target: &str) {
     let image = busybox_image().unwrap();
     cell.covey(target, &["image", "load", &image.path().display().to_string(), "--name", &image.name])
         .unwrap();
@@ -174,7 +199,7 @@ fn scrapes_until_now(cell: &Cell) -> Vec<u64> {
     })
 }
 
-fn events(cell: &Cell, filter: &[&str]) -> Vec<Value> {
+pub(super) fn events(cell: &Cell, filter: &[&str]) -> Vec<Value> {
     let mut args = vec!["events"];
     args.extend_from_slice(filter);
     items(cell.json("h1", &args).unwrap())
