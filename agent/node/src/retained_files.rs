@@ -161,7 +161,7 @@ mod tests {
         let bundle = Bundle::at(temp.path().join("bundle"));
         fs::create_dir_all(bundle.upper()).unwrap();
         fs::write(bundle.dir().join("bundle.json"), "{}").unwrap();
-        bundle.place_layer(&temp.path().join("pool/layer")).unwrap();
+        bundle.place_layer(&temp.path().join("pool/layer"), || ()).unwrap();
         assert_eq!(bundle.layer_parent(), temp.path().join("pool"));
         let file = bundle.upper().join("file");
         fs::write(&file, "").unwrap();

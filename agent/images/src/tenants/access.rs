@@ -76,7 +76,7 @@ impl Images {
 
 /// Whether a name was set by an earlier user who was also called `user`.
 fn is_of_removed_user(ledger: &Ledger, user: &str, set_ms: u64) -> bool {
-    ledger.reissued_names.get(user).is_some_and(|since_ms| set_ms < *since_ms)
+    ledger.reissued_names.get(user).is_some_and(|reissue| set_ms < reissue.at_ms)
 }
 
 fn has_used(job: &JobRecord, digest: &str) -> bool {

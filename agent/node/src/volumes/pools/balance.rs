@@ -195,13 +195,12 @@ impl Volumes {
         private_files::create_directory(&self.root)?;
         let limit = self.ceiling_bytes(Some(ceilings))?;
         let pool = self.pool(owner);
-        if !pool.has_image() {
+        if !pool.is_limited() {
             return Ok(CeilingUse { used: 0, limit });
         }
         let _balancing = locked(&self.locks.balancing);
         let guard = self.locks.of(pool.path()).try_read_owned();
-        let is_readable = guard.is_ok() && pool.has_image() && !pool.is_offline();
-        let measured = if is_readable { Measured::new(owner, &pool).ok() } else { None };
+        let measured = if guard.is_ok() { Measured::new(owner, &pool).ok() } else { None };
         let used = match measured {
             Some(measured) => measured.usage.used,
             None => pool.image().metadata().map_or(0, |image| image.blocks() * 512),
