@@ -72,10 +72,13 @@ fn a_volume_keeps_its_files_when_it_gets_a_size_and_when_the_size_changes() {
     let node = Node::start(CAPACITY);
     start(&node, "root", "");
     inside(&node, "root", "/busybox mkdir /v/d; echo kept > /v/d/file");
-    for (size, has_room) in [("16MiB", false), ("64MiB", true), ("16MiB", true)] {
+    // The ledger refuses a smaller size, unless a version without a size comes in between.
+    for (size, has_room) in
+        [(Some("16MiB"), false), (Some("64MiB"), true), (None, true), (Some("16MiB"), true)]
+    {
         node.stop_job("db");
-        start(&node, "root", &format!(", size = '{size}'"));
-        assert_eq!(can_write(&node, "root", "/v/x", 20), has_room, "{size}");
+        start(&node, "root", &size.map(|size| format!(", size = '{size}'")).unwrap_or_default());
+        assert_eq!(can_write(&node, "root", "/v/x", 20), has_room, "{size:?}");
         assert_eq!(inside(&node, "root", "/busybox cat /v/d/file"), "Some(0): kept\n");
     }
     succeeds(&node, &["volume", "rm-files", "db/0/v", "d"]);
@@ -101,7 +104,11 @@ fn a_tenants_data_survives_unmounting_and_a_lower_ceiling() {
     node.agent = support::agent(command(node.dir.path(), &args).arg(node.dir.path().join("data")));
     start(&node, "eve", ", size = '32MiB'");
     succeeds(&node, &["quota", "bounds", "eve", "--node-disk", "16MiB"]);
-    until("the lower ceiling applies", || !can_write(&node, "eve", "/x", 4));
+    // Writing too early would create a file whose space the next attempt could reuse.
+    until("the lower ceiling applies", || {
+        inside(&node, "eve", "[ $(/busybox stat -f -c %a /) -lt 256 ]").starts_with("Some(0)")
+    });
+    assert!(!can_write(&node, "eve", "/x", 4));
     assert_eq!(inside(&node, "eve", "/busybox cat /v/file"), "Some(0): kept\n");
     succeeds(&node, &["quota", "bounds", "eve", "--node-disk", "128MiB"]);
     until("the higher ceiling applies", || can_write(&node, "eve", "/x", 4));

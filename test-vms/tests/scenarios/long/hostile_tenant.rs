@@ -83,7 +83,7 @@ fn costly_alert_rules_do_not_stop_the_metrics_and_alerts_of_another_owner() {
     prepare(&cell, "h1");
     let ann = Tenant::log_in(&cell, "h1", "ann");
     let eve = Tenant::log_in(&cell, "h1", "eve");
-    cell.run_script("h1", "covey quota set ann production cpu=4 memory=512MiB");
+    cell.run_script("h1", "covey quota set ann production cpu=1 memory=512MiB");
     ann.run("covey run $DATA/shop.toml --wait --timeout 90s");
     let first_scrape = scrapes_until_now(&cell)[0];
 
