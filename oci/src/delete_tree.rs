@@ -13,7 +13,7 @@ use std::path::Path;
 use nix::dir::Dir;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, renameat};
-use nix::sys::stat::{Mode, mkdirat};
+use nix::sys::stat::{Mode, fstat, mkdirat};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 use oci_image::project_id::ProjectId;
 
@@ -76,7 +76,12 @@ impl Heap {
             match unlinkat(Some(parent), name, UnlinkatFlags::NoRemoveDir) {
                 Err(Errno::EISDIR) if unlinkat(Some(parent), name, UnlinkatFlags::RemoveDir).is_ok() => {}
                 Err(Errno::EISDIR) if levels > 0 => self.delete(parent, name, levels - 1)?,
-                Err(Errno::EISDIR) => self.take(parent, name)?,
+                Err(Errno::EISDIR) => match self.take(parent, name) {
+                    Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT)) => {
+                        delete_without_space(parent, name)?;
+                    }
+                    other => other?,
+                },
                 other => other?,
             }
         }
@@ -93,18 +98,73 @@ impl Heap {
             Some(made) => made,
             none => none.insert(new_directory(self.top)?),
         };
-        self.count += 1;
-        let number = self.count.to_string();
+        let number = (self.count + 1).to_string();
         let heap: &Dir = dir;
         let rename = || renameat(Some(parent), name, Some(heap.as_raw_fd()), number.as_str());
         match rename() {
             // The tree contains several quota projects.
             Err(Errno::EXDEV) => {
                 ProjectId { is_inherited: false, ..ProjectId::of(heap)? }.assign(heap)?;
-                Ok(rename()?)
+                rename()?;
             }
-            other => Ok(other?),
+            other => other?,
         }
+        self.count += 1;
+        Ok(())
+    }
+}
+
+/// A directory whose files are deleted.
+struct Level {
+    name: CString,
+    device: libc::dev_t,
+    inode: libc::ino_t,
+    subdirectories: Vec<CString>,
+}
+
+impl Level {
+    fn delete_files(dir: &mut Dir, name: CString) -> io::Result<Level> {
+        let fd = dir.as_raw_fd();
+        let mut subdirectories = Vec::new();
+        for entry in dir.iter() {
+            let entry = entry?;
+            if matches!(entry.file_name().to_bytes(), b"." | b"..") {
+                continue;
+            }
+            match unlinkat(Some(fd), entry.file_name(), UnlinkatFlags::NoRemoveDir) {
+                Err(Errno::EISDIR) => subdirectories.push(entry.file_name().to_owned()),
+                other => other?,
+            }
+        }
+        let stat = fstat(fd)?;
+        Ok(Level { name, device: stat.st_dev, inode: stat.st_ino, subdirectories })
+    }
+}
+
+/// Deletes a directory on a file system that has no room for a [`Heap`]. It keeps one directory open, and returns
+/// through `..`. Unlike a heap, it needs memory for each directory, so it is only the fallback.
+fn delete_without_space(parent: RawFd, name: &CStr) -> io::Result<()> {
+    let mut dir = open(parent, name)?;
+    let mut level = Level::delete_files(&mut dir, name.to_owned())?;
+    let mut ancestors: Vec<Level> = Vec::new();
+    loop {
+        if let Some(next) = level.subdirectories.pop() {
+            dir = open(dir.as_raw_fd(), &next)?;
+            ancestors.push(level);
+            level = Level::delete_files(&mut dir, next)?;
+            continue;
+        }
+        let Some(above) = ancestors.pop() else {
+            return Ok(unlinkat(Some(parent), name, UnlinkatFlags::RemoveDir)?);
+        };
+        dir = open(dir.as_raw_fd(), c"..")?;
+        // After a container has moved the directory up, `..` could lead out of the tree.
+        let stat = fstat(dir.as_raw_fd())?;
+        if stat.st_dev != above.device || stat.st_ino != above.inode {
+            return Err(io::Error::other("a directory was moved while it was being deleted"));
+        }
+        unlinkat(Some(dir.as_raw_fd()), level.name.as_c_str(), UnlinkatFlags::RemoveDir)?;
+        level = above;
     }
 }
 
@@ -153,6 +213,27 @@ mod tests {
         delete(&dir).unwrap();
         assert!(!dir.exists() && kept.join("file").exists());
         delete(&dir).unwrap();
+    }
+
+    #[testing::needs(root)]
+    #[test]
+    fn a_deep_tree_that_has_taken_all_inodes_is_deleted() {
+        use nix::mount::{MsFlags, mount, umount};
+        use nix::sched::{CloneFlags, unshare};
+
+        let around = tempfile::tempdir().unwrap();
+        // Other tests compare the mounts of the machine.
+        unshare(CloneFlags::CLONE_NEWNS).unwrap();
+        let none = None::<&str>;
+        mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).unwrap();
+        mount(Some("test"), around.path(), Some("tmpfs"), MsFlags::empty(), Some("nr_inodes=32")).unwrap();
+        let deep = around.path().join("a/b/c/d/e/f/g/h");
+        fs::create_dir_all(deep.join("left/below")).unwrap();
+        fs::create_dir_all(deep.join("right/below")).unwrap();
+        assert!((0..32).any(|name| fs::write(deep.join(name.to_string()), "").is_err()));
+        delete(&around.path().join("a")).unwrap();
+        assert_eq!(fs::read_dir(around.path()).unwrap().count(), 0);
+        umount(around.path()).unwrap();
     }
 
     #[test]

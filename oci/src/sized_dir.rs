@@ -20,7 +20,10 @@ use std::{
     io::{self, ErrorKind},
     os::{
         fd::AsRawFd as _,
-        unix::fs::{MetadataExt as _, OpenOptionsExt as _},
+        unix::{
+            fs::{MetadataExt as _, OpenOptionsExt as _},
+            process::CommandExt as _,
+        },
     },
     path::{Path, PathBuf},
     process::{Command, Output},
@@ -31,6 +34,7 @@ use std::{
 use nix::{
     fcntl::{FallocateFlags, fallocate},
     mount::{MntFlags, MsFlags, mount, umount2},
+    sys::{prctl::set_pdeathsig, signal::Signal},
 };
 use oci_image::{
     disk,
@@ -165,21 +169,22 @@ impl SizedDir {
     }
 
     fn build_image(&self, bytes: u64, has_files: bool) -> io::Result<()> {
+        let used = disk::used(&[&self.path]);
+        let bytes = image_bytes(bytes.max(bytes_to_hold(used)));
+        // A job can ask for any size, and formatting takes time, memory and space in proportion to it.
+        self.check_room(if self.space == Space::Reserved { bytes } else { used })?;
         // Fail before an image exists that this node could never mount.
         loop_device::control()?;
-        let used = disk::used(&[&self.path]);
-        self.check_room(used)?;
         let path = self.beside("unfinished");
-        let bytes = image_bytes(bytes.max(bytes_to_hold(used)));
         let image = File::options().write(true).create_new(true).mode(0o600).open(&path)?;
         image.set_len(bytes)?;
-        run(program("mkfs.ext4").args(FORMAT_OPTIONS.split_whitespace()).arg(&path), 0)?;
+        run(tied_program("mkfs.ext4").args(FORMAT_OPTIONS.split_whitespace()).arg(&path), 0)?;
         self.extend(&image, bytes)?;
         if has_files {
             let filling = self.beside("filling");
             fs::create_dir(&filling)?;
             self.mount_device(&device_of(&path)?, &filling)?;
-            run(program("cp").arg("-a").arg(self.path.join(".")).arg(&filling), 0)?;
+            run(tied_program("cp").arg("-a").arg(self.path.join(".")).arg(&filling), 0)?;
             nix::unistd::syncfs(File::open(&filling)?.as_raw_fd())?;
             umount2(&filling, MntFlags::MNT_DETACH)?;
             fs::remove_dir(&filling)?;
@@ -216,6 +221,16 @@ impl SizedDir {
                 Ok(fallocate(image.as_raw_fd(), FallocateFlags::empty(), 0, length)?)
             }
         }
+    }
+
+    /// Allocates the holes that `fstrim`, or a copy into a new pool, has left in a reserved image. A write to a hole
+    /// fails if the outer file system is full, and that damages the inner one.
+    pub fn restore_reservation(&self) -> io::Result<()> {
+        let Some(meta) = if_found(self.image().metadata())? else { return Ok(()) };
+        if self.space == Space::OnDemand || meta.blocks() * 512 >= meta.len() {
+            return Ok(());
+        }
+        self.extend(&File::options().write(true).open(self.image())?, meta.len())
     }
 
     /// Mounts the image, if there is one and it is not mounted.
@@ -296,9 +311,9 @@ impl SizedDir {
         let path = self.image();
         let resize = || -> io::Result<()> {
             let image = self.release()?;
-            run(program("e2fsck").args(["-f", "-p"]).arg(&path), 1)?;
+            run(locking_program("e2fsck", &image)?.args(["-f", "-p"]).arg(&path), 1)?;
             let bytes = image.metadata()?.len();
-            run(program("resize2fs").arg(&path), 0)?;
+            run(locking_program("resize2fs", &image)?.arg(&path), 0)?;
             // resize2fs truncates the image if the last block group would be too small.
             File::options().write(true).open(&path)?.set_len(bytes)?;
             fs::remove_file(self.beside("growing"))
@@ -369,7 +384,7 @@ fn device_of(path: &Path) -> io::Result<loop_device::LoopDevice> {
             return loop_device::find(&image);
         }
         // This returns at once unless the kernel has recorded an error. The exit code 1 means "repaired".
-        run(program("e2fsck").arg("-p").arg(path), 1)?;
+        run(locking_program("e2fsck", &image)?.arg("-p").arg(path), 1)?;
         loop_device::attach(&image)
     })
 }
@@ -397,6 +412,23 @@ fn program(name: &str) -> Command {
     command
 }
 
+/// A program that is killed if the agent dies. Otherwise it would write into the copy that the next agent builds
+/// under the same path.
+fn tied_program(name: &str) -> Command {
+    let mut command = program(name);
+    // SAFETY: the closure makes one system call, and allocates nothing.
+    unsafe { command.pre_exec(|| set_pdeathsig(Signal::SIGKILL).map_err(io::Error::from)) };
+    command
+}
+
+/// A program that changes a locked image, and must not be interrupted. It shares the lock through its standard input,
+/// so that the next agent cannot mount the image while the program still runs.
+fn locking_program(name: &str, image: &File) -> io::Result<Command> {
+    let mut command = program(name);
+    command.stdin(image.try_clone()?);
+    Ok(command)
+}
+
 /// Runs a program, and fails if its exit code is above `max_code`.
 fn run(command: &mut Command, max_code: i32) -> io::Result<()> {
     let name = command.get_program().to_string_lossy().into_owned();
@@ -409,4 +441,52 @@ fn run(command: &mut Command, max_code: i32) -> io::Result<()> {
     }
     let message: String = String::from_utf8_lossy(&stderr).trim().chars().take(300).collect();
     Err(io::Error::other(format!("`{name}` failed ({status}): {message}")))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::os::unix::process::ExitStatusExt as _;
+
+    use super::*;
+
+    #[test]
+    fn an_image_stays_locked_while_an_orphaned_program_changes_it() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let image = File::open(file.path()).unwrap();
+        image.lock().unwrap();
+        let mut child = locking_program("sleep", &image).unwrap().arg("600").spawn().unwrap();
+        drop(image);
+        let is_locked = file.as_file().try_lock().is_err();
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert!(is_locked);
+    }
+
+    #[test]
+    fn a_copy_does_not_outlive_the_thread_that_started_it() {
+        let starter = std::thread::spawn(|| tied_program("sleep").arg("600").spawn());
+        let mut child = starter.join().unwrap().unwrap();
+        assert_eq!(child.wait().unwrap().signal(), Some(libc::SIGKILL));
+    }
+
+    #[test]
+    fn a_size_that_cannot_fit_is_refused_before_an_image_is_formatted() {
+        let dir = tempfile::tempdir().unwrap();
+        let volume = SizedDir::at(dir.path().join("data"), Space::Reserved);
+        assert_eq!(volume.build_image(1 << 60, false).unwrap_err().kind(), ErrorKind::StorageFull);
+        assert!(!volume.beside("unfinished").exists());
+    }
+
+    #[test]
+    fn a_reserved_image_with_holes_gets_its_space_back() {
+        const BYTES: u64 = 1 << 20;
+        let dir = tempfile::tempdir().unwrap();
+        let volume = SizedDir::at(dir.path().join("data"), Space::Reserved);
+        fs::write(volume.image(), "kept").unwrap();
+        File::options().write(true).open(volume.image()).unwrap().set_len(BYTES).unwrap();
+        volume.restore_reservation().unwrap();
+        assert!(volume.image().metadata().unwrap().blocks() * 512 >= BYTES);
+        assert!(fs::read(volume.image()).unwrap().starts_with(b"kept"));
+    }
 }

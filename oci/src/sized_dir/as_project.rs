@@ -10,7 +10,7 @@ use std::{
 use nix::fcntl::{RenameFlags, renameat2};
 use oci_image::{disk, os::if_found};
 
-use super::{COPY_SUFFIX, SizedDir, Space, bytes_to_hold, image_bytes, program, run};
+use super::{COPY_SUFFIX, SizedDir, Space, bytes_to_hold, image_bytes, run, tied_program};
 use crate::{delete_tree, quota::project::Project};
 
 impl SizedDir {
@@ -46,7 +46,7 @@ impl SizedDir {
         let copy = self.beside(COPY_SUFFIX);
         let project = self.new_project(&copy, bytes.max(bytes_to_hold(used)))?;
         let replace = || -> io::Result<()> {
-            run(program("cp").arg("-a").arg(self.path.join(".")).arg(&copy), 0)?;
+            run(tied_program("cp").arg("-a").arg(self.path.join(".")).arg(&copy), 0)?;
             nix::unistd::syncfs(File::open(&copy)?.as_raw_fd())?;
             project.yield_directory(self.parent())?;
             renameat2(None, &copy, None, &self.path, RenameFlags::RENAME_EXCHANGE)?;

@@ -46,6 +46,7 @@ pub(super) fn collect_surroundings(
     start: &StartRun,
     data: &[String],
 ) -> Result<Surroundings, Failure> {
+    anonymous::check_declared(data).map_err(impossible)?;
     let volumes = &containers.storage.volumes;
     let owner = &start.spec.job.owner;
     let privileges = &start.spec.container.privileges;

@@ -37,6 +37,10 @@ use super::{encode_component, mounted_sources};
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The maximum number of `VOLUME` entries in an image. Each costs a mount and a flush, and enlarges the bundle, which
+/// is outside the owner's pool.
+const MAX_DECLARED: usize = 100;
+
 /// Access to the directory with all anonymous volumes.
 #[derive(Debug, Clone)]
 pub struct AnonymousVolumes {
@@ -146,6 +150,17 @@ fn delete(entries: Vec<PathBuf>) {
     }
 }
 
+/// Refuses an image that declares too many volumes.
+pub(crate) fn check_declared(entries: &[String]) -> Result<(), String> {
+    if entries.len() > MAX_DECLARED {
+        return Err(format!(
+            "its image declares {} volumes, but at most {MAX_DECLARED} are allowed",
+            entries.len()
+        ));
+    }
+    Ok(())
+}
+
 /// Returns the container paths that need anonymous volumes: the image's entries, except those covered by the
 /// job's own volumes. Invalid entries (the root, or a path with `..`) and parents of a tmpfs stay in the
 /// writable layer.
@@ -200,6 +215,13 @@ mod tests {
         assert_eq!(of(&["/data", "/data/deep", "/more"], &[data]), ["/data/deep", "/more"]);
         assert_eq!(of(&["/data", "/more"], &[own("/data/run", Source::Tmpfs(1))]), ["/more"]);
         assert_eq!(of(&["/data"], &[own("/data/in", Source::Name("x".into()))]), ["/data"]);
+    }
+
+    #[test]
+    fn an_image_with_too_many_volumes_is_refused() {
+        let entries: Vec<String> = (0..=MAX_DECLARED).map(|number| format!("/{number}")).collect();
+        assert!(check_declared(&entries[1..]).is_ok());
+        assert!(check_declared(&entries).unwrap_err().contains("101 volumes"));
     }
 
     #[test]

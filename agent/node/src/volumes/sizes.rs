@@ -36,6 +36,9 @@ impl Volumes {
     ) -> io::Result<()> {
         let volume = SizedDir::at(self.path(job, index, name), Space::Reserved);
         self.mount(&volume)?;
+        if let Err(error) = volume.restore_reservation() {
+            tracing::warn!("cannot reserve all space of {}: {error}", volume.path().display());
+        }
         let Some(bytes) = size else { return Ok(()) };
         let index_dir = self.index_dir(job, index);
         if volume.is_limited() {
