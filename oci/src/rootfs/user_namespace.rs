@@ -1,4 +1,4 @@
-//! Creates user namespaces only for their id mapping.
+//! Creates user namespaces for ID-mapped mounts and for containers.
 
 use std::{
     ffi::{c_int, c_void},

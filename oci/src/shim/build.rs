@@ -187,6 +187,9 @@ fn prepare(start: &Start<'_>, spec: &mut Spec, shared: &Shared, binds: &Binds) -
     // Mount these files after filling new volumes, which should get the image's own files.
     default_mounts::make_files(spec, &bundle.etc(), &container_root, owner.base())?;
 
+    if let Some(map) = &config.idmap {
+        user::namespace::provide(spec, map).step("create the user namespace")?;
+    }
     for (_, end) in &shared.output {
         // The container must own the pipe to be able to open `/dev/stdout`.
         set_owner(end.as_fd(), owner.base() + owner.uid).step("give the container its output pipes")?;

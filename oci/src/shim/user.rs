@@ -1,5 +1,6 @@
 //! Looks up `USER[:GROUP]` in the container's own `/etc/passwd` and `/etc/group`.
 
+pub(super) mod namespace;
 pub(super) mod supervised;
 
 use std::path::Path;

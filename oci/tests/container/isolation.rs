@@ -234,3 +234,20 @@ fn a_container_does_not_start_if_overlayfs_falls_back_to_read_only() {
     assert!(format!("{:?}", running.said).contains("its writable layer is read-only"), "{:?}", running.said);
     container::remove(&running.bundle).unwrap();
 }
+
+#[testing::needs(root, tools)]
+#[test]
+fn the_kernel_charges_a_container_to_its_own_root_and_not_to_the_hosts() {
+    use std::os::fd::AsRawFd as _;
+    const NS_GET_OWNER_UID: libc::Ioctl = 0xb704;
+
+    let world = World::new();
+    let running = world.program("charged", &["sleep", "1000"]).start();
+    let namespace = std::fs::File::open(format!("/proc/{}/ns/user", running.state().init.pid)).unwrap();
+    let mut owner: libc::uid_t = 0;
+    // SAFETY: the request writes one user id, which outlives the call.
+    let result = unsafe { libc::ioctl(namespace.as_raw_fd(), NS_GET_OWNER_UID, &raw mut owner) };
+    container::remove(&running.bundle).unwrap();
+    assert_eq!(result, 0);
+    assert_eq!(owner, IDS.host);
+}
