@@ -61,6 +61,8 @@ pub struct Settings {
     pub addr: SocketAddr,
     /// The range of service addresses. Defaults to 240.x.0.0/16, where x is derived from the cell's ID.
     pub range: Option<Ipv4Net>,
+    /// The ports that are never published on this node.
+    pub reserved_ports: Vec<u16>,
 }
 
 /// The loop that writes the packet rules and the DNS zone.

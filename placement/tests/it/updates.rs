@@ -312,6 +312,17 @@ fn an_update_keeps_what_other_jobs_need() {
     assert!(submit(&mut world, web(json!(["orders/2", "orders/3"])), false).unwrap());
 }
 
+#[test]
+fn the_needs_of_another_owner_count_only_if_the_job_allows_that_owner() {
+    for (allowed, is_refused) in [("me", false), ("eve/other", false), ("eve/shop", true), ("eve", true)] {
+        let mut world = World::new(&[("n1", 4, 4)]);
+        let web = |contract: &str| json!({"allow": [allowed], "task.provides": contract});
+        world.submit("eve", "client", json!({"stack": "shop", "task.needs": ["orders/2"]}));
+        submit(&mut world, web("orders/2"), false).unwrap();
+        assert_eq!(submit(&mut world, web("orders/3"), false).is_err(), is_refused, "{allowed}");
+    }
+}
+
 /// Makes the task fail `failures` times in its current version.
 fn fail(world: &mut World, index: u32, failures: u32) {
     let key = world.key("me", "web", index);

@@ -1,7 +1,8 @@
 //! Decides which published ports this node serves.
 //!
 //! Each port is reserved with a socket that accepts nothing. This way, covey never takes a port from a
-//! program on the node, and a program that starts later sees that the port is in use.
+//! program on the node, and a program that starts later sees that the port is in use. A program that is not
+//! running is protected only if the agent's configuration reserves its port.
 
 use std::{
     collections::BTreeMap,
@@ -21,6 +22,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct PublishedPorts {
+    /// The ports of the node's own programs, which are never served.
+    reserved: Vec<u16>,
     /// The sockets by port, protocol and address.
     held: BTreeMap<(u16, bool, Option<Ipv4Addr>), io::Result<OwnedFd>>,
     /// The ports that should be open on this node, but are not.
@@ -29,6 +32,10 @@ pub(super) struct PublishedPorts {
 }
 
 impl PublishedPorts {
+    pub(super) fn new(reserved: Vec<u16>) -> PublishedPorts {
+        PublishedPorts { reserved, ..PublishedPorts::default() }
+    }
+
     /// Reserves the wanted ports, and marks those that this node serves. Calls `warn` once for each port
     /// that cannot be reserved.
     pub(super) fn hold(
@@ -44,14 +51,15 @@ impl PublishedPorts {
         drop(before);
         let is_due = self.retry.take_if(|at| *at <= Instant::now()).is_some();
         let reported = std::mem::take(&mut self.failed);
+        let reserved = &self.reserved;
         let mut ports = Vec::new();
         for (published, endpoints) in wanted {
             let socket = self.held.entry(key(&published)).and_modify(|socket| {
                 if socket.is_err() && is_due {
-                    *socket = bind(published);
+                    *socket = bind(published, reserved);
                 }
             });
-            let socket = socket.or_insert_with(|| bind(published));
+            let socket = socket.or_insert_with(|| bind(published, reserved));
             // An address that is not available belongs to another node.
             if let Err(error) = socket
                 && error.kind() != io::ErrorKind::AddrNotAvailable
@@ -74,7 +82,12 @@ impl PublishedPorts {
     }
 }
 
-fn bind(published: Published) -> io::Result<OwnedFd> {
+fn bind(published: Published, reserved: &[u16]) -> io::Result<OwnedFd> {
+    if reserved.contains(&published.port) {
+        return Err(io::Error::other(
+            "the agent's configuration lists it in `reserved_ports` or `allow_ports`",
+        ));
+    }
     let at = SocketAddr::from((published.address.unwrap_or(Ipv4Addr::UNSPECIFIED), published.port));
     if published.udp {
         return UdpSocket::bind(at).map(OwnedFd::from);
@@ -94,6 +107,16 @@ mod tests {
     use std::{cell::Cell, net::TcpListener};
 
     use super::*;
+
+    #[test]
+    fn a_reserved_port_is_not_served_even_if_no_program_has_it() {
+        for text in ["5432:80", "5432:80/udp", "127.0.0.1:5432:80"] {
+            let mut ports = PublishedPorts::new(vec![5432]);
+            let public = ports.hold(vec![(text.parse().unwrap(), Vec::new())], |_| {});
+            assert!(!public[0].is_open_here, "{text}");
+            assert!(ports.failed[0].error.contains("reserved_ports"), "{text}");
+        }
+    }
 
     #[test]
     fn a_port_is_served_once_no_program_has_it_and_then_none_gets_it() {

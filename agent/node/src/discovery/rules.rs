@@ -54,7 +54,7 @@ impl Rules {
             agent_port: settings.addr.port(),
             routes: Routes::default(),
             redirects: Redirects::default(),
-            published: PublishedPorts::default(),
+            published: PublishedPorts::new(settings.reserved_ports.clone()),
             written: None,
             containers,
             journal,

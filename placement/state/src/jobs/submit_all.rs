@@ -9,7 +9,14 @@ use alloc::{
     vec::Vec,
 };
 
-use model::{error::Refusal, ids::JobKey, job::document::items};
+use model::{
+    error::Refusal,
+    ids::JobKey,
+    job::{
+        document::items,
+        network::{Allowed, Group},
+    },
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -220,11 +227,17 @@ fn check_contracts(ledger: &Ledger, jobs: &[(&JobKey, &Value)]) -> Result<(), Re
             &*index.get_or_insert_with(|| ["provides", "needs"].map(|key| by_contract(ledger, key)));
         // Only a job of the same owner can take over, because anyone can claim to provide a contract.
         let replaces = |other: &&JobKey| *other != job && other.owner == job.owner;
+        // Anyone can also claim to need a contract, which must not let a stranger block updates.
+        let allowed: Vec<Allowed> =
+            items(&now.document, "allow").filter_map(|text| text.as_str()?.parse().ok()).collect();
+        let is_client = |other: &JobKey| {
+            other != job && (other.owner == job.owner || is_admitted(ledger, &allowed, other))
+        };
         let broken = lost
             .iter()
             .filter(|contract| !providers.get(*contract).is_some_and(|jobs| jobs.iter().any(replaces)))
             .filter_map(|contract| {
-                Some((users.get(contract)?.iter().find(|other| **other != job)?, contract))
+                Some((users.get(contract)?.iter().find(|other| is_client(other))?, contract))
             });
         if let Some((other, contract)) = broken.min() {
             return Err(SubmissionReason::BreaksContract {
@@ -235,6 +248,13 @@ fn check_contracts(ledger: &Ledger, jobs: &[(&JobKey, &Value)]) -> Result<(), Re
         }
     }
     Ok(())
+}
+
+/// Whether one of the entries of an `allow` admits the tasks of `client`.
+fn is_admitted(ledger: &Ledger, allowed: &[Allowed], client: &JobKey) -> bool {
+    let stack = ledger.jobs.get(client).and_then(|record| record.document["stack"].as_str());
+    let group = Group { owner: client.owner.clone(), stack: stack.map(String::from), ..Group::default() };
+    allowed.iter().any(|entry| entry.admits(&group))
 }
 
 /// Groups the active jobs by the contracts that they list under `key`.

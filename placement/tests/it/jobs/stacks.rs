@@ -211,3 +211,15 @@ fn a_sidecar_follows_its_main_task_from_node_to_node() {
     world.end(NodeId(2), app);
     assert_eq!(offers(&world), [("app/0".into(), 3)]);
 }
+
+#[test]
+fn an_override_cannot_keep_ports_while_it_gives_up_its_address() {
+    let sharing = |namespace: &str| {
+        let mut job = document("spy", &[]);
+        job["override"] = json!([{"index": [0], "sidecar_of": "main", "share": [namespace]}]);
+        Job::from_document(&job)
+    };
+    let error = sharing("network").unwrap_err();
+    assert!(error.message.contains("because the task has `ports`"), "{}", error.message);
+    sharing("pid").unwrap();
+}

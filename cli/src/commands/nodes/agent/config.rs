@@ -47,6 +47,9 @@ struct ConfigFile {
     /// The address range for services, such as `10.99.0.0/16`. It must be the same on all nodes. Default:
     /// 240.N.0.0/16.
     service_range: Option<String>,
+    /// The TCP and UDP ports of the node's own programs. No job can publish them on this node, even while the
+    /// program is not running. The ports in `allow_ports` are reserved too.
+    reserved_ports: Vec<u16>,
     /// What tasks in private networks can access on this node.
     private_network: PrivateNetwork,
     /// Settings for serving the page and the HTTP API over the network.
@@ -166,6 +169,7 @@ pub(super) fn config(
         labels,
         capacity,
         devices: devices(&file.device, args.device).map_err(value)?,
+        reserved_ports: file.reserved_ports,
         private_network: file.private_network,
         service_range: service_range.transpose()?,
         cgroup: args.cgroup,

@@ -51,6 +51,15 @@ pub(super) fn check(table: &Table<'_>, task: &Template) -> Result<(), DocumentEr
             return Err(f.error("gives a port a number inside the container", Some(hint)));
         }
     }
+    // An override inherits `ports`. The ports of a task without an address would stand for those of its node,
+    // so checks, metrics and routes would reach the node's own programs.
+    if let Some(f) = table.get("share")
+        && network == Network::None
+        && !task.ports.is_empty()
+    {
+        let hint = "declare the ports in the job that `sidecar_of` names";
+        return Err(f.hinted("cannot include `network`, because the task has `ports`", hint));
+    }
     let taken = task.env.keys().find(|name| name.starts_with("PORT_") && is_set(name, task));
     if let (Some(name), Some(f)) = (taken, table.get("env").or_else(|| table.get("ports"))) {
         let hint = "covey sets PORT_name for each entry of `ports`: rename the variable or the port";
