@@ -67,6 +67,16 @@ pub enum Space {
     Reserved,
 }
 
+impl Space {
+    /// The free space that is needed to give a limit of `bytes` to a directory whose files take `used` bytes.
+    fn needed_to_create(self, bytes: u64, used: u64) -> u64 {
+        match self {
+            Space::OnDemand => used,
+            Space::Reserved => image_bytes(bytes.max(bytes_to_hold(used))),
+        }
+    }
+}
+
 /// A directory that has, or can get, a limit of its own.
 #[derive(Debug, Clone)]
 pub struct SizedDir {
@@ -148,6 +158,11 @@ impl SizedDir {
         }
     }
 
+    /// Fails if there is no room for the limited copy that [`SizedDir::create`] makes of the directory's files.
+    pub fn check_room_for_copy(&self, bytes: u64) -> io::Result<()> {
+        self.check_room(self.space.needed_to_create(bytes, disk::used(&[&self.path])))
+    }
+
     fn create_image(&self, bytes: u64) -> io::Result<()> {
         let old = if_found(File::open(&self.path))?;
         if let Err(error) = self.build_image(bytes, old.is_some()) {
@@ -172,7 +187,7 @@ impl SizedDir {
         let used = disk::used(&[&self.path]);
         let bytes = image_bytes(bytes.max(bytes_to_hold(used)));
         // A job can ask for any size, and formatting takes time, memory and space in proportion to it.
-        self.check_room(if self.space == Space::Reserved { bytes } else { used })?;
+        self.check_room(self.space.needed_to_create(bytes, used))?;
         // Fail before an image exists that this node could never mount.
         loop_device::control()?;
         let path = self.beside("unfinished");

@@ -53,6 +53,18 @@ impl Volumes {
             );
             return Err(io::Error::other(why));
         }
+        // After a move or a restore, the pool may have room for the size, but not for the plain files beside it. No
+        // retry would change that, and the pool still limits the volume, so the task starts.
+        if pool.is_limited()
+            && volume.path().try_exists()?
+            && let Err(error) = volume.check_room_for_copy(bytes)
+        {
+            let path = volume.path().display();
+            tracing::warn!(
+                "cannot give {path} its size, so it shares the limit of its pool for now: {error}"
+            );
+            return Ok(());
+        }
         if is_in_use(volume.path(), bundles) {
             return Err(io::Error::other("another task uses it without a size; stop that task once"));
         }

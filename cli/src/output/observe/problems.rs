@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use api::{
     documents::Coverage,
-    observe::problems::{Problem, ProblemCounts, ProblemSeverity, Problems},
+    observe::problems::{Problem, ProblemCounts, ProblemKind, ProblemSeverity, Problems},
 };
 
 use crate::output::{full_name, notes, printable, table::paragraph, text, units::age};
@@ -36,7 +36,11 @@ pub(crate) fn problem_list(problems: &[Problem], now: SystemTime) -> String {
 }
 
 fn problem(problem: &Problem, now: SystemTime) -> String {
-    let subject = full_name(problem.owner.as_deref().unwrap_or_default(), &problem.subject, None);
+    let subject = match problem.kind.is(ProblemKind::TenantLimit) {
+        // The subject is the owner, and not one of their jobs.
+        true => text(&problem.subject),
+        false => full_name(problem.owner.as_deref().unwrap_or_default(), &problem.subject, None),
+    };
     let since = problem.since.as_ref().map(|since| format!(" ({})", age(since, now))).unwrap_or_default();
     let head = format!("{}: {subject}{since}: {}", text(&problem.severity), text(&problem.cause));
     let mut lines = format!("\n{}", paragraph(&head));
@@ -52,6 +56,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_tenant_at_a_limit_is_not_printed_like_a_job() {
+        let one = json!({"severity": "waiting", "kind": "tenant_limit", "subject": "eve", "owner": "eve", "cause": "full"});
+        let printed = problem(&serde_json::from_value(one).unwrap(), SystemTime::UNIX_EPOCH);
+        assert_eq!(printed, "\nwaiting: eve: full\n");
+    }
 
     #[test]
     fn problems_are_printed_without_terminal_codes() {

@@ -91,6 +91,24 @@ fn a_volume_keeps_its_files_when_it_gets_a_size_and_when_the_size_changes() {
 #[testing::needs(root, tools)]
 #[test]
 #[ignore = "slow: run by make long"]
+fn a_task_starts_although_its_pool_has_no_room_to_copy_its_volume_into_a_size() {
+    let node = Node::start(CAPACITY);
+    succeeds(&node, &["token", "--role", "user", "--name", "eve"]);
+    succeeds(&node, &["quota", "bounds", "eve", "--node-disk", "64MiB"]);
+    // A move or a restore leaves plain files too.
+    start(&node, "eve", "");
+    assert!(can_write(&node, "eve", "/v/x", 25));
+    node.stop_job("eve/db");
+
+    start(&node, "eve", ", size = '40MiB'");
+    assert_eq!(inside(&node, "eve", "/busybox stat -c %s /v/x"), format!("Some(0): {}\n", 25 << 20));
+    assert!(!can_write(&node, "eve", "/v/y", 64));
+    node.covey(&["stop", "eve/db"]);
+}
+
+#[testing::needs(root, tools)]
+#[test]
+#[ignore = "slow: run by make long"]
 fn a_tenants_data_survives_unmounting_and_a_lower_ceiling() {
     let mut node = Node::start(CAPACITY);
     start(&node, "eve", ", size = '32MiB'");

@@ -185,7 +185,10 @@ impl BoundsReason {
             Self::SmallerVolume { job, name, was } => {
                 let was = format_bytes(*was);
                 Refusal::invalid(format_args!("the volume `{name}` of {job} cannot shrink below {was}"))
-                    .with_hint("keep its `size`, or copy the data into a smaller volume with another name")
+                    .with_hint(
+                        "keep its `size`, or copy the data into a smaller volume with another name; \
+                         if the volume was never created, stop and remove the job, and then submit it again",
+                    )
             }
             Self::TooManyOwners => {
                 Refusal::invalid(format_args!("at most {MAX_OWNERS} owners can have their own bounds"))
