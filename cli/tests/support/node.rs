@@ -120,7 +120,8 @@ impl Drop for Node {
         kill(&self.agent, Signal::SIGCONT);
         let jobs = self.json(&["jobs", "--json"]);
         for job in jobs["items"].as_array().into_iter().flatten() {
-            self.covey(&["stop", job["name"].as_str().unwrap_or_default()]);
+            let full_name = ["owner", "name"].map(|key| job[key].as_str().unwrap_or_default()).join("/");
+            self.covey(&["stop", &full_name]);
         }
         let began = Instant::now();
         while began.elapsed() < TIMEOUT && !self.leftovers().is_empty() {

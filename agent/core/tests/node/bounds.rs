@@ -25,6 +25,7 @@ struct Node {
     refused: Vec<OfferRefusal>,
     failures: Vec<FailureRecord>,
     starts: usize,
+    are_ports_taken: bool,
 }
 
 impl Node {
@@ -33,7 +34,15 @@ impl Node {
         config.ports = 20_000..=31_999;
         let core = NodeCore::new(config);
         let session = SessionId { placer: 1, agent: 1 };
-        let mut node = Node { core, session, seq: 0, refused: Vec::new(), failures: Vec::new(), starts: 0 };
+        let mut node = Node {
+            core,
+            session,
+            seq: 0,
+            refused: Vec::new(),
+            failures: Vec::new(),
+            starts: 0,
+            are_ports_taken: false,
+        };
         let activation = Activation { cell: 1, index: 3 };
         let hello = Hello { protocol: PROTOCOL.into(), placer: NodeId(1), activation, nonce: 1 };
         node.tell(Event::Hello { hello, nonce: 1 });
@@ -52,7 +61,7 @@ impl Node {
                 Action::Welcome(Welcome::Open { session, .. }) => self.session = session,
                 Action::Start(start) => {
                     self.starts += 1;
-                    let event = match start.ports.values().next() {
+                    let event = match start.ports.values().next().filter(|_| self.are_ports_taken) {
                         Some(port) => RunEvent::PortBusy { port: *port },
                         None => RunEvent::StartFailed { reason: "x".repeat(2_000), fault: Fault::Job },
                     };
@@ -131,6 +140,7 @@ fn a_node_asks_for_another_block_when_three_quarters_of_its_addresses_are_taken(
 #[test]
 fn a_task_whose_ports_are_all_taken_backs_off_and_becomes_a_problem() {
     let mut node = Node::new();
+    node.are_ports_taken = true;
     assert_eq!(node.core.busy_ports_warning(), None);
     let mut spec = spec("web", Kind::Service);
     spec.ports = vec!["http".into()];
