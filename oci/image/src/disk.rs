@@ -1,6 +1,6 @@
 //! Disk usage of runs, free space of file systems, and hints for their errors.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::CString;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _};
@@ -11,6 +11,7 @@ use nix::dir::{Dir, Type};
 use nix::fcntl::{AtFlags, OFlag};
 use nix::sys::stat::{Mode, fstatat};
 use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, statfs};
+use parking_lot::Mutex;
 
 /// Maximum depth of directories; each level holds a file descriptor.
 const MAX_DEPTH: usize = 512;
@@ -18,6 +19,9 @@ const MAX_DEPTH: usize = 512;
 const MIN_FILE_BYTES: u64 = 4096;
 /// Maximum number of a run's file descriptors to inspect.
 const MAX_DESCRIPTORS: usize = 20_000;
+
+/// The bytes that sparse files may still take, by device. See [`set_promised`].
+static PROMISED: Mutex<BTreeMap<u64, u64>> = Mutex::new(BTreeMap::new());
 
 /// Disk usage in bytes of everything below these directories; a file with several hard links counts once. A missing
 /// directory is empty. Follows no symbolic links: the container owns these directories and may change them meanwhile,
@@ -69,7 +73,7 @@ pub fn size(path: &Path) -> Option<u64> {
 }
 
 /// Returns how many more bytes images may use on the file system of `path`. 5% of the file system, up to 8
-/// GiB, is kept free.
+/// GiB, is kept free, and so is the promised space.
 ///
 /// Returns 0 if fewer than 5% of the inodes are free, and `None` if the file system has no size, like ramfs.
 pub fn room(path: &Path) -> Option<u64> {
@@ -78,7 +82,17 @@ pub fn room(path: &Path) -> Option<u64> {
         return Some(0);
     }
     let reserve = (size(path).filter(|size| *size > 0)? / 20).min(8 << 30);
-    Some(free(path)?.saturating_sub(reserve))
+    let device = path.metadata().ok()?.dev();
+    let promised = PROMISED.lock().get(&device).copied().unwrap_or(0);
+    Some(free(path)?.saturating_sub(reserve).saturating_sub(promised))
+}
+
+/// Keeps `bytes` on the file system of `path` out of this process's [`room`]. The kernel counts the holes of a sparse
+/// image as free, but the file system in that image is damaged if it cannot write the blocks that it has allocated.
+pub fn set_promised(path: &Path, bytes: u64) {
+    if let Ok(meta) = path.metadata() {
+        PROMISED.lock().insert(meta.dev(), bytes);
+    }
 }
 
 const OPEN: OFlag =
@@ -139,6 +153,16 @@ pub fn hint(error: &io::Error) -> &'static str {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn images_get_no_space_that_is_promised() {
+        // No other test stores images on this file system.
+        let disk = Path::new("/dev/shm");
+        set_promised(disk, size(disk).unwrap());
+        assert_eq!(room(disk), Some(0));
+        set_promised(disk, 0);
+        assert!(room(disk).unwrap() > 0);
+    }
 
     #[test]
     fn everything_below_is_counted_once_and_nothing_outside() {

@@ -180,6 +180,7 @@ impl Volumes {
         if_found(fs::remove_file(pool.beside(CEILING_SUFFIX)))?;
         unmount_below(pool.path())?;
         pool.delete_image()?;
+        self.balance_pools();
         // The last report may have remembered volumes, and after the last pool no loop refreshes it.
         self.request_report();
         fs::remove_dir(pool.path())

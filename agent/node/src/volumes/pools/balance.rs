@@ -63,6 +63,11 @@ impl Usage {
         Usage { ceiling, used, free: ceiling.saturating_sub(used), ballast: 0, on_disk }
     }
 
+    /// What the tenant has allocated, but not written yet.
+    fn unwritten(&self) -> u64 {
+        self.used.saturating_sub(self.on_disk)
+    }
+
     /// The free space that the pool would have on an empty disk.
     fn wanted(&self) -> u64 {
         self.ceiling.saturating_sub(self.used).min(self.free + self.ballast)
@@ -71,7 +76,7 @@ impl Usage {
 
 /// Returns the most free space that any pool may have, so that all pools together can write at most `room` more bytes.
 fn fair_share(room: u64, pools: &[Usage]) -> u64 {
-    let promised: u64 = pools.iter().map(|pool| pool.used.saturating_sub(pool.on_disk)).sum();
+    let promised: u64 = pools.iter().map(Usage::unwritten).sum();
     let mut left = room.saturating_sub(promised);
     let mut wishes: Vec<u64> = pools.iter().map(Usage::wanted).collect();
     wishes.sort_unstable();
@@ -220,6 +225,8 @@ impl Volumes {
             // This fails if the pool is not mounted or has become read-only, and then it cannot take more space.
             pools.extend(Measured::new(&owner, &pool).ok());
         }
+        let images = pools.iter().filter(|pool| matches!(pool.control, Control::Ballast(_)));
+        disk::set_promised(&self.root, images.map(|pool| pool.usage.unwritten()).sum());
         let promised = promised_outside_pools(&self.root);
         // The disk is measured last, so that what is written meanwhile counts twice rather than not at all.
         let Some(size) = disk::size(&self.root) else { return Vec::new() };
