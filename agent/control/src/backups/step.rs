@@ -157,9 +157,8 @@ pub(super) async fn hold_for_arrival(backups: &Backups, key: &VolumeKey) -> Resu
     let volumes = backups.volumes.clone();
     let bundles = backups.containers.bundles.clone();
     let owner = key.job.owner.clone();
-    // A worker cannot tell who is a tenant. The first task that starts there moves the volumes into a pool.
-    let ceilings =
-        backups.cell.state().node_ceilings(&owner).filter(|_| !backups.cell.peers.is_worker_here());
+    // Workers reject restores and moves (PROTOCOL 270, on what a worker may receive), so this is the whole ledger.
+    let ceilings = backups.cell.state().node_ceilings(&owner);
     blocking(move || volumes.provide_pool(&owner, ceilings, &bundles)).await
 }
 
