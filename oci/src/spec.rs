@@ -32,6 +32,8 @@ use crate::{
 const MAX_OPEN_FILES: u64 = 1_048_576;
 /// The limit on open files if the agent lacks `CAP_SYS_RESOURCE`. Some sandboxes allow no more than this.
 const MAX_OPEN_FILES_UNPRIVILEGED: u64 = 20_000;
+/// The maximum number of pseudoterminals in a container. By default, the kernel has 3,072 for all containers together.
+pub(crate) const MAX_PSEUDOTERMINALS: u32 = 256;
 
 /// Docker's default capabilities, without `MKNOD`. Portable images do not need to create devices.
 const CAPABILITIES: [Capability; 13] = [
@@ -240,10 +242,12 @@ fn mounts(input: &SpecInput, host: &HostFeatures) -> Result<Vec<Mount>, OciSpecE
     };
     let fs =
         |kind: &str, target: &str, options: &str| mount(kind, Path::new(kind), Path::new(target), options);
+    let pseudoterminals =
+        format!("nosuid,noexec,newinstance,ptmxmode=0666,mode=0620,gid=5,max={MAX_PSEUDOTERMINALS}");
     let mut mounts = vec![
         fs("proc", "/proc", "nosuid,noexec,nodev")?,
         fs("tmpfs", "/dev", "nosuid,strictatime,mode=755,size=65536k")?,
-        fs("devpts", "/dev/pts", "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620,gid=5")?,
+        fs("devpts", "/dev/pts", &pseudoterminals)?,
         fs("mqueue", "/dev/mqueue", "nosuid,noexec,nodev")?,
         fs("tmpfs", "/dev/shm", "nosuid,noexec,nodev,mode=1777,size=65536k")?,
         // A bind mount, not a new sysfs: in a user namespace only the owner of the network namespace may mount one.

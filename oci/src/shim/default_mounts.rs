@@ -17,7 +17,11 @@ use super::{
     mounts::{NONE, SAFE_FLAGS, SYSFS},
     start::{Step as _, failed},
 };
-use crate::{bundle::Failure, rootfs::DetachedMount, spec::is_privileged};
+use crate::{
+    bundle::Failure,
+    rootfs::DetachedMount,
+    spec::{MAX_PSEUDOTERMINALS, is_privileged},
+};
 
 /// The mount point for mqueue, which only the container's first process can mount. The directory is created
 /// here, because libcontainer would need another fifty system calls for that.
@@ -30,7 +34,8 @@ pub(super) fn make(spec: &mut Spec, container_root: &ContainerRoot, base: u32) -
         make_sysfs_writable().step("make /sys writable")?;
     }
     let safe = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
-    let pseudoterminals = format!("newinstance,ptmxmode=0666,mode=0620,gid={}", base + 5);
+    let pseudoterminals =
+        format!("newinstance,ptmxmode=0666,mode=0620,gid={},max={MAX_PSEUDOTERMINALS}", base + 5);
     let memory = |mode| format!("mode={mode},size=65536k,uid={base},gid={base}");
     let usual = [
         ("/dev", "tmpfs", "tmpfs", MsFlags::MS_NOSUID | MsFlags::MS_STRICTATIME, memory("755")),

@@ -133,6 +133,14 @@ fn a_fork_bomb_stops_at_the_limit() {
 
 #[testing::needs(root, tools)]
 #[test]
+fn a_container_has_a_limit_of_pseudoterminals() {
+    let world = World::new();
+    let (_, said) = world.run("terminals", "grep devpts /proc/mounts").finish();
+    assert!(said.contains("max=256"), "{said}");
+}
+
+#[testing::needs(root, tools)]
+#[test]
 fn an_unavailable_rlimit_does_not_fail_the_start() {
     let world = World::new();
     let mut run = world.run("nofile", "ulimit -n; ulimit -Hn");
