@@ -4,3 +4,4 @@
 
 mod container;
 mod images;
+mod mounts;

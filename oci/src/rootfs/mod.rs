@@ -317,8 +317,14 @@ mod tests {
         syscalls::open_path(syscalls::CWD, path).unwrap()
     }
 
-    fn mounts() -> usize {
-        fs::read_to_string("/proc/thread-self/mountinfo").unwrap().lines().count()
+    /// Counts the mounts, except those in the temporary directories of other tests. Even a private namespace loses
+    /// such a mount when its test deletes the mount point.
+    fn count_mounts(own_dir: &Path) -> usize {
+        let temp_dir = std::env::temp_dir().canonicalize().unwrap();
+        let own_dir = own_dir.canonicalize().unwrap();
+        let mounts = fs::read_to_string("/proc/thread-self/mountinfo").unwrap();
+        let points = mounts.lines().map(|line| Path::new(line.split(' ').nth(4).unwrap()));
+        points.filter(|point| point.starts_with(&own_dir) || !point.starts_with(&temp_dir)).count()
     }
 
     #[testing::needs(root)]
@@ -339,6 +345,7 @@ mod tests {
         own_mounts();
         let dir = tempfile::tempdir().unwrap();
         let (lowers, [upper, work, target]) = directories(dir.path());
+        let mounts = || count_mounts(dir.path());
         let before = mounts();
         let clones = idmapped_clones(&lowers, &MAP).unwrap();
         let (parent, clone) = clones.first_key_value().unwrap();

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use oci::container;
 
 use crate::container::world::{World, read};
+use crate::mounts;
 
 /// Everything that could leak: mounts, cgroups, processes, descriptors, files.
 fn snapshot(world: &World) -> (String, Vec<String>, BTreeSet<String>, usize, Vec<String>) {
-    let mounts = read("/proc/self/mountinfo");
+    let mounts = mounts::without_other_tests("self", world.dir.path()).join("\n");
     let runs = world.tree.list().into_iter().map(|(_, run)| run).collect();
     // Descriptors of this process and of the fork server.
     let me = std::process::id().to_string();

@@ -4,6 +4,7 @@ use oci::bundle::Process;
 use oci::container::{self, LiveRun};
 
 use crate::container::world::{World, read};
+use crate::mounts;
 
 #[testing::needs(root, tools)]
 #[test]
@@ -164,7 +165,8 @@ fn the_shim_has_left_its_parents_session_cgroup_and_mounts() {
     let session: i32 = stat[stat.rfind(')').unwrap() + 2..].split(' ').nth(3).unwrap().parse().unwrap();
     assert_eq!(session, shim);
     assert!(read(format!("/proc/{shim}/cgroup")).contains("/shims"));
-    assert_eq!(read(format!("/proc/{shim}/mountinfo")), read("/proc/self/mountinfo"));
+    let mounts_of = |process: &str| mounts::without_other_tests(process, world.dir.path());
+    assert_eq!(mounts_of(&shim.to_string()), mounts_of("self"));
     assert_eq!(read(format!("/proc/{shim}/environ")), "");
     container::remove(&running.bundle).unwrap();
 }

@@ -15,6 +15,7 @@ use oci::{
 use oci_image::layers::Limits;
 
 use crate::images::support::{Tar, own_mounts, unpack};
+use crate::mounts;
 
 const MAP: IdMap = IdMap { host: 1_000_000, size: 65_536 };
 
@@ -44,7 +45,7 @@ fn ids_of_the_image_are_the_mapped_ids() {
     let lowers = layers(dir.path(), 3);
     let at = |name| dir.path().join(name);
     own_mounts();
-    let before = fs::read_to_string("/proc/thread-self/mountinfo").unwrap().lines().count();
+    let before = mounts::without_other_tests("thread-self", dir.path()).len();
     rootfs::mount(&lowers, &at("upper"), &at("work"), &at("rootfs"), Some(&MAP)).unwrap();
     let rootfs = at("rootfs");
     assert_eq!(owner(&rootfs), (1_000_000, 1_000_003));
@@ -53,9 +54,9 @@ fn ids_of_the_image_are_the_mapped_ids() {
     // The files on disk are unchanged.
     assert_eq!(owner(&lowers[0].join("owned-by-root")), (0, 0));
     // Only the overlay was mounted, and only in this namespace.
-    let mounts = fs::read_to_string("/proc/thread-self/mountinfo").unwrap();
-    assert_eq!(mounts.lines().count(), before + 1);
-    assert!(mounts.lines().last().unwrap().contains("nodev"), "{mounts}");
+    let mounts = mounts::without_other_tests("thread-self", dir.path());
+    assert_eq!(mounts.len(), before + 1);
+    assert!(mounts.last().unwrap().contains("nodev"), "{mounts:?}");
     assert!(!host_mounts().contains(rootfs.to_str().unwrap()));
 
     // Files that the mapped root writes, changes and creates belong to it, also in the upper directory.
