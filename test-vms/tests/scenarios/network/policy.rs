@@ -145,6 +145,9 @@ fn a_node_that_has_lost_its_ledger_still_checks_workers() {
     assert_reaches(cell, worker, site.http(), "site");
     let data = cell.dir("h1").join("data").display().to_string();
     wait_output(cell, &format!("cat {data}/task-addresses.json"), &["site"]);
+    // The next agent gets the published port and its task from this file, which is written after a delay.
+    let site_address = format!("\"{}\"", site.http().ip());
+    wait_output(cell, &format!("cat {data}/services.json"), &["\"port\":8080", site_address.as_str()]);
 
     cell.kill_agent("h1").unwrap();
     cell.run_script("h1", &format!("truncate -s 8192 {data}/ledger.redb; nft flush ruleset"));
