@@ -201,10 +201,27 @@ fn resolv_conf(
     }
 }
 
-fn confinement(container: &Container) -> Result<Confinement, Failure> {
+/// Returns the limit that keeps a tenant's core dumps from a collector on the node, where they would count for no
+/// owner. A dump into a file needs no limit, because the kernel writes it inside the container.
+fn core_dump_limit(core_pattern: &str) -> Option<Ulimit> {
+    // For a pipe, the kernel ignores every limit except 1, which cancels the dump. For a socket (`@`), the collector
+    // has to apply the limit.
+    core_pattern.starts_with(['|', '@']).then(|| Ulimit { name: "core".to_owned(), soft: 1, hard: 1 })
+}
+
+fn confinement(task: &TaskSpec) -> Result<Confinement, Failure> {
+    let container = &task.container;
     let mut ulimits = Vec::new();
     for (name, limit) in &container.ulimits {
         ulimits.push(Ulimit { name: name.clone(), soft: limit.soft, hard: limit.hard });
+    }
+    // A kernel without core dumps lacks this file.
+    if task.ceilings.is_some()
+        && let Ok(pattern) = std::fs::read_to_string("/proc/sys/kernel/core_pattern")
+        && let Some(limit) = core_dump_limit(&pattern)
+    {
+        ulimits.retain(|own| own.name != limit.name);
+        ulimits.push(limit);
     }
     let privileged = container.privileges.privileged.then(HostPrivileges::detect).transpose();
     let privileged =
@@ -287,7 +304,7 @@ fn bundle(
     if let Some(signal) = container.stop_signal.clone().or(image.stop_signal) {
         spec.set_annotations(Some([(STOP_SIGNAL.to_string(), signal)].into()));
     }
-    confinement(container)?.apply(&mut spec).map_err(lasting)?;
+    confinement(&start.spec)?.apply(&mut spec).map_err(lasting)?;
     wired.shared.namespaces.apply(&mut spec).map_err(lasting)?;
     let run = start.run.to_string();
     if let Some((alloc, _)) = start.alloc {
@@ -435,6 +452,15 @@ mod tests {
         ] {
             assert_eq!(signal_number(name), number, "{name}");
         }
+    }
+
+    #[test]
+    fn core_dumps_are_limited_only_if_they_leave_the_container() {
+        for pattern in ["|/usr/lib/systemd/systemd-coredump %P\n", "@/run/systemd/coredump\n"] {
+            let limit = core_dump_limit(pattern).unwrap();
+            assert_eq!([limit.soft, limit.hard], [1, 1]);
+        }
+        assert!(core_dump_limit("/var/crash/core.%p\n").is_none());
     }
 
     #[test]
