@@ -59,6 +59,7 @@ impl Ledger {
         }
         if role != Role::Admin {
             self.authorize_domains(&command.documents())?;
+            self.authorize_ports(principal, &command.documents())?;
         }
         self.authorize_new_tasks(principal, command)?;
         self.authorize_identities(principal, command)?;

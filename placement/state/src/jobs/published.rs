@@ -6,12 +6,12 @@ use alloc::{
     string::{String, ToString},
     vec::Vec,
 };
-use core::ops::RangeInclusive;
+use core::{cmp::Reverse, ops::RangeInclusive};
 
 use model::{
     error::Refusal,
     fnv::fnv1a,
-    ids::JobKey,
+    ids::{JobKey, Principal},
     job::{Job, document::items, stack::Published},
 };
 use serde::{Deserialize, Serialize};
@@ -91,6 +91,51 @@ impl Ledger {
                 }
             }
         }
+    }
+
+    /// Checks that a non-admin takes no port from a stopped job that they could not remove. They would get that
+    /// job's clients, and keep it from running again.
+    pub(crate) fn authorize_ports(
+        &self,
+        principal: &Principal,
+        jobs: &[(&JobKey, &Value)],
+    ) -> Result<(), Refusal> {
+        let mut cached = None;
+        for &(job, document) in jobs {
+            for port in published(document).into_iter().filter(|port| !port.wants_free_port()) {
+                let reserved = cached.get_or_insert_with(|| self.reserved_ports());
+                let Some(&other) = reserved.get(&port.key()) else { continue };
+                if other.owner != job.owner && !self.may_change(principal, &other.owner) {
+                    let message =
+                        format!("job {job} cannot publish the port {port}: the stopped job {other} has it");
+                    let hint =
+                        format!("use another port, or ask its owner to remove that job: covey rm {other}");
+                    return Err(Refusal::conflict(message, &hint));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the ports whose last holder is a stopped job, by `Published::key`. An owner keeps only their most
+    /// recent ports, so that stopping jobs is no way around `MAX_PUBLISHED_OF_OWNER`.
+    fn reserved_ports(&self) -> BTreeMap<(u16, bool), &JobKey> {
+        let mut holders: Vec<_> =
+            self.jobs.iter().filter(|(_, record)| record.document.get("publish").is_some()).collect();
+        holders.sort_by_key(|(_, record)| (record.stopped, Reverse(record.changed_ms), Reverse(record.uid)));
+        let mut seen = BTreeSet::new();
+        let mut of_owners = BTreeMap::<&str, usize>::new();
+        let mut reserved = BTreeMap::new();
+        for (job, record) in holders {
+            let count = of_owners.entry(&job.owner).or_default();
+            for port in record.held_ports().filter(|port| seen.insert(port.key())) {
+                *count += 1;
+                if record.stopped && *count <= MAX_PUBLISHED_OF_OWNER {
+                    reserved.insert(port.key(), job);
+                }
+            }
+        }
+        reserved
     }
 
     /// Rejects a submission that publishes another job's port, unless that job is stopped. A finished job

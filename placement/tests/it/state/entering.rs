@@ -110,6 +110,23 @@ fn the_owner_of_a_domain_has_the_names_below_it_unless_an_admin_delegates_one() 
 }
 
 #[test]
+fn a_stopped_job_keeps_its_published_port_from_other_owners() {
+    let site = || json!({"publish": ["8080:80"], "task.ports": ["http"]});
+    let take = run("ann", "web", site());
+    let mut world = cell();
+    world.submit("root", "web", site());
+    world.entry(Command::Stop { job: job("root", "web"), index: None });
+    let said = may(&world, &user("ann"), &take);
+    assert!(said.ends_with("the stopped job root/web has it"), "{said}");
+
+    assert_eq!(may(&world, &user("ops"), &take), "yes", "an admin can reassign the port");
+    world.submit("ann", "web", site());
+    assert_eq!(may(&world, &user("ann"), &take), "yes", "the new holder can update their job");
+    world.entry(Command::Stop { job: job("ann", "web"), index: None });
+    assert_eq!(may(&world, &user("ann"), &take), "yes", "the last holder keeps the port");
+}
+
+#[test]
 fn the_volumes_of_a_removed_job_need_its_rights_until_they_are_renamed() {
     let bob = user("bob");
     let volumes = |name| VolumeKey { job: job("ann", name), index: 0 };
