@@ -233,6 +233,8 @@ pub(crate) async fn examine_with(
     let mut warnings = examiner.journal.warnings();
     warnings.extend(examiner.node.read(|core| core.busy_ports_warning()).await.flatten());
     warnings.extend(examiner.node.read(|core| core.failed_writes_warning()).await.flatten());
+    let volumes = examiner.containers.storage.volumes.clone();
+    warnings.extend(spawn_blocking(move || volumes.size_warning()).await.ok().flatten());
     let min_free_disk = examiner.node.read(|core| core.min_free_disk()).await.flatten();
     let slow = examiner.node.read(|core| core.slow_part(clock::now().mono_ms)).await.flatten();
     let certificate = examiner.containers.bundles.parent().and_then(certificate_validity);

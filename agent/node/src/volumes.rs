@@ -70,6 +70,8 @@ pub struct Volumes {
     locks: Arc<holds::Locks>,
     /// The last list has remembered volumes, because a pool could not be read.
     is_list_stale: Arc<AtomicBool>,
+    /// The volumes that did not get their size at their last start, by path.
+    size_failures: Arc<Mutex<BTreeMap<PathBuf, sizes::SizeFailure>>>,
 }
 
 /// The content of `.used`.
@@ -89,6 +91,7 @@ impl Volumes {
             usage: Arc::default(),
             locks: Arc::default(),
             is_list_stale: Arc::default(),
+            size_failures: Arc::default(),
         }
     }
 

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use agent_core::event::{RunId, StartRun};
+use agent_core::event::{RunId, StartRun, about_task, of_cell};
 use agent_member::journal::Journal;
 use host::{sweeps::Sweeps, ticks::tick};
 use model::{job::container::Source, task::TaskSpec};
@@ -75,7 +75,13 @@ impl Containers {
         for volume in &container.volumes {
             let Source::Name(name) = &volume.source else { continue };
             let applied = volumes.apply_size(&job, index, name, volume.size, &self.bundles);
-            applied.map_err(|error| transient(format!("cannot give the volume {name} its size: {error}")))?;
+            let warning = applied
+                .map_err(|error| transient(format!("cannot give the volume {name} its size: {error}")))?;
+            volumes.record_sizing(&job, index, name, warning.is_some());
+            if let Some(warning) = warning {
+                let event = of_cell("volume_size_failed", format!("{warning}; the next start tries again"));
+                self.files.journal.add(about_task(&start.spec.job, start.run.copy(), event));
+            }
         }
         Ok(Some(lock))
     }

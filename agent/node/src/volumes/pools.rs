@@ -134,7 +134,9 @@ impl Volumes {
 
     fn set_ceiling(&self, pool: &SizedDir, bytes: u64, bundles: &Path) -> io::Result<()> {
         write_json(&pool.beside(CEILING_SUFFIX), &bytes)?;
-        self.grow(pool, bytes, pool.path(), bundles);
+        if let Err(error) = self.grow(pool, bytes, pool.path(), bundles) {
+            tracing::warn!("cannot grow {}, so it keeps its size for now: {error}", pool.path().display());
+        }
         self.balance_pools();
         Ok(())
     }

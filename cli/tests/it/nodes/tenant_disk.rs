@@ -102,6 +102,11 @@ fn a_task_starts_although_its_pool_has_no_room_to_copy_its_volume_into_a_size() 
 
     start(&node, "eve", ", size = '40MiB'");
     assert_eq!(inside(&node, "eve", "/busybox stat -c %s /v/x"), format!("Some(0): {}\n", 25 << 20));
+    let prints = |args: &[&str], text: &str| String::from_utf8_lossy(&node.covey(args).stdout).contains(text);
+    until("an event reports the size", || {
+        prints(&["events", "--kind", "volume_size_failed"], "only its pool")
+    });
+    until("doctor names the volume", || prints(&["doctor", "--json"], "of eve/db/0; `covey events"));
     assert!(!can_write(&node, "eve", "/v/y", 64));
     node.covey(&["stop", "eve/db"]);
 }
