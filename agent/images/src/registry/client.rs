@@ -32,6 +32,8 @@ const MAX_GRANTS: usize = 1000;
 /// The maximum size of a token in bytes, which bounds the cache.
 const MAX_TOKEN_BYTES: usize = 32 << 10;
 const MAX_REDIRECTS: usize = 10;
+/// With less time to connect, a busy node would take a reachable registry for an unreachable one.
+const MIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// An HTTP client for one registry. Clones share the cached authorizations.
 #[derive(Clone)]
@@ -73,7 +75,7 @@ impl Client {
                 .https_only(!endpoint.plain_http)
                 // `send` follows redirects itself.
                 .redirect(Policy::none())
-                .connect_timeout(response_timeout / 2)
+                .connect_timeout(MIN_CONNECT_TIMEOUT.max(response_timeout / 2))
                 .read_timeout(response_timeout)
                 .user_agent(concat!("covey/", env!("CARGO_PKG_VERSION")))
         };

@@ -144,7 +144,10 @@ impl RequestFailure {
             }
             RequestFailure::Http(error) => {
                 let error = error.without_url();
-                let why = sanitize(root_cause(&error));
+                let why = match error.is_timeout() {
+                    true => "the connection timed out".to_owned(),
+                    false => sanitize(root_cause(&error)),
+                };
                 match error.is_connect() || error.is_timeout() || error.is_request() {
                     true => RegistryError::Unreachable { registry, plain_http, why },
                     false => RegistryError::Failed { registry, why },
