@@ -69,6 +69,9 @@ pub struct BundleConfig {
     /// [`crate::supervisor::main_started_after`]).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub init_processes: bool,
+    /// The container has `post_start` hooks (see [`crate::supervisor::post_start_outcome`]).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub post_start_hooks: bool,
 }
 
 /// Returns where the shim stages a bundle's `n`-th bind mount, in its own mount namespace. Staging is needed

@@ -27,7 +27,7 @@ use crate::exit_status::ExitStatus;
 
 pub use self::console::Console;
 pub use self::credentials::Credentials;
-pub use self::hooks::{HookList, Hooks};
+pub use self::hooks::{HookList, Hooks, PostStartOutcome};
 
 /// The supervisor's path in the container, which is also its first argument.
 pub const PATH: &str = "/.covey/init";
@@ -36,7 +36,7 @@ pub const PATH: &str = "/.covey/init";
 pub const MESSAGE_PREFIX: &str = "covey: ";
 
 /// The prefix of the supervisor's process name (`/proc/PID/comm`) once the main process was started. The supervisor's
-/// age at that time follows, in milliseconds.
+/// age at that time follows, in milliseconds, and later the [`PostStartOutcome`].
 const MAIN_STARTED_PREFIX: &str = "main+";
 
 /// The initial delay before a side process is restarted. The delay doubles up to `MAX_RESTART_DELAY`, and is
@@ -162,8 +162,16 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
 /// or has exited.
 pub fn main_started_after(init: &bundle::Process) -> Option<Duration> {
     let name = std::fs::read_to_string(format!("/proc/{}/comm", init.pid)).ok()?;
-    let ms = name.trim_end().strip_prefix(MAIN_STARTED_PREFIX)?.parse().ok()?;
+    let rest = name.trim_end().strip_prefix(MAIN_STARTED_PREFIX)?;
+    let ms = rest.split(hooks::OUTCOME_SEPARATOR).next()?.parse().ok()?;
     Some(Duration::from_millis(ms))
+}
+
+/// Returns how the `post_start` hooks of the supervisor `init` have ended, or `None` if they have not ended yet or
+/// the supervisor has exited.
+pub fn post_start_outcome(init: &bundle::Process) -> Option<PostStartOutcome> {
+    let name = std::fs::read_to_string(format!("/proc/{}/comm", init.pid)).ok()?;
+    PostStartOutcome::from_name(name.trim_end().strip_prefix(MAIN_STARTED_PREFIX)?)
 }
 
 /// A side process: running, or waiting for its restart.

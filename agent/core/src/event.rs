@@ -190,6 +190,8 @@ pub enum RunEvent {
     Throttled(String),
     /// Storage that the container uses does not respond, as the text explains. `None` means that it responds again.
     Stalled(Option<String>),
+    /// The `post_start` hook at this position has failed, counting from 0. The container keeps running.
+    PostStartFailed { position: usize },
     /// The result of a health check. Repeated successes may be omitted.
     Health { check: Check, ok: bool, text: String },
     /// The command of a health check was killed at its timeout, which counts as a failure.

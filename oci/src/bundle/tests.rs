@@ -30,6 +30,7 @@ pub(crate) fn config() -> BundleConfig {
         binds: Vec::new(),
         project: None,
         init_processes: false,
+        post_start_hooks: false,
     }
 }
 

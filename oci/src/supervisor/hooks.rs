@@ -3,13 +3,50 @@
 //! The supervisor runs them, so a restart of the agent neither interrupts nor repeats a hook.
 
 use std::collections::VecDeque;
+use std::ffi::CString;
 use std::os::unix::process::CommandExt as _;
 use std::time::{Duration, Instant};
 
+use nix::sys::prctl;
 use serde::{Deserialize, Serialize};
 
 use super::{NamedProcess, log, signal, spawn};
 use crate::exit_status::ExitStatus;
+
+/// Precedes the [`PostStartOutcome`] in the supervisor's process name.
+pub(super) const OUTCOME_SEPARATOR: char = ':';
+
+/// How the `post_start` hooks have ended. The supervisor appends it to its process name, where an agent finds it
+/// even after a restart. It takes a single character, because a process name has at most 15 bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PostStartOutcome {
+    Succeeded,
+    /// The hook at this position failed, counting from 0.
+    Failed {
+        position: usize,
+    },
+}
+
+impl PostStartOutcome {
+    pub(super) fn from_name(name: &str) -> Option<PostStartOutcome> {
+        match name.split_once(OUTCOME_SEPARATOR)?.1 {
+            "-" => Some(PostStartOutcome::Succeeded),
+            digit => Some(PostStartOutcome::Failed { position: usize::from_str_radix(digit, 16).ok()? }),
+        }
+    }
+
+    fn publish(self) {
+        let Ok(name) = prctl::get_name() else { return };
+        let outcome = match self {
+            PostStartOutcome::Succeeded => "-".to_string(),
+            PostStartOutcome::Failed { position } => format!("{position:x}"),
+        };
+        if let Ok(name) = CString::new(format!("{}{OUTCOME_SEPARATOR}{outcome}", name.to_string_lossy())) {
+            // This cannot fail for a valid C string.
+            let _ = prctl::set_name(&name);
+        }
+    }
+}
 
 /// The hooks of a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +84,8 @@ pub(super) struct HookRunner {
     phase_begun: Instant,
     waiting: VecDeque<NamedProcess>,
     running: Option<RunningHook>,
+    /// The outcome of the `post_start` hooks so far.
+    outcome: PostStartOutcome,
 }
 
 impl HookRunner {
@@ -59,6 +98,7 @@ impl HookRunner {
             phase: Phase::PostStart,
             phase_begun: Instant::now(),
             running: None,
+            outcome: PostStartOutcome::Succeeded,
         };
         runner.start_next();
         runner
@@ -129,8 +169,9 @@ impl HookRunner {
     }
 
     fn end_phase(&self) {
-        if self.phase == Phase::PreStop {
-            signal(self.main, self.hooks.stop_signal);
+        match self.phase {
+            Phase::PostStart => self.outcome.publish(),
+            Phase::PreStop => signal(self.main, self.hooks.stop_signal),
         }
     }
 
@@ -142,6 +183,10 @@ impl HookRunner {
         };
         let skipped = if self.waiting.is_empty() { "" } else { "; the hooks after it are skipped" };
         log(&format!("{kind} hook {name} {how}{skipped}"));
+        if self.phase == Phase::PostStart {
+            let position = self.hooks.post_start.processes.len().saturating_sub(self.waiting.len() + 1);
+            self.outcome = PostStartOutcome::Failed { position };
+        }
         self.waiting.clear();
     }
 

@@ -106,6 +106,7 @@ impl World {
             binds: Vec::new(),
             project: None,
             init_processes: false,
+            post_start_hooks: false,
         };
         let input = SpecInput {
             args: args.iter().map(|a| a.to_string()).collect(),

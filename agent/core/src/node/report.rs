@@ -239,6 +239,10 @@ impl Task {
     pub(crate) fn report(&self) -> Report {
         let record = &self.record;
         let stalled = self.running_container().and(self.run.as_ref()).and_then(|run| run.stalled.clone());
+        let reason = match (record.reason.clone(), self.hook_failure()) {
+            (Some(reason), Some(hook)) => Some(format!("{reason}; {hook}")),
+            (reason, hook) => reason.or(hook),
+        };
         let is_settling = self.state == State::Running && self.settles_at().is_some();
         Report {
             key: record.key,
@@ -262,7 +266,7 @@ impl Task {
             ready: self.ready(),
             settling_ms: is_settling.then_some(record.spec.settle_ms),
             since_ms: record.since_ms,
-            reason: self.write_error.clone().or(stalled).or_else(|| record.reason.clone()),
+            reason: self.write_error.clone().or(stalled).or(reason),
             exit: record.exit.clone(),
             request: record.spec.request.clone(),
             sizing: record.spec.sizing,

@@ -86,6 +86,10 @@ impl NodeCore {
                 run.stalled = why;
                 self.dirty.insert(copy.key);
             }
+            (RunEvent::PostStartFailed { position }, Stage::Running { .. }) => {
+                run.failed_hook = Some(position);
+                self.dirty.insert(copy.key);
+            }
             (RunEvent::Removed, Stage::Ended { .. }) => {
                 task.run = None;
                 if task.record.outcome.is_some() {

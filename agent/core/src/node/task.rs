@@ -186,6 +186,8 @@ pub(crate) struct Run {
     pub(crate) initializing: bool,
     /// Tells users which storage of the run does not respond.
     pub(crate) stalled: Option<String>,
+    /// The position of the `post_start` hook that has failed.
+    pub(crate) failed_hook: Option<usize>,
     /// The run has lasted for the task's `settle` time. Used only for tasks without health checks.
     pub(crate) settled: bool,
     /// The monotonic time since which the run has been continuously ready.
@@ -350,6 +352,14 @@ impl Task {
         let processes = self.record.spec.container.processes.iter().filter(|p| p.kind == ProcessKind::Init);
         let names: Vec<&str> = processes.map(|p| p.name.as_str()).collect();
         format!("running init processes: {}", names.join(", "))
+    }
+
+    /// Tells users which `post_start` hook of the running container has failed.
+    pub(crate) fn hook_failure(&self) -> Option<String> {
+        let position = self.run.as_ref()?.failed_hook.filter(|_| self.state == State::Running)?;
+        let processes = &self.record.spec.container.processes;
+        let hook = processes.iter().filter(|p| p.kind == ProcessKind::PostStart).nth(position)?;
+        Some(format!("its post_start hook {} failed (`covey logs` shows why)", hook.name))
     }
 
     /// Returns whether the task counts in the node's allocations (PROTOCOL 20). It does until its cgroup is

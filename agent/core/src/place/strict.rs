@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use ledger::{Command, Holder, IndexName, Lease, LeaseChanges, Leases};
 use model::{
-    ids::{NodeId, TaskKey},
+    ids::{NodeId, TaskKey, base_name},
+    job::timing::Overlap,
     task::{Report, State},
     time::Now,
 };
@@ -127,6 +128,10 @@ impl Active {
         let mut granted = Vec::new();
         for ((id, key), (session, request)) in std::mem::take(&mut self.singletons.requests) {
             let Some(holder) = self.asking_copy(id, session, &request) else { continue };
+            if !request.is_renewal && self.waits_for_other_run(&holder) {
+                self.singletons.requests.insert((id, key), (session, request));
+                continue;
+            }
             let held = self.singletons.held.get_mut(&holder.index()).filter(|held| held.ends_ms.is_some());
             let is_free = held.is_none();
             if let Some(held) = held.filter(|held| held.lease.holder == holder) {
@@ -159,6 +164,26 @@ impl Active {
         let is_current =
             self.links.get(&id)?.session == Some(session) && generation.cell == self.activation.cell;
         (is_current && copy_of(node, &holder).is_some()).then_some(holder)
+    }
+
+    /// Whether a copy must wait until the lease of another run of its schedule has left the ledger (PROTOCOL 120).
+    ///
+    /// Two proposals in flight can give leases to two runs. The run with the earlier lease then goes first.
+    fn waits_for_other_run(&self, holder: &Holder) -> bool {
+        let base = holder.job.base();
+        let schedule = self.intent.jobs.get(&base).and_then(|job| job.schedule());
+        if schedule.is_some_and(|schedule| schedule.overlap == Overlap::Allow) {
+            return false;
+        }
+        let held = &self.singletons.held;
+        let own = held.get(&holder.index()).filter(|own| own.lease.holder == *holder);
+        let own_token = own.map_or(u64::MAX, |own| own.lease.token);
+        // The two ranges skip the job's own leases, of which there may be thousands.
+        let before = held.range((base.clone(), 0)..(holder.job.clone(), 0));
+        let after = held.range((holder.job.clone(), u32::MAX)..(base.runs().end, 0));
+        before.chain(after).any(|((job, _), other)| {
+            base_name(&job.name) == base.name && (other.lease.token, job) < (own_token, &holder.job)
+        })
     }
 
     fn may_start(&self, holder: &Holder) -> bool {

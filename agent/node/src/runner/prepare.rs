@@ -329,6 +329,7 @@ fn bundle(
         binds: surroundings.binds,
         project: layer_quota(&start.spec).and(containers.quotas.as_ref()).map(Quotas::new_project),
         init_processes: has_init_processes(container),
+        post_start_hooks: container.processes.iter().any(|process| process.kind == ProcessKind::PostStart),
     };
     Ok((config, spec))
 }

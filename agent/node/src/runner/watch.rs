@@ -16,7 +16,8 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use oci::{
     bundle::{Announcement, Bundle, ExitRecord, Process, Stream},
     cgroup::OutOfMemory,
-    container, logs, supervisor,
+    container, logs,
+    supervisor::{self, PostStartOutcome},
 };
 use tokio::{
     io::{AsyncReadExt, Interest, unix::AsyncFd},
@@ -33,6 +34,8 @@ use crate::machine::is_disk_full;
 
 /// The maximum number of bytes shown from a supervisor message.
 const MAX_MESSAGE_BYTES: usize = 512;
+/// How often to check whether the `post_start` hooks have ended.
+const HOOK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A run that is started or monitored.
 pub(super) struct Watched {
@@ -102,6 +105,7 @@ impl Watched {
             self.containers.storage.volumes.request_report();
         }
         self.started(state.init, init_processes);
+        self.watch_hooks(&bundle);
         if limited {
             self.containers.limited_starts.notify_one();
         }
@@ -135,6 +139,14 @@ impl Watched {
         }
         self.tell(RunEvent::Initializing { pid });
         tokio::spawn(main_begins(self.node.clone(), self.run, init));
+    }
+
+    fn watch_hooks(&self, bundle: &Bundle) {
+        if bundle.config().is_ok_and(|config| config.post_start_hooks)
+            && let Ok(Some(state)) = bundle.state()
+        {
+            tokio::spawn(report_failed_hook(self.node.clone(), self.run, state.init));
+        }
     }
 
     fn exited(&self, bundle: &Bundle) {
@@ -176,6 +188,7 @@ impl Watched {
     pub(super) async fn adopted(self, bundle: Bundle, shim: OwnedFd, started: bool) {
         let servers = bundle.config().map(|config| nfs::servers(&config.binds)).unwrap_or_default();
         if started {
+            self.watch_hooks(&bundle);
             self.report_image_volumes();
             self.monitor_shares(&servers, wait_for_exit(shim)).await;
             return self.exited(&bundle);
@@ -186,6 +199,7 @@ impl Watched {
             if let Ok(Some(state)) = bundle.state() {
                 self.containers.storage.volumes.request_report();
                 self.started(state.init, bundle.config().is_ok_and(|config| config.init_processes));
+                self.watch_hooks(&bundle);
                 self.monitor_shares(&servers, end).await;
                 return self.exited(&bundle);
             }
@@ -211,6 +225,20 @@ pub(super) async fn main_begins(node: NodeHandle, run: RunId, init: Process) {
     });
     if has_begun.await {
         node.tell(Event::Run { run, event: RunEvent::Started { pid: init.pid.unsigned_abs() } });
+    }
+}
+
+/// Reports a failed `post_start` hook. Returns when the hooks or the container have ended.
+async fn report_failed_hook(node: NodeHandle, run: RunId, init: Process) {
+    while init.exists() {
+        match supervisor::post_start_outcome(&init) {
+            None => tokio::time::sleep(HOOK_CHECK_INTERVAL).await,
+            Some(PostStartOutcome::Succeeded) => return,
+            Some(PostStartOutcome::Failed { position }) => {
+                node.tell(Event::Run { run, event: RunEvent::PostStartFailed { position } });
+                return;
+            }
+        }
     }
 }
 

@@ -114,7 +114,7 @@ impl World {
         }
         self.send_run_event(id, run, RunEvent::Started { pid: 100 });
         self.check_singleton(id, run);
-        if batch {
+        if batch && !self.singletons.batch_never_ends {
             let code = i32::from(!calm && chance(450));
             self.schedule(power, millis(20..1_500), move |w| w.ended(id, run, Some(code), None));
         } else if defect == Some(Defect::TakesMachineDown) && !calm {

@@ -8,9 +8,9 @@ use std::{
 };
 
 use agent_core::event::{RunId, StartRun};
-use ledger::{Command, Expect, IndexName};
+use ledger::{Command, Expect, IndexName, RunTime};
 use model::ids::{JobKey, NodeId};
-use serde_json::json;
+use serde_json::{Value, json};
 use wire::AgentReport;
 
 use super::{
@@ -55,6 +55,8 @@ pub(super) struct Singletons {
     /// The token of the last start of each index.
     tokens: BTreeMap<IndexName, u64>,
     bug: Option<Bug>,
+    /// Batch tasks run until they are stopped, so that they outlast a fault.
+    pub(super) batch_never_ends: bool,
 }
 
 impl Singletons {
@@ -298,5 +300,93 @@ fn a_lease_that_is_not_kept_is_noticed() {
         // Unless the node is gone, the `copies` check detects the duplicate first.
         let is_twice = |text: &str| text.starts_with("singletons") || text.starts_with("copies");
         assert!(found.as_ref().is_some_and(|(_, text)| is_twice(text)), "{bug:?}: {found:?}");
+    }
+}
+
+/// Long enough that the cell declares a node dead well before the node kills its copy.
+const WRITER_LEASE_MS: u64 = 20_000;
+
+fn batch_writer() -> Value {
+    json!({
+        "name": "etl", "kind": "batch", "band": "batch", "lease": format!("{WRITER_LEASE_MS}ms"),
+        "task": {
+            "image": "hello:1", "cpu": 0.1, "memory": "128MiB",
+            "volumes": [{"nfs": "nas:/etl", "path": "/data"}],
+        },
+    })
+}
+
+impl Trial {
+    async fn with_batch_job(document: Value) -> Trial {
+        let mut cell = Simulation::begin_at_level(5, 0, TraceMode::Off, None, Some(NEWER)).await;
+        cell.stop_faults();
+        cell.world.lock().unwrap().singletons.batch_never_ends = true;
+        let job = JobKey { owner: "me".into(), name: "etl".into() };
+        let images = [("hello:1".into(), "sha256:00".into())].into();
+        let expect = Expect::Any;
+        let submit =
+            Command::Submit { job: job.clone(), document, images, expect, again: false, force: false };
+        cell.propose_until_acknowledged(submit).await;
+        Trial { cell, index: (job, 0), lease_ms: WRITER_LEASE_MS, seen_ms: now_ms(), longest_ms: 0 }
+    }
+
+    /// Triggers the next run of the schedule, which has this number, and observes that run from now on.
+    async fn trigger(&mut self, number: u64) {
+        let job = self.index.0.base();
+        self.index.0 = job.run(number);
+        let time = RunTime { ms: 0, local: "1970-01-01T00:00:00Z".into() };
+        self.cell.propose_until_acknowledged(Command::Trigger { job, time }).await;
+    }
+
+    /// Waits until a copy runs, cuts its node off, and returns that node once another node leads.
+    async fn cut_off_copy(&mut self) -> Result<NodeId, String> {
+        self.rest().await?;
+        let (node, _) = self.copy().ok_or("no copy runs")?;
+        self.cell.partition(&BTreeSet::from([node]), true);
+        self.watch(|trial| trial.cell.cell.leader().is_some_and(|leader| leader != node)).await?;
+        Ok(node)
+    }
+}
+
+/// `check_singleton` fails the trial if the second copy starts too early.
+async fn replace_batch_writer() -> Result<(), String> {
+    let mut trial = Trial::with_batch_job(batch_writer()).await;
+    let lost = trial.cut_off_copy().await?;
+    trial.watch(|trial| trial.copy().is_some_and(|(node, _)| node != lost)).await?;
+    trial.rest().await
+}
+
+/// Stops a run whose node is cut off, and returns whether it still runs when the next run starts.
+async fn runs_overlap(overlap: &'static str) -> Result<bool, String> {
+    let mut document = batch_writer();
+    document["schedule"] = json!("@yearly");
+    document["overlap"] = json!(overlap);
+    let mut trial = Trial::with_batch_job(document).await;
+    trial.trigger(1).await;
+    let first = trial.index.0.clone();
+    trial.cut_off_copy().await?;
+    trial.cell.propose_until_acknowledged(Command::Stop { job: first.clone(), index: None }).await;
+    trial.trigger(2).await;
+    trial.watch(|trial| trial.copy().is_some()).await?;
+    let earlier = trial.cell.world.lock().unwrap().running_singletons(&first, 0);
+    Ok(!earlier.is_empty())
+}
+
+#[test]
+fn a_batch_writer_on_a_falsely_dead_node_is_killed_before_it_is_replaced() {
+    assert_eq!(run_seeds(0..2, |seed| run(seed, replace_batch_writer()).0), None);
+}
+
+#[test]
+fn the_next_run_waits_for_a_writer_on_a_falsely_dead_node_unless_runs_may_overlap() {
+    for overlap in ["replace", "allow"] {
+        let failed = run_seeds(0..2, |seed| {
+            let has_overlapped = run(seed, runs_overlap(overlap)).0?;
+            match has_overlapped == (overlap == "allow") {
+                true => Ok(()),
+                false => Err(format!("the runs overlapped: {has_overlapped}")),
+            }
+        });
+        assert_eq!(failed, None, "overlap = {overlap}");
     }
 }

@@ -65,7 +65,7 @@ impl Service<'_> {
         } else if volume["read_only"].is_null() {
             self.remark_that_it(
                 &options.at,
-                "writes to an NFS share, so as a service it is a strict singleton: it moves only after its old task has been killed",
+                "writes to an NFS share, so it is a strict singleton unless its mode is `global`: it moves only after its old task has been killed",
             );
         }
         if self.node.text_of("userns_mode")? != Some("host") {

@@ -91,6 +91,10 @@ name = 'use'
 kind = 'post_start'
 command = ['/busybox', 'sh', '-c', '/busybox touch /data/file && /busybox stat -c owner=%u /data/file']
 [[task.process]]
+name = 'broken'
+kind = 'post_start'
+command = ['/busybox', 'false']
+[[task.process]]
 name = 'drain'
 kind = 'pre_stop'
 user = '7'
@@ -115,6 +119,9 @@ fn hooks_run_as_their_own_users_and_the_program_gains_nothing() {
     }
     let said = text(&node.covey(&["exec", "hooks/0", "--", "/busybox", "id"]));
     assert!(said.contains("uid=1000"), "{said}");
+    until("`why` names the failed hook", || {
+        text(&node.covey(&["why", "hooks"])).contains("post_start hook broken failed")
+    });
     node.stop_job("hooks");
     log_with(&node, "hooks/0", "drained by 7 signalled");
 }

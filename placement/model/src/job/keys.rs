@@ -466,7 +466,7 @@ pub(super) static VOLUME: Keys = task_subtable(&[
     key(
         "many_writers",
         Form::Flag,
-        "With `nfs`: two copies of a task may write at once. Otherwise a service that can write is a strict singleton.",
+        "With `nfs`: two copies of a task may write at once. Otherwise a service or batch job that can write is a strict singleton.",
     ),
 ]);
 pub(super) static PROCESS: Keys = task_subtable(&[

@@ -42,3 +42,17 @@ fn a_volume_cannot_reach_another_server_or_path_than_it_names() {
         assert!(Job::from_submission(&document(volume.clone())).is_err(), "{volume}");
     }
 }
+
+#[test]
+fn a_batch_job_that_writes_to_a_share_is_a_strict_singleton_but_a_system_job_is_not() {
+    let lease = |document: &Value| Job::from_submission(document).unwrap().lease_ms;
+    let mut writer = document(json!({"nfs": "nas:/a"}));
+    writer["kind"] = json!("system");
+    assert_eq!(lease(&writer), None);
+    writer["kind"] = json!("batch");
+    assert_eq!(lease(&writer), Some(10_000));
+    writer["schedule"] = json!("@daily");
+    assert_eq!(lease(&writer), Some(10_000));
+    writer["task"]["volumes"][0]["many_writers"] = json!(true);
+    assert_eq!(lease(&writer), None);
+}

@@ -26,11 +26,11 @@ pub(super) fn lease(table: &Table<'_>, job: &Job) -> Result<Option<u64>, Documen
     }
 }
 
-/// Whether the job is a service that writes to an NFS share without `many_writers`. The count is ignored, because it
-/// can change without a new version, and a running task cannot get a lease.
+/// Whether the job is a service or batch job that writes to an NFS share without `many_writers`. The count is ignored,
+/// because it can change without a new version, and a running task cannot get a lease.
 fn is_single_writer(job: &Job) -> bool {
     let mut volumes = job.templates().flat_map(|task| &task.container.volumes);
-    job.kind == Kind::Service
+    matches!(job.kind, Kind::Service | Kind::Batch)
         && volumes.any(|volume| {
             !volume.read_only && matches!(&volume.source, Source::Nfs(share) if !share.many_writers)
         })
@@ -45,11 +45,11 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
         let key = ["task", "override"].into_iter().find(uses_token);
         return key.map_or(Ok(()), |key| table.refuse(&[key], message, "add singleton = \"strict\""));
     }
-    if job.kind != Kind::Service {
+    if job.kind != Kind::Service && !is_single_writer(job) {
         table.refuse(&["singleton"], "is for services", "remove it, or `kind`")?;
     }
     if is_single_writer(job) {
-        let message = "is not for a service that writes to an NFS share, which is a strict singleton";
+        let message = "is not for a job that writes to an NFS share, which is a strict singleton";
         table.refuse(
             &["alloc", "stop_after"],
             message,
