@@ -22,7 +22,7 @@ use oci_spec::{
 pub use self::confinement::{Confinement, Ulimit};
 pub(crate) use self::confinement::{extra_groups, has_host_cgroups, is_privileged, switches_users};
 pub use self::joined::JoinedNamespaces;
-pub use self::privileged::HostPrivileges;
+pub use self::privileged::{HostPrivileges, host_capabilities};
 use crate::{
     bundle::{Bind, IdMap, bind_source, environment},
     seccomp,

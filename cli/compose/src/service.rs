@@ -193,7 +193,7 @@ impl<'a> Service<'a> {
             "secrets" | "configs" => {
                 node.items()?.iter().try_for_each(|item| self.file(key, item, project))?
             }
-            "devices" => node.items()?.iter().try_for_each(|item| self.device(item))?,
+            "devices" => self.devices(node)?,
             "privileged" => self.privileged(node)?,
             "pid" | "ipc" | "uts" | "cgroup" if node.text()? == "host" => self.host_namespace(key, node),
             "cap_add" => node.items()?.iter().try_for_each(|item| self.capability(item, project))?,

@@ -85,6 +85,7 @@ fn key_needing(document: &Value, right: &str) -> Option<String> {
     let key = |pointer: &str| document.pointer(pointer).map(|_| pointer.to_owned());
     let privilege = |name: &str| key(&format!("/task/privileges/{name}"));
     if let Some(name) = right.strip_prefix("kernel.cap.") {
+        let name = if name == "*" { "ALL" } else { name };
         let listed = find_item(document, "/task/privileges/capabilities", |item| {
             item.as_str().is_some_and(|text| text.trim_start_matches("CAP_").eq_ignore_ascii_case(name))
         });
@@ -149,11 +150,13 @@ mod tests {
 
     #[test]
     fn a_missing_right_is_traced_to_the_item_that_needs_it() {
-        let privileges = json!({"capabilities": ["BPF", "CAP_SYS_TIME"], "devices": ["/dev/a:/dev/b:r"]});
+        let privileges =
+            json!({"capabilities": ["BPF", "CAP_SYS_TIME", "ALL"], "devices": ["/dev/a:/dev/b:r"]});
         let task = json!({"privileges": privileges, "volumes": [{"name": "a"}, {"host": "/srv"}, {"nfs": "nas:/a/"}], "ulimits": {}});
         let document = json!({"name": "web", "task": task});
         for (right, key) in [
             ("kernel.cap.sys_time", "task.privileges.capabilities.1"),
+            ("kernel.cap.*", "task.privileges.capabilities.2"),
             ("kernel.cap.sys_resource", "task.ulimits"),
             ("kernel.device:/dev/a", "task.privileges.devices.0"),
             ("host.path:/srv", "task.volumes.1"),

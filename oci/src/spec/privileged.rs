@@ -25,12 +25,16 @@ pub struct HostPrivileges {
     devices: Vec<LinuxDevice>,
 }
 
+/// Reads the capabilities of the calling process, which cannot pass on any others.
+pub fn host_capabilities() -> io::Result<HashSet<Capability>> {
+    let permitted = caps::read(None, CapSet::Permitted).map_err(io::Error::other)?;
+    Ok(permitted.iter().filter_map(|held| capability(&held.to_string()).ok()).collect())
+}
+
 impl HostPrivileges {
-    /// Reads the capabilities of the calling process, which cannot pass on any others, and lists `/dev`.
+    /// Reads the capabilities of the calling process, and lists `/dev`.
     pub fn detect() -> io::Result<HostPrivileges> {
-        let permitted = caps::read(None, CapSet::Permitted).map_err(io::Error::other)?;
-        let capabilities = permitted.iter().filter_map(|held| capability(&held.to_string()).ok()).collect();
-        Ok(HostPrivileges { capabilities, devices: host_devices()? })
+        Ok(HostPrivileges { capabilities: host_capabilities()?, devices: host_devices()? })
     }
 
     /// Lifts the restrictions of a spec. The shim makes `/sys` and the v1 cgroups writable.

@@ -4,12 +4,8 @@ services:
   scaled:
     image: box:1
     scale: 2
-    platform: linux/${ARCH}
-    labels: { team: red }
-    deploy: { labels: { tier: front }, placement: { constraints: [node.hostname == h2] } }
-  foreign: { image: "box:1", platform: linux/riscv64 }
+    deploy: { placement: { constraints: [node.hostname == h2] } }
   global: { image: "box:1", deploy: { mode: global } }
-  spread: { image: "box:1", deploy: { replicas: 2, placement: { preferences: [{ spread: node.labels.side }] } } }
   capped: { image: "box:1", deploy: { replicas: 3, placement: { max_replicas_per_node: 1 } } }
   watched:
     image: box:1

@@ -9,6 +9,12 @@ is_checked_often() {
     inside "$1" 'test $(wc -l < /checks) -gt 20'
 }
 
+# has_given_up_after SERVICE RUNS: the state comes first, because a task that is still retried passes every count.
+has_given_up_after() {
+    prints '"state": ?"failed"' covey task "health-$1/0" --json &&
+        prints "^$2 /d/runs" covey logs "health-$1/0" --tail 1
+}
+
 check='{"Test": ["CMD-SHELL", "echo >> /checks; false"], "Interval": 3600000000000}'
 pack_image checked.tar "{$server, \"Healthcheck\": $check}"
 covey image load checked.tar --name checked:1
@@ -27,4 +33,4 @@ eventually is_checked_often tolerant
 observe 'healthcheck.retries' is_ready tolerant
 observe 'restart' logged again '([2-9]|[0-9]{2}) /d/runs'
 observe 'deploy.restart_policy.condition' logged policy '([2-9]|[0-9]{2}) /d/runs'
-observe 'deploy.restart_policy.max_attempts' prints 'failed 2 times' covey task health-limited/0
+observe 'deploy.restart_policy.max_attempts' has_given_up_after limited 2

@@ -19,5 +19,6 @@ services:
   policy: { image: "box:1", deploy: { restart_policy: { condition: any } }, volumes: [/d], command: *count }
   limited:
     image: box:1
-    command: "false"
+    volumes: [/d]
+    command: sh -c 'echo >> /d/runs; wc -l /d/runs; false'
     deploy: { mode: replicated-job, restart_policy: { condition: on-failure, max_attempts: 1 } }

@@ -27,7 +27,7 @@ log_is_cut() {
 # Copies of /dev/zero stand in for GPUs.
 mkdir -p /run/cdi
 echo $'cdiVersion: 0.5.0\nkind: example.test/gpu\ndevices:' > gpus.yaml
-for n in 0 1 2 3 4; do
+for n in 0 1 2 3 4 5; do
     mknod -m 666 "$work/gpu$n" c 1 5
     echo "- { name: '$n', containerEdits: { deviceNodes: [{ path: /dev/gpu$n, hostPath: $work/gpu$n }] } }" >> gpus.yaml
 done
@@ -45,6 +45,7 @@ eventually prints '^done' covey logs limits-verbose/0 --tail 1
 observe 'logging.options' log_is_cut
 observe 'gpus[].count' inside short-reserved 'test $(ls /dev/gpu* | wc -l) = 2'
 observe 'deploy.resources.reservations.devices[].count' inside long-reserved 'test $(ls /dev/gpu* | wc -l) = 2'
+observe 'devices' inside cdi 'test -c /dev/gpu*'
 observe 'runtime' inside nvidia 'test -c /dev/gpu*'
 observe 'deploy.resources.reservations.cpus' cgroup_has long-reserved cpu cpu.shares cpu.weight '512|50'
 # A task may use twice its reservation if that is more than half of the node's 4 GiB.

@@ -12,4 +12,5 @@ services:
     image: box:1
     command: sh -c 'yes $$(seq 100) | head -c 8000000; echo; echo done; sleep 9999'
     logging: { options: { max-size: 1m, max-file: 2 } }
+  cdi: { image: "box:1", devices: [example.test/gpu=all] }
   nvidia: { image: "box:1", runtime: nvidia }

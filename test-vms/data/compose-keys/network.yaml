@@ -20,9 +20,11 @@ services:
     dns_search: [example.test]
   named: { image: "box:1", networks: [named] }
   legacy: { image: "box:1", networks: [legacy] }
-  closed: { image: "box:1", networks: [closed], ports: ["8081:80"] }
+  closed: { image: "box:1", networks: [closed], ports: ["8081:80"], x-covey: { require: [node=h1] } }
+  open: { image: "box:1", networks: [open], ports: ["8082:80"], x-covey: { require: [node=h1] } }
   offline: { image: "box:1", network_mode: none }
 networks:
   named: { name: common }
   legacy: { external: { name: common } }
   closed: { internal: true }
+  open: {}

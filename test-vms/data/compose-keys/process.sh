@@ -32,6 +32,8 @@ observe 'init' inside confined 'grep -x httpd /proc/1/comm'
 observe 'init' inside terminal 'grep -Evx "sh|sleep" /proc/1/comm'
 observe 'read_only' inside confined 'touch /file 2>&1 | grep Read-only'
 observe 'cap_add cap_drop' inside confined 'grep "CapEff:.0*80400$" /proc/1/status'
+all_but_chown=$(printf %016x $((0x$(sed -n 's/^CapPrm:.//p' /proc/self/status) & ~1)))
+observe 'cap_add cap_drop' inside capable "grep CapEff:.$all_but_chown /proc/\$(pidof httpd)/status"
 observe 'security_opt' inside confined 'grep NoNewPrivs:.1 /proc/1/status'
 observe 'security_opt' inside selected 'grep NoNewPrivs:.0 /proc/$(pidof httpd)/status'
 observe 'sysctls' inside confined 'grep -x 77 /proc/sys/net/core/somaxconn'

@@ -37,6 +37,7 @@ services:
     security_opt: [no-new-privileges, "seccomp:unconfined"]
     sysctls: { net.core.somaxconn: 77 }
     devices: [{ source: /dev/net/tun, target: /dev/renamed, permissions: r }]
+  capable: { image: "box:1", cap_add: [ALL], cap_drop: [CHOWN] }
   terminal: { image: "box:1", init: true, tty: true, command: "sh -c 'test -t 1 && echo terminal; sleep 9999'" }
   reader: { image: "box:1", stdin_open: true, command: "sh -c 'timeout 1 cat || echo still open; sleep 9999'" }
   selected: { image: "box:1", profiles: [selected] }

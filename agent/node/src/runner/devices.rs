@@ -39,6 +39,22 @@ pub(super) struct Surroundings {
     pub(super) binds: Vec<Bind>,
 }
 
+/// Parses the added capabilities. `ALL` means those that this node has, except for the ones named in `dropped`.
+fn granted_capabilities(privileges: &Privileges, dropped: &[String]) -> Result<Vec<Capability>, Failure> {
+    let is_dropped = |which: Capability| dropped.iter().any(|name| spec::capability(name) == Ok(which));
+    let mut granted = Vec::new();
+    for name in &privileges.capabilities {
+        if name == "ALL" {
+            let held = spec::host_capabilities()
+                .map_err(|e| transient(format!("cannot list the node's capabilities: {e}")))?;
+            granted.extend(held.into_iter().filter(|which| !is_dropped(*which)));
+        } else {
+            granted.push(spec::capability(name).map_err(lasting)?);
+        }
+    }
+    Ok(granted)
+}
+
 /// Collects the mounts, devices and capabilities of a container. `data` lists the volumes that the image
 /// declares.
 pub(super) fn collect_surroundings(
@@ -50,8 +66,7 @@ pub(super) fn collect_surroundings(
     let volumes = &containers.storage.volumes;
     let owner = &start.spec.job.owner;
     let privileges = &start.spec.container.privileges;
-    let names = privileges.capabilities.iter();
-    let capabilities = names.map(|name| spec::capability(name)).collect::<Result<_, _>>().map_err(lasting)?;
+    let capabilities = granted_capabilities(privileges, &start.spec.container.drop_capabilities)?;
     let (job, index) = start.spec.container.volume_holder(&start.spec.job, start.run.key.index);
     let mut tmpfs = Vec::new();
     let mut binds = Vec::new();

@@ -41,12 +41,6 @@ impl Service<'_> {
         if self.is_privileged() {
             return Ok(());
         }
-        if name == "ALL" {
-            return item.at.refuse(
-                "covey cannot add all capabilities",
-                "list the capabilities that the program needs, or use `privileged`",
-            );
-        }
         // The default NET_RAW opens no raw sockets, because a task's user namespace does not own its network.
         if name != "NET_RAW" && USUAL_CAPABILITIES.split(' ').any(|usual| usual == name) {
             return Ok(());
@@ -54,8 +48,10 @@ impl Service<'_> {
         self.push(&["task", "privileges", "capabilities"], name.as_str(), &item.at);
         if !NAMESPACED_CAPABILITIES.contains(&name.as_str()) {
             self.set(&["task", "privileges", "host_users"], true, &item.at);
+            let subject =
+                if name == "ALL" { "most capabilities have".to_owned() } else { format!("{name} has") };
             let text = format!(
-                "{name} has no effect in a user namespace, so `{}` runs without one, as with Docker",
+                "{subject} no effect in a user namespace, so `{}` runs without one, as with Docker",
                 self.name
             );
             project.note(&item.at, text);
@@ -63,11 +59,14 @@ impl Service<'_> {
         Ok(())
     }
 
-    /// Converts `cap_drop`. As in Docker, `cap_add` takes precedence.
+    /// Converts `cap_drop`. As in Docker, `cap_add` takes precedence, but its `ALL` excludes what is dropped by name.
     pub(super) fn drop_capabilities(&mut self, node: &Node) -> Result {
         let added = self.node.items_of("cap_add")?.iter().map(capability_name).collect::<Result<Vec<_>>>()?;
         for item in node.items()? {
             let name = capability_name(item)?;
+            if added.contains(&name) {
+                continue;
+            }
             let names = if name == "ALL" && !added.is_empty() { USUAL_CAPABILITIES } else { name.as_str() };
             for dropped in names.split(' ') {
                 if !added.iter().any(|kept| kept == dropped) {

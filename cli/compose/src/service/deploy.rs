@@ -81,11 +81,7 @@ impl Service<'_> {
             Some(Ok(count)) => count,
             _ => node.items_of("device_ids")?.len().max(1) as u64,
         };
-        self.set(&["task", "resources", "gpu"], count, &node.at);
-        self.remark_that_it(
-            &node.at,
-            &format!("gets exclusive use of {count} of a node's GPUs, chosen by covey"),
-        );
+        self.request_devices("gpu", count, &node.at);
         Ok(())
     }
 

@@ -1,6 +1,9 @@
 //! Converts `devices`, and bind mounts that name a device.
 
-use std::path::Path;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use super::Service;
 use crate::{
@@ -27,8 +30,48 @@ pub(super) fn is_device_path(path: &str) -> bool {
     }
 }
 
+/// Returns the class in a name of the Container Device Interface, which has the form `VENDOR/CLASS=DEVICE`.
+fn cdi_class(name: &str) -> Option<&str> {
+    let (kind, device) = name.split_once('=')?;
+    let (vendor, class) = kind.split_once('/')?;
+    let is_word =
+        |part: &str| part.starts_with(|first: char| first.is_ascii_alphanumeric()) && !part.contains('/');
+    (is_word(vendor) && is_word(class) && is_word(device)).then_some(class)
+}
+
 impl Service<'_> {
-    pub(super) fn device(&mut self, item: &Node) -> Result {
+    /// Converts `devices`. Nodes offer each CDI class as a resource, so each CDI name requests one device of its class.
+    pub(super) fn devices(&mut self, node: &Node) -> Result {
+        let mut names_by_class: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+        for item in node.items()? {
+            let source = item.get("source").unwrap_or(item).as_text().unwrap_or_default();
+            if let Some(class) = cdi_class(source) {
+                names_by_class.entry(class).or_default().insert(source);
+            } else {
+                self.device(item)?;
+            }
+        }
+        for (class, names) in names_by_class {
+            self.request_devices(class, names.len() as u64, &node.at);
+        }
+        Ok(())
+    }
+
+    /// Requests devices of a resource such as `gpu`. If several keys request the same resource, the highest count applies.
+    pub(super) fn request_devices(&mut self, resource: &str, count: u64, at: &Place) {
+        let requested = self.job.document["task"]["resources"][resource].as_u64();
+        if requested.is_some_and(|requested| requested >= count) {
+            return;
+        }
+        self.set(&["task", "resources", resource], count, at);
+        let devices = if resource == "gpu" { "GPUs".to_owned() } else { format!("`{resource}` devices") };
+        self.remark_that_it(
+            at,
+            &format!("gets exclusive use of {count} of a node's {devices}, chosen by covey"),
+        );
+    }
+
+    fn device(&mut self, item: &Node) -> Result {
         let at = &item.at;
         let Some(text) = item.as_text() else {
             let source = item.need("source")?.text()?;
@@ -36,12 +79,6 @@ impl Service<'_> {
             let permissions = item.text_of("permissions")?.unwrap_or(ALL_PERMISSIONS);
             return self.add_device(source, target, permissions, at);
         };
-        if text.starts_with("nvidia.com/gpu=") {
-            return at.refuse(
-                format!("covey does not support CDI device names such as `{text}`"),
-                "request a GPU with `gpus: all` instead",
-            );
-        }
         let parts: Vec<&str> = text.split(':').collect();
         match parts[..] {
             [source] => self.add_device(source, source, ALL_PERMISSIONS, at),

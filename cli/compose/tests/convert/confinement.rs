@@ -10,6 +10,8 @@ fn restrictions_and_privileges_become_those_of_a_job() {
         ("cap_drop: [all]", "/task/drop_capabilities", json!(["ALL"])),
         ("cap_drop: [ALL], cap_add: [CHOWN]", "/task/drop_capabilities/0", json!("DAC_OVERRIDE")),
         ("cap_add: [NET_RAW]", "/task/privileges", json!({"capabilities": ["NET_RAW"], "host_users": true})),
+        ("cap_add: [all]", "/task/privileges", json!({"capabilities": ["ALL"], "host_users": true})),
+        ("cap_add: [ALL], cap_drop: [ALL, BPF]", "/task/drop_capabilities", json!(["BPF"])),
         ("init: true", "/task/privileges", json!({"new_privileges": true})),
         ("security_opt: ['no-new-privileges:true']", "/task/privileges/new_privileges", json!(false)),
         ("security_opt: [seccomp=unconfined]", "/task/privileges/no_seccomp", json!(true)),

@@ -571,10 +571,13 @@ fn an_unset_group_or_network_mode_means_the_default() {
 }
 
 #[test]
-fn a_gpu_with_a_cdi_name_is_refused_as_such() {
-    let file = one("devices: ['nvidia.com/gpu=all']");
-    let error = with(&[("c.yaml", &file)], &Facts::default(), |_| {}).unwrap_err();
-    assert!(error.contains("c.yaml:3: covey does not support CDI device names"), "{error}");
+fn each_cdi_name_requests_one_device_of_its_class() {
+    assert_converted(&[
+        ("devices: ['nvidia.com/gpu=all']", "/task/resources", json!({"gpu": 1})),
+        ("devices: ['a.com/gpu=0', 'a.com/gpu=1'], runtime: nvidia", "/task/resources", json!({"gpu": 2})),
+        ("devices: [{source: 'a.com/fpga=x'}]", "/task/resources", json!({"fpga": 1})),
+        ("devices: ['a.com/gpu=0', '/dev/a=b']", "/task/privileges/devices", json!(["/dev/a=b"])),
+    ]);
 }
 
 #[test]

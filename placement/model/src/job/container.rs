@@ -399,7 +399,7 @@ pub struct Ulimit {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Privileges {
-    /// Capability names in upper case and without the `CAP_` prefix, such as `NET_ADMIN`.
+    /// Capability names in upper case and without the `CAP_` prefix, such as `NET_ADMIN`, or `ALL`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub capabilities: Vec<String>,
     /// Devices of the node, each as `SOURCE[:TARGET][:PERMISSIONS]`.

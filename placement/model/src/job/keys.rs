@@ -482,7 +482,7 @@ pub(super) static PROCESS: Keys = task_subtable(&[
     key("user", Form::Amount, "`USER` or `USER:GROUP`, by name or number. Default: the task's user."),
 ]);
 pub(super) static PRIVILEGES: Keys = task_subtable(&[
-    key("capabilities", TEXTS, "Linux capabilities: `[\"NET_ADMIN\"]`."),
+    key("capabilities", TEXTS, "Linux capabilities: `[\"NET_ADMIN\"]` or `[\"ALL\"]`."),
     key(
         "devices",
         TEXTS,

@@ -134,8 +134,10 @@ pub fn required_rights(job: &Job) -> BTreeSet<String> {
 
 pub(crate) fn container_rights(container: &Container) -> Vec<String> {
     let privileges = &container.privileges;
-    let capabilities =
-        privileges.capabilities.iter().map(|c| format!("{CAPABILITY}{}", c.to_ascii_lowercase()));
+    let capabilities = privileges.capabilities.iter().map(|name| match name.as_str() {
+        "ALL" => format!("{CAPABILITY}*"),
+        _ => format!("{CAPABILITY}{}", name.to_ascii_lowercase()),
+    });
     let devices = privileges.device_mappings().map(|device| format!("{DEVICE}{}", device.source));
     let binds = container.volumes.iter().filter_map(|volume| match &volume.source {
         Source::Host(path) if volume.write => Some(format!("{HOST_WRITE}{path}")),

@@ -413,6 +413,7 @@ fn only_weaker_confinement_needs_a_right() {
     assert_eq!(rights(json!({"image": "b", "ulimits": {"rtprio": "0:9"}})), ["kernel.cap.sys_resource"]);
     assert_eq!(rights(json!({"image": "b", "privileges": {"no_seccomp": true}})), ["kernel.no_seccomp"]);
     let needed = |privileges: Value| rights(json!({"image": "b", "privileges": privileges})).join(" ");
+    assert_eq!(needed(json!({"capabilities": ["ALL"]})), "kernel.cap.*");
     assert_eq!(needed(json!({"privileged": true})), "privileged");
     assert_eq!(needed(json!({"host_namespaces": ["uts"]})), "kernel.host_namespaces");
     assert_eq!(needed(json!({"host_namespaces": ["pid"]})), "kernel.host_namespaces kernel.host_users");

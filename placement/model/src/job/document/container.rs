@@ -344,7 +344,7 @@ fn capability<'a>(text: &'a str, item: &Field<'_>) -> Result<&'a str, DocumentEr
     if name.is_empty() || !name.bytes().all(|b| b.is_ascii_uppercase() || b == b'_') {
         return Err(item.error(format_args!("must be a capability such as NET_ADMIN, not `{text}`"), None));
     }
-    if !CAPABILITIES.split_whitespace().any(|known| known == name) {
+    if name != "ALL" && !CAPABILITIES.split_whitespace().any(|known| known == name) {
         return Err(item.error(format_args!("cannot be `{text}`: Linux has no such capability"), None));
     }
     Ok(name)
@@ -353,7 +353,7 @@ fn capability<'a>(text: &'a str, item: &Field<'_>) -> Result<&'a str, DocumentEr
 fn drop_capabilities(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
     let mut out = Vec::new();
     for (text, item) in f.texts("a list such as [\"ALL\"]", 64)? {
-        let name = if text == "ALL" { text } else { capability(text, &item)? };
+        let name = capability(text, &item)?;
         unique(&mut out, name, &item)?;
     }
     Ok(out)
