@@ -16,19 +16,35 @@ pub struct Retry {
     /// Short failures are normal, and cause no warning in the log.
     is_quiet: bool,
     is_reported: bool,
+    /// The monotonic time at which the last pause ends.
+    resume_ms: u64,
 }
 
 impl Retry {
     /// `what` starts the report, as in "cannot save the new binary".
     pub fn new(journal: &Journal, what: impl Into<String>, first_pause: Duration) -> Retry {
         let backoff = Backoff::new(first_pause.as_millis() as u64);
-        Retry { journal: journal.clone(), what: what.into(), backoff, is_quiet: false, is_reported: false }
+        Retry {
+            journal: journal.clone(),
+            what: what.into(),
+            backoff,
+            is_quiet: false,
+            is_reported: false,
+            resume_ms: 0,
+        }
     }
 
     /// For an operation that fails during a fail-over or a partition, and must resume promptly. See [`Backoff::urgent`].
     pub fn urgent(journal: &Journal, what: impl Into<String>, first_pause: Duration) -> Retry {
         let backoff = Backoff::urgent(first_pause.as_millis() as u64);
-        Retry { journal: journal.clone(), what: what.into(), backoff, is_quiet: true, is_reported: false }
+        Retry {
+            journal: journal.clone(),
+            what: what.into(),
+            backoff,
+            is_quiet: true,
+            is_reported: false,
+            resume_ms: 0,
+        }
     }
 
     /// Sets the longest pause.
@@ -53,7 +69,15 @@ impl Retry {
         } else {
             tracing::warn!("{}: {why}; retrying", self.what);
         }
-        Duration::from_millis(self.backoff.failed(now_ms))
+        let pause_ms = self.backoff.failed(now_ms);
+        self.resume_ms = now_ms + pause_ms;
+        Duration::from_millis(pause_ms)
+    }
+
+    /// Whether a caller that has its own timers should skip an attempt, because the operation is stuck and its
+    /// last pause has not ended. `now_ms` is the monotonic time.
+    pub fn should_skip(&self, now_ms: u64) -> bool {
+        self.is_reported && now_ms < self.resume_ms
     }
 
     /// Whether an attempt has failed since the last reset.
@@ -84,6 +108,23 @@ mod tests {
     use model::ids::NodeId;
 
     use super::*;
+
+    #[tokio::test]
+    async fn attempts_are_skipped_only_during_the_pauses_of_a_stuck_operation() {
+        let temp = tempfile::tempdir().unwrap();
+        let (history, last) = History::open(temp.path(), NodeId(1), "n1", Box::new(|| i64::MAX)).unwrap();
+        let journal = Journal::new("n1", last.seq, history);
+        let mut retry = Retry::urgent(&journal, "cannot commit", Duration::from_millis(200));
+        for now_ms in [0, 29_000] {
+            retry.failed_at(now_ms, "full");
+            assert!(!retry.should_skip(now_ms));
+        }
+        retry.failed_at(60_000, "full");
+        assert!(retry.should_skip(61_000));
+        assert!(!retry.should_skip(62_000));
+        retry.reset();
+        assert!(!retry.should_skip(61_000));
+    }
 
     #[tokio::test]
     async fn a_lasting_failure_backs_off_and_becomes_one_event_and_one_problem() {

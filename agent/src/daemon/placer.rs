@@ -62,7 +62,7 @@ pub struct PlacerLoop {
     changed: watch::Sender<u64>,
     sessions: BTreeMap<NodeId, Link>,
     /// The backoff of each node's session, which outlives a single stream.
-    redials: BTreeMap<NodeId, Arc<Mutex<Retry>>>,
+    redials: BTreeMap<NodeId, Arc<Mutex<stream::Redial>>>,
     /// Tracks the failures of the activation and of the core's entries.
     commits: Arc<Mutex<Retry>>,
     /// The roster that `liveness` was last updated with. `unreached` holds the nodes that may need a new

@@ -12,13 +12,16 @@ use std::{
     time::Duration,
 };
 
+use agent_core::backoff::Backoff;
+use host::clock;
 use model::job::stack::Published;
 use oci_network::PublicPort;
 use tokio::{net::TcpSocket, time::Instant};
 use wire::diagnosis::FailedPort;
 
-/// The delay before a port that could not be reserved is tried again.
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The first delay before a port that could not be reserved is tried again.
+const RETRY_INTERVAL_MS: u64 = 5_000;
+const MAX_RETRY_INTERVAL_MS: u64 = 15_000;
 
 #[derive(Default)]
 pub(super) struct PublishedPorts {
@@ -29,6 +32,8 @@ pub(super) struct PublishedPorts {
     /// The ports that should be open on this node, but are not.
     pub(super) failed: Vec<FailedPort>,
     pub(super) retry: Option<Instant>,
+    /// The backoff since a port last began to fail.
+    backoff: Option<Backoff>,
 }
 
 impl PublishedPorts {
@@ -65,6 +70,7 @@ impl PublishedPorts {
                 && error.kind() != io::ErrorKind::AddrNotAvailable
             {
                 if reported.iter().all(|failed| failed.port != published) {
+                    self.backoff = None;
                     warn(format!(
                         "the published port {published} cannot be opened on this node: {error}; publish another port, or stop the program that uses it"
                     ));
@@ -73,12 +79,24 @@ impl PublishedPorts {
             }
             let Published { port, udp, address, .. } = published;
             let is_open_here = socket.is_ok();
-            if !is_open_here {
-                self.retry.get_or_insert(Instant::now() + RETRY_INTERVAL);
-            }
             ports.push(PublicPort { port, udp, address, is_open_here, endpoints });
         }
+        if ports.iter().any(|port| !port.is_open_here) {
+            let next = Instant::now() + Duration::from_millis(self.pause_ms(clock::now().mono_ms));
+            self.retry = Some(self.retry.map_or(next, |planned| planned.min(next)));
+        }
         ports
+    }
+
+    /// Returns the pause before the ports that are not open are tried again.
+    fn pause_ms(&mut self, now_ms: u64) -> u64 {
+        // Another node's address is not a failure. It can move here at any time, so polling must not slow down.
+        let mut errors = self.held.values().filter_map(|socket| socket.as_ref().err());
+        if errors.any(|error| error.kind() == io::ErrorKind::AddrNotAvailable) {
+            return RETRY_INTERVAL_MS;
+        }
+        let fresh = Backoff::urgent(RETRY_INTERVAL_MS).up_to(MAX_RETRY_INTERVAL_MS);
+        self.backoff.get_or_insert(fresh).failed(now_ms)
     }
 }
 
@@ -107,6 +125,18 @@ mod tests {
     use std::{cell::Cell, net::TcpListener};
 
     use super::*;
+
+    #[test]
+    fn a_taken_port_backs_off_but_an_address_of_another_node_does_not() {
+        let mut ports = PublishedPorts::default();
+        ports.held.insert((80, false, None), Err(io::ErrorKind::AddrInUse.into()));
+        let pauses = [0, 30_000, 70_000, 600_000].map(|now_ms| ports.pause_ms(now_ms));
+        assert_eq!(pauses, [RETRY_INTERVAL_MS, RETRY_INTERVAL_MS, 10_000, MAX_RETRY_INTERVAL_MS]);
+
+        let floating = Some(Ipv4Addr::new(192, 0, 2, 1));
+        ports.held.insert((81, false, floating), Err(io::ErrorKind::AddrNotAvailable.into()));
+        assert_eq!(ports.pause_ms(600_000), RETRY_INTERVAL_MS);
+    }
 
     #[test]
     fn a_reserved_port_is_not_served_even_if_no_program_has_it() {

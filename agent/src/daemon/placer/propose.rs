@@ -9,8 +9,11 @@ use model::ids::NodeId;
 use super::PlacerLoop;
 
 impl PlacerLoop {
-    /// Proposes an entry. If that fails, the core proposes it again.
+    /// Proposes an entry. If that fails, or is skipped to back off, the core proposes it again.
     pub(super) fn propose(&self, command: Command) {
+        if locked(&self.commits).should_skip(clock::now().mono_ms) {
+            return;
+        }
         if matches!(&command, Command::Leases(changes) if !changes.granted.is_empty())
             && self.may_be_outdated()
         {
@@ -33,7 +36,7 @@ impl PlacerLoop {
                     if !commits.is_failing() {
                         tracing::warn!("cannot commit the placer's entry yet: {error}");
                     }
-                    // The core has its own timeouts. It stops proposing when the placer loses its quorum.
+                    // The core has its own timers, so the pause takes effect through `should_skip`.
                     let _ = commits.failed(error);
                 }
             }

@@ -5,7 +5,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+use agent_core::backoff::Backoff;
 use agent_member::{
+    journal::Journal,
     placer_handle::PlacerMsg,
     retry::Retry,
     session::{self, Opening, PlacerEnd},
@@ -13,7 +15,7 @@ use agent_member::{
 };
 use api::PROTOCOL;
 use gossip::transport::StreamKind;
-use host::sync::locked;
+use host::{clock, sync::locked};
 use model::ids::{Activation, NodeId};
 use tokio::{sync::Notify, time::timeout};
 use wire::Hello;
@@ -21,15 +23,47 @@ use wire::Hello;
 use super::{PlacerLoop, RETRY_INTERVAL};
 use crate::daemon::streams::session_stream::SessionStream;
 
-/// Pause before the next attempt to connect to a node that is not alive. It does not grow, because these attempts
-/// also notice the end of a partition. The problem `nodes_gone` names such a node.
-const DEAD_NODE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The first pause before another attempt to connect to a node that is not alive. It grows only a little, because
+/// these attempts also notice the end of a partition.
+const DEAD_NODE_RETRY_INTERVAL_MS: u64 = 1_000;
 /// Buffer size of the stream to this node's own agent, in bytes.
 const PIPE_BYTES: usize = 64 << 10;
 /// A session holds one of the limited opening slots until its first report arrives, but at most this long
 /// (PROTOCOL 137). The timeout is generous because an overloaded placer is slow, and must not open even more
 /// sessions.
 const MAX_OPENING_TIME: Duration = Duration::from_secs(2);
+
+/// The pauses between the attempts to open a session with one node.
+pub(super) struct Redial {
+    while_alive: Retry,
+    /// This backoff reports nothing, because the problem `nodes_gone` names a dead node.
+    while_dead: Backoff,
+}
+
+impl Redial {
+    fn new(journal: &Journal) -> Redial {
+        Redial {
+            // All nodes share one report, so that a large cell does not flood the journal.
+            while_alive: Retry::urgent(journal, "cannot open a session", RETRY_INTERVAL),
+            while_dead: Backoff::urgent(DEAD_NODE_RETRY_INTERVAL_MS),
+        }
+    }
+
+    fn failed_while_alive(&mut self, why: &str) -> Duration {
+        self.while_dead.reset();
+        self.while_alive.failed(why)
+    }
+
+    fn failed_while_dead(&mut self) -> Duration {
+        self.while_alive.reset();
+        Duration::from_millis(self.while_dead.failed(clock::now().mono_ms))
+    }
+
+    fn reset(&mut self) {
+        self.while_alive.reset();
+        self.while_dead.reset();
+    }
+}
 
 impl PlacerLoop {
     /// Serves a session with a node, from the opening of its stream to its end.
@@ -46,8 +80,7 @@ impl PlacerLoop {
         let hello =
             Hello { protocol: PROTOCOL.to_string(), placer: me, activation, nonce: session::random_nonce() };
         let opening = self.opening.clone();
-        // All nodes share one report, so that a large cell does not flood the journal.
-        let new_retry = || Retry::urgent(&self.journal, "cannot open a session", RETRY_INTERVAL);
+        let new_retry = || Redial::new(&self.journal);
         let retry = self.redials.entry(node).or_insert_with(|| Arc::new(Mutex::new(new_retry()))).clone();
         async move {
             let reported = Arc::new(Notify::new());
@@ -95,11 +128,10 @@ impl PlacerLoop {
             let why = format!("{}: {why}", cell.name(node));
             let pause = if cell.peers.is_alive(node) {
                 // An attempt that ran into a timeout, as in a partition, has waited long enough.
-                locked(&retry).failed(why).saturating_sub(begun.elapsed()).max(RETRY_INTERVAL)
+                locked(&retry).failed_while_alive(&why).saturating_sub(begun.elapsed()).max(RETRY_INTERVAL)
             } else {
                 tracing::debug!("the session with {why}");
-                locked(&retry).reset();
-                DEAD_NODE_RETRY_INTERVAL
+                locked(&retry).failed_while_dead()
             };
             tokio::time::sleep(pause).await;
             // The placer's loop only stops receiving when the agent shuts down.
