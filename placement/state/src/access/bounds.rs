@@ -152,6 +152,7 @@ pub(crate) enum BoundsReason {
     TooManyOwners,
     BadOwner { owner: String },
     SmallerVolume { job: JobKey, name: String, was: u64 },
+    VolumeAboveCeiling { job: JobKey, name: String, size: u64, most: u64 },
 }
 
 impl BoundsReason {
@@ -189,6 +190,15 @@ impl BoundsReason {
                         "keep its `size`, or copy the data into a smaller volume with another name; \
                          if the volume was never created, stop and remove the job, and then submit it again",
                     )
+            }
+            Self::VolumeAboveCeiling { job, name, size, most } => {
+                let owner = &job.owner;
+                let size = format_bytes(*size);
+                let most = format_bytes(*most);
+                let message = format!(
+                    "the volume `{name}` of {job} needs {size}, but `{owner}` may use only {most} on each node"
+                );
+                over_bounds(owner, &message, "choose a smaller `size`", "--node-disk SIZE")
             }
             Self::TooManyOwners => {
                 Refusal::invalid(format_args!("at most {MAX_OWNERS} owners can have their own bounds"))

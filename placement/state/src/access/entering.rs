@@ -204,7 +204,6 @@ impl Ledger {
             let what = format!("version {} of the job {key}", known.version.number);
             let mut needed = required_rights(&job);
             needed.extend(job.task.container.identity.iter().flatten().cloned());
-            // A user needs no right for the band, so that they still reach their data when a quota is removed.
             if principal.is_task() {
                 needed.extend(self.missing_for_job(principal, &key.owner, &job));
             }
@@ -213,7 +212,11 @@ impl Ledger {
                 self.check_host_links(principal, &key.owner, &what, &task.container)?;
             }
         }
-        Ok(())
+        // A user needs only the bands of the versions in use. Otherwise they would stay locked out of a job that
+        // has moved to a lower band.
+        record
+            .versions_in_use()
+            .try_for_each(|job| self.authorize_band_and_privileges(principal, &key.owner, &job))
     }
 
     /// Requires `no_links` on every host path, unless the principal may mount all that the owner may. The node

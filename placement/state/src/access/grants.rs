@@ -246,6 +246,16 @@ impl Ledger {
         if let Some(listed) = &job.task.container.identity {
             self.authorize_identity(principal, owner, &job.name, listed)?;
         }
+        self.authorize_band_and_privileges(principal, owner, job)
+    }
+
+    /// Like [`Self::authorize_job`], but ignores the job's `identity`.
+    pub(super) fn authorize_band_and_privileges(
+        &self,
+        principal: &Principal,
+        owner: &str,
+        job: &Job,
+    ) -> Result<(), Refusal> {
         let missing = self.missing_for_job(principal, owner, job);
         if missing.is_empty() {
             return Ok(());

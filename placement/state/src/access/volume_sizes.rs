@@ -1,4 +1,4 @@
-//! The `size` of named volumes counts against the quota of `disk`, and can only grow.
+//! The `size` of named volumes counts against the quota of `disk`, must fit the owner's ceiling, and can only grow.
 
 use alloc::{collections::BTreeMap, string::String};
 
@@ -21,9 +21,36 @@ pub(super) fn volume_sizes(task: &Template) -> BTreeMap<&String, u64> {
 }
 
 impl Ledger {
-    /// Rejects a submission that lowers the size of a volume, because its data might no longer fit.
+    /// Rejects a size above the disk ceiling that an admin has set. Only the nodes know the default ceiling.
+    /// A size that the job already has is accepted, so that lowering the ceiling does not block updates.
+    fn check_disk_ceiling(&self, job: &JobKey, document: &Value) -> Result<(), Rejection> {
+        let Some(most) = self.node_ceilings(&job.owner).and_then(|ceilings| ceilings.disk_bytes) else {
+            return Ok(());
+        };
+        let submitted = JobRecord { document: document.clone().into(), ..JobRecord::default() };
+        // The submission itself rejects an invalid document.
+        let Ok(new) = submitted.job() else { return Ok(()) };
+        let old = self.jobs.get(job).and_then(|record| record.job().ok());
+        for task in new.templates() {
+            for (name, size) in volume_sizes(task).into_iter().filter(|(_, size)| *size > most) {
+                let is_unchanged = old.as_ref().is_some_and(|old| {
+                    old.templates().any(|before| volume_sizes(before).get(&name) == Some(&size))
+                });
+                if !is_unchanged {
+                    let reason =
+                        BoundsReason::VolumeAboveCeiling { job: job.clone(), name: name.clone(), size, most };
+                    return Err(reason.into());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Rejects a submission that raises the size of a volume above the owner's ceiling. Also rejects a lower size,
+    /// because the volume's data might no longer fit.
     pub(crate) fn check_volume_sizes(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Rejection> {
         for &(job, document) in jobs {
+            self.check_disk_ceiling(job, document)?;
             let Some(Ok(old)) = self.jobs.get(job).map(|record| record.job()) else { continue };
             if old.templates().all(|task| volume_sizes(task).is_empty()) {
                 continue;

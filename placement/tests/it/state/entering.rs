@@ -56,6 +56,40 @@ fn neither_a_teammate_nor_the_owner_enters_a_job_that_they_may_not_submit() {
 }
 
 #[test]
+fn entering_a_job_needs_the_right_for_its_band_as_submitting_it_does() {
+    let band = "band.production";
+    let key = job("ann", "web");
+    let keys = json!({"band": "production", "task.secrets": ["script"]});
+    let commands = [
+        run("ann", "web", keys.clone()),
+        Command::RemoveSecret { secret: job("ann", "script") },
+        Command::Volumes(VolumeStep::SetAside(VolumeKey { job: key.clone(), index: 0 })),
+    ];
+    for who in [user("ann"), user("bob")] {
+        let mut world = cell();
+        world.submit("ann", "web", keys.clone());
+        world.ledger.authorize_entry(&who, &key).unwrap();
+        for command in &commands {
+            assert_eq!(may(&world, &who, command), "yes");
+        }
+
+        grant(&mut world, "ann", &[], &[band]);
+        assert!(world.ledger.authorize_entry(&who, &key).is_err());
+        for command in &commands {
+            lacks(&world, &who, command, band);
+        }
+
+        // The job's data stays reachable through a lower band.
+        let stop = Command::Stop { job: key.clone(), index: None };
+        assert_eq!(may(&world, &who, &stop), "yes");
+        world.entry(stop);
+        assert_eq!(may(&world, &who, &run("ann", "web", json!({"band": "batch"}))), "yes");
+        world.submit("ann", "web", json!({"band": "batch"}));
+        world.ledger.authorize_entry(&who, &key).unwrap();
+    }
+}
+
+#[test]
 fn a_chain_of_plain_jobs_does_not_lead_into_a_privileged_one() {
     let mut world = cell();
     world.submit("ann", "priv", privileged());

@@ -2,7 +2,7 @@
 
 use ledger::{Answer, Command, Entry, Expect, NewBounds, NewQuota, Role, Submission, UpdateVerb};
 use model::{
-    ceilings::{CeilingName, Ceilings},
+    ceilings::{CeilingName, Ceilings, NodeCeilings},
     error::{ErrorCode, Refusal},
     ids::Principal,
     job::Band,
@@ -78,6 +78,25 @@ fn the_size_of_a_tenants_volume_counts_in_the_free_band_and_cannot_shrink() {
     assert_eq!(more.code, ErrorCode::OverQuota);
     let smaller = submit(&mut world, 2_000, "db", with_volume(2, "1GiB")).unwrap_err();
     assert!(smaller.message.ends_with("cannot shrink below 2GiB"), "{smaller}");
+}
+
+#[test]
+fn a_volume_above_the_disk_ceiling_is_refused_unless_the_job_already_has_that_size() {
+    let mut world = cell();
+    submit(&mut world, 1_000, "old", with_volume(1, "2GiB")).unwrap();
+    let node = NodeCeilings { disk_bytes: Some(1 << 30), ..NodeCeilings::default() };
+    let bounds = NewBounds { ceilings: Ceilings { node, ..Ceilings::default() }, ..NewBounds::default() };
+    apply(&mut world, 1_000, Command::SetBounds { owner: "ann".into(), bounds }).unwrap();
+    for name in ["new", "old"] {
+        let refusal = submit(&mut world, 2_000, name, with_volume(1, "3GiB")).unwrap_err();
+        assert_eq!(refusal.code, ErrorCode::OverQuota);
+        assert!(
+            refusal.message.ends_with("needs 3GiB, but `ann` may use only 1GiB on each node"),
+            "{refusal}"
+        );
+    }
+    submit(&mut world, 2_000, "new", with_volume(3, "512MiB")).unwrap();
+    submit(&mut world, 2_000, "old", with_volume(2, "2GiB")).unwrap();
 }
 
 #[test]
