@@ -14,6 +14,12 @@ END
   done
 }
 
+events() {
+  for number in $(seq 40); do
+    echo $number | covey secret set noise
+  done
+}
+
 ledger() {
   for number in $(seq 100); do
     head -c 150000 /dev/urandom > ballast

@@ -25,8 +25,6 @@ const ADMIN_PAUSE: Duration = Duration::from_secs(1);
 /// space and inodes keep their defaults.
 const BOUNDS: &str = "--node-processes 600 --node-connections 500 --node-images 24MiB --ledger 2MiB";
 const LOG_LIMIT_MIB: usize = 8;
-/// The limit of events is a rate, which only a fast machine reaches. So this attack ends after a number of events.
-const FLOOD_EVENTS: usize = 600;
 
 #[testing::needs(root, tools)]
 #[ignore = "slow: run by make long"]
@@ -115,13 +113,13 @@ fn attack(eve: &Tenant<'_>) {
     for job in ["base", "logs", "connections"] {
         eve.start(job);
     }
-    eve.run("covey run $DATA/events.toml");
+    eve.run("echo 0 | covey secret set noise; covey run $DATA/events.toml --wait --timeout 90s");
     let refusal = eve.errors_of("sh $DATA/on-client.sh images");
     cell.wait(&format!("the images are at their limit, after {refusal}"), || eve.has_reached("image space"));
     cell.wait("the connections are at their limit", || eve.has_reached("connections"));
-    cell.wait("the events have been flooded", || {
-        let count = events(cell, &["--job", "eve/events"]).len();
-        if count >= FLOOD_EVENTS { Ok(()) } else { Err(format!("{count} events")) }
+    cell.wait("the events are at their limit", || {
+        eve.run("sh $DATA/on-client.sh events");
+        eve.has_reached("events")
     });
     cell.stop("eve/events");
 
