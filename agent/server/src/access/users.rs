@@ -33,6 +33,7 @@ pub(crate) async fn grant(
     give: &BTreeSet<String>,
     take: &BTreeSet<String>,
 ) -> Decided<User> {
+    cx.ledger().check_new_teams(give)?;
     let command = Command::Grant { principal: whom.clone(), give: give.clone(), take: take.clone() };
     let given = give.iter().map(|right| format!("+{right}"));
     let signed: Vec<String> = given.chain(take.iter().map(|right| format!("-{right}"))).collect();

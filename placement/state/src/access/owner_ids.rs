@@ -8,7 +8,10 @@ use alloc::{
     vec::Vec,
 };
 
-use model::ids::{JobKey, Principal, Uid};
+use model::{
+    error::Refusal,
+    ids::{JobKey, Principal, Uid},
+};
 use serde::{Deserialize, Serialize};
 
 use super::grants::JOBS;
@@ -95,6 +98,29 @@ impl Ledger {
         let had_jobs = self.emptied_teams.contains(name) || self.jobs_of(name).next().is_some();
         self.removed_users.contains(&Principal(name.into()))
             || (had_jobs && !self.is_name_of_user(name) && !self.has_live_jobs(name))
+    }
+
+    /// Checks that granting `rights` starts no team under the name of an owner who has neither jobs nor members any
+    /// more. A team's name is its id, so the new team would get that owner's backups, secrets and history.
+    ///
+    /// # Errors
+    /// Returns a conflict, with a hint on how to continue the earlier team on purpose.
+    pub fn check_new_teams(&self, rights: &BTreeSet<String>) -> Result<(), Refusal> {
+        for right in rights {
+            let Some(name) = right.strip_prefix(JOBS) else { continue };
+            let has_members = self.principals.values().any(|user| user.grants.contains(right));
+            let has_jobs = self.jobs_of(name).next().is_some();
+            if self.is_former_owner(name) && !has_members && !has_jobs {
+                let message = format!(
+                    "cannot grant {right}: `{name}` is the name of a former owner, whose data a new team would inherit"
+                );
+                let hint = format!(
+                    "choose another name; to hand over that data, first submit a job: covey run FILE --owner {name}"
+                );
+                return Err(Refusal::conflict(message, &hint));
+            }
+        }
+        Ok(())
     }
 
     /// Remembers a team whose last job was deleted, because nodes still have its events and logs.

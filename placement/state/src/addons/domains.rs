@@ -12,6 +12,7 @@ use alloc::{
 };
 
 use model::{error::Refusal, ids::JobKey, job::domain::Route, text::truncate};
+use public_suffix::{DEFAULT_PROVIDER, EffectiveTLDProvider as _};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -299,9 +300,18 @@ impl Ledger {
     }
 }
 
-/// Whether `name` is `domain` or a name below it.
+/// Whether `name` is `domain` or a name below it with the same registrant. The names below a public suffix such as
+/// `co.uk` belong to unrelated people.
+///
+/// The list of suffixes differs between releases, so code that applies a ledger entry must not call this.
 fn is_within(name: &str, domain: &str) -> bool {
     name.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+        && registered_domain(name) == registered_domain(domain)
+}
+
+/// Returns `example.co.uk` for `www.example.co.uk`. A public suffix is returned unchanged.
+fn registered_domain(name: &str) -> &str {
+    DEFAULT_PROVIDER.effective_tld_plus_one(name).unwrap_or(name)
 }
 
 /// Why the ledger rejects a domain, a certificate or their settings.
