@@ -38,6 +38,8 @@ pub struct Config {
     pub devices: Vec<(String, String)>,
     /// The ports of the node's own programs, which are never published on this node.
     pub reserved_ports: Vec<u16>,
+    /// The ports that tenants may publish although a program of the node has used them.
+    pub released_ports: Vec<u16>,
     /// What tasks in private networks may access on this node.
     pub private_network: PrivateNetwork,
     /// The address range of services. Defaults to 240.x.0.0/16, where x is derived from the cell's ID.

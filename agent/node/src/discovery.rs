@@ -9,6 +9,7 @@ mod connections;
 mod dns;
 pub mod health;
 mod incidents;
+mod program_ports;
 mod published;
 mod rules;
 pub mod stored;
@@ -63,6 +64,8 @@ pub struct Settings {
     pub range: Option<Ipv4Net>,
     /// The ports that are never published on this node.
     pub reserved_ports: Vec<u16>,
+    /// The ports that tenants may publish although a program of the node has used them.
+    pub released_ports: Vec<u16>,
 }
 
 /// The loop that writes the packet rules and the DNS zone.

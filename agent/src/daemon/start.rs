@@ -65,7 +65,13 @@ impl Agent {
         let range = config.service_range;
         let mut reserved_ports = config.reserved_ports.clone();
         reserved_ports.extend(&config.private_network.allow_ports);
-        let settings = discovery::Settings { dir: dir.path().to_path_buf(), addr, range, reserved_ports };
+        let settings = discovery::Settings {
+            dir: dir.path().to_path_buf(),
+            addr,
+            range,
+            reserved_ports,
+            released_ports: config.released_ports.clone(),
+        };
         let discovery = Discovery::new(containers.clone(), node.clone(), journal.clone(), settings);
         let discovery = supervisor.spawn("service discovery", discovery.run(local_services, withdrawals));
         supervisor.spawn("node", node_loop.run(first, inbox));

@@ -2,10 +2,11 @@
 //!
 //! Each port is reserved with a socket that accepts nothing. This way, covey never takes a port from a
 //! program on the node, and a program that starts later sees that the port is in use. A program that is not
-//! running is protected only if the agent's configuration reserves its port.
+//! running is protected from tenants if the node has seen it listen, and from all jobs if the agent's
+//! configuration reserves its port.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket},
     os::fd::{AsFd as _, OwnedFd},
@@ -19,6 +20,8 @@ use oci_network::PublicPort;
 use tokio::{net::TcpSocket, time::Instant};
 use wire::diagnosis::FailedPort;
 
+use super::program_ports::Listener;
+
 /// The first delay before a port that could not be reserved is tried again.
 const RETRY_INTERVAL_MS: u64 = 5_000;
 const MAX_RETRY_INTERVAL_MS: u64 = 15_000;
@@ -27,6 +30,8 @@ const MAX_RETRY_INTERVAL_MS: u64 = 15_000;
 pub(super) struct PublishedPorts {
     /// The ports of the node's own programs, which are never served.
     reserved: Vec<u16>,
+    /// The ports of tenants that are not served, because a program of the node has used them.
+    withheld: BTreeSet<Published>,
     /// The sockets by port, protocol and address.
     held: BTreeMap<(u16, bool, Option<Ipv4Addr>), io::Result<OwnedFd>>,
     /// The ports that should be open on this node, but are not.
@@ -39,6 +44,20 @@ pub(super) struct PublishedPorts {
 impl PublishedPorts {
     pub(super) fn new(reserved: Vec<u16>) -> PublishedPorts {
         PublishedPorts { reserved, ..PublishedPorts::default() }
+    }
+
+    /// Whether the listener is one of the sockets that reserve published ports.
+    pub(super) fn holds(&self, listener: &Listener) -> bool {
+        self.held.get(&(listener.port, listener.udp, listener.address)).is_some_and(|socket| socket.is_ok())
+    }
+
+    /// Sets the ports that `hold` must not serve.
+    pub(super) fn withhold(&mut self, ports: BTreeSet<Published>) {
+        // A port can pass between an admin and a tenant while its socket stays open.
+        for changed in ports.symmetric_difference(&self.withheld) {
+            self.held.remove(&(changed.port, changed.udp, changed.address));
+        }
+        self.withheld = ports;
     }
 
     /// Reserves the wanted ports, and marks those that this node serves. Calls `warn` once for each port
@@ -57,22 +76,25 @@ impl PublishedPorts {
         let is_due = self.retry.take_if(|at| *at <= Instant::now()).is_some();
         let reported = std::mem::take(&mut self.failed);
         let reserved = &self.reserved;
+        let withheld = &self.withheld;
         let mut ports = Vec::new();
         for (published, endpoints) in wanted {
             let socket = self.held.entry(key(&published)).and_modify(|socket| {
                 if socket.is_err() && is_due {
-                    *socket = bind(published, reserved);
+                    *socket = bind(published, reserved, withheld);
                 }
             });
-            let socket = socket.or_insert_with(|| bind(published, reserved));
+            let socket = socket.or_insert_with(|| bind(published, reserved, withheld));
             // An address that is not available belongs to another node.
             if let Err(error) = socket
                 && error.kind() != io::ErrorKind::AddrNotAvailable
             {
                 if reported.iter().all(|failed| failed.port != published) {
                     self.backoff = None;
+                    let is_in_use = error.kind() == io::ErrorKind::AddrInUse;
+                    let alternative = if is_in_use { ", or stop the program that uses it" } else { "" };
                     warn(format!(
-                        "the published port {published} cannot be opened on this node: {error}; publish another port, or stop the program that uses it"
+                        "the published port {published} cannot be opened on this node: {error}; publish another port{alternative}"
                     ));
                 }
                 self.failed.push(FailedPort { port: published, error: error.to_string() });
@@ -100,10 +122,15 @@ impl PublishedPorts {
     }
 }
 
-fn bind(published: Published, reserved: &[u16]) -> io::Result<OwnedFd> {
+fn bind(published: Published, reserved: &[u16], withheld: &BTreeSet<Published>) -> io::Result<OwnedFd> {
     if reserved.contains(&published.port) {
         return Err(io::Error::other(
             "the agent's configuration lists it in `reserved_ports` or `allow_ports`",
+        ));
+    }
+    if withheld.contains(&published) {
+        return Err(io::Error::other(
+            "a program of the node has used it (an admin can add it to `released_ports` in the agent's configuration)",
         ));
     }
     let at = SocketAddr::from((published.address.unwrap_or(Ipv4Addr::UNSPECIFIED), published.port));
@@ -136,6 +163,16 @@ mod tests {
         let floating = Some(Ipv4Addr::new(192, 0, 2, 1));
         ports.held.insert((81, false, floating), Err(io::ErrorKind::AddrNotAvailable.into()));
         assert_eq!(ports.pause_ms(600_000), RETRY_INTERVAL_MS);
+    }
+
+    #[test]
+    fn a_withheld_port_is_not_served_even_if_it_was_open_before() {
+        let published = Published { port: 0, udp: true, address: Some(Ipv4Addr::LOCALHOST), target: 80 };
+        let mut ports = PublishedPorts::default();
+        assert!(ports.hold(vec![(published, Vec::new())], |_| {})[0].is_open_here);
+        ports.withhold(BTreeSet::from([published]));
+        assert!(!ports.hold(vec![(published, Vec::new())], |_| {})[0].is_open_here);
+        assert!(ports.failed[0].error.contains("released_ports"));
     }
 
     #[test]

@@ -14,13 +14,21 @@ use agent_core::services::{
 };
 use agent_member::{cell::Cell, journal::Journal};
 use host::{clock, sync::locked, ticks::instant_at};
-use model::network::{Ipv4Net, range_of};
+use model::{
+    job::stack::Published,
+    network::{Ipv4Net, range_of},
+};
 use oci_network::{
     Client, Error, PolicyEntry, PublicPort, Redirect, Resolver, Service, StaleFlows, Topology, Update,
 };
 use tokio::{task::spawn_blocking, time::Instant};
 
-use super::{Settings, connections::Sweeper, published::PublishedPorts};
+use super::{
+    Settings,
+    connections::Sweeper,
+    program_ports::{Listener, ProgramPorts},
+    published::PublishedPorts,
+};
 use crate::runner::Containers;
 
 const _: () = assert!(ALL_PORTS == oci_network::ALL_PORTS);
@@ -34,6 +42,7 @@ pub(super) struct Rules {
     routes: Routes,
     redirects: Redirects,
     published: PublishedPorts,
+    programs: ProgramPorts,
     sweeper: Sweeper,
     /// What the kernel has, or `None` if that is unknown.
     written: Option<Written>,
@@ -55,6 +64,9 @@ impl Rules {
             routes: Routes::default(),
             redirects: Redirects::default(),
             published: PublishedPorts::new(settings.reserved_ports.clone()),
+            programs: ProgramPorts::load(&settings.dir, settings.released_ports.clone(), |text| {
+                journal.warn(text)
+            }),
             written: None,
             containers,
             journal,
@@ -65,7 +77,12 @@ impl Rules {
     pub(super) fn next(&self) -> Option<Instant> {
         let policy = &self.written.as_ref()?.policy;
         let due = [self.routes.next_ms(), self.redirects.next_ms(), policy.next_ms()];
-        due.into_iter().flatten().map(instant_at).chain(self.published.retry).min()
+        due.into_iter()
+            .flatten()
+            .map(instant_at)
+            .chain(self.published.retry)
+            .chain([self.programs.next_scan])
+            .min()
     }
 
     /// Leaves the rules as they are. The next update writes everything again.
@@ -93,6 +110,7 @@ impl Rules {
             Written { topology: topology.clone(), policy, redirects: BTreeMap::new(), public: Vec::new() }
         });
 
+        self.withhold_program_ports(local).await;
         let now_ms = clock::now().mono_ms;
         let routes = self.routes.update(local, peers, now_ms);
         // A loss is reported only once, so it must not depend on the write below.
@@ -134,6 +152,21 @@ impl Rules {
         Ok(range)
     }
 
+    /// Keeps tenants from publishing the ports on which the node's own programs have listened.
+    async fn withhold_program_ports(&mut self, local: &LocalServices) {
+        let wanted = ports_of_tenants(&self.containers.cell, local);
+        if !self.programs.is_due(&wanted) {
+            return;
+        }
+        let task_ports = ports_of_host_tasks(local);
+        let published = &self.published;
+        let is_of_job =
+            |listener: &Listener| task_ports.contains(&listener.port) || published.holds(listener);
+        let scanned = self.programs.scan(wanted, is_of_job).await;
+        self.journal.warn_while("cannot remember the ports of this node's programs", scanned.err());
+        self.published.withhold(self.programs.withheld.clone());
+    }
+
     /// Installs the node's topology unless it is the same as `before`, and returns it.
     async fn enable(
         &self,
@@ -170,6 +203,23 @@ impl Rules {
         });
         enabled.await.map_err(|e| e.to_string())?
     }
+}
+
+fn ports_of_tenants(cell: &Cell, local: &LocalServices) -> BTreeSet<Published> {
+    let ledger = cell.state();
+    let mut ports = BTreeSet::new();
+    for service in local.list.iter() {
+        if !service.published.is_empty() && ledger.ceilings_of(&service.job.owner).is_some() {
+            ports.extend(service.published.iter().copied());
+        }
+    }
+    ports
+}
+
+/// Returns the declared ports of the tasks that use the node's network.
+fn ports_of_host_tasks(local: &LocalServices) -> BTreeSet<u16> {
+    let on_host = local.all_tasks().filter(|task| task.address.is_none());
+    on_host.flat_map(|task| task.ports.values().copied()).collect()
 }
 
 /// Returns the candidate ranges 240.x.0.0/16. These addresses are reserved for future use, so machines

@@ -93,7 +93,7 @@ pub(super) async fn save_peers(dir: PathBuf, mut peers: watch::Receiver<Arc<Peer
     }
 }
 
-fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
+pub(super) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let new = path.with_extension("json.new");
     let mut file = private_files::open_file(&new)?;
     file.set_len(0)?;

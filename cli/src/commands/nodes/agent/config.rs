@@ -50,6 +50,8 @@ struct ConfigFile {
     /// The TCP and UDP ports of the node's own programs. No job can publish them on this node, even while the
     /// program is not running. The ports in `allow_ports` are reserved too.
     reserved_ports: Vec<u16>,
+    /// The TCP and UDP ports that tenants may publish on this node although one of its programs has used them.
+    released_ports: Vec<u16>,
     /// What tasks in private networks can access on this node.
     private_network: PrivateNetwork,
     /// Settings for serving the page and the HTTP API over the network.
@@ -170,6 +172,7 @@ pub(super) fn config(
         capacity,
         devices: devices(&file.device, args.device).map_err(value)?,
         reserved_ports: file.reserved_ports,
+        released_ports: file.released_ports,
         private_network: file.private_network,
         service_range: service_range.transpose()?,
         cgroup: args.cgroup,
