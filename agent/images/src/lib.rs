@@ -137,6 +137,10 @@ struct Inner {
     proxied_per_tenant: Lanes<MAX_PROXIED_PER_TENANT>,
     /// The proxy for each registry that this node cannot reach.
     proxies: Mutex<BTreeMap<String, proxies::KnownProxy>>,
+    /// The blobs that a repository has delivered to prove that it has them, with the repository's name.
+    proven: Mutex<BTreeSet<(String, Digest)>>,
+    /// Lets each tenant download one such proof at a time.
+    proofs: Lanes<1>,
     /// Images that were fetched since the agent's start.
     fetched: Mutex<BTreeSet<Digest>>,
     /// Changes each time that an image may have become available, on any node.
@@ -168,6 +172,8 @@ impl Images {
             proxied: Semaphore::new(MAX_PROXIED_REQUESTS),
             proxied_per_tenant: Lanes::new(),
             proxies: Mutex::default(),
+            proven: Mutex::default(),
+            proofs: Lanes::new(),
             fetched: Mutex::default(),
             changed: watch::Sender::new(0),
         };

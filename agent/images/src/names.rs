@@ -96,6 +96,7 @@ impl Images {
         self.inner.registries.clear_failures();
         match self.registry_resolve(&reference, &ARCHITECTURES).await {
             Ok(resolved) => {
+                self.check_possession_promptly(&reference, &resolved).await?;
                 let image = match resolved {
                     Resolved::Manifest(digest) => self.pin_manifest(text, digest).await?,
                     Resolved::Index(variants) => pin_index(&variants),

@@ -1,7 +1,8 @@
 //! Pulls an image from its registry on request, or builds one from a file.
 
-use std::path::PathBuf;
+use std::{collections::BTreeSet, path::PathBuf};
 
+use futures_util::FutureExt;
 use host::clock;
 use model::{
     error::{ErrorCode, Refusal},
@@ -19,7 +20,7 @@ use crate::{
     FetchPhase, Fetched, Images, agent_ending, invalid,
     names::{FILE_SCHEME, RUN_NAME_MS, user_image_name},
     registry::Resolved,
-    variants::{own_manifest, pin_index},
+    variants::{own_manifest, pin_index, variants_of},
 };
 
 /// The progress of a pull: the current step, the bytes done, and the total bytes.
@@ -59,6 +60,11 @@ impl Images {
         // Progress is best effort: a slow or disconnected client just misses it.
         let _ = progress_sender.try_send((format!("asking {from} for {wanted}"), 0, 0));
         let (digest, variants) = self.ask_registry(text, &reference).await?;
+        let mut manifests = BTreeSet::from([digest]);
+        if let Some(index) = &variants {
+            manifests.extend(index.manifests.values().copied());
+        }
+        self.check_possession(&reference, manifests).boxed().await?;
         let mut phase = self.fetch(text, digest);
         let fetched = loop {
             let now = phase.borrow_and_update().clone();
@@ -142,6 +148,10 @@ impl Images {
         }
         let Ok((digest, variants)) = self.ask_registry(name, &reference).await else { return };
         if own_manifest(name, image).ok() != Some(digest) {
+            return;
+        }
+        // A tenant's registry may have added variants since the job's image was checked.
+        if self.owner.is_some() && variants.is_some() && variants != variants_of(image) {
             return;
         }
         let store = self.inner.store.clone();

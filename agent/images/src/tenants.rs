@@ -1,6 +1,7 @@
 //! Limits the disk space that each tenant's images use on this node. `access` keeps those images private.
 
 mod access;
+mod possession;
 mod shared;
 
 use host::clock;

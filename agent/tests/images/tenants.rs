@@ -2,6 +2,7 @@
 
 use agent_images::FetchPhase;
 use model::error::ErrorCode;
+use oci_image::digest::Digest;
 use serde_json::json;
 use tokio::{sync::mpsc, time::timeout};
 
@@ -71,4 +72,54 @@ async fn a_tenants_registry_must_have_the_manifests_that_its_index_lists() {
 
     fake.publish(nodes[0].images.store(), &private, "web", "2");
     assert_eq!(eve.resolve(&name).await.unwrap(), private.to_string());
+}
+
+#[testing::needs(root)]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenants_registry_must_deliver_a_private_layer_that_the_cell_has() {
+    let nodes = cell(&["h1", "h2"]).await;
+    let private = load(&nodes[0], "ann.user.invalid/web:1", 1, &[1000]);
+    let store = nodes[0].images.store();
+    let layer = store.image(&private).unwrap().layers[0];
+    let fake = Fake::start().await;
+    let name = fake.publish(store, &private, "web", "1");
+    let forged = vec![0; store.blob_size(&layer).unwrap() as usize];
+    fake.put(&format!("/v2/web/blobs/{layer}"), "application/octet-stream", forged);
+    for node in &nodes {
+        let eve = node.images.charged_to(Some("eve"));
+        let refusal = eve.resolve(&name).await.unwrap_err();
+        assert!(refusal.message.contains("sent other content"), "{refusal}");
+        assert!(eve.pull_image(&name, Some("eve"), mpsc::channel(1).0).await.is_err());
+    }
+
+    fake.publish(store, &private, "web", "1");
+    nodes[0].images.charged_to(Some("eve")).resolve(&name).await.unwrap();
+}
+
+#[testing::needs(root)]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenants_registry_gets_no_unpacked_layer_by_naming_its_diff_id() {
+    let nodes = cell(&["h1"]).await;
+    let private = load(&nodes[0], "ann.user.invalid/web:1", 1, &[1000]);
+    let store = nodes[0].images.store();
+    let diff_id = store.image(&private).unwrap().layers[0].to_string();
+    let fake = Fake::start().await;
+    let blob = |kind: &str, bytes: &[u8]| {
+        let digest = Digest::of(bytes).to_string();
+        let media_type = format!("application/vnd.oci.image.{kind}");
+        fake.put(&format!("/v2/web/blobs/{digest}"), &media_type, bytes.to_vec());
+        json!({"mediaType": media_type, "digest": digest, "size": bytes.len()})
+    };
+    let rootfs = json!({"type": "layers", "diff_ids": [diff_id]});
+    let config = json!({"architecture": "amd64", "os": "linux", "rootfs": rootfs});
+    let config = blob("config.v1+json", config.to_string().as_bytes());
+    let empty = blob("layer.v1.tar", &[0; 1024]);
+    let manifest = json!({"schemaVersion": 2, "config": config, "layers": [empty]}).to_string();
+    fake.put_manifest("web", "1", "application/vnd.oci.image.manifest.v1+json", manifest.as_bytes());
+
+    let eve = nodes[0].images.charged_to(Some("eve"));
+    let pulled = eve.pull_image(&format!("{}/web:1", fake.host), Some("eve"), mpsc::channel(1).0).await;
+    let refusal = pulled.map(drop).unwrap_err();
+    assert!(refusal.message.contains(&diff_id), "{refusal}");
+    assert!(!store.is_unpacked(&Digest::of(manifest.as_bytes())));
 }

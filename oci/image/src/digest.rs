@@ -74,13 +74,14 @@ impl FromStr for Digest {
 
 /// Hashes and counts the bytes written to it.
 #[derive(Default, Debug, Clone)]
-pub(crate) struct Hasher {
+pub struct Hasher {
     sha: Sha256,
     len: u64,
 }
 
 impl Hasher {
-    pub(crate) fn finish(self) -> (Digest, u64) {
+    /// Returns the digest and the number of bytes.
+    pub fn finish(self) -> (Digest, u64) {
         (Digest(self.sha.finalize().into()), self.len)
     }
 }

@@ -91,6 +91,12 @@ pub fn select(document: &[u8], architecture: &str) -> Result<Selected, Error> {
     }
 }
 
+/// Returns the config and the layers that a manifest names, each with its size.
+pub fn blob_sizes(document: &[u8]) -> Result<BTreeMap<Digest, u64>, Error> {
+    let manifest: Manifest = serde_json::from_slice(document)?;
+    Ok(manifest.blobs().map(|blob| (blob.digest, blob.size)).collect())
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]

@@ -45,7 +45,8 @@ impl Images {
         // The reader could pull any image that the registry has.
         let images = self.charged_to(Some(reader.owner()));
         let resolved = images.registry_resolve(&reference, &ARCHITECTURES).await;
-        resolved.map(drop).map_err(|error| Refusal::not_found(format!("{message}; {error}"), hint))
+        let resolved = resolved.map_err(|error| Refusal::not_found(format!("{message}; {error}"), hint))?;
+        images.check_possession_promptly(&reference, &resolved).await
     }
 
     /// Whether a job or a name that `reader` may read refers to the digest.

@@ -5,6 +5,7 @@
 //! layer on two bases is unpacked twice, which is rare.
 
 use std::{
+    ffi::CStr,
     fs::{self, File},
     io,
     os::fd::AsRawFd,
@@ -26,15 +27,19 @@ use crate::{
     cancellation::Cancellation,
     digest::Digest,
     disk,
-    layers::{self, LayerSize, Limits},
+    layers::{self, ExpectedLayer, LayerSize, Limits},
 };
 
 /// How often a thread that waits for another thread's layer checks whether it was cancelled.
 const CANCELLATION_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The extended attribute in which a compressed blob records its verified diff id.
+const DIFF_ID_ATTRIBUTE: &CStr = c"trusted.covey.diff_id";
+
 /// How to treat a layer that is unpacked already.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ExistingLayer {
+    /// Verify the blob only if that has never been done.
     Trust,
     /// Verify that the blob is this layer: the image is new, and its documents may be wrong.
     Compare,
@@ -61,10 +66,46 @@ impl Store {
         self.unpack(&mut lease, digest, ExistingLayer::Trust, &mut |_| {})
     }
 
-    /// Whether all layers are unpacked.
+    /// Whether all layers are unpacked, and are known to match the image's blobs.
     pub fn is_unpacked(&self, digest: &Digest) -> bool {
         let Ok((manifest, config, _)) = self.documents(digest) else { return false };
-        image::layers(manifest, &config).iter().all(|layer| self.layer_path(&layer.chain_id).exists())
+        image::layers(manifest, &config)
+            .iter()
+            .all(|layer| self.layer_path(&layer.chain_id).exists() && self.is_verified(&layer.expected))
+    }
+
+    /// Whether the blob is here and is known to have its diff id. Without this check, an image could get another
+    /// owner's unpacked layer just by naming its diff id.
+    fn is_verified(&self, layer: &ExpectedLayer) -> bool {
+        let Ok(blob) = self.open_blob("layer", &layer.blob) else { return false };
+        if layer.blob == layer.diff_id {
+            return true;
+        }
+        let mut hex = [0_u8; 64];
+        // SAFETY: the name ends with a zero byte, and the buffer has the given length.
+        let length = unsafe {
+            libc::fgetxattr(blob.as_raw_fd(), DIFF_ID_ATTRIBUTE.as_ptr(), hex.as_mut_ptr().cast(), hex.len())
+        };
+        length > 0 && hex.as_slice() == layer.diff_id.hex().as_bytes()
+    }
+
+    /// Records that the blob has its diff id. After a failure, the blob is only verified once more.
+    fn mark_verified(&self, layer: &ExpectedLayer) {
+        if !self.is_verified(layer)
+            && let Ok(blob) = self.open_blob("layer", &layer.blob)
+        {
+            let hex = layer.diff_id.hex();
+            // SAFETY: the name ends with a zero byte, and the value has the given length.
+            unsafe {
+                libc::fsetxattr(
+                    blob.as_raw_fd(),
+                    DIFF_ID_ATTRIBUTE.as_ptr(),
+                    hex.as_ptr().cast(),
+                    hex.len(),
+                    0,
+                )
+            };
+        }
     }
 
     pub(crate) fn unpack(
@@ -109,10 +150,11 @@ impl Store {
                 left.entries -= size.entries;
                 lease.created(&layer.chain_id);
                 drop(claim);
-            } else if unpacked == ExistingLayer::Compare {
+            } else if unpacked == ExistingLayer::Compare || !self.is_verified(&layer.expected) {
                 // The layer exists: verify that the blob has the same content.
                 let blob = self.open_blob("layer", &layer.expected.blob)?;
                 layers::verify(blob, &layer.expected, &limits, progress)?;
+                self.mark_verified(&layer.expected);
             } else {
                 progress(layer.expected.size);
             }
@@ -157,6 +199,7 @@ impl Store {
             true => Error::io("unpack a layer in", self.layers())(out_of_space(room)),
             false => error.into(),
         })?;
+        self.mark_verified(&layer.expected);
         if let Some(paid) = limits.reservation {
             self.record_charge(Content::Layer(layer.chain_id), paid)?;
         }
