@@ -145,6 +145,20 @@ fn profile_on(processor: &Processor, granted: &[Capability]) -> Result<LinuxSecc
         .build()
 }
 
+/// Makes `io_setup` fail with `ENOSYS`, as on a kernel without native asynchronous I/O.
+///
+/// One call can take all of `fs.aio-max-nr`. Raising that setting is no alternative, because pending requests use
+/// kernel memory that counts for no cgroup.
+pub(crate) fn remove_aio(profile: &mut LinuxSeccomp) {
+    let mut rules = profile.syscalls().clone().unwrap_or_default();
+    for rule in &mut rules {
+        let mut kept = rule.names().clone();
+        kept.retain(|name| name != "io_setup");
+        rule.set_names(kept);
+    }
+    profile.set_syscalls(Some(rules));
+}
+
 fn names(list: &str) -> Vec<String> {
     list.split_whitespace().map(String::from).collect()
 }

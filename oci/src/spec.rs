@@ -19,8 +19,10 @@ use oci_spec::{
     },
 };
 
-pub use self::confinement::{Confinement, Ulimit};
-pub(crate) use self::confinement::{extra_groups, has_host_cgroups, is_privileged, switches_users};
+pub use self::confinement::{Confinement, MAX_TENANT_PSEUDOTERMINALS, Ulimit};
+pub(crate) use self::confinement::{
+    extra_groups, has_host_cgroups, is_privileged, max_pseudoterminals, switches_users,
+};
 pub use self::joined::JoinedNamespaces;
 pub use self::privileged::{HostPrivileges, host_capabilities};
 use crate::{

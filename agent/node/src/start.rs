@@ -54,6 +54,7 @@ pub fn start(
     supervisor.spawn("history", history_file::run(node.clone(), store.clone(), journal.clone()));
     supervisor.spawn("measurements", measure::run(containers.clone(), node.clone(), journal.clone()));
     supervisor.spawn("tenants' shares", containers.clone().watch_shares(node.clone()));
+    supervisor.spawn("incoming connections", containers.clone().watch_incoming(node.clone()));
     supervisor.spawn("devices", devices::watch(parts.devices, node.clone()));
     supervisor.spawn("containers", containers.clone().maintain());
     if let Some(own) = parts.orphan_cleanup {

@@ -15,7 +15,7 @@ use crate::{
     netlink::{Raw, Socket, add_attribute, attribute},
 };
 
-/// A TCP connection or a UDP flow that has not ended.
+/// A TCP connection or a UDP flow.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Flow {
     pub(crate) client: SocketAddrV4,
@@ -57,6 +57,16 @@ pub(crate) fn find(is_meant: impl Fn(&Flow) -> bool) -> io::Result<Vec<Flow>> {
         found.extend(entry.content.get(4..).and_then(parse).filter(&is_meant));
     })?;
     Ok(found)
+}
+
+/// Visits all flows, including closed connections that still have an entry.
+pub(crate) fn visit_all(mut visit: impl FnMut(Flow)) -> io::Result<()> {
+    Socket::open(NETLINK_NETFILTER)?.ask(message(GET), NLM_F_DUMP, |entry| {
+        if let Some(flow) = entry.content.get(4..).and_then(parse_in_any_state) {
+            visit(flow);
+        }
+    })?;
+    Ok(())
 }
 
 /// Counts the entries of each client, whatever their protocol and state. Deletes those of the `departed` clients.
@@ -127,11 +137,19 @@ fn message(kind: u8) -> Raw {
 
 /// Parses an entry, or returns `None` if it has no ports or its connection has ended.
 fn parse(entry: &[u8]) -> Option<Flow> {
-    let state = attribute(entry, &[4, 1, 1]).and_then(|state| state.first());
     // States 7 and 8 are TIME_WAIT and CLOSE. A new connection from the same port replaces such an entry.
-    if matches!(state, Some(7 | 8)) {
+    if matches!(tcp_state(entry), Some(7 | 8)) {
         return None;
     }
+    parse_in_any_state(entry)
+}
+
+fn tcp_state(entry: &[u8]) -> Option<&u8> {
+    attribute(entry, &[4, 1, 1])?.first()
+}
+
+fn parse_in_any_state(entry: &[u8]) -> Option<Flow> {
+    let state = tcp_state(entry);
     let original = attribute(entry, &[ORIGINAL])?;
     Some(Flow {
         client: tuple_address(original, 1)?,

@@ -58,7 +58,7 @@ pub use crate::{
     routes::{MachineRoutes, machine_routes},
     services::Service,
     settings::{NodeAccess, Resolver, Topology},
-    shares::ConnectionTable,
+    shares::{ConnectionTable, IncomingShare},
 };
 use crate::{
     netlink::Socket,

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     bundle::Failure,
     rootfs::DetachedMount,
-    spec::{MAX_PSEUDOTERMINALS, is_privileged},
+    spec::{is_privileged, max_pseudoterminals},
 };
 
 /// The mount point for mqueue, which only the container's first process can mount. The directory is created
@@ -35,7 +35,7 @@ pub(super) fn make(spec: &mut Spec, container_root: &ContainerRoot, base: u32) -
     }
     let safe = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
     let pseudoterminals =
-        format!("newinstance,ptmxmode=0666,mode=0620,gid={},max={MAX_PSEUDOTERMINALS}", base + 5);
+        format!("newinstance,ptmxmode=0666,mode=0620,gid={},max={}", base + 5, max_pseudoterminals(spec));
     let memory = |mode| format!("mode={mode},size=65536k,uid={base},gid={base}");
     let usual = [
         ("/dev", "tmpfs", "tmpfs", MsFlags::MS_NOSUID | MsFlags::MS_STRICTATIME, memory("755")),

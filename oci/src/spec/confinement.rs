@@ -7,7 +7,8 @@ use oci_spec::{
     runtime::{Capability, LinuxNamespaceType, PosixRlimitBuilder, PosixRlimitType, Process, Spec},
 };
 
-use super::{CAPABILITIES, HostPrivileges, capability};
+use super::{CAPABILITIES, HostPrivileges, MAX_PSEUDOTERMINALS, capability};
+use crate::seccomp;
 
 /// The annotation with the supplementary groups. Only the shim can resolve their names, in the container's files.
 const GROUPS: &str = "covey.groups";
@@ -17,6 +18,11 @@ const SWITCHES_USERS: &str = "covey.switches-users";
 const PRIVILEGED: &str = "covey.privileged";
 /// The annotation of a container that sees all cgroups of the host.
 const HOST_CGROUPS: &str = "covey.host-cgroups";
+/// The annotation for [`Confinement::is_tenant`].
+const TENANT: &str = "covey.tenant";
+
+/// The maximum number of pseudoterminals in a tenant's container.
+pub const MAX_TENANT_PSEUDOTERMINALS: u32 = 32;
 
 /// How a container's restrictions differ from the defaults.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +39,8 @@ pub struct Confinement {
     pub new_privileges: bool,
     /// Whether to omit the system call filter.
     pub no_seccomp: bool,
+    /// Restricts what the kernel counts only for the whole machine: AIO contexts and pseudoterminals.
+    pub is_tenant: bool,
     /// Makes the container privileged, which overrides `drop_capabilities`. It must have no user namespace.
     pub privileged: Option<HostPrivileges>,
     /// The namespaces that the container shares with the host.
@@ -62,6 +70,12 @@ impl Confinement {
             && let Some(linux) = spec.linux_mut()
         {
             linux.set_seccomp(None);
+        }
+        if self.is_tenant {
+            annotate(spec, TENANT, "true");
+            if let Some(profile) = spec.linux_mut().as_mut().and_then(|linux| linux.seccomp_mut().as_mut()) {
+                seccomp::remove_aio(profile);
+            }
         }
         if self.switches_users {
             annotate(spec, SWITCHES_USERS, "true");
@@ -132,6 +146,11 @@ pub(crate) fn is_privileged(spec: &Spec) -> bool {
 /// Whether the container is in the host's cgroup namespace.
 pub(crate) fn has_host_cgroups(spec: &Spec) -> bool {
     has_annotation(spec, HOST_CGROUPS)
+}
+
+/// How many pseudoterminals the container may have.
+pub(crate) fn max_pseudoterminals(spec: &Spec) -> u32 {
+    if has_annotation(spec, TENANT) { MAX_TENANT_PSEUDOTERMINALS } else { MAX_PSEUDOTERMINALS }
 }
 
 fn share_with_host(spec: &mut Spec, kind: LinuxNamespaceType) {

@@ -80,3 +80,12 @@ fn a_later_variable_wins_and_path_is_never_missing() {
     let spec = build(&own, &host()).unwrap();
     assert_eq!(spec.process().as_ref().unwrap().env().as_ref().unwrap(), &["PATH=/opt"]);
 }
+
+#[test]
+fn only_a_tenants_container_lacks_native_aio() {
+    for is_tenant in [false, true] {
+        let mut spec = build(&input(), &host()).unwrap();
+        Confinement { is_tenant, ..Confinement::default() }.apply(&mut spec).unwrap();
+        assert_eq!(serde_json::to_string(&spec).unwrap().contains("io_setup"), !is_tenant);
+    }
+}

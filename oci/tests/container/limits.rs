@@ -137,6 +137,11 @@ fn a_container_has_a_limit_of_pseudoterminals() {
     let world = World::new();
     let (_, said) = world.run("terminals", "grep devpts /proc/mounts").finish();
     assert!(said.contains("max=256"), "{said}");
+
+    let mut run = world.run("tenant", "grep devpts /proc/mounts");
+    run.confinement.is_tenant = true;
+    let (_, said) = run.finish();
+    assert!(said.contains("max=32"), "{said}");
 }
 
 #[testing::needs(root, tools)]

@@ -2,7 +2,9 @@
 //! (docs/tenants.md). The limits stay in force while the agent is down. The next agent reads the shares from
 //! the bundles.
 
+mod incoming;
 mod processes;
+mod terminals;
 mod traffic;
 mod usage;
 
@@ -143,6 +145,7 @@ impl Containers {
         fs::write(self.bundle(run).dir().join(TENANT), &owner).map_err(transient)?;
         self.admit_processes(run, &owner, cgroup)?;
         self.install_traffic_limits();
+        terminals::make_room();
         Ok(())
     }
 

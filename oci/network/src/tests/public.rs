@@ -78,3 +78,26 @@ fn a_udp_client_that_sent_before_the_task_was_ready_reaches_it() {
     assert_eq!(exchange(&client, to), task.sees(&cell.outside));
     assert_eq!(one.sweep(&stale), 0, "it stays with the task");
 }
+
+#[testing::needs(root, tools)]
+#[test]
+fn incoming_connections_are_trimmed_on_each_node_that_they_pass() {
+    let cell = Cell::new();
+    let one = cell.node(1);
+    let two = cell.node(2);
+    let task = two.task(2);
+    one.publish(8080, task.port(80));
+    for _ in 0..5 {
+        cell.outside.ask_udp(at(one.uplink(), 8080)).unwrap();
+    }
+    let by_port = [
+        IncomingShare { udp_ports: [8081].into(), tcp_ports: [8080].into(), ..IncomingShare::default() },
+        IncomingShare { udp_ports: [8080].into(), ceiling: 2, ..IncomingShare::default() },
+    ];
+    assert_eq!(one.agent(|_| ConnectionTable::trim_incoming(&by_port)), [0, 3]);
+    assert_eq!(one.agent(|_| ConnectionTable::trim_incoming(&by_port)), [0, 0]);
+
+    let by_address =
+        [IncomingShare { addresses: [task.address].into(), ceiling: 1, ..IncomingShare::default() }];
+    assert_eq!(two.agent(|_| ConnectionTable::trim_incoming(&by_address)), [4]);
+}

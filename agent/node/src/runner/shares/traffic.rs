@@ -11,7 +11,7 @@ use oci_network::{ConnectionTable, Dropped, Error, QUERIES_PER_SECOND, TrafficSh
 use crate::runner::Containers;
 
 /// By default, a tenant may have one part in this many of the kernel's table of connections.
-const TABLE_PARTS: u64 = 4;
+pub(super) const TABLE_PARTS: u64 = 4;
 /// The rate of new connections lets a tenant reach their limit in this time. It bounds how far they overshoot
 /// between two counts.
 const SECONDS_TO_FILL: u64 = 16;
@@ -30,14 +30,14 @@ pub(super) struct Installed {
 }
 
 #[derive(Default)]
-struct Tenant {
-    addresses: BTreeSet<Ipv4Addr>,
-    ceiling: u64,
+pub(super) struct Tenant {
+    pub(super) addresses: BTreeSet<Ipv4Addr>,
+    pub(super) ceiling: u64,
 }
 
 impl Containers {
     /// The tenants who have runs with an address.
-    fn connected_tenants(&self) -> BTreeMap<String, Tenant> {
+    pub(super) fn connected_tenants(&self) -> BTreeMap<String, Tenant> {
         let default = ConnectionTable::read().size / TABLE_PARTS;
         let mut tenants: BTreeMap<String, Tenant> = BTreeMap::new();
         for share in locked(&self.shares.runs).values().filter(|share| share.address.is_some()) {
