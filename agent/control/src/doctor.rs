@@ -234,6 +234,7 @@ pub(crate) async fn examine_with(
     warnings.extend(examiner.node.read(|core| core.busy_ports_warning()).await.flatten());
     warnings.extend(examiner.node.read(|core| core.failed_writes_warning()).await.flatten());
     let volumes = examiner.containers.storage.volumes.clone();
+    warnings.extend(volumes.growth_warning());
     warnings.extend(spawn_blocking(move || volumes.size_warning()).await.ok().flatten());
     let min_free_disk = examiner.node.read(|core| core.min_free_disk()).await.flatten();
     let slow = examiner.node.read(|core| core.slow_part(clock::now().mono_ms)).await.flatten();

@@ -72,6 +72,8 @@ pub struct Volumes {
     is_list_stale: Arc<AtomicBool>,
     /// The volumes that did not get their size at their last start, by path.
     size_failures: Arc<Mutex<BTreeMap<PathBuf, sizes::SizeFailure>>>,
+    /// Why pools could not grow to their ceiling, by path.
+    growth_failures: Arc<Mutex<BTreeMap<PathBuf, String>>>,
 }
 
 /// The content of `.used`.
@@ -92,6 +94,7 @@ impl Volumes {
             locks: Arc::default(),
             is_list_stale: Arc::default(),
             size_failures: Arc::default(),
+            growth_failures: Arc::default(),
         }
     }
 

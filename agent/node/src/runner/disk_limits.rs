@@ -47,7 +47,7 @@ impl Containers {
             let pool = volumes.pool(owner);
             if is_disk_full(pool.path()) {
                 self.delete_ended_layers(owner).map_err(failed)?;
-                volumes.balance_pools();
+                volumes.balance_for(&pool);
                 // A project's limit would not stop the directories that the agent creates for the run.
                 if pool.project().is_some() && is_disk_full(pool.path()) {
                     return Err(failed(io::ErrorKind::QuotaExceeded.into()));

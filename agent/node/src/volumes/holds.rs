@@ -20,7 +20,7 @@ use model::ids::JobKey;
 use oci::sized_dir::{SizedDir, Space, unmount_images_below};
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
-use super::{Volumes, subdirectories};
+use super::{Volumes, pools::Resizes, subdirectories};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -34,8 +34,8 @@ pub struct Hold {
 #[derive(Debug, Default)]
 pub(super) struct Locks {
     by_path: Mutex<BTreeMap<PathBuf, Weak<RwLock<()>>>>,
-    /// Held while the disk's free space is divided among the pools.
-    pub(super) balancing: Mutex<()>,
+    /// Held while the disk's free space is divided among the pools, but never during a write to a pool.
+    pub(super) balancing: Mutex<Resizes>,
     /// The agent is ending and has unmounted everything.
     is_closed: AtomicBool,
 }

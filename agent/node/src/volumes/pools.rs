@@ -21,12 +21,14 @@ use std::{
     time::Duration,
 };
 
-use host::private_files;
+use host::{clock, private_files, sync::locked};
 use model::{ceilings::NodeCeilings, ids::JobKey};
 use oci::sized_dir::{SizedDir, Space, unmount_below};
 use oci_image::{disk, os::if_found};
 use tokio::task::spawn_blocking;
+use wire::diagnosis::NodeWarning;
 
+pub(super) use self::balance::Resizes;
 use super::{
     Hold, Volumes, VolumesByJob,
     copies::WORK_DIR,
@@ -136,9 +138,27 @@ impl Volumes {
         write_json(&pool.beside(CEILING_SUFFIX), &bytes)?;
         if let Err(error) = self.grow(pool, bytes, pool.path(), bundles) {
             tracing::warn!("cannot grow {}, so it keeps its size for now: {error}", pool.path().display());
+            locked(&self.growth_failures).insert(pool.path().to_owned(), error.to_string());
+        } else {
+            locked(&self.growth_failures).remove(pool.path());
         }
-        self.balance_pools();
+        self.balance_for(pool);
         Ok(())
+    }
+
+    /// Reports the pools that could not grow. They share one warning, so that they cannot crowd out the node's other warnings.
+    pub fn growth_warning(&self) -> Option<NodeWarning> {
+        let failures = locked(&self.growth_failures);
+        let (path, why) = failures.first_key_value()?;
+        let owner = decode_component(path.file_name()?.to_str()?)?;
+        let others = match failures.len() - 1 {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        let text = format!(
+            "cannot grow the pool of {owner}{others} to its limit: {why}; stop all of the owner's tasks on this node, and start them again"
+        );
+        Some(NodeWarning { text, at_ms: clock::now().wall_ms, stuck: false })
     }
 
     /// Creates a pool, and moves into it the volumes that the owner has from before they were a tenant.
@@ -182,7 +202,8 @@ impl Volumes {
         if_found(fs::remove_file(pool.beside(CEILING_SUFFIX)))?;
         unmount_below(pool.path())?;
         pool.delete_image()?;
-        self.balance_pools();
+        locked(&self.growth_failures).remove(pool.path());
+        self.balance_for(&pool);
         // The last report may have remembered volumes, and after the last pool no loop refreshes it.
         self.request_report();
         fs::remove_dir(pool.path())
@@ -248,6 +269,19 @@ mod tests {
         volumes.pool_created.notify_waiters();
         waiting.await;
         volumes.wait_for_pool().await;
+    }
+
+    #[test]
+    fn a_pool_that_cannot_grow_is_reported_until_it_is_large_enough() {
+        let dir = tempfile::tempdir().unwrap();
+        let volumes = Volumes::new(dir.path().into());
+        let pool = volumes.pool("ann");
+        fs::create_dir(pool.path()).unwrap();
+        fs::File::create(pool.image()).unwrap().set_len(64 << 20).unwrap();
+        volumes.set_ceiling(&pool, 128 << 20, dir.path()).unwrap();
+        assert!(volumes.growth_warning().unwrap().text.starts_with("cannot grow the pool of ann to"));
+        volumes.set_ceiling(&pool, 32 << 20, dir.path()).unwrap();
+        assert!(volumes.growth_warning().is_none());
     }
 
     #[test]

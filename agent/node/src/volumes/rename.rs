@@ -1,8 +1,10 @@
 //! Renames volumes when the ledger says so: they were set aside, or given to another job (PROTOCOL 332).
 
 use std::{
+    collections::BTreeSet,
     fs::{self, File},
     io,
+    panic::resume_unwind,
     path::PathBuf,
     time::Duration,
 };
@@ -19,7 +21,10 @@ use host::private_files;
 use ledger::Ledger;
 use model::{ids::NodeId, job::container::Container, volume::VolumeKey};
 use oci::container::delete_tree;
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::{
+    task::{JoinSet, spawn_blocking},
+    time::sleep,
+};
 
 use super::{Volumes, subdirectories};
 
@@ -27,6 +32,7 @@ use super::{Volumes, subdirectories};
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The loop that carries out this node's renames.
+#[derive(Clone)]
 pub struct Renamer {
     pub volumes: Volumes,
     /// The directory with the bundles of this node's runs.
@@ -43,13 +49,56 @@ enum Outcome {
 }
 
 impl Renamer {
-    /// Applies renames as the ledger changes, for the lifetime of the agent.
+    /// Applies renames as the ledger changes, for the lifetime of the agent. Each owner with pending renames has their
+    /// own task, so that a slow pool delays no other owner.
     pub async fn run(self) {
         let mut applied = self.cell.ledger.applied_index();
-        let mut retry = Retry::new(&self.journal, "cannot rename volumes", RETRY_INTERVAL);
+        let mut tasks: JoinSet<String> = JoinSet::new();
+        let mut served: BTreeSet<String> = BTreeSet::new();
         loop {
             applied.mark_unchanged();
-            if let Some(pause) = self.rename_all(&mut retry).await {
+            for owner in self.owners_with_renames() {
+                if served.insert(owner.clone()) {
+                    let renamer = self.clone();
+                    tasks.spawn(async move {
+                        renamer.serve(&owner).await;
+                        owner
+                    });
+                }
+            }
+            tokio::select! {
+                changed = applied.changed() => {
+                    if changed.is_err() {
+                        return;
+                    }
+                }
+                Some(ended) = tasks.join_next() => {
+                    match ended {
+                        Ok(owner) => served.remove(&owner),
+                        Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
+                        Err(_) => return,
+                    };
+                }
+            }
+        }
+    }
+
+    fn owners_with_renames(&self) -> BTreeSet<String> {
+        let volumes = self.cell.state().volumes.clone();
+        volumes.renames_on(self.cell.me()).map(|(from, _)| from.job.owner.clone()).collect()
+    }
+
+    /// Applies an owner's renames until the ledger has none left.
+    async fn serve(&self, owner: &str) {
+        let mut applied = self.cell.ledger.applied_index();
+        let mut retry =
+            Retry::new(&self.journal, format!("cannot rename the volumes of {owner}"), RETRY_INTERVAL);
+        loop {
+            applied.mark_unchanged();
+            if !self.owners_with_renames().contains(owner) {
+                return;
+            }
+            if let Some(pause) = self.rename_all(owner, &mut retry).await {
                 sleep(pause).await;
             } else if applied.changed().await.is_err() {
                 return;
@@ -57,10 +106,11 @@ impl Renamer {
         }
     }
 
-    /// Attempts all pending renames. Returns the pause before the next attempt, unless they are all done.
-    async fn rename_all(&self, retry: &mut Retry) -> Option<Duration> {
+    /// Attempts an owner's pending renames. Returns the pause before the next attempt, unless they are all done.
+    async fn rename_all(&self, owner: &str, retry: &mut Retry) -> Option<Duration> {
         let renames = self.cell.state().volumes.clone();
-        let renames: Vec<_> = renames.renames_on(self.cell.me()).collect();
+        let renames: Vec<_> =
+            renames.renames_on(self.cell.me()).filter(|(from, _)| from.job.owner == owner).collect();
         let mut is_done = true;
         let mut failure = None;
         for (from, to) in renames {
@@ -90,11 +140,8 @@ impl Renamer {
         if !spawn_blocking(move || volumes.has_any(&key)).await? {
             return Ok(Outcome::NothingToRename);
         }
-        // The set orders the locks, so that two renames cannot deadlock.
-        let mut starts = Vec::new();
-        for owner in std::collections::BTreeSet::from([from.job.owner.clone(), to.job.owner.clone()]) {
-            starts.push(self.volumes.block_starts(&owner).await);
-        }
+        // The ledger never renames volumes to another owner.
+        let starts = self.volumes.block_starts(&from.job.owner).await;
         let key = from.clone();
         let Some(copies) = self.node.read(move |core| core.copies_using(&key)).await else {
             return Ok(Outcome::InUse);
