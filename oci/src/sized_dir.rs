@@ -14,6 +14,7 @@
 
 mod as_project;
 mod loop_device;
+mod repair;
 
 use std::{
     fs::{self, File},
@@ -45,6 +46,8 @@ use crate::{
     delete_tree,
     quota::{Quotas, project::Project},
 };
+
+pub use self::repair::{check_room_for_repair, failed_below};
 
 /// The smallest image. Its journal takes 4 MiB.
 const MIN_BYTES: u64 = 16 << 20;
@@ -253,6 +256,7 @@ impl SizedDir {
         if !self.is_offline() {
             return Ok(());
         }
+        self.check_room_for_recovery()?;
         let image = self.image();
         fs::create_dir_all(&self.path)?;
         match device_of(&image).and_then(|device| self.mount_device(&device, &self.path)) {
@@ -325,7 +329,7 @@ impl SizedDir {
     pub fn finish_growing(&self) -> io::Result<()> {
         let path = self.image();
         let resize = || -> io::Result<()> {
-            let image = self.release()?;
+            let image = self.release_for_check()?;
             run(locking_program("e2fsck", &image)?.args(["-f", "-p"]).arg(&path), 1)?;
             let bytes = image.metadata()?.len();
             run(locking_program("resize2fs", &image)?.arg(&path), 0)?;
@@ -399,7 +403,9 @@ fn device_of(path: &Path) -> io::Result<loop_device::LoopDevice> {
             return loop_device::find(&image);
         }
         // This returns at once unless the kernel has recorded an error. The exit code 1 means "repaired".
-        run(locking_program("e2fsck", &image)?.arg("-p").arg(path), 1)?;
+        if !repair::needs_replay(path) {
+            run(locking_program("e2fsck", &image)?.arg("-p").arg(path), 1)?;
+        }
         loop_device::attach(&image)
     })
 }

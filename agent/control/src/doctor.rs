@@ -236,6 +236,8 @@ pub(crate) async fn examine_with(
     let volumes = examiner.containers.storage.volumes.clone();
     warnings.extend(volumes.growth_warning());
     warnings.extend(spawn_blocking(move || volumes.size_warning()).await.ok().flatten());
+    let volumes = examiner.containers.storage.volumes.clone();
+    warnings.extend(spawn_blocking(move || volumes.check_file_systems()).await.ok().flatten());
     let min_free_disk = examiner.node.read(|core| core.min_free_disk()).await.flatten();
     let slow = examiner.node.read(|core| core.slow_part(clock::now().mono_ms)).await.flatten();
     let certificate = examiner.containers.bundles.parent().and_then(certificate_validity);

@@ -81,6 +81,7 @@ fn start_storage(supervisor: &Supervisor, handles: &Handles, containers: &Arc<Co
     supervisor.spawn("anonymous volumes", unused);
     supervisor.spawn("pool space", containers.clone().balance_pools(journal.clone()));
     supervisor.spawn("pools", containers.clone().maintain_pools(journal.clone()));
+    supervisor.spawn("file system repairs", containers.clone().repair_file_systems(journal.clone()));
     supervisor.spawn("secrets", containers.clone().watch_secrets(node.clone()));
 }
 

@@ -16,6 +16,7 @@ mod moves;
 mod pools;
 mod remove;
 mod rename;
+mod repairs;
 mod sizes;
 mod usage;
 
@@ -44,6 +45,7 @@ use tokio::{sync::Notify, task::spawn_blocking, time::timeout};
 pub use self::copies::relative_path;
 pub use self::holds::Hold;
 pub use self::rename::Renamer;
+pub(crate) use self::repairs::FailedDir;
 
 /// Volumes by `OWNER/NAME` and index, as they appear in the node's report.
 type VolumesByJob = BTreeMap<String, BTreeMap<u32, IndexVolumes>>;
@@ -74,6 +76,7 @@ pub struct Volumes {
     size_failures: Arc<Mutex<BTreeMap<PathBuf, sizes::SizeFailure>>>,
     /// Why pools could not grow to their ceiling, by path.
     growth_failures: Arc<Mutex<BTreeMap<PathBuf, String>>>,
+    repairs: Arc<repairs::Repairs>,
 }
 
 /// The content of `.used`.
@@ -95,6 +98,7 @@ impl Volumes {
             is_list_stale: Arc::default(),
             size_failures: Arc::default(),
             growth_failures: Arc::default(),
+            repairs: Arc::default(),
         }
     }
 

@@ -115,7 +115,12 @@ impl Journal {
         locked(&self.state).tenant_limits.current(clock::now().mono_ms)
     }
 
-    /// Waits until a tenant reaches a further limit. Only one caller may wait.
+    /// Makes the node check itself now, so that `covey why` shows a change without delay.
+    pub fn request_self_check(&self) {
+        self.limit_reached.notify_one();
+    }
+
+    /// Waits until a tenant reaches a further limit, or a self-check is requested. Only one caller may wait.
     pub async fn next_tenant_limit(&self) {
         self.limit_reached.notified().await;
     }

@@ -1,5 +1,7 @@
 //! Puts what a run writes into its owner's pool and into volumes with a size, and maintains the pools.
 
+pub(super) mod repairs;
+
 use std::{
     collections::BTreeMap,
     fs::{self, File},
@@ -42,6 +44,7 @@ impl Containers {
         };
         let failed =
             |error: io::Error| transient(format!("cannot provide the disk space of {owner}: {error}"));
+        volumes.pool(owner).check_not_failed().map_err(failed)?;
         let hold = volumes.provide_pool(owner, ceilings, &self.bundles).map_err(failed)?;
         if ceilings.is_some() {
             let pool = volumes.pool(owner);
@@ -123,7 +126,7 @@ impl Containers {
     /// Names a full pool as the cause of a failed start.
     pub(super) fn blame_full_pool(&self, owner: &str, why: &str) -> Option<Failure> {
         let pool = self.storage.volumes.pool(owner);
-        (pool.is_limited() && is_disk_full(pool.path()))
+        (pool.is_limited() && !pool.has_failed() && !pool.is_offline() && is_disk_full(pool.path()))
             .then(|| transient(format!("{owner} has no disk space left on this node: {why}")))
     }
 
@@ -184,7 +187,8 @@ impl Containers {
 
     fn maintain_pool(&self, owner: &str) -> io::Result<()> {
         let volumes = &self.storage.volumes;
-        if volumes.pool(owner).is_offline() {
+        let pool = volumes.pool(owner);
+        if pool.is_offline() || pool.has_failed() {
             return Ok(());
         }
         // Neither step may keep the other from running.

@@ -27,7 +27,9 @@ use tokio::{
 };
 
 use super::{
-    Containers, nfs, poll_until,
+    Containers,
+    disk_limits::repairs::exit_for_repair,
+    nfs, poll_until,
     prepare::{self, Failure, lasting, transient},
 };
 use crate::machine::is_disk_full;
@@ -276,6 +278,9 @@ fn has_ended(pidfd: &OwnedFd) -> bool {
 }
 
 pub(super) fn ended(bundle: &Bundle) -> ContainerExit {
+    if let Some(exit) = exit_for_repair(bundle) {
+        return exit;
+    }
     match container::exit_record(bundle) {
         Ok(Some(record)) => ContainerExit {
             code: record.code,

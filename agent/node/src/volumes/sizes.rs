@@ -50,6 +50,7 @@ impl Volumes {
     ) -> io::Result<Option<String>> {
         let volume = SizedDir::at(self.path(job, index, name), Space::Reserved);
         self.mount(&volume)?;
+        volume.check_not_failed()?;
         let unreserved = volume.restore_reservation().err();
         let unreserved =
             unreserved.map(|error| format!("cannot reserve all space of the volume {name}: {error}"));
@@ -142,13 +143,20 @@ impl Volumes {
 
 /// Whether a run that has not exited has a volume or its writable layer in `dir`.
 pub(super) fn is_in_use(dir: &Path, bundles: &Path) -> bool {
+    !runs_using(dir, bundles).is_empty()
+}
+
+/// The runs that have not exited, and have a volume or their writable layer in `dir`.
+pub(super) fn runs_using(dir: &Path, bundles: &Path) -> Vec<Bundle> {
     let uses_dir = |bundle: &Bundle| {
         bundle.upper().starts_with(dir)
             || bundle
                 .config()
                 .is_ok_and(|config| config.binds.iter().any(|bind| bind.source.starts_with(dir)))
     };
-    bundles_in(bundles).any(|bundle| uses_dir(&bundle) && !matches!(bundle.exit_record(), Ok(Some(_))))
+    bundles_in(bundles)
+        .filter(|bundle| uses_dir(bundle) && !matches!(bundle.exit_record(), Ok(Some(_))))
+        .collect()
 }
 
 #[cfg(test)]
