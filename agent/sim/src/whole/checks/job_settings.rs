@@ -14,6 +14,10 @@ pub(super) fn unchanged(entry: &Entry, before: &Ledger, after: &Ledger) -> Check
     }
     for (job, record) in &after.jobs {
         let Some(was) = previous_record(before, job, record) else { continue };
+        // Only the result of an ended job is left, and its count has moved into the summary.
+        if record.summary.is_some() {
+            continue;
+        }
         for name in SETTINGS {
             let old = was.document.get(name);
             let new = record.document.get(name);
