@@ -116,6 +116,7 @@ BEFORE = {
     r"^backups\.md: covey volume restore db/0 --on": [("", "covey stop db && (covey volume rm db/0 --yes || covey volume ls | grep 'no volumes')")],
     r"^configurations\.md: covey render web.star": [("", "covey label n1 zone=a")],
     r"^users\.md: covey grant robot": [("me", "covey login --node n1 --token $(covey token --role user --name robot --socket /run/covey/agent.sock) --context robot")],
+    r"^tenants\.md: covey quota bounds": [("me", "covey login --node n1 --token $(covey token --role user --name ann --socket /run/covey/agent.sock) --context tenant")],
     r"^images\.md: covey image pull": [
         ("", "for name in registry private; do setsid -f docker-registry serve $name.yml > $name.log 2>&1; done"),
         ("", "echo 127.0.0.1 localhost registry.example.org > /etc/hosts && mkdir -p /etc/covey"),

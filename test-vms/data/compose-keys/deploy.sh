@@ -1,12 +1,17 @@
 # Replicas, placement and updates.
 
+# An update replaces a task at once if the task has not settled yet.
+has_settled() {
+    covey task "$1" --json > task.json && grep -E '"ready": ?true' task.json && ! grep -E '"settling_ms": ?[0-9]' task.json
+}
+
 RELEASE=1 up
 
 observe 'scale deploy.placement.constraints' runs_with scaled COVEY_NODE 'h2 h2'
 observe 'deploy.mode' runs_with global COVEY_NODE 'h1 h2'
 observe 'deploy.replicas' runs_with watched RELEASE '1 1'
 for task in watched/{0,1} parallel/{0,1,2,3} overlapping/0 paused/0; do
-    eventually prints '"ready": ?true' covey task "deploy-$task" --json
+    eventually has_settled "deploy-$task"
 done
 observe 'deploy.placement.max_replicas_per_node' runs_with capped COVEY_NODE 'h1 h2'
 
