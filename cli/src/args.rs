@@ -37,13 +37,10 @@ use crate::values::{
 pub(crate) use self::{
     cell::upgrades::Upgrade,
     images::Image,
-    jobs::{
-        render::Render,
-        run::Run,
-        select::{Rm, Targets},
-    },
+    jobs::{render::Render, run::Run},
     nodes::agent::Agent,
     observe::ui::Ui,
+    tasks::logs::Logs,
     volumes::Volume,
 };
 
@@ -169,18 +166,9 @@ pub(crate) enum Verb {
         #[arg(long)]
         markdown: bool,
     },
-    /// List jobs
-    ///
-    /// Jobs that have ended are only shown with --all, and with --json.
-    #[command(after_help = "Example: covey jobs")]
-    Jobs {
-        /// Also list jobs that have ended
-        #[arg(short, long)]
-        all: bool,
-        /// Only jobs with these labels: team=shop,tier!=db. Also takes owner, kind, band and state
-        #[arg(short = 'l', long, value_name = "SELECTOR")]
-        selector: Option<Selector>,
-    },
+    #[command(alias = "jobs")]
+    Ps(jobs::show::Ps),
+    Show(jobs::show::Show),
     /// Show a job: state, versions and tasks
     #[command(after_help = "Examples:\n  covey job web\n  covey job web --show-env")]
     Job {
@@ -221,58 +209,19 @@ pub(crate) enum Verb {
     /// List a job's versions with their author, time, changes and outcome
     #[command(after_help = "Example: covey history web")]
     History(update::OfJob),
-    /// Stop a job, or one of its tasks
-    ///
-    /// Each task gets SIGTERM, and SIGKILL after its grace period. A task that was stopped by its index stays stopped until
-    /// it is restarted or its job changes. The command returns when the cell has committed the stop; tasks may still be
-    /// stopping.
-    #[command(after_help = "Examples:\n  covey stop web\n  covey stop web/2\n  covey stop -l team=shop")]
     Stop(select::Stop),
-    /// Remove a job that has ended
-    ///
-    /// The cell forgets the job and its versions. The logs and files of its tasks are deleted later, like
-    /// those of any ended task. Its volumes are kept unless you add --volumes.
-    #[command(after_help = "Example: covey rm etl")]
-    Rm(Rm),
-    /// Restart the tasks of a job, or one of them
-    ///
-    /// Each task is stopped as by `covey stop`, and started again on the same node with the same image and settings.
-    #[command(after_help = "Examples:\n  covey restart web\n  covey restart web/2")]
-    Restart(Targets),
-    /// Change the number of tasks of a job
-    ///
-    /// This sets `count` in the job's document. A later `covey run` of a file that has a `count` sets it again.
-    #[command(after_help = "Example: covey scale web 5")]
-    Scale {
-        /// NAME or OWNER/NAME
-        #[arg(value_name = "JOB", value_parser = crate::values::names::parse_job)]
-        job: JobName,
-        /// Number of tasks
-        #[arg(value_name = "N", value_parser = number::<u32>, allow_negative_numbers = true)]
-        count: u32,
-    },
+    Rm(select::Rm),
+    Restart(select::Restart),
+    Scale(select::Scale),
+    Start(select::Start),
+    Wait(jobs::wait::Wait),
     Logs(Logs),
     Metrics(alerts::Metrics),
     Exec(attach::Exec),
     Cp(attach::Cp),
     PortForward(attach::PortForward),
     Endpoints(Endpoints),
-    /// Explain problems in the cell, or why a job or task does not run, with fixes
-    ///
-    /// Without an argument, lists all problems in the cell, one per cause, worst first.
-    ///
-    /// For a job, each suggested fix is a command that needs no job file. covey has tried it on a copy of the
-    /// cell's state, and checked that no similar task of the job is left waiting. Changes to nodes are listed
-    /// first, then fixes that give the job less, then fixes at the expense of other jobs.
-    #[command(after_help = "Examples:\n  covey why\n  covey why web\n  covey why web/2\n  covey why --fit")]
-    Why {
-        /// The job, or the task
-        #[arg(value_name = "JOB[/INDEX]")]
-        target: Option<Target>,
-        /// Show the largest tasks that fit now, by band
-        #[arg(long, conflicts_with = "target")]
-        fit: bool,
-    },
+    Why(observe::why::Why),
     /// Show what a change would do to the tasks of the cell, without making it
     ///
     /// The placer's code runs on a copy of the cell's state until nothing is left to do. It assumes that new tasks become ready and
@@ -407,43 +356,6 @@ impl Wide {
     pub(crate) fn is_wide(&self) -> bool {
         self.output.is_some()
     }
-}
-
-/// Print the logs of a task, or of all tasks of a job
-///
-/// The task's stdout goes to stdout and its stderr to stderr, byte for byte. On a terminal, control codes are
-/// replaced, except for colours and codes that redraw a line. -f follows the log across restarts of the task
-/// and the agent, until the task has ended for good. --since is accurate to a few seconds.
-///
-/// --previous prints the run before the last restart, move or update, or the run of an earlier job with the
-/// same name.
-///
-/// If the job has several tasks, each line starts with the task's name, and --tail applies to each task. For
-/// a scheduled job, the newest run is shown. To see another run, give its name, such as backup.17.
-///
-/// With --json, the `items` are pieces of the log, each with its `stream` and `text`. With -f, each item is
-/// printed on its own line.
-#[derive(Debug, Args)]
-#[command(
-    after_help = "Examples:\n  covey logs web\n  covey logs web/0\n  covey logs -f --tail 20 web/0\n  covey logs --since 10m web/0\n  covey logs \
-                        --previous web/0    the run before the last restart"
-)]
-pub(crate) struct Logs {
-    /// The job, or the task
-    #[arg(value_name = "JOB[/INDEX]")]
-    pub(crate) target: Target,
-    /// Print new output as it is written
-    #[arg(short, long)]
-    pub(crate) follow: bool,
-    /// Print only the last lines [default: all]
-    #[arg(short = 'n', long, value_name = "LINES", value_parser = number::<u64>, allow_negative_numbers = true)]
-    pub(crate) tail: Option<u64>,
-    /// Only newer output: an age (10m) or a time (2026-05-04T12:00:00Z)
-    #[arg(long, value_name = "TIME")]
-    pub(crate) since: Option<TimeArg>,
-    /// Print the log of the previous run
-    #[arg(long, conflicts_with = "follow")]
-    pub(crate) previous: bool,
 }
 
 /// List where the ready tasks of a job listen

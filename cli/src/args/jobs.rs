@@ -3,5 +3,7 @@
 pub(crate) mod render;
 pub(crate) mod run;
 pub(crate) mod select;
+pub(crate) mod show;
 pub(crate) mod stack;
 pub(crate) mod update;
+pub(crate) mod wait;

@@ -5,3 +5,4 @@ pub(crate) mod sql;
 pub(crate) mod ui;
 pub(crate) mod usage;
 pub(crate) mod whatif;
+pub(crate) mod why;

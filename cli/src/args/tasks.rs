@@ -1,3 +1,4 @@
 //! Arguments of the commands for single tasks.
 
 pub(crate) mod attach;
+pub(crate) mod logs;

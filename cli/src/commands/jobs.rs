@@ -6,6 +6,7 @@ pub(crate) mod render;
 pub(crate) mod run;
 pub(crate) mod schema;
 pub(crate) mod set;
+pub(crate) mod settle;
 pub(crate) mod stack;
 pub(crate) mod trigger;
 pub(crate) mod update;

@@ -8,3 +8,4 @@ pub(crate) mod show;
 pub(crate) mod top;
 pub(crate) mod ui;
 pub(crate) mod whatif;
+pub(crate) mod why;

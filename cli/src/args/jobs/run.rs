@@ -82,6 +82,14 @@ pub(crate) struct Run {
 }
 
 impl Run {
+    /// Completes "cannot …" in error messages.
+    pub(crate) fn action(&self) -> String {
+        if self.sources == ["-"] {
+            return "run the job on standard input".into();
+        }
+        format!("run {}", self.sources.join(", "))
+    }
+
     /// Returns whether the source is an image. It is if a command follows, or if it is not a file and does
     /// not look like a file name.
     pub(crate) fn is_image(&self) -> bool {

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use api::selector::Selector;
+use api::{JobName, selector::Selector};
 use clap::Args;
 
-use crate::values::names::Target;
+use crate::{args::number, values::names::Target};
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
@@ -18,7 +18,13 @@ pub(crate) struct Targets {
     pub(crate) selector: Option<Selector>,
 }
 
+/// Stop a job, or one of its tasks
+///
+/// Each task gets SIGTERM, and SIGKILL after its grace period. A task that was stopped by its index stays stopped until
+/// it is restarted or its job changes. The command returns when the cell has committed the stop; tasks may still be
+/// stopping.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  covey stop web\n  covey stop web/2\n  covey stop -l team=shop")]
 pub(crate) struct Stop {
     #[command(flatten)]
     pub(crate) targets: Targets,
@@ -28,13 +34,85 @@ pub(crate) struct Stop {
     pub(crate) here: bool,
 }
 
+impl Stop {
+    /// Completes "cannot …" in error messages.
+    pub(crate) fn action(&self) -> String {
+        format!("stop {}", self.targets)
+    }
+}
+
+/// Remove a job that has ended
+///
+/// The cell forgets the job and its versions. The logs and files of its tasks are deleted later, like
+/// those of any ended task. Its volumes are kept unless you add --volumes.
 #[derive(Debug, Args)]
+#[command(after_help = "Example: covey rm etl")]
 #[command(mut_arg("target", only_job))]
 pub(crate) struct Rm {
     #[command(flatten)]
     pub(crate) targets: Targets,
     #[command(flatten)]
     pub(crate) data: WithVolumes,
+}
+
+impl Rm {
+    /// Completes "cannot …" in error messages.
+    pub(crate) fn action(&self) -> String {
+        format!("remove {}", self.targets)
+    }
+}
+
+/// Restart the tasks of a job, or one of them
+///
+/// Each task is stopped as by `covey stop`, and started again on the same node with the same image and settings.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  covey restart web\n  covey restart web/2")]
+pub(crate) struct Restart {
+    #[command(flatten)]
+    pub(crate) targets: Targets,
+}
+
+impl Restart {
+    /// Completes "cannot …" in error messages.
+    pub(crate) fn action(&self) -> String {
+        format!("restart {}", self.targets)
+    }
+}
+
+/// Start a stopped job or task again
+#[derive(Debug, Args)]
+#[command(after_help = "Example: covey start web")]
+pub(crate) struct Start {
+    #[command(flatten)]
+    pub(crate) targets: Targets,
+}
+
+impl Start {
+    /// Completes "cannot …" in error messages.
+    pub(crate) fn action(&self) -> String {
+        format!("start {}", self.targets)
+    }
+}
+
+/// Change the number of tasks of a job
+///
+/// This sets `count` in the job's document. A later `covey run` of a file that has a `count` sets it again.
+#[derive(Debug, Args)]
+#[command(after_help = "Example: covey scale web 5")]
+pub(crate) struct Scale {
+    /// NAME or OWNER/NAME
+    #[arg(value_name = "JOB", value_parser = crate::values::names::parse_job)]
+    pub(crate) job: JobName,
+    /// Number of tasks
+    #[arg(value_name = "N", value_parser = number::<u32>, allow_negative_numbers = true)]
+    pub(crate) count: u32,
+}
+
+impl Scale {
+    /// Completes "cannot …" in error messages.
+    pub(crate) fn action(&self) -> String {
+        format!("scale {}", self.job)
+    }
 }
 
 // No doc comment: clap would show it in place of the command's description.

@@ -29,6 +29,13 @@ pub(crate) struct Rollback {
     pub(crate) version: Option<u64>,
 }
 
+impl Rollback {
+    /// Completes "cannot …" in error messages.
+    pub(crate) fn action(&self) -> String {
+        format!("roll back {}", self.job)
+    }
+}
+
 /// Parses a version number, written as `4` or `v4`.
 fn version(text: &str) -> Result<u64, &'static str> {
     number(text.strip_prefix('v').unwrap_or(text))
@@ -54,6 +61,13 @@ pub(crate) struct Diff {
     /// Owner of the jobs, such as a team [default: you]
     #[arg(long, value_name = "OWNER", value_parser = crate::args::cell::parse_user_name)]
     pub(crate) owner: Option<String>,
+}
+
+impl Diff {
+    /// Completes "cannot …" in error messages.
+    pub(crate) fn action(&self) -> String {
+        "show what would change".into()
+    }
 }
 
 /// Change single values of a job, without its file
@@ -91,6 +105,13 @@ pub(crate) struct Set {
     /// Maximum time to wait, for example 30s or 2m [default: no limit]
     #[arg(long, value_name = "DURATION", requires = "wait")]
     pub(crate) timeout: Option<DurationArg>,
+}
+
+impl Set {
+    /// Completes "cannot …" in error messages.
+    pub(crate) fn action(&self) -> String {
+        format!("change {}", self.job)
+    }
 }
 
 /// Start a run of a scheduled job now

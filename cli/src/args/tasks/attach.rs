@@ -42,6 +42,13 @@ pub(crate) struct Exec {
     pub(crate) command: Vec<String>,
 }
 
+impl Exec {
+    /// Completes "cannot …" in error messages.
+    pub(crate) fn action(&self) -> String {
+        format!("run a command in {}", self.target)
+    }
+}
+
 fn parse_variable(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.into(), value.into())),

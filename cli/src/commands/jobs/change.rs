@@ -9,7 +9,7 @@ use model::error::ErrorCode;
 use serde_json::json;
 
 use crate::{
-    args::{Rm, Targets},
+    args::jobs::select::{Restart, Rm, Scale, Start, Stop, Targets},
     commands::volumes::removal::Removal,
     failure::Failure,
     output::{counted, current_user, printable},
@@ -49,7 +49,7 @@ impl Action {
 }
 
 /// `covey stop`. With `here`, stops only the copies on this node and bypasses the placer.
-pub(crate) async fn stop(targets: Targets, here: bool, session: &Session) -> Result<(), Failure> {
+pub(crate) async fn stop(Stop { targets, here }: Stop, session: &Session) -> Result<(), Failure> {
     let Some(target) = targets.target.clone().filter(|_| here) else {
         return each(Action::Stop, targets, session).await;
     };
@@ -70,6 +70,14 @@ pub(crate) async fn stop(targets: Targets, here: bool, session: &Session) -> Res
             "{target} is stopped on {node}\nthe job is unchanged: it can start on {node} again when a placer is available"
         )
     })
+}
+
+pub(crate) async fn restart(args: Restart, session: &Session) -> Result<(), Failure> {
+    each(Action::Restart, args.targets, session).await
+}
+
+pub(crate) async fn start(args: Start, session: &Session) -> Result<(), Failure> {
+    each(Action::Restart, args.targets, session).await
 }
 
 /// `covey rm`. The volumes are deleted last, so that they stay if a job cannot be removed.
@@ -151,7 +159,7 @@ async fn change(call: impl Into<Call>, what: &str, same: &str, session: &Session
     session.out.print(&done, |done: &Changed| if done.changed { what.to_owned() } else { same.to_owned() })
 }
 
-pub(crate) async fn scale(job: JobName, count: u32, session: &Session) -> Result<(), Failure> {
+pub(crate) async fn scale(Scale { job, count }: Scale, session: &Session) -> Result<(), Failure> {
     let tasks = counted(count, "task");
     let what = format!("{job} is scaled to {tasks}");
     let same = format!("{job} already has {tasks}");

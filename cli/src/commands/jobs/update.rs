@@ -6,7 +6,13 @@ use api::{JobName, calls, documents::change::Changed};
 use ledger::UpdateVerb;
 use model::job::document::hide_env;
 
-use crate::{args::jobs::update::Diff, configuration, failure::Failure, output, session::Session};
+use crate::{
+    args::jobs::update::{Diff, Rollback},
+    configuration,
+    failure::Failure,
+    output,
+    session::Session,
+};
 
 pub(crate) async fn diff(args: Diff, session: &Session) -> Result<(), Failure> {
     let jobs = configuration::read(&args.files, &args.allow_read, &args.set, session).await?;
@@ -21,6 +27,10 @@ pub(crate) async fn changes(
 ) -> Result<serde_json::Value, Failure> {
     let documents = jobs.iter().map(|job| job.file.document.clone().into()).collect();
     session.ask(calls::DiffJobs { documents, owner, keep_images: false }).await
+}
+
+pub(crate) async fn rollback(args: Rollback, session: &Session) -> Result<(), Failure> {
+    control(args.job, UpdateVerb::Rollback { to: args.version }, session).await
 }
 
 /// Pauses, resumes, promotes, aborts or rolls back a job's update, and prints the outcome.

@@ -1,4 +1,4 @@
-//! Verbs that show one document: jobs, job, tasks, task, nodes, why, doctor, usage, sql.
+//! Verbs that show one document: ps, show, tasks, nodes, doctor, usage, sql.
 
 use std::{collections::BTreeSet, time::SystemTime};
 
@@ -7,10 +7,9 @@ use api::{
     documents::{
         List,
         doctor::{Doctor, Severity},
-        job::{JobDetails, JobSummary},
-        why::Why,
+        job::JobSummary,
     },
-    observe::{series::UsageSinceCall, sql::SqlCall, summary::JobOverview},
+    observe::{series::UsageSinceCall, sql::SqlCall},
     selector::Selector,
 };
 use model::job::document::hide_env;
@@ -20,6 +19,7 @@ use serde_json::json;
 use crate::{
     args::{
         self,
+        jobs::show::{Ps, Show},
         observe::{sql::Sql, usage::Usage},
     },
     commands::access::context,
@@ -30,7 +30,8 @@ use crate::{
     values::names::{Target, TaskName},
 };
 
-pub(crate) async fn jobs(all: bool, selector: Option<Selector>, session: &Session) -> Result<(), Failure> {
+pub(crate) async fn ps(args: Ps, session: &Session) -> Result<(), Failure> {
+    let Ps { all, selector } = args;
     let mut document = session.ask(calls::ListJobs {}).await?;
     if let Some(selector) = &selector {
         document::retain(&mut document, |job| document::parse(job).is_ok_and(|job| selector.matches(&job)));
@@ -46,6 +47,13 @@ pub(crate) async fn select(selector: &Selector, session: &Session) -> Result<Vec
     let mut jobs = session.read(calls::ListJobs {}).await?.items;
     jobs.retain(|job| selector.matches(job));
     Ok(jobs)
+}
+
+pub(crate) async fn show(args: Show, session: &Session) -> Result<(), Failure> {
+    match args.target {
+        Target { job, index: Some(index) } => task(TaskName { job, index }, session).await,
+        Target { job: name, index: None } => job(name, args.show_env, session).await,
+    }
 }
 
 pub(crate) async fn job(job: JobName, show_env: bool, session: &Session) -> Result<(), Failure> {
@@ -92,44 +100,6 @@ pub(crate) async fn nodes(wide: bool, session: &Session) -> Result<(), Failure> 
         context::save_node_addresses(&document::read(&list)?, session.endpoint.nodes().into_iter().next());
     }
     session.out.print(&list, |list| output::nodes(list, wide))
-}
-
-pub(crate) async fn why(target: Target, session: &Session) -> Result<(), Failure> {
-    if let Some(index) = target.index {
-        let document = session.ask(calls::ExplainTask { job: target.job, index }).await?;
-        return session.out.print(&document, output::why);
-    }
-    let document = session.ask(calls::ExplainJob { job: target.job.clone() }).await?;
-    if session.out.is_json() {
-        return session.out.print_json(&document);
-    }
-    let job = session.ask(calls::ShowJob { job: target.job.clone() }).await?;
-    if document::read::<JobDetails>(&job)?.schedule.is_some() {
-        // A scheduled job has no tasks of its own, so show the problems of its runs.
-        let overview: JobOverview =
-            session.read(calls::SummarizeJob { job: target.job, index: None }).await?;
-        let problems = output::problem_list(&overview.problems, SystemTime::now());
-        return session.out.print(&job, |job| output::why_no_tasks(job) + &problems);
-    }
-    // A job has no tasks if it is stopped or its count is 0.
-    if document::read::<List<Why>>(&document)?.items.is_empty() {
-        return session.out.print(&job, output::why_no_tasks);
-    }
-    let taken_back = output::taken_back(&document::read(&job)?);
-    session.out.print(&document, |list| output::why_job(list) + &taken_back)
-}
-
-pub(crate) async fn problems(session: &Session) -> Result<(), Failure> {
-    session.show(calls::ListProblems {}, |problems| output::problems(problems, SystemTime::now())).await
-}
-
-/// Describes the verb's action for error messages.
-pub(crate) fn describe_why(target: Option<&Target>, fit: bool) -> String {
-    match target {
-        Some(target) => format!("show why {target} does not run"),
-        None if fit => "show what fits".into(),
-        None => "show the problems of the cell".into(),
-    }
 }
 
 /// Exits with 1 if something is wrong.
