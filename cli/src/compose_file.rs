@@ -195,6 +195,14 @@ pub(crate) async fn read(
     })
 }
 
+/// Returns the name of the stack that the files describe, without converting its services.
+pub(crate) fn stack_name(files: &[String]) -> Result<String, Failure> {
+    let request = Request { files, options: &ComposeOptions::default(), owner: None, sets: &[] };
+    let (input, first) = input(&request, Purpose::Show)?;
+    let disk = RealDisk::new(Readable::new(first.parent().unwrap_or(&first), &input.files));
+    compose::stack_name(&input, &disk).map_err(failure)
+}
+
 /// Lists what the files read outside their folder, before any of it is sent.
 fn note_outside_paths(stack: &Stack, disk: &RealDisk) {
     for build in stack.jobs.iter().filter_map(|job| job.build.as_ref()).filter(|build| !build.is_url) {

@@ -113,6 +113,17 @@ pub(crate) fn read_allowing(
     parse_in(path.parent(), &readable, &file, &text, sets)
 }
 
+/// Reads only the name of the job in a file. The files that the job refers to need not exist.
+pub(crate) fn read_name(path: &Path) -> Result<String, JobFileError> {
+    let (file, text) = read_text(path)?;
+    let (document, located) = parse_text(&file, &text)?;
+    if let Some(name) = document["name"].as_str() {
+        return Ok(name.to_owned());
+    }
+    let job = Job::from_submission(&document).map_err(located)?;
+    Ok(job.name)
+}
+
 /// Whether a job comes from standard input or a pipe. Such a job has no folder: the current directory is often
 /// the user's home, with all their keys.
 fn is_stream(path: &Path) -> bool {

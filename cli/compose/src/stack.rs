@@ -24,7 +24,7 @@ const MAX_NAME: usize = 63;
 /// Returns every mistake and unsupported feature that was found, sorted by file and line.
 pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> Result<Stack, Vec<Message>> {
     let (top, variables) = load(input, disk).map_err(|error| vec![error])?;
-    let name = variables.values.get(PROJECT_NAME).map(|name| label(name)).unwrap_or_default();
+    let name = stack_label(variables.values.get(PROJECT_NAME));
     let notes = Vec::new();
     let secrets = BTreeMap::new();
     let mut project = Project {

@@ -5,5 +5,6 @@ pub(crate) mod run;
 pub(crate) mod select;
 pub(crate) mod show;
 pub(crate) mod stack;
+pub(crate) mod targets;
 pub(crate) mod update;
 pub(crate) mod wait;

@@ -8,6 +8,7 @@ pub(crate) mod schema;
 pub(crate) mod set;
 pub(crate) mod settle;
 pub(crate) mod stack;
+pub(crate) mod targets;
 pub(crate) mod trigger;
 pub(crate) mod update;
 pub(crate) mod wait;

@@ -43,6 +43,11 @@ pub(crate) fn refuse(code: ErrorCode, message: &str, hint: Option<&str>) -> Step
 pub(crate) struct FakeAgent {
     dir: TempDir,
     seen: Arc<Mutex<Vec<Request>>>,
+    hides_job_lists: bool,
+}
+
+fn is_job_list(call: &Call) -> bool {
+    *call == Call::from(api::calls::ListJobs {})
 }
 
 impl FakeAgent {
@@ -56,7 +61,22 @@ impl FakeAgent {
             let seen = seen.clone();
             move || serve(listener, socket, &seen, script)
         });
-        FakeAgent { dir, seen }
+        FakeAgent { dir, seen, hides_job_lists: false }
+    }
+
+    /// Like `new`, for verbs that first list the jobs to resolve a name. That request gets an empty list, and is
+    /// neither counted nor recorded.
+    pub(crate) fn without_stacks(mut script: impl FnMut(usize, &Call) -> Vec<Step> + Send + 'static) -> Self {
+        let mut lists = 0;
+        let mut agent = Self::new(move |number, call| {
+            if !is_job_list(call) {
+                return script(number - lists, call);
+            }
+            lists += 1;
+            vec![item(serde_json::json!({"items": []})), end()]
+        });
+        agent.hides_job_lists = true;
+        agent
     }
 
     pub(crate) fn socket(&self) -> PathBuf {
@@ -93,7 +113,9 @@ impl FakeAgent {
     }
 
     pub(crate) fn requests(&self) -> Vec<Request> {
-        self.seen.lock().unwrap().clone()
+        let mut requests = self.seen.lock().unwrap().clone();
+        requests.retain(|request| !(self.hides_job_lists && is_job_list(&request.call)));
+        requests
     }
 
     pub(crate) fn calls(&self) -> Vec<Call> {

@@ -1,0 +1,90 @@
+//! What the everyday verbs act on. `commands::jobs::targets` resolves these arguments to jobs and tasks.
+
+use std::{fmt, str::FromStr};
+
+use api::{JobName, selector::Selector};
+use clap::Args;
+
+use crate::values::names::{Target, parse_job};
+
+const FILE_ENDINGS: [&str; 5] = [".toml", ".json", ".yaml", ".yml", ".star"];
+const PATH_BEGINNINGS: [&str; 3] = ["/", "./", "../"];
+
+// No doc comment: clap would show it in place of the command's description.
+// Both fields are optional. A verb that needs a target adds `#[command(mut_arg("names", required))]`.
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct Targets {
+    /// Jobs, tasks (JOB/INDEX), stacks or files; job:NAME and stack:NAME are explicit
+    #[arg(value_name = "NAME")]
+    pub(crate) names: Vec<Name>,
+    /// The jobs with these labels: team=shop,tier!=db. With owner=NAME those of that owner
+    #[arg(short = 'l', long, value_name = "SELECTOR")]
+    pub(crate) selector: Option<Selector>,
+}
+
+/// Makes a verb require a name or a selector.
+pub(crate) fn required(names: clap::Arg) -> clap::Arg {
+    names.required_unless_present("selector")
+}
+
+impl Targets {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.names.is_empty() && self.selector.is_none()
+    }
+}
+
+/// One name on the command line. Its form alone decides whether it is a file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Name {
+    /// `NAME` or `OWNER/NAME`.
+    JobOrStack(JobName),
+    /// `job:NAME`, or a task.
+    Job(Target),
+    /// `stack:NAME`.
+    Stack(JobName),
+    /// A job file, a Compose file or a Starlark configuration.
+    File(String),
+}
+
+impl FromStr for Name {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if let Some(job) = text.strip_prefix("job:") {
+            return job.parse().map(Name::Job);
+        }
+        if let Some(stack) = text.strip_prefix("stack:") {
+            return parse_job(stack).map(Name::Stack);
+        }
+        let is_file = text == "-"
+            || FILE_ENDINGS.iter().any(|ending| text.ends_with(ending))
+            || PATH_BEGINNINGS.iter().any(|beginning| text.starts_with(beginning));
+        if is_file {
+            return Ok(Name::File(text.to_owned()));
+        }
+        let target: Target = text.parse()?;
+        match target.index {
+            Some(_) => Ok(Name::Job(target)),
+            None => Ok(Name::JobOrStack(target.job)),
+        }
+    }
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Name::JobOrStack(name) => write!(f, "{name}"),
+            Name::Job(target) => write!(f, "{target}"),
+            Name::Stack(name) => write!(f, "the stack {name}"),
+            Name::File(path) => f.write_str(path),
+        }
+    }
+}
+
+impl fmt::Display for Targets {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut parts: Vec<String> = self.names.iter().map(Name::to_string).collect();
+        parts.extend(self.selector.iter().map(|selector| format!("the jobs with {selector}")));
+        f.write_str(&parts.join(", "))
+    }
+}
