@@ -168,6 +168,10 @@ def changes():
         call("POST", path)
     call("GET", JOB + "/why")
     call("POST", JOB + "/stop", name="huge")
+    assert call("POST", JOB + "/start", name="huge")["changed"]
+    assert not call("POST", TASK + "/start", name="huge")["changed"]
+    assert not call("POST", "/jobs/start", {"names": ["huge"]})["items"][0]["changed"]
+    call("POST", JOB + "/stop", name="huge")
     call("DELETE", JOB, name="huge")
     call("POST", "/nodes/{node}/drain", query={"dry_run": ""})
     call("POST", "/nodes/{node}/drain")

@@ -7,6 +7,7 @@ mod image_checks;
 mod image_volumes;
 mod lifecycle;
 pub(crate) mod locate;
+mod start;
 pub(crate) mod submit;
 mod watch;
 
@@ -15,12 +16,12 @@ use agent_images::Images;
 use api::{
     calls,
     documents::{
-        change::{Submitted, SubmittedAll},
+        change::{StartedAll, Submitted, SubmittedAll},
         job::JobDetails,
     },
 };
 use ledger::Command;
-use model::error::Refusal;
+use model::{error::Refusal, ids::JobKey};
 
 use self::{forecast::Question, submit::NewJobs};
 use crate::request::{
@@ -217,6 +218,28 @@ impl ChangeHandler for calls::Stop {
             &lifecycle::describe_action("stopped", self.index),
         )
         .await
+    }
+}
+
+impl ChangeHandler for calls::Start {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        match self.index {
+            Some(index) => start::task(cx, cx.key(&self.job), index).await,
+            None => start::job(cx, cx.key(&self.job)).await,
+        }
+    }
+}
+
+impl ChangeHandler for calls::StartAll {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        let owner = context::owner_of(&cx.stamp, self.owner.as_ref())?;
+        let keys: Vec<JobKey> =
+            self.names.iter().map(|name| JobKey { owner: owner.clone(), name: name.clone() }).collect();
+        Ok(StartedAll { items: start::jobs(cx, &keys).await? })
     }
 }
 

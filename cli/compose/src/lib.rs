@@ -29,7 +29,7 @@ use serde_json::Value;
 
 pub use self::{
     message::{Message, Place, Source},
-    stack::convert,
+    stack::{convert, stack_name},
 };
 
 /// The client's files. Paths are as the user wrote them: relative to the working directory, or absolute.

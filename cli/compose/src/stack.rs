@@ -17,6 +17,8 @@ use crate::{
 
 /// The maximum length of a job's name.
 const MAX_NAME: usize = 63;
+/// Precedes a stack's name that would otherwise begin with a digit.
+const NUMERIC_NAME_PREFIX: &str = "app-";
 
 /// Converts Compose files into a stack of jobs.
 ///
@@ -73,6 +75,23 @@ pub fn convert(input: &Input, disk: &dyn Disk, facts: &Facts) -> Result<Stack, V
     })
 }
 
+/// Returns the name of the stack that Compose files describe, without reading what their services refer to.
+///
+/// # Errors
+/// Fails if the files cannot be loaded.
+pub fn stack_name(input: &Input, disk: &dyn Disk) -> Result<String, Vec<Message>> {
+    let (_, variables) = load(input, disk).map_err(|error| vec![error])?;
+    let mut name = stack_label(variables.values.get(PROJECT_NAME));
+    if name.starts_with(|c: char| c.is_ascii_digit()) {
+        name.insert_str(0, NUMERIC_NAME_PREFIX);
+    }
+    Ok(name)
+}
+
+fn stack_label(project_name: Option<&String>) -> String {
+    project_name.map(|name| label(name)).unwrap_or_default()
+}
+
 /// Sorts messages by location and removes duplicates, which arise when several services get a key from the
 /// same YAML anchor.
 fn sorted(mut messages: Vec<Message>) -> Vec<Message> {
@@ -97,7 +116,7 @@ fn active_services<'a>(input: &Input, project: &mut Project<'a>) -> Result<Vec<(
         }
     }
     if project.name.starts_with(|c: char| c.is_ascii_digit()) {
-        project.name.insert_str(0, "app-");
+        project.name.insert_str(0, NUMERIC_NAME_PREFIX);
         let text = format!("the stack is named {}, because a name must begin with a letter", project.name);
         project.note(&top.get("name").unwrap_or(top).at, text);
     }

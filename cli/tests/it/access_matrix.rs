@@ -55,6 +55,8 @@ const CALLS: &str = r#"
 {"jobs": {"control_update": {JOB, "verb": "promote"}}}
 {"jobs": {"control_update": {JOB, "verb": "abort"}}}
 {"jobs": {"control_update": {JOB, "verb": {"rollback": {}}}}}
+{"jobs": {"start": {JOB}}}
+{"jobs": {"start_all": {"owner": "ann", "names": ["none"]}}}
 {"jobs": {"stop": {JOB}}}
 {"jobs": {"trigger": {JOB}}}
 {"jobs": {"delete_job": {JOB}}}
@@ -295,7 +297,7 @@ const ENTER_DIRECTLY: &str =
 /// Calls that propose a command, for which the ledger checks the job's rights.
 const ENTER_BY_COMMAND: &str =
     "Run RunAll Stop Restart Scale DeleteJob Trigger ControlUpdate SetSecret RemoveSecret
-    ForgetVolumes StartEmpty RenameVolumes";
+    ForgetVolumes StartEmpty RenameVolumes Start StartAll";
 /// Calls that are no way into a job. An image name is private to its user, and a job keeps the digest that it was
 /// submitted with.
 const STAY_OUTSIDE: &str = "ListUsers ListQuotas CreateHttpKey EndHttpKeys ListAlerts SetAlerts RemoveRule ListBackups

@@ -196,7 +196,7 @@ fn an_invalid_file_is_not_sent() {
 
 #[test]
 fn stop_restart_and_scale_report_what_they_do() {
-    let fake = FakeAgent::new(|_, call| {
+    let fake = FakeAgent::without_stacks(|_, call| {
         vec![
             item(
                 json!({"changed": !matches!(call, Call::Jobs(JobsCall::Stop(calls::Stop { index: None, .. })))}),
@@ -279,4 +279,23 @@ fn an_image_that_is_interrupted_prints_one_document() {
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGINT).unwrap();
     let done = Finished::of(child.wait_with_output().unwrap());
     assert_eq!((done.code, &done.json()["log"][1]["text"]), (Some(130), &json!("two\n")), "{done:?}");
+}
+
+#[test]
+fn rolling_back_a_stack_spares_the_jobs_that_its_last_deployment_did_not_change() {
+    let fake = FakeAgent::new(|_, call| {
+        let job = |name: &str| json!({"name": name, "owner": "root", "labels": {"stack": "shop"}});
+        let document = match call {
+            Call::Jobs(JobsCall::ListJobs(_)) => json!({"items": [job("db"), job("web")]}),
+            Call::Jobs(JobsCall::ShowJob(_)) => json!({"version": 2}),
+            Call::Jobs(JobsCall::ListVersions(call)) => {
+                let day = if call.job.name == "web" { 3 } else { 2 };
+                let time = format!("2026-01-0{day}T00:00:00.000Z");
+                json!({"items": [{"version": 2, "time": time}, {"version": 1, "passed": true}]})
+            }
+            _ => json!({"changed": true, "version": 1}),
+        };
+        vec![item(document), end()]
+    });
+    assert_eq!(fake.covey(&["rollback", "shop"]).out, "web is rolling back to v1\n");
 }

@@ -121,6 +121,8 @@ fn about_tasks() -> Vec<Call> {
         Call::from(calls::Restart { job: name(), index: Some(0) }),
         Call::from(calls::DeleteJob { job: name() }),
         Call::from(calls::Trigger { job: name() }),
+        Call::from(calls::Start { job: name(), index: None }),
+        Call::from(calls::StartAll { names: vec!["web".into()], owner: None }),
         Call::from(calls::Scale { job: name(), count: 3, read: None }),
         Call::from(calls::Watch { job: name() }),
         Call::from(calls::ListEndpoints { job: Some(name()), follow: true }),

@@ -12,15 +12,17 @@ use super::{
 use crate::{
     JobDocument, JobName, JobVerb, ReadVersion, WhatIfCall,
     access::{Audited, Need, Verb},
-    bounds::{Bounded, Checked, MAX_JOBS, MAX_NAME, MAX_ORIGIN_ARGUMENTS, check_limit, items},
+    bounds::{Bounded, Checked, MAX_JOBS, MAX_NAME, MAX_ORIGIN_ARGUMENTS, Texts, check_limit, items},
     documents::{
         List,
-        change::{Changed, Submitted, SubmittedAll},
+        change::{Changed, StartedAll, Submitted, SubmittedAll},
         diff::Diff,
         job::{HistoryItem, JobDetails, JobSummary},
     },
     observe::summary::{FoundJobs, JobFilter, JobOverview},
 };
+
+const JOB_NAMES: Texts = Texts { count: MAX_JOBS, bytes: MAX_NAME };
 
 const RESUME: Verb = Verb::new("resume", Need::Change, Audited::AtEnd);
 const PROMOTE: Verb = Verb::new("promote", Need::Change, Audited::AtEnd);
@@ -165,6 +167,29 @@ calls! {
         action: |call, action| action.on(&call.job, call.index),
         events: ["stopped"],
         dry_run: |call| WhatIfCall::Job { job: call.job.clone(), verb: JobVerb::Stop { index: call.index } },
+    }
+
+    /// Starts a stopped job from its stored definition, or a task that was stopped by its index.
+    pub struct Start {
+        job: JobName,
+        index: Option<u32>,
+    } -> Changed {
+        route: Change,
+        verb: Verb::new("start", Need::Change, Audited::AtEnd),
+        action: |call, action| action.on(&call.job, call.index),
+        events: ["start_requested"],
+    }
+
+    /// Starts several stopped jobs atomically. Jobs that are not stopped stay as they are.
+    pub struct StartAll {
+        names: Vec<String> [JOB_NAMES],
+        /// Defaults to the caller.
+        owner: Option<String> [MAX_NAME],
+    } -> StartedAll {
+        route: Change,
+        verb: Start::VERB,
+        action: |call, action| action.on_each(&call.owner, &call.names),
+        events: ["start_requested"],
     }
 
     /// Restarts all tasks of a job, or one of them.

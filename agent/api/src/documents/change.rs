@@ -55,6 +55,14 @@ pub struct Changed {
     pub changed: bool,
 }
 
+/// The result of starting several jobs.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct StartedAll {
+    /// One item for each job, in the order of the request.
+    pub items: Vec<Changed>,
+}
+
 /// The output of `covey stop --here`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

@@ -7,7 +7,7 @@ use ledger::{Answer, Command, Entry, Ledger, Submission};
 use model::{
     error::Refusal,
     ids::JobKey,
-    job::{document::difference, update::Stage},
+    job::{document::effective_difference, update::Stage},
 };
 use placement::{
     forecast::Forecast,
@@ -70,7 +70,8 @@ fn preview_job(cell: &Forecast, ledger: &Ledger, job: &JobKey) -> Result<JobDiff
         owner: job.owner.clone(),
         from: before.map(|before| before.version.number),
         to: Some(record.version.number),
-        changed: before.map_or(String::new(), |before| difference(&before.document, &record.document)),
+        changed: before
+            .map_or(String::new(), |before| effective_difference(&before.document, &record.document)),
         stages,
         tasks: preview(&next, &cell.view, job),
     })

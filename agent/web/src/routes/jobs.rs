@@ -116,6 +116,15 @@ pub(super) fn changes() -> Vec<Route> {
         route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/restart", "Restarts a task", () -> Changed,
             |c| calls::Restart { job: c.job()?, index: Some(c.path("index")?) })
         .with_whatif(),
+        route!(POST "/v1/jobs/{owner}/{name}/start", "Starts a stopped job", () -> Changed,
+            |c| calls::Start { job: c.job()?, index: None }),
+        route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/start", "Starts a stopped task", () -> Changed,
+            |c| calls::Start { job: c.job()?, index: Some(c.path("index")?) }),
+        route!(POST "/v1/jobs/start", "Starts several stopped jobs in the order of their dependencies", (
+            names: Vec<String>,
+            /// Defaults to the caller.
+            owner: Option<String>,
+        ) -> api::documents::change::StartedAll, |_| calls::StartAll { names, owner }),
         route!(POST "/v1/jobs/{owner}/{name}/stop-here", "Stops a job's tasks on this node, without the placer", (
             /// Stops only the task with this index.
             index: Option<u32>,

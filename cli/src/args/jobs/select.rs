@@ -1,36 +1,30 @@
-//! The arguments of verbs that take one job or a selector.
+//! The arguments of stop, start, restart, scale and rm.
 
-use std::fmt;
-
-use api::{JobName, selector::Selector};
+use api::selector::Selector;
 use clap::Args;
 
-use crate::{args::number, values::names::Target};
+use super::{
+    targets::{Targets, required},
+    wait_options::WaitOptions,
+};
+use crate::args::number;
 
-#[derive(Debug, Args)]
-#[group(required = true, multiple = false)]
-pub(crate) struct Targets {
-    /// The job, or the task
-    #[arg(value_name = "JOB[/INDEX]")]
-    pub(crate) target: Option<Target>,
-    /// All your jobs with these labels: team=shop,tier!=db. With owner=NAME those of that owner
-    #[arg(short = 'l', long, value_name = "SELECTOR")]
-    pub(crate) selector: Option<Selector>,
-}
-
-/// Stop a job, or one of its tasks
+/// Stop jobs, tasks or stacks
 ///
 /// Each task gets SIGTERM, and SIGKILL after its grace period. A task that was stopped by its index stays stopped until
-/// it is restarted or its job changes. The command returns when the cell has committed the stop; tasks may still be
+/// it is started or its job changes. The command returns when the cell has committed the stop; tasks may still be
 /// stopping.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey stop web\n  covey stop web/2\n  covey stop -l team=shop")]
+#[command(mut_arg("names", required))]
 pub(crate) struct Stop {
     #[command(flatten)]
     pub(crate) targets: Targets,
+    #[command(flatten)]
+    pub(crate) wait: WaitOptions,
     /// Stop only the copies on this node, even while it is cut off. The job is unchanged, so a placer
     /// restarts them
-    #[arg(long, conflicts_with = "selector")]
+    #[arg(long, conflicts_with_all = ["selector", "wait"])]
     pub(crate) here: bool,
 }
 
@@ -41,18 +35,28 @@ impl Stop {
     }
 }
 
-/// Remove a job that has ended
+/// Remove jobs or stacks
+///
+/// The jobs of a stack or a file are stopped first, and removed once their containers have exited. A job that you name or
+/// select with -l is removed only if it has ended, unless you add --force. A stack also loses the secrets that its file set.
 ///
 /// The cell forgets the job and its versions. The logs and files of its tasks are deleted later, like
 /// those of any ended task. Its volumes are kept unless you add --volumes.
 #[derive(Debug, Args)]
-#[command(after_help = "Example: covey rm etl")]
-#[command(mut_arg("target", only_job))]
+#[command(
+    after_help = "Examples:\n  covey rm etl\n  covey rm --force web\n  covey rm compose.yaml --volumes"
+)]
+#[command(mut_arg("names", required))]
 pub(crate) struct Rm {
     #[command(flatten)]
     pub(crate) targets: Targets,
     #[command(flatten)]
     pub(crate) data: WithVolumes,
+    /// Stop jobs that are still active
+    #[arg(long, short)]
+    pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) wait: WaitOptions,
 }
 
 impl Rm {
@@ -62,14 +66,17 @@ impl Rm {
     }
 }
 
-/// Restart the tasks of a job, or one of them
+/// Restart jobs, tasks or stacks
 ///
 /// Each task is stopped as by `covey stop`, and started again on the same node with the same image and settings.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey restart web\n  covey restart web/2")]
+#[command(mut_arg("names", required))]
 pub(crate) struct Restart {
     #[command(flatten)]
     pub(crate) targets: Targets,
+    #[command(flatten)]
+    pub(crate) wait: WaitOptions,
 }
 
 impl Restart {
@@ -79,12 +86,18 @@ impl Restart {
     }
 }
 
-/// Start a stopped job or task again
+/// Start stopped jobs, tasks or stacks
+///
+/// You need no file: a job starts with the definition, count, images and volumes that it had. Jobs wait for the jobs that
+/// they depend on. Rights and quota are checked as for `covey run`, and the job's versions begin again at v1.
 #[derive(Debug, Args)]
 #[command(after_help = "Example: covey start web")]
+#[command(mut_arg("names", required))]
 pub(crate) struct Start {
     #[command(flatten)]
     pub(crate) targets: Targets,
+    #[command(flatten)]
+    pub(crate) wait: WaitOptions,
 }
 
 impl Start {
@@ -98,20 +111,33 @@ impl Start {
 ///
 /// This sets `count` in the job's document. A later `covey run` of a file that has a `count` sets it again.
 #[derive(Debug, Args)]
-#[command(after_help = "Example: covey scale web 5")]
+#[command(after_help = "Examples:\n  covey scale web 5\n  covey scale -l tier=front 2")]
+#[command(override_usage = "covey scale [OPTIONS] [NAME]... <N>")]
 pub(crate) struct Scale {
-    /// NAME or OWNER/NAME
-    #[arg(value_name = "JOB", value_parser = crate::values::names::parse_job)]
-    pub(crate) job: JobName,
-    /// Number of tasks
-    #[arg(value_name = "N", value_parser = number::<u32>, allow_negative_numbers = true)]
-    pub(crate) count: u32,
+    /// Jobs, stacks or files, followed by the number of tasks
+    #[arg(value_name = "NAME", required = true, allow_negative_numbers = true)]
+    words: Vec<String>,
+    /// The jobs with these labels: team=shop,tier!=db. With owner=NAME those of that owner
+    #[arg(short = 'l', long, value_name = "SELECTOR")]
+    pub(crate) selector: Option<Selector>,
+    #[command(flatten)]
+    pub(crate) wait: WaitOptions,
 }
 
 impl Scale {
+    /// Returns the targets and the count.
+    pub(crate) fn split(&self) -> Result<(Targets, u32), String> {
+        let (count, names) = self.words.split_last().ok_or("the number of tasks is missing")?;
+        let count: u32 = number(count).map_err(|why| format!("the last argument, `{count}`, {why}"))?;
+        Ok((Targets::of_jobs(names, self.selector.as_ref())?, count))
+    }
+
     /// Completes "cannot …" in error messages.
     pub(crate) fn action(&self) -> String {
-        format!("scale {}", self.job)
+        match self.split() {
+            Ok((targets, _)) if !targets.is_empty() => format!("scale {targets}"),
+            _ => "scale jobs".to_owned(),
+        }
     }
 }
 
@@ -124,17 +150,4 @@ pub(crate) struct WithVolumes {
     /// Do not ask for confirmation
     #[arg(long, short, requires = "volumes")]
     pub(crate) yes: bool,
-}
-
-/// Restricts the target to a job, for verbs that do not accept a task.
-fn only_job(arg: clap::Arg) -> clap::Arg {
-    let parse = |text: &str| crate::values::names::parse_job(text).map(|job| Target { job, index: None });
-    arg.value_name("JOB").help("NAME or OWNER/NAME").value_parser(parse)
-}
-
-impl fmt::Display for Targets {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.target.iter().try_for_each(|target| target.fmt(f))?;
-        self.selector.iter().try_for_each(|selector| write!(f, "the jobs with {selector}"))
-    }
 }

@@ -28,6 +28,24 @@ pub(crate) fn required(names: clap::Arg) -> clap::Arg {
 }
 
 impl Targets {
+    /// Parses the names for a verb that acts on whole jobs, and has other positional arguments too.
+    pub(crate) fn of_jobs(words: &[String], selector: Option<&Selector>) -> Result<Targets, String> {
+        let names = words.iter().map(|word| word.parse()).collect::<Result<Vec<Name>, String>>()?;
+        let targets = Targets { names, selector: selector.cloned() };
+        targets.check_whole_jobs()?;
+        Ok(targets)
+    }
+
+    /// Rejects tasks, for a verb that would otherwise affect more than the user has named.
+    pub(crate) fn check_whole_jobs(&self) -> Result<(), String> {
+        for name in &self.names {
+            if let Name::Job(Target { job, index: Some(_) }) = name {
+                return Err(format!("{name} is a task, and this command acts on whole jobs, such as {job}"));
+            }
+        }
+        Ok(())
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.names.is_empty() && self.selector.is_none()
     }

@@ -1,10 +1,14 @@
 //! The arguments of the verbs for updates.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use api::JobName;
+use api::{JobName, selector::Selector};
 use clap::Args;
 
+use super::{
+    targets::{Name, Targets},
+    wait_options::WaitOptions,
+};
 use crate::{args::number, jobfile::DocumentOverride, values::times::DurationArg};
 
 #[derive(Debug, Args)]
@@ -14,25 +18,40 @@ pub(crate) struct OfJob {
     pub(crate) job: JobName,
 }
 
-/// Roll a job back to an earlier version
+/// Roll back a job, or the last deployment of a stack
 ///
 /// While an update is in progress, this is the same as `covey abort`. Otherwise all tasks get the previous
 /// version, or the one that you give, without stages. `covey history` lists the versions.
+///
+/// In a stack, only the jobs that got a new version in the last deployment are rolled back.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey rollback web\n  covey rollback web 4")]
+#[command(override_usage = "covey rollback [OPTIONS] [NAME]... [VERSION]")]
 pub(crate) struct Rollback {
-    /// NAME or OWNER/NAME
-    #[arg(value_name = "JOB", value_parser = crate::values::names::parse_job)]
-    pub(crate) job: JobName,
-    /// Version number [default: the version that ran previously]
-    #[arg(value_name = "VERSION", value_parser = version)]
-    pub(crate) version: Option<u64>,
+    /// Jobs, stacks or files. A version may follow one job [default: the one that ran previously]
+    #[arg(value_name = "NAME", required_unless_present = "selector")]
+    words: Vec<String>,
+    /// The jobs with these labels: team=shop,tier!=db. With owner=NAME those of that owner
+    #[arg(short = 'l', long, value_name = "SELECTOR")]
+    pub(crate) selector: Option<Selector>,
+    #[command(flatten)]
+    pub(crate) wait: WaitOptions,
 }
 
 impl Rollback {
+    /// Returns the targets and the version. A single word is a name, because a job can be named `v2`.
+    pub(crate) fn split(&self) -> Result<(Targets, Option<u64>), String> {
+        let to = self.words.last().filter(|_| self.words.len() > 1).and_then(|word| version(word).ok());
+        let names = &self.words[..self.words.len() - usize::from(to.is_some())];
+        Ok((Targets::of_jobs(names, self.selector.as_ref())?, to))
+    }
+
     /// Completes "cannot …" in error messages.
     pub(crate) fn action(&self) -> String {
-        format!("roll back {}", self.job)
+        match self.split() {
+            Ok((targets, _)) if !targets.is_empty() => format!("roll back {targets}"),
+            _ => "roll back jobs".to_owned(),
+        }
     }
 }
 
@@ -46,12 +65,18 @@ fn version(text: &str) -> Result<u64, &'static str> {
 /// "in place" means that the task gets new limits and keeps running, "restart" that it restarts on its node,
 /// and "move" that its node has no room for the new version. The placer computes this as it would for `run`,
 /// and lists the lower-priority tasks that it would evict.
+///
+/// Names and -l limit the preview of a file to those jobs. Without a file, they show what --set would change, or else what
+/// each job's current version has changed.
 #[derive(Debug, Args)]
 #[command(after_help = "Example: covey diff web.toml")]
 pub(crate) struct Diff {
-    /// Job files or configurations; - for standard input
-    #[arg(value_name = "FILE", required = true)]
-    pub(crate) files: Vec<String>,
+    /// Files, jobs or stacks; - for standard input
+    #[arg(value_name = "FILE|NAME", required_unless_present = "selector")]
+    words: Vec<String>,
+    /// The jobs with these labels: team=shop,tier!=db. With owner=NAME those of that owner
+    #[arg(short = 'l', long, value_name = "SELECTOR")]
+    pub(crate) selector: Option<Selector>,
     /// Override a value, for example task.memory=64MiB; may be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) set: Vec<DocumentOverride>,
@@ -64,6 +89,15 @@ pub(crate) struct Diff {
 }
 
 impl Diff {
+    /// Returns the files and the other targets. A job file can have any name here, as for `covey run`.
+    pub(crate) fn split(&self) -> Result<(Vec<String>, Targets), String> {
+        let is_file = |word: &String| {
+            Path::new(word).is_file() || matches!(word.parse::<Name>(), Ok(Name::File(_)) | Err(_))
+        };
+        let (files, names): (Vec<String>, Vec<String>) = self.words.iter().cloned().partition(is_file);
+        Ok((files, Targets::of_jobs(&names, self.selector.as_ref())?))
+    }
+
     /// Completes "cannot …" in error messages.
     pub(crate) fn action(&self) -> String {
         "show what would change".into()
@@ -83,13 +117,14 @@ impl Diff {
     after_help = "Examples:\n  covey set web task.memory.max=4GiB\n  covey set web task.image=app:2 --wait\n  covey set \
     web 'require=[\"disk=ssd\"]' --dry-run"
 )]
+#[command(override_usage = "covey set [OPTIONS] [NAME]... <KEY=VALUE>...")]
 pub(crate) struct Set {
-    /// NAME or OWNER/NAME
-    #[arg(value_name = "JOB", value_parser = crate::values::names::parse_job)]
-    pub(crate) job: JobName,
-    /// New values, for example task.memory=1GiB
-    #[arg(value_name = "KEY=VALUE", required = true, value_parser = DocumentOverride::positional)]
-    pub(crate) values: Vec<DocumentOverride>,
+    /// Jobs, stacks or files, followed by new values such as task.memory=1GiB
+    #[arg(value_name = "NAME", required = true)]
+    words: Vec<String>,
+    /// The jobs with these labels: team=shop,tier!=db. With owner=NAME those of that owner
+    #[arg(short = 'l', long, value_name = "SELECTOR")]
+    pub(crate) selector: Option<Selector>,
     /// Allow a version that was rolled back, or a job that has ended
     #[arg(long)]
     pub(crate) again: bool,
@@ -99,18 +134,29 @@ pub(crate) struct Set {
     /// Only show what would change, as `covey diff` does
     #[arg(long, conflicts_with_all = ["wait", "again"])]
     pub(crate) dry_run: bool,
-    /// Wait until the job is settled, and show its progress
-    #[arg(long)]
-    pub(crate) wait: bool,
-    /// Maximum time to wait, for example 30s or 2m [default: no limit]
-    #[arg(long, value_name = "DURATION", requires = "wait")]
-    pub(crate) timeout: Option<DurationArg>,
+    #[command(flatten)]
+    pub(crate) wait: WaitOptions,
 }
 
 impl Set {
+    /// Returns the targets and the new values.
+    pub(crate) fn split(&self) -> Result<(Targets, Vec<DocumentOverride>), String> {
+        let first_value = self.words.iter().position(|word| word.contains('='));
+        let first_value = first_value.ok_or("give a value as KEY=VALUE, for example task.memory=1GiB")?;
+        let (names, words) = self.words.split_at(first_value);
+        let mut values = Vec::new();
+        for word in words {
+            values.push(DocumentOverride::positional(word).map_err(|why| format!("`{word}`: {why}"))?);
+        }
+        Ok((Targets::of_jobs(names, self.selector.as_ref())?, values))
+    }
+
     /// Completes "cannot …" in error messages.
     pub(crate) fn action(&self) -> String {
-        format!("change {}", self.job)
+        match self.split() {
+            Ok((targets, _)) if !targets.is_empty() => format!("change {targets}"),
+            _ => "change jobs".to_owned(),
+        }
     }
 }
 

@@ -2,9 +2,13 @@
 
 use std::{path::PathBuf, str::FromStr};
 
+use api::selector::Selector;
 use clap::Args;
 
-use crate::values::names::{Target, TaskName};
+use crate::{
+    args::jobs::targets::Targets,
+    values::names::{Target, TaskName},
+};
 
 /// Run a command in a running task
 ///
@@ -34,18 +38,38 @@ pub(crate) struct Exec {
     /// Environment variable, in addition to the task's; may be repeated
     #[arg(short, long, value_name = "NAME=VALUE", value_parser = parse_variable)]
     pub(crate) env: Vec<(String, String)>,
-    /// The task, or a job's first running task
-    #[arg(value_name = "JOB[/INDEX]")]
-    pub(crate) target: Target,
+    /// Run the command in each of several jobs in turn, without input, until it fails
+    #[arg(long, conflicts_with = "tty")]
+    pub(crate) each: bool,
+    /// The jobs with these labels: team=shop,tier!=db. With owner=NAME those of that owner
+    #[arg(short = 'l', long, value_name = "SELECTOR")]
+    pub(crate) selector: Option<Selector>,
+    /// A task, job, stack or file; a job means its first running task. Left out with -l
+    #[arg(value_name = "NAME")]
+    target: String,
     /// The command and its arguments
-    #[arg(value_name = "CMD", required = true, trailing_var_arg = true)]
-    pub(crate) command: Vec<String>,
+    #[arg(value_name = "CMD", required_unless_present = "selector", trailing_var_arg = true)]
+    command: Vec<String>,
 }
 
 impl Exec {
+    /// Returns the targets and the command. With a selector, the first word already belongs to the command.
+    pub(crate) fn split(&self) -> Result<(Targets, Vec<String>), String> {
+        let mut targets = Targets { names: Vec::new(), selector: self.selector.clone() };
+        let mut command = self.command.clone();
+        match self.selector {
+            Some(_) => command.insert(0, self.target.clone()),
+            None => targets.names.push(self.target.parse()?),
+        }
+        Ok((targets, command))
+    }
+
     /// Completes "cannot …" in error messages.
     pub(crate) fn action(&self) -> String {
-        format!("run a command in {}", self.target)
+        match self.split() {
+            Ok((targets, _)) => format!("run a command in {targets}"),
+            Err(_) => "run a command".to_owned(),
+        }
     }
 }
 

@@ -1,64 +1,124 @@
-//! `covey set`: reads a job's document from the cell, changes single values, and submits it by compare-and-set.
+//! `covey set`: reads the documents of jobs from the cell, changes single values, and submits them by compare-and-set.
+
+use std::time::{Duration, Instant};
 
 use api::{
     calls,
-    documents::{change::Submitted, job::JobDetails},
+    documents::{change::Submitted, diff::Diff, job::JobDetails},
 };
 use model::{error::ErrorCode, job::Job};
+use serde_json::json;
 
 use super::{
+    change::Outcomes,
+    goal::Goal,
     run::{print_notes, report},
+    targets::{Resolved, resolve},
     wait,
 };
 use crate::{
-    args, document,
+    args::jobs::{update::Set, wait_options::WaitOptions},
+    document,
     failure::Failure,
     jobfile::{self, DocumentOverride, JobFile},
     output,
     session::Session,
+    values::{names::Target, times::DurationArg},
 };
 
-pub(crate) async fn set(args: args::jobs::update::Set, session: &Session) -> Result<(), Failure> {
-    let name = args.job.to_string();
+/// A valid change of one job that has not been submitted yet.
+struct Edit {
+    target: Target,
+    job: Job,
+    call: calls::Run,
+}
+
+pub(crate) async fn set(args: Set, session: &Session) -> Result<(), Failure> {
+    let (targets, values) = args.split().map_err(Failure::Arguments)?;
+    let mut resolved = resolve(&targets, session).await?;
+    resolved.narrow("is active", |item| args.again || !item.has_ended())?;
+    if args.dry_run {
+        return preview(&resolved, &values, session).await;
+    }
+    let mut edits = Vec::new();
+    for target in resolved.targets() {
+        edits.push(edit(target, &values, args.again, session).await?);
+    }
+    let mut outcomes = Outcomes::new(&resolved, session);
+    let mut awaited = Vec::new();
+    for Edit { target, job, call } in edits {
+        let response = session.ask(calls::Run { force: args.force, ..call }).await;
+        let submitted: Submitted = match &response {
+            Ok(done) => document::read(done)?,
+            Err(_) => Submitted::default(),
+        };
+        print_notes(&submitted.notes);
+        outcomes.add(&target, response, |done: &Submitted| report(&target.to_string(), done))?;
+        awaited.push(wait::Target::of(&job, target.job, submitted.version));
+    }
+    if !args.wait.wait || !outcomes.all_accepted() {
+        return outcomes.finish(Goal::Ready, args.wait).await;
+    }
+    // Wait for the submitted versions, so that an automatic rollback counts as a failure.
+    if resolved.single().is_some() {
+        return wait::until_settled(awaited, args.wait.timeout, session).await;
+    }
+    let began = Instant::now();
+    for target in awaited {
+        let elapsed = Duration::from_secs(began.elapsed().as_secs());
+        let timeout = args.wait.timeout.map(|timeout| DurationArg(timeout.0.saturating_sub(elapsed)));
+        wait::settle(target, timeout, session).await?;
+    }
+    outcomes.finish(Goal::Ready, WaitOptions::default()).await
+}
+
+/// Prints what setting these values would change.
+pub(super) async fn preview(
+    resolved: &Resolved,
+    values: &[DocumentOverride],
+    session: &Session,
+) -> Result<(), Failure> {
+    let mut all = Diff::default();
+    for target in resolved.targets() {
+        let calls::Run { document, owner, keep_images, .. } =
+            edit(target, values, false, session).await?.call;
+        let call = calls::DiffJobs { documents: vec![document], owner, keep_images };
+        if resolved.single().is_some() {
+            return session.show(call, output::diff).await;
+        }
+        all.jobs.extend(session.read(call).await?.jobs);
+    }
+    session.out.print(&json!(all), output::diff)
+}
+
+async fn edit(
+    target: &Target,
+    values: &[DocumentOverride],
+    again: bool,
+    session: &Session,
+) -> Result<Edit, Failure> {
+    let name = target.job.to_string();
     // The response includes the values of environment variables. They are hidden only when printed.
-    let there: JobDetails = session.read(calls::ShowJob { job: args.job.clone() }).await?;
-    there.check_settable(&name, output::current_user(), args.again)?;
+    let there: JobDetails = session.read(calls::ShowJob { job: target.job.clone() }).await?;
+    there.check_settable(&name, output::current_user(), again)?;
     let old = Job::from_document(&there.document).ok();
-    let JobFile { document, job } = jobfile::from_document(there.document, &name, &args.values)?;
-    if job.name != args.job.name {
+    let JobFile { document, job } = jobfile::from_document(there.document, &name, values)?;
+    if job.name != target.job.name {
         let hint = "run a file with the new name, and stop this job";
         return Err(Failure::new(ErrorCode::Invalid, "the name of a job cannot change", Some(hint)));
     }
     // Keep the pinned digests where possible, because a tag may now point to a different image.
-    let keep_images = !args.values.iter().any(DocumentOverride::is_image)
+    let keep_images = !values.iter().any(DocumentOverride::is_image)
         && old.is_some_and(|old| job.images().is_subset(&old.images()));
-    let owner = args.job.owner.clone();
-    if args.dry_run {
-        let call = calls::DiffJobs { documents: vec![document.into()], owner, keep_images };
-        return session.show(call, output::diff).await;
-    }
-    let read = there.read;
-    let again = args.again;
-    let force = args.force;
     let call = calls::Run {
         document: document.into(),
-        owner,
+        owner: target.job.owner.clone(),
         create: false,
-        read,
+        read: there.read,
         keep_images,
         keep_origin: true,
         again,
-        force,
+        force: false,
     };
-    let done = session.ask(call).await?;
-    let submitted = document::read::<Submitted>(&done)?;
-    print_notes(&submitted.notes);
-    if !(args.wait && session.out.is_json()) {
-        session.out.print(&done, |done| report(&name, done))?;
-    }
-    if args.wait {
-        let target = wait::Target::of(&job, args.job, submitted.version);
-        wait::until_settled([target], args.timeout, session).await?;
-    }
-    Ok(())
+    Ok(Edit { target: target.clone(), job, call })
 }

@@ -131,7 +131,7 @@ pub(crate) async fn stack(args: Stack, session: &Session) -> Result<(), Failure>
     let removal = match data.filter(|data| data.volumes) {
         Some(data) => {
             let jobs: Vec<JobName> = found.jobs.iter().map(|job| named(job)).collect();
-            Some(Removal::of_jobs(&jobs, Some(&stack), data.yes, session).await?)
+            Some(Removal::of_jobs(&jobs, std::slice::from_ref(&stack), data.yes, session).await?)
         }
         None => None,
     };
@@ -143,30 +143,7 @@ pub(crate) async fn stack(args: Stack, session: &Session) -> Result<(), Failure>
     let mut text =
         format!("the stack {stack} is {}: {jobs}", if changed { "stopping" } else { "already stopped" });
     if removes {
-        // Remove the secrets before the jobs, so that the command can be repeated after a failure.
-        let secrets = session.ask(calls::ListSecrets {}).await?;
-        let of_owner =
-            secrets["items"].as_array().into_iter().flatten().filter(|secret| secret["owner"] == owner);
-        let prefix = format!("{}.", stack.name);
-        for secret in of_owner {
-            let Some(name) = secret["name"].as_str().filter(|name| name.starts_with(&prefix)) else {
-                continue;
-            };
-            // The cell may have the only copy of a value that did not come from the file.
-            if secret["by_run"] != true {
-                let name = printable(name);
-                say!(
-                    "the secret {name} stays, because the stack's file has not set it; `covey secret rm {name}` deletes it"
-                );
-                continue;
-            }
-            match session.ask(calls::RemoveSecret { secret: named(name) }).await {
-                Err(Failure::Refused(why)) => {
-                    say!("the secret {} stays: {}", printable(name), printable(&why.message))
-                }
-                other => other.map(|_| say!("the secret {} is deleted", printable(name)))?,
-            }
-        }
+        remove_secrets(&stack, session).await?;
         let mut keeps_volumes = false;
         for job in &found.jobs {
             keeps_volumes |= session.read(calls::DeleteJob { job: named(job) }).await?.keeps_volumes;
@@ -182,14 +159,49 @@ pub(crate) async fn stack(args: Stack, session: &Session) -> Result<(), Failure>
     session.out.print_either(&document, &text)
 }
 
+/// Deletes the secrets that a stack's file has set. This comes before the removal of its jobs, so that the command can be
+/// repeated after a failure.
+pub(super) async fn remove_secrets(stack: &JobName, session: &Session) -> Result<(), Failure> {
+    let owner = stack.owner.as_deref().unwrap_or(current_user());
+    let secrets = session.ask(calls::ListSecrets {}).await?;
+    let of_owner =
+        secrets["items"].as_array().into_iter().flatten().filter(|secret| secret["owner"] == owner);
+    let prefix = format!("{}.", stack.name);
+    for secret in of_owner {
+        let Some(name) = secret["name"].as_str().filter(|name| name.starts_with(&prefix)) else {
+            continue;
+        };
+        // The cell may have the only copy of a value that did not come from the file.
+        if secret["by_run"] != true {
+            let name = printable(name);
+            say!(
+                "the secret {name} stays, because the stack's file has not set it; `covey secret rm {name}` deletes it"
+            );
+            continue;
+        }
+        match session
+            .ask(calls::RemoveSecret {
+                secret: JobName { owner: stack.owner.clone(), name: name.to_owned() },
+            })
+            .await
+        {
+            Err(Failure::Refused(why)) => {
+                say!("the secret {} stays: {}", printable(name), printable(&why.message))
+            }
+            other => other.map(|_| say!("the secret {} is deleted", printable(name)))?,
+        }
+    }
+    Ok(())
+}
+
 /// Handles a stack that has no jobs. Its volumes may have outlived them.
-async fn remove_leftover_volumes(
+pub(super) async fn remove_leftover_volumes(
     stack: &JobName,
     data: Option<WithVolumes>,
     session: &Session,
 ) -> Result<(), Failure> {
     let removal = match data.filter(|data| data.volumes) {
-        Some(data) => Removal::of_jobs(&[], Some(stack), data.yes, session).await?,
+        Some(data) => Removal::of_jobs(&[], std::slice::from_ref(stack), data.yes, session).await?,
         None => Removal::default(),
     };
     let removed = removal.carry_out(session).await?;

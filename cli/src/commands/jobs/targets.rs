@@ -40,6 +40,12 @@ pub(crate) struct Item {
     pub(crate) source: Source,
 }
 
+impl Item {
+    pub(crate) fn has_ended(&self) -> bool {
+        self.summary.as_ref().is_some_and(JobSummary::has_ended)
+    }
+}
+
 /// Which kind of argument has selected an item.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Source {
@@ -60,6 +66,16 @@ impl Resolved {
 
     pub(crate) fn targets(&self) -> impl Iterator<Item = &Target> {
         self.items.iter().map(|item| &item.target)
+    }
+
+    /// Drops the jobs of stacks, files and selectors to which a verb does not apply. A job that the user named stays,
+    /// so that the cell explains what is wrong. `condition` completes "none of these jobs …".
+    pub(crate) fn narrow(&mut self, condition: &str, applies: impl Fn(&Item) -> bool) -> Result<(), Failure> {
+        self.items.retain(|item| item.source == Source::Name || applies(item));
+        if self.items.is_empty() {
+            return Err(not_found(format!("none of these jobs {condition}")));
+        }
+        Ok(())
     }
 
     fn of_one(target: Target) -> Resolved {
@@ -140,8 +156,8 @@ impl Listing<'_> {
                 Name::File(path) => self.file(path, files)?,
             });
         }
-        let is_single = targets.selector.is_none()
-            && matches!(items.as_slice(), [Item { source: Source::Name, .. }]);
+        let is_single =
+            targets.selector.is_none() && matches!(items.as_slice(), [Item { source: Source::Name, .. }]);
         if !is_single {
             items.iter().try_for_each(check_exists)?;
         }
@@ -263,9 +279,13 @@ fn check_exists(item: &Item) -> Result<(), Failure> {
     };
     // The indexes of a system job can have gaps.
     let is_numbered = !job.kind.is(model::job::Kind::System) && !job.has_ended();
-    if is_numbered && item.target.index.is_some_and(|index| index >= job.count + job.stopped) {
+    if is_numbered && item.target.index.is_some_and(|index| index >= job.count) {
         let hint = format!("`covey show {}` lists its tasks", item.target.job);
-        return Err(Failure::new(ErrorCode::NotFound, format!("there is no task {}", item.target), Some(&hint)));
+        return Err(Failure::new(
+            ErrorCode::NotFound,
+            format!("there is no task {}", item.target),
+            Some(&hint),
+        ));
     }
     Ok(())
 }
@@ -273,3 +293,6 @@ fn check_exists(item: &Item) -> Result<(), Failure> {
 fn not_found(message: String) -> Failure {
     Failure::new(ErrorCode::NotFound, message, Some(LIST_HINT))
 }
+
+#[cfg(test)]
+mod tests;

@@ -2,21 +2,63 @@
 
 use std::time::SystemTime;
 
-use api::{JobName, calls, documents::change::Changed};
+use api::{
+    JobName, calls,
+    documents::{change::Changed, diff::JobDiff},
+};
 use ledger::UpdateVerb;
 use model::job::document::hide_env;
+use serde_json::json;
 
-use crate::{
-    args::jobs::update::{Diff, Rollback},
-    configuration,
-    failure::Failure,
-    output,
-    session::Session,
+pub(crate) use super::change::rollback;
+use super::{
+    set,
+    targets::{Resolved, resolve},
 };
+use crate::{args::jobs::update::Diff, configuration, document, failure::Failure, output, session::Session};
 
 pub(crate) async fn diff(args: Diff, session: &Session) -> Result<(), Failure> {
-    let jobs = configuration::read(&args.files, &args.allow_read, &args.set, session).await?;
-    session.out.print(&changes(&jobs, args.owner, session).await?, output::diff)
+    let (files, targets) = args.split().map_err(Failure::Arguments)?;
+    if files.is_empty() {
+        if args.owner.is_some() {
+            return Err(Failure::Arguments("--owner is only for files: write OWNER/NAME".to_owned()));
+        }
+        let mut resolved = resolve(&targets, session).await?;
+        if args.set.is_empty() {
+            return last_changes(&resolved, session).await;
+        }
+        resolved.narrow("is active", |item| !item.has_ended())?;
+        return set::preview(&resolved, &args.set, session).await;
+    }
+    let jobs = configuration::read(&files, &args.allow_read, &args.set, session).await?;
+    let response = changes(&jobs, args.owner, session).await?;
+    if targets.is_empty() {
+        return session.out.print(&response, output::diff);
+    }
+    let resolved = resolve(&targets, session).await?;
+    let keys: Vec<_> = resolved.targets().map(|target| target.job.key(output::current_user())).collect();
+    let mut diff: api::documents::diff::Diff = document::read(&response)?;
+    diff.jobs.retain(|job| keys.iter().any(|key| key.owner == job.owner && key.name == job.job));
+    if diff.jobs.is_empty() {
+        return Err(Failure::Arguments(format!("{} does not describe {targets}", files.join(", "))));
+    }
+    session.out.print(&json!(diff), output::diff)
+}
+
+/// Prints how the current version of each job differs from the version before it.
+async fn last_changes(resolved: &Resolved, session: &Session) -> Result<(), Failure> {
+    let mut jobs = Vec::new();
+    for target in resolved.targets() {
+        let job = session.read(calls::ShowJob { job: target.job.clone() }).await?.job;
+        let history = session.read(calls::ListVersions { job: target.job.clone() }).await?.items;
+        let mut versions = history.into_iter().skip_while(|item| item.version != job.version);
+        let changed = versions.next().map(|current| current.changed).unwrap_or_default();
+        let from = Some(versions.next().map_or(job.version, |earlier| earlier.version));
+        let to = Some(job.version);
+        jobs.push(JobDiff { job: job.name, owner: job.owner, from, to, changed, ..JobDiff::default() });
+    }
+    say!("note: without a file, this shows what the current version has changed");
+    session.out.print(&json!({"jobs": jobs}), output::diff)
 }
 
 /// Returns what submitting these jobs would change. Fails if the submission would be rejected.
@@ -27,10 +69,6 @@ pub(crate) async fn changes(
 ) -> Result<serde_json::Value, Failure> {
     let documents = jobs.iter().map(|job| job.file.document.clone().into()).collect();
     session.ask(calls::DiffJobs { documents, owner, keep_images: false }).await
-}
-
-pub(crate) async fn rollback(args: Rollback, session: &Session) -> Result<(), Failure> {
-    control(args.job, UpdateVerb::Rollback { to: args.version }, session).await
 }
 
 /// Pauses, resumes, promotes, aborts or rolls back a job's update, and prints the outcome.

@@ -90,14 +90,14 @@ async fn list(session: &Session) -> Result<Vec<Volumes>, Failure> {
 pub(crate) struct Removal(Vec<Volumes>);
 
 impl Removal {
-    /// Selects the volumes of `jobs` and of `stack`, and asks the user to confirm their deletion.
+    /// Selects the volumes of `jobs` and of `stacks`, and asks the user to confirm their deletion.
     ///
     /// # Errors
     /// Fails, without deleting anything, if a node with some of the volumes is unreachable or the user does
     /// not confirm.
     pub(crate) async fn of_jobs(
         jobs: &[JobName],
-        stack: Option<&JobName>,
+        stacks: &[JobName],
         yes: bool,
         session: &Session,
     ) -> Result<Removal, Failure> {
@@ -109,7 +109,7 @@ impl Removal {
                 is_owner(job) && job.name == item.volumes.job && base_name(&job.name) == job.name
             };
             jobs.iter().any(is_job)
-                || stack.is_some_and(|stack| is_owner(stack) && item.stack.as_ref() == Some(&stack.name))
+                || stacks.iter().any(|stack| is_owner(stack) && item.stack.as_ref() == Some(&stack.name))
         };
         let selected: Vec<Volumes> = list(session).await?.into_iter().filter(is_selected).collect();
         if let Some(item) = selected.iter().find(|item| is_out_of_reach(item)) {

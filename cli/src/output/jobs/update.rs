@@ -24,10 +24,11 @@ fn job_diff(job: &JobDiff) -> String {
     let name = full_name(&job.owner, &job.job, None);
     let changes = |task: &&TaskDiff| !task.change.is(TaskChange::None);
     let mut text = match (job.from, job.to) {
-        (Some(from), Some(to)) if from == to => match job.tasks.iter().any(|task| changes(&task)) {
-            true => format!("{name} stays at {}\n", version(from)),
-            false => format!("{name} {} is unchanged\n", version(from)),
-        },
+        // Tasks that are still pending or updating are not an effect of this file.
+        (Some(from), Some(to)) if from == to && job.changed.is_empty() => {
+            return format!("{name} {} is unchanged\n", version(from));
+        }
+        (Some(from), Some(to)) if from == to => format!("{name} stays at {}\n", version(from)),
         (Some(from), to) => format!("{name} {} → {}\n", version(from), version(to.unwrap_or_default())),
         (None, _) => format!("{name} would be created\n"),
     };

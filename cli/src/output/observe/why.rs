@@ -85,7 +85,7 @@ pub(crate) fn why_no_tasks(details: &JobDetails) -> String {
     let name = full_name(&job.owner, &job.name, None);
     match job.state.is(JobState::Stopped) {
         true => {
-            format!("{name} has no tasks: it was stopped; `covey run FILE` with its file starts it again\n")
+            format!("{name} has no tasks: it was stopped; `covey start {name}` starts it again\n")
         }
         false if details.schedule.is_some() => {
             let next = printable(job.reason.as_deref().unwrap_or_default());

@@ -31,3 +31,31 @@ fn verbs_act_on_the_selected_jobs_only() {
         assert_eq!(node.covey(&["stop", "-l", selector]).status.code(), Some(code));
     }
 }
+
+/// No node satisfies the jobs' constraint, so no container runs.
+#[testing::needs(root, tools)]
+#[test]
+fn a_stack_is_stopped_started_and_removed_by_its_name() {
+    let node = Node::start("cpu=2,memory=1GiB");
+    let file = node.dir.path().join("job.toml");
+    for (name, after) in [("db", ""), ("app", "after = ['db']")] {
+        let job =
+            format!("name = '{name}'\nstack = 'shop'\n{after}\nrequire = ['a=b']\ntask.image = 'hello:1'");
+        std::fs::write(&file, job).unwrap();
+        let run = node.covey(&["run", file.to_str().unwrap()]);
+        assert!(run.status.success(), "{run:?}");
+    }
+    let changed = |line: &str| {
+        let words: Vec<&str> = line.split(' ').chain(["--json"]).collect();
+        let list = node.json(&words);
+        list["items"].as_array().unwrap().iter().filter(|item| item["changed"] == true).count()
+    };
+    assert_eq!(changed("scale shop 2"), 2);
+    assert!(!node.covey(&["stop", "db", "nope"]).status.success());
+    assert_eq!(changed("stop shop"), 2);
+    assert_eq!(changed("start shop"), 2);
+    assert_eq!(changed("start shop"), 0);
+    assert_eq!(node.json(&["job", "db", "--json"])["count"], 2);
+    assert!(!node.covey(&["rm", "db"]).status.success());
+    assert_eq!(changed("rm shop --wait --timeout 60s"), 2);
+}

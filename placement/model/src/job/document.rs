@@ -52,7 +52,7 @@ pub use self::monitoring::{has_metrics, rules_in};
 pub use self::{
     arguments::MAX_ARGUMENT_BYTES,
     cost::{expands_when_parsed, memory_bytes},
-    difference::difference,
+    difference::{difference, effective_difference},
     hidden::hide_env,
 };
 

@@ -389,8 +389,8 @@ impl JobReason {
                 Refusal::conflict(format_args!("job {key} has not ended"), &hint)
             }
             Self::RestartOfStopped { key } => {
-                let hint = "`covey run FILE` starts it again";
-                Refusal::conflict(format_args!("job {key} is stopped"), hint)
+                let hint = format!("`covey start {key}` starts it again");
+                Refusal::conflict(format_args!("job {key} is stopped"), &hint)
             }
             Self::IndexSucceeded { key, index } => {
                 let hint = "`covey run FILE` runs the job again once it has ended";
@@ -410,8 +410,8 @@ impl JobReason {
                 Refusal::invalid(message).with_hint("`require` and `tolerate` select its nodes")
             }
             Self::ScaleOfStopped { key } => {
-                let hint = "`covey run FILE --count N` starts it again";
-                Refusal::conflict(format_args!("job {key} is stopped"), hint)
+                let hint = format!("`covey start {key}` starts it again");
+                Refusal::conflict(format_args!("job {key} is stopped"), &hint)
             }
             Self::OtherName { found, expected } => {
                 let message = format_args!("the document is for the job `{}`, not for `{}`", found, expected);

@@ -43,6 +43,8 @@ pub(crate) struct OwnerIndex {
     pub(crate) ended: SharedMap<Age, ()>,
     /// The ended jobs that have not shrunk to summaries, with the bytes that shrinking would save.
     pub(crate) complete: SharedMap<Age, u64>,
+    /// Those of `complete` that are kept for `covey start`.
+    pub(crate) startable: SharedMap<Age, u64>,
     /// The active jobs whose demand depends on other jobs or on the roster: schedules, scheduled runs and
     /// system jobs.
     pub(crate) dependent: SharedMap<JobKey, ()>,
@@ -109,6 +111,9 @@ impl OwnerIndex {
             if record.summary.is_none() {
                 let bytes = record.bytes() + record.index_bytes() - RECORD_BYTES;
                 set(&mut self.complete, age.clone(), bytes, sign);
+                if record.stays_startable() {
+                    set(&mut self.startable, age.clone(), bytes, sign);
+                }
             }
             return set(&mut self.ended, age, (), sign);
         }

@@ -50,6 +50,12 @@ fn hash(document: &CurrentDocument, images: &BTreeMap<String, String>) -> String
 }
 
 impl JobRecord {
+    /// Whether this is a stopped job whose definition does not expire. That holds for all but one-off batch work.
+    pub fn stays_startable(&self) -> bool {
+        let is_lasting = !self.is_batch() || self.schedule.is_some() || self.document.get("stack").is_some();
+        self.stopped && self.summary.is_none() && self.run.is_none() && is_lasting
+    }
+
     /// Whether the job has, or had, this document with these images.
     pub(crate) fn is_made_of(&self, document: &CurrentDocument, images: &BTreeMap<String, String>) -> bool {
         match &self.summary {
@@ -103,8 +109,18 @@ impl Ledger {
         let index = self.update_index().owner(owner);
         let key = |(_, name): &Age| JobKey { owner: owner.into(), name: name.clone() };
         let mut room = self.bounds_of(owner).ledger_bytes.saturating_sub(index.share(0).ledger_bytes);
+        // Stopped services get the room first, so that a flood of batch jobs cannot displace them.
+        for (position, (age, bytes)) in index.startable.iter().enumerate() {
+            match room.checked_sub(*bytes) {
+                Some(left) if position < MAX_COMPLETE_JOBS => room = left,
+                _ => self.job_mut(&key(age)).into_iter().for_each(JobRecord::shrink),
+            }
+        }
         let first_summary = index.ended.iter().nth(MAX_COMPLETE_JOBS).map(|(age, ())| age);
         for (age @ (Reverse((changed_ms, _)), _), bytes) in &index.complete {
+            if index.startable.contains_key(age) {
+                continue;
+            }
             let is_recent = self.clock_ms.saturating_sub(*changed_ms) < MAX_ENDED_AGE_MS;
             match room.checked_sub(*bytes) {
                 Some(left) if is_recent && first_summary.is_none_or(|first| age < first) => room = left,

@@ -112,8 +112,8 @@ fn after_and_repeated_submissions_go_by_the_summary_of_an_ended_job() {
 fn the_oldest_of_too_many_summaries_go_unless_a_job_starts_after_them() {
     let mut world = cell();
     for command in [
-        submit("a", json!({})),
-        submit("b", json!({})),
+        submit("a", json!({"kind": "batch"})),
+        submit("b", json!({"kind": "batch"})),
         submit("web", json!({"after": ["a"]})),
         stop("a"),
         stop("b"),
@@ -186,8 +186,24 @@ fn a_production_job_does_not_grow_without_quota_or_right() {
 fn the_formats_of_bounds_and_summaries() {
     let mut world = cell();
     let entry = Entry::new(None, 8 * DAY, bounds(NewBounds { jobs: Some(5), ..NewBounds::default() }));
-    apply(&mut world, 1, submit("web", json!({}))).unwrap();
+    apply(&mut world, 1, submit("web", json!({"kind": "batch"}))).unwrap();
     apply(&mut world, 1, stop("web")).unwrap();
     world.ledger.apply(99, &entry);
     crate::formats::frozen("bounds", &(entry, world.ledger));
+}
+
+#[test]
+fn a_stopped_service_keeps_its_definition_despite_age_and_newer_batch_jobs() {
+    let mut world = cell();
+    world.entry(bounds(NewBounds { ledger_bytes: Some(500_000), ..NewBounds::default() }));
+    let large =
+        |name: &str, kind: &str| submit(name, json!({"kind": kind, "task.env": {"A": "a".repeat(90_000)}}));
+    apply(&mut world, 1, large("web", "service")).unwrap();
+    apply(&mut world, 1, stop("web")).unwrap();
+    for name in ["a", "b", "c"] {
+        apply(&mut world, 100 * DAY, large(name, "batch")).unwrap();
+        apply(&mut world, 100 * DAY, stop(name)).unwrap();
+    }
+    assert!(world.ledger.jobs[&job("ann", "web")].stays_startable());
+    assert!(world.ledger.jobs[&job("ann", "a")].summary.is_some());
 }

@@ -19,14 +19,43 @@ use super::{
     terminal::{RawMode, size},
 };
 use crate::{
-    args::tasks::attach::Exec, document, failure::Failure, output::write_now, session::Session,
-    values::names::TaskName,
+    args::tasks::attach::Exec, commands::jobs::targets::resolve, document, failure::Failure,
+    output::write_now, session::Session, values::names::TaskName,
 };
 
 pub(crate) async fn exec(args: Exec, session: &Session) -> Result<(), Failure> {
-    let Exec { target, command, user, workdir, .. } = args;
-    let TaskName { job, index } = super::running_task(target, session).await?;
-    let mut env = std::collections::BTreeMap::from_iter(args.env);
+    let (targets, command) = args.split().map_err(Failure::Arguments)?;
+    let mut resolved = resolve(&targets, session).await?;
+    resolved.narrow("has a running task", |item| item.summary.as_ref().is_some_and(|job| job.running > 0))?;
+    if resolved.items.len() > 1 && !args.each {
+        let jobs: Vec<String> = resolved.targets().map(ToString::to_string).collect();
+        let message = format!("several jobs match ({}): name one, or add --each", jobs.join(", "));
+        return Err(Failure::Arguments(message));
+    }
+    let mut tasks = Vec::new();
+    for target in resolved.targets() {
+        tasks.push(super::running_task(target.clone(), session).await?);
+    }
+    for task in tasks {
+        if args.each {
+            say!("{}:", crate::output::printable(&task.to_string()));
+        }
+        exec_in(task, command.clone(), &args, session).await?;
+    }
+    Ok(())
+}
+
+async fn exec_in(
+    task: TaskName,
+    command: Vec<String>,
+    args: &Exec,
+    session: &Session,
+) -> Result<(), Failure> {
+    let TaskName { job, index } = task;
+    let user = args.user.clone();
+    let workdir = args.workdir.clone();
+    let has_input = !args.each;
+    let mut env = std::collections::BTreeMap::from_iter(args.env.clone());
     // A terminal would alter the bytes of a file and interpret some as Ctrl-C. A pipe is allowed, because a
     // program may be sending keystrokes.
     let stdin = fs::metadata("/proc/self/fd/0").ok().map(|input| input.file_type());
@@ -47,8 +76,10 @@ pub(crate) async fn exec(args: Exec, session: &Session) -> Result<(), Failure> {
     let sender = PartSender::new(to);
     let input = sender.clone();
     thread::spawn(move || {
-        // An error is handled as the end of the input.
-        let _ = io::copy(&mut BufReader::with_capacity(CHUNK_SIZE, io::stdin()), &mut &input);
+        if has_input {
+            // An error is handled as the end of the input.
+            let _ = io::copy(&mut BufReader::with_capacity(CHUNK_SIZE, io::stdin()), &mut &input);
+        }
         input.blocking_send(Part::InEnd)
     });
     let mut parts = Parts::new(from);

@@ -8,10 +8,12 @@ use alloc::{
 };
 use serde_json::Value;
 
-use crate::text::truncate;
+use crate::{job::Job, text::truncate};
 
 const MAX_VALUE_BYTES: usize = 60;
 const MAX_TEXT_BYTES: usize = 400;
+/// Checking a key parses the whole document. Keys beyond this number count as changed.
+const MAX_CHECKED_KEYS: usize = 24;
 
 /// Lists the keys whose values differ, such as `task.image hello:1 → hello:2, task.env.LEVEL`. The values of
 /// variables and files are omitted because they may be secret.
@@ -19,6 +21,51 @@ pub fn difference(old: &Value, new: &Value) -> String {
     let mut found = Vec::new();
     compare("", old, new, &mut found);
     truncate(found.join(", "), MAX_TEXT_BYTES)
+}
+
+/// Like [`difference`], but omits keys that are only written differently, such as `1024MiB` for `1GiB`, or a default that is
+/// spelled out.
+pub fn effective_difference(old: &Value, new: &Value) -> String {
+    let mut paths = Vec::new();
+    differing_paths(&[], old, new, &mut paths);
+    if paths.is_empty() {
+        return String::new();
+    }
+    let Ok(job) = Job::from_document(new) else { return difference(old, new) };
+    let mut effective = new.clone();
+    for path in paths {
+        let reverted = with_old_value(effective.clone(), old, &path);
+        if let Some(reverted) = reverted.filter(|it| Job::from_document(it).is_ok_and(|other| other == job)) {
+            effective = reverted;
+        }
+    }
+    difference(old, &effective)
+}
+
+fn differing_paths<'a>(path: &[&'a str], old: &'a Value, new: &'a Value, found: &mut Vec<Vec<&'a str>>) {
+    if old == new || found.len() == MAX_CHECKED_KEYS {
+        return;
+    }
+    let (Some(before), Some(after)) = (old.as_object(), new.as_object()) else {
+        found.push(path.to_vec());
+        return;
+    };
+    let keys: BTreeSet<&str> = before.keys().chain(after.keys()).map(String::as_str).collect();
+    for key in keys {
+        let mut inner = path.to_vec();
+        inner.push(key);
+        differing_paths(&inner, &old[key], &new[key], found);
+    }
+}
+
+fn with_old_value(mut document: Value, old: &Value, path: &[&str]) -> Option<Value> {
+    let (key, parents) = path.split_last()?;
+    let table = parents.iter().try_fold(&mut document, |table, key| table.get_mut(*key))?.as_object_mut()?;
+    match path.iter().try_fold(old, |table, key| table.get(*key)) {
+        Some(value) => table.insert(String::from(*key), value.clone()),
+        None => table.remove(*key),
+    };
+    Some(document)
 }
 
 fn compare(path: &str, old: &Value, new: &Value, found: &mut Vec<String>) {
@@ -82,6 +129,13 @@ fn shown(value: &Value) -> String {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn another_spelling_is_no_effective_difference() {
+        let old = json!({"name": "a", "task": {"image": "a:1", "memory": "1GiB"}});
+        let new = json!({"name": "a", "kind": "service", "task": {"image": "a:2", "memory": "1024MiB"}});
+        assert_eq!(effective_difference(&old, &new), "task.image a:1 → a:2");
+    }
 
     #[test]
     fn automatic_resources_are_described_in_words() {

@@ -1,0 +1,80 @@
+//! Collects and prints the results of one change to each of several targets.
+
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use crate::{
+    args::jobs::wait_options::WaitOptions,
+    commands::jobs::{
+        goal::{Goal, wait_for},
+        targets::Resolved,
+    },
+    document,
+    failure::Failure,
+    output::{current_user, printable},
+    session::Session,
+    values::names::Target,
+};
+
+/// If the cell rejects the change of one target among several, the others are still changed.
+pub(crate) struct Outcomes<'a> {
+    session: &'a Session,
+    is_single: bool,
+    documents: Vec<Value>,
+    accepted: Vec<Target>,
+    rejected: usize,
+}
+
+impl<'a> Outcomes<'a> {
+    pub(crate) fn new(resolved: &Resolved, session: &'a Session) -> Self {
+        let is_single = resolved.single().is_some();
+        Outcomes { session, is_single, documents: Vec::new(), accepted: Vec::new(), rejected: 0 }
+    }
+
+    /// Records a response. Its text is printed at once, so that an interrupted command has shown what it did.
+    pub(crate) fn add<T: DeserializeOwned + Default>(
+        &mut self,
+        target: &Target,
+        response: Result<Value, Failure>,
+        describe: impl FnOnce(&T) -> String,
+    ) -> Result<(), Failure> {
+        let text = match response {
+            Ok(done) => {
+                let text = describe(&document::read(&done)?);
+                self.documents.push(done);
+                self.accepted.push(target.clone());
+                text
+            }
+            Err(Failure::Refused(refusal)) if !self.is_single => {
+                let owner = target.job.owner.as_deref().unwrap_or(current_user());
+                self.documents.push(json!({"job": target.job.name, "owner": owner, "error": refusal}));
+                self.rejected += 1;
+                let hint = refusal.hint.map(|hint| format!("\n  hint: {hint}")).unwrap_or_default();
+                format!("{target} is not changed: {}{hint}", refusal.message)
+            }
+            Err(why) => return Err(why),
+        };
+        if self.session.out.is_json() {
+            return Ok(());
+        }
+        text.lines().try_for_each(|line| self.session.out.print_text(&printable(line)))
+    }
+
+    pub(crate) fn all_accepted(&self) -> bool {
+        self.rejected == 0
+    }
+
+    /// Waits if the user asked for it, and prints the JSON document.
+    pub(crate) async fn finish(self, goal: Goal, wait: WaitOptions) -> Result<(), Failure> {
+        if self.all_accepted() {
+            wait_for(goal, &self.accepted, wait, self.session).await?;
+        }
+        let out = &self.session.out;
+        match self.documents.as_slice() {
+            _ if !out.is_json() => {}
+            [document] if self.is_single => out.print_json(document)?,
+            documents => out.print_json(&json!({"items": documents}))?,
+        }
+        if self.all_accepted() { Ok(()) } else { Err(Failure::JobsNotChanged { wrong: self.rejected }) }
+    }
+}

@@ -1,0 +1,124 @@
+//! `covey rm`.
+
+use api::{
+    JobName, calls,
+    documents::{change::Changed, job::JobSummary},
+};
+use model::{error::ErrorCode, ids::base_name, job::stack::STACK_LABEL};
+
+use super::{Outcomes, about_volumes};
+use crate::{
+    args::jobs::{select::Rm, targets::Name, wait_options::WaitOptions},
+    commands::{
+        jobs::{
+            goal::{Goal, wait_for},
+            stack,
+            targets::{Item, Resolved, Source, read_files, resolve_among},
+        },
+        volumes::removal::Removal,
+    },
+    compose_file,
+    failure::Failure,
+    output::current_user,
+    session::Session,
+    values::names::Target,
+};
+
+/// The volumes are deleted last, so that they stay if a job cannot be removed.
+pub(crate) async fn remove(args: Rm, session: &Session) -> Result<(), Failure> {
+    args.targets.check_whole_jobs().map_err(Failure::Arguments)?;
+    let jobs = session.read(calls::ListJobs {}).await?.items;
+    if args.data.volumes
+        && let Some(stack) = removed_stack(&args, &jobs, session).await?
+    {
+        return stack::remove_leftover_volumes(&stack, Some(args.data), session).await;
+    }
+    let mut resolved = resolve_among(&args.targets, &jobs, session).await?;
+    if !args.force {
+        spare_active_jobs(&mut resolved, &args, &jobs)?;
+    }
+    let names: Vec<JobName> = resolved.targets().map(|target| target.job.clone()).collect();
+    let volumes = match args.data.volumes {
+        true => Removal::of_jobs(&names, &resolved.stacks, args.data.yes, session).await?,
+        false => Removal::default(),
+    };
+    stop_and_wait(&resolved, &args, session).await?;
+    for stack in &resolved.stacks {
+        stack::remove_secrets(stack, session).await?;
+    }
+    // Removing a schedule removes its runs, so runs that were named too must go first.
+    resolved.items.sort_by_key(|item| base_name(&item.target.job.name) == item.target.job.name);
+    let mut outcomes = Outcomes::new(&resolved, session);
+    for target in resolved.targets() {
+        let response = session.ask(calls::DeleteJob { job: target.job.clone() }).await;
+        outcomes.add(target, response.map_err(|why| with_force_hint(why, target)), |done: &Changed| {
+            format!("{target} is removed{}", if args.data.volumes { "" } else { about_volumes(done) })
+        })?;
+    }
+    if outcomes.all_accepted() {
+        volumes.carry_out_and_tell(session).await?;
+    }
+    outcomes.finish(Goal::Gone, args.wait).await
+}
+
+/// Returns the only target if no job has its name or belongs to it. A stack's volumes outlive its jobs.
+async fn removed_stack(
+    args: &Rm,
+    jobs: &[JobSummary],
+    session: &Session,
+) -> Result<Option<JobName>, Failure> {
+    let names = args.targets.names.as_slice();
+    let stack = match names {
+        _ if args.targets.selector.is_some() => None,
+        [Name::JobOrStack(stack) | Name::Stack(stack)] => Some(stack.clone()),
+        [Name::File(path)] if compose_file::is_compose(std::slice::from_ref(path))? => {
+            read_files(names, session).await?.stack
+        }
+        _ => None,
+    };
+    Ok(stack.filter(|stack| {
+        let key = stack.key(current_user());
+        let mut of_owner = jobs.iter().filter(|job| job.owner == key.owner);
+        !of_owner.any(|job| job.name == key.name || job.labels.get(STACK_LABEL) == Some(&key.name))
+    }))
+}
+
+/// Scripts use `rm -l` to clean up, so it selects only what has ended, including the past runs of an active schedule.
+fn spare_active_jobs(resolved: &mut Resolved, args: &Rm, jobs: &[JobSummary]) -> Result<(), Failure> {
+    let Some(selector) = &args.targets.selector else { return Ok(()) };
+    let is_spared = |item: &Item| item.source == Source::Selector && !item.has_ended();
+    let mut runs = Vec::new();
+    for spared in resolved.items.iter().filter(|item| is_spared(item)) {
+        let key = spared.target.job.key(current_user());
+        let of_schedule =
+            jobs.iter().filter(|job| job.owner == key.owner && base_name(&job.name) == key.name);
+        for run in of_schedule.filter(|run| run.has_ended() && selector.matches(run)) {
+            let job = JobName { owner: spared.target.job.owner.clone(), name: run.name.clone() };
+            let target = Target { job, index: None };
+            runs.push(Item { target, summary: Some(run.clone()), source: Source::Selector });
+        }
+    }
+    resolved.items.extend(runs);
+    resolved.narrow("has ended; --force also removes active jobs", |item| !is_spared(item))
+}
+
+/// Stops the jobs of stacks and files, or all jobs with `--force`, and waits until their containers have exited.
+async fn stop_and_wait(resolved: &Resolved, args: &Rm, session: &Session) -> Result<(), Failure> {
+    let mut stopping = Vec::new();
+    for item in &resolved.items {
+        if args.force || matches!(item.source, Source::Stack(_) | Source::File) {
+            session.ask(calls::Stop { job: item.target.job.clone(), index: None }).await?;
+            stopping.push(item.target.clone());
+        }
+    }
+    wait_for(Goal::Stopped, &stopping, WaitOptions { wait: true, ..args.wait }, session).await
+}
+
+fn with_force_hint(mut failure: Failure, target: &Target) -> Failure {
+    if let Failure::Refused(refusal) = &mut failure
+        && refusal.code == ErrorCode::Conflict
+    {
+        refusal.hint = Some(format!("`covey rm --force {target}` stops it first"));
+    }
+    failure
+}
