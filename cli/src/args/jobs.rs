@@ -5,3 +5,4 @@ pub(crate) mod run;
 pub(crate) mod select;
 pub(crate) mod stack;
 pub(crate) mod update;
+pub(crate) mod wait_options;

@@ -1,6 +1,7 @@
 //! Commands for jobs and their updates.
 
 pub(crate) mod change;
+pub(crate) mod goal;
 pub(crate) mod once;
 pub(crate) mod render;
 pub(crate) mod run;

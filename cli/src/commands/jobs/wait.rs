@@ -47,7 +47,11 @@ pub(crate) async fn until_settled(
 }
 
 /// Returns the document of the settled job.
-async fn settle(target: Target, timeout: Option<DurationArg>, session: &Session) -> Result<Value, Failure> {
+pub(super) async fn settle(
+    target: Target,
+    timeout: Option<DurationArg>,
+    session: &Session,
+) -> Result<Value, Failure> {
     let name = &target.job;
     let display = Display::new();
     let mut last = None;

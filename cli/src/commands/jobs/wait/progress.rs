@@ -45,6 +45,12 @@ impl Target {
         Target { job, version, kind: Kind::Batch, checked: false, overrides: BTreeMap::new() }
     }
 
+    /// The newest version of a job whose definition the user may not read, or the cell no longer keeps.
+    pub(crate) fn without_definition(details: &JobDetails, job: JobName) -> Self {
+        let kind = if details.job.kind.is(Kind::Batch) { Kind::Batch } else { Kind::Service };
+        Target { kind, ..Target::batch(job, details.job.version) }
+    }
+
     fn any_checked(&self, details: &JobDetails) -> bool {
         self.checked || has_image_check(details) || self.overrides.values().any(|checked| *checked)
     }

@@ -1,0 +1,131 @@
+//! Waits until jobs or tasks are ready, stopped or gone. `covey wait` and the `--wait` of changes use it.
+
+use std::time::Duration;
+
+use api::{
+    JobName, calls,
+    documents::{job::JobDetails, task::Task},
+};
+use model::{error::ErrorCode, job::Job, task::State};
+use tokio::time::{Instant, sleep};
+
+use super::wait::{self, Display};
+use crate::{
+    args::jobs::wait_options::WaitOptions,
+    failure::Failure,
+    output::{counted, current_user},
+    session::Session,
+    values::{names::Target, times::DurationArg},
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The condition to wait for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Goal {
+    /// A service runs its newest version and has completed all restarts, or a batch job has succeeded. A task stands
+    /// for its whole job.
+    Ready,
+    /// The job or task is not meant to run, and its containers have exited.
+    Stopped,
+    /// The job does not exist, and its containers have exited.
+    Gone,
+}
+
+/// Waits until all `targets` have reached `goal`, within one common timeout. Does nothing without `--wait`.
+///
+/// Prints a line for each target, but nothing with `--json`. A caller prints its text before the call and its JSON
+/// document after it, so that an error is the only document.
+pub(crate) async fn wait_for(
+    goal: Goal,
+    targets: &[Target],
+    options: WaitOptions,
+    session: &Session,
+) -> Result<(), Failure> {
+    if !options.wait {
+        return Ok(());
+    }
+    let began = Instant::now();
+    for target in targets {
+        let timeout = options.timeout.map(|timeout| time_left(timeout, began.elapsed()));
+        match goal {
+            Goal::Ready => until_ready(&target.job, timeout, session).await?,
+            Goal::Stopped | Goal::Gone => until_down(goal, target, timeout, session).await?,
+        }
+    }
+    Ok(())
+}
+
+/// Subtracts whole seconds only, so that an error message names a round time.
+fn time_left(timeout: DurationArg, elapsed: Duration) -> DurationArg {
+    DurationArg(timeout.0.saturating_sub(Duration::from_secs(elapsed.as_secs())))
+}
+
+async fn until_ready(name: &JobName, timeout: Option<DurationArg>, session: &Session) -> Result<(), Failure> {
+    let details: JobDetails = session.read(calls::ShowJob { job: name.clone() }).await?;
+    let target = match Job::from_document(&details.document) {
+        Ok(job) => wait::Target::of(&job, name.clone(), details.job.version),
+        Err(_) => wait::Target::without_definition(&details, name.clone()),
+    };
+    wait::settle(target, timeout, session).await.map(drop)
+}
+
+async fn until_down(
+    goal: Goal,
+    target: &Target,
+    timeout: Option<DurationArg>,
+    session: &Session,
+) -> Result<(), Failure> {
+    let state = if goal == Goal::Gone { "gone" } else { "stopped" };
+    let hint = format!("`covey tasks {}` shows its tasks", target.job);
+    let display = Display::new();
+    let mut last = "the cell did not report its state".to_owned();
+    let work = async {
+        while let Some(obstacle) = find_obstacle(goal, target, session).await? {
+            display.show(format!("{target}: {obstacle}"));
+            last = obstacle;
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok::<(), Failure>(())
+    };
+    let goes_on = format!("{target} is not {state} yet");
+    let late = display.during(wait::limited(timeout, work), &goes_on, &hint).await?;
+    if let Some(late) = late {
+        return Err(Failure::Unsettled { message: format!("{target} was not {state} {late}: {last}"), hint });
+    }
+    if session.out.is_json() {
+        return Ok(());
+    }
+    session.out.print_text(&format!("{target} is {state}"))
+}
+
+/// Returns why the target is not stopped or gone yet, or `None` if it is.
+async fn find_obstacle(goal: Goal, target: &Target, session: &Session) -> Result<Option<String>, Failure> {
+    match session.read(calls::ShowJob { job: target.job.clone() }).await {
+        Ok(_) if goal == Goal::Gone => Ok(Some("the job still exists".to_owned())),
+        Ok(details) => Ok(why_not_stopped(&details, target.index)),
+        Err(Failure::Refused(refusal)) if refusal.code == ErrorCode::NotFound => {
+            // The containers of a removed job still get their grace period.
+            let tasks = session.read(calls::ListTasks { job: None }).await?.items;
+            let owner = target.job.owner.as_deref().unwrap_or(current_user());
+            Ok(still_active(tasks.iter().filter(|task| task.job == target.job.name && task.owner == owner)))
+        }
+        Err(why) => Err(why),
+    }
+}
+
+fn why_not_stopped(details: &JobDetails, index: Option<u32>) -> Option<String> {
+    let tasks = || details.tasks.iter().filter(move |task| index.is_none_or(|index| task.index == index));
+    let stays_down = |task: &Task| task.stopped || task.state.is(State::Succeeded);
+    let has_ended = details.job.has_ended() || (tasks().next().is_some() && tasks().all(stays_down));
+    if details.coverage.stale {
+        return Some("no placer is available to report its state".to_owned());
+    }
+    still_active(tasks()).or_else(|| (!has_ended).then(|| "it has not been stopped".to_owned()))
+}
+
+fn still_active<'a>(tasks: impl Iterator<Item = &'a Task>) -> Option<String> {
+    let is_down = |state: State| state.is_final() || state == State::Pending;
+    let active = tasks.filter(|task| !task.state.known().is_some_and(is_down)).count();
+    (active > 0).then(|| format!("{} left", counted(active as u32, "task")))
+}
