@@ -3,6 +3,8 @@
 pub(crate) mod render;
 pub(crate) mod run;
 pub(crate) mod select;
+pub(crate) mod show;
 pub(crate) mod stack;
 pub(crate) mod update;
+pub(crate) mod wait;
 pub(crate) mod wait_options;

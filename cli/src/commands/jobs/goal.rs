@@ -126,6 +126,6 @@ fn why_not_stopped(details: &JobDetails, index: Option<u32>) -> Option<String> {
 
 fn still_active<'a>(tasks: impl Iterator<Item = &'a Task>) -> Option<String> {
     let is_down = |state: State| state.is_final() || state == State::Pending;
-    let active = tasks.filter(|task| !task.state.known().is_some_and(is_down)).count();
+    let active = tasks.filter(|task| !task.state.known().copied().is_some_and(is_down)).count();
     (active > 0).then(|| format!("{} left", counted(active as u32, "task")))
 }
