@@ -30,6 +30,7 @@ pub mod jobfile;
 mod output;
 mod printable;
 mod session;
+mod signals;
 mod token;
 mod upload;
 mod values;
@@ -46,7 +47,7 @@ use crate::{args::Cli, failure::Failure, output::Output};
 /// Parses the arguments, which start with the program's name, and runs the command. The exit code is 0 for
 /// success, 1 for failure and 2 for invalid arguments.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let args: Vec<OsString> = args.into_iter().collect();
+    let args = args::jobs::run::words::make_explicit(args.into_iter().collect());
     if let [_, verb, step @ ..] = args.as_slice()
         && verb == commands::nodes::install::package::VERB
     {

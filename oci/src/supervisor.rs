@@ -7,6 +7,7 @@
 
 mod console;
 mod credentials;
+mod hold;
 mod hooks;
 
 use std::collections::BTreeMap;
@@ -27,6 +28,7 @@ use crate::exit_status::ExitStatus;
 
 pub use self::console::Console;
 pub use self::credentials::Credentials;
+pub use self::hold::HOLD;
 pub use self::hooks::{HookList, Hooks, PostStartOutcome};
 
 /// The supervisor's path in the container, which is also its first argument.
@@ -142,7 +144,11 @@ impl NamedProcess {
 
 /// Run as [`PATH`], with the arguments after that. Must be called before any thread exists.
 pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
-    let given: Option<Processes> = args.last().and_then(|arg| serde_json::from_str(arg.to_str()?).ok());
+    let last = args.last();
+    if last.as_ref().is_some_and(|arg| arg == HOLD) {
+        return hold::hold();
+    }
+    let given: Option<Processes> = last.and_then(|arg| serde_json::from_str(arg.to_str()?).ok());
     let Some(processes) = given else {
         eprintln!("{MESSAGE_PREFIX}{PATH} is started by covey, with the processes to run as JSON");
         return ExitCode::from(2);

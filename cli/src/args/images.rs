@@ -10,9 +10,9 @@ use crate::values::times::DurationArg;
 #[command(defer = true)]
 pub(crate) enum Image {
     /// Load an image from a file: an OCI layout (directory or tar) or a `docker save` archive
-    #[command(after_help = "Example: docker save app:2 -o app.tar && covey image load app.tar")]
+    #[command(after_help = "Example: docker save app:2 | covey image load -")]
     Load {
-        /// The file or directory
+        /// The file or directory, or - for an archive on standard input
         file: PathBuf,
         /// Name of the image [default: the name in the file]
         #[arg(long, value_name = "REF")]

@@ -1,5 +1,7 @@
 //! `covey image`: images, and credentials of registries.
 
+mod piped;
+
 use std::{
     io::{self, Read},
     path,
@@ -11,6 +13,7 @@ use crate::{args::Image, failure::Failure, output, session::Session};
 
 pub(super) fn describe(args: &Image) -> String {
     match args {
+        Image::Load { file, .. } if file.as_os_str() == "-" => "load the image".into(),
         Image::Load { file, .. } => format!("load {}", file.display()),
         Image::Pull { reference } => format!("pull {reference}"),
         Image::Login { registry, .. } => format!("log in to {registry}"),
@@ -23,6 +26,9 @@ pub(super) fn describe(args: &Image) -> String {
 
 pub(super) async fn image(args: Image, session: &Session) -> Result<(), Failure> {
     match args {
+        Image::Load { file, name } if file.as_os_str() == "-" => {
+            session.out.print(&piped::load(name, session).await?, output::images)
+        }
         Image::Load { .. } if !session.is_local() => {
             Err(Failure::local_only("`covey image load` reads a file of the node on which it runs"))
         }

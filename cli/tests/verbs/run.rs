@@ -280,3 +280,22 @@ fn an_image_that_is_interrupted_prints_one_document() {
     let done = Finished::of(child.wait_with_output().unwrap());
     assert_eq!((done.code, &done.json()["log"][1]["text"]), (Some(130), &json!("two\n")), "{done:?}");
 }
+
+#[test]
+fn an_archive_on_standard_input_is_loaded_and_its_copy_is_deleted() {
+    let (sender, loaded) = std::sync::mpsc::channel();
+    let fake = FakeAgent::new(move |_, call| {
+        if let Call::Images(calls::ImagesCall::LoadImage(load)) = call {
+            sender.send(std::fs::read_to_string(&load.path).unwrap()).unwrap();
+        }
+        vec![item(json!({"items": []})), end()]
+    });
+    let scratch = tempfile::tempdir().unwrap();
+    let archive = std::fs::File::open(fake.file("app.tar", "layers")).unwrap();
+    let mut command = fake.command(&["image", "load", "-"]);
+    let done = Finished::of(command.env("TMPDIR", scratch.path()).stdin(archive).output().unwrap());
+    assert_eq!(done.code, Some(0), "{done:?}");
+    assert_eq!(loaded.try_recv().unwrap(), "layers");
+    assert_eq!(scratch.path().read_dir().unwrap().count(), 0);
+    assert_eq!(fake.covey(&["image", "load", "-"]).code, Some(2));
+}

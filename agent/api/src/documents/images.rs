@@ -29,7 +29,7 @@ pub struct Image {
     pub from: Option<Vec<String>>,
 }
 
-/// An image's `EXPOSE` and `VOLUME` declarations.
+/// An image's `EXPOSE`, `VOLUME`, `ENTRYPOINT` and `CMD` declarations.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ImagePorts {
@@ -38,6 +38,11 @@ pub struct ImagePorts {
     pub ports: BTreeSet<u16>,
     /// The directories in which the image stores data.
     pub volumes: BTreeSet<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub entrypoint: Vec<String>,
+    /// The default arguments of the entry point.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub cmd: Vec<String>,
 }
 
 /// The output of `covey image rm`.

@@ -243,7 +243,9 @@ fn members(node: NodeId, report: &Report) -> impl Iterator<Item = Member> {
 
 /// Whether the job's tasks become endpoints once they are ready.
 fn has_endpoints(wanted: &DesiredJob, service: &Service) -> bool {
-    !service.ports.is_empty() || wanted.job.as_ref().is_ok_and(|job| job.kind != Kind::Batch)
+    !service.ports.is_empty()
+        || !service.published.is_empty()
+        || wanted.job.as_ref().is_ok_and(|job| job.kind != Kind::Batch)
 }
 
 /// Whether nodes need to know about the job. A job with ports keeps its name after it has ended, so that its

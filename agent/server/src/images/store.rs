@@ -294,7 +294,13 @@ pub(crate) async fn ports(cx: &Context<'_>, images: &Images, name: &str) -> Resu
     let image = config(cx, images, name, Pinned(&pinned)).await?;
     let ports = image.exposed_ports.iter().filter_map(|port| port.split('/').next()?.parse().ok());
     let volumes = image.volumes.iter().cloned().collect();
-    Ok(ImagePorts { digest: digest.to_string(), ports: ports.collect(), volumes })
+    Ok(ImagePorts {
+        digest: digest.to_string(),
+        ports: ports.collect(),
+        volumes,
+        entrypoint: image.entrypoint,
+        cmd: image.cmd,
+    })
 }
 
 /// `covey image rm`: removes the name on all nodes. The content is removed too, unless another name, a task

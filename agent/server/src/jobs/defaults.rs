@@ -4,7 +4,12 @@
 
 use api::JobDocument;
 use ledger::Ledger;
-use model::{ids::Principal, job::document::task_tables, obstacle::format_amount, resources::MEMORY};
+use model::{
+    ids::{JobKey, Principal},
+    job::document::task_tables,
+    obstacle::format_amount,
+    resources::MEMORY,
+};
 
 use crate::request::context::Context;
 
@@ -21,6 +26,20 @@ pub(super) fn add_bands(
         documents[position] = json.into();
     }
     bands.note
+}
+
+/// Returns a note if `job` is new and another owner has an active job of that name, which the user may have meant to
+/// change. Every user can list the names and owners of all jobs.
+pub(super) fn namesake_note(ledger: &Ledger, job: &JobKey) -> Option<String> {
+    if ledger.jobs.get(job).is_some() {
+        return None;
+    }
+    let (other, _) =
+        ledger.jobs.iter().find(|(other, record)| other.name == job.name && !record.is_ended())?;
+    Some(format!(
+        "{job} is a new job, and {other} is unchanged; to change that job, add --owner {}",
+        other.owner
+    ))
 }
 
 /// Returns a note for each job whose memory limit will be its owner's quota, although its `max` is higher.

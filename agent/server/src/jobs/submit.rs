@@ -84,6 +84,7 @@ pub(crate) async fn run(cx: &Context<'_>, call: &calls::Run) -> Decided<Submitte
         slice::from_mut(&mut completed),
     ));
     notes.extend(defaults::quota_notes(&ledger, &key.owner, slice::from_ref(&completed)));
+    notes.extend(defaults::namesake_note(&ledger, &key));
     let there = ledger.jobs.get(&key).filter(|r| !r.stopped);
     let images = match ledger.jobs.get(&key) {
         Some(record) if call.keep_images => record.images.clone(),
@@ -195,6 +196,7 @@ pub(crate) async fn run_all(
         .map(|(job, document)| submission(job, document))
         .collect::<Result<Vec<_>, Refusal>>()?;
     let before = cx.ledger();
+    notes.extend(jobs.iter().find_map(|new| defaults::namesake_note(&before, &new.job)));
     let command = Command::SubmitAll { jobs: jobs.clone(), again, force };
     cx.propose_jobs(command, &documents).await?;
     let now = cx.ledger();

@@ -1,10 +1,15 @@
 //! The arguments of `covey run`.
 
+pub(crate) mod image;
+pub(crate) mod words;
+
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use crate::{args::number, jobfile::DocumentOverride, values::times::DurationArg};
+use self::image::ImageOptions;
+use super::wait_options::WaitOptions;
+use crate::{args::number, jobfile::DocumentOverride};
 
 /// Create or update a job from a file, or run a command once in an image
 ///
@@ -22,25 +27,38 @@ use crate::{args::number, jobfile::DocumentOverride, values::times::DurationArg}
 /// passes arguments to it.
 ///
 /// A Compose file (FILE.yaml) describes a stack of jobs; `covey compose convert` prints them. Multiple
-/// Compose files are merged.
+/// Compose files are merged. Without a file, covey looks for compose.yaml in this directory and above it.
 ///
 /// Several files are accepted together or not at all. A job with `after = ["db"]` is started or updated once
 /// db is ready. If its update is rolled back, so is the update of db.
 ///
 /// With an image instead of a file, one task runs on a node that has room for it. The command prints the
 /// task's output and exits with its exit code, or with 125 if it could not run. Ctrl-C stops the task.
-/// Standard input is not connected. Nothing is left behind.
+/// Piped input is passed on. Only named volumes are left behind. With -d, the image runs as a service.
+///
+/// Words after the image are passed to its entry point, as in Docker. A command after -- replaces the entry
+/// point.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey run web.toml --wait --timeout 1m\n  covey run web.toml --count 3 --set \
-                        task.memory=64MiB\n  sed s/v1/v2/ web.toml | covey run -\n  covey run alpine:3 -- echo hello\n  covey run \
+                        task.memory=64MiB\n  sed s/v1/v2/ web.toml | covey run -\n  covey run -it alpine:3 sh\n  \
+                        covey run -d -p 8080:80 --name web nginx\n  covey run \
                         alpine:3 --set task.memory=1GiB --set task.env.MODE=full -- sh -c 'echo $MODE'\n\nA minimal job \
                         file:\n  name = \"web\"\n  task = { image = \"hello:1\", ports = [\"http\"] }"
 )]
 pub(crate) struct Run {
-    /// Job files, - for standard input, or the name of an image
-    #[arg(value_name = "FILE|IMAGE", required = true)]
+    /// Job files, - for standard input, or the name of an image [default: compose.yaml]
+    #[arg(value_name = "FILE|IMAGE")]
     pub(crate) sources: Vec<String>,
+    /// A file, as with `docker compose -f`; may be repeated
+    #[arg(short, long, value_name = "FILE")]
+    pub(crate) file: Vec<String>,
+    /// Run the image in the background, as the jobs of a file always do
+    #[arg(short, long)]
+    pub(crate) detach: bool,
+    /// Treat every source as a file, as `covey up` and `covey apply` do
+    #[arg(long, hide = true)]
+    pub(crate) no_image: bool,
     /// Only create: fail if the job exists
     #[arg(long)]
     pub(crate) create: bool,
@@ -68,15 +86,13 @@ pub(crate) struct Run {
     /// Override the number of tasks
     #[arg(long, value_name = "N", value_parser = number::<u32>, allow_negative_numbers = true)]
     pub(crate) count: Option<u32>,
-    /// Wait until the job is settled, and show its progress
-    #[arg(long)]
-    pub(crate) wait: bool,
-    /// Maximum time to wait, for example 30s or 2m [default: no limit]
-    #[arg(long, value_name = "DURATION", requires = "wait")]
-    pub(crate) timeout: Option<DurationArg>,
+    #[command(flatten)]
+    pub(crate) waiting: WaitOptions,
     /// Command to run in the image [default: that of the image]
     #[arg(value_name = "CMD", last = true)]
     pub(crate) command: Vec<String>,
+    #[command(flatten)]
+    pub(crate) image: ImageOptions,
     #[command(flatten)]
     pub(crate) compose: super::stack::ComposeOptions,
 }
@@ -84,24 +100,30 @@ pub(crate) struct Run {
 impl Run {
     /// Completes "cannot …" in error messages.
     pub(crate) fn action(&self) -> String {
-        if self.sources == ["-"] {
-            return "run the job on standard input".into();
+        let sources: Vec<&str> = self.sources.iter().chain(&self.file).map(String::as_str).collect();
+        match sources[..] {
+            [] => "run the Compose file".into(),
+            ["-"] => "run the job on standard input".into(),
+            _ => format!("run {}", sources.join(", ")),
         }
-        format!("run {}", self.sources.join(", "))
     }
 
     /// Returns whether the source is an image. It is if a command follows, or if it is not a file and does
-    /// not look like a file name.
+    /// not look like a file name. Options for images outweigh a file that happens to have the image's name.
     pub(crate) fn is_image(&self) -> bool {
+        if self.no_image {
+            return false;
+        }
         let [source] = self.sources.as_slice() else { return !self.command.is_empty() };
-        let path = Path::new(source);
-        let like_a_file = source == "-"
-            || source.starts_with(['.', '/'])
-            || path
-                .extension()
-                .is_some_and(|end| ["toml", "json", "star", "yaml", "yml"].iter().any(|e| end == *e));
-        !self.command.is_empty() || !(like_a_file || path.is_file())
+        let like_a_file = source == "-" || source.starts_with(['.', '/']) || has_file_extension(source);
+        let is_file = like_a_file || (Path::new(source).is_file() && !self.image.is_set());
+        !self.command.is_empty() || !is_file
     }
+}
+
+fn has_file_extension(source: &str) -> bool {
+    let extension = Path::new(source).extension();
+    extension.is_some_and(|end| ["toml", "json", "star", "yaml", "yml"].iter().any(|known| end == *known))
 }
 
 #[cfg(test)]

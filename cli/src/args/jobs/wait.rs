@@ -1,15 +1,40 @@
-//! The arguments of `covey wait`.
+//! The arguments of `covey wait`, and of the verbs that let an update continue.
 
-use clap::Args;
+use api::JobName;
+use clap::{Args, ValueEnum};
 
-use super::select::Targets;
+use super::{
+    targets::{Targets, required},
+    wait_options::WaitOptions,
+};
+use crate::values::times::DurationArg;
 
-/// Wait until jobs have settled
+/// Wait until jobs are ready, stopped or gone
+///
+/// By default, the command waits as `covey run --wait` does: until all tasks of a service are running and
+/// healthy, or all tasks of a batch job have succeeded. For `ready`, a task stands for its whole job.
+///
+/// The command exits with 1 if a job cannot become ready, or after --timeout. It changes nothing.
 #[derive(Debug, Args)]
-#[command(after_help = "Example: covey wait web")]
+#[command(after_help = "Examples:\n  covey wait shop --timeout 2m\n  covey wait web --for stopped")]
+#[command(mut_arg("names", required))]
 pub(crate) struct Wait {
     #[command(flatten)]
     pub(crate) targets: Targets,
+    /// The condition to wait for
+    #[arg(long = "for", value_name = "CONDITION", value_enum, default_value = "ready")]
+    pub(crate) condition: Condition,
+    /// Maximum time to wait, for example 30s or 2m [default: no limit]
+    #[arg(long, value_name = "DURATION")]
+    pub(crate) timeout: Option<DurationArg>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Condition {
+    Ready,
+    Stopped,
+    Gone,
 }
 
 impl Wait {
@@ -17,4 +42,14 @@ impl Wait {
     pub(crate) fn action(&self) -> String {
         format!("wait for {}", self.targets)
     }
+}
+
+// The arguments of `resume`, `promote` and `abort`.
+#[derive(Debug, Args)]
+pub(crate) struct Proceed {
+    /// NAME or OWNER/NAME
+    #[arg(value_name = "JOB", value_parser = crate::values::names::parse_job)]
+    pub(crate) job: JobName,
+    #[command(flatten)]
+    pub(crate) waiting: WaitOptions,
 }

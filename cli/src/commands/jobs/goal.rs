@@ -129,3 +129,29 @@ fn still_active<'a>(tasks: impl Iterator<Item = &'a Task>) -> Option<String> {
     let active = tasks.filter(|task| !task.state.known().copied().is_some_and(is_down)).count();
     (active > 0).then(|| format!("{} left", counted(active as u32, "task")))
 }
+
+#[cfg(test)]
+mod tests {
+    use api::documents::job::JobState;
+
+    use super::*;
+
+    #[test]
+    fn a_job_is_stopped_only_when_its_containers_have_exited() {
+        let task = Task { state: State::Stopping.into(), ..Task::default() };
+        let mut details = JobDetails { tasks: vec![task], ..JobDetails::default() };
+        details.job.state = JobState::Stopped.into();
+        assert_eq!(why_not_stopped(&details, None).as_deref(), Some("1 task left"));
+        details.tasks.clear();
+        assert_eq!(why_not_stopped(&details, None), None);
+    }
+
+    #[test]
+    fn a_task_that_waits_for_a_node_is_not_stopped() {
+        let task = Task { state: State::Pending.into(), ..Task::default() };
+        let mut details = JobDetails { tasks: vec![task], ..JobDetails::default() };
+        assert!(why_not_stopped(&details, Some(0)).is_some());
+        details.tasks[0].stopped = true;
+        assert_eq!(why_not_stopped(&details, Some(0)), None);
+    }
+}

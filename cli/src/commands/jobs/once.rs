@@ -1,9 +1,13 @@
 //! `covey run IMAGE`: a job whose one task runs once. Its output is shown, and the job is removed when it has ended.
+//! With `-d`, the job is a service that stays.
 
-use std::{collections::BTreeSet, future::pending, pin::pin, time::Duration};
+mod attached;
+mod definition;
+
+use std::{collections::BTreeSet, env, future::pending, pin::pin, time::Duration};
 
 use api::{
-    calls,
+    JobName, calls,
     documents::{
         Single,
         change::Submitted,
@@ -18,77 +22,63 @@ use model::{
     task::{Cause, State},
 };
 use serde_json::{Value, json};
-use tokio::{
-    signal::unix::{Signal, SignalKind, signal},
-    time::sleep,
-};
+use tokio::time::sleep;
 
-use super::run::print_notes;
+use self::definition::Surroundings;
+use super::{
+    run::{print_notes, report},
+    wait,
+};
 use crate::{
     args,
+    commands::tasks::attach::exec::{TaskCommand, run_in_task},
     commands::tasks::logs::{Collected, LogOptions, print_log},
     document,
     failure::Failure,
-    jobfile,
+    jobfile::{self, DocumentOverride, JobFile},
     output::{self, Output, describe_exit, printable},
     session::{Session, random_bits},
+    signals::Signals,
     values::names::TaskName,
 };
 
 /// How often to check whether the task has started.
 const START_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum length of the image's name in the name of the job.
-const MAX_IMAGE_NAME: usize = 40;
 
-/// Runs the task and exits with its exit code.
+/// Runs the task and exits with its exit code, or starts a service.
 pub(crate) async fn once(args: args::Run, session: &Session) -> Result<(), Failure> {
-    if args.create || args.wait || args.count.is_some() {
-        let message = "--create, --wait and --count apply to job files, not to an image that runs once";
-        return Err(Failure::Arguments(message.into()));
+    check_options(&args, session)?;
+    let mut file = define(&args, session)?;
+    let owner = args.owner.clone();
+    let task = TaskName { job: JobName { owner: owner.clone(), name: file.job.name.clone() }, index: 0 };
+    if definition::fixed_name(&args).is_some() {
+        check_name_is_free(&task.job, session).await?;
     }
-    if args.prune || args.compose.is_set() {
-        let message = "--prune, --stack, --profile and --env-file do not apply to an image that runs once";
-        return Err(Failure::Arguments(message.into()));
-    }
-    let [source] = args.sources.as_slice() else {
-        return Err(Failure::Arguments("a command runs in one image: covey run IMAGE -- CMD".to_owned()));
-    };
-    let name = job_name(source, u32::from_be_bytes(random_bits()?[..4].try_into().unwrap_or_default()));
-    let job = jobfile::from_document(one_task(&name, source, &args.command), source, &args.set)?;
-    if job.job.count != 1 {
-        return Err(Failure::Arguments("an image runs as one task; write a job file for more".into()));
-    }
-    let args::Run { owner, again, force, .. } = args;
     if args.dry_run {
-        let call = calls::DiffJobs { documents: vec![job.document.into()], owner, keep_images: false };
+        let call = calls::DiffJobs { documents: vec![file.document.into()], owner, keep_images: false };
         return session.show(call, output::diff).await;
     }
-    let task = TaskName { job: api::JobName { owner: owner.clone(), name: job.job.name }, index: 0 };
+    if args.image.volume.iter().any(|mount| mount.is_named()) {
+        say!("note: named volumes belong to the job {}; a job with another name gets its own", task.job);
+    }
+    if args.detach {
+        return detach(&args, file, task.job, session).await;
+    }
+    let has_input = args.image.interactive || args.image.tty || attached::is_input_redirected();
+    let mut command = None;
+    if has_input && session.out.is_json() {
+        say!("note: with --json, standard input is not passed to the task");
+    } else if has_input {
+        let words = attached::take_command(&mut file, session).await?;
+        command = Some(TaskCommand { command: words, tty: args.image.tty, ..TaskCommand::default() });
+    }
     // Install the handlers before creating the job, so that it is always removed.
     let mut signals = Signals::new()?;
-    let call = calls::Run {
-        document: job.document.into(),
-        owner,
-        create: true,
-        read: None,
-        keep_images: false,
-        keep_origin: false,
-        again,
-        force,
-    };
-    let done = session.ask(call).await?;
-    // The job exists now, so an unreadable response must not keep it from being followed and removed.
-    print_notes(&document::read::<Submitted>(&done).unwrap_or_default().notes);
-    let log = Collected::default();
-    let ended = match follow_until_exit(&task, &log, &mut signals, session).await {
-        Ok(()) => result(&task, log, session).await,
-        // After a signal the task may not have ended. The document has its output so far.
-        Err(signal @ Failure::CommandExited(_)) if session.out.is_json() => {
-            let mut document = json!({"job": task.job.name, "index": task.index});
-            log.add_to(&mut document, "log");
-            session.out.print_json(&document).and(Err(signal))
-        }
-        Err(why) => Err(why),
+    let interrupted_by = create(submission(&args, file.document), &task.job, &mut signals, session).await?;
+    let ended = match (interrupted_by, command) {
+        (Some(number), _) => interrupted(&task, Collected::default(), 128 + number, session),
+        (None, Some(command)) => run_attached(&task, command, &mut signals, session).await,
+        (None, None) => run_logged(&task, &mut signals, session).await,
     };
     if let Err(why) = remove(&task, session).await {
         let name = &task.job;
@@ -99,23 +89,157 @@ pub(crate) async fn once(args: args::Run, session: &Session) -> Result<(), Failu
     ended
 }
 
-/// The name of a job for an image: `run-alpine-0a1b2c3d`.
-fn job_name(image: &str, number: u32) -> String {
-    let last = image.rsplit('/').next().unwrap_or(image);
-    let name = last.split([':', '@']).next().unwrap_or(last).to_ascii_lowercase();
-    let name: String =
-        name.chars().filter(|c| c.is_ascii_alphanumeric() || *c == '-').take(MAX_IMAGE_NAME).collect();
-    format!("run-{}-{number:08x}", name.trim_matches('-'))
+fn check_options(args: &args::Run, session: &Session) -> Result<(), Failure> {
+    let message = if args.prune || args.compose.is_set() || !args.file.is_empty() {
+        "--file, --prune, --stack, --profile and --env-file do not apply to an image"
+    } else if args.detach {
+        return Ok(());
+    } else if args.create || args.waiting.wait || args.count.is_some() {
+        "--create, --wait and --count apply to job files and to -d, not to an image that runs once"
+    } else if session.out.is_json() && (args.image.interactive || args.image.tty) {
+        "-i and -t pass on the command's own output, so they cannot be combined with --json"
+    } else {
+        return Ok(());
+    };
+    Err(Failure::Arguments(message.into()))
 }
 
-fn one_task(name: &str, image: &str, command: &[String]) -> Value {
-    let mut document = json!({"name": name, "kind": "batch", "retries": 0, "task": {"image": image}});
-    if !command.is_empty() {
-        // Escape `$`, so that variables reach the program instead of being expanded by covey.
-        let words: Vec<String> = command.iter().map(|word| word.replace('$', "$$")).collect();
-        document["task"]["command"] = json!(words);
+fn define(args: &args::Run, session: &Session) -> Result<JobFile, Failure> {
+    let [image] = args.sources.as_slice() else {
+        return Err(Failure::Arguments("a command runs in one image: covey run IMAGE -- CMD".to_owned()));
+    };
+    let passed_on = args.image.env.iter().filter(|variable| !variable.contains('='));
+    let around = Surroundings {
+        variables: passed_on.filter_map(|name| Some((name.clone(), env::var(name).ok()?))).collect(),
+        directory: env::current_dir().ok().filter(|_| session.is_local()),
+        random: u32::from_be_bytes(random_bits()?[..4].try_into().unwrap_or_default()),
+    };
+    let mut sets = args.set.clone();
+    sets.extend(args.count.map(DocumentOverride::count));
+    let file = jobfile::from_document(definition::document(args, image, &around)?, image, &sets)?;
+    if file.job.count != 1 && !args.detach {
+        return Err(Failure::Arguments("an image runs as one task; write a job file for more".into()));
     }
-    document
+    Ok(file)
+}
+
+/// The cell would replace a job that has ended, and its definition would be lost.
+async fn check_name_is_free(job: &JobName, session: &Session) -> Result<(), Failure> {
+    match session.ask(calls::ShowJob { job: job.clone() }).await {
+        Err(Failure::Refused(refusal)) if refusal.code == ErrorCode::NotFound => Ok(()),
+        Err(why) => Err(why),
+        Ok(_) => {
+            let hint = format!("choose another --name, or run `covey stop {job}` and `covey rm {job}`");
+            Err(Failure::new(ErrorCode::Conflict, format!("the job {job} already exists"), Some(&hint)))
+        }
+    }
+}
+
+fn submission(args: &args::Run, document: Value) -> calls::Run {
+    calls::Run {
+        document: document.into(),
+        owner: args.owner.clone(),
+        create: true,
+        read: None,
+        keep_images: false,
+        keep_origin: false,
+        again: args.again,
+        force: args.force,
+    }
+}
+
+/// Creates the service, and prints its name for scripts.
+async fn detach(args: &args::Run, file: JobFile, name: JobName, session: &Session) -> Result<(), Failure> {
+    let done = session.ask(submission(args, file.document)).await?;
+    let submitted = document::read::<Submitted>(&done)?;
+    print_notes(&submitted.notes);
+    if args.image.rm {
+        say!("note: with -d, the job stays until you remove it with `covey rm {name}`");
+    }
+    if !args.waiting.wait {
+        note_chosen_ports(&submitted);
+        return session.out.print_either(&done, &name.to_string());
+    }
+    if !session.out.is_json() {
+        session.out.print_text(&report(&name.name, &submitted))?;
+    }
+    let target = wait::Target::of(&file.job, name, submitted.version);
+    wait::until_settled([target], args.waiting.timeout, session).await
+}
+
+fn note_chosen_ports(submitted: &Submitted) {
+    for port in &submitted.chosen_ports {
+        say!("note: the job publishes {}", printable(port));
+    }
+}
+
+/// Creates the job, and returns the signal that has arrived meanwhile, if any. The first signal does not cancel the
+/// request, because the cell could still create the job afterwards.
+async fn create(
+    call: calls::Run,
+    job: &JobName,
+    signals: &mut Signals,
+    session: &Session,
+) -> Result<Option<u8>, Failure> {
+    let mut request = pin!(session.ask(call));
+    let mut interrupted_by = None;
+    let done = loop {
+        tokio::select! {
+            done = &mut request => break done?,
+            number = signals.next() => {
+                if interrupted_by.replace(number).is_some() {
+                    let goes_on = format!("the cell may still create the job {job}");
+                    let hint = format!("`covey stop {job}`, then `covey rm {job}`");
+                    return Err(Failure::Interrupted { goes_on, hint });
+                }
+                say!("covey: removing the job as soon as the cell responds; press Ctrl-C again to quit now");
+            }
+        }
+    };
+    // The job exists now, so an unreadable response must not keep it from being followed and removed.
+    let submitted = document::read::<Submitted>(&done).unwrap_or_default();
+    print_notes(&submitted.notes);
+    note_chosen_ports(&submitted);
+    Ok(interrupted_by)
+}
+
+async fn run_attached(
+    task: &TaskName,
+    command: TaskCommand,
+    signals: &mut Signals,
+    session: &Session,
+) -> Result<(), Failure> {
+    tokio::select! {
+        biased;
+        number = signals.next() => return Err(Failure::CommandExited(128 + number)),
+        started = until_started(task, session) => started?,
+    }
+    let shown = session.ask(calls::ShowTask { job: task.job.clone(), index: task.index }).await?;
+    let now = document::read::<Single<Task>>(&shown)?.document;
+    if !now.state.is(State::Running) {
+        let reason = now.reason.unwrap_or_else(|| "the task ended before the command started".to_owned());
+        return Err(Failure::new(ErrorCode::Failed, reason, None));
+    }
+    run_in_task(task.clone(), command, session).await
+}
+
+async fn run_logged(task: &TaskName, signals: &mut Signals, session: &Session) -> Result<(), Failure> {
+    let log = Collected::default();
+    match follow_until_exit(task, &log, signals, session).await {
+        Ok(()) => result(task, log, session).await,
+        Err(Failure::CommandExited(code)) => interrupted(task, log, code, session),
+        Err(why) => Err(why),
+    }
+}
+
+/// Exits with `code` after a signal. The task may not have ended, so the JSON document has only its output so far.
+fn interrupted(task: &TaskName, log: Collected, code: u8, session: &Session) -> Result<(), Failure> {
+    if session.out.is_json() {
+        let mut document = json!({"job": task.job.name, "index": task.index});
+        log.add_to(&mut document, "log");
+        session.out.print_json(&document)?;
+    }
+    Err(Failure::CommandExited(code))
 }
 
 /// Prints the output until the task has ended; with `--json`, collects it in `log`. The first signal stops the task, the second one
@@ -204,9 +328,17 @@ async fn until_started(task: &TaskName, session: &Session) -> Result<(), Failure
     loop {
         sleep(START_INTERVAL).await;
         let call = calls::ShowJob { job: task.job.clone() };
-        // Ignore errors here. If the job no longer exists, following its log detects that.
-        let Ok(document) = session.ask(call).await else { continue };
+        let document = match session.ask(call).await {
+            Ok(document) => document,
+            // The caller's next request reports that the job was removed.
+            Err(Failure::Refused(refusal)) if refusal.code == ErrorCode::NotFound => return Ok(()),
+            // The agent may be restarting, or the cell may be electing a placer.
+            Err(_) => continue,
+        };
         let details: JobDetails = document::read(&document)?;
+        if details.job.has_ended() {
+            return Ok(());
+        }
         let Some(now) = details.tasks.first() else { continue };
         if !now.state.is(State::Pending) && !now.state.is(State::Starting) {
             return Ok(());
@@ -234,54 +366,4 @@ async fn remove(task: &TaskName, session: &Session) -> Result<(), Failure> {
     // Does nothing if the job has ended.
     stop(task, session).await?;
     session.ask(calls::DeleteJob { job: task.job.clone() }).await.map(drop)
-}
-
-/// The signals that end a command.
-struct Signals([(u8, Signal); 3]);
-
-impl Signals {
-    fn new() -> Result<Self, Failure> {
-        let listen = |kind| signal(kind).map_err(Failure::system("handle signals"));
-        Ok(Signals([
-            (1, listen(SignalKind::hangup())?),
-            (2, listen(SignalKind::interrupt())?),
-            (15, listen(SignalKind::terminate())?),
-        ]))
-    }
-
-    /// The number of the next signal.
-    async fn next(&mut self) -> u8 {
-        let [hangup, interrupt, terminate] = &mut self.0;
-        tokio::select! {
-            // A signal carries no data.
-            _ = hangup.1.recv() => hangup.0,
-            // A signal carries no data.
-            _ = interrupt.1.recv() => interrupt.0,
-            // A signal carries no data.
-            _ = terminate.1.recv() => terminate.0,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_job_is_named_after_the_image() {
-        let name = |image| job_name(image, 0xa1b2);
-        assert_eq!(name("alpine:3"), "run-alpine-0000a1b2");
-        assert_eq!(name("ghcr.io/ann/My_Tool.x@sha256:0f"), "run-mytoolx-0000a1b2");
-        assert_eq!(name(&"a".repeat(500)).len(), 4 + MAX_IMAGE_NAME + 9);
-    }
-
-    #[test]
-    fn the_command_reaches_the_program_unchanged() {
-        let document = one_task("run-a", "a", &["sh".into(), "-c".into(), "echo $HOME ${X} $$".into()]);
-        let expanded = model::job::expand::expand(
-            document["task"]["command"][2].as_str().unwrap_or_default(),
-            &Default::default(),
-        );
-        assert_eq!(expanded.as_deref(), Ok("echo $HOME ${X} $$"));
-    }
 }

@@ -1,5 +1,7 @@
 //! `covey run`.
 
+pub(crate) mod default_file;
+
 use std::path::Path;
 
 use api::{
@@ -28,9 +30,18 @@ use crate::{
     session::Session,
 };
 
-pub(crate) async fn run(args: args::Run, session: &Session) -> Result<(), Failure> {
+pub(crate) async fn run(mut args: args::Run, session: &Session) -> Result<(), Failure> {
     if args.is_image() {
         return once(args, session).await;
+    }
+    if args.image.is_set() || !args.command.is_empty() {
+        let message =
+            "a command and options such as -p, -e and --name need `covey run IMAGE`; for a file, use --set";
+        return Err(Failure::Arguments(message.into()));
+    }
+    args.sources.append(&mut args.file);
+    if args.sources.is_empty() {
+        args.sources = default_file::default_files()?;
     }
     let mut sets = args.set;
     sets.extend(args.count.map(DocumentOverride::count));
@@ -89,7 +100,7 @@ pub(crate) async fn run(args: args::Run, session: &Session) -> Result<(), Failur
     }
     let lines = targets.iter().zip(&submitted).map(|((_, job), done)| report(&job.name, done));
     let text = lines.collect::<Vec<_>>().join("\n") + &about_dropped(&dropped, args.prune);
-    if !args.wait {
+    if !args.waiting.wait {
         return session.out.print_either(&done, &text);
     }
     if !session.out.is_json() {
@@ -97,7 +108,7 @@ pub(crate) async fn run(args: args::Run, session: &Session) -> Result<(), Failur
     }
     let targets = targets.into_iter().zip(&submitted);
     let targets = targets.map(|((job, name), done)| wait::Target::of(&job, name, done.version));
-    wait::until_settled(targets, args.timeout, session)
+    wait::until_settled(targets, args.waiting.timeout, session)
         .await
         .map_err(|why| with_line(why, &args.sources, &places))
 }

@@ -1,7 +1,87 @@
-//! `covey wait`.
+//! `covey wait`, and the verbs that let an update continue and can wait for its end.
 
-use crate::{args::jobs::wait::Wait, failure::Failure, session::Session};
+use api::calls;
+use ledger::UpdateVerb;
+use model::error::ErrorCode;
+use serde_json::{Value, json};
 
-pub(crate) async fn wait(_args: Wait, _session: &Session) -> Result<(), Failure> {
-    Err(Failure::Arguments("`covey wait` is not available yet".into()))
+use super::{
+    goal::{Goal, wait_for},
+    targets::resolve,
+    update,
+};
+use crate::{
+    args::jobs::{
+        targets::Targets,
+        wait::{Condition, Proceed, Wait},
+        wait_options::WaitOptions,
+    },
+    failure::Failure,
+    output::current_user,
+    session::Session,
+    values::names::Target,
+};
+
+pub(crate) async fn wait(args: Wait, session: &Session) -> Result<(), Failure> {
+    let goal = match args.condition {
+        Condition::Ready => Goal::Ready,
+        Condition::Stopped => Goal::Stopped,
+        Condition::Gone => Goal::Gone,
+    };
+    let mut is_single = false;
+    let targets: Vec<Target> = match resolve(&args.targets, session).await {
+        Ok(resolved) => {
+            is_single = resolved.single().is_some();
+            resolved.targets().cloned().collect()
+        }
+        Err(why) if goal == Goal::Gone && is_not_found(&why) => remaining(&args.targets, session).await?,
+        Err(why) => return Err(why),
+    };
+    if let (Goal::Stopped, [target]) = (goal, targets.as_slice()) {
+        // A misspelled name must not count as stopped.
+        session.ask(calls::ShowJob { job: target.job.clone() }).await?;
+    }
+    wait_for(goal, &targets, WaitOptions { wait: true, timeout: args.timeout }, session).await?;
+    let item = |target: &Target| {
+        let owner = target.job.owner.as_deref().unwrap_or(current_user());
+        json!({"name": target.job.name, "owner": owner, "index": target.index, "condition": args.condition})
+    };
+    let items: Vec<Value> = targets.iter().map(item).collect();
+    match items.as_slice() {
+        _ if !session.out.is_json() => Ok(()),
+        [only] if is_single => session.out.print_json(only),
+        _ => session.out.print_json(&json!({"items": items})),
+    }
+}
+
+fn is_not_found(failure: &Failure) -> bool {
+    failure.refusal().code == ErrorCode::NotFound
+}
+
+/// Resolves each argument by itself, and skips those whose jobs are already gone.
+async fn remaining(targets: &Targets, session: &Session) -> Result<Vec<Target>, Failure> {
+    let names = targets.names.iter().map(|name| Targets { names: vec![name.clone()], selector: None });
+    let selected = Targets { names: Vec::new(), selector: targets.selector.clone() };
+    let mut found = Vec::new();
+    for part in names.chain([selected]).filter(|part| !part.is_empty()) {
+        match resolve(&part, session).await {
+            Ok(resolved) => found.extend(resolved.targets().cloned()),
+            Err(why) if is_not_found(&why) => say!("note: {why}"),
+            Err(why) => return Err(why),
+        }
+    }
+    Ok(found)
+}
+
+/// `covey resume`, `promote` and `abort`.
+pub(crate) async fn proceed(args: Proceed, verb: UpdateVerb, session: &Session) -> Result<(), Failure> {
+    let Proceed { job, waiting } = args;
+    let targets = [Target { job: job.clone(), index: None }];
+    if !session.out.is_json() {
+        update::control(job, verb, session).await?;
+        return wait_for(Goal::Ready, &targets, waiting, session).await;
+    }
+    let done = session.ask(calls::ControlUpdate { job, verb }).await?;
+    wait_for(Goal::Ready, &targets, waiting, session).await?;
+    session.out.print_json(&done)
 }

@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::{BufRead, BufReader},
+    io::{BufRead, BufReader, Write},
     process::Stdio,
 };
 
@@ -88,4 +88,39 @@ fn a_job_stands_for_its_tasks() {
     // A file of this name is a job file.
     fs::write(node.dir.path().join("web"), job.replace("count = 2", "count = 0")).unwrap();
     assert_eq!(out(&["run", node.dir.path().join("web").to_str().unwrap()]), "created web v1\n");
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn piped_input_reaches_the_command_of_an_image() {
+    let node = Node::start("cpu=2,memory=1GiB");
+    let args = ["run", "--rm", "-e", "WHO", BOX, "sh", "-c", "/busybox cat; echo $WHO; exit 3"];
+    let mut command = support::command(node.dir.path(), &args);
+    let mut child = command.env("WHO", "you").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    child.stdin.take().unwrap().write_all(b"hi\n").unwrap();
+    let done = child.wait_with_output().unwrap();
+    assert_eq!(done.stdout, b"hi\nyou\n", "{done:?}");
+    assert_eq!(done.status.code(), Some(3));
+    assert_eq!(node.json(&["jobs", "--json"])["items"], serde_json::json!([]));
+}
+
+#[testing::needs(root, tools)]
+#[test]
+#[ignore = "slow: run by make long"]
+fn a_script_starts_an_image_and_waits_for_each_step() {
+    let node = Node::start("cpu=2,memory=1GiB");
+    let start = ["run", "-d", "--name", "web", "--set", "task.grace=1s", BOX, "sleep", "600"];
+    let wait = |condition: &str| {
+        let done = node.json(&["wait", "web", "--for", condition, "--timeout", "2m", "--json"]);
+        assert_eq!(done["condition"], condition);
+    };
+    assert_eq!(node.covey(&start).stdout, b"web\n");
+    wait("ready");
+    assert_eq!(node.covey(&["wait", "web", "--for", "stopped", "--timeout", "1s"]).status.code(), Some(1));
+    assert!(node.covey(&["stop", "web"]).status.success());
+    wait("stopped");
+    // A stopped job keeps its name.
+    assert_eq!(node.covey(&start).status.code(), Some(125));
+    assert!(node.covey(&["rm", "web"]).status.success());
+    wait("gone");
 }

@@ -25,7 +25,24 @@ use crate::{
 
 pub(crate) async fn exec(args: Exec, session: &Session) -> Result<(), Failure> {
     let Exec { target, command, user, workdir, .. } = args;
-    let TaskName { job, index } = super::running_task(target, session).await?;
+    let task = super::running_task(target, session).await?;
+    run_in_task(task, TaskCommand { command, env: args.env, user, workdir, tty: args.tty }, session).await
+}
+
+/// A command to run beside a task's main process.
+#[derive(Default)]
+pub(crate) struct TaskCommand {
+    pub(crate) command: Vec<String>,
+    pub(crate) env: Vec<(String, String)>,
+    pub(crate) user: Option<String>,
+    pub(crate) workdir: Option<String>,
+    pub(crate) tty: bool,
+}
+
+/// Runs the command with this process's standard streams, and exits with its exit code.
+pub(crate) async fn run_in_task(task: TaskName, args: TaskCommand, session: &Session) -> Result<(), Failure> {
+    let TaskName { job, index } = task;
+    let TaskCommand { command, user, workdir, .. } = args;
     let mut env = std::collections::BTreeMap::from_iter(args.env);
     // A terminal would alter the bytes of a file and interpret some as Ctrl-C. A pipe is allowed, because a
     // program may be sending keystrokes.

@@ -1,0 +1,51 @@
+//! `covey image load -`.
+
+use std::{
+    io::{self, IsTerminal as _},
+    thread,
+};
+
+use api::calls;
+use serde_json::Value;
+use tokio::sync::oneshot;
+
+use crate::{failure::Failure, session::Session, signals::Signals, upload};
+
+/// Loads the archive on standard input. Its temporary copy is deleted even if the command is interrupted.
+pub(super) async fn load(name: Option<String>, session: &Session) -> Result<Value, Failure> {
+    if io::stdin().is_terminal() {
+        let message = "standard input is a terminal; try `docker save IMAGE | covey image load -`";
+        return Err(Failure::Arguments(message.into()));
+    }
+    if name.is_none() && !session.is_local() {
+        return Err(Failure::Arguments("an image for another machine needs a name: add --name REF".into()));
+    }
+    let mut signals = Signals::new()?;
+    tokio::select! {
+        number = signals.next() => Err(Failure::CommandExited(128 + number)),
+        loaded = copy_and_load(name, session) => loaded,
+    }
+}
+
+/// The archive goes through a file, because its index may follow the layers.
+async fn copy_and_load(name: Option<String>, session: &Session) -> Result<Value, Failure> {
+    let failed = Failure::system("copy standard input to a temporary file (TMPDIR sets the directory)");
+    let archive = tempfile::Builder::new().prefix("covey-stdin-").tempfile().map_err(failed)?;
+    let mut file = archive.as_file().try_clone().map_err(failed)?;
+    let (sender, copied) = oneshot::channel();
+    // Unlike a blocking task, a thread does not keep the program from exiting while it waits for input.
+    thread::spawn(move || sender.send(io::copy(&mut io::stdin().lock(), &mut file)));
+    let copied = copied.await.map_err(|why| failed(io::Error::other(why)))?;
+    if copied.map_err(failed)? == 0 {
+        return Err(Failure::Arguments("standard input is empty: it must contain an image archive".into()));
+    }
+    match name {
+        Some(name) if !session.is_local() => {
+            upload::send(archive.path(), |bytes| calls::UploadImage { name, bytes }, session).await
+        }
+        name => {
+            let path = archive.path().display().to_string();
+            session.ask_with_bar(calls::LoadImage { path, name }).await
+        }
+    }
+}
