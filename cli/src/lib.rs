@@ -47,13 +47,14 @@ use crate::{args::Cli, failure::Failure, output::Output};
 /// Parses the arguments, which start with the program's name, and runs the command. The exit code is 0 for
 /// success, 1 for failure and 2 for invalid arguments.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let args = args::jobs::run::words::make_explicit(args.into_iter().collect());
+    let args: Vec<OsString> = args.into_iter().collect();
     if let [_, verb, step @ ..] = args.as_slice()
         && verb == commands::nodes::install::package::VERB
     {
         let result = commands::nodes::install::package::run(step);
         return report(&Output::new(false), "run this step of the package", result, 1);
     }
+    let args = args::jobs::run::words::make_explicit(args);
     let matches = Cli::command().try_get_matches_from(&args);
     // Building all verbs takes 2 ms, and only help and errors need them.
     let matches = matches.or_else(|_| args::help::examples_first(Cli::built()).try_get_matches_from(&args));
