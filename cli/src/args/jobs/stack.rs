@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use api::JobName;
 use clap::{Args, Subcommand};
 
+use super::wait_options::WaitOptions;
+
 /// How Compose files are read.
 #[derive(Debug, Default, Args)]
 pub(crate) struct ComposeOptions {
@@ -53,6 +55,8 @@ pub(crate) enum Stack {
         /// NAME or OWNER/NAME
         #[arg(value_name = "STACK", value_parser = crate::values::names::parse_job)]
         stack: JobName,
+        #[command(flatten)]
+        waiting: WaitOptions,
     },
     /// Stop and remove all jobs of a stack, and the secrets that its file has set
     ///
@@ -64,5 +68,7 @@ pub(crate) enum Stack {
         stack: JobName,
         #[command(flatten)]
         data: super::select::WithVolumes,
+        #[command(flatten)]
+        waiting: WaitOptions,
     },
 }

@@ -13,7 +13,10 @@ use compose::Predecessor;
 use model::{error::ErrorCode, job::stack::STACK_LABEL};
 use serde_json::json;
 
-use super::{render, update};
+use super::{
+    goal::{Goal, wait_for},
+    render, update,
+};
 use crate::{
     args::jobs::{
         select::WithVolumes,
@@ -25,6 +28,7 @@ use crate::{
     failure::Failure,
     output::{self, current_user, printable},
     session::Session,
+    values::names::Target,
 };
 
 /// The options of `covey run` that matter before the jobs are submitted.
@@ -109,7 +113,7 @@ pub(crate) async fn convert(args: Compose, session: &Session) -> Result<(), Fail
 pub(crate) fn describe(args: &Stack) -> String {
     match args {
         Stack::Ls => "list stacks".into(),
-        Stack::Stop { stack } => format!("stop the stack {stack}"),
+        Stack::Stop { stack, .. } => format!("stop the stack {stack}"),
         Stack::Rm { stack, .. } => format!("remove the stack {stack}"),
     }
 }
@@ -117,10 +121,10 @@ pub(crate) fn describe(args: &Stack) -> String {
 pub(crate) async fn stack(args: Stack, session: &Session) -> Result<(), Failure> {
     let List { as_of, coverage, items } = session.read(calls::ListJobs {}).await?;
     let items = stacks(items);
-    let (stack, data) = match args {
+    let (stack, data, waiting) = match args {
         Stack::Ls => return session.out.print(&json!(List { as_of, coverage, items }), output::stacks),
-        Stack::Stop { stack } => (stack, None),
-        Stack::Rm { stack, data } => (stack, Some(data)),
+        Stack::Stop { stack, waiting } => (stack, None, waiting),
+        Stack::Rm { stack, data, waiting } => (stack, Some(data), waiting),
     };
     let owner = stack.owner.as_deref().unwrap_or(current_user());
     let Some(found) = items.into_iter().find(|other| other.owner == owner && other.name == stack.name) else {
@@ -139,9 +143,12 @@ pub(crate) async fn stack(args: Stack, session: &Session) -> Result<(), Failure>
     for job in &found.jobs {
         changed |= session.read(calls::Stop { job: named(job), index: None }).await?.changed;
     }
+    let targets: Vec<Target> = found.jobs.iter().map(|job| Target { job: named(job), index: None }).collect();
+    wait_for(Goal::Stopped, &targets, waiting, session).await?;
+    let state = if waiting.wait { "stopped" } else { "stopping" };
     let jobs = found.jobs.join(", ");
     let mut text =
-        format!("the stack {stack} is {}: {jobs}", if changed { "stopping" } else { "already stopped" });
+        format!("the stack {stack} is {}: {jobs}", if changed { state } else { "already stopped" });
     if removes {
         // Remove the secrets before the jobs, so that the command can be repeated after a failure.
         let secrets = session.ask(calls::ListSecrets {}).await?;
