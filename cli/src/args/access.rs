@@ -89,7 +89,7 @@ pub(crate) enum Quota {
     ///
     /// Every node keeps the ledger in memory, so each owner is limited by default to 1000 jobs that have not
     /// ended, 200000 tasks, and 64MiB of job documents and versions. An ended job is reduced to its result
-    /// after 7 days, or earlier if its owner needs the space.
+    /// after 7 days, or earlier if its owner needs the space. A stopped service is reduced only for lack of space.
     ///
     /// Every owner except the admins also has limits on each node and for backups. By default, these are a
     /// fraction of what the node or the store has.

@@ -8,3 +8,4 @@ pub(crate) mod stack;
 pub(crate) mod targets;
 pub(crate) mod update;
 pub(crate) mod wait;
+pub(crate) mod wait_options;

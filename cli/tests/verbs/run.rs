@@ -299,3 +299,22 @@ fn rolling_back_a_stack_spares_the_jobs_that_its_last_deployment_did_not_change(
     });
     assert_eq!(fake.covey(&["rollback", "shop"]).out, "web is rolling back to v1\n");
 }
+
+#[test]
+fn an_archive_on_standard_input_is_loaded_and_its_copy_is_deleted() {
+    let (sender, loaded) = std::sync::mpsc::channel();
+    let fake = FakeAgent::new(move |_, call| {
+        if let Call::Images(calls::ImagesCall::LoadImage(load)) = call {
+            sender.send(std::fs::read_to_string(&load.path).unwrap()).unwrap();
+        }
+        vec![item(json!({"items": []})), end()]
+    });
+    let scratch = tempfile::tempdir().unwrap();
+    let archive = std::fs::File::open(fake.file("app.tar", "layers")).unwrap();
+    let mut command = fake.command(&["image", "load", "-"]);
+    let done = Finished::of(command.env("TMPDIR", scratch.path()).stdin(archive).output().unwrap());
+    assert_eq!(done.code, Some(0), "{done:?}");
+    assert_eq!(loaded.try_recv().unwrap(), "layers");
+    assert_eq!(scratch.path().read_dir().unwrap().count(), 0);
+    assert_eq!(fake.covey(&["image", "load", "-"]).code, Some(2));
+}

@@ -115,12 +115,8 @@ impl Question<'_> {
 
     fn run_again(&self) -> Option<Fix> {
         let record = &self.wanted.record;
-        let value = match self.wanted.is_system() {
-            true => "kind=system".into(),
-            false => format!("count={}", record.count()),
-        };
         (record.stopped && record.summary.is_none() && record.run.is_none())
-            .then(|| Fix::new(format!("covey set {} {value} --again", self.name), "creates the job again", 1))
+            .then(|| Fix::new(format!("covey start {}", self.name), "starts it again", 1))
     }
 
     /// Suggests how to continue or abort an update that is waiting for a user.

@@ -72,7 +72,7 @@ fn version(text: &str) -> Result<u64, &'static str> {
 #[command(after_help = "Example: covey diff web.toml")]
 pub(crate) struct Diff {
     /// Files, jobs or stacks; - for standard input
-    #[arg(value_name = "FILE|NAME", required_unless_present = "selector")]
+    #[arg(value_name = "NAME", required_unless_present = "selector")]
     words: Vec<String>,
     /// The jobs with these labels: team=shop,tier!=db. With owner=NAME those of that owner
     #[arg(short = 'l', long, value_name = "SELECTOR")]

@@ -1,6 +1,6 @@
 //! `covey set`: reads the documents of jobs from the cell, changes single values, and submits them by compare-and-set.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use api::{
     calls,
@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::{
     change::Outcomes,
-    goal::Goal,
+    goal::{Goal, time_left},
     run::{print_notes, report},
     targets::{Resolved, resolve},
     wait,
@@ -23,7 +23,7 @@ use crate::{
     jobfile::{self, DocumentOverride, JobFile},
     output,
     session::Session,
-    values::{names::Target, times::DurationArg},
+    values::names::Target,
 };
 
 /// A valid change of one job that has not been submitted yet.
@@ -65,8 +65,7 @@ pub(crate) async fn set(args: Set, session: &Session) -> Result<(), Failure> {
     }
     let began = Instant::now();
     for target in awaited {
-        let elapsed = Duration::from_secs(began.elapsed().as_secs());
-        let timeout = args.wait.timeout.map(|timeout| DurationArg(timeout.0.saturating_sub(elapsed)));
+        let timeout = args.wait.timeout.map(|timeout| time_left(timeout, began.elapsed()));
         wait::settle(target, timeout, session).await?;
     }
     outcomes.finish(Goal::Ready, WaitOptions::default()).await

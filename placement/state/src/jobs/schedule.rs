@@ -406,7 +406,7 @@ impl ScheduleReason {
             }
             Self::NotScheduled { key, is_stopped, is_ended } => {
                 let (state, hint) = match (is_stopped, is_ended) {
-                    (true, _) => ("is stopped", "`covey run FILE` starts it again".into()),
+                    (true, _) => ("is stopped", format!("`covey start {key}` starts it again")),
                     (_, true) => {
                         ("has no schedule", "it has ended, and `covey run FILE` runs it again".into())
                     }

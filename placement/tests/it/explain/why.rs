@@ -271,7 +271,7 @@ fn stopped_by_people() {
     assert_eq!(shown(&world.why("you", "web", None)), [""; 0]);
     assert_eq!(
         shown(&world.why("me", "web", None)),
-        ["the job was stopped", "covey set web count=2 --again: creates the job again",]
+        ["the job was stopped", "covey start web: starts it again",]
     );
 }
 

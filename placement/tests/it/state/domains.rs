@@ -55,6 +55,12 @@ fn submit(ledger: &mut Ledger, jobs: &[(&str, Value)]) -> String {
     apply(ledger, command)
 }
 
+/// Leaves no room for the definitions of ann's stopped services, so that they shrink to summaries.
+fn take_room(state: &mut Ledger) {
+    let bounds = ledger::NewBounds { ledger_bytes: Some(1), ..Default::default() };
+    assert_eq!(apply(state, Command::SetBounds { owner: "ann".into(), bounds }), "");
+}
+
 #[test]
 fn a_name_belongs_to_the_first_owner_until_no_job_of_his_has_it() {
     let ledger = &mut cell();
@@ -68,7 +74,7 @@ fn a_name_belongs_to_the_first_owner_until_no_job_of_his_has_it() {
         "c.org is already routed to the job bob/a"
     );
     apply(ledger, Command::Stop { job: key("ann/api"), index: None });
-    // After eight days only the summary of the job is left.
+    take_room(ledger);
     ledger.apply(ledger.applied + 1, &Entry::new(None, 8 * 24 * 3_600_000, Command::Rebalancing(false)));
     assert!(ledger.jobs[&key("ann/api")].summary.is_some());
     assert_eq!(submit(ledger, &[("bob/web", json!("a.org"))]), taken);
@@ -89,6 +95,7 @@ fn a_stopped_job_with_a_domain_is_not_deleted_with_the_oldest_ended_jobs() {
         ledger
             .apply(ledger.applied + 1, &Entry::new(None, days * 24 * 3_600_000, Command::Rebalancing(false)))
     };
+    take_room(ledger);
     wait(ledger, 8);
     let mut newer = ledger.jobs[&key("ann/other")].clone();
     std::sync::Arc::make_mut(&mut newer).changed_ms += 1;

@@ -40,22 +40,36 @@ pub(crate) async fn exec(args: Exec, session: &Session) -> Result<(), Failure> {
         if args.each {
             say!("{}:", crate::output::printable(&task.to_string()));
         }
-        exec_in(task, command.clone(), &args, session).await?;
+        let command = TaskCommand {
+            command: command.clone(),
+            env: args.env.clone(),
+            user: args.user.clone(),
+            workdir: args.workdir.clone(),
+            tty: args.tty,
+            without_input: args.each,
+        };
+        run_in_task(task, command, session).await?;
     }
     Ok(())
 }
 
-async fn exec_in(
-    task: TaskName,
-    command: Vec<String>,
-    args: &Exec,
-    session: &Session,
-) -> Result<(), Failure> {
+/// A command to run beside a task's main process.
+#[derive(Default)]
+pub(crate) struct TaskCommand {
+    pub(crate) command: Vec<String>,
+    pub(crate) env: Vec<(String, String)>,
+    pub(crate) user: Option<String>,
+    pub(crate) workdir: Option<String>,
+    pub(crate) tty: bool,
+    pub(crate) without_input: bool,
+}
+
+/// Runs the command with this process's standard streams, and exits with its exit code.
+pub(crate) async fn run_in_task(task: TaskName, args: TaskCommand, session: &Session) -> Result<(), Failure> {
     let TaskName { job, index } = task;
-    let user = args.user.clone();
-    let workdir = args.workdir.clone();
-    let has_input = !args.each;
-    let mut env = std::collections::BTreeMap::from_iter(args.env.clone());
+    let TaskCommand { command, user, workdir, .. } = args;
+    let mut env = std::collections::BTreeMap::from_iter(args.env);
+    let has_input = !args.without_input;
     // A terminal would alter the bytes of a file and interpret some as Ctrl-C. A pipe is allowed, because a
     // program may be sending keystrokes.
     let stdin = fs::metadata("/proc/self/fd/0").ok().map(|input| input.file_type());
