@@ -46,7 +46,7 @@ pub(crate) async fn exec(args: Exec, session: &Session) -> Result<(), Failure> {
             user: args.user.clone(),
             workdir: args.workdir.clone(),
             tty: args.tty,
-            without_input: args.each,
+            has_input: !args.each,
         };
         run_in_task(task, command, session).await?;
     }
@@ -61,15 +61,14 @@ pub(crate) struct TaskCommand {
     pub(crate) user: Option<String>,
     pub(crate) workdir: Option<String>,
     pub(crate) tty: bool,
-    pub(crate) without_input: bool,
+    pub(crate) has_input: bool,
 }
 
 /// Runs the command with this process's standard streams, and exits with its exit code.
 pub(crate) async fn run_in_task(task: TaskName, args: TaskCommand, session: &Session) -> Result<(), Failure> {
     let TaskName { job, index } = task;
-    let TaskCommand { command, user, workdir, .. } = args;
+    let TaskCommand { command, user, workdir, has_input, .. } = args;
     let mut env = std::collections::BTreeMap::from_iter(args.env);
-    let has_input = !args.without_input;
     // A terminal would alter the bytes of a file and interpret some as Ctrl-C. A pipe is allowed, because a
     // program may be sending keystrokes.
     let stdin = fs::metadata("/proc/self/fd/0").ok().map(|input| input.file_type());
