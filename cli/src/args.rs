@@ -6,12 +6,16 @@
 pub(crate) mod access;
 pub(crate) mod backups;
 pub(crate) mod cell;
+pub(crate) mod completion;
 pub(crate) mod help;
 mod images;
 pub(crate) mod jobs;
 pub(crate) mod nodes;
+pub(crate) mod nouns;
 pub(crate) mod observe;
+pub(crate) mod short_forms;
 pub(crate) mod simulate;
+pub(crate) mod suggestions;
 pub(crate) mod tasks;
 pub(crate) mod volumes;
 
@@ -22,17 +26,11 @@ use clap::{Arg, ArgAction, Args, Parser, Subcommand};
 
 use self::{
     access::secrets,
-    cell::{freeze, recovery},
-    jobs::{select, stack, update},
+    jobs::{select, update},
     nodes::install,
-    observe::{alerts, sql, usage, whatif},
     tasks::attach,
 };
-use crate::values::{
-    address::HostPort,
-    names::{Target, TaskName},
-    times::TimeArg,
-};
+use crate::values::{address::HostPort, names::Target, times::TimeArg};
 
 pub(crate) use self::{
     cell::upgrades::Upgrade,
@@ -48,43 +46,43 @@ pub(crate) use self::{
 const OVERVIEW: &str = "\
 covey runs services and batch jobs in containers on a cluster of machines.
 
-Try it
-  dev                        start a cell of one node in this terminal
-  run IMAGE -- CMD           run a command once, and print its output
-Change jobs
-  run FILE                   create or update the job that a file describes
-  diff FILE, set JOB K=V     what `run` would change; change single values
-  render, schema             jobs from a program (Starlark); keys of job files
-  compose, stack             a Compose file as job files; its jobs as one
-  stop, restart, scale, rm   of a job or task; remove a job that has ended
-  pause, resume, trigger     hold an update or a schedule; start a run now
-  promote, abort             pass the stage of an update; undo it
-  rollback, history          earlier versions
-See what runs
-  jobs, job, tasks, task     list jobs and tasks; show one
-  ui, endpoints, metrics     the cell in a browser; ports and metrics of tasks
-  why, whatif, alert         what is wrong; what a change would do; who is told
-  logs, events, sql, export  output of tasks; what has happened; its history
-Work in a task; images and data
-  exec, cp, port-forward     run a command, copy files, reach its ports
-  image, volume, secret      load, pull, back up or set them; list, remove
-Resources
-  usage, top, advise         what tasks use; live; better limits
-  snapshot, simulate         save or restore the cell; try policies offline
-Nodes and the cell
-  init, join                 make this machine a node of a new or existing cell
-  nodes, doctor, recover     list nodes; find problems; replace a lost majority
-  token, agent, upgrade      a join token; run an agent; a new version on all
-  drain, undrain, leave      empty a node; use it again; take it away
-  label, node, cell          labels; removal of gone nodes; settings
-  freeze, thaw               stop automatic steps; go on
-Access from other machines
-  login, context             log in to a cell; select one
-  grant, user, quota, audit  rights; users; what they may ask for; who did what
+Everyday commands
+  run         Deploy a job or Compose file, or run an image (also: up, apply)
+  ps          List jobs with their state and address (also: ls, status)
+  show        Show a job, task or stack in detail (also: describe, inspect)
+  logs        Print or follow logs
+  exec        Run a command in a running task
+  why         Explain what is wrong, and how to fix it
+  diff        Show what `run` would change
+  set         Change single values of a job
+  scale       Change the number of tasks
+  restart     Restart jobs or tasks
+  rollback    Return to an earlier version
+  start       Start stopped jobs or tasks
+  stop        Stop jobs or tasks
+  rm          Remove jobs or stacks (also: down)
+  wait        Wait until jobs have settled
+  ui          Open the cell in a browser
+Setup
+  dev         Try covey: start a cell of one node in this terminal
+  init        Make this machine the first node of a new cell
+  join        Add this machine to an existing cell
+  login       Log in to a cell from another machine
+  version     Print the version
+  completion  Set up tab completion for bash, zsh or fish
+Management commands
+  job         Manage jobs and their updates, stacks and files
+  task        List tasks, copy their files, and forward their ports
+  node        List, label, drain and remove nodes
+  cell        Check, configure, back up and upgrade the cell; create tokens
+  image       Load, pull and remove images
+  volume      List, back up, restore and move volumes
+  secret      Set, list and delete secrets
+  user        Manage users and their rights and quotas
+  report      Show events, resource usage and forecasts
 
-Options: --json  one JSON document; --node HOST:PORT  ask this node;
-         --socket PATH  agent socket; --version
-`covey VERB --help` describes a verb, with examples.
+Global options: --json, --node HOST:PORT, --socket PATH
+`covey COMMAND --help` describes a command, with examples.
 Exit codes: 0 success, 1 failure, 2 invalid arguments.
 ";
 
@@ -142,175 +140,64 @@ fn endpoint_or_node_name(node: Arg) -> Arg {
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub(crate) enum Verb {
-    Init(install::Init),
-    Join(install::Join),
-    Agent(Agent),
+    #[command(visible_aliases = ["up", "apply"])]
+    Run(Run),
+    #[command(visible_aliases = ["ls", "status"])]
+    Ps(jobs::show::Ps),
+    #[command(visible_aliases = ["describe", "inspect"])]
+    Show(jobs::show::Show),
+    Logs(Logs),
+    Exec(attach::Exec),
+    Why(observe::why::Why),
+    Diff(update::Diff),
+    Set(update::Set),
+    Scale(select::Scale),
+    Restart(select::Restart),
+    Rollback(update::Rollback),
+    Start(select::Start),
+    Stop(select::Stop),
+    #[command(visible_aliases = ["down"])]
+    Rm(select::Rm),
+    Wait(jobs::wait::Wait),
+    Ui(Ui),
     /// Start a cell of one node in this terminal, for trying covey
     ///
     /// The cell uses a temporary directory and has the image hello:1, an HTTP test server. Ctrl-C stops the containers and
     /// deletes the cell.
-    #[command(after_help = "Example: covey dev      and in another terminal: covey nodes")]
+    #[command(after_help = "Example: covey dev      and in another terminal: covey node ls")]
     Dev,
-    Run(Run),
-    Render(Render),
-    /// Work with Compose files; `covey run compose.yaml` runs one
-    #[command(subcommand, after_help = "Example: covey compose convert compose.yaml")]
-    Compose(stack::Compose),
-    /// List, stop and remove the jobs of a Compose file together
-    #[command(subcommand, after_help = "Examples:\n  covey stack ls\n  covey stack stop shop")]
-    Stack(stack::Stack),
-    /// Print the JSON Schema of job files, for completion and validation in editors
-    #[command(after_help = "Examples:\n  covey schema > job.schema.json\n  covey schema --markdown | less")]
-    Schema {
-        /// Print a reference of all keys as Markdown
-        #[arg(long)]
-        markdown: bool,
-    },
-    #[command(alias = "jobs")]
-    Ps(jobs::show::Ps),
-    Show(jobs::show::Show),
-    /// Show a job: state, versions and tasks
-    #[command(after_help = "Examples:\n  covey job web\n  covey job web --show-env")]
-    Job {
-        /// NAME or OWNER/NAME
-        #[arg(value_name = "JOB", value_parser = crate::values::names::parse_job)]
-        job: JobName,
-        /// Show the environment variables with their values
-        #[arg(long)]
-        show_env: bool,
-    },
-    Tasks(Tasks),
-    /// Show a task and its history
-    #[command(after_help = "Example: covey task web/0")]
-    Task {
-        /// The task
-        #[arg(value_name = "JOB/INDEX")]
-        task: TaskName,
-    },
-    Set(update::Set),
-    Diff(update::Diff),
-    Trigger(update::Trigger),
-    /// Pause a job's update or schedule; running tasks are not affected
-    #[command(after_help = "Example: covey pause web")]
-    Pause(update::OfJob),
-    /// Resume a job's paused or halted update, or its schedule
-    ///
-    /// Earlier failures of the new version no longer count. Scheduled runs that were due during the pause are
-    /// skipped.
-    #[command(after_help = "Example: covey resume web")]
-    Resume(update::OfJob),
-    /// Pass or approve the current stage of an update
-    #[command(after_help = "Example: covey promote web")]
-    Promote(update::OfJob),
-    /// Abort a job's update and roll all tasks back to the old version
-    #[command(after_help = "Example: covey abort web")]
-    Abort(update::OfJob),
-    Rollback(update::Rollback),
-    /// List a job's versions with their author, time, changes and outcome
-    #[command(after_help = "Example: covey history web")]
-    History(update::OfJob),
-    Stop(select::Stop),
-    Rm(select::Rm),
-    Restart(select::Restart),
-    Scale(select::Scale),
-    Start(select::Start),
-    Wait(jobs::wait::Wait),
-    Logs(Logs),
-    Metrics(alerts::Metrics),
-    Exec(attach::Exec),
-    Cp(attach::Cp),
-    PortForward(attach::PortForward),
-    Endpoints(Endpoints),
-    Why(observe::why::Why),
-    /// Show what a change would do to the tasks of the cell, without making it
-    ///
-    /// The placer's code runs on a copy of the cell's state until nothing is left to do. It assumes that new tasks become ready and
-    /// use their whole limits, and that nothing else happens meanwhile.
-    #[command(
-        arg_required_else_help = true,
-        after_help = "Examples:\n  covey whatif crash n2\n  covey whatif run web.toml\n  covey whatif more web\n  covey whatif --snapshot cell.json drain n2"
-    )]
-    Whatif {
-        /// Use a file from `covey snapshot save`, not an agent. With no command, show what would move or wait
-        /// now
-        #[arg(long, global = true, value_name = "FILE")]
-        snapshot: Option<PathBuf>,
-        #[command(subcommand)]
-        change: Option<whatif::WhatIf>,
-    },
-    /// Save and restore the jobs and settings of the cell
-    #[command(subcommand, after_help = "Example: covey snapshot save cell.json")]
-    Snapshot(backups::Snapshot),
-    Events(Events),
-    Sql(sql::Sql),
-    Export(sql::Export),
-    /// List nodes with their state, role and resources
-    ///
-    /// AVAILABLE is what further batch and free tasks may request: the capacity minus PEAK, minus the memory that the node keeps
-    /// free for prod (2 %, at least 64 MiB; `prod_reserve` in --json). Prod tasks are placed by their requests: they may request the
-    /// capacity minus the requests of the prod tasks there.
-    ///
-    /// With -o wide, RESERVED is what the node's tasks are expected to need now, PEAK the predicted maximum of all of them
-    /// together, and REQUESTS the sum of their requests.
-    #[command(after_help = "Examples:\n  covey nodes\n  covey nodes -o wide")]
-    Nodes(Wide),
-    /// Check the cell for problems: what is wrong, what it means, and how to fix it
-    ///
-    /// Asks every node for its connections to the other nodes, version, clock, disk, certificate, ledger position, and the
-    /// warnings of its agent. Exits with 1 if something is wrong; notes and hints do not count.
-    #[command(after_help = "Example: covey doctor")]
-    Doctor,
-    /// Set, list and delete alert rules and receivers
-    #[command(subcommand, after_help = "Examples:\n  covey alert set alerts.toml\n  covey alert ls")]
-    Alert(alerts::Alert),
-    Ui(Ui),
-    Usage(usage::Usage),
-    Top(usage::Top),
-    Advise(usage::Advise),
-    Label(cell::Label),
-    Drain(cell::Drain),
-    /// End the drain of a node: it accepts tasks again
-    #[command(after_help = "Example: covey undrain n2")]
-    Undrain {
-        /// Name of the node
-        #[arg(value_name = "NODE")]
-        name: String,
-    },
-    Leave(cell::Leave),
-    Recover(recovery::Recover),
-    Upgrade(Upgrade),
-    /// Promote, demote or remove nodes; stop orphaned containers
-    #[command(subcommand, after_help = "Examples:\n  covey node rm n3\n  covey node promote w1")]
-    Node(cell::Node),
-    Cell(cell::Cell),
-    Freeze(freeze::Freeze),
-    /// End the freeze and resume waiting work
-    ///
-    /// Scheduled runs that were due during the freeze count as missed. The job's `missed` key decides which
-    /// of them still run.
-    #[command(after_help = "Example: covey thaw")]
-    Thaw,
-    Grant(cell::Grant),
-    /// List users, or revoke their access
-    #[command(subcommand, after_help = "Examples:\n  covey user ls\n  covey user rm ann")]
-    User(access::User),
-    /// Show and set what an owner's tasks may request
-    ///
-    /// A job is rejected at submission if its owner's tasks in that band would request more than the quota.
-    /// Resources and bands without a quota are unlimited, and the free band needs none. The production and
-    /// monitoring bands require a quota or a right (`covey grant`). Reducing a quota or letting it expire
-    /// does not stop running tasks.
-    #[command(
-        subcommand,
-        after_help = "Examples:\n  covey quota ls\n  covey quota set ann production cpu=20 memory=64GiB"
-    )]
-    Quota(access::Quota),
-    Audit(access::Audit),
-    Token(cell::Token),
+    Init(install::Init),
+    Join(install::Join),
     Login(cell::Login),
-    /// List the cells that you have logged in to, and select one
-    #[command(subcommand, after_help = "Examples:\n  covey context ls\n  covey context use lab")]
-    Context(cell::Context),
+    /// Print the version of this program
+    ///
+    /// `covey node ls` shows the versions of the cell's agents.
+    #[command(after_help = "Example: covey version")]
+    Version,
+    /// Print the script that sets up tab completion in a shell
+    ///
+    /// The shell then completes commands, options, and the names of jobs, stacks, tasks and nodes. Add the line
+    /// for your shell to its startup file. In zsh, put it after `compinit`. The Debian package already installs
+    /// these scripts.
+    #[command(
+        after_help = "Examples:\n  source <(covey completion bash)\n  source <(covey completion zsh)\n  covey completion fish | source"
+    )]
+    Completion {
+        /// Your shell
+        shell: completion::Shell,
+    },
+    /// Manage jobs and their updates, stacks and files
+    #[command(subcommand, after_help = "Examples:\n  covey job show web\n  covey job history web")]
+    Job(nouns::Job),
+    /// List and show tasks, copy their files, and forward their ports
+    #[command(subcommand, after_help = "Examples:\n  covey task ls web\n  covey task show web/0")]
+    Task(nouns::Task),
+    /// List, label, drain and remove nodes
+    #[command(subcommand, after_help = "Examples:\n  covey node ls\n  covey node drain n2")]
+    Node(nouns::Node),
+    /// Check, configure, back up and upgrade the cell
+    #[command(subcommand, after_help = "Examples:\n  covey cell show\n  covey cell doctor")]
+    Cell(nouns::Cell),
     /// Load, pull, list and remove images; log in to registries
     #[command(subcommand, after_help = "Examples:\n  covey image ls\n  covey image load app.tar")]
     Image(Image),
@@ -320,9 +207,12 @@ pub(crate) enum Verb {
     /// Set, list and delete the secrets that jobs use
     #[command(subcommand, after_help = "Example: covey secret set db-password < password.txt")]
     Secret(secrets::Secret),
-    /// Run simulations offline, without an agent
-    #[command(subcommand, after_help = "Example: covey simulate overcommit --trace week.csv")]
-    Simulate(simulate::Simulate),
+    /// Manage users and their rights and quotas
+    #[command(subcommand, after_help = "Examples:\n  covey user ls\n  covey user show ann")]
+    User(nouns::User),
+    /// Show events, resource usage and forecasts
+    #[command(subcommand, after_help = "Examples:\n  covey report events web\n  covey report top")]
+    Report(nouns::Report),
 }
 
 /// List the tasks of one job, or of all jobs
@@ -330,7 +220,7 @@ pub(crate) enum Verb {
 /// Tasks that have ended are shown only with --all, with --json, or if you name a job. A truncated reason
 /// ends with …; `covey why` and -o wide show it in full.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  covey tasks\n  covey tasks web -o wide")]
+#[command(after_help = "Examples:\n  covey task ls\n  covey task ls web -o wide")]
 pub(crate) struct Tasks {
     /// NAME or OWNER/NAME [default: all jobs]
     #[arg(value_name = "JOB", value_parser = crate::values::names::parse_job)]
@@ -364,7 +254,7 @@ impl Wide {
 /// tasks reach the job by its name: `http://web` or `db:5432`. With -f, a line is printed for each change,
 /// for a load balancer on a node. With --json, that line contains the job's complete list.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  covey endpoints web\n  covey endpoints -f --json web")]
+#[command(after_help = "Examples:\n  covey job endpoints web\n  covey job endpoints -f --json web")]
 pub(crate) struct Endpoints {
     /// NAME or OWNER/NAME [default: all jobs]
     #[arg(value_name = "JOB", value_parser = crate::values::names::parse_job)]
@@ -379,7 +269,7 @@ pub(crate) struct Endpoints {
 /// Events are kept for a week, even for deleted jobs and for nodes that are gone.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey events --job web --since 10m\n  covey events web/0 -n 20\n  covey events -f --json",
+    after_help = "Examples:\n  covey report events --job web --since 10m\n  covey report events web/0 -n 20\n  covey report events -f --json",
     mut_arg("node", endpoint_or_node_name)
 )]
 pub(crate) struct Events {
@@ -421,14 +311,10 @@ mod tests {
     fn all_verbs_are_on_one_screen() {
         assert!(OVERVIEW.lines().count() <= 40, "{} lines", OVERVIEW.lines().count());
         assert_eq!(OVERVIEW.lines().find(|line| line.chars().count() > 80), None);
-        let listed: Vec<&str> = OVERVIEW
-            .lines()
-            .filter_map(|line| line.strip_prefix("  ")?.split("  ").next())
-            .flat_map(|verbs| verbs.split(", "))
-            .filter_map(|verb| verb.split(' ').next())
-            .collect();
-        for verb in Cli::command().get_subcommands().filter(|verb| !verb.is_hide_set()) {
-            assert!(listed.contains(&verb.get_name()), "{} is missing", verb.get_name());
-        }
+        let listed: Vec<&str> =
+            OVERVIEW.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).collect();
+        let covey = Cli::command();
+        let declared: Vec<&str> = covey.get_subcommands().map(|verb| verb.get_name()).collect();
+        assert_eq!(listed, declared);
     }
 }

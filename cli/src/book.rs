@@ -9,7 +9,7 @@ use std::{env, fs, path::PathBuf};
 
 use clap::{Parser as _, error::ErrorKind};
 
-use crate::args::Cli;
+use crate::args::{Cli, short_forms::expand};
 
 fn path(file: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..").join(file)
@@ -43,7 +43,7 @@ fn the_reference_is_up_to_date() {
 /// placeholders are allowed.
 fn unknown_part(command: &str) -> Option<String> {
     let is_plain = |word: &&str| !word.contains(['|', '…', '[', '<', '>']) && *word != "VERB";
-    let error = Cli::try_parse_from(command.split_whitespace().take_while(is_plain)).err()?;
+    let error = Cli::try_parse_from(expand(command.split_whitespace().take_while(is_plain))).err()?;
     let is_unknown = matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand);
     is_unknown.then(|| error.to_string().lines().next().unwrap_or_default().to_owned())
 }

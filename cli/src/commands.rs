@@ -3,6 +3,8 @@
 mod access;
 mod backups;
 mod cell;
+pub(crate) mod completion;
+mod details;
 mod images;
 pub(crate) mod jobs;
 pub(crate) mod nodes;
@@ -16,6 +18,7 @@ use std::{env, path::PathBuf};
 use agent_member::settings::SOCKET;
 use api::calls;
 use ledger::UpdateVerb;
+use serde_json::json;
 use tokio::task::yield_now;
 
 use self::{
@@ -27,7 +30,11 @@ use self::{
     tasks::{attach, logs},
 };
 use crate::{
-    args::{self, Cli, Global, Verb},
+    args::{
+        self, Cli, Global, Verb,
+        nouns::{Cell, Job, Node, Report, Task, User},
+        simulate::Simulate,
+    },
     endpoint::Endpoint,
     failure::Failure,
     output::{self, Output},
@@ -39,30 +46,28 @@ pub(crate) fn run(cli: Cli, out: &Output) -> Result<(), Failure> {
     let Global { socket: given, node, .. } = cli.global;
     let node = node_to_ask(node, &cli.verb);
     let named = given.is_some();
-    let socket = socket(given);
+    let socket = socket(given.clone());
     match cli.verb {
-        Verb::Agent(args) => agent::agent(args, socket),
+        Verb::Node(Node::Agent(args)) => agent::agent(*args, socket),
         Verb::Init(_) | Verb::Join(_) if named || node.is_some() => {
             Err(Failure::Arguments("it sets up this machine: leave out --node and --socket".into()))
         }
         Verb::Init(args) => block_on(install::init(args, out))?,
         Verb::Join(args) => block_on(install::join(args, out))?,
+        Verb::Version => {
+            let version = env!("CARGO_PKG_VERSION");
+            out.print_either(&json!({"version": version}), &format!("covey {version}"))
+        }
+        Verb::Completion { shell } => out.print_either(&json!({"script": shell.script()}), shell.script()),
         Verb::Dev => dev::dev(socket, out),
-        Verb::Schema { markdown } => schema::schema(markdown, out),
+        Verb::Job(Job::Schema { markdown }) => schema::schema(markdown, out),
         Verb::Login(args) => block_on(context::login(args, node, out))?,
-        Verb::Simulate(args::simulate::Simulate::Overcommit(args)) => simulate::overcommit(&args, out),
-        Verb::Simulate(args::simulate::Simulate::Placement(args)) => simulate::placement(&args, out),
-        Verb::Context(args::cell::Context::Ls) => context::list(out),
-        Verb::Context(args::cell::Context::Use { name }) => context::select(&name, out),
+        Verb::Report(Report::Simulate(Simulate::Overcommit(args))) => simulate::overcommit(&args, out),
+        Verb::Report(Report::Simulate(Simulate::Placement(args))) => simulate::placement(&args, out),
+        Verb::Cell(Cell::Context(args::cell::Context::Ls)) => context::list(out),
+        Verb::Cell(Cell::Context(args::cell::Context::Use { name })) => context::select(&name, out),
         verb => {
-            let local = || Endpoint::Socket(socket.unwrap_or_else(|| PathBuf::from(SOCKET)));
-            // A socket that was given explicitly overrides the selected context.
-            let endpoint =
-                if named && node.is_none() { local() } else { context::endpoint(node.as_deref(), local)? };
-            if let (Some(_), Ok(owner)) = (endpoint.task_credential(), env::var("COVEY_OWNER")) {
-                output::set_current_user(&owner);
-            }
-            let session = Session::new(endpoint, out.is_json())?;
+            let session = connect(given, node.as_deref(), out.is_json())?;
             let before = session.endpoint.nodes();
             let shows_freeze = freeze::is_shown_by(&verb);
             let done = block_on(request(verb, &session))?;
@@ -76,6 +81,19 @@ pub(crate) fn run(cli: Cli, out: &Output) -> Result<(), Failure> {
             done
         }
     }
+}
+
+/// Creates the session for the options `--socket`, `--node` and `--json`.
+fn connect(given: Option<PathBuf>, node: Option<&str>, json: bool) -> Result<Session, Failure> {
+    let named = given.is_some();
+    let socket = socket(given);
+    let local = || Endpoint::Socket(socket.unwrap_or_else(|| PathBuf::from(SOCKET)));
+    // A socket that was given explicitly overrides the selected context.
+    let endpoint = if named && node.is_none() { local() } else { context::endpoint(node, local)? };
+    if let (Some(_), Ok(owner)) = (endpoint.task_credential(), env::var("COVEY_OWNER")) {
+        output::set_current_user(&owner);
+    }
+    Session::new(endpoint, json)
 }
 
 /// How many times to yield to other tasks before the program exits.
@@ -99,7 +117,7 @@ fn block_on<T>(work: impl Future<Output = T>) -> Result<T, Failure> {
 /// The node that `--node HOST:PORT` sends the request to. `events` has its own `--node`, which also accepts plain names.
 fn node_to_ask(given: Option<String>, verb: &Verb) -> Option<String> {
     let others = match verb {
-        Verb::Events(args) => args.node.as_slice(),
+        Verb::Report(Report::Events(args)) => args.node.as_slice(),
         _ => &[],
     };
     given.iter().chain(others).find(|node| node.contains(':')).cloned()
@@ -112,9 +130,9 @@ fn socket(given: Option<PathBuf>) -> Option<PathBuf> {
 
 async fn request(verb: Verb, session: &Session) -> Result<(), Failure> {
     match verb {
-        // `run` handles these: they send no requests.
-        Verb::Agent(_) | Verb::Dev | Verb::Login(_) | Verb::Context(_) | Verb::Simulate(_) => Ok(()),
-        Verb::Schema { .. } | Verb::Init(_) | Verb::Join(_) => Ok(()),
+        // `run` handles these: they need no session.
+        Verb::Dev | Verb::Init(_) | Verb::Join(_) | Verb::Login(_) => Ok(()),
+        Verb::Version | Verb::Completion { .. } => Ok(()),
         Verb::Run(args) => run::run(args, session).await,
         Verb::Ps(args) => show::ps(args, session).await,
         Verb::Show(args) => show::show(args, session).await,
@@ -130,63 +148,24 @@ async fn request(verb: Verb, session: &Session) -> Result<(), Failure> {
         Verb::Stop(args) => change::stop(args, session).await,
         Verb::Rm(args) => change::remove(args, session).await,
         Verb::Wait(args) => settle::wait(args, session).await,
-        Verb::Render(args) => render::render(args, session).await,
-        Verb::Compose(args) => stack::convert(args, session).await,
-        Verb::Stack(args) => stack::stack(args, session).await,
-        Verb::Metrics(args) => alerts::metrics(args, session).await,
-        Verb::Alert(args) => alerts::alert(args, session).await,
-        Verb::Cp(args) => attach::cp(args, session).await,
-        Verb::PortForward(args) => attach::port_forward(args, session).await,
-        Verb::Events(args) => events::events(args, session).await,
-        Verb::Sql(args) => show::sql(args, session).await,
-        Verb::Export(args) => export::export(args, session).await,
-        Verb::Endpoints(args) => events::endpoints(args, session).await,
         Verb::Image(args) => images::image(args, session).await,
         Verb::Volume(args) => volumes::volume(args, session).await,
         Verb::Secret(args) => secrets::secret(args, session).await,
-        Verb::Job { job, show_env } => show::job(job, show_env, session).await,
-        Verb::Tasks(args) => show::tasks(args, session).await,
-        Verb::Task { task } => show::task(task, session).await,
-        Verb::Nodes(wide) => show::nodes(wide.is_wide(), session).await,
-        Verb::Whatif { snapshot, change } => whatif::whatif(change, snapshot, session).await,
-        Verb::Snapshot(args) => backups::snapshot(args, session).await,
-        Verb::Trigger(args) => trigger::trigger(args, session).await,
-        Verb::Pause(args) => update::control(args.job, UpdateVerb::Pause, session).await,
-        Verb::Resume(args) => update::control(args.job, UpdateVerb::Resume, session).await,
-        Verb::Promote(args) => update::control(args.job, UpdateVerb::Promote, session).await,
-        Verb::Abort(args) => update::control(args.job, UpdateVerb::Abort, session).await,
-        Verb::History(args) => update::history(args.job, session).await,
-        Verb::Label(args) => node::label(args, session).await,
-        Verb::Drain(args) => drain::drain(args, session).await,
-        Verb::Undrain { name } => drain::undrain(name, session).await,
-        Verb::Recover(args) => recovery::recover(args, session).await,
-        Verb::Upgrade(args) => upgrades::upgrade(args, session).await,
-        Verb::Leave(args) => node::leave(args, session).await,
-        Verb::Node(verb) => node::node(verb, session).await,
         Verb::Ui(args) => ui::ui(args, session).await,
-        Verb::Doctor => show::doctor(session).await,
-        Verb::Usage(args) => show::usage(&args, session).await,
-        Verb::Advise(args) => advise::advise(args, session).await,
-        Verb::Top(args) => top::top(&args, session).await,
-        Verb::Cell(args) => cell::cell(args.verb, session).await,
-        Verb::Freeze(args) => {
-            let call = calls::Freeze { for_ms: args.length.map(|it| it.millis()) };
-            session.show(call, output::freeze_changed).await
-        }
-        Verb::Thaw => session.show(calls::Thaw {}, output::freeze_changed).await,
-        Verb::Grant(args) => access::grant(args, session).await,
-        Verb::Audit(args) => events::audit(args, session).await,
-        Verb::User(verb) => access::user(verb, session).await,
-        Verb::Quota(verb) => access::quota(verb, session).await,
-        Verb::Token(args::cell::Token { verb: Some(verb), .. }) => token(verb, session).await,
-        Verb::Token(args) => token::token(args, session).await,
+        Verb::Job(verb) => request_job(verb, session).await,
+        Verb::Task(verb) => request_task(verb, session).await,
+        Verb::Node(verb) => request_node(verb, session).await,
+        Verb::Cell(verb) => request_cell(verb, session).await,
+        Verb::User(verb) => request_user(verb, session).await,
+        Verb::Report(verb) => request_report(verb, session).await,
     }
 }
 
 /// Describes the verb's action, to complete "cannot …" in error messages.
 pub(crate) fn describe(verb: &Verb) -> String {
     match verb {
-        Verb::Agent(_) => "run the agent".into(),
+        Verb::Version => "print the version".into(),
+        Verb::Completion { .. } => "print the completion script".into(),
         Verb::Init(_) => "create a cell".into(),
         Verb::Join(_) => "join the cell".into(),
         Verb::Dev => "start a development cell".into(),
@@ -205,61 +184,192 @@ pub(crate) fn describe(verb: &Verb) -> String {
         Verb::Stop(args) => args.action(),
         Verb::Rm(args) => args.action(),
         Verb::Wait(args) => args.action(),
-        Verb::Render(args) => format!("render {}", args.file),
-        Verb::Compose(args::jobs::stack::Compose::Convert { files, .. }) => {
-            format!("convert {}", files.join(", "))
-        }
-        Verb::Stack(args) => stack::describe(args),
-        Verb::Schema { .. } => "print the schema of job files".into(),
-        Verb::Job { job, .. } => format!("show job {job}"),
-        Verb::Tasks(args::Tasks { job: Some(job), .. }) => format!("list the tasks of {job}"),
-        Verb::Tasks(_) => "list tasks".into(),
-        Verb::Task { task } => format!("show task {task}"),
-        Verb::Trigger(args) => format!("start a run of {}", args.job),
-        Verb::Pause(args) => format!("pause {}", args.job),
-        Verb::Resume(args) => format!("resume {}", args.job),
-        Verb::Promote(args) => format!("promote the update of {}", args.job),
-        Verb::Abort(args) => format!("abort the update of {}", args.job),
-        Verb::History(args) => format!("list the versions of {}", args.job),
-        Verb::Metrics(args) => format!("show the metrics of {}", args.task),
-        Verb::Alert(args) => alerts::describe(args),
-        Verb::Cp(_) => "copy files".into(),
-        Verb::PortForward(args) => format!("forward ports to {}", args.target),
-        Verb::Snapshot(args) => backups::describe(args).into(),
-        Verb::Whatif { .. } => "show what would happen".into(),
-        Verb::Events(_) => "list events".into(),
-        Verb::Sql(_) => "run the statement".into(),
-        Verb::Export(_) => "export the history".into(),
-        Verb::Endpoints(_) => "list endpoints".into(),
-        Verb::Nodes(_) => "list nodes".into(),
-        Verb::Label(args) => format!("label node {}", args.name),
-        Verb::Drain(args) => format!("drain node {}", args.name),
-        Verb::Undrain { name } => format!("undrain node {name}"),
-        Verb::Recover(args) => args.action().into(),
-        Verb::Upgrade(args) => args.action().into(),
-        Verb::Leave(_) => "leave the cell".into(),
-        Verb::Node(verb) => node::describe(verb),
-        Verb::Cell(args) => cell::describe(args).into(),
-        Verb::Freeze(_) => "freeze the cell".into(),
-        Verb::Thaw => "end the freeze".into(),
         Verb::Ui(args) if args.end => "revoke the HTTP API keys".into(),
         Verb::Ui(_) => "open the page and the HTTP API".into(),
-        Verb::Doctor => "check the cell".into(),
-        Verb::Advise(args) => advise::describe(args),
-        Verb::Top(_) => "show live usage".into(),
-        Verb::Usage(args) => format!("show usage by {}", args.by),
-        Verb::Grant(args::cell::Grant { user: Some(user), .. }) => format!("change the rights of {user}"),
-        Verb::Grant(_) => "list users and their rights".into(),
-        Verb::User(verb) => access::describe_user(verb),
-        Verb::Quota(verb) => access::describe_quota(verb),
-        Verb::Audit(_) => "show the audit log".into(),
-        Verb::Token(args) => token::describe(args).into(),
         Verb::Login(_) => "log in".into(),
-        Verb::Context(verb) => context::describe(verb),
-        Verb::Simulate(args::simulate::Simulate::Overcommit(_)) => "simulate overcommit".into(),
-        Verb::Simulate(args::simulate::Simulate::Placement(_)) => "simulate placement".into(),
         Verb::Image(args) => images::describe(args),
         Verb::Secret(args) => secrets::describe(args),
         Verb::Volume(args) => volumes::describe(args),
+        Verb::Job(verb) => describe_job(verb),
+        Verb::Task(verb) => describe_task(verb),
+        Verb::Node(verb) => describe_node(verb),
+        Verb::Cell(verb) => describe_cell(verb),
+        Verb::User(verb) => describe_user(verb),
+        Verb::Report(verb) => describe_report(verb),
+    }
+}
+
+async fn request_job(verb: Job, session: &Session) -> Result<(), Failure> {
+    match verb {
+        // `run` handles this: it sends no request.
+        Job::Schema { .. } => Ok(()),
+        Job::Ls { args } => show::ps(args, session).await,
+        Job::Remove { args } => change::remove(args, session).await,
+        Job::Render(args) => render::render(args, session).await,
+        Job::Compose(args) => stack::convert(args, session).await,
+        Job::Stack(args) => stack::stack(args, session).await,
+        Job::Endpoints(args) => events::endpoints(args, session).await,
+        Job::Show { job, show_env } => show::job(job, show_env, session).await,
+        Job::Trigger(args) => trigger::trigger(args, session).await,
+        Job::Pause(args) => update::control(args.job, UpdateVerb::Pause, session).await,
+        Job::Resume(args) => update::control(args.job, UpdateVerb::Resume, session).await,
+        Job::Promote(args) => update::control(args.job, UpdateVerb::Promote, session).await,
+        Job::Abort(args) => update::control(args.job, UpdateVerb::Abort, session).await,
+        Job::History(args) => update::history(args.job, session).await,
+    }
+}
+
+fn describe_job(verb: &Job) -> String {
+    match verb {
+        Job::Ls { args } => args.action(),
+        Job::Remove { args } => args.action(),
+        Job::Render(args) => format!("render {}", args.file),
+        Job::Compose(args::jobs::stack::Compose::Convert { files, .. }) => {
+            format!("convert {}", files.join(", "))
+        }
+        Job::Stack(args) => stack::describe(args),
+        Job::Schema { .. } => "print the schema of job files".into(),
+        Job::Show { job, .. } => format!("show job {job}"),
+        Job::Trigger(args) => format!("start a run of {}", args.job),
+        Job::Pause(args) => format!("pause {}", args.job),
+        Job::Resume(args) => format!("resume {}", args.job),
+        Job::Promote(args) => format!("promote the update of {}", args.job),
+        Job::Abort(args) => format!("abort the update of {}", args.job),
+        Job::History(args) => format!("list the versions of {}", args.job),
+        Job::Endpoints(_) => "list endpoints".into(),
+    }
+}
+
+async fn request_task(verb: Task, session: &Session) -> Result<(), Failure> {
+    match verb {
+        Task::Metrics(args) => alerts::metrics(args, session).await,
+        Task::Cp(args) => attach::cp(args, session).await,
+        Task::PortForward(args) => attach::port_forward(args, session).await,
+        Task::Ls(args) => show::tasks(args, session).await,
+        Task::Show { task } => show::task(task, session).await,
+    }
+}
+
+fn describe_task(verb: &Task) -> String {
+    match verb {
+        Task::Ls(args::Tasks { job: Some(job), .. }) => format!("list the tasks of {job}"),
+        Task::Ls(_) => "list tasks".into(),
+        Task::Show { task } => format!("show task {task}"),
+        Task::Metrics(args) => format!("show the metrics of {}", args.task),
+        Task::Cp(_) => "copy files".into(),
+        Task::PortForward(args) => format!("forward ports to {}", args.target),
+    }
+}
+
+async fn request_node(verb: Node, session: &Session) -> Result<(), Failure> {
+    match verb {
+        // `run` handles this: it sends no request.
+        Node::Agent(_) => Ok(()),
+        Node::Show { name } => details::node(&name, session).await,
+        Node::Ls(wide) => show::nodes(wide.is_wide(), session).await,
+        Node::Label(args) => node::label(args, session).await,
+        Node::Drain(args) => drain::drain(args, session).await,
+        Node::Undrain { name } => drain::undrain(name, session).await,
+        Node::Leave(args) => node::leave(args, session).await,
+        Node::Manage(verb) => node::node(verb, session).await,
+    }
+}
+
+fn describe_node(verb: &Node) -> String {
+    match verb {
+        Node::Show { name } => format!("show node {name}"),
+        Node::Agent(_) => "run the agent".into(),
+        Node::Ls(_) => "list nodes".into(),
+        Node::Label(args) => format!("label node {}", args.name),
+        Node::Drain(args) => format!("drain node {}", args.name),
+        Node::Undrain { name } => format!("undrain node {name}"),
+        Node::Leave(_) => "leave the cell".into(),
+        Node::Manage(verb) => node::describe(verb),
+    }
+}
+
+async fn request_cell(verb: Cell, session: &Session) -> Result<(), Failure> {
+    match verb {
+        // `run` handles this: it sends no request.
+        Cell::Context(_) => Ok(()),
+        Cell::Show => cell::cell(None, session).await,
+        Cell::Alert(args) => alerts::alert(args, session).await,
+        Cell::Snapshot(args) => backups::snapshot(args, session).await,
+        Cell::Recover(args) => recovery::recover(args, session).await,
+        Cell::Upgrade(args) => upgrades::upgrade(args, session).await,
+        Cell::Doctor => show::doctor(session).await,
+        Cell::Manage(verb) => cell::cell(Some(verb), session).await,
+        Cell::Freeze(args) => {
+            let call = calls::Freeze { for_ms: args.length.map(|it| it.millis()) };
+            session.show(call, output::freeze_changed).await
+        }
+        Cell::Thaw => session.show(calls::Thaw {}, output::freeze_changed).await,
+        Cell::Token(args::cell::Token { verb: Some(verb), .. }) => token(verb, session).await,
+        Cell::Token(args) => token::token(args, session).await,
+    }
+}
+
+fn describe_cell(verb: &Cell) -> String {
+    match verb {
+        Cell::Show => "show the cell".into(),
+        Cell::Alert(args) => alerts::describe(args),
+        Cell::Snapshot(args) => backups::describe(args).into(),
+        Cell::Recover(args) => args.action().into(),
+        Cell::Upgrade(args) => args.action().into(),
+        Cell::Manage(args) => cell::describe(args).into(),
+        Cell::Freeze(_) => "freeze the cell".into(),
+        Cell::Thaw => "end the freeze".into(),
+        Cell::Doctor => "check the cell".into(),
+        Cell::Token(args) => token::describe(args).into(),
+        Cell::Context(verb) => context::describe(verb),
+    }
+}
+
+async fn request_user(verb: User, session: &Session) -> Result<(), Failure> {
+    match verb {
+        User::Show { name } => details::user(&name, session).await,
+        User::Grant(args) => access::grant(args, session).await,
+        User::Manage(verb) => access::user(verb, session).await,
+        User::Quota(verb) => access::quota(verb, session).await,
+    }
+}
+
+fn describe_user(verb: &User) -> String {
+    match verb {
+        User::Show { name } => format!("show user {name}"),
+        User::Grant(args::cell::Grant { user: Some(user), .. }) => format!("change the rights of {user}"),
+        User::Grant(_) => "list users and their rights".into(),
+        User::Manage(verb) => access::describe_user(verb),
+        User::Quota(verb) => access::describe_quota(verb),
+    }
+}
+
+async fn request_report(verb: Report, session: &Session) -> Result<(), Failure> {
+    match verb {
+        // `run` handles this: it sends no request.
+        Report::Simulate(_) => Ok(()),
+        Report::Events(args) => events::events(args, session).await,
+        Report::Sql(args) => show::sql(args, session).await,
+        Report::Export(args) => export::export(args, session).await,
+        Report::Whatif { snapshot, change } => whatif::whatif(change, snapshot, session).await,
+        Report::Usage(args) => show::usage(&args, session).await,
+        Report::Advise(args) => advise::advise(args, session).await,
+        Report::Top(args) => top::top(&args, session).await,
+        Report::Audit(args) => events::audit(args, session).await,
+    }
+}
+
+fn describe_report(verb: &Report) -> String {
+    match verb {
+        Report::Whatif { .. } => "show what would happen".into(),
+        Report::Events(_) => "list events".into(),
+        Report::Sql(_) => "run the statement".into(),
+        Report::Export(_) => "export the history".into(),
+        Report::Advise(args) => advise::describe(args),
+        Report::Top(_) => "show live usage".into(),
+        Report::Usage(args) => format!("show usage by {}", args.by),
+        Report::Audit(_) => "show the audit log".into(),
+        Report::Simulate(Simulate::Overcommit(_)) => "simulate overcommit".into(),
+        Report::Simulate(Simulate::Placement(_)) => "simulate placement".into(),
     }
 }

@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod backups;
 pub(crate) mod cell;
+pub(crate) mod details;
 mod grid;
 pub(crate) mod images;
 pub(crate) mod jobs;
@@ -229,7 +230,7 @@ fn first_names(names: impl IntoIterator<Item = impl ToString>, most: usize) -> S
 }
 
 /// A job or task: `JOB` or `JOB/INDEX`, with `OWNER/` in front if it belongs to another user.
-fn full_name(owner: &str, job: &str, index: Option<u32>) -> String {
+pub(crate) fn full_name(owner: &str, job: &str, index: Option<u32>) -> String {
     let me = current_user();
     let job =
         if owner.is_empty() || owner == me { text(job) } else { format!("{}/{}", text(owner), text(job)) };

@@ -75,6 +75,17 @@ impl Session {
         document::read(&self.ask(call).await?)
     }
 
+    /// Like `read`, but makes only one attempt and prints nothing.
+    pub(crate) async fn try_read<C: Declaration<Response: DeserializeOwned + Default>>(
+        &self,
+        call: C,
+    ) -> Option<C::Response> {
+        let request = self.request(call);
+        let mut ignore_progress = |_: &str, _: u64, _: u64| ();
+        let response = self.attempt(&request, &mut Outage::default(), &mut ignore_progress).await.ok()?;
+        document::read(&response).ok()
+    }
+
     /// Sends a request and prints the response with [`Output::print`].
     pub(crate) async fn show<C: Declaration<Response: DeserializeOwned + Default>>(
         &self,

@@ -36,12 +36,14 @@ pub(crate) enum User {
 #[command(defer = true)]
 pub(crate) enum TokenVerb {
     /// List the tokens that can still be used, or whose nodes are members
-    #[command(after_help = "Example: covey token ls")]
+    #[command(after_help = "Example: covey cell token ls")]
     Ls,
     /// Revoke a token
-    #[command(after_help = "Examples:\n  covey token rm 3f9a2c\n  covey token rm 3f9a2c --with-nodes")]
+    #[command(
+        after_help = "Examples:\n  covey cell token rm 3f9a2c\n  covey cell token rm 3f9a2c --with-nodes"
+    )]
     Rm {
-        /// The token's id from `covey token ls`, or a prefix of it
+        /// The token's id from `covey cell token ls`, or a prefix of it
         id: String,
         /// Also remove the nodes that joined with it, even if it has expired
         #[arg(long)]
@@ -59,15 +61,15 @@ pub(crate) enum Quota {
     /// The quotas of production and monitoring promise capacity: together they may not exceed what the cell has, unless --force is given.
     /// Lower bands may be oversold.
     #[command(
-        after_help = "Examples:\n  covey quota set ann production cpu=20 memory=64GiB\n  covey quota set ci batch cpu=100 \
+        after_help = "Examples:\n  covey user quota set ann production cpu=20 memory=64GiB\n  covey user quota set ci batch cpu=100 \
                             --until 2027-06-30"
     )]
     Set(SetQuota),
     /// List quotas and their usage
-    #[command(after_help = "Example: covey quota ls")]
+    #[command(after_help = "Example: covey user quota ls")]
     Ls,
     /// Remove the quota of an owner in a band
-    #[command(after_help = "Example: covey quota rm ann batch")]
+    #[command(after_help = "Example: covey user quota rm ann batch")]
     Rm {
         /// Owner of the jobs
         owner: String,
@@ -75,12 +77,12 @@ pub(crate) enum Quota {
         band: Band,
     },
     /// Show the cell's capacity, and how much of it production and monitoring quotas promise
-    #[command(after_help = "Example: covey quota capacity")]
+    #[command(after_help = "Example: covey user quota capacity")]
     Capacity,
     /// Show how much disk, image space, log space and processes you may use on a node
     ///
     /// Each limit is shown with its use, for the node on which you are closest to it.
-    #[command(after_help = "Examples:\n  covey quota limits\n  covey quota limits shop")]
+    #[command(after_help = "Examples:\n  covey user quota limits\n  covey user quota limits shop")]
     Limits {
         /// Show the limits of this user or team instead of your own
         owner: Option<String>,
@@ -94,7 +96,7 @@ pub(crate) enum Quota {
     /// Every owner except the admins also has limits on each node and for backups. By default, these are a
     /// fraction of what the node or the store has.
     #[command(
-        after_help = "Examples:\n  covey quota bounds\n  covey quota bounds ci --jobs 5000 --ledger 256MiB"
+        after_help = "Examples:\n  covey user quota bounds\n  covey user quota bounds ci --jobs 5000 --ledger 256MiB"
     )]
     Bounds(Bounds),
 }
@@ -161,11 +163,11 @@ fn parse_ceiling_name(text: &str) -> Result<CeilingName, String> {
 ///
 /// Only admins can read the audit log. It records every change, login, exec, cp, port-forward and denial,
 /// with the user and the node that received the request. Repeated denials are combined into one entry with a
-/// count. Entries are kept for 90 days, on that node and on the three oldest nodes. `covey agent --audit`
+/// count. Entries are kept for 90 days, on that node and on the three oldest nodes. `covey node agent --audit`
 /// also sends them to stdout or syslog.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey audit\n  covey audit --user ann --since 24h\n  covey audit -f --json"
+    after_help = "Examples:\n  covey report audit\n  covey report audit --user ann --since 24h\n  covey report audit -f --json"
 )]
 pub(crate) struct Audit {
     /// Only entries of this user

@@ -1,4 +1,4 @@
-//! The arguments of `covey snapshot`.
+//! The arguments of `covey cell snapshot`.
 
 use std::path::PathBuf;
 
@@ -12,32 +12,34 @@ pub(crate) enum Snapshot {
     ///
     /// Secrets and alert receivers are left out unless you give a password or key to encrypt them with. The
     /// cell's members, tokens, logins and keys are never saved. A FILE without secrets also describes the
-    /// machines, for `covey whatif --snapshot`. A snapshot contains the environment variables of all jobs, so
+    /// machines, for `covey report whatif --snapshot`. A snapshot contains the environment variables of all jobs, so
     /// only admins may save one, and only its owner can read the file.
     #[command(
-        after_help = "Examples:\n  covey snapshot save cell.json\n  covey snapshot save cell.json --password-file password\n  \
-                      covey snapshot save --stored"
+        after_help = "Examples:\n  covey cell snapshot save cell.json\n  covey cell snapshot save cell.json --password-file password\n  \
+                      covey cell snapshot save --stored"
     )]
     Save(Save),
     /// Describe a snapshot and verify its checksum
-    #[command(after_help = "Examples:\n  covey snapshot show cell.json\n  covey snapshot show --stored")]
+    #[command(
+        after_help = "Examples:\n  covey cell snapshot show cell.json\n  covey cell snapshot show --stored"
+    )]
     Show(Source),
     /// Restore the jobs, settings, quotas, rights and secrets from a snapshot
     ///
     /// The command shows what it will start, change and stop, and asks for confirmation. Jobs that match the
     /// snapshot keep running. You can also restore into a different cell, which keeps its nodes; users then
     /// have to log in again. Snapshots do not include volumes: see `covey volume restore`.
-    #[command(after_help = "Examples:\n  covey snapshot restore cell.json --password-file password\n  \
-                      covey snapshot restore --stored 4bba301e --password-file password --dry-run")]
+    #[command(after_help = "Examples:\n  covey cell snapshot restore cell.json --password-file password\n  \
+                      covey cell snapshot restore --stored 4bba301e --password-file password --dry-run")]
     Restore(Restore),
     /// List the snapshots in the cell's store
-    #[command(after_help = "Example: covey snapshot ls")]
+    #[command(after_help = "Example: covey cell snapshot ls")]
     Ls,
     /// Save snapshots to the cell's store regularly
     ///
     /// Their secrets are encrypted with the store's password. Use `covey volume store` to set the store.
     #[command(
-        after_help = "Examples:\n  covey snapshot schedule @hourly --keep 48\n  covey snapshot schedule never"
+        after_help = "Examples:\n  covey cell snapshot schedule @hourly --keep 48\n  covey cell snapshot schedule never"
     )]
     Schedule {
         /// In UTC: @hourly, "30 2 * * *", "@every 10m"; or never
@@ -66,7 +68,7 @@ pub(crate) struct Save {
 
 #[derive(Debug, Args)]
 pub(crate) struct Source {
-    /// The file of `covey snapshot save`
+    /// The file of `covey cell snapshot save`
     #[arg(value_name = "FILE", required_unless_present = "stored")]
     pub(crate) file: Option<PathBuf>,
     /// Use a snapshot from the cell's store; by default the newest

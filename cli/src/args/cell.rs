@@ -21,9 +21,9 @@ use crate::values::{names::LabelChange, times::DurationArg};
 /// its own tasks need, and never votes.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey token > token                      then on the machine that joins:\n  \
-                  covey join n1 --token @token\n  covey token --role user --name ann       then as ann:\n  \
-                  covey login --node n1:7411 --token TOKEN\n  covey token ls                           tokens that can still be used",
+    after_help = "Examples:\n  covey cell token > token                      then on the machine that joins:\n  \
+                  covey join n1 --token @token\n  covey cell token --role user --name ann       then as ann:\n  \
+                  covey login --node n1:7411 --token TOKEN\n  covey cell token ls                           tokens that can still be used",
     args_conflicts_with_subcommands = true
 )]
 pub(crate) struct Token {
@@ -72,8 +72,8 @@ impl Token {
 /// is created on this machine and never leaves it. The certificate is valid for 90 days.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey token --role user --name ann           as root on a node: create the token\n  covey \
-                  login --node n1:7411 --token @token       on this machine: log in\n  covey context use local                      \
+    after_help = "Examples:\n  covey cell token --role user --name ann           as root on a node: create the token\n  covey \
+                  login --node n1:7411 --token @token            on this machine: log in\n  covey cell context use local                      \
                   use this machine's agent again"
 )]
 pub(crate) struct Login {
@@ -97,12 +97,12 @@ fn parse_context_name(text: &str) -> Result<String, String> {
 #[command(defer = true)]
 pub(crate) enum Context {
     /// List the cells that you have logged in to
-    #[command(after_help = "Example: covey context ls")]
+    #[command(after_help = "Example: covey cell context ls")]
     Ls,
     /// Select the cell that commands go to; `local` is this machine's agent
-    #[command(after_help = "Examples:\n  covey context use lab\n  covey context use local")]
+    #[command(after_help = "Examples:\n  covey cell context use lab\n  covey cell context use local")]
     Use {
-        /// Name of the context, as `covey context ls` shows it
+        /// Name of the context, as `covey cell context ls` shows it
         name: String,
     },
 }
@@ -136,11 +136,11 @@ pub(crate) struct Grant {
     pub(crate) revoke: Vec<String>,
 }
 
-/// Builds the help text for `covey grant`, with examples and the list of rights.
+/// Builds the help text for `covey user grant`, with examples and the list of rights.
 fn grant_help() -> String {
     let rights: String = RIGHTS.iter().map(|(right, text)| format!("  {right:<24}{text}\n")).collect();
-    let examples = "covey grant\n  covey grant ann host.path:/etc/ssl kernel.cap.net_admin\n  covey grant robot jobs:shop\n  covey \
-                    grant ann --revoke admin.jobs";
+    let examples = "covey user grant\n  covey user grant ann host.path:/etc/ssl kernel.cap.net_admin\n  covey user grant robot jobs:shop\n  covey \
+                    user grant ann --revoke admin.jobs";
     let mut verbs = String::new();
     for (who, names) in api::calls::access_table() {
         let lines: Vec<String> = names.chunks(6).map(|names| names.join(", ")).collect();
@@ -151,13 +151,13 @@ fn grant_help() -> String {
 
 /// Set or remove labels of a node, for `require`, `prefer` and `spread` of jobs
 ///
-/// These labels persist over restarts of the agent, and override the labels that the agent declares (`covey agent --label`).
+/// These labels persist over restarts of the agent, and override the labels that the agent declares (`covey node agent --label`).
 /// Declared labels can only be removed in the agent's own options.
 ///
 /// taint=NAME dedicates the node to jobs with `tolerate = ["NAME"]`. Other system jobs leave it; other tasks stay until they
 /// are replaced, or the node is drained.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  covey label n1 rack=r1 disk=ssd\n  covey label n1 disk-")]
+#[command(after_help = "Examples:\n  covey node label n1 rack=r1 disk=ssd\n  covey node label n1 disk-")]
 pub(crate) struct Label {
     /// Name of the node
     // The field cannot be called `node`: that is the global option --node.
@@ -171,8 +171,8 @@ pub(crate) struct Label {
 /// Move a node's tasks to other nodes, and place no new ones on it
 ///
 /// Tasks move within the `max_unavailable` of their jobs, and only when another node has a place for them. The command returns
-/// when the drain has begun, and says what blocks it; with --wait, when no task is left on the node. `covey nodes` shows the
-/// same. `covey undrain` cancels the drain and its deadline.
+/// when the drain has begun, and says what blocks it; with --wait, when no task is left on the node. `covey node ls` shows the
+/// same. `covey node undrain` cancels the drain and its deadline.
 ///
 /// At the deadline all remaining tasks are stopped, with their grace periods, and wait for a place. A task with volumes
 /// waits for this node, unless you give --move-volumes.
@@ -181,7 +181,7 @@ pub(crate) struct Label {
 /// mean.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey drain n2 --wait\n  covey drain n2 --move-volumes --wait\n  covey drain n2 --deadline 10m"
+    after_help = "Examples:\n  covey node drain n2 --wait\n  covey node drain n2 --move-volumes --wait\n  covey node drain n2 --deadline 10m"
 )]
 pub(crate) struct Drain {
     /// Name of the node
@@ -207,7 +207,7 @@ pub(crate) enum Node {
     /// Remove a node that is gone, and revoke its certificate
     ///
     /// Use this for a node that will not come back. Its name becomes free, and its key is never accepted
-    /// again. The command fails for a node that is alive; run `covey leave` on that node instead. If a node
+    /// again. The command fails for a node that is alive; run `covey node leave` on that node instead. If a node
     /// is compromised, --force removes it immediately: the other nodes reject it, and its tasks are placed
     /// elsewhere. If it has ever been a voter, run `covey cell rotate` afterwards.
     ///
@@ -265,7 +265,7 @@ pub(crate) enum Node {
     },
     /// Stop orphaned containers on a node's host
     ///
-    /// A container is orphaned when the data directory of its node was deleted, or belongs to another node now. `covey doctor`
+    /// A container is orphaned when the data directory of its node was deleted, or belongs to another node now. `covey cell doctor`
     /// lists them. An agent that starts in that directory stops them at once, other agents of the host after ten to twenty
     /// minutes. Containers of other agents (another cell, `covey dev`) are not touched, even if those agents do not run.
     #[command(after_help = "Examples:\n  covey node prune\n  covey node prune n3")]
@@ -285,19 +285,11 @@ pub(crate) enum Node {
 /// The command waits until all tasks have moved, or until --deadline. If you interrupt it, the node stays drained; `covey
 /// undrain` ends that. A node that was removed by `covey node rm` and has come back can leave without the cell.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  covey leave\n  covey leave --deadline 5m")]
+#[command(after_help = "Examples:\n  covey node leave\n  covey node leave --deadline 5m")]
 pub(crate) struct Leave {
     /// Stop tasks that have not moved after this time [default: none]
     #[arg(long, value_name = "DURATION")]
     pub(crate) deadline: Option<DurationArg>,
-}
-
-/// Show the cell's placer, voters and settings and how many nodes it can lose, or change its settings
-#[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  covey cell\n  covey cell set lost-after=5s\n  covey cell rotate")]
-pub(crate) struct Cell {
-    #[command(subcommand)]
-    pub(crate) verb: Option<CellVerb>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -318,7 +310,7 @@ pub(crate) enum CellVerb {
     /// rebalance-after: how long a node that was gone or drained must be back before tasks move to restore
     /// the spread of their jobs; default 30s.
     ///
-    /// recover-after: after this time without a majority, a node runs `covey recover` automatically; at least
+    /// recover-after: after this time without a majority, a node runs `covey cell recover` automatically; at least
     /// 5s, default never. A node that is merely cut off does so too, and the other side's changes are then
     /// held.
     ///

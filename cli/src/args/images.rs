@@ -59,6 +59,13 @@ pub(crate) enum Image {
     /// List images and the nodes that have them
     #[command(after_help = "Example: covey image ls")]
     Ls,
+    /// Show an image's digest and size, and the nodes that have it
+    #[command(after_help = "Example: covey image show app:1")]
+    Show {
+        /// Name of the image
+        #[arg(value_name = "REF")]
+        reference: String,
+    },
     /// Remove unused images from all nodes
     ///
     /// An image is in use while a job names it, a task runs from it, or it is being transferred. Nodes also

@@ -25,7 +25,7 @@ pub(crate) enum Simulate {
 /// nodes file are labels.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey simulate placement --nodes nodes.csv --tasks tasks.csv\n  covey simulate placement --nodes \
+    after_help = "Examples:\n  covey report simulate placement --nodes nodes.csv --tasks tasks.csv\n  covey report simulate placement --nodes \
                         nodes.csv --tasks tasks.csv --policy best-fit --compact"
 )]
 pub(crate) struct Placement {
@@ -35,7 +35,7 @@ pub(crate) struct Placement {
     /// CSV file of tasks
     #[arg(long, value_name = "FILE", required_unless_present = "snapshot")]
     pub(crate) tasks: Option<PathBuf>,
-    /// Use this `covey snapshot save` file in place of --nodes or --tasks; only limits and priorities count
+    /// Use this `covey cell snapshot save` file in place of --nodes or --tasks; only limits and priorities count
     #[arg(long, value_name = "FILE")]
     pub(crate) snapshot: Option<PathBuf>,
     /// covey, first-fit, best-fit or worst-fit
@@ -66,7 +66,7 @@ pub(crate) struct Placement {
 /// The file of --predictions has the columns time_s, node, policy and predicted_peak_milli.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey simulate overcommit --trace week.csv\n  covey simulate overcommit --trace week.csv --policy \
+    after_help = "Examples:\n  covey report simulate overcommit --trace week.csv\n  covey report simulate overcommit --trace week.csv --policy \
                         max --horizon 6h --json"
 )]
 pub(crate) struct Overcommit {

@@ -14,6 +14,13 @@ pub(crate) enum Volume {
     /// A volume belongs to an index of a job, and stays on its node until you delete it. It is unused if no active job mounts it.
     #[command(after_help = "Example: covey volume ls")]
     Ls,
+    /// Show where a task's volumes are, their size, and whether they are in use
+    #[command(after_help = "Example: covey volume show db/0")]
+    Show {
+        /// The task, or one of its volumes
+        #[arg(value_name = "JOB/INDEX[/NAME]")]
+        volume: VolumeName,
+    },
     /// Copy the volumes of a task to the cell's store
     ///
     /// The files are copied while the task runs. The task is frozen for the final pass, so the backup is

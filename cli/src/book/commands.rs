@@ -3,13 +3,23 @@
 use clap::{Arg, Command};
 
 use super::{markdown, row};
-use crate::args::{Cli, help::Texts};
+use crate::args::{Cli, help::Texts, short_forms::SHORT_FORMS};
 
 const INTRODUCTION: &str = "\
 # Commands
 
 This page is made from the texts of `covey VERB --help`. The exit code is 0 for success, 1 for a failure and 2 for invalid arguments.
 A job is `NAME` or `OWNER/NAME`, a task `JOB/INDEX`. All commands have these options:
+";
+
+const SHORT_FORMS_INTRODUCTION: &str = "
+## Short forms
+
+You can leave out `show` in `covey job show web`, `covey task show web/0` and `covey cell show`, unless the job is named like a
+subcommand of `covey job`. These commands also work without their noun:
+
+| short form | command |
+|---|---|
 ";
 
 pub(super) fn page() -> String {
@@ -23,15 +33,16 @@ pub(super) fn page() -> String {
         text += &row(&[format!("[{0}](#covey-{0})", verb.get_name()), markdown(&about)]);
     }
     verbs(&root).into_iter().for_each(|verb| section(&mut text, "covey", verb, &global));
+    text += SHORT_FORMS_INTRODUCTION;
+    for (short, full) in SHORT_FORMS {
+        text += &row(&[format!("`{short}`"), format!("[{full}](#covey-{})", full.replace(' ', "-"))]);
+    }
     text
 }
 
-/// Returns the visible subcommands, sorted by name.
+/// Returns the visible subcommands, in the order of `--help`.
 fn verbs(of: &Command) -> Vec<&Command> {
-    let mut verbs: Vec<_> =
-        of.get_subcommands().filter(|it| !it.is_hide_set() && it.get_name() != "help").collect();
-    verbs.sort_by(|one, other| one.get_name().cmp(other.get_name()));
-    verbs
+    of.get_subcommands().filter(|it| !it.is_hide_set() && it.get_name() != "help").collect()
 }
 
 fn section(text: &mut String, parent: &str, verb: &Command, is_global: &dyn Fn(&Arg) -> bool) {
@@ -39,6 +50,10 @@ fn section(text: &mut String, parent: &str, verb: &Command, is_global: &dyn Fn(&
     *text += &format!("\n{} {name}\n", "#".repeat(name.split(' ').count()));
     let Texts { examples, description, appendix } = Texts::of(verb);
     *text += &format!("\n{}\n", markdown(&verb.get_about().unwrap().to_string()));
+    let aliases: Vec<String> = verb.get_visible_aliases().map(|alias| format!("`{alias}`")).collect();
+    if !aliases.is_empty() {
+        *text += &format!("\nAlso: {}.\n", aliases.join(", "));
+    }
     *text += &verbatim(&examples);
     for paragraph in description.split_terminator("\n\n") {
         // Line breaks within a paragraph are intentional, so preserve them.

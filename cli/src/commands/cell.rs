@@ -9,7 +9,7 @@ use ledger::{DomainSettings, NodeLossSettings};
 
 use super::jobs::wait::Display;
 use crate::{
-    args::cell::{Cell, CellVerb, Rotate, Setting},
+    args::cell::{CellVerb, Rotate, Setting},
     document,
     failure::Failure,
     output::{self, printable},
@@ -48,11 +48,10 @@ pub(super) async fn cell(verb: Option<CellVerb>, session: &Session) -> Result<()
 }
 
 /// Describes the verb's action for error messages.
-pub(super) fn describe(args: &Cell) -> &'static str {
-    match args.verb {
-        None => "show the cell",
-        Some(CellVerb::Rotate(_)) => "rotate the cell's authority",
-        Some(CellVerb::Set { .. }) => "change the cell's settings",
+pub(super) fn describe(verb: &CellVerb) -> &'static str {
+    match verb {
+        CellVerb::Rotate(_) => "rotate the cell's authority",
+        CellVerb::Set { .. } => "change the cell's settings",
     }
 }
 

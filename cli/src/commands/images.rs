@@ -16,6 +16,7 @@ pub(super) fn describe(args: &Image) -> String {
         Image::Login { registry, .. } => format!("log in to {registry}"),
         Image::Logout { registry } => format!("log out of {registry}"),
         Image::Prune { .. } => "remove unused images".into(),
+        Image::Show { reference } => format!("show image {reference}"),
         Image::Ls => "list images".into(),
         Image::Rm { reference } => format!("remove image {reference}"),
     }
@@ -51,6 +52,7 @@ pub(super) async fn image(args: Image, session: &Session) -> Result<(), Failure>
             let call = calls::PruneImages { unused_ms: older_than.millis(), loaded };
             session.show(call, |done| output::pruned(done, loaded)).await
         }
+        Image::Show { reference } => super::details::image(&reference, session).await,
         Image::Ls => session.show(calls::ListImages {}, output::images).await,
         Image::Rm { reference } => {
             let done = session.ask(calls::RemoveImage { reference: reference.clone() }).await?;

@@ -45,6 +45,7 @@ pub(super) async fn volume(args: Volume, session: &Session) -> Result<(), Failur
             session.show(call, output::volume_files_deleted).await
         }
         Volume::Store(verb) => store(verb, session).await,
+        Volume::Show { volume } => super::details::volume(&volume, session).await,
         Volume::Ls => session.show(calls::ListVolumes {}, output::volumes).await,
         Volume::Rm { volume, on, yes } => removal::remove(volume, on, yes, session).await,
         Volume::Prune { owner, yes } => removal::prune(owner, yes, session).await,
@@ -95,6 +96,7 @@ async fn store(verb: Store, session: &Session) -> Result<(), Failure> {
 /// Describes the verb's action for error messages.
 pub(super) fn describe(args: &Volume) -> String {
     match args {
+        Volume::Show { volume } => format!("show volume {volume}"),
         Volume::Ls => "list volumes".into(),
         Volume::Rm { volume, .. } => format!("delete {volume}"),
         Volume::Prune { .. } => "delete unused volumes".into(),

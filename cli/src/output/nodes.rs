@@ -54,7 +54,7 @@ pub(crate) fn nodes(list: &List<Node>, wide: bool) -> String {
 }
 
 /// A note about a node that cannot give tasks an address.
-fn network_problem(node: &Node) -> Option<String> {
+pub(super) fn network_problem(node: &Node) -> Option<String> {
     let problem = node.network_problem.as_ref().filter(|_| !node.state.is(NodeState::Gone))?;
     Some(paragraph(&format!("{}; {}", printable(&problem.text), printable(&problem.hint))))
 }
@@ -74,7 +74,7 @@ pub(crate) fn drain_notes(node: &str, drain: &Drain) -> String {
 }
 
 /// Notes about nodes with disk pressure: they accept no batch and free tasks, even with capacity for them.
-fn disk_pressure(nodes: &[Node]) -> String {
+pub(super) fn disk_pressure(nodes: &[Node]) -> String {
     let line = |node: &Node| {
         let kept = node.short.0.get(DISK).filter(|_| !node.state.is(NodeState::Gone))?;
         let name = text(&node.name);

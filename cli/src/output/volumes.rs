@@ -34,7 +34,7 @@ fn task(item: &Volumes) -> String {
     full_name(&item.volumes.owner, &item.volumes.job, Some(item.volumes.index))
 }
 
-fn status(item: &Volumes) -> String {
+pub(super) fn status(item: &Volumes) -> String {
     if item.unreported && item.state.is(NodeState::Alive) {
         return "missing".to_owned();
     }

@@ -5,6 +5,7 @@ mod cell;
 mod context;
 mod fake_agent;
 mod follow;
+mod nouns;
 mod render;
 mod run;
 mod show;

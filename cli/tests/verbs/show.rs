@@ -216,7 +216,7 @@ fn help_has_an_overview_and_examples() {
         "{help}"
     );
     let bare = Finished::of(fake.command(&[]).output().unwrap());
-    assert!(bare.code == Some(2) && bare.err.contains("See what runs"), "{bare:?}");
+    assert!(bare.code == Some(2) && bare.err.contains("Everyday commands"), "{bare:?}");
 }
 
 #[test]
@@ -224,12 +224,12 @@ fn a_mistyped_verb_never_leads_to_one_that_stops_or_deletes() {
     let fake = FakeAgent::new(|_, _| panic!("asked"));
     let said = |args: &[&str]| fake.covey(args).err;
     assert!(said(&["job5"]).contains("'jobs'"), "{}", said(&["job5"]));
-    assert!(said(&["user", "add", "ann"]).contains("try 'covey token --role user"));
+    assert!(said(&["user", "add", "ann"]).contains("try 'covey cell token --role user"));
     assert!(said(&["backup"]).contains("try 'covey volume backup JOB/INDEX', or for jobs"));
-    assert!(said(&["node", "drain", "h1"]).contains("try 'covey drain NODE'"));
-    assert!(said(&["node", "h1"]).contains("'covey events --about h1'"));
-    assert!(said(&["usage", "web"]).contains("try 'covey usage --by job'"));
-    assert!(said(&["jobs", "web"]).contains("try 'covey job web'"));
+    assert!(said(&["cordon", "h1"]).contains("try 'covey node drain NODE'"));
+    assert!(said(&["node", "h1"]).contains("'covey node show h1'"));
+    assert!(said(&["usage", "web"]).contains("try 'covey report usage --by job'"));
+    assert!(said(&["nodes", "h1"]).contains("try 'covey node show h1'"));
     for args in
         [&["stp"][..], &["stops", "web"], &["image", "rn"], &["restar"], &["drian"], &["leav"], &["rmm"]]
     {

@@ -145,7 +145,7 @@ impl Refusal {
 
     /// There is no such job.
     pub fn no_job(key: &JobKey) -> Self {
-        Refusal::not_found(format_args!("there is no job {key}"), "`covey jobs` lists the jobs")
+        Refusal::not_found(format_args!("there is no job {key}"), "`covey ps` lists the jobs")
     }
 
     /// The secret does not exist.

@@ -23,9 +23,9 @@ pub(super) fn add_hint(refusal: &mut Refusal, ledger: &Ledger, job: &JobKey, use
     refusal.hint = Some(match similar.or_else(of_another).filter(|meant| meant != job) {
         _ if is_node() => format!("{name} is a node: see `covey nodes` and `covey events --about {name}`"),
         Some(meant) if meant.owner == user => {
-            format!("did you mean {}? `covey jobs` lists all jobs", meant.name)
+            format!("did you mean {}? `covey ps` lists all jobs", meant.name)
         }
-        Some(meant) => format!("did you mean {meant}? `covey jobs` lists all jobs"),
-        None => "`covey jobs --all` lists all jobs; the job of another user is OWNER/NAME".into(),
+        Some(meant) => format!("did you mean {meant}? `covey ps` lists all jobs"),
+        None => "`covey ps --all` lists all jobs; the job of another user is OWNER/NAME".into(),
     });
 }

@@ -1,4 +1,4 @@
-//! `covey recover`.
+//! `covey cell recover`.
 
 use clap::{Args, Subcommand};
 
@@ -11,13 +11,13 @@ use crate::values::address::HostPort;
 /// confirmation. It is refused while a majority is reachable.
 ///
 /// Nodes that return follow the recovered cell automatically. Changes that only they had are held: `covey
-/// doctor` lists them, and you decide with `covey recover adopt` or `drop`.
+/// doctor` lists them, and you decide with `covey cell recover adopt` or `drop`.
 ///
 /// Unreachable nodes may still be running behind a network failure. Strict singletons therefore restart only
 /// when each such node has returned or was named in --off. You can also use --off later.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey recover\n  covey recover --yes --off n1,n2\n  covey recover adopt web",
+    after_help = "Examples:\n  covey cell recover\n  covey cell recover --yes --off n1,n2\n  covey cell recover adopt web",
     args_conflicts_with_subcommands = true
 )]
 pub(crate) struct Recover {
@@ -50,17 +50,19 @@ impl Recover {
 #[command(defer = true)]
 pub(crate) enum RecoverVerb {
     /// Let held changes take effect
-    #[command(after_help = "Examples:\n  covey recover adopt web user:ann\n  covey recover adopt --all")]
+    #[command(
+        after_help = "Examples:\n  covey cell recover adopt web user:ann\n  covey cell recover adopt --all"
+    )]
     Adopt(Held),
     /// Delete held changes, and end their tasks
-    #[command(after_help = "Examples:\n  covey recover drop web\n  covey recover drop --all")]
+    #[command(after_help = "Examples:\n  covey cell recover drop web\n  covey cell recover drop --all")]
     Drop(Held),
     /// Make this node trust the cell's new certificate authority
     ///
-    /// `covey recover --new-authority` prints this command. A node that has missed `covey cell rotate` needs a new token instead of
+    /// `covey cell recover --new-authority` prints this command. A node that has missed `covey cell rotate` needs a new token instead of
     /// the fingerprint. The node keeps its id, its name, its volumes and its tasks.
     #[command(
-        after_help = "Examples:\n  covey recover trust 10.0.0.4:7411 FINGERPRINT\n  covey recover trust n1:7411 --token @token"
+        after_help = "Examples:\n  covey cell recover trust 10.0.0.4:7411 FINGERPRINT\n  covey cell recover trust n1:7411 --token @token"
     )]
     Trust {
         /// A node that trusts the new authority
@@ -77,7 +79,7 @@ pub(crate) enum RecoverVerb {
 
 #[derive(Debug, Args)]
 pub(crate) struct Held {
-    /// Names as `covey doctor` shows them
+    /// Names as `covey cell doctor` shows them
     #[arg(value_name = "NAME", required_unless_present = "all")]
     pub(crate) names: Vec<String>,
     /// All held changes

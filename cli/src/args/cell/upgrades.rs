@@ -1,4 +1,4 @@
-//! `covey upgrade`.
+//! `covey cell upgrade`.
 
 use std::path::PathBuf;
 
@@ -15,8 +15,8 @@ use clap::{ArgGroup, Args};
 /// rejected.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey upgrade ./covey --dry-run\n  covey upgrade ./covey\n  covey upgrade covey-amd64 covey-arm64\n  \
-                  covey upgrade --finish",
+    after_help = "Examples:\n  covey cell upgrade ./covey --dry-run\n  covey cell upgrade ./covey\n  covey cell upgrade covey-amd64 covey-arm64\n  \
+                  covey cell upgrade --finish",
     group = ArgGroup::new("other").conflicts_with_all(["binaries", "digest", "dry_run", "no_wait"])
 )]
 pub(crate) struct Upgrade {

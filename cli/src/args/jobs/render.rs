@@ -1,4 +1,4 @@
-//! The arguments of `covey render`.
+//! The arguments of `covey job render`.
 
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ use crate::jobfile::DocumentOverride;
 /// run` and `covey diff` accept it in place of a job file. See docs/configurations.md.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey render shop.star --set env=prod\n  covey render --test shop_test.star\n  covey run shop.star --set \
+    after_help = "Examples:\n  covey job render shop.star --set env=prod\n  covey job render --test shop_test.star\n  covey run shop.star --set \
                         env=prod"
 )]
 pub(crate) struct Render {

@@ -1,4 +1,4 @@
-//! `covey compose` and `covey stack`.
+//! `covey job compose` and `covey job stack`.
 
 use std::path::PathBuf;
 
@@ -31,7 +31,7 @@ pub(crate) enum Compose {
     ///
     /// These are the jobs that `covey run` would submit. Later files override earlier ones. Nothing is built
     /// or changed. The ports that images expose are added if an agent is reachable.
-    #[command(after_help = "Example: covey compose convert compose.yaml")]
+    #[command(after_help = "Example: covey job compose convert compose.yaml")]
     Convert {
         /// Compose files
         #[arg(value_name = "FILE", required = true)]
@@ -45,10 +45,10 @@ pub(crate) enum Compose {
 #[command(defer = true)]
 pub(crate) enum Stack {
     /// List stacks: the jobs of Compose files, and others with the key `stack`
-    #[command(after_help = "Example: covey stack ls      and for its jobs: covey jobs -l stack=shop")]
+    #[command(after_help = "Example: covey job stack ls      and for its jobs: covey ps -l stack=shop")]
     Ls,
     /// Stop all jobs of a stack; its volumes stay
-    #[command(after_help = "Example: covey stack stop shop")]
+    #[command(after_help = "Example: covey job stack stop shop")]
     Stop {
         /// NAME or OWNER/NAME
         #[arg(value_name = "STACK", value_parser = crate::values::names::parse_job)]
@@ -57,7 +57,7 @@ pub(crate) enum Stack {
     /// Stop and remove all jobs of a stack, and the secrets that its file has set
     ///
     /// Its volumes are kept, unless you add --volumes.
-    #[command(after_help = "Example: covey stack rm shop")]
+    #[command(after_help = "Example: covey job stack rm shop")]
     Rm {
         /// NAME or OWNER/NAME
         #[arg(value_name = "STACK", value_parser = crate::values::names::parse_job)]

@@ -119,7 +119,7 @@ impl Set {
 /// This also works while the schedule is paused, and does not change the next scheduled time. If another run
 /// is still active, the job needs overlap = "allow". `covey job JOB` lists the runs.
 #[derive(Debug, Args)]
-#[command(after_help = "Example: covey trigger backup --wait")]
+#[command(after_help = "Example: covey job trigger backup --wait")]
 pub(crate) struct Trigger {
     /// NAME or OWNER/NAME
     #[arg(value_name = "JOB", value_parser = crate::values::names::parse_job)]

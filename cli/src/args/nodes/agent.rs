@@ -1,4 +1,4 @@
-//! `covey agent`.
+//! `covey node agent`.
 
 use std::{net::SocketAddr, path::PathBuf};
 
@@ -22,11 +22,11 @@ use crate::{
 /// Options of the command line override the file. The agent logs to stderr; COVEY_LOG=debug logs more.
 #[derive(Debug, Default, Args)]
 #[command(
-    after_help = "Examples:\n  covey agent --data /var/lib/covey                                     start a new cell\n  \
-                        covey token > token                                                   create a join token there\n  \
-                        covey agent --data /var/lib/covey --join n1:7411 --token @token       join it on another machine\n  \
-                        covey agent --data /var/lib/covey --label rack=r1 --capacity cpu=2,memory=4GiB\n  \
-                        covey agent --config /etc/covey.toml"
+    after_help = "Examples:\n  covey node agent --data /var/lib/covey                                start a new cell\n  \
+                        covey cell token > token                                              create a join token there\n  \
+                        covey node agent --data /var/lib/covey --join n1:7411 --token @token  join from elsewhere\n  \
+                        covey node agent --data /var/lib/covey --label rack=r1 --capacity cpu=2,memory=4GiB\n  \
+                        covey node agent --config /etc/covey.toml"
 )]
 pub(crate) struct Agent {
     /// Data directory of the node; created if it does not exist

@@ -32,7 +32,7 @@ pub(crate) struct Init {
 /// until the cell can lose as many nodes as its size allows, and prints that number. If the time runs out, it says what is
 /// missing; the node has joined all the same.
 ///
-/// `covey init` prints the whole command, `covey token` a new token. The token is not stored. The command can be repeated.
+/// `covey init` prints the whole command, `covey cell token` a new token. The token is not stored. The command can be repeated.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey join n1 --token @token\n  covey join n1,n2 --token @token --name n3 --label rack=r2"

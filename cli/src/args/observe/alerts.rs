@@ -1,4 +1,4 @@
-//! `covey alert` and `covey metrics`.
+//! `covey cell alert` and `covey task metrics`.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use crate::values::names::TaskName;
 
 const FILE: &str = "\
-Example: covey alert set alerts.toml
+Example: covey cell alert set alerts.toml
 
 A file:
   [[receiver]]                            # only admins may name one
@@ -43,10 +43,10 @@ pub(crate) enum Alert {
         owner: Option<String>,
     },
     /// List firing alerts, rules and receivers
-    #[command(after_help = "Example: covey alert ls")]
+    #[command(after_help = "Example: covey cell alert ls")]
     Ls,
     /// Delete a rule or a receiver, or disable a built-in rule
-    #[command(after_help = "Examples:\n  covey alert rm errors\n  covey alert rm --receiver ops")]
+    #[command(after_help = "Examples:\n  covey cell alert rm errors\n  covey cell alert rm --receiver ops")]
     Rm {
         /// The rule
         #[arg(value_name = "[OWNER/]NAME", value_parser = crate::values::names::parse_job, required_unless_present = "receiver")]
@@ -64,7 +64,7 @@ pub(crate) enum Alert {
 /// per second. With SERIES, the task is scraped immediately, so you can also see series that are not kept.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey metrics web/0\n  covey metrics web/0 'http_requests_total{code=~\"5..\"}'"
+    after_help = "Examples:\n  covey task metrics web/0\n  covey task metrics web/0 'http_requests_total{code=~\"5..\"}'"
 )]
 pub(crate) struct Metrics {
     /// The task

@@ -1,4 +1,4 @@
-//! The arguments of `covey sql` and `covey export`.
+//! The arguments of `covey report sql` and `covey report export`.
 
 use std::path::PathBuf;
 
@@ -16,11 +16,11 @@ use crate::{
 /// tables and examples. You see all usage, and the events of the jobs that you may read. A note lists any
 /// nodes that did not respond; their rows come from copies.
 ///
-/// The result is limited to 10,000 rows; use `covey export` for more. Text is truncated to fit 100 columns,
+/// The result is limited to 10,000 rows; use `covey report export` for more. Text is truncated to fit 100 columns,
 /// except with -o wide.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  covey sql\n  covey sql --example waste\n  \
-                        covey sql \"select kind, count(*) from events group by kind\"")]
+#[command(after_help = "Examples:\n  covey report sql\n  covey report sql --example waste\n  \
+                        covey report sql \"select kind, count(*) from events group by kind\"")]
 pub(crate) struct Sql {
     /// The statement
     pub(crate) statement: Option<String>,
@@ -37,16 +37,16 @@ pub(crate) struct Sql {
 
 /// Write a part of the history to a file
 ///
-/// WHAT is a table of `covey sql` (events, usage, band_usage, daily), a statement, `trace` or `cell`. Rows of a table have no
+/// WHAT is a table of `covey report sql` (events, usage, band_usage, daily), a statement, `trace` or `cell`. Rows of a table have no
 /// particular order. An Avro file contains its schema.
 ///
-/// `trace` is the usage of all tasks for `covey simulate overcommit`. `cell` writes nodes.csv and tasks.csv for `covey simulate
+/// `trace` is the usage of all tasks for `covey report simulate overcommit`. `cell` writes nodes.csv and tasks.csv for `covey report simulate
 /// placement` into a directory: the nodes and tasks that ran at one moment of the last week.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey export events --since 1d > events.csv\n  covey export usage -o usage.avro\n  \
-                        covey export \"select * from daily where owner = 'ann'\" --format jsonl\n  \
-                        covey export trace --step 5m -o week.csv\n  covey export cell --at 2h -o then"
+    after_help = "Examples:\n  covey report export events --since 1d > events.csv\n  covey report export usage -o usage.avro\n  \
+                        covey report export \"select * from daily where owner = 'ann'\" --format jsonl\n  \
+                        covey report export trace --step 5m -o week.csv\n  covey report export cell --at 2h -o then"
 )]
 pub(crate) struct Export {
     /// A table, a statement, trace or cell

@@ -22,7 +22,7 @@ use crate::{
 /// limit of their own or for lack of time, are not counted there.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey usage\n  covey usage --by job\n  covey usage --by owner --since 6d\n  covey usage --by node --json"
+    after_help = "Examples:\n  covey report usage\n  covey report usage --by job\n  covey report usage --by owner --since 6d\n  covey report usage --by node --json"
 )]
 pub(crate) struct Usage {
     /// Group by band, owner, job, node or task
@@ -45,7 +45,9 @@ fn parse_by(text: &str) -> Result<UsageBy, &'static str> {
 /// CPU, memory or name; q quits. Without a terminal the command prints one page after another. With --json it prints one
 /// document, or with -n one per line.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  covey top\n  covey top --sort memory --interval 1s\n  covey top --json")]
+#[command(
+    after_help = "Examples:\n  covey report top\n  covey report top --sort memory --interval 1s\n  covey report top --json"
+)]
 pub(crate) struct Top {
     /// Time between two updates, from 200ms to 1h
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_interval)]
@@ -93,7 +95,7 @@ fn parse_interval(text: &str) -> Result<DurationArg, String> {
 /// file again.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey advise\n  covey advise web --risk low\n  covey advise web --apply\n  covey advise --history 10m --json"
+    after_help = "Examples:\n  covey report advise\n  covey report advise web --risk low\n  covey report advise web --apply\n  covey report advise --history 10m --json"
 )]
 pub(crate) struct Advise {
     /// NAME or OWNER/NAME [default: all jobs]

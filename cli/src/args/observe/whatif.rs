@@ -1,4 +1,4 @@
-//! The arguments of `covey whatif`.
+//! The arguments of `covey report whatif`.
 
 use clap::{Args, Subcommand};
 use placement::whatif::MAX_NEW_NODES;
@@ -15,16 +15,16 @@ use crate::{
 #[command(defer = true)]
 pub(crate) enum WhatIf {
     /// Nodes fail at the same time
-    #[command(after_help = "Examples:\n  covey whatif crash n2\n  covey whatif crash rack=r1")]
+    #[command(after_help = "Examples:\n  covey report whatif crash n2\n  covey report whatif crash rack=r1")]
     Crash(Nodes),
     /// Nodes are drained
-    #[command(after_help = "Example: covey whatif drain n2 n3")]
+    #[command(after_help = "Example: covey report whatif drain n2 n3")]
     Drain(Nodes),
     /// Empty nodes join the cell
     ///
     /// By default they have the capacity that most nodes have, and the labels that all nodes share.
     #[command(
-        after_help = "Examples:\n  covey whatif add 2 --like n1\n  covey whatif add 1 --capacity memory=64GiB --label disk=ssd"
+        after_help = "Examples:\n  covey report whatif add 2 --like n1\n  covey report whatif add 1 --capacity memory=64GiB --label disk=ssd"
     )]
     Add {
         /// Number of nodes
@@ -41,7 +41,7 @@ pub(crate) enum WhatIf {
         label: Vec<Label>,
     },
     /// Jobs are created or changed, as by `covey run`
-    #[command(after_help = "Example: covey whatif run etl.toml --count 50 --set priority=180")]
+    #[command(after_help = "Example: covey report whatif run etl.toml --count 50 --set priority=180")]
     Run {
         /// Job files; - for standard input
         #[arg(value_name = "FILE", required = true)]
@@ -54,7 +54,7 @@ pub(crate) enum WhatIf {
     },
     /// How many more tasks of a job fit, with and without evictions
     #[command(
-        after_help = "Examples:\n  covey whatif more web\n  covey whatif more etl.toml --set task.memory=1GiB"
+        after_help = "Examples:\n  covey report whatif more web\n  covey report whatif more etl.toml --set task.memory=1GiB"
     )]
     More {
         /// An existing job, or a job file (its name must contain a dot)

@@ -10,7 +10,7 @@ use crate::values::names::{Target, TaskName};
 ///
 /// The command runs in the task's container, with the task's user, privileges and limits. Its stdin, stdout and stderr are
 /// connected to this terminal or pipe, byte for byte. When the command ends, or `covey exec` is interrupted, all processes
-/// that it started are killed. `covey events` lists who ran which command.
+/// that it started are killed. `covey report events` lists who ran which command.
 ///
 /// Exit code: that of the command; 128 plus the signal number if a signal killed it; 125 if covey could not run it.
 #[derive(Debug, Args)]
@@ -68,8 +68,8 @@ fn parse_variable(text: &str) -> Result<(String, String), String> {
 /// earlier job with the same name.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey cp web/0:/var/log/app.log .\n  covey cp site/ web/0:/srv\n  covey cp db/0:/data - | tar t\n  covey \
-                        cp --previous web/0:/core .    files of the run before the last restart"
+    after_help = "Examples:\n  covey task cp web/0:/var/log/app.log .\n  covey task cp site/ web/0:/srv\n  covey task cp db/0:/data - | tar t\n  covey \
+                        task cp --previous web/0:/core .    files of the run before the last restart"
 )]
 pub(crate) struct Cp {
     /// Copy from the last run that has ended
@@ -121,8 +121,8 @@ impl FromStr for CopyPath {
 /// the task's port. Ends with Ctrl-C; restarts of the task do not interrupt it.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey port-forward web/0 8080:http      and in another terminal: curl http://127.0.0.1:8080/\n  covey \
-                        port-forward db/0 5432 9187:metrics"
+    after_help = "Examples:\n  covey task port-forward web/0 8080:http    then: curl http://127.0.0.1:8080/\n  covey \
+                        task port-forward db/0 5432 9187:metrics"
 )]
 pub(crate) struct PortForward {
     /// The task, or a job's first running task

@@ -14,6 +14,7 @@ use crate::{args::access::secrets::Secret, failure::Failure, output, session::Se
 
 pub(crate) async fn secret(args: Secret, session: &Session) -> Result<(), Failure> {
     let done = match args {
+        Secret::Show { secret } => return crate::commands::details::secret(&secret, session).await,
         Secret::Ls => return session.show(calls::ListSecrets {}, output::secrets).await,
         Secret::Set { secret } => serde_json::json!(set(session, secret, &read_value()?, false).await?),
         Secret::Rm { secret } => session.ask(calls::RemoveSecret { secret }).await?,
@@ -74,6 +75,7 @@ pub(crate) fn first_line(path: &Path) -> Result<String, Failure> {
 /// Describes the verb's action for error messages.
 pub(crate) fn describe(args: &Secret) -> String {
     match args {
+        Secret::Show { secret } => format!("show secret {secret}"),
         Secret::Ls => "list secrets".into(),
         Secret::Set { secret } => format!("set the secret {secret}"),
         Secret::Rm { secret } => format!("delete the secret {secret}"),

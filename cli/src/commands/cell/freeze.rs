@@ -1,10 +1,17 @@
 //! The note that commands print while the cell is frozen.
 
-use crate::{args::Verb, output, session::Session};
+use crate::{
+    args::{
+        Verb,
+        nouns::{Cell, Report},
+    },
+    output,
+    session::Session,
+};
 
 /// Whether the verb's own output says that the cell is frozen.
 pub(crate) fn is_shown_by(verb: &Verb) -> bool {
-    matches!(verb, Verb::Freeze(_) | Verb::Thaw | Verb::Top(_) | Verb::Logs(_))
+    matches!(verb, Verb::Cell(Cell::Freeze(_) | Cell::Thaw) | Verb::Report(Report::Top(_)) | Verb::Logs(_))
 }
 
 /// Prints a note if a response said that the cell is frozen. The note goes to stdout after a view of the

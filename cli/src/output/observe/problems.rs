@@ -20,7 +20,7 @@ pub(crate) fn problems(all: &Problems, now: SystemTime) -> String {
     lines.push_str(&problem_list(&all.items, now));
     let more = (broken as usize + waiting as usize).saturating_sub(all.items.len());
     if more > 0 {
-        lines.push_str(&format!("\nand {more} more; `covey jobs` lists all jobs\n"));
+        lines.push_str(&format!("\nand {more} more; `covey ps` lists all jobs\n"));
     }
     // Skip hints, which apply to most machines and would appear every time. `covey doctor` shows them.
     lines.extend(
@@ -70,7 +70,7 @@ mod tests {
             "severity": "broken", "subject": "web", "owner": "ann", "cause": "its task fails", "since": "1970-01-01T00:00:00Z",
             "last_line": "\u{1b}[2Jno", "fixes": [{"command": "covey logs ann/web/0", "text": "shows more"}]}]});
         let expected = "1 broken, 2 waiting\n\nbroken: ann/web (0s ago): its task fails\n  last output: \u{fffd}[2Jno\n  \
-                        covey logs ann/web/0  # shows more\n\nand 2 more; `covey jobs` lists all jobs\n";
+                        covey logs ann/web/0  # shows more\n\nand 2 more; `covey ps` lists all jobs\n";
         assert_eq!(problems(&serde_json::from_value(all).unwrap(), SystemTime::UNIX_EPOCH), expected);
         assert_eq!(problems(&Problems::default(), SystemTime::UNIX_EPOCH), "no problems found\n");
     }

@@ -151,7 +151,7 @@ impl RemovalReason {
                 let message = format_args!(
                     "the user `{name}` was removed, and their jobs still run: the name is taken"
                 );
-                let hint = format!("`covey jobs` lists them; stop them first: covey stop {name}/JOB");
+                let hint = format!("`covey ps` lists them; stop them first: covey stop {name}/JOB");
                 Refusal::conflict(message, &hint)
             }
             Self::NameTaken { name, remains } => {

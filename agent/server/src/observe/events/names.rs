@@ -65,8 +65,10 @@ fn unknown_kind(kind: &str) -> Option<Refusal> {
     if kinds.contains(&kind) {
         return None;
     }
-    let mut similar: Vec<&str> = kinds.iter().copied().filter(|known| known.contains(kind)).collect();
-    similar.extend(nearest(kind, &kinds).filter(|near| !near.contains(kind)));
+    // One or two letters are part of too many kinds.
+    let has_part = |known: &&str| kind.len() > 2 && known.contains(kind);
+    let mut similar: Vec<&str> = kinds.iter().copied().filter(has_part).collect();
+    similar.extend(nearest(kind, &kinds).filter(|near| !has_part(near)));
     let hint = match similar.is_empty() {
         true => "`covey events` shows kinds in its fourth column, such as exited, moved or node_gone".into(),
         false => format!("did you mean {}?", similar.join(" or ")),

@@ -1,24 +1,22 @@
-//! Generates man pages and shell completions from the argument definitions.
+//! Generates man pages from the argument definitions, and writes the completion scripts.
 
 use std::{fs, io, path::Path};
 
 use clap::{Command, CommandFactory as _};
-use clap_complete::Shell;
 use clap_mangen::{
     Man,
     roff::{Roff, roman},
 };
 
-use crate::args::{Cli, help::Texts};
+use crate::args::{Cli, completion::Shell, help::Texts};
 
 /// Writes `covey.bash`, `_covey` (zsh), `covey.fish`, and a page `covey-VERB.1` for each verb.
 pub(super) fn write(dir: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)?;
-    let covey = Cli::command().disable_help_subcommand(true);
-    for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
-        clap_complete::generate_to(shell, &mut covey.clone(), "covey", dir)?;
-    }
-    let mut covey = covey;
+    fs::write(dir.join("covey.bash"), Shell::Bash.script())?;
+    fs::write(dir.join("_covey"), Shell::Zsh.script())?;
+    fs::write(dir.join("covey.fish"), Shell::Fish.script())?;
+    let mut covey = Cli::command().disable_help_subcommand(true);
     covey.build();
     write_pages(&covey, dir)
 }
@@ -56,16 +54,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_verb_has_a_page_and_is_completed_in_each_shell() {
+    fn each_verb_has_a_page_and_each_shell_a_completion_script() {
         let dir = tempfile::tempdir().unwrap();
         write(dir.path()).unwrap();
         let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
         let completions = ["covey.bash", "_covey", "covey.fish"].map(read);
+        assert!(completions.iter().all(|text| text.contains(crate::commands::completion::VERB)));
         for verb in Cli::command().get_subcommands().map(Command::get_name) {
             let page = read(&format!("covey-{verb}.1"));
             let sections: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix(".SH ")).collect();
             assert_eq!(sections[..3], ["NAME", "EXAMPLES", "SYNOPSIS"], "{verb}");
-            assert!(completions.iter().all(|text| text.contains(verb)), "{verb}");
         }
         assert!(read("covey-join.1").contains("\ncovey join n1 \\-\\-token @token\n"));
         assert!(

@@ -84,7 +84,7 @@ pub static JOB: Keys = Keys {
         job_setting(
             "labels",
             Form::Map(&Form::Text),
-            "Labels for selecting jobs, as in `covey jobs -l team=shop`. All users see them.",
+            "Labels for selecting jobs, as in `covey ps -l team=shop`. All users see them.",
         ),
         key(
             "spread",

@@ -1,0 +1,225 @@
+//! The commands below the nouns `job`, `task`, `node`, `cell`, `user` and `report`.
+
+use std::path::PathBuf;
+
+use api::JobName;
+use clap::Subcommand;
+
+use super::{
+    Agent, Endpoints, Events, Render, Tasks, Upgrade, Wide, access, backups,
+    cell::{self, freeze, recovery},
+    jobs::{select::Rm, show::Ps, stack, update},
+    observe::{alerts, sql, usage, whatif},
+    simulate,
+    tasks::attach,
+};
+use crate::values::names::TaskName;
+
+#[derive(Debug, Subcommand)]
+#[command(defer = true)]
+pub(crate) enum Job {
+    /// List jobs, as `covey ps` does
+    #[command(after_help = "Example: covey job ls")]
+    Ls {
+        #[command(flatten)]
+        args: Ps,
+    },
+    /// Show a job: state, versions and tasks
+    #[command(after_help = "Examples:\n  covey job show web\n  covey job show web --show-env")]
+    Show {
+        /// NAME or OWNER/NAME
+        #[arg(value_name = "JOB", value_parser = crate::values::names::parse_job)]
+        job: JobName,
+        /// Show the environment variables with their values
+        #[arg(long)]
+        show_env: bool,
+    },
+    /// Remove jobs, as `covey rm` does
+    #[command(name = "rm", after_help = "Example: covey job rm etl")]
+    Remove {
+        #[command(flatten)]
+        args: Rm,
+    },
+    /// List a job's versions with their author, time, changes and outcome
+    #[command(after_help = "Example: covey job history web")]
+    History(update::OfJob),
+    /// Pause a job's update or schedule; running tasks are not affected
+    #[command(after_help = "Example: covey job pause web")]
+    Pause(update::OfJob),
+    /// Resume a job's paused or halted update, or its schedule
+    ///
+    /// Earlier failures of the new version no longer count. Scheduled runs that were due during the pause are
+    /// skipped.
+    #[command(after_help = "Example: covey job resume web")]
+    Resume(update::OfJob),
+    /// Pass or approve the current stage of an update
+    #[command(after_help = "Example: covey job promote web")]
+    Promote(update::OfJob),
+    /// Abort a job's update and roll all tasks back to the old version
+    #[command(after_help = "Example: covey job abort web")]
+    Abort(update::OfJob),
+    Trigger(update::Trigger),
+    Endpoints(Endpoints),
+    /// List, stop and remove the jobs of a Compose file together
+    #[command(subcommand, after_help = "Examples:\n  covey job stack ls\n  covey job stack stop shop")]
+    Stack(stack::Stack),
+    /// Work with Compose files; `covey run compose.yaml` runs one
+    #[command(subcommand, after_help = "Example: covey job compose convert compose.yaml")]
+    Compose(stack::Compose),
+    Render(Render),
+    /// Print the JSON Schema of job files, for completion and validation in editors
+    #[command(
+        after_help = "Examples:\n  covey job schema > job.schema.json\n  covey job schema --markdown | less"
+    )]
+    Schema {
+        /// Print a reference of all keys as Markdown
+        #[arg(long)]
+        markdown: bool,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+#[command(defer = true)]
+pub(crate) enum Task {
+    Ls(Tasks),
+    /// Show a task and its history
+    #[command(after_help = "Example: covey task show web/0")]
+    Show {
+        /// The task
+        #[arg(value_name = "JOB/INDEX")]
+        task: TaskName,
+    },
+    Cp(attach::Cp),
+    PortForward(attach::PortForward),
+    Metrics(alerts::Metrics),
+}
+
+#[derive(Debug, Subcommand)]
+#[command(defer = true)]
+pub(crate) enum Node {
+    /// List nodes with their state, role and resources
+    ///
+    /// AVAILABLE is what further batch and free tasks may request: the capacity minus PEAK, minus the memory that the node keeps
+    /// free for prod (2 %, at least 64 MiB; `prod_reserve` in --json). Prod tasks are placed by their requests: they may request the
+    /// capacity minus the requests of the prod tasks there.
+    ///
+    /// With -o wide, RESERVED is what the node's tasks are expected to need now, PEAK the predicted maximum of all of them
+    /// together, and REQUESTS the sum of their requests.
+    #[command(after_help = "Examples:\n  covey node ls\n  covey node ls -o wide")]
+    Ls(Wide),
+    /// Show a node's state, address, resources and labels
+    #[command(after_help = "Example: covey node show n1")]
+    Show {
+        /// Name of the node
+        #[arg(value_name = "NODE")]
+        name: String,
+    },
+    #[command(flatten)]
+    Manage(cell::Node),
+    Label(cell::Label),
+    Drain(cell::Drain),
+    /// End the drain of a node: it accepts tasks again
+    #[command(after_help = "Example: covey node undrain n2")]
+    Undrain {
+        /// Name of the node
+        #[arg(value_name = "NODE")]
+        name: String,
+    },
+    Leave(cell::Leave),
+    Agent(Box<Agent>),
+}
+
+#[derive(Debug, Subcommand)]
+#[command(defer = true)]
+pub(crate) enum Cell {
+    /// Show the cell's placer, voters and settings, and how many nodes it can lose
+    #[command(after_help = "Example: covey cell show")]
+    Show,
+    #[command(flatten)]
+    Manage(cell::CellVerb),
+    /// Check the cell for problems: what is wrong, what it means, and how to fix it
+    ///
+    /// Asks every node for its connections to the other nodes, version, clock, disk, certificate, ledger position, and the
+    /// warnings of its agent. Exits with 1 if something is wrong; notes and hints do not count.
+    #[command(after_help = "Example: covey cell doctor")]
+    Doctor,
+    Token(cell::Token),
+    /// List the cells that you have logged in to, and select one
+    #[command(subcommand, after_help = "Examples:\n  covey cell context ls\n  covey cell context use lab")]
+    Context(cell::Context),
+    /// Set, list and delete alert rules and receivers
+    #[command(
+        subcommand,
+        after_help = "Examples:\n  covey cell alert set alerts.toml\n  covey cell alert ls"
+    )]
+    Alert(alerts::Alert),
+    /// Save and restore the jobs and settings of the cell
+    #[command(subcommand, after_help = "Example: covey cell snapshot save cell.json")]
+    Snapshot(backups::Snapshot),
+    Upgrade(Upgrade),
+    Freeze(freeze::Freeze),
+    /// End the freeze and resume waiting work
+    ///
+    /// Scheduled runs that were due during the freeze count as missed. The job's `missed` key decides which
+    /// of them still run.
+    #[command(after_help = "Example: covey cell thaw")]
+    Thaw,
+    Recover(recovery::Recover),
+}
+
+#[derive(Debug, Subcommand)]
+#[command(defer = true)]
+pub(crate) enum User {
+    #[command(flatten)]
+    Manage(access::User),
+    /// Show a user's role, logins and rights
+    #[command(after_help = "Example: covey user show ann")]
+    Show {
+        /// Name of the user
+        #[arg(value_name = "USER")]
+        name: String,
+    },
+    Grant(cell::Grant),
+    /// Show and set what an owner's tasks may request
+    ///
+    /// A job is rejected at submission if its owner's tasks in that band would request more than the quota.
+    /// Resources and bands without a quota are unlimited, and the free band needs none. The production and
+    /// monitoring bands require a quota or a right (`covey user grant`). Reducing a quota or letting it expire
+    /// does not stop running tasks.
+    #[command(
+        subcommand,
+        after_help = "Examples:\n  covey user quota ls\n  covey user quota set ann production cpu=20 memory=64GiB"
+    )]
+    Quota(access::Quota),
+}
+
+#[derive(Debug, Subcommand)]
+#[command(defer = true)]
+pub(crate) enum Report {
+    Events(Events),
+    Top(usage::Top),
+    Usage(usage::Usage),
+    Advise(usage::Advise),
+    /// Show what a change would do to the tasks of the cell, without making it
+    ///
+    /// The placer's code runs on a copy of the cell's state until nothing is left to do. It assumes that new tasks become ready and
+    /// use their whole limits, and that nothing else happens meanwhile.
+    #[command(
+        arg_required_else_help = true,
+        after_help = "Examples:\n  covey report whatif crash n2\n  covey report whatif run web.toml\n  covey report whatif more web\n  covey report whatif --snapshot cell.json drain n2"
+    )]
+    Whatif {
+        /// Use a file from `covey cell snapshot save`, not an agent. With no command, show what would move or wait
+        /// now
+        #[arg(long, global = true, value_name = "FILE")]
+        snapshot: Option<PathBuf>,
+        #[command(subcommand)]
+        change: Option<whatif::WhatIf>,
+    },
+    Audit(access::Audit),
+    Sql(sql::Sql),
+    Export(sql::Export),
+    /// Run simulations offline, without an agent
+    #[command(subcommand, after_help = "Example: covey report simulate overcommit --trace week.csv")]
+    Simulate(simulate::Simulate),
+}

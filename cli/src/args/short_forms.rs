@@ -1,0 +1,141 @@
+//! Hidden short forms of commands, such as `covey drain` for `covey node drain`. Scripts written for 1.0.0 and
+//! the hints of agents use them. They are expanded before parsing, so that each command is declared once.
+
+use std::ffi::OsString;
+
+use clap::Subcommand as _;
+
+use super::nouns::{Job, Task};
+
+/// Each short form, with the command that it stands for.
+pub(crate) const SHORT_FORMS: &[(&str, &str)] = &[
+    ("abort", "job abort"),
+    ("advise", "report advise"),
+    ("agent", "node agent"),
+    ("alert", "cell alert"),
+    ("audit", "report audit"),
+    ("compose", "job compose"),
+    ("context", "cell context"),
+    ("cp", "task cp"),
+    ("doctor", "cell doctor"),
+    ("drain", "node drain"),
+    ("endpoints", "job endpoints"),
+    ("events", "report events"),
+    ("export", "report export"),
+    ("freeze", "cell freeze"),
+    ("grant", "user grant"),
+    ("history", "job history"),
+    ("jobs", "ps"),
+    ("label", "node label"),
+    ("leave", "node leave"),
+    ("metrics", "task metrics"),
+    ("nodes", "node ls"),
+    ("pause", "job pause"),
+    ("port-forward", "task port-forward"),
+    ("promote", "job promote"),
+    ("quota", "user quota"),
+    ("recover", "cell recover"),
+    ("render", "job render"),
+    ("resume", "job resume"),
+    ("schema", "job schema"),
+    ("simulate", "report simulate"),
+    ("snapshot", "cell snapshot"),
+    ("sql", "report sql"),
+    ("stack", "job stack"),
+    ("tasks", "task ls"),
+    ("thaw", "cell thaw"),
+    ("token", "cell token"),
+    ("top", "report top"),
+    ("trigger", "job trigger"),
+    ("undrain", "node undrain"),
+    ("upgrade", "cell upgrade"),
+    ("usage", "report usage"),
+    ("whatif", "report whatif"),
+];
+
+/// The global options that are followed by a value.
+const OPTIONS_WITH_VALUE: [&str; 2] = ["--socket", "--node"];
+
+/// Expands the short forms in a command line that starts with the program's name.
+pub(crate) fn expand(line: impl IntoIterator<Item = impl Into<OsString>>) -> Vec<OsString> {
+    let mut line: Vec<OsString> = line.into_iter().map(Into::into).collect();
+    expand_verb(&mut line);
+    insert_show(&mut line);
+    line
+}
+
+/// Replaces a verb of `SHORT_FORMS`, even after `help`.
+pub(super) fn expand_verb(line: &mut Vec<OsString>) {
+    let Some(at) = word_positions(line).into_iter().find(|at| line[*at] != "help") else { return };
+    if let Some((_, full)) = SHORT_FORMS.iter().find(|(short, _)| line[at] == *short) {
+        line.splice(at..=at, full.split(' ').map(OsString::from));
+    }
+}
+
+/// Inserts the `show` that `covey cell`, `covey job web` and `covey task web/0` leave out.
+fn insert_show(line: &mut Vec<OsString>) {
+    let positions = word_positions(line);
+    let words: Vec<&str> = positions.iter().map(|at| line[*at].to_str().unwrap_or_default()).collect();
+    let is_left_out = match words[..] {
+        ["cell"] => !line.iter().any(|arg| arg == "--help" || arg == "-h"),
+        [_, "help"] => false,
+        ["job", name] => !Job::has_subcommand(name),
+        ["task", name] => !Task::has_subcommand(name),
+        _ => false,
+    };
+    if is_left_out {
+        line.insert(positions[0] + 1, "show".into());
+    }
+}
+
+/// Returns the positions of the arguments that are neither options nor values of global options.
+pub(super) fn word_positions(line: &[OsString]) -> Vec<usize> {
+    let is_option = |at: usize| line[at].as_encoded_bytes().starts_with(b"-");
+    let is_value = |at: usize| OPTIONS_WITH_VALUE.iter().any(|option| line[at - 1] == *option);
+    (1..line.len()).filter(|at| !is_option(*at) && !is_value(*at)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::Cli;
+
+    #[test]
+    fn short_forms_are_expanded_and_their_arguments_are_kept() {
+        for (short, full) in [
+            ("covey drain top --wait", "covey node drain top --wait"),
+            ("covey --socket top --json nodes", "covey --socket top --json node ls"),
+            ("covey help drain", "covey help node drain"),
+            ("covey job --show-env web --node n1", "covey job show --show-env web --node n1"),
+            ("covey task web/0", "covey task show web/0"),
+            ("covey cell --json", "covey cell show --json"),
+            ("covey schema", "covey job schema"),
+        ] {
+            assert_eq!(expand(short.split(' ')), full.split(' ').collect::<Vec<_>>());
+        }
+        for line in ["covey", "covey job ls", "covey job rm", "covey cell -h", "covey exec web -- top"] {
+            assert_eq!(expand(line.split(' ')), line.split(' ').collect::<Vec<_>>());
+        }
+    }
+
+    #[test]
+    fn each_short_form_stands_for_a_command_and_hides_none() {
+        let covey = Cli::built();
+        for (short, full) in SHORT_FORMS {
+            assert!(covey.find_subcommand(*short).is_none(), "{short}");
+            let found = full.split(' ').try_fold(&covey, |command, word| command.find_subcommand(word));
+            assert!(found.is_some(), "{full}");
+        }
+    }
+
+    #[test]
+    fn all_global_options_with_a_value_are_known() {
+        let covey = Cli::built();
+        let mut options = Vec::new();
+        for arg in covey.get_arguments().filter(|arg| arg.get_action().takes_values()) {
+            options.extend(arg.get_long().map(|long| format!("--{long}")));
+            options.extend(arg.get_short().map(|short| format!("-{short}")));
+        }
+        assert_eq!(options, OPTIONS_WITH_VALUE);
+    }
+}

@@ -1,0 +1,137 @@
+//! Suggestions for mistyped commands. clap's own are too loose: it offers `ui` for `build`.
+
+use std::ffi::OsString;
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use model::text::nearest;
+
+use super::{
+    Cli,
+    short_forms::{SHORT_FORMS, word_positions},
+};
+
+/// Verbs that stop or delete something. They must never be suggested as the correction of a typo.
+const DESTRUCTIVE: &[&str] = &[
+    "abort", "down", "drain", "drop", "freeze", "leave", "logout", "prune", "restart", "rm", "rm-files",
+    "shutdown", "stop", "upgrade",
+];
+
+/// Verbs that people know from other tools, with their covey equivalents.
+const USUAL_VERBS: &[(&[&str], &str)] = &[
+    (&["list", "get"], "ps"),
+    (&["deploy", "submit", "create", "update", "job compose up", "job stack deploy"], "run FILE"),
+    (&["images", "image list"], "image ls"),
+    (&["pull"], "image pull REF"),
+    (&["volumes", "volume list"], "volume ls"),
+    (&["secrets", "secret list"], "secret ls"),
+    (&["users", "user list"], "user ls"),
+    (&["node list"], "node ls"),
+    (&["stats"], "report top"),
+    (&["node add", "node join"], "init', which prints the line for the new machine, or 'covey join --help"),
+    (&["cordon", "node cordon"], "node drain NODE"),
+    (&["backup", "backups"], "volume backup JOB/INDEX', or for jobs and settings 'covey cell snapshot save"),
+    (&["restore"], "volume restore JOB/INDEX', or for jobs and settings 'covey cell snapshot restore"),
+    (&["domain", "domains", "ingress"], "set JOB domain=NAME"),
+    (&["user add", "user create"], "cell token --role user --name NAME"),
+    (&["whoami", "logout"], "cell context --help"),
+];
+
+/// Commands that take no name, with the commands to suggest if someone gives one.
+const NAMED: &[(&[&str], &str)] = &[
+    (&["node", "node ls"], "'covey node show NAME'"),
+    (
+        &["report usage", "report top"],
+        "'covey report usage --by job' (or node, owner, task), or 'covey report advise NAME' for a job",
+    ),
+];
+
+/// A shorter word does not count as an abbreviation.
+const MIN_PREFIX_LENGTH: usize = 3;
+
+/// Replaces the suggestions in `error`, which clap has returned for the expanded command line `line`.
+pub(crate) fn improve(mut error: clap::Error, line: &[OsString]) -> clap::Error {
+    keep_if_close(&mut error, ContextKind::InvalidArg, ContextKind::SuggestedArg);
+    keep_if_close(&mut error, ContextKind::InvalidValue, ContextKind::SuggestedValue);
+    error.remove(ContextKind::SuggestedSubcommand);
+    if !matches!(error.kind(), ErrorKind::InvalidSubcommand | ErrorKind::UnknownArgument) {
+        return error;
+    }
+    let wrong = error.get(ContextKind::InvalidSubcommand).or(error.get(ContextKind::InvalidArg));
+    let wrong = wrong.map(ToString::to_string).unwrap_or_default();
+    let words: Vec<&str> = word_positions(line).into_iter().filter_map(|at| line[at].to_str()).collect();
+    let Some(at) = words.iter().position(|word| *word == wrong) else { return error };
+    let mut close = close_verbs(&words[..at], &wrong);
+    let usual = look_up(USUAL_VERBS, &words[..=at]).map(|verb| format!("try 'covey {verb}'"));
+    let named = look_up(NAMED, &words[..at]).filter(|_| close.is_empty() && at + 1 == words.len());
+    let named = named.map(|tip| format!("try {}", tip.replace("NAME", &wrong)));
+    close.retain(|verb| !DESTRUCTIVE.contains(&verb.as_str()));
+    if let Some(tip) = usual.or(named) {
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    } else if !close.is_empty() {
+        error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(close));
+    }
+    error
+}
+
+fn look_up(table: &[(&[&str], &'static str)], words: &[&str]) -> Option<&'static str> {
+    let typed = words.join(" ");
+    table.iter().find(|(commands, _)| commands.contains(&typed.as_str())).map(|(_, tip)| *tip)
+}
+
+/// Returns the subcommands of `path` that are close to `wrong`.
+fn close_verbs(path: &[&str], wrong: &str) -> Vec<String> {
+    let covey = Cli::built();
+    let Some(parent) = path.iter().try_fold(&covey, |command, word| command.find_subcommand(*word)) else {
+        return Vec::new();
+    };
+    let mut verbs: Vec<&str> =
+        parent.get_subcommands().flat_map(|verb| verb.get_name_and_visible_aliases()).collect();
+    if path.is_empty() {
+        verbs.extend(SHORT_FORMS.iter().map(|(short, _)| *short));
+    }
+    verbs.into_iter().filter(|verb| is_close(wrong, verb)).map(String::from).collect()
+}
+
+fn keep_if_close(error: &mut clap::Error, typed: ContextKind, suggested: ContextKind) {
+    let text = |kind: ContextKind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    if !is_close(text(typed).trim_start_matches('-'), text(suggested).trim_start_matches('-')) {
+        error.remove(suggested);
+    }
+}
+
+/// Whether `typed` is a misspelling or an abbreviation of `known`.
+fn is_close(typed: &str, known: &str) -> bool {
+    // One changed letter turns a word of two letters into an unrelated one, such as `cd` into `cp`.
+    let is_misspelt = typed.len().max(known.len()) > 2 && nearest(typed, &[known]).is_some();
+    is_misspelt || (typed.len() >= MIN_PREFIX_LENGTH && known.starts_with(typed))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use clap::Parser as _;
+
+    use super::*;
+    use crate::args::short_forms::expand;
+
+    fn message(line: &str) -> String {
+        let line = expand(line.split(' '));
+        improve(Cli::try_parse_from(&line).unwrap_err(), &line).to_string()
+    }
+
+    #[test]
+    fn only_close_commands_and_options_are_suggested() {
+        for (line, meant) in [
+            ("covey rnu", "'run'"),
+            ("covey --json docter", "'doctor'"),
+            ("covey job histroy web", "'history'"),
+            ("covey logs --folow web", "'--follow'"),
+        ] {
+            assert!(message(line).contains(meant), "{}", message(line));
+        }
+        for line in ["covey build", "covey cd", "covey image push-all", "covey logs --preserve web"] {
+            assert!(!message(line).contains("similar"), "{}", message(line));
+        }
+    }
+}
