@@ -72,12 +72,12 @@ impl Expected {
             }
         }
         if let Some(option) = open_option {
-            expected.accept(option);
+            expected.accept(option, command);
         } else if prefix.starts_with('-') {
             let options = command.get_arguments().filter(|arg| !arg.is_hide_set()).filter_map(Arg::get_long);
             expected.words = options.map(|long| format!("--{long}")).collect();
         } else if let Some(arg) = positional(command, positionals) {
-            expected.accept(arg);
+            expected.accept(arg, command);
         } else if positionals == 0 {
             expected.words = command.get_subcommands().map(|verb| verb.get_name().to_owned()).collect();
         }
@@ -94,14 +94,17 @@ impl Expected {
     }
 
     /// Expects a value of `arg`. Its placeholder in the help says which names it takes.
-    fn accept(&mut self, arg: &Arg) {
+    fn accept(&mut self, arg: &Arg, command: &Command) {
+        // `NAME` means many things, but beside `-l` it is the target of an everyday verb.
+        let is_target =
+            arg.is_positional() && command.get_arguments().any(|other| other.get_id() == "selector");
         self.words = arg.get_possible_values().iter().map(|value| value.get_name().to_owned()).collect();
         let placeholder = arg.get_value_names().and_then(|names| names.first());
         self.kinds = match placeholder.map_or("", |name| name.as_str()) {
             "JOB" | "JOB|FILE" => &[Kind::Job],
             "JOB[/INDEX]" => &[Kind::Job, Kind::Task],
             "STACK" => &[Kind::Stack],
-            name if name.starts_with("TARGET") => &[Kind::Job, Kind::Stack, Kind::Task],
+            "NAME" if is_target => &[Kind::Job, Kind::Stack, Kind::Task],
             name if name.starts_with("JOB/INDEX") => &[Kind::Task],
             name if name.starts_with("NODE") => &[Kind::Node],
             _ => &[],

@@ -79,7 +79,7 @@ pub(crate) fn secret(secret: &KnownSecret) -> String {
         true => fact("lost", "the cell has a new authority, so set the secret again"),
         false => fact("size", bytes(secret.bytes)),
     };
-    lines += &fact("age", age(&secret.set, SystemTime::now()));
+    lines += &fact("set", age(&secret.set, SystemTime::now()));
     lines += &fact("set by", optional(secret.by.as_ref()));
     lines + &fact("jobs", secret.jobs.join(", "))
 }

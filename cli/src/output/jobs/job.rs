@@ -50,7 +50,7 @@ pub(crate) fn jobs(list: &List<JobSummary>, all: bool) -> String {
         .column(">RUNNING", |job| text(job.running))
         .column(">PENDING", |job| text(job.pending))
         .column(">VERSION", |job| version(job.version));
-    let ways = "`covey ps --all` lists them, `covey rm JOB` removes one";
+    let ways = "`covey jobs --all` lists them, `covey rm JOB` removes one";
     table.render(none) + &hidden_note("job", hidden.len(), failed, ways) + &notes(&list.coverage)
 }
 
