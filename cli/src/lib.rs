@@ -30,6 +30,7 @@ pub mod jobfile;
 mod output;
 mod printable;
 mod session;
+mod signals;
 mod token;
 mod upload;
 mod values;
@@ -56,6 +57,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         let result = commands::nodes::install::package::run(step);
         return report(&Output::new(false), "run this step of the package", result, 1);
     }
+    let args = args::jobs::run::words::make_explicit(args);
     let matches = Cli::command().try_get_matches_from(&args);
     // Building all verbs takes 2 ms, and only help and errors need them.
     let matches = matches.or_else(|_| args::help::examples_first(Cli::built()).try_get_matches_from(&args));

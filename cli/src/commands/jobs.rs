@@ -1,6 +1,7 @@
 //! Commands for jobs and their updates.
 
 pub(crate) mod change;
+pub(crate) mod goal;
 pub(crate) mod once;
 pub(crate) mod render;
 pub(crate) mod run;
@@ -8,6 +9,7 @@ pub(crate) mod schema;
 pub(crate) mod set;
 pub(crate) mod settle;
 pub(crate) mod stack;
+pub(crate) mod targets;
 pub(crate) mod trigger;
 pub(crate) mod update;
 pub(crate) mod wait;
