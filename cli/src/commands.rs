@@ -212,9 +212,9 @@ async fn request_job(verb: Job, session: &Session) -> Result<(), Failure> {
         Job::Show { job, show_env } => show::job(job, show_env, session).await,
         Job::Trigger(args) => trigger::trigger(args, session).await,
         Job::Pause(args) => update::control(args.job, UpdateVerb::Pause, session).await,
-        Job::Resume(args) => update::control(args.job, UpdateVerb::Resume, session).await,
-        Job::Promote(args) => update::control(args.job, UpdateVerb::Promote, session).await,
-        Job::Abort(args) => update::control(args.job, UpdateVerb::Abort, session).await,
+        Job::Resume(args) => settle::proceed(args, UpdateVerb::Resume, session).await,
+        Job::Promote(args) => settle::proceed(args, UpdateVerb::Promote, session).await,
+        Job::Abort(args) => settle::proceed(args, UpdateVerb::Abort, session).await,
         Job::History(args) => update::history(args.job, session).await,
     }
 }

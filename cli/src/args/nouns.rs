@@ -8,7 +8,7 @@ use clap::Subcommand;
 use super::{
     Agent, Endpoints, Events, Render, Tasks, Upgrade, Wide, access, backups,
     cell::{self, freeze, recovery},
-    jobs::{select::Rm, show::Ps, stack, update},
+    jobs::{select::Rm, show::Ps, stack, update, wait::Proceed},
     observe::{alerts, sql, usage, whatif},
     simulate,
     tasks::attach,
@@ -51,13 +51,13 @@ pub(crate) enum Job {
     /// Earlier failures of the new version no longer count. Scheduled runs that were due during the pause are
     /// skipped.
     #[command(after_help = "Example: covey job resume web")]
-    Resume(update::OfJob),
+    Resume(Proceed),
     /// Pass or approve the current stage of an update
     #[command(after_help = "Example: covey job promote web")]
-    Promote(update::OfJob),
+    Promote(Proceed),
     /// Abort a job's update and roll all tasks back to the old version
     #[command(after_help = "Example: covey job abort web")]
-    Abort(update::OfJob),
+    Abort(Proceed),
     Trigger(update::Trigger),
     Endpoints(Endpoints),
     /// List, stop and remove the jobs of a Compose file together
