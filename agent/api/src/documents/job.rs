@@ -28,7 +28,22 @@ pub struct JobSummary {
     /// The desired number of tasks.
     pub count: u32,
     pub running: u32,
+    /// The number of tasks that work, which means that their condition is `running`.
+    pub ready: u32,
     pub pending: u32,
+    /// The sum of the restarts of the job's tasks.
+    pub restarts: u32,
+    /// The image as the job file names it. Empty for an alloc set.
+    pub image: String,
+    /// Where clients outside the cell reach the job: first its domains, then its published ports at the address of
+    /// one node. The scheme is `https`, `http`, `tcp` or `udp`.
+    pub urls: Vec<String>,
+    /// Where the other tasks of the job's owner reach the job, as `NAME:PORT`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub cell_addresses: Vec<String>,
+    /// The stack that the job belongs to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stack: Option<String>,
     /// The number of tasks that a user has stopped individually.
     #[serde(skip_serializing_if = "model::is_default")]
     pub stopped: u32,
@@ -63,6 +78,12 @@ impl JobSummary {
 #[serde(rename_all = "snake_case")]
 pub enum JobState {
     Running,
+    /// No task is ready yet.
+    Starting,
+    /// A task keeps failing and being restarted.
+    Failing,
+    /// A task is running, but a health check is failing or none of its ports is open.
+    Unhealthy,
     Updating,
     Paused,
     Halted,
@@ -75,6 +96,25 @@ pub enum JobState {
     Finished,
     Failed,
     Stopped,
+}
+
+impl JobState {
+    /// All states, starting with the one that most needs attention.
+    pub const BY_URGENCY: [JobState; 13] = [
+        JobState::Failed,
+        JobState::Failing,
+        JobState::Blocked,
+        JobState::Halted,
+        JobState::Unhealthy,
+        JobState::Waiting,
+        JobState::Paused,
+        JobState::Updating,
+        JobState::Starting,
+        JobState::Running,
+        JobState::Stopped,
+        JobState::Finished,
+        JobState::Succeeded,
+    ];
 }
 
 /// An item of `covey stack ls`, which the CLI computes from the list of jobs.

@@ -43,13 +43,13 @@ public_fields! {
     Frozen { since, until, by }
     JobSummary {
         name, owner, uid, band, priority, kind, count, running, pending, stopped, version, state, reason,
-        labels, published, excluded, created, changed
+        labels, published, excluded, created, changed, ready, restarts, image, urls, cell_addresses, stack
     }
     ReadVersion { uid, version, revision }
     Task {
         job, owner, index, uid, generation, state, stopped, node, pid, ports, address, alloc, restarts,
         version, image, healthy, ready, settling_ms, since, reason, exit, request, limit, automatic,
-        reservation, usage, pressure, oom_kills
+        reservation, usage, pressure, oom_kills, condition
     }
     ResourcePressure {
         memory_peak_bytes, io_bytes_per_second, throttled_permille, waits_for_cpu_permille,

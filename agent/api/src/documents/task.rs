@@ -23,7 +23,10 @@ pub struct Task {
     pub uid: Option<Uid>,
     /// The task's generation, which never decreases. Null if the task has not been placed yet.
     pub generation: Option<Generation>,
+    /// The step of its life cycle that the task is in. It changes with each restart.
     pub state: OpenEnum<State>,
+    /// Whether the task works. It stays `failing` throughout a crash loop.
+    pub condition: OpenEnum<Condition>,
     /// Whether the task is `pending` because a user stopped it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stopped: bool,
@@ -38,7 +41,7 @@ pub struct Task {
     /// The name of the alloc set that the task runs in.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub alloc: Option<String>,
-    /// Restarts in place, within this generation.
+    /// How often the task was restarted, on any node. An update that replaces the task resets the count.
     pub restarts: u32,
     /// The job version that the task runs or would run.
     pub version: u64,
@@ -68,6 +71,27 @@ pub struct Task {
     pub pressure: Option<ResourcePressure>,
     /// The number of processes that were OOM-killed during the current run.
     pub oom_kills: u64,
+}
+
+/// The state of a task together with its health. The CLI and the page show this word. Worst first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Condition {
+    /// The task keeps failing and being restarted.
+    Failing,
+    Failed,
+    Lost,
+    Unknown,
+    /// The task is running, but a health check is failing or none of its ports is open.
+    Unhealthy,
+    Pending,
+    /// The task is starting, or is running but has not passed its checks yet.
+    Starting,
+    Stopping,
+    Running,
+    Succeeded,
+    /// A user has stopped the task.
+    Stopped,
 }
 
 /// How a run of a task ended.

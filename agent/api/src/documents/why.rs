@@ -4,7 +4,7 @@ use model::task::State;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{List, OpenEnum};
+use super::{List, OpenEnum, task::Condition};
 
 pub use placement::why::{Fit, Fix};
 
@@ -44,6 +44,8 @@ pub struct Why {
     pub owner: String,
     pub index: u32,
     pub state: OpenEnum<State>,
+    /// The word that `covey tasks` shows for the task.
+    pub condition: OpenEnum<Condition>,
     /// Why the task is in this state.
     pub reason: Option<String>,
     pub obstacles: Vec<Obstacle>,

@@ -10,6 +10,7 @@ use model::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use crate::documents::task::Condition;
 use crate::{
     ReadVersion,
     documents::{
@@ -61,27 +62,6 @@ pub struct CellSummary {
     pub updates: Vec<UpdateProgress>,
     /// The number of updates in progress, including those omitted from `updates`.
     pub open_updates: u32,
-}
-
-/// The state of a task together with its health. Worst first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum Condition {
-    /// The task keeps failing and being restarted.
-    Failing,
-    Failed,
-    Lost,
-    Unknown,
-    /// The task is running, but a health check is failing.
-    Unhealthy,
-    Pending,
-    /// The task is starting, or is running but has not passed its checks yet.
-    Starting,
-    Stopping,
-    Running,
-    Succeeded,
-    /// A user has stopped the task.
-    Stopped,
 }
 
 /// Numbers of tasks by `Condition`. Conditions without tasks are absent.
