@@ -57,7 +57,8 @@ pub(crate) use self::{
     images::{images, logged_in, pruned, removed},
     jobs::{
         endpoint::{endpoints, service},
-        job::{environment, job, jobs, stacks, version},
+        job::{environment, job, stacks, version},
+        list::{ListOptions, jobs},
         update::{diff, history},
     },
     nodes::{drain_notes, nodes},

@@ -45,6 +45,9 @@ pub struct TaskRecord {
     /// Restarts in place, for users.
     #[serde(default)]
     pub restarts: u32,
+    /// The restarts of the task's earlier copies with the same version, for example on other nodes.
+    #[serde(default, skip_serializing_if = "model::is_default")]
+    pub earlier_restarts: u32,
     /// Ledger index of the newest user-requested restart that was done.
     #[serde(default)]
     pub restart_at: u64,

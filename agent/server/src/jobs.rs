@@ -38,10 +38,16 @@ use crate::request::{
 impl ReadHandler for calls::ListJobs {
     type State = ();
 
-    fn query(self, _: &Context<'_>) -> Query<Self::Response> {
-        Query::from_state(|core| {
-            let jobs = core.jobs();
-            Box::new(move |seen, coverage| Ok(list(seen, coverage, jobs)))
+    fn query(self, cx: &Context<'_>) -> Query<Self::Response> {
+        let principal = cx.stamp.principal.clone();
+        Query::from_state(move |core| {
+            let mut jobs = core.jobs();
+            Box::new(move |seen, coverage| {
+                for job in jobs.iter_mut().filter(|job| !seen.ledger.may_read(&principal, &job.owner)) {
+                    job.hide_domains();
+                }
+                Ok(list(seen, coverage, jobs))
+            })
         })
     }
 }
@@ -50,7 +56,11 @@ impl ReadHandler for calls::FindJobs {
     type State = ();
 
     fn query(self, _: &Context<'_>) -> Query<Self::Response> {
-        Query::from_survey(move |view| Ok(view.survey.find_jobs(view.core, &self.filter)))
+        Query::from_survey(move |view| {
+            let mut found = view.survey.find_jobs(view.core, &self.filter);
+            found.items = found.items.into_iter().map(|line| line.for_reader(view.may_read)).collect();
+            Ok(found)
+        })
     }
 }
 

@@ -2,5 +2,6 @@
 
 pub(crate) mod endpoint;
 pub(crate) mod job;
+pub(crate) mod list;
 pub(crate) mod schedule;
 pub(crate) mod update;

@@ -1,9 +1,8 @@
 //! Tables without borders.
 
 use anstyle::{AnsiColor, Style};
-use api::documents::{OpenEnum, job::JobState, node::NodeState};
+use api::documents::{OpenEnum, job::JobState, node::NodeState, task::Condition};
 use comfy_table::{CellAlignment, ContentArrangement, TableStyle};
-use model::task::State;
 
 use super::grid::Column;
 
@@ -22,19 +21,28 @@ pub(super) enum RowStyle {
 impl RowStyle {
     pub(super) fn of_job(state: &OpenEnum<JobState>) -> Self {
         match state.known() {
-            Some(JobState::Updating | JobState::Waiting | JobState::Paused) => RowStyle::InProgress,
-            Some(JobState::Failed | JobState::Blocked | JobState::Halted) => RowStyle::Error,
+            Some(JobState::Starting | JobState::Updating | JobState::Waiting | JobState::Paused) => {
+                RowStyle::InProgress
+            }
+            Some(
+                JobState::Failed
+                | JobState::Failing
+                | JobState::Unhealthy
+                | JobState::Blocked
+                | JobState::Halted,
+            ) => RowStyle::Error,
             Some(JobState::Succeeded | JobState::Finished | JobState::Stopped) => RowStyle::Done,
             Some(JobState::Running) | None => RowStyle::Plain,
         }
     }
 
-    pub(super) fn of_task(state: &OpenEnum<State>) -> Self {
-        match state.known() {
-            Some(State::Pending | State::Starting | State::Stopping | State::Unknown) => RowStyle::InProgress,
-            Some(State::Failed | State::Lost) => RowStyle::Error,
-            Some(State::Succeeded) => RowStyle::Done,
-            Some(State::Running) | None => RowStyle::Plain,
+    pub(super) fn of_task(condition: &OpenEnum<Condition>) -> Self {
+        use Condition::*;
+        match condition.known() {
+            Some(Pending | Starting | Stopping | Unknown) => RowStyle::InProgress,
+            Some(Failing | Failed | Unhealthy | Lost) => RowStyle::Error,
+            Some(Succeeded | Stopped) => RowStyle::Done,
+            Some(Running) | None => RowStyle::Plain,
         }
     }
 
@@ -44,6 +52,12 @@ impl RowStyle {
             Some(NodeState::Gone) => RowStyle::Error,
             Some(NodeState::Alive) | None => RowStyle::Plain,
         }
+    }
+
+    /// Colours a word. `Output` removes the colour where it is not wanted.
+    pub(super) fn paint(self, word: &str) -> String {
+        let style = self.style();
+        format!("{style}{word}{style:#}")
     }
 
     fn style(self) -> Style {
@@ -57,7 +71,7 @@ impl RowStyle {
 }
 
 /// The target width, in characters, for the tables of the most common commands.
-const WIDTH: usize = 100;
+pub(super) const WIDTH: usize = 100;
 /// The last column is not cut below this width, however wide the others are.
 const MIN_LAST: usize = 24;
 const GAP: u16 = 2;
@@ -94,6 +108,12 @@ impl<T: Copy> Table<T> {
     pub(super) fn column_if(mut self, is_shown: bool, head: &str, cell: impl Fn(T) -> String) -> Self {
         self.columns.extend(is_shown.then(|| Column::new(0, head, self.items.iter().copied().map(cell))));
         self
+    }
+
+    /// Returns the width of the table in characters.
+    pub(super) fn width(&self) -> usize {
+        let padded: usize = self.columns.iter().map(|column| column.width() + usize::from(GAP)).sum();
+        padded.saturating_sub(usize::from(GAP))
     }
 
     /// The text of the table, or `none` if it has no rows.

@@ -15,6 +15,10 @@ fn noon() -> SystemTime {
     humantime::parse_rfc3339("2026-05-04T12:00:00Z").unwrap()
 }
 
+fn listing(all: bool) -> ListOptions {
+    ListOptions { all, wide: false, now: noon() }
+}
+
 fn list(items: Value) -> Value {
     json!({"as_of": "2026-05-04T12:00:00Z", "stale": false, "missing": [], "items": items})
 }
@@ -22,6 +26,7 @@ fn list(items: Value) -> Value {
 fn web_task(index: u32, state: &str) -> Value {
     json!({
         "job": "web", "owner": "root", "index": index, "generation": [1, 7, index], "state": state, "node": "n1", "pid": 4711,
+        "condition": state,
         "ports": {"http": 20000 + index, "admin": 20100}, "restarts": 0, "version": 2, "image": "hello:1@sha256:ab12",
         "address": format!("10.61.4.{}", 2 + index),
         "healthy": true, "since": "2026-05-04T11:57:00Z", "reason": null, "exit": null,
@@ -43,16 +48,19 @@ fn tasks_of_all_kinds() -> Value {
     failed["usage"] = json!({});
     let mut pending =
         json!({"job": "web", "owner": "root", "index": 10, "state": "pending", "version": 2, "ports": {}});
+    pending["condition"] = json!("pending");
     pending["limit"] = json!({"cpu_milli": 16_000, "memory_bytes": 3_u64 << 40});
     pending["request"] = pending["limit"].clone();
     pending["reason"] = json!("no node has 16 cores free\u{1b}[31m");
     let mut ill = web_task(1, "running");
     ill["healthy"] = json!(false);
+    ill["condition"] = json!("unhealthy");
     json!([web_task(0, "running"), ill, failed, pending])
 }
 
 fn web() -> Value {
     json!({"name": "web", "owner": "root", "band": "production", "priority": 250, "kind": "service", "count": 4, "running": 2,
+           "ready": 1, "restarts": 12, "image": "hello:1", "urls": ["http://10.0.0.1:8080"], "created": "2026-05-01T12:00:00Z",
            "pending": 1, "version": 2, "state": "updating", "tasks": tasks_of_all_kinds(),
            "versions": [{"version": 1, "time": "2026-05-01T12:00:00Z", "by": "root"},
                         {"version": 2, "time": "2026-05-04T10:00:00Z", "by": "alice"}]})
@@ -287,14 +295,15 @@ fn output_for_people() {
     let mut partly = web();
     let mut stopped = web_task(1, "pending");
     (partly["stopped"], stopped["stopped"]) = (json!(1), json!(true));
+    stopped["condition"] = json!("stopped");
     let off = list(json!([web_task(0, "lost"), stopped]));
     let shown = [
-        ("jobs, a task stopped", jobs(&read(list(json!([partly]))), false)),
+        ("jobs, a task stopped", jobs(&read(list(json!([partly]))), listing(false))),
         ("tasks, lost and stopped", tasks(&read(off), false, true, noon())),
-        ("jobs", jobs(&read(list(json!([web(), etl]))), false)),
-        ("jobs, all", jobs(&read(list(json!([web(), etl]))), true)),
-        ("jobs, stale", jobs(&read(stale), false)),
-        ("jobs, none", jobs(&read(list(json!([]))), false)),
+        ("jobs", jobs(&read(list(json!([web(), etl]))), listing(false))),
+        ("jobs, all", jobs(&read(list(json!([web(), etl]))), listing(true))),
+        ("jobs, stale", jobs(&read(stale), listing(false))),
+        ("jobs, none", jobs(&read(list(json!([]))), listing(false))),
         ("job", job(&read(web()), noon())),
         ("tasks", tasks(&read(list(tasks_of_all_kinds())), false, false, noon())),
         ("tasks, all and wide", tasks(&read(list(tasks_of_all_kinds())), true, true, noon())),

@@ -229,7 +229,6 @@ fn a_mistyped_verb_never_leads_to_one_that_stops_or_deletes() {
     assert!(said(&["node", "drain", "h1"]).contains("try 'covey drain NODE'"));
     assert!(said(&["node", "h1"]).contains("'covey events --about h1'"));
     assert!(said(&["usage", "web"]).contains("try 'covey usage --by job'"));
-    assert!(said(&["jobs", "web"]).contains("try 'covey job web'"));
     for args in
         [&["stp"][..], &["stops", "web"], &["image", "rn"], &["restar"], &["drian"], &["leav"], &["rmm"]]
     {

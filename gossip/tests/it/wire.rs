@@ -102,6 +102,7 @@ fn report() -> Report {
         other_address: Some([10, 64, 1, 3].into()),
         ports: BTreeMap::from([("http".into(), 20_000)]),
         restarts: 1,
+        earlier_restarts: 0,
         healthy: Some(true),
         ready: true,
         since_ms: 1_000,

@@ -140,6 +140,9 @@ pub struct Offer {
     /// Set if this task of a service has finished on another node. The node stores that outcome and runs nothing.
     #[serde(default, skip_serializing_if = "model::is_default")]
     pub finished: bool,
+    /// The restarts of the task's earlier copies with the same version, for example on other nodes.
+    #[serde(default, skip_serializing_if = "model::is_default")]
+    pub earlier_restarts: u32,
 }
 
 /// Where a task ran before it was offered to this node.
@@ -166,6 +169,7 @@ impl Offer {
             victims: Vec::new(),
             alternatives: None,
             finished: false,
+            earlier_restarts: 0,
         }
     }
 }

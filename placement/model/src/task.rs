@@ -287,6 +287,9 @@ pub struct Report {
     pub other_address: Option<Ipv4Addr>,
     /// Number of restarts in place within this generation.
     pub restarts: u32,
+    /// The restarts of the task's earlier copies with the same version, for example on other nodes.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub earlier_restarts: u32,
     pub restart_at: u64,
     /// The combined result of the health checks, or `None` if there are no checks or no result yet.
     #[serialize_always]
@@ -343,6 +346,11 @@ pub struct Report {
 }
 
 impl Report {
+    /// Returns the number of restarts that users see, which includes those before a move.
+    pub fn all_restarts(&self) -> u32 {
+        self.earlier_restarts.saturating_add(self.restarts)
+    }
+
     /// Returns the task's limits. A resource without a limit is absent.
     pub fn limit(&self) -> Resources {
         self.sizing.limit(&self.request)

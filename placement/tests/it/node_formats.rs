@@ -50,6 +50,7 @@ fn what_a_node_is_given_and_reports() {
         address: None,
         other_address: None,
         restarts: 1,
+        earlier_restarts: 0,
         restart_at: 8,
         healthy: Some(true),
         ready: true,

@@ -28,7 +28,7 @@ pub struct JobSummary {
     /// The desired number of tasks.
     pub count: u32,
     pub running: u32,
-    /// The number of tasks that work, which means that their condition is `running`.
+    /// The number of tasks that are ready. The short runs of a crash loop do not count.
     pub ready: u32,
     pub pending: u32,
     /// The sum of the restarts of the job's tasks.
@@ -36,7 +36,7 @@ pub struct JobSummary {
     /// The image as the job file names it. Empty for an alloc set.
     pub image: String,
     /// Where clients outside the cell reach the job: first its domains, then its published ports at the address of
-    /// one node. The scheme is `https`, `http`, `tcp` or `udp`.
+    /// one node. The scheme is `https`, `http`, `tcp` or `udp`. Only users who may read the job see its domains.
     pub urls: Vec<String>,
     /// Where the other tasks of the job's owner reach the job, as `NAME:PORT`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -67,6 +67,12 @@ pub struct JobSummary {
 }
 
 impl JobSummary {
+    /// Removes the domains from `urls`, for a user who may not read the job. Their paths may be secret.
+    pub fn hide_domains(&mut self) {
+        // Only the URL of a published port has a second colon.
+        self.urls.retain(|url| url.matches(':').count() > 1);
+    }
+
     /// Whether the job has succeeded, failed or been stopped.
     pub fn has_ended(&self) -> bool {
         matches!(self.state.known(), Some(JobState::Succeeded | JobState::Failed | JobState::Stopped))
@@ -78,7 +84,7 @@ impl JobSummary {
 #[serde(rename_all = "snake_case")]
 pub enum JobState {
     Running,
-    /// No task is ready yet.
+    /// No task has finished starting yet.
     Starting,
     /// A task keeps failing and being restarted.
     Failing,
@@ -295,7 +301,8 @@ impl JobDetails {
     /// `public.rs` lists the fields of the nested parts.
     ///
     /// `summary` must stay hidden, because a short password could be guessed from its hash of the document.
-    pub fn public_view(self) -> JobDetails {
+    pub fn public_view(mut self) -> JobDetails {
+        self.job.hide_domains();
         JobDetails {
             coverage: public(self.coverage),
             job: public(self.job),

@@ -85,7 +85,7 @@ pub enum Condition {
     /// The task is running, but a health check is failing or none of its ports is open.
     Unhealthy,
     Pending,
-    /// The task is starting, or is running but has not passed its checks yet.
+    /// The task is starting, or is running but has not yet passed its checks or run for its `settle` time.
     Starting,
     Stopping,
     Running,

@@ -82,3 +82,10 @@ fn the_public_view_of_a_job_hides_every_field_that_is_not_listed() {
     let shown = view.as_object().unwrap().iter().filter(|(key, value)| empty[key] != **value);
     assert_eq!(shown.map(|(key, _)| key).collect::<Vec<_>>(), PUBLIC);
 }
+
+#[test]
+fn the_public_view_of_a_job_has_its_published_ports_but_not_its_domains() {
+    let mut details = JobDetails::default();
+    details.job.urls = vec!["https://example.org/s3cret".into(), "https://10.0.0.1:8443".into()];
+    assert_eq!(details.public_view().job.urls, ["https://10.0.0.1:8443"]);
+}

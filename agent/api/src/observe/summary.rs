@@ -125,6 +125,17 @@ pub struct JobLine {
     pub troubled: bool,
 }
 
+impl JobLine {
+    /// Hides the job's domains, unless `may_read` accepts its owner.
+    #[must_use]
+    pub fn for_reader(mut self, may_read: &dyn Fn(&str) -> bool) -> JobLine {
+        if !may_read(&self.job.owner) {
+            self.job.hide_domains();
+        }
+        self
+    }
+}
+
 /// Selects jobs. All given conditions must hold.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -269,15 +280,6 @@ pub enum StageTaskState {
     Old,
 }
 
-/// An item of `covey tasks`, with its condition.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub struct TaskLine {
-    #[serde(flatten)]
-    pub task: Task,
-    pub condition: OpenEnum<Condition>,
-}
-
 /// The answer to `calls::SummarizeJob`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -298,7 +300,7 @@ pub struct JobOverview {
     /// The job's schedule, if it has one, with up to 100 of its latest runs.
     pub schedule: Option<crate::documents::schedule::JobSchedule>,
     /// Up to 100 tasks, sorted worst first and then by index. `conditions` counts all tasks.
-    pub tasks: Vec<TaskLine>,
+    pub tasks: Vec<Task>,
     /// The job's versions, newest first. Only shown to users who may read the job.
     pub versions: Vec<VersionLine>,
     /// The names of the environment variables, without their values. Only for users who may read the job.
@@ -338,5 +340,5 @@ pub struct NodeOverview {
     /// Counts of all the node's tasks, by condition.
     pub conditions: Conditions,
     /// Up to 100 tasks, sorted worst first and then by memory usage.
-    pub tasks: Vec<TaskLine>,
+    pub tasks: Vec<Task>,
 }

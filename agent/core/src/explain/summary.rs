@@ -180,6 +180,7 @@ impl Survey {
     pub fn summary(&self, may_read: MayRead<'_>) -> CellSummary {
         let mut summary = self.summary.clone();
         summary.problems = self.shown(first_problems(self.problems.iter(), MAX_SUMMARY_ITEMS), may_read);
+        summary.jobs = summary.jobs.into_iter().map(|line| line.for_reader(may_read)).collect();
         summary.updates.iter_mut().filter(|update| !may_read(&update.owner)).for_each(updates::redact);
         summary
     }
@@ -247,6 +248,7 @@ impl Survey {
             let task = census.wanted.template(index.unwrap_or(0));
             overview.env = task.iter().flat_map(|task| task.env.keys().cloned()).collect();
         } else {
+            overview.job.job.hide_domains();
             overview.update.iter_mut().for_each(updates::redact);
         }
         Some(overview)
@@ -261,8 +263,8 @@ impl Survey {
         may_read: MayRead<'_>,
     ) -> Option<NodeOverview> {
         let mut tasks = core.node_tasks(id);
-        tasks.sort_by_key(|(condition, row)| {
-            (*condition, Reverse(row.report.as_ref().map(|copy| copy.usage.get(MEMORY))))
+        tasks.sort_by_key(|row| {
+            (row.condition, Reverse(row.report.as_ref().map(|copy| copy.usage.get(MEMORY))))
         });
         Some(NodeOverview {
             as_of: rfc3339(seen.now.wall_ms),
@@ -272,12 +274,8 @@ impl Survey {
             last_seen: core.last_heard_ms(id).map(|ms| rfc3339(seen.now.wall_at(ms) / 1000 * 1000)),
             problems: self
                 .shown(self.problems.iter().filter(|(found, _)| found.nodes.contains(&id)), may_read),
-            conditions: jobs::by_name(&jobs::count(tasks.iter().map(|(condition, _)| (*condition, 1)))),
-            tasks: tasks
-                .iter()
-                .take(MAX_TASKS)
-                .map(|(condition, row)| jobs::task_line(row, *condition))
-                .collect(),
+            conditions: jobs::by_name(&jobs::count(tasks.iter().map(|row| (row.condition, 1)))),
+            tasks: tasks.iter().take(MAX_TASKS).map(documents::task).collect(),
         })
     }
 }

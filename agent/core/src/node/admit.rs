@@ -34,6 +34,7 @@ impl NodeCore {
             victims,
             alternatives,
             finished,
+            earlier_restarts,
         } = offer;
         let copy = CopyId { key, generation };
         if self.answer_known_offer(copy) {
@@ -71,6 +72,7 @@ impl NodeCore {
             devices: Vec::new(),
             run: 0,
             restarts: 0,
+            earlier_restarts,
             restart_at: spec.restart_at,
             failures: 0,
             exit: finished.then_some(Exit { code: Some(0), signal: None, cause: Cause::Exited }),

@@ -261,6 +261,7 @@ impl Task {
             other_address: None,
             host_network: record.spec.container.network.is_host(),
             restarts: record.restarts,
+            earlier_restarts: record.earlier_restarts,
             restart_at: record.restart_at,
             healthy: if stalled.is_some() { Some(false) } else { self.healthy() },
             ready: self.ready(),

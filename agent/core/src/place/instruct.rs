@@ -134,6 +134,9 @@ impl Active {
         spec.ceilings = self.ledger.node_ceilings(&spec.job.owner);
         let finished = beside.is_none()
             && self.intent.by_uid(key.uid).is_some_and(|wanted| wanted.has_finished_before(key.index));
+        // The node stores the count, so a later placer learns it from the node's report.
+        let earlier = self.last.get(key, &self.view).filter(|(_, last)| last.version == version);
+        let earlier_restarts = earlier.map_or(0, |(_, last)| last.all_restarts());
         let offer = Offer {
             key,
             generation,
@@ -146,6 +149,7 @@ impl Active {
             victims,
             alternatives,
             finished,
+            earlier_restarts,
         };
         self.send_or_hold(node, Box::new(offer));
     }

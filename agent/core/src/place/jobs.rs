@@ -2,12 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use api::documents::job::{JobState, JobSummary};
+use api::documents::{
+    job::{JobState, JobSummary},
+    task::Condition,
+};
 use ledger::UpdateState;
 use model::{
     change::Change,
     ids::JobKey,
-    job::{Band, Kind},
+    job::{Band, Kind, stack::STACK_LABEL},
     obstacle::{Infeasible, Obstacle},
     task::{Report, State},
     text::truncate,
@@ -16,7 +19,11 @@ use placement::{intent::DesiredJob, plan::system};
 
 use super::{
     Active, PlacerCore,
-    status::rows::{MAX_REASON_BYTES, TaskRow},
+    status::{
+        addresses::cell_addresses,
+        condition,
+        rows::{MAX_REASON_BYTES, TaskRow},
+    },
 };
 use crate::text::rfc3339;
 
@@ -55,6 +62,12 @@ impl Active {
         let (state, reason) = self.job_state(wanted, rows);
         let job = wanted.job.as_ref().ok();
         let published = job.filter(|_| !wanted.record.is_ended()).map(|job| wanted.record.published(job));
+        // A run of a schedule has no name or port of its own.
+        let reachable = job.filter(|_| !wanted.record.is_ended() && wanted.record.run.is_none());
+        let urls = reachable.map(|job| self.urls(job, published.as_deref().unwrap_or_default()));
+        let is_ready =
+            |row: &&TaskRow| row.report.as_ref().is_some_and(|copy| condition::is_ready(row.condition, copy));
+        let reports = own().filter_map(|row| row.report.as_ref());
         JobSummary {
             name: wanted.key.name.clone(),
             owner: wanted.key.owner.clone(),
@@ -66,6 +79,12 @@ impl Active {
             count: wanted.record.last_count(),
             running: own().filter(|r| r.state == State::Running).count() as u32,
             pending: own().filter(waits).filter(|r| r.is_wanted_by(wanted)).map(|row| 1 + row.unlisted).sum(),
+            ready: own().filter(is_ready).filter(|row| row.is_wanted_by(wanted)).count() as u32,
+            restarts: reports.map(Report::all_restarts).fold(0, u32::saturating_add),
+            image: job.map(|job| job.task.image.clone()).unwrap_or_default(),
+            urls: urls.unwrap_or_default(),
+            cell_addresses: reachable.map(|job| cell_addresses(job)).unwrap_or_default(),
+            stack: job.and_then(|job| job.labels.get(STACK_LABEL).cloned()),
             stopped: wanted.record.stopped_tasks().count() as u32,
             state: state.into(),
             reason,
@@ -124,11 +143,30 @@ impl Active {
         if let Some(row) = outdated {
             return (JobState::Updating, row.reason.clone());
         }
+        let first = |condition: Condition| own().find(|row| row.condition == condition);
+        if let Some(row) = first(Condition::Failing) {
+            let exit = row.exit.as_ref().map(ToString::to_string);
+            return (JobState::Failing, row.reason.clone().or(exit));
+        }
         let Some(pending) = own().find_map(|row| self.plan.pending.get(&row.key)) else {
             if own().next().is_some() && own().all(|row| row.stays_finished(wanted)) {
                 return (JobState::Finished, None);
             }
-            return (JobState::Running, None);
+            if let Some(row) = first(Condition::Unhealthy) {
+                return (JobState::Unhealthy, row.reason.clone());
+            }
+            if first(Condition::Running).is_some() {
+                return (JobState::Running, None);
+            }
+            if let Some(row) = first(Condition::Starting).or_else(|| first(Condition::Stopping)) {
+                return (JobState::Starting, row.reason.clone());
+            }
+            let mut absent =
+                [Condition::Unknown, Condition::Lost, Condition::Failed, Condition::Pending].into_iter();
+            return match absent.find_map(first) {
+                Some(row) => (JobState::Waiting, row.reason.clone()),
+                None => (JobState::Running, None),
+            };
         };
         let reason = pending.obstacles.first().map(|o| o.text());
         let lacks_data = |o: &Obstacle| matches!(o.reason, Infeasible::VolumeUnavailable(_));

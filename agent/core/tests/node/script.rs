@@ -425,6 +425,7 @@ impl Stage {
                 spec: offered(&words[3..]),
                 remark: words.contains(&"remark").then(|| "its volume starts empty".to_string()),
                 moved: None,
+                earlier_restarts: 0,
                 beside: option(words, "beside").map(|older| numbers::<3>(older).into()),
                 profile: None,
                 finished: words.contains(&"finished"),

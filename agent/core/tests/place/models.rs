@@ -94,8 +94,12 @@ impl NodeModel {
         let ports = spec.ports.iter().cloned().zip(20_000..).collect();
         self.last_address = Ipv4Addr::from_bits(self.last_address.to_bits() + 1);
         let address = (spec.container.network == Network::Private).then_some(self.last_address);
-        let report =
-            Report { ports, address, ..Report::starting(key, offer.generation, offer.version, spec) };
+        let report = Report {
+            ports,
+            address,
+            earlier_restarts: offer.earlier_restarts,
+            ..Report::starting(key, offer.generation, offer.version, spec)
+        };
         self.tasks.insert(key, report);
         Some(offer)
     }

@@ -2,6 +2,7 @@
 
 mod cell;
 mod kinds;
+mod status;
 
 use api::observe::summary::{Condition, JobFilter};
 use ledger::{Command, UpdateVerb};
@@ -39,7 +40,7 @@ fn a_healthy_cell_has_no_problems_and_its_tasks_are_summed() {
     assert_eq!(summary.jobs[0].sums, summary.sums);
     assert_eq!((summary.map.racks.len(), summary.map.tasks.iter().sum::<u32>()), (3, 4));
     let node = cell.survey().node(&cell.core, &cell.seen(), node, ALL).unwrap();
-    assert_eq!((node.tasks[0].task.index, node.last_seen), (0, None));
+    assert_eq!((node.tasks[0].index, node.last_seen), (0, None));
 }
 
 #[test]
@@ -211,7 +212,7 @@ fn many_jobs_that_wait_for_one_resource_are_one_problem_and_lists_are_cut() {
     assert_eq!([found("Ann/j1", None), found("", Some(Band::Batch))], [11, 1]);
     let job = cell.job("large", Some(2), ALL);
     assert_eq!(json!(job.job.conditions), json!({"running": 4, "pending": 9996}));
-    assert_eq!((job.tasks.len(), job.tasks[0].task.index, job.tasks[99].task.index), (100, 4, 2));
+    assert_eq!((job.tasks.len(), job.tasks[0].index, job.tasks[99].index), (100, 4, 2));
     assert!(job.tasks[0].condition.is(Condition::Pending) && job.problems[0].subject == "large");
 
     assert!(survey.is_fresh(&cell.core, cell.seen().now));

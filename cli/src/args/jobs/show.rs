@@ -1,22 +1,23 @@
 //! The arguments of `covey ps` and `covey show`.
 
-use api::selector::Selector;
 use clap::Args;
 
-use crate::values::names::Target;
+use super::targets::{Targets, required};
+use crate::args::Wide;
 
-/// List jobs
+/// List jobs with their state and URL
 ///
-/// Jobs that have ended are only shown with --all, and with --json.
+/// Jobs that have ended are only shown if you name them, with --all, and with --json. If you name a task, the list shows tasks.
 #[derive(Debug, Args)]
-#[command(after_help = "Example: covey ps")]
+#[command(after_help = "Examples:\n  covey ps\n  covey ps shop\n  covey ps -l state=failing")]
 pub(crate) struct Ps {
     /// Also list jobs that have ended
     #[arg(short, long)]
     pub(crate) all: bool,
-    /// Only jobs with these labels: team=shop,tier!=db. Also takes owner, kind, band and state
-    #[arg(short = 'l', long, value_name = "SELECTOR")]
-    pub(crate) selector: Option<Selector>,
+    #[command(flatten)]
+    pub(crate) targets: Targets,
+    #[command(flatten)]
+    pub(crate) wide: Wide,
 }
 
 impl Ps {
@@ -26,13 +27,16 @@ impl Ps {
     }
 }
 
-/// Show a job or a task in detail
+/// Show jobs with their tasks and definition, or single tasks
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  covey show web\n  covey show web/0")]
+#[command(after_help = "Examples:\n  covey show web\n  covey show web/0\n  covey show web --toml")]
+#[command(mut_arg("names", required))]
 pub(crate) struct Show {
-    /// The job, or the task
-    #[arg(value_name = "JOB[/INDEX]")]
-    pub(crate) target: Target,
+    #[command(flatten)]
+    pub(crate) targets: Targets,
+    /// Print only the job file, which `covey run` accepts. It includes the values of environment variables
+    #[arg(long)]
+    pub(crate) toml: bool,
     /// Show the environment variables with their values
     #[arg(long)]
     pub(crate) show_env: bool,
@@ -41,6 +45,6 @@ pub(crate) struct Show {
 impl Show {
     /// Completes "cannot …" in error messages.
     pub(crate) fn action(&self) -> String {
-        format!("show {}", self.target)
+        format!("show {}", self.targets)
     }
 }

@@ -214,9 +214,8 @@ fn stacks(jobs: Vec<JobSummary>) -> Vec<StackSummary> {
         by_stack.entry((job.owner.clone(), stack.clone())).or_default().push(job);
     }
     let summary = |((owner, name), jobs): ((String, String), Vec<JobSummary>)| {
-        let by_urgency =
-            [Failed, Blocked, Halted, Waiting, Paused, Updating, Running, Stopped, Finished, Succeeded];
-        let state = by_urgency.into_iter().find(|state| jobs.iter().any(|job| job.state.is(*state)));
+        let state =
+            JobState::BY_URGENCY.into_iter().find(|state| jobs.iter().any(|job| job.state.is(*state)));
         let active = || {
             jobs.iter().filter(|job| ![Stopped, Finished, Succeeded].iter().any(|state| job.state.is(*state)))
         };

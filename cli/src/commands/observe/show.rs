@@ -1,25 +1,25 @@
 //! Verbs that show one document: ps, show, tasks, nodes, doctor, usage, sql.
 
+mod jobs;
+
 use std::{collections::BTreeSet, time::SystemTime};
 
 use api::{
-    EventsCall, JobName, calls,
+    EventsCall, calls,
     documents::{
-        List,
         doctor::{Doctor, Severity},
         job::JobSummary,
     },
     observe::{series::UsageSinceCall, sql::SqlCall},
     selector::Selector,
 };
-use model::job::document::hide_env;
 use query::examples::EXAMPLES;
 use serde_json::json;
 
+pub(crate) use self::jobs::{job, print_urls, ps, show};
 use crate::{
     args::{
         self,
-        jobs::show::{Ps, Show},
         observe::{sql::Sql, usage::Usage},
     },
     commands::access::context,
@@ -27,44 +27,14 @@ use crate::{
     failure::Failure,
     output,
     session::Session,
-    values::names::{Target, TaskName},
+    values::names::TaskName,
 };
-
-pub(crate) async fn ps(args: Ps, session: &Session) -> Result<(), Failure> {
-    let Ps { all, selector } = args;
-    let mut document = session.ask(calls::ListJobs {}).await?;
-    if let Some(selector) = &selector {
-        document::retain(&mut document, |job| document::parse(job).is_ok_and(|job| selector.matches(&job)));
-    }
-    session.out.print(&document, |list: &List<JobSummary>| match selector {
-        Some(selector) if list.items.is_empty() => format!("no job has {selector}"),
-        _ => output::jobs(list, all),
-    })
-}
 
 /// Returns the jobs of any owner that match `selector`.
 pub(crate) async fn select(selector: &Selector, session: &Session) -> Result<Vec<JobSummary>, Failure> {
     let mut jobs = session.read(calls::ListJobs {}).await?.items;
     jobs.retain(|job| selector.matches(job));
     Ok(jobs)
-}
-
-pub(crate) async fn show(args: Show, session: &Session) -> Result<(), Failure> {
-    match args.target {
-        Target { job, index: Some(index) } => task(TaskName { job, index }, session).await,
-        Target { job: name, index: None } => job(name, args.show_env, session).await,
-    }
-}
-
-pub(crate) async fn job(job: JobName, show_env: bool, session: &Session) -> Result<(), Failure> {
-    let mut document = session.ask(calls::ShowJob { job }).await?;
-    if !show_env {
-        hide_env(&mut document);
-    }
-    session.out.print(&document, |job| {
-        let environment = if show_env { output::environment(job) } else { String::new() };
-        output::job(job, SystemTime::now()) + &environment
-    })
 }
 
 pub(crate) async fn tasks(args: args::Tasks, session: &Session) -> Result<(), Failure> {

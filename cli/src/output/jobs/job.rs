@@ -9,7 +9,7 @@ use api::documents::{
 use ledger::{Origin, UpdateState};
 
 use crate::output::{
-    counted, full_name, hidden_note, joined, notes, pairs, printable,
+    counted, full_name, joined, notes, pairs, printable,
     table::{RowStyle, Table, paragraph},
     tasks::task::task_table,
     text,
@@ -33,29 +33,8 @@ pub(crate) fn stacks(list: &List<StackSummary>) -> String {
     table.render("no stacks; `covey run compose.yaml` creates one") + &notes(&list.coverage)
 }
 
-/// Formats the job list. Unless `all` is set, ended jobs are hidden and counted in a note.
-pub(crate) fn jobs(list: &List<JobSummary>, all: bool) -> String {
-    let ended = |job: &&JobSummary| !all && job.has_ended();
-    let (hidden, shown): (Vec<&JobSummary>, Vec<&JobSummary>) = list.items.iter().partition(ended);
-    let failed = hidden.iter().filter(|job| job.state.is(JobState::Failed)).count();
-    let none = if hidden.is_empty() { "no jobs; `covey run FILE` creates one" } else { "no jobs run" };
-    let table = Table::new(shown)
-        .style(|job| RowStyle::of_job(&job.state))
-        .column("NAME", |job| full_name(&job.owner, &job.name, None))
-        .column("STATE", state)
-        .column("KIND", |job| text(&job.kind))
-        .column("BAND", |job| text(&job.band))
-        .column(">PRIORITY", |job| text(job.priority))
-        .column(">COUNT", |job| text(job.count))
-        .column(">RUNNING", |job| text(job.running))
-        .column(">PENDING", |job| text(job.pending))
-        .column(">VERSION", |job| version(job.version));
-    let ways = "`covey jobs --all` lists them, `covey rm JOB` removes one";
-    table.render(none) + &hidden_note("job", hidden.len(), failed, ways) + &notes(&list.coverage)
-}
-
 /// Formats a job's state, including individually stopped tasks: `running, 1 task stopped`.
-fn state(job: &JobSummary) -> String {
+pub(super) fn state(job: &JobSummary) -> String {
     match job.stopped {
         0 => text(&job.state),
         all if all == job.count && job.state.is(JobState::Running) => "all tasks stopped".to_owned(),
@@ -75,12 +54,19 @@ pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
     let update = details.update.as_ref().filter(|update| !update.state.is(UpdateState::Done));
     let is_said = |reason: &&String| update.is_some_and(|update| update.text.contains(reason.as_str()));
     let reason = job.reason.as_ref().filter(|reason| !is_said(reason));
-    let reason = reason.map_or(String::new(), |reason| format!(" ({})", printable(reason)));
+    let reason = reason.map_or(String::new(), |reason| paragraph(&printable(reason)));
     let name = full_name(&job.owner, &job.name, None);
-    let running = format!(", {} of {} running", job.running, job.count);
-    let running = if details.schedule.is_some() { "" } else { &running };
+    let ready = format!(", {}/{} ready", job.ready, job.count);
+    let ready = if details.schedule.is_some() { "" } else { &ready };
+    let state = RowStyle::of_job(&job.state).paint(&state(job));
     let class = format!("{}, band {}, priority {}", text(&job.kind), text(&job.band), job.priority);
-    let mut text = format!("{name}  {}{reason}{running}, {}\n{class}\n", state(job), version(job.version));
+    let mut text = format!("{name}  {state}{ready}, {}\n{reason}{class}\n", version(job.version));
+    if !job.image.is_empty() {
+        text.push_str(&format!("image: {}\n", printable(&job.image)));
+    }
+    for address in super::list::addresses(job) {
+        text.push_str(&format!("address: {address}\n"));
+    }
     if !job.labels.is_empty() {
         text.push_str(&paragraph(&format!("labels: {}", pairs(&job.labels, " "))));
     }

@@ -3,6 +3,7 @@
 use api::documents::{
     List,
     job::{JobDetails, JobState},
+    task::Condition,
     why::{Fit, Why, WhyJob},
 };
 use ledger::UpdateState;
@@ -16,6 +17,7 @@ use placement::why::exact_amount;
 use crate::output::{
     full_name, joined, notes, pairs, printable,
     table::{Table, paragraph},
+    tasks::task::condition_word,
     text,
 };
 
@@ -104,7 +106,8 @@ pub(crate) fn why(task: &Why) -> String {
 }
 
 fn runs_or_succeeded(task: &Why) -> bool {
-    task.state.is(State::Running) || task.state.is(State::Succeeded)
+    let is_ill = task.condition.is(Condition::Failing) || task.condition.is(Condition::Unhealthy);
+    task.state.is(State::Running) && !is_ill || task.state.is(State::Succeeded)
 }
 
 /// The reason for the state of a task, without its obstacles: they are listed below it.
@@ -115,9 +118,10 @@ fn reason(task: &Why) -> &str {
 }
 
 fn state(task: &Why) -> String {
+    let word = condition_word(&task.condition, &task.state);
     match reason(task) {
-        "" => text(&task.state),
-        reason => format!("{}: {}", text(&task.state), printable(reason)),
+        "" => word,
+        reason => format!("{word}: {}", printable(reason)),
     }
 }
 

@@ -2,7 +2,10 @@
 
 use std::{borrow::Cow, time::SystemTime};
 
-use api::documents::{List, task::Task};
+use api::documents::{
+    List, OpenEnum,
+    task::{Condition, Task},
+};
 use model::{
     obstacle::resource_name,
     resources::{CPU, MEMORY},
@@ -20,7 +23,10 @@ use crate::output::{
 
 /// Formats the task list. Unless `all` is set, ended tasks are hidden and counted in a note.
 pub(crate) fn tasks(list: &List<Task>, all: bool, wide: bool, now: SystemTime) -> String {
-    let ended = |task: &&Task| !all && (task.state.is(State::Succeeded) || task.state.is(State::Failed));
+    let ended = |task: &&Task| {
+        !all && !task.condition.is(Condition::Failing)
+            && (task.state.is(State::Succeeded) || task.state.is(State::Failed))
+    };
     let (hidden, shown): (Vec<&Task>, Vec<&Task>) = list.items.iter().partition(ended);
     let failed = hidden.iter().filter(|task| task.state.is(State::Failed)).count();
     let none = if hidden.is_empty() { "no tasks" } else { "no tasks run" };
@@ -38,13 +44,9 @@ pub(crate) fn task_table<'a>(
 ) -> String {
     let tasks: Vec<_> = tasks.into_iter().map(without_stale_values).collect();
     Table::fitting(tasks.iter().map(Cow::as_ref), wide)
-        .style(|task| match (RowStyle::of_task(&task.state), task.healthy) {
-            _ if task.stopped => RowStyle::Done,
-            (RowStyle::Plain, Some(false)) => RowStyle::Error,
-            (look, _) => look,
-        })
+        .style(|task| RowStyle::of_task(&task.condition))
         .column("TASK", name)
-        .column("STATE", |task| state(task) + if task.healthy == Some(false) { ", unhealthy" } else { "" })
+        .column("STATE", state)
         .column("NODE", |task| optional(task.node.as_ref()))
         .column("ADDRESS", |task| if wide { optional(task.address.as_ref()) } else { endpoint(task) })
         .column_if(wide, "PORTS", |task| text(pairs(&task.ports, ",")))
@@ -62,7 +64,7 @@ pub(crate) fn task(task: &Task, now: SystemTime) -> String {
     let task = &without_stale_values(task);
     let age = task.since.as_ref().map(|_| format!(", {}", since(task, now))).unwrap_or_default();
     let mut rows = vec![
-        ("state", state(task) + &age),
+        ("state", RowStyle::of_task(&task.condition).paint(&state(task)) + &age),
         ("health", optional(task.healthy.map(|healthy| if healthy { "healthy" } else { "unhealthy" }))),
         ("node", optional(task.node.as_ref())),
         ("pid", optional(task.pid)),
@@ -119,7 +121,12 @@ fn endpoint(task: &Task) -> String {
 }
 
 fn state(task: &Task) -> String {
-    if task.stopped { "stopped".to_owned() } else { text(&task.state) }
+    condition_word(&task.condition, &task.state)
+}
+
+/// Returns the word for a task. A node with an older version reports only the state.
+pub(crate) fn condition_word(condition: &OpenEnum<Condition>, state: &OpenEnum<State>) -> String {
+    if *condition == OpenEnum::default() { text(state) } else { text(condition) }
 }
 
 fn name(task: &Task) -> String {

@@ -55,7 +55,7 @@ fn a_version_that_answers_with_errors_is_taken_back_and_a_good_one_is_not_asked_
     assert!(text.contains("version 2 was rolled back") && text.contains(why), "{text}");
 
     let text = updated(&node, "\"--tick=2000\"");
-    assert!(text.contains("1 of 1 running, v3"), "{text}");
+    assert!(text.contains("1/1 ready, v3"), "{text}");
     let requests = || {
         let vars = get(&node.task("web/0"), "/vars");
         let count = vars.lines().find_map(|line| line.strip_prefix("hello_requests_total "));

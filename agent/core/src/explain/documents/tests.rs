@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use api::documents::Single;
+use api::documents::{Single, task::Condition};
 use model::{
     ids::NodeId,
     obstacle::{Infeasible, Obstacle},
@@ -85,6 +85,7 @@ fn task_rows() -> [TaskRow; 2] {
         job: report.job.clone(),
         key: report.key,
         state: report.state,
+        condition: Condition::Running,
         node: Some(NodeId(1)),
         node_name: Some("n1".into()),
         generation: Some(report.generation),
@@ -101,6 +102,7 @@ fn task_rows() -> [TaskRow; 2] {
     };
     let bare = TaskRow {
         state: State::Pending,
+        condition: Condition::Pending,
         node: None,
         node_name: None,
         generation: None,
@@ -166,6 +168,12 @@ fn job_row(kind: Kind) -> JobSummary {
         kind: kind.into(),
         count: 3,
         running: 2,
+        ready: 2,
+        restarts: 2,
+        image: task.image,
+        urls: vec!["https://example.org".into()],
+        cell_addresses: vec!["web:80".into()],
+        stack: None,
         pending: 1,
         stopped: 0,
         state: api::documents::job::JobState::Waiting.into(),

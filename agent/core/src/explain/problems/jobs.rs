@@ -29,7 +29,10 @@ use super::{FailedRun, Found};
 use crate::{
     event::RunId,
     node::total_backoff_ms,
-    place::status::census::{Census, Counted},
+    place::status::{
+        census::{Census, Counted},
+        condition::has_settled,
+    },
 };
 
 /// A task that has failed this many times is a problem until it has run for `MIN_STABLE_MS`.
@@ -112,6 +115,23 @@ fn unavailable_volume<'a>(task: &Counted<'a>) -> Option<&'a UnavailableVolume> {
     })
 }
 
+/// Whether a node has recorded the task's repeated failures, and no run has settled since.
+fn is_crash_looping(task: &Counted<'_>) -> bool {
+    task.condition == Condition::Failing
+        && task.failure.is_some()
+        && !task.copy.is_some_and(|copy| has_settled(copy.report))
+}
+
+/// Whether the task is up or may still come up, because neither a check nor a series of failures says otherwise.
+fn may_work(task: &Counted<'_>) -> bool {
+    match task.condition {
+        Condition::Running | Condition::Starting => true,
+        Condition::Failing => !is_crash_looping(task),
+        Condition::Unhealthy => task.copy.is_some_and(|copy| copy.report.healthy.is_none()),
+        _ => false,
+    }
+}
+
 impl<'a> Job<'a> {
     fn problem(&self, kind: ProblemKind, cause: String) -> Found {
         let wanted = self.census.wanted;
@@ -146,10 +166,7 @@ impl<'a> Job<'a> {
         found.problem.tasks = count;
         found.nodes = tasks().filter_map(|task| Some(task.copy?.id)).collect();
         found.since_ms = self.census.last_report(first).map(|(_, report)| report.since_ms);
-        let serves = |task: &Counted<'_>| {
-            matches!(task.condition, Condition::Running | Condition::Starting)
-                && self.starting_ms(task) <= MAX_START_MS
-        };
+        let serves = |task: &Counted<'_>| may_work(task) && self.starting_ms(task) <= MAX_START_MS;
         if found.band.is_some_and(Band::is_prod) && !self.census.tasks.iter().any(serves) {
             found.severity = Broken;
         }
@@ -205,15 +222,15 @@ impl<'a> Job<'a> {
     }
 
     fn failing(&self) -> Option<Found> {
-        let (mut found, task) = self
-            .select(ProblemKind::Failing, ["fails", "fail"], |task| task.condition == Condition::Failing)?;
+        let (mut found, task) = self.select(ProblemKind::Failing, ["fails", "fail"], is_crash_looping)?;
         let failure = task.failure?;
         found.problem.cause += &match failure.count {
             ..=1 => format!(": {}", failure.reason),
             times => format!(", {times} times in a row: {}", failure.reason),
         };
         // The state of a task that has never run has not changed since its first failure.
-        let pauses = total_backoff_ms(failure.count.saturating_sub(1).min(task.copy?.report.restarts));
+        let restarts = task.copy.map_or(0, |copy| copy.report.restarts);
+        let pauses = total_backoff_ms(failure.count.saturating_sub(1).min(restarts));
         found.since_ms =
             found.since_ms.map(|last| last.saturating_sub(pauses).max(self.census.wanted.record.created_ms));
         self.explain_failure(&mut found, task);
@@ -256,7 +273,7 @@ impl<'a> Job<'a> {
         let (mut found, task) =
             self.select(ProblemKind::Restarting, ["keeps restarting", "keep restarting"], |task| {
                 let report = task.copy.map(|copy| copy.report).filter(|_| failures(task) >= MIN_FAILURES);
-                matches!(task.condition, Condition::Running | Condition::Starting)
+                may_work(task)
                     && report.is_some_and(|report| {
                         self.now.wall_ms.saturating_sub(report.since_ms) < MIN_STABLE_MS
                     })
@@ -312,7 +329,7 @@ impl<'a> Job<'a> {
     fn unhealthy(&self) -> Option<Found> {
         let (mut found, task) =
             self.select(ProblemKind::Unhealthy, ["is unhealthy", "are unhealthy"], |task| {
-                task.condition == Condition::Unhealthy
+                task.condition == Condition::Unhealthy && !may_work(task)
             })?;
         let copy = task.copy?;
         found.problem.cause.extend(copy.report.reason.as_ref().map(|why| format!(": {why}")));
@@ -325,7 +342,7 @@ impl<'a> Job<'a> {
     /// Returns how long a task has been starting, for example because its image pull is stuck or it never
     /// opens a port.
     fn starting_ms(&self, task: &Counted<'_>) -> u64 {
-        let unready = task.copy.filter(|_| task.condition == Condition::Starting);
+        let unready = task.copy.filter(|_| may_work(task));
         let unready = unready.and_then(|copy| copy.node.unready.get(&copy.report.key));
         unready.map_or(0, |(_, mono_ms)| self.now.mono_ms.saturating_sub(*mono_ms))
     }
@@ -342,7 +359,7 @@ impl<'a> Job<'a> {
 
     fn loses_processes(&self) -> Option<Found> {
         let kills = |task: &Counted<'_>| {
-            let report = task.copy.filter(|_| task.condition == Condition::Running)?.report;
+            let report = task.copy.filter(|copy| copy.report.ready && may_work(task))?.report;
             report.oom_kills.filter(|kills| kills.may_recur(&report.limit()))
         };
         let verbs = ["has lost processes", "have lost processes"];

@@ -6,17 +6,15 @@ use api::{
     documents::{
         OpenEnum,
         job::{HistoryItem, JobSummary},
+        task::Task,
     },
-    observe::summary::{CellSummary, Condition, Conditions, JobLine, Sums, TaskLine, VersionLine},
+    observe::summary::{CellSummary, Condition, Conditions, JobLine, Sums, VersionLine},
 };
 use ledger::{JobRecord, Ledger};
 use model::{ids::Uid, task::Report};
 use placement::view::{NodeStatus, View};
 
-use crate::{
-    explain::documents,
-    place::{TaskRow, status::census::Census},
-};
+use crate::{explain::documents, place::status::census::Census};
 
 /// The number of tasks in each condition, worst first.
 pub(super) type Counts = BTreeMap<Condition, u32>;
@@ -105,7 +103,7 @@ pub(super) fn lines<'a>(view: &View, jobs: impl Iterator<Item = &'a Tally> + Clo
 }
 
 /// Returns up to `most` tasks, worst first, always including the index `wanted`.
-pub(super) fn worst_tasks(census: &Census<'_>, wanted: Option<u32>, most: usize) -> Vec<TaskLine> {
+pub(super) fn worst_tasks(census: &Census<'_>, wanted: Option<u32>, most: usize) -> Vec<Task> {
     let mut tasks: Vec<_> = census.tasks.iter().collect();
     tasks.sort_by_key(|task| task.condition);
     let mut each =
@@ -115,11 +113,7 @@ pub(super) fn worst_tasks(census: &Census<'_>, wanted: Option<u32>, most: usize)
         shown.pop();
         shown.push(task);
     }
-    shown.into_iter().map(|(task, index)| task_line(&census.row(task, index), task.condition)).collect()
-}
-
-pub(super) fn task_line(row: &TaskRow, condition: Condition) -> TaskLine {
-    TaskLine { task: documents::task(row), condition: condition.into() }
+    shown.into_iter().map(|(task, index)| documents::task(&census.row(task, index))).collect()
 }
 
 /// Lists a job's versions, newest first.

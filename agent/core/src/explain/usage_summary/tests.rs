@@ -33,6 +33,7 @@ pub fn report(job: &str, index: u32, band: Band, state: State, of: [u64; 3]) -> 
         address: None,
         other_address: None,
         restarts: 0,
+        earlier_restarts: 0,
         restart_at: 0,
         healthy: None,
         ready: false,

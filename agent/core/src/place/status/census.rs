@@ -1,7 +1,7 @@
 //! Computes the condition of every task, as input for `problems` and `summary`. It borrows reports instead of
 //! cloning them, which makes it far cheaper than `rows`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::{
     documents::job::{JobState, JobSummary, JobUpdate},
@@ -21,6 +21,7 @@ use placement::{
     why::Fix,
 };
 
+use super::condition;
 use crate::place::{Active, PlacerCore, TaskRow, jobs::is_outdated};
 
 /// The tasks of one job.
@@ -76,14 +77,14 @@ impl PlacerCore {
     }
 
     /// The copies that a node has reported last.
-    pub(crate) fn node_tasks(&self, id: NodeId) -> Vec<(Condition, TaskRow)> {
+    pub(crate) fn node_tasks(&self, id: NodeId) -> Vec<TaskRow> {
         let Some(active) = &self.active else { return Vec::new() };
         let Some(node) = active.view.nodes.get(&id) else { return Vec::new() };
         let row = |(key, report): (&TaskKey, _)| {
             let failure =
                 active.intent.by_uid(key.uid).and_then(|job| active.failures(job).remove(&key.index));
             let copy = Located { id, node, report };
-            (copy.condition(failure), active.row_of_copy(copy))
+            active.row_of_copy(copy, failure)
         };
         node.tasks.iter().map(row).collect()
     }
@@ -124,13 +125,15 @@ impl Active {
                 (Some(done), _) if done.success => Condition::Succeeded,
                 (Some(_), _) => Condition::Failed,
                 _ if record.stopped_indexes.contains(&index) && is_absent => Condition::Stopped,
-                (None, Some(copy)) => copy.condition(failure),
-                (None, None) if pending.is_some_and(|pending| pending.unknown) => Condition::Unknown,
-                (None, None) => Condition::Pending,
+                (None, Some(copy)) => self.condition(copy, failure),
+                (None, None) => condition::without_copy(pending, failure),
             };
             let next_copy = copies.peek().map_or(listed, |copy| copy.report.key.index.min(listed));
+            // A task with a failure record has its own condition, so it is never part of a range.
+            let next_failure = failures.range(index..).next().map_or(listed, |(at, _)| (*at).max(index + 1));
+            let end = next_copy.min(next_failure);
             let count =
-                range.filter(|_| copy.is_none()).map_or(1, |(indexes, _)| indexes.end.min(next_copy) - index);
+                range.filter(|_| copy.is_none()).map_or(1, |(indexes, _)| indexes.end.min(end) - index);
             tasks.push(Counted { index, count, condition, copy, pending, failure });
             index += count;
         }
@@ -138,7 +141,7 @@ impl Active {
         tasks.extend(copies.filter(|copy| copy.holds_resources()).map(|copy| Counted {
             index: copy.report.key.index,
             count: 1,
-            condition: copy.condition(None),
+            condition: self.condition(copy, None),
             copy: Some(copy),
             pending: None,
             failure: None,
@@ -147,7 +150,7 @@ impl Active {
     }
 
     /// Returns the newest failure record of each index, considering only its current version.
-    fn failures(&self, wanted: &DesiredJob) -> BTreeMap<u32, &FailureRecord> {
+    pub(super) fn failures(&self, wanted: &DesiredJob) -> BTreeMap<u32, &FailureRecord> {
         let nodes = self.planner.nodes_with_failures(wanted.uid());
         let records =
             nodes.filter_map(|id| self.view.nodes.get(&id)?.info.as_ref()).flat_map(|info| &info.failures);
@@ -163,7 +166,7 @@ impl Located<'_> {
         self.node.status != NodeStatus::Gone && self.report.state.holds_resources()
     }
 
-    /// Returns the state that `covey tasks` shows.
+    /// Returns the reported state, corrected by what the placer knows about the node.
     pub(crate) fn state(self) -> State {
         let Located { node, report, .. } = self;
         match node.status {
@@ -172,24 +175,6 @@ impl Located<'_> {
             NodeStatus::Disconnected | NodeStatus::NotReported => State::Unknown,
             NodeStatus::Live if node.is_stopping(report.key, report.generation) => State::Stopping,
             NodeStatus::Live => report.state,
-        }
-    }
-
-    /// A task that has failed repeatedly is failing until a run has settled, so that short runs do not hide it.
-    fn condition(self, failure: Option<&FailureRecord>) -> Condition {
-        let report = self.report;
-        let has_settled = report.ready && report.settling_ms.is_none();
-        match self.state() {
-            State::Starting | State::Running if failure.is_some() && !has_settled => Condition::Failing,
-            State::Running if report.healthy == Some(false) => Condition::Unhealthy,
-            State::Running if report.ready => Condition::Running,
-            State::Starting | State::Running => Condition::Starting,
-            State::Stopping => Condition::Stopping,
-            State::Pending => Condition::Pending,
-            State::Succeeded => Condition::Succeeded,
-            State::Failed => Condition::Failed,
-            State::Lost => Condition::Lost,
-            State::Unknown => Condition::Unknown,
         }
     }
 }
@@ -227,7 +212,7 @@ impl<'a> Census<'a> {
 
     /// The row of one of the indexes that `task` stands for.
     pub(crate) fn row(&self, task: &Counted<'_>, index: u32) -> TaskRow {
-        self.active.row_of_index(self.wanted, index, task.copy)
+        self.active.row_of_index(self.wanted, index, task.copy, task.failure)
     }
 
     /// The node and the report of a task's copy, or of its last one.
@@ -254,7 +239,12 @@ impl<'a> Census<'a> {
             tasks.iter().map(row).collect()
         } else {
             let pending = desired().find(|task| task.pending.is_some());
-            pending.into_iter().chain(desired().find(is_outdated)).map(row).collect()
+            let mut seen = BTreeSet::new();
+            let mut deciding: Vec<_> = desired().filter(|task| seen.insert(task.condition)).collect();
+            deciding.extend(pending);
+            deciding.extend(desired().find(is_outdated));
+            deciding.sort_by_key(|task| task.index);
+            deciding.into_iter().map(row).collect()
         };
         let mut update = active.update_status(wanted, if is_open { &rows } else { &[] });
         if let Some(update) = update.as_mut().filter(|_| is_open) {
@@ -262,10 +252,17 @@ impl<'a> Census<'a> {
         }
         let runs = |task: &&Counted<'_>| task.copy.is_some_and(|copy| copy.state() == State::Running);
         let waits = |task: &&Counted<'_>| {
-            matches!(task.condition, Condition::Pending | Condition::Unknown | Condition::Lost)
+            task.copy.is_none()
+                || matches!(task.condition, Condition::Pending | Condition::Unknown | Condition::Lost)
         };
         let running = tasks.iter().filter(runs).count() as u32;
         let pending = desired().filter(waits).map(|task| task.count).sum();
-        (JobSummary { running, pending, ..active.job_row(wanted, &rows) }, update)
+        let is_ready = |task: &&Counted<'_>| {
+            task.copy.is_some_and(|copy| condition::is_ready(task.condition, copy.report))
+        };
+        let ready = desired().filter(is_ready).count() as u32;
+        let reports = tasks.iter().filter_map(|task| self.last_report(task));
+        let restarts = reports.map(|(_, report)| report.all_restarts()).fold(0, u32::saturating_add);
+        (JobSummary { running, ready, pending, restarts, ..active.job_row(wanted, &rows) }, update)
     }
 }

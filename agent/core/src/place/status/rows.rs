@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use api::documents::task::Condition;
 use model::{
     change::Change,
     ids::{Generation, JobKey, NodeId, TaskKey, Version},
     image::Pinned,
-    node::{NodeInfo, PredictedUsage},
+    node::{FailureRecord, NodeInfo, PredictedUsage},
     obstacle::Infeasible,
     resources::Resources,
     sizing::Sizing,
@@ -19,7 +20,10 @@ use placement::{
     view::NodeStatus,
 };
 
-use super::census::Located;
+use super::{
+    census::Located,
+    condition::{self, CopyFacts},
+};
 use crate::place::{Active, PlacerCore, allocatable::Allocatable};
 
 /// The maximum number of individual rows for pending and finished tasks, which is enough for one job of
@@ -37,6 +41,7 @@ pub struct TaskRow {
     pub job: JobKey,
     pub key: TaskKey,
     pub state: State,
+    pub condition: Condition,
     pub node: Option<NodeId>,
     pub node_name: Option<String>,
     /// Generation of the newest copy, or of the last known one. It never decreases.
@@ -169,6 +174,7 @@ impl Active {
         let mut rows_left = MAX_ROWS_WITHOUT_COPY;
         for wanted in self.intent.jobs.values().filter(|w| only.is_none_or(|job| w.key == *job)) {
             let record = &wanted.record;
+            let failures = self.failures(wanted);
             let listed = if record.stopped || record.schedule.is_some() { 0 } else { record.count() };
             let ended = wanted.record.finished.keys().copied().filter(|i| *i >= listed);
             // Ranges of indexes, and how many tasks after each are left out.
@@ -202,7 +208,7 @@ impl Active {
                         first => *first = Some((index, 0)),
                     }
                 }
-                let row = self.row_of_index(wanted, index, copy.copied());
+                let row = self.row_of_index(wanted, index, copy.copied(), failures.get(&index).copied());
                 rows.insert((wanted.key.clone(), index), row);
             }
             let pending = parts.into_iter().map(|(indexes, unlisted)| (indexes.end - 1, unlisted));
@@ -216,13 +222,26 @@ impl Active {
             }
         }
         for ((job, index), seen) in newest {
-            rows.entry((job.clone(), index)).or_insert_with(|| self.row_of_copy(seen));
+            rows.entry((job.clone(), index)).or_insert_with(|| self.row_of_copy(seen, None));
         }
         rows.into_values().collect()
     }
 
+    pub(super) fn condition(&self, copy: Located<'_>, failure: Option<&FailureRecord>) -> Condition {
+        let report = copy.report;
+        let facts = CopyFacts {
+            state: copy.state(),
+            report,
+            failure,
+            awaits_ports: !report.ready
+                && self.intent.by_uid(report.key.uid).is_some_and(|wanted| awaits_ports(wanted, report)),
+            wall_ms: self.view.wall_ms,
+        };
+        facts.condition()
+    }
+
     /// The row of a copy, desired or not.
-    pub(crate) fn row_of_copy(&self, copy: Located<'_>) -> TaskRow {
+    pub(crate) fn row_of_copy(&self, copy: Located<'_>, failure: Option<&FailureRecord>) -> TaskRow {
         let Located { id, node, report } = copy;
         let reason = match node.status {
             _ if report.state.is_final() => report.reason.clone(),
@@ -251,6 +270,7 @@ impl Active {
             job: report.job.clone(),
             key: report.key,
             state: copy.state(),
+            condition: self.condition(copy, failure),
             node: Some(id),
             node_name: Some(node.name.clone()),
             generation: Some(report.generation),
@@ -280,12 +300,19 @@ impl Active {
     }
 
     /// The row of an index that the job has, with or without a copy.
-    pub(crate) fn row_of_index(&self, wanted: &DesiredJob, index: u32, copy: Option<Located<'_>>) -> TaskRow {
+    pub(crate) fn row_of_index(
+        &self,
+        wanted: &DesiredJob,
+        index: u32,
+        copy: Option<Located<'_>>,
+        failure: Option<&FailureRecord>,
+    ) -> TaskRow {
         let key = wanted.task(index);
         if let Some(done) = wanted.record.finished.get(&index) {
             let mut row = self.row_without_copy(wanted, index);
             let exit = Some(done.exit.clone());
             row.state = if done.success { State::Succeeded } else { State::Failed };
+            row.condition = if done.success { Condition::Succeeded } else { Condition::Failed };
             if done.success {
                 row.reason = None;
             } else if done.exit.cause == Cause::Stopped {
@@ -299,7 +326,10 @@ impl Active {
         }
         let pending = self.plan.pending.get(&key);
         if let Some(seen) = copy {
-            let row = self.row_of_copy(seen);
+            let mut row = self.row_of_copy(seen, failure);
+            if wanted.record.stopped_indexes.contains(&index) && !seen.holds_resources() {
+                row.condition = Condition::Stopped;
+            }
             // If the copy's node is gone, also show why the task has not been rescheduled.
             if row.state != State::Lost || pending.is_none() {
                 return row;
@@ -342,6 +372,8 @@ impl Active {
                 };
             }
         }
+        row.condition =
+            if row.stopped { Condition::Stopped } else { condition::without_copy(pending, failure) };
         row
     }
 
@@ -356,6 +388,7 @@ impl Active {
             job: wanted.key.clone(),
             key,
             state: State::Pending,
+            condition: Condition::Pending,
             node: last.map(|(node, _)| node),
             node_name: last.and_then(|(node, _)| self.view.nodes.get(&node)).map(|n| n.name.clone()),
             generation: report.map(|r| r.generation),
