@@ -10,6 +10,7 @@ use model::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use crate::documents::task::Condition;
 use crate::{
     ReadVersion,
     documents::{
@@ -61,27 +62,6 @@ pub struct CellSummary {
     pub updates: Vec<UpdateProgress>,
     /// The number of updates in progress, including those omitted from `updates`.
     pub open_updates: u32,
-}
-
-/// The state of a task together with its health. Worst first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum Condition {
-    /// The task keeps failing and being restarted.
-    Failing,
-    Failed,
-    Lost,
-    Unknown,
-    /// The task is running, but a health check is failing.
-    Unhealthy,
-    Pending,
-    /// The task is starting, or is running but has not passed its checks yet.
-    Starting,
-    Stopping,
-    Running,
-    Succeeded,
-    /// A user has stopped the task.
-    Stopped,
 }
 
 /// Numbers of tasks by `Condition`. Conditions without tasks are absent.
@@ -143,6 +123,17 @@ pub struct JobLine {
     pub sums: Sums,
     /// Whether a problem affects the job.
     pub troubled: bool,
+}
+
+impl JobLine {
+    /// Hides the job's domains, unless `may_read` accepts its owner.
+    #[must_use]
+    pub fn for_reader(mut self, may_read: &dyn Fn(&str) -> bool) -> JobLine {
+        if !may_read(&self.job.owner) {
+            self.job.hide_domains();
+        }
+        self
+    }
 }
 
 /// Selects jobs. All given conditions must hold.
@@ -289,15 +280,6 @@ pub enum StageTaskState {
     Old,
 }
 
-/// An item of `covey tasks`, with its condition.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub struct TaskLine {
-    #[serde(flatten)]
-    pub task: Task,
-    pub condition: OpenEnum<Condition>,
-}
-
 /// The answer to `calls::SummarizeJob`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -318,7 +300,7 @@ pub struct JobOverview {
     /// The job's schedule, if it has one, with up to 100 of its latest runs.
     pub schedule: Option<crate::documents::schedule::JobSchedule>,
     /// Up to 100 tasks, sorted worst first and then by index. `conditions` counts all tasks.
-    pub tasks: Vec<TaskLine>,
+    pub tasks: Vec<Task>,
     /// The job's versions, newest first. Only shown to users who may read the job.
     pub versions: Vec<VersionLine>,
     /// The names of the environment variables, without their values. Only for users who may read the job.
@@ -358,5 +340,5 @@ pub struct NodeOverview {
     /// Counts of all the node's tasks, by condition.
     pub conditions: Conditions,
     /// Up to 100 tasks, sorted worst first and then by memory usage.
-    pub tasks: Vec<TaskLine>,
+    pub tasks: Vec<Task>,
 }
