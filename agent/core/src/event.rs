@@ -198,6 +198,8 @@ pub enum RunEvent {
     CheckTimedOut { check: Check, text: String },
     /// Enough of the container's ports are open. Sent in response to `AwaitPorts`.
     Listening,
+    /// Tells users why the run has not become ready so far. `None` withdraws the explanation.
+    NotReadyYet(Option<String>),
     /// New connections are no longer routed to the container. Sent in response to `Withdraw`.
     Withdrawn,
 }

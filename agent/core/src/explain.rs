@@ -1,6 +1,7 @@
 //! Turns the state of a cell into what users read: documents, problems, summaries and the findings of `covey
 //! doctor`.
 
+pub mod diagnosis;
 pub mod doctor;
 pub mod documents;
 pub mod problems;

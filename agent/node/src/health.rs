@@ -2,5 +2,6 @@
 //! health check is run in [`probe`].
 
 pub(crate) mod http_get;
+pub(crate) mod listeners;
 pub mod probe;
 pub(crate) mod scrape;

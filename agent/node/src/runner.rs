@@ -41,13 +41,16 @@ use oci::{
 use tokio::{
     sync::oneshot,
     task::{AbortHandle, JoinHandle, spawn_blocking},
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tracing::{Instrument as _, info_span};
 
 use self::watch::{Watched, ended, main_begins};
 use crate::{
-    health::probe::{self, Target},
+    health::{
+        listeners,
+        probe::{self, Target},
+    },
     network::accept_queue::AcceptQueue,
 };
 
@@ -309,10 +312,22 @@ impl Runner {
         };
         let containers = self.containers.clone();
         let length = Duration::from_millis(health.timeout_ms);
+        let inits = self.inits.clone();
+        let begun = Instant::now();
         let task = spawn_for(
             run,
             probe::watch(check, health, of, good, move |probe::Attempt { ok, timed_out, text }| {
                 if ok || !containers.pauses.was_frozen_within(run, length) {
+                    let mut text = text;
+                    if !ok && !timed_out && begun.elapsed() >= listeners::EXPLANATION_DELAY {
+                        let pid = locked(&inits).get(&run).map(|init| init.pid);
+                        text = port.and_then(|port| listeners::elsewhere(pid?, &[port])).unwrap_or(text);
+                        // All users see the reason, and a command or its output may contain passwords.
+                        let shown =
+                            if port.is_some() { text.as_str() } else { "its command did not succeed" };
+                        let reason = format!("a {check} check failed: {shown}");
+                        node.tell(Event::Run { run, event: RunEvent::NotReadyYet(Some(reason)) });
+                    }
                     let event = match timed_out {
                         true => RunEvent::CheckTimedOut { check, text },
                         false => RunEvent::Health { check, ok, text },
@@ -334,7 +349,15 @@ impl Runner {
         let inits = self.inits.clone();
         let pid = move || Some(locked(&inits).get(&run)?.pid);
         let task = spawn_for(run, async move {
-            probe::until_open(addr, ports, needed, pid).await;
+            let explain = |reason: Option<String>| {
+                node.tell(Event::Run { run, event: RunEvent::NotReadyYet(reason) });
+            };
+            let needs_port = !matches!(needed, PortsNeeded::OneThenNone);
+            tokio::select! {
+                () = probe::until_open(addr, ports.clone(), needed, &pid) => {}
+                () = listeners::watch(&ports, &pid, &explain), if needs_port => {}
+            }
+            explain(None);
             node.tell(Event::Run { run, event: RunEvent::Listening });
         });
         self.awaited.retain(|_, task| !task.is_finished());

@@ -9,7 +9,10 @@ use agent_images::Images;
 use agent_member::node_handle::NodeHandle;
 use api::{
     MoreOf, WhatIfCall, calls,
-    documents::{Single, why::WhyJob},
+    documents::{
+        Single,
+        why::{Why, WhyJob},
+    },
 };
 use estimate::advice::AdviceOptions;
 use model::error::Refusal;
@@ -47,8 +50,8 @@ impl ReadHandler for calls::ExplainJob {
     async fn receive(self, cx: Context<'_>, examiner: &Examiner) -> Result<Encoded<Self::Response>, Refusal> {
         let job = cx.key(&self.job);
         let response = gather::read(&cx, self).await?;
-        let tasks = response.decode()?.list.items;
-        let names = reachability::problems(examiner, &job, cx.stamp.principal.owner(), &tasks).await;
+        let explained = response.decode()?;
+        let names = reachability::problems(examiner, &job, cx.stamp.principal.owner(), &explained).await;
         response.map(|why| WhyJob { names, ..why })
     }
 }
@@ -64,7 +67,10 @@ impl ReadHandler for calls::ExplainTask {
             rows.retain(|row| row.key.index == self.index);
             let cell = read::forecast(core);
             Box::new(move |seen, coverage| {
-                let why = question.why_each(&job, &cell?, &rows, false).into_iter().next();
+                let cell = cell?;
+                let whys = question.why_each(&job, &cell, &rows, false);
+                let diagnosis = question.diagnose(&job, &cell, &rows, &whys).pop();
+                let why = whys.into_iter().next().map(|why| Why { diagnosis, ..why });
                 let document = why.ok_or_else(|| no_such_task(&seen.ledger, &job, self.index))?;
                 Ok(Single { coverage, document })
             })

@@ -95,7 +95,7 @@ fn a_service_that_fails_at_once_is_not_settled() {
     let sh = |script: &str| format!("command = [\"/busybox\", \"sh\", \"-c\", \"{script}\"]\n");
     let web = "name = \"web\"\n[task]\nimage = \"file:///bin/busybox\"\n";
     let run = node.run(&format!("{web}{}", sh("echo no database; exit 7")));
-    refused(&run, &["failed 3 times in a row", "exited with code 7", "\n    no database\n"]);
+    refused(&run, &["web/0 is failing", "cause: exited with code 7", "\n    no database\n"]);
     node.stop_job("web");
 
     let init = "[[task.process]]\nname = \"migrate\"\nkind = \"init\"\n";

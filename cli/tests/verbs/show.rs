@@ -25,7 +25,7 @@ fn each_verb_sends_its_request_and_prints_the_document_unchanged() {
         (&["tasks", "web"], Call::from(calls::ListTasks { job: Some(job()) })),
         (&["task", "web/2"], Call::from(calls::ShowTask { job: job(), index: 2 })),
         (&["why"], Call::from(calls::ListProblems {})),
-        (&["why", "web"], Call::from(calls::ExplainJob { job: job() })),
+        (&["why", "job:web"], Call::from(calls::ExplainJob { job: job() })),
         (&["why", "web/2"], Call::from(calls::ExplainTask { job: job(), index: 2 })),
         (&["nodes"], Call::from(calls::ListNodes {})),
         (&["image", "ls"], Call::from(calls::ListImages {})),

@@ -69,6 +69,7 @@ fn fake(mut steps: impl FnMut(usize) -> Vec<Step> + Send + 'static) -> FakeAgent
         Call::Tasks(TasksCall::Logs(calls::Logs { previous: true, .. })) => {
             log_of(1, "1\n2\n3\n4\n5\nno database\n")
         }
+        Call::Explain(_) => vec![item(json!({"items": []})), end()],
         other => panic!("{other:?}"),
     })
 }
@@ -187,6 +188,39 @@ covey: web did not settle: 1 of 2 running, 1 failed
   hint: `covey why web` shows how to fix it
 ";
     assert_eq!(done.err, wanted);
+}
+
+#[test]
+fn a_program_on_another_port_is_no_success_and_why_gives_the_same_answer() {
+    let cause = "the program listens on port 3000 instead of 80";
+    let mut deaf = task(0, "running", None, Some(cause));
+    deaf["ports"] = json!({"http": 80});
+    let fix = json!({"command": "covey set web x=y", "text": "use that port"});
+    let found = json!({"kind": "other_port", "cause": cause, "indexes": [0], "condition": "starting",
+                       "version": 1, "stage": "current", "fixes": [fix]});
+    let mut watches = 0;
+    let mut exists = false;
+    let fake = FakeAgent::new(move |_, call| match call {
+        Call::Jobs(JobsCall::Run(_)) => {
+            exists = true;
+            vec![item(json!({"version": 1, "was": null, "changed": true})), end()]
+        }
+        Call::Jobs(JobsCall::Watch(_)) => {
+            watches += 1;
+            vec![job(if watches < 3 { "yes" } else { "never" }, std::slice::from_ref(&deaf)), end()]
+        }
+        Call::Jobs(JobsCall::ShowJob(_)) if exists => vec![job("yes", &[]), end()],
+        Call::Explain(_) => vec![item(json!({"items": [deaf], "diagnoses": [found]})), end()],
+        Call::Tasks(TasksCall::Logs(_)) => log_of(1, "serving\n"),
+        _ => vec![refuse(ErrorCode::NotFound, "no such job", None)],
+    });
+    let answer = format!(
+        "web/0 is starting\ncause: {cause}\nlast lines of the log of web/0:\n    serving\n\
+         try: use that port\n  covey set web x=y\n"
+    );
+    let done = fake.covey(&["run", "--wait", "--timeout", "60s", &fake.file("web.toml", WEB)]);
+    assert!(done.code == Some(1) && done.err.contains(&answer), "{done:?}");
+    assert_eq!(fake.covey(&["why", "job:web"]).out, answer);
 }
 
 #[test]

@@ -29,6 +29,11 @@ use super::{
 };
 use crate::{bundle::Failure, cgroup::CgroupProcs, seccomp::Filter};
 
+/// The maximum number of files in one directory that are compared with the name of a missing program.
+const MAX_COMPARED_FILES: usize = 10_000;
+/// A shorter name is similar to too many programs.
+const MIN_COMPARED_LENGTH: usize = 4;
+
 #[derive(Clone)]
 pub(super) struct Program {
     /// A pidfd of the shim.
@@ -114,6 +119,8 @@ pub(super) fn become_program(args: &[String]) -> Result<std::convert::Infallible
             }
         }
     }
+    let similar = similar_program(name, &path_var).filter(|_| denied.is_none());
+    let question = similar.map(|similar| format!("did you mean {similar}?"));
     let (why, hint) = match denied {
         Some((path, errno)) => diagnose(&path, errno),
         None if name.contains('/') => {
@@ -124,7 +131,45 @@ pub(super) fn become_program(args: &[String]) -> Result<std::convert::Infallible
             "check the job's command, or use an absolute path",
         ),
     };
-    Err(fail(why, hint))
+    Err(fail(why, question.as_deref().unwrap_or(hint)))
+}
+
+/// Finds the program that a missing `name` probably stands for: the same name in the search path, or a name that
+/// differs by one typing error.
+fn similar_program(name: &str, path_var: &OsStr) -> Option<String> {
+    let is_program = |path: &Path| {
+        fs::metadata(path).is_ok_and(|meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0)
+    };
+    let wanted = Path::new(name).file_name()?.to_str()?;
+    if let Some(path) = candidates(wanted, path_var).into_iter().find(|path| is_program(path)) {
+        return Some(path.display().to_string());
+    }
+    let mut similar = Vec::new();
+    for candidate in candidates(name, path_var) {
+        let Ok(entries) = fs::read_dir(candidate.parent()?) else { continue };
+        for entry in entries.take(MAX_COMPARED_FILES).flatten() {
+            let Ok(file) = entry.file_name().into_string() else { continue };
+            if is_typo(wanted.as_bytes(), file.as_bytes()) && is_program(&entry.path()) {
+                similar.push(file);
+            }
+        }
+    }
+    // Typing errors are rare in the first letter: `htpd` means `httpd` rather than `ftpd`.
+    let best = similar.iter().min_by_key(|file| (file.chars().next() != wanted.chars().next(), *file))?;
+    Some(Path::new(name).with_file_name(best).display().to_string())
+}
+
+/// Whether two names differ by one added, missing or replaced letter, or by two swapped letters.
+fn is_typo(one: &[u8], other: &[u8]) -> bool {
+    let common = one.iter().zip(other).take_while(|(a, b)| a == b).count();
+    match (&one[common..], &other[common..]) {
+        _ if one.len() < MIN_COMPARED_LENGTH => false,
+        ([_, rest @ ..], shorter) if rest == shorter => true,
+        (shorter, [_, rest @ ..]) if rest == shorter => true,
+        ([_, left @ ..], [_, right @ ..]) if left == right => true,
+        ([a, b, left @ ..], [c, d, right @ ..]) => a == d && b == c && left == right,
+        _ => false,
+    }
 }
 
 fn candidates(name: &str, path_var: &OsStr) -> Vec<PathBuf> {
@@ -205,6 +250,21 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use std::process::{Command, Stdio};
+
+    #[test]
+    fn a_similar_program_is_suggested_only_if_it_is_close() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["ftpd", "httpd"] {
+            File::create(dir.path().join(name))
+                .unwrap()
+                .set_permissions(fs::Permissions::from_mode(0o755))
+                .unwrap();
+        }
+        for typo in ["htpd", "httpdd", "htptd", "httpt"] {
+            assert_eq!(similar_program(typo, dir.path().as_os_str()).as_deref(), Some("httpd"));
+        }
+        assert_eq!(similar_program("nginx", dir.path().as_os_str()), None);
+    }
 
     #[test]
     fn nothing_waits_for_a_shim_that_died_before_it_was_tied_to_it() {

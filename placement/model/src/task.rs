@@ -3,6 +3,7 @@
 mod from_job;
 mod in_alloc;
 mod oom;
+pub mod symptom;
 
 use alloc::{boxed::Box, collections::BTreeMap, string::String, vec::Vec};
 use core::{fmt, net::Ipv4Addr};

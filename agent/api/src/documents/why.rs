@@ -4,7 +4,7 @@ use model::task::State;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{List, OpenEnum};
+use super::{List, OpenEnum, task::Condition};
 
 pub use placement::why::{Fit, Fix};
 
@@ -22,6 +22,57 @@ pub struct WhyJob {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Vec<String>")]
     pub excluded: Option<Vec<String>>,
+    /// Why tasks fail, with one item for each cause. Only present for users who may read the job.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub diagnoses: Vec<Diagnosis>,
+}
+
+/// The cause of a failure, and what would help.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Diagnosis {
+    pub kind: OpenEnum<FailureKind>,
+    /// A description of the cause.
+    pub cause: String,
+    /// The tasks that fail in this way.
+    pub indexes: Vec<u32>,
+    /// The current condition of the first of these tasks.
+    pub condition: OpenEnum<Condition>,
+    /// The job version that fails.
+    pub version: u64,
+    pub stage: OpenEnum<FailureStage>,
+    /// The task runs, but waiting longer is unlikely to make it ready.
+    pub persistent: bool,
+    /// Possible fixes, best first.
+    pub fixes: Vec<Fix>,
+}
+
+impl Diagnosis {
+    /// Whether this explains the current state of a task.
+    pub fn explains(&self, index: u32) -> bool {
+        !self.stage.is(FailureStage::RolledBack) && self.indexes.contains(&index)
+    }
+}
+
+/// How a task fails.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum FailureKind {
+    Crash,
+    MissingProgram,
+    OutOfMemory,
+    FailedCheck,
+    OtherPort,
+    FailedPull,
+}
+
+/// Whether a failing version is the task's current one, is about to replace that, or was rolled back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum FailureStage {
+    Current,
+    Updating,
+    RolledBack,
 }
 
 /// A reason why a job cannot be reached by its name.
@@ -52,6 +103,9 @@ pub struct Why {
     /// The search for fixes ended early: there may be more.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub timed_out: bool,
+    /// Why the task fails. Only present in the response for a single task, for users who may read the job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub diagnosis: Option<Diagnosis>,
 }
 
 /// A reason why a task cannot run.

@@ -185,6 +185,7 @@ pub fn why(row: &TaskRow, why: &Why) -> why::Why {
         obstacles: obstacles.collect(),
         timed_out: why.timed_out,
         fixes: why.fixes.clone(),
+        diagnosis: None,
     }
 }
 

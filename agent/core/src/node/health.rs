@@ -211,6 +211,16 @@ impl NodeCore {
         self.end_and_restart(copy, Cause::Unhealthy, &reason);
     }
 
+    /// Shows why a run is not ready, until its ports are open or its checks have a result.
+    pub(crate) fn on_not_ready_yet(&mut self, copy: CopyId, reason: Option<String>) {
+        let Some(task) = self.tasks.get_mut(&copy).filter(|task| task.goal == Goal::Run) else { return };
+        let reason = reason.or_else(|| task.record.remark.clone());
+        if !task.ready() && task.healthy().is_none() && task.record.reason != reason {
+            task.record.reason = reason;
+            self.dirty.insert(copy.key);
+        }
+    }
+
     /// Handles the first success of a check, or its recovery after a failure.
     fn on_check_passed(&mut self, copy: CopyId, check: Check, text: &str) {
         let kind = match check {

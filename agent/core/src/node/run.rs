@@ -98,6 +98,7 @@ impl NodeCore {
                 }
             }
             (RunEvent::Listening, Stage::Running { .. }) => self.on_listening(copy),
+            (RunEvent::NotReadyYet(reason), Stage::Running { .. }) => self.on_not_ready_yet(copy, reason),
             (RunEvent::Withdrawn, Stage::Running { .. }) => run.withdrawal.on_done(self.now.mono_ms),
             (RunEvent::Health { check, ok, text }, Stage::Running { .. }) => {
                 let outcome = if ok { CheckOutcome::Passed } else { CheckOutcome::Failed };

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use agent_core::event::{RunEvent, StartRun};
 use agent_images::{FetchPhase, Fetched, Images, own_manifest};
-use model::image::Pinned;
+use model::{image::Pinned, task::symptom::failed_pull_reason};
 use oci_image::{content::Lease, digest::Digest};
 use tokio::{
     sync::{oneshot, watch},
@@ -102,10 +102,12 @@ impl Watched {
             let now = phase.borrow_and_update().clone();
             let text = match now {
                 FetchPhase::Done(fetched) => return Ok(fetched),
-                FetchPhase::Failed(error) => return Err(lasting(images.public_text(&error.to_string()))),
+                FetchPhase::Failed(error) => {
+                    return Err(lasting(failed_pull_reason(&images.public_text(&error.to_string()))));
+                }
                 FetchPhase::Locating => String::new(),
                 FetchPhase::Fetching(moving) => format!("fetching {name}{moving}"),
-                FetchPhase::Waiting(error) => images.public_text(&error.to_string()),
+                FetchPhase::Waiting(error) => failed_pull_reason(&images.public_text(&error.to_string())),
             };
             if text != said {
                 self.tell(RunEvent::Phase(text.clone()));

@@ -11,7 +11,7 @@ use agent_core::{
     services::ServiceList,
 };
 use agent_member::peers::REQUEST_TIMEOUT;
-use api::documents::why::{NameProblem, Why};
+use api::documents::why::{NameProblem, WhyJob};
 use host::clock;
 use model::{
     ids::{JobKey, NodeId},
@@ -34,7 +34,7 @@ pub(crate) async fn problems(
     examiner: &Examiner,
     job: &JobKey,
     asker: &str,
-    tasks: &[Why],
+    why: &WhyJob,
 ) -> Option<Vec<NameProblem>> {
     let ledger = examiner.cell.state();
     let record = ledger.jobs.get(job).filter(|record| !record.stopped)?;
@@ -46,7 +46,11 @@ pub(crate) async fn problems(
     let mut problems = refusals(job, &nodes, &list);
     let Some(service) = listed else { return Some(problems) };
     problems.extend(failed_ports(service, &nodes));
-    if !service.ports.is_empty() && record.run.is_none() {
+    let tasks = &why.list.items;
+    // A diagnosis already says why no task is ready.
+    let is_explained =
+        tasks.first().is_some_and(|task| why.diagnoses.iter().any(|it| it.explains(task.index)));
+    if !service.ports.is_empty() && record.run.is_none() && !is_explained {
         problems.extend(service_problems(service, &name));
         // If any task has obstacles, those are what the user is asking about.
         let is_placed = document.kind.is_service() && tasks.iter().all(|task| task.obstacles.is_empty());

@@ -9,7 +9,10 @@ use std::{
 
 use agent_control::{roster::find_node, turns::COMPUTE_TIMEOUT};
 use agent_core::{
-    explain::documents::{self, Seen},
+    explain::{
+        diagnosis,
+        documents::{self, Seen},
+    },
     place::{TaskRow, preview_jobs},
 };
 use api::{
@@ -18,7 +21,7 @@ use api::{
     documents::{
         Coverage,
         diff::{Diff, JobDiff},
-        why::{Why, WhyJob},
+        why::{Diagnosis, Why, WhyJob},
     },
 };
 use gossip::frame::MAX_FRAME_BYTES;
@@ -100,7 +103,23 @@ impl Question {
         let system_job = cell.intent.jobs.get(job).filter(|wanted| wanted.is_system());
         let excluded = system_job
             .map(|wanted| system::excluded(wanted, &cell.view).iter().map(ToString::to_string).collect());
-        Ok(WhyJob { list: list(seen, coverage, self.why_each(job, cell, rows, true)), names: None, excluded })
+        let whys = self.why_each(job, cell, rows, true);
+        let diagnoses = self.diagnose(job, cell, rows, &whys);
+        Ok(WhyJob { list: list(seen, coverage, whys), names: None, excluded, diagnoses })
+    }
+
+    /// Finds out why the tasks in `rows` fail. The result quotes the job's definition, so only its readers get one.
+    pub(crate) fn diagnose(
+        &self,
+        job: &JobKey,
+        cell: &Forecast,
+        rows: &[TaskRow],
+        whys: &[Why],
+    ) -> Vec<Diagnosis> {
+        if !cell.ledger.may_read(&self.stamp.principal, &job.owner) {
+            return Vec::new();
+        }
+        diagnosis::diagnose(cell, job, rows, whys, self.stamp.principal.owner())
     }
 
     pub(crate) fn diff(&self, call: &DiffJobs, mut cell: Forecast) -> Result<Diff, Refusal> {

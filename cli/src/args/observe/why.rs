@@ -2,33 +2,36 @@
 
 use clap::Args;
 
-use crate::values::names::Target;
+use crate::args::jobs::targets::Targets;
 
 /// Explain problems in the cell, or why a job or task does not run, with fixes
 ///
 /// Without an argument, lists all problems in the cell, one per cause, worst first.
 ///
-/// For a job, each suggested fix is a command that needs no job file. covey has tried it on a copy of the
+/// For a job that fails, shows the cause, the last lines of the log and the command that helps.
+///
+/// For a job that waits, each fix is a command that needs no job file. covey has tried it on a copy of the
 /// cell's state, and checked that no similar task of the job is left waiting. Changes to nodes are listed
 /// first, then fixes that give the job less, then fixes at the expense of other jobs.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey why\n  covey why web\n  covey why web/2\n  covey why --fit")]
 pub(crate) struct Why {
-    /// The job, or the task
-    #[arg(value_name = "JOB[/INDEX]")]
-    pub(crate) target: Option<Target>,
+    #[command(flatten)]
+    pub(crate) targets: Targets,
     /// Show the largest tasks that fit now, by band
-    #[arg(long, conflicts_with = "target")]
+    #[arg(long, conflicts_with_all = ["names", "selector"])]
     pub(crate) fit: bool,
 }
 
 impl Why {
     /// Completes "cannot …" in error messages.
     pub(crate) fn action(&self) -> String {
-        match &self.target {
-            Some(target) => format!("show why {target} does not run"),
-            None if self.fit => "show what fits".into(),
-            None => "show the problems of the cell".into(),
+        if self.fit {
+            "show what fits".into()
+        } else if self.targets.is_empty() {
+            "show the problems of the cell".into()
+        } else {
+            format!("show why {} does not run", self.targets)
         }
     }
 }

@@ -1,21 +1,28 @@
 //! `covey run --wait`: shows the progress of a job until it is settled.
 
+pub(crate) mod diagnosis;
 mod excerpt;
 mod progress;
 
 use std::{io::IsTerminal, ops::ControlFlow, time::Duration};
 
-use api::calls;
+use api::{calls, documents::job::JobDetails};
 use indicatif::ProgressBar;
-use model::{error::ErrorCode, job::document::hide_env};
+use model::{
+    error::ErrorCode,
+    job::{Kind, document::hide_env},
+};
 use serde_json::{Value, json};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
 };
 
-use self::progress::{Progress, UnreadyTask, Verdict};
-use crate::{document, failure::Failure, output::bar, session::Session, values::times::DurationArg};
+use self::progress::{Ports, Progress, UnreadyTask, Verdict};
+use crate::{
+    commands::observe::show::print_urls, document, failure::Failure, output::bar, session::Session,
+    values::times::DurationArg,
+};
 
 pub(crate) use self::progress::Target;
 
@@ -25,6 +32,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// When progress goes to a file or pipe, a state is printed only if it lasts this long.
 const MIN_STATE_DURATION: Duration = Duration::from_secs(1);
 const MAX_SILENCE: Duration = Duration::from_secs(10);
+/// How long to wait for a settled job whose program listens on no port at all.
+const CLOSED_PORTS_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_PORTS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Follows each job until it is settled, and prints the result. With `--json`, the result is one document,
 /// with multiple jobs listed under `jobs`.
@@ -54,17 +64,20 @@ async fn settle(target: Target, timeout: Option<DurationArg>, session: &Session)
     let hint = format!(
         "`covey job {name}` shows its status; `covey abort {name}` undoes an update, `covey stop {name}` ends the job"
     );
-    let work = limited(timeout, watch(&target, &mut last, &display, session));
+    let work = limited(timeout, follow(&target, &mut last, &display, session));
     let late = display.during(work, &format!("the job {name} continues"), &hint).await?;
     match last {
-        Some((mut document, Progress { verdict: Verdict::Settled(how), .. })) => {
+        Some((mut document, Progress { verdict: Verdict::Settled(how), ports, .. }))
+            if ports != Ports::Elsewhere =>
+        {
             hide_env(&mut document);
             if !session.out.is_json() {
                 session.out.print(&document, |_: &Value| format!("{name} is settled: {how}"))?;
+                print_urls(&document::read::<JobDetails>(&document)?.job, session)?;
             }
             Ok(document)
         }
-        last => Err(unsettled(&target, last.map(|(_, progress)| progress), late, session).await),
+        last => Err(unsettled(&target, last, late, session).await),
     }
 }
 
@@ -82,7 +95,7 @@ pub(crate) async fn limited(
 
 async fn unsettled(
     target: &Target,
-    last: Option<Progress>,
+    last: Option<(Value, Progress)>,
     late: Option<String>,
     session: &Session,
 ) -> Failure {
@@ -90,13 +103,28 @@ async fn unsettled(
     let late = late.map_or(String::new(), |late| format!(" {late}"));
     let hint =
         format!("the job continues; `covey why {name}` shows how to fix it, `covey stop {name}` stops it");
-    let Some(progress) = last else {
+    let Some((document, progress)) = last else {
         return Failure::Unsettled {
             message: format!("{name} did not settle{late}: the cell did not report its state"),
             hint,
         };
     };
     let mut message = format!("{name} did not settle{late}: {}", progress.counts);
+    let diagnoses = diagnosis::of_version(name, target.version, session).await;
+    if !diagnoses.is_empty()
+        && let Ok(details) = document::read::<JobDetails>(&document)
+    {
+        message.push('\n');
+        message.push_str(diagnosis::describe(name, &details, &diagnoses, session).await.trim_end());
+        let hint = if details.job.version < target.version {
+            "correct the file and run it again, or retry this version with --again".to_owned()
+        } else if details.job.has_ended() {
+            format!("`covey why {name}` shows this again")
+        } else {
+            format!("the job continues; `covey why {name}` shows this again, `covey stop {name}` stops it")
+        };
+        return Failure::Unsettled { message, hint };
+    }
     let hint = match &progress.verdict {
         Verdict::Never(_) if progress.unready.iter().all(|task| task.text.is_empty()) => {
             format!(
@@ -118,6 +146,44 @@ async fn unsettled(
         message.push_str(&format!("\n  last lines of the log of {}:{lines}", failed.task));
     }
     Failure::Unsettled { message, hint }
+}
+
+/// Follows a job until it has settled and has had time to open its ports, or until its failure is certain.
+async fn follow(
+    target: &Target,
+    last: &mut Option<(Value, Progress)>,
+    display: &Display,
+    session: &Session,
+) -> Result<(), Failure> {
+    tokio::select! {
+        ended = watch_ports(target, last, display, session) => ended,
+        () = diagnosis::until_certain(&target.job, target.version, session), if target.kind == Kind::Service => Ok(()),
+    }
+}
+
+/// Repeats [`watch()`] while the job is settled but does not accept connections.
+async fn watch_ports(
+    target: &Target,
+    last: &mut Option<(Value, Progress)>,
+    display: &Display,
+    session: &Session,
+) -> Result<(), Failure> {
+    let mut settled_at: Option<Instant> = None;
+    loop {
+        watch(target, last, display, session).await?;
+        let Some((_, progress)) = last.as_ref() else { return Ok(()) };
+        let waited = settled_at.get_or_insert_with(Instant::now).elapsed();
+        let keeps_waiting = match progress.ports {
+            Ports::Open => false,
+            Ports::Closed => waited < CLOSED_PORTS_TIMEOUT,
+            Ports::Elsewhere => true,
+        };
+        if !keeps_waiting || !matches!(progress.verdict, Verdict::Settled(_)) {
+            return Ok(());
+        }
+        display.show(format!("{}: {progress}", target.job));
+        sleep((waited / 4).clamp(POLL_INTERVAL, MAX_PORTS_INTERVAL)).await;
+    }
 }
 
 /// Watches until the target version is settled, or cannot settle. `last` gets each new state.

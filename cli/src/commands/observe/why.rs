@@ -3,46 +3,93 @@
 use std::time::SystemTime;
 
 use api::{
-    calls,
-    documents::{List, job::JobDetails, why::Why},
-    observe::summary::JobOverview,
+    JobName, calls,
+    documents::{
+        job::JobDetails,
+        why::{FailureStage, Why, WhyJob},
+    },
+};
+use serde_json::{Value, json};
+
+use crate::{
+    args,
+    commands::jobs::{targets, wait::diagnosis},
+    document,
+    failure::Failure,
+    output,
+    session::Session,
+    values::names::Target,
 };
 
-use crate::{args, document, failure::Failure, output, session::Session, values::names::Target};
-
 pub(crate) async fn why(args: args::observe::why::Why, session: &Session) -> Result<(), Failure> {
-    match args.target {
-        Some(target) => explain(target, session).await,
-        None if args.fit => session.show(calls::ListFits {}, output::fit).await,
-        None => problems(session).await,
+    if args.fit {
+        return session.show(calls::ListFits {}, output::fit).await;
+    }
+    if args.targets.is_empty() {
+        return session
+            .show(calls::ListProblems {}, |problems| output::problems(problems, SystemTime::now()))
+            .await;
+    }
+    let resolved = targets::resolve(&args.targets, session).await?;
+    if let Some(target) = resolved.single() {
+        let document = ask(target, session).await?;
+        let text = describe(target, &document, session).await?;
+        return session.out.print_either(&document, &text);
+    }
+    let mut items = Vec::new();
+    let mut sections = Vec::new();
+    for target in resolved.targets() {
+        let mut document = ask(target, session).await?;
+        sections.push(format!("{target}:\n{}", describe(target, &document, session).await?));
+        if let Some(fields) = document.as_object_mut() {
+            fields.insert("target".to_owned(), json!(target.to_string()));
+        }
+        items.push(document);
+    }
+    session.out.print_either(&json!({"items": items}), &sections.join("\n"))
+}
+
+async fn ask(target: &Target, session: &Session) -> Result<Value, Failure> {
+    let job = target.job.clone();
+    match target.index {
+        Some(index) => session.ask(calls::ExplainTask { job, index }).await,
+        None => session.ask(calls::ExplainJob { job }).await,
     }
 }
 
-async fn explain(target: Target, session: &Session) -> Result<(), Failure> {
-    if let Some(index) = target.index {
-        let document = session.ask(calls::ExplainTask { job: target.job, index }).await?;
-        return session.out.print(&document, output::why);
+/// Returns the text for a response. That takes more requests, so the text is empty with `--json`.
+async fn describe(target: &Target, document: &Value, session: &Session) -> Result<String, Failure> {
+    match target.index {
+        _ if session.out.is_json() => Ok(String::new()),
+        Some(_) => describe_task(&target.job, &document::read::<Why>(document)?, session).await,
+        None => describe_job(&target.job, &document::read::<WhyJob>(document)?, session).await,
     }
-    let document = session.ask(calls::ExplainJob { job: target.job.clone() }).await?;
-    if session.out.is_json() {
-        return session.out.print_json(&document);
-    }
-    let job = session.ask(calls::ShowJob { job: target.job.clone() }).await?;
-    if document::read::<JobDetails>(&job)?.schedule.is_some() {
+}
+
+async fn describe_task(job: &JobName, why: &Why, session: &Session) -> Result<String, Failure> {
+    let Some(found) = &why.diagnosis else { return Ok(output::why(why)) };
+    let details: JobDetails = session.read(calls::ShowJob { job: job.clone() }).await?;
+    let text = diagnosis::describe(job, &details, why.diagnosis.as_slice(), session).await;
+    Ok(if found.explains(why.index) { text } else { text + &output::why(why) })
+}
+
+async fn describe_job(job: &JobName, why: &WhyJob, session: &Session) -> Result<String, Failure> {
+    let details: JobDetails = session.read(calls::ShowJob { job: job.clone() }).await?;
+    if details.schedule.is_some() {
         // A scheduled job has no tasks of its own, so show the problems of its runs.
-        let overview: JobOverview =
-            session.read(calls::SummarizeJob { job: target.job, index: None }).await?;
-        let problems = output::problem_list(&overview.problems, SystemTime::now());
-        return session.out.print(&job, |job| output::why_no_tasks(job) + &problems);
+        let overview = session.read(calls::SummarizeJob { job: job.clone(), index: None }).await?;
+        return Ok(
+            output::why_no_tasks(&details) + &output::problem_list(&overview.problems, SystemTime::now())
+        );
     }
     // A job has no tasks if it is stopped or its count is 0.
-    if document::read::<List<Why>>(&document)?.items.is_empty() {
-        return session.out.print(&job, output::why_no_tasks);
+    if why.list.items.is_empty() {
+        return Ok(output::why_no_tasks(&details));
     }
-    let taken_back = output::taken_back(&document::read(&job)?);
-    session.out.print(&document, |list| output::why_job(list) + &taken_back)
-}
-
-async fn problems(session: &Session) -> Result<(), Failure> {
-    session.show(calls::ListProblems {}, |problems| output::problems(problems, SystemTime::now())).await
+    let mut text = diagnosis::describe(job, &details, &why.diagnoses, session).await;
+    text.push_str(&output::why_job(why));
+    if !why.diagnoses.iter().any(|found| found.stage.is(FailureStage::RolledBack)) {
+        text.push_str(&output::taken_back(&details));
+    }
+    Ok(text)
 }

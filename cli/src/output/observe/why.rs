@@ -3,7 +3,7 @@
 use api::documents::{
     List,
     job::{JobDetails, JobState},
-    why::{Fit, Why, WhyJob},
+    why::{Diagnosis, FailureStage, Fit, Why, WhyJob},
 };
 use ledger::UpdateState;
 use model::{
@@ -38,11 +38,39 @@ pub(crate) fn fit(list: &List<Fit>) -> String {
     table.render("no node has room") + &full.collect::<String>() + &notes(&list.coverage)
 }
 
-/// Explains a job's tasks, and any problems with reaching the job by name.
+/// Describes a failure: its cause, the end of the log and the fixes. `task` names its first task, and each line of
+/// `log` begins with a line break.
+pub(crate) fn diagnosis(found: &Diagnosis, task: &str, log: Option<&str>) -> String {
+    let more = found.indexes.len().saturating_sub(1);
+    let tasks = if more == 0 { task.to_owned() } else { format!("{task} and {more} more") };
+    let version = found.version;
+    let condition = text(&found.condition);
+    let subject = match found.stage.known() {
+        Some(FailureStage::RolledBack) => format!("version {version} was rolled back because {tasks} failed"),
+        Some(FailureStage::Updating) => format!("version {version} of {tasks} is not ready"),
+        _ if condition == "failed" => format!("{tasks} failed"),
+        _ if more == 0 => format!("{tasks} is {condition}"),
+        _ => format!("{tasks} are {condition}"),
+    };
+    let mut lines = format!("{subject}\n");
+    lines.push_str(&paragraph(&format!("cause: {}", printable(&found.cause))));
+    lines.extend(log.map(|log| format!("last lines of the log of {task}:{log}\n")));
+    for (position, fix) in found.fixes.iter().enumerate() {
+        let lead = if position == 0 { "try" } else { "or" };
+        lines.push_str(&paragraph(&format!("{lead}: {}", printable(&fix.text))));
+        // A command is never wrapped, so that it can be copied.
+        if !fix.command.is_empty() {
+            lines.push_str(&format!("  {}\n", printable(&fix.command)));
+        }
+    }
+    lines
+}
+
+/// Explains a job's tasks that have no diagnosis, and any problems with reaching the job by name.
 pub(crate) fn why_job(job: &WhyJob) -> String {
-    let WhyJob { list, names, excluded } = job;
+    let WhyJob { list, names, excluded, diagnoses } = job;
     let names = names.as_deref().unwrap_or_default();
-    let mut text = why_tasks(list, names.is_empty());
+    let mut text = why_tasks(list, diagnoses, names.is_empty());
     text.extend(excluded.iter().flatten().map(|why| format!("not on all nodes: {}\n", printable(why))));
     for problem in names {
         text.push_str(&format!("{}\n    {}\n", printable(&problem.text), printable(&problem.hint)));
@@ -50,9 +78,12 @@ pub(crate) fn why_job(job: &WhyJob) -> String {
     text + &notes(&list.coverage)
 }
 
-fn why_tasks(list: &List<Why>, is_reachable: bool) -> String {
+fn why_tasks(list: &List<Why>, diagnoses: &[Diagnosis], is_reachable: bool) -> String {
+    let others = list.items.iter().filter(|task| !diagnoses.iter().any(|found| found.explains(task.index)));
+    let is_rolled_back = diagnoses.iter().any(|found| found.stage.is(FailureStage::RolledBack));
+    let is_failing = !diagnoses.is_empty() && !is_rolled_back;
     let (well, ill): (Vec<_>, Vec<_>) =
-        list.items.iter().partition(|task| runs_or_succeeded(task) && task.obstacles.is_empty());
+        others.partition(|task| runs_or_succeeded(task) && task.obstacles.is_empty());
     let groups = ill.chunk_by(|one, other| match one.obstacles.is_empty() {
         true => other.obstacles.is_empty() && one.fixes == other.fixes && state(one) == state(other),
         false => (&one.obstacles, &one.fixes) == (&other.obstacles, &other.fixes),
@@ -62,9 +93,10 @@ fn why_tasks(list: &List<Why>, is_reachable: bool) -> String {
     let (remarked, well): (Vec<_>, Vec<_>) =
         well.into_iter().partition(|task| task.state.is(State::Running) && !reason(task).is_empty());
     text.push_str(&states(&remarked));
-    text.push_str(&match (well.len(), text.is_empty()) {
+    text.push_str(&match (well.len(), text.is_empty() && !is_failing) {
         (0, true) => "the job has no tasks\n".to_owned(),
         (0, false) => String::new(),
+        (_, true) if is_rolled_back => "all tasks run the earlier version\n".to_owned(),
         (_, true) if !is_reachable => "all tasks run\n".to_owned(),
         (_, true) => "no problems: all tasks run or have succeeded\n".to_owned(),
         (1, false) => "1 other task runs or has succeeded\n".to_owned(),

@@ -23,10 +23,9 @@ fn updates_go_on_or_back_and_cost_no_request() {
 
     let bad = ["run", &web, "--set", "task.command=[\"/hello\", \"--unknown\"]", "--wait"];
     let refused = cell.refused("h2", &bad);
-    assert!(
-        refused.contains("version 2 was rolled back") && refused.contains("web/0 failed 3 times"),
-        "{refused}"
-    );
+    assert!(refused.contains("version 2 was rolled back") && refused.contains("web/0 failed"), "{refused}");
+    let job = cell.covey("h2", &["job", "web", "--json"]).unwrap();
+    assert!(job.contains("web/0 failed 3 times"), "{job}");
     assert!(refused.contains("unknown argument"), "the log of the failed task: {refused}");
     let refused = cell.refused("h2", &bad);
     assert!(refused.contains("--again"), "{refused}");

@@ -12,7 +12,7 @@ use api::{
 use ledger::UpdateState;
 use model::{
     job::{Job, Kind, quantity::format_duration},
-    task::{STOPPING_PREFIX, State},
+    task::{STOPPING_PREFIX, State, symptom::Symptom},
 };
 
 use super::excerpt::Runs;
@@ -22,8 +22,8 @@ use crate::output::{counted, describe_exit, printable};
 pub(crate) struct Target {
     pub(super) job: JobName,
     /// The version that must settle.
-    version: u64,
-    kind: Kind,
+    pub(super) version: u64,
+    pub(super) kind: Kind,
     /// Whether tasks have a health check. Without one, a task only has to run for some time.
     checked: bool,
     /// Whether the task has a health check, for each index with an `[[override]]`.
@@ -97,6 +97,37 @@ pub(super) struct Progress {
     pub(super) verdict: Verdict,
     pub(super) counts: String,
     pub(super) unready: Vec<UnreadyTask>,
+    pub(super) ports: Ports,
+}
+
+/// Whether the running tasks accept connections. The cell lets a job without health checks settle either way.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ports {
+    /// The ports are open, or need not be.
+    Open,
+    Closed,
+    /// A program listens, but not where the job expects it to.
+    Elsewhere,
+}
+
+impl Ports {
+    fn of(details: &JobDetails, target: &Target) -> Ports {
+        // A job of a stack also has the ports that its image exposes, which its program may not use.
+        let are_optional = details.document["stack"].is_string() && details.job.published.is_empty();
+        let closed = || details.tasks.iter().filter(|task| is_closed(task));
+        let mut symptoms = closed().filter_map(|task| Symptom::of(task.reason.as_deref()?));
+        if target.kind != Kind::Service || are_optional || closed().next().is_none() {
+            Ports::Open
+        } else if symptoms.any(|symptom| symptom.listens_elsewhere()) {
+            Ports::Elsewhere
+        } else {
+            Ports::Closed
+        }
+    }
+}
+
+fn is_closed(task: &Task) -> bool {
+    task.state.is(State::Running) && !task.ports.is_empty() && !task.ready
 }
 
 impl Progress {
@@ -162,6 +193,10 @@ impl Progress {
         for (how, number) in others {
             counts.push_str(&format!(", {number} {}", printable(&how)));
         }
+        let ports = Ports::of(details, target);
+        if ports != Ports::Open && matches!(verdict, Verdict::Settled(_)) {
+            counts.push_str(", but not all ports accept connections");
+        }
         let halted = open.filter(|update| update.state.is(UpdateState::Halted));
         if let Some(update) = gone.or(halted) {
             let task = details.tasks.iter().find(|task| Some(task.index) == update.failed);
@@ -177,14 +212,14 @@ impl Progress {
                 Some(_) => "the update has stopped".to_owned(),
                 None => format!("the job has version {} again", job.version),
             };
-            return Progress { verdict, counts, unready: failed.into_iter().collect() };
+            return Progress { verdict, counts, unready: failed.into_iter().collect(), ports };
         }
         if let Some(update) = open {
             // The update's text says what it is waiting for, which may be a person.
             counts = printable(&update.text).into_owned();
         }
         let unready = other.into_iter().map(|task| unready_task(details, target, task)).collect();
-        Progress { verdict, counts, unready }
+        Progress { verdict, counts, unready, ports }
     }
 }
 
@@ -196,7 +231,6 @@ fn has_image_check(details: &JobDetails) -> bool {
 /// Returns a note if a service's ports do not accept connections yet, or else an empty string. Without health
 /// checks, such a service still settles.
 fn closed_ports(details: &JobDetails, target: &Target) -> String {
-    let is_closed = |task: &Task| task.state.is(State::Running) && !task.ports.is_empty() && !task.ready;
     match target.kind == Kind::Service && details.tasks.iter().any(is_closed) {
         true => format!("\nnote: not all ports accept connections yet; see `covey why {}`", target.job),
         false => String::new(),

@@ -1,0 +1,318 @@
+//! Finds the cause of a job's failures, and the commands that help.
+
+mod corrections;
+
+use api::documents::why::{Diagnosis, FailureKind, FailureStage, Fix, Why};
+use ledger::{JobRecord, StuckTask, UpdateCause, UpdateState, VersionRecord};
+use model::{
+    change::Change,
+    ids::{JobKey, Version},
+    job::Job,
+    obstacle::format_amount,
+    resources::MEMORY,
+    sizing::Sizing,
+    task::{
+        Cause, State,
+        symptom::{Symptom, cause_in, is_past_start_period},
+    },
+};
+use placement::{forecast::Forecast, intent::DesiredJob, plan::is_current, why::LimitKill};
+use serde_json::Value;
+
+use self::corrections::Correction;
+use crate::place::TaskRow;
+
+/// The maximum number of different causes for one job.
+const MAX_DIAGNOSES: usize = 4;
+/// A client should wait for the outcome of an update whose deadline is at most this long.
+const SHORT_DEADLINE_MS: u64 = 60_000;
+
+const CORRECTION_COST: u32 = 5;
+const ROLLBACK_COST: u32 = 20;
+const WEAKER_CHECK_COST: u32 = 30;
+const ADVICE_COST: u32 = 90;
+
+/// A failure of one task.
+struct Evidence {
+    symptom: Symptom,
+    cause: String,
+    index: u32,
+    version: Version,
+    stage: FailureStage,
+}
+
+/// The job that is being diagnosed.
+struct Case<'a> {
+    cell: &'a Forecast,
+    wanted: &'a DesiredJob,
+    record: &'a JobRecord,
+    asker: &'a str,
+    /// The job's name in the asker's commands.
+    name: String,
+}
+
+/// Returns one diagnosis for each way in which the tasks fail, or else for the version that was rolled back.
+/// `whys` has an item for each row. The fixes quote the job's definition, so `asker` must be allowed to read it.
+pub fn diagnose(
+    cell: &Forecast,
+    job: &JobKey,
+    rows: &[TaskRow],
+    whys: &[Why],
+    asker: &str,
+) -> Vec<Diagnosis> {
+    let Some(wanted) = cell.intent.jobs.get(job).filter(|wanted| !wanted.record.stopped) else {
+        return Vec::new();
+    };
+    let name = if job.owner == asker { job.name.clone() } else { job.to_string() };
+    let case = Case { cell, wanted, record: &wanted.record, asker, name };
+    let mut seen: Vec<Evidence> = Vec::new();
+    let mut diagnoses: Vec<Diagnosis> = Vec::new();
+    for (row, why) in rows.iter().zip(whys) {
+        let Some(evidence) = case.of_successor(row).or_else(|| case.of_task(row)) else { continue };
+        if let Some(position) = seen.iter().position(|other| other.is_like(&evidence)) {
+            diagnoses[position].indexes.push(evidence.index);
+        } else if diagnoses.len() < MAX_DIAGNOSES
+            && let Some(diagnosis) = case.diagnosis(&evidence, row, why)
+        {
+            diagnoses.push(diagnosis);
+            seen.push(evidence);
+        }
+    }
+    if diagnoses.is_empty()
+        && let Some(evidence) = case.of_update()
+        && let Some((row, why)) = rows.iter().zip(whys).find(|(row, _)| row.key.index == evidence.index)
+    {
+        diagnoses.extend(case.diagnosis(&evidence, row, why));
+    }
+    diagnoses
+}
+
+impl Evidence {
+    fn new(reason: &str, index: u32, version: Version, stage: FailureStage) -> Option<Evidence> {
+        Some(Evidence {
+            symptom: Symptom::of(reason)?,
+            cause: cause_in(reason).to_owned(),
+            index,
+            version,
+            stage,
+        })
+    }
+
+    /// Causes may contain a task's address, so they are compared only for crashes.
+    fn is_like(&self, other: &Evidence) -> bool {
+        self.symptom == other.symptom
+            && self.version == other.version
+            && (self.symptom != Symptom::Crash || self.cause == other.cause)
+    }
+
+    fn kind(&self) -> FailureKind {
+        match self.symptom {
+            Symptom::Crash => FailureKind::Crash,
+            Symptom::MissingProgram { .. } => FailureKind::MissingProgram,
+            Symptom::OutOfMemory => FailureKind::OutOfMemory,
+            Symptom::FailedCheck { .. } => FailureKind::FailedCheck,
+            Symptom::OtherPort { .. } | Symptom::OnlyLocalhost => FailureKind::OtherPort,
+            Symptom::FailedPull => FailureKind::FailedPull,
+        }
+    }
+}
+
+impl Case<'_> {
+    fn of_successor(&self, row: &TaskRow) -> Option<Evidence> {
+        let copy = row.report.as_ref()?;
+        let next = copy.successor.as_ref().filter(|next| next.version == self.record.version)?;
+        Evidence::new(next.reason.as_deref()?, row.key.index, next.version, FailureStage::Updating)
+    }
+
+    fn of_task(&self, row: &TaskRow) -> Option<Evidence> {
+        let index = row.key.index;
+        let evidence = |reason: &str| Evidence::new(reason, index, row.version, FailureStage::Current);
+        let reported = || evidence(row.report.as_ref()?.reason.as_deref()?);
+        let last_exit = || evidence(&row.exit.as_ref().filter(|exit| exit.cause != Cause::Disk)?.to_string());
+        if row.state == State::Failed {
+            return if row.reason.is_some() { reported() } else { last_exit() };
+        }
+        let copy = row.report.as_ref()?;
+        let is_active = matches!(row.state, State::Starting | State::Running | State::Stopping);
+        let is_well = copy.ready && copy.settling_ms.is_none();
+        let is_outdated = self.wanted.change(copy.version, index) != Change::None;
+        if !is_active || is_well || is_outdated || !row.is_wanted_by(self.wanted) {
+            return None;
+        }
+        // An earlier failure must not hide what keeps the task from starting now.
+        if copy.reason.is_some() {
+            return reported();
+        }
+        // After a move, only the former node knows why the task failed.
+        let nodes = self.cell.view.nodes.values().filter_map(|node| node.info.as_ref());
+        let remembered = nodes
+            .flat_map(|info| &info.failures)
+            .filter(|failure| failure.key == row.key && !failure.reclaimed && !failure.external)
+            .filter(|failure| is_current(failure, self.wanted))
+            .max_by_key(|failure| failure.generation);
+        match remembered {
+            Some(failure) => evidence(&failure.reason),
+            None if copy.failures > 0 => last_exit(),
+            None => None,
+        }
+    }
+
+    fn of_update(&self) -> Option<Evidence> {
+        let update = self.record.update.as_ref()?;
+        let stage = match update.state {
+            UpdateState::Back => FailureStage::RolledBack,
+            UpdateState::Halted => FailureStage::Updating,
+            _ => return None,
+        };
+        match update.reason.as_ref()? {
+            UpdateCause::TaskFailed { index, why, .. }
+            | UpdateCause::NoProgress { task: Some(StuckTask { index, reason: Some(why), .. }), .. } => {
+                Evidence::new(why, *index, update.to, stage)
+            }
+            _ => None,
+        }
+    }
+
+    fn diagnosis(&self, evidence: &Evidence, row: &TaskRow, why: &Why) -> Option<Diagnosis> {
+        let failed = self.record.versions.iter().find(|it| it.version == evidence.version)?;
+        let job = failed.job()?;
+        let mut cause = evidence.cause.clone();
+        let mut fixes = Vec::new();
+        let mut correction = corrections::correct(&evidence.symptom, &job.task);
+        if evidence.symptom == Symptom::OutOfMemory {
+            let copy = row.report.as_ref().filter(|_| evidence.stage == FailureStage::Current);
+            let reported = copy.and_then(|copy| copy.limit().0.get(MEMORY).copied());
+            let limit = reported.or_else(|| memory_limit(&job, evidence.index));
+            cause.extend(limit.map(|bytes| format!(" of {}", format_amount(MEMORY, bytes))));
+            match evidence.stage {
+                // The limit that has worked is a better guess than twice a limit that has not.
+                _ if self.had_more_memory(evidence, &job) => {}
+                FailureStage::RolledBack => {
+                    correction = limit.map(|bytes| corrections::double_memory(&job.task, bytes))
+                }
+                FailureStage::Current if !why.fixes.is_empty() => fixes.clone_from(&why.fixes),
+                FailureStage::Current | FailureStage::Updating => fixes.extend(self.more_memory(row, limit)),
+            }
+        }
+        if let Some(correction) = correction.filter(|_| !job.overrides.contains_key(&evidence.index)) {
+            fixes.push(self.apply(evidence, correction, failed.document.value()));
+        }
+        fixes.extend(self.rollback(evidence));
+        if fixes.is_empty() || evidence.symptom == Symptom::OnlyLocalhost {
+            fixes.push(self.advice(evidence, &job));
+        }
+        fixes.sort_by_key(|fix| fix.cost);
+        Some(Diagnosis {
+            kind: evidence.kind().into(),
+            cause,
+            indexes: vec![evidence.index],
+            condition: why.condition.clone(),
+            version: evidence.version.number,
+            stage: evidence.stage.into(),
+            persistent: self.is_persistent(evidence, row, &job),
+            fixes,
+        })
+    }
+
+    /// Whether the task has had its time to start, and the cell will not soon declare the job failed by itself.
+    fn is_persistent(&self, evidence: &Evidence, row: &TaskRow, job: &Job) -> bool {
+        let task = job.template(evidence.index);
+        let is_updating = self.record.open_update().is_some();
+        let Some(copy) = &row.report else { return false };
+        if evidence.stage == FailureStage::RolledBack
+            || is_updating && job.update.deadline_ms <= SHORT_DEADLINE_MS
+        {
+            return false;
+        }
+        let successor = copy.successor.as_ref().filter(|_| evidence.stage == FailureStage::Updating);
+        let reason = successor.map_or(copy.reason.as_deref(), |next| next.reason.as_deref());
+        let was_killed =
+            copy.failures > 0 && copy.exit.as_ref().is_some_and(|it| it.cause == Cause::Unhealthy);
+        match evidence.symptom {
+            // The tasks in an alloc share a network, so the open port may belong to another task.
+            Symptom::OtherPort { .. } | Symptom::OnlyLocalhost if !task.is_checked() => job.alloc.is_none(),
+            Symptom::OtherPort { .. } | Symptom::OnlyLocalhost | Symptom::FailedCheck { .. } => {
+                reason.is_some_and(is_past_start_period) || was_killed && !is_updating
+            }
+            _ => false,
+        }
+    }
+
+    /// The newest version before the failing one that has worked.
+    fn working_version(&self, evidence: &Evidence) -> Option<&VersionRecord> {
+        let mut newest_first = self.record.versions.iter().rev().filter(|_| !self.record.is_batch());
+        newest_first.find(|it| it.version < evidence.version && it.passed && it.went_back.is_none())
+    }
+
+    fn had_more_memory(&self, evidence: &Evidence, failed: &Job) -> bool {
+        let limit = |job: &Job| memory_limit(job, evidence.index).unwrap_or(u64::MAX);
+        let working = self.working_version(evidence).and_then(VersionRecord::job);
+        working.is_some_and(|working| limit(&working) > limit(failed))
+    }
+
+    fn more_memory(&self, row: &TaskRow, limit_bytes: Option<u64>) -> Option<Fix> {
+        let info = row.node.and_then(|node| self.cell.view.nodes.get(&node)?.info.as_ref());
+        let node_bytes = info.map(|info| info.capacity.get(MEMORY));
+        LimitKill { job: &row.job, index: row.key.index, limit_bytes, node_bytes }
+            .fix(&self.cell.ledger, self.asker)
+    }
+
+    /// After a rollback, `covey set` changes the older version, so the command repeats the changes of `failed`.
+    fn apply(&self, evidence: &Evidence, correction: Correction, failed: Value) -> Fix {
+        let current = self.record.document.value();
+        let base = if evidence.stage == FailureStage::RolledBack { failed } else { current.clone() };
+        let is_check = matches!(evidence.symptom, Symptom::FailedCheck { .. });
+        // A scheduled run cannot be changed.
+        let Some(arguments) = correction.arguments(&current, base).filter(|_| self.record.run.is_none())
+        else {
+            let text = format!("in the job's file, {}", correction.text);
+            return Fix { command: String::new(), text, cost: ADVICE_COST };
+        };
+        let again = if self.record.is_ended() { " --again" } else { "" };
+        Fix {
+            command: format!("covey set {} {arguments}{again}", self.name),
+            text: correction.text,
+            cost: if is_check { WEAKER_CHECK_COST } else { CORRECTION_COST },
+        }
+    }
+
+    fn rollback(&self, evidence: &Evidence) -> Option<Fix> {
+        let working =
+            self.working_version(evidence).filter(|_| evidence.stage != FailureStage::RolledBack)?;
+        let number = working.version.number;
+        // With its number, the command stays correct if the update is rolled back automatically in the meantime.
+        Some(Fix {
+            command: format!("covey rollback {} {number}", self.name),
+            text: format!("return to version {number}, which worked"),
+            cost: ROLLBACK_COST,
+        })
+    }
+
+    /// The next step if covey does not know a change that helps.
+    fn advice(&self, evidence: &Evidence, job: &Job) -> Fix {
+        let name = &self.name;
+        let (command, text) = match evidence.symptom {
+            Symptom::OnlyLocalhost => (String::new(), "make the program listen on 0.0.0.0"),
+            _ if evidence.stage == FailureStage::RolledBack => {
+                (format!("covey history {name}"), "see what the failed version changed, and correct its file")
+            }
+            Symptom::FailedPull => (
+                format!("covey image pull {}", corrections::quoted(&job.template(evidence.index).image)),
+                "pull the image again; if it came from a file, use `covey image load`",
+            ),
+            Symptom::MissingProgram { .. } | Symptom::OtherPort { .. } => {
+                (format!("covey show {name}"), "compare the job's command and ports with its image")
+            }
+            Symptom::Crash | Symptom::OutOfMemory | Symptom::FailedCheck { .. } => {
+                (format!("covey logs {name}/{}", evidence.index), "read the whole log")
+            }
+        };
+        Fix { command, text: text.to_owned(), cost: ADVICE_COST }
+    }
+}
+
+/// The memory limit in the job file, if there is one.
+fn memory_limit(job: &Job, index: u32) -> Option<u64> {
+    let task = job.template(index);
+    Sizing::new(task.automatic).limit(&task.request).0.get(MEMORY).copied()
+}

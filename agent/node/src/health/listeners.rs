@@ -1,0 +1,94 @@
+//! Finds out where a program listens if the port that its job names stays closed.
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, File},
+    io::{BufRead as _, BufReader},
+    time::Duration,
+};
+
+use model::task::symptom::{only_localhost_reason, other_port_reason};
+use tokio::time::{Instant, sleep};
+
+/// A task that becomes ready within this time needs no explanation.
+pub(crate) const EXPLANATION_DELAY: Duration = Duration::from_secs(1);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(30);
+/// The maximum number of sockets that are read from each table.
+const MAX_SOCKETS: usize = 256;
+const MAX_NAMED_PORTS: usize = 4;
+/// The state of a listening socket in `/proc/PID/net/tcp`.
+const LISTENING: &str = "0A";
+const IPV6_LOOPBACK: &str = "00000000000000000000000001000000";
+
+struct Listener {
+    port: u16,
+    is_loopback: bool,
+}
+
+/// Calls `tell` whenever the result of [`elsewhere`] changes. It never returns.
+pub(crate) async fn watch(expected: &[u16], pid: impl Fn() -> Option<i32>, tell: impl Fn(Option<String>)) {
+    let begun = Instant::now();
+    let mut told = None;
+    loop {
+        sleep((begun.elapsed() / 10).clamp(EXPLANATION_DELAY, MAX_POLL_INTERVAL)).await;
+        let reason = pid().and_then(|pid| elsewhere(pid, expected));
+        if reason != told {
+            tell(reason.clone());
+            told = reason;
+        }
+    }
+}
+
+/// Says where the container of `pid` listens, unless it listens on an expected port or not at all.
+pub(crate) fn elsewhere(pid: i32, expected: &[u16]) -> Option<String> {
+    // In the node's network, the sockets may belong to any program.
+    if fs::read_link(format!("/proc/{pid}/ns/net")).ok()? == fs::read_link("/proc/self/ns/net").ok()? {
+        return None;
+    }
+    let mut listeners = Vec::new();
+    for table in ["tcp", "tcp6"] {
+        let Ok(file) = File::open(format!("/proc/{pid}/net/{table}")) else { continue };
+        // The first line has the names of the columns, and listening sockets come first.
+        let lines = BufReader::new(file).lines().skip(1).map_while(Result::ok);
+        listeners.extend(lines.map_while(|line| parse(&line)).take(MAX_SOCKETS));
+    }
+    describe(&listeners, expected)
+}
+
+fn parse(line: &str) -> Option<Listener> {
+    let mut words = line.split_whitespace().skip(1);
+    let (address, port) = words.next()?.split_once(':')?;
+    let port = u16::from_str_radix(port, 16).ok()?;
+    // The bytes of an IPv4 address are reversed, so 127 comes last.
+    let is_loopback = address.ends_with("00007F") || address == IPV6_LOOPBACK;
+    (words.nth(1)? == LISTENING).then_some(Listener { port, is_loopback })
+}
+
+fn describe(listeners: &[Listener], expected: &[u16]) -> Option<String> {
+    let reachable: BTreeSet<u16> = listeners.iter().filter(|it| !it.is_loopback).map(|it| it.port).collect();
+    if expected.iter().any(|port| reachable.contains(port)) {
+        return None;
+    }
+    if let Some(local) = listeners.iter().find(|it| expected.contains(&it.port)) {
+        return Some(only_localhost_reason(local.port));
+    }
+    if reachable.is_empty() {
+        return listeners.first().map(|local| only_localhost_reason(local.port));
+    }
+    let found: Vec<u16> = reachable.into_iter().take(MAX_NAMED_PORTS).collect();
+    Some(other_port_reason(&found, *expected.first()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_program_that_listens_elsewhere_is_described() {
+        let described = |line: &str| describe(parse(line).as_slice(), &[80]);
+        assert_eq!(described("0: 00000000:0BB8 00000000:0000 0A"), Some(other_port_reason(&[3000], 80)));
+        assert_eq!(described("0: 0100007F:0050 00000000:0000 0A"), Some(only_localhost_reason(80)));
+        assert_eq!(described("0: 00000000:0050 00000000:0000 0A"), None);
+        assert_eq!(described("0: 0200000A:9C40 0300000A:1538 01"), None);
+    }
+}

@@ -1,0 +1,73 @@
+//! The cell's diagnosis of a failing job, with the end of the log. `covey why` and `--wait` both print it.
+
+use std::time::Duration;
+
+use api::{
+    JobName, calls,
+    documents::{
+        job::JobDetails,
+        why::{Diagnosis, FailureKind},
+    },
+};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::excerpt::{self, Runs};
+use crate::{output, session::Session};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// A diagnosis is expensive for the cell, so the interval grows while a job shows no persistent failure.
+const MIN_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a persistent failure must last. A slow program may open another port before its main one.
+const CONFIRMATION_TIME: Duration = Duration::from_secs(15);
+
+/// Returns the diagnoses of one version of a job, or none if the cell does not respond.
+pub(super) async fn of_version(job: &JobName, version: u64, session: &Session) -> Vec<Diagnosis> {
+    let request = session.read(calls::ExplainJob { job: job.clone() });
+    let Ok(Ok(why)) = timeout(REQUEST_TIMEOUT, request).await else { return Vec::new() };
+    why.diagnoses.into_iter().filter(|diagnosis| diagnosis.version == version).collect()
+}
+
+/// Completes once the same task has had a persistent failure for `CONFIRMATION_TIME`.
+pub(super) async fn until_certain(job: &JobName, version: u64, session: &Session) {
+    let failing = async || -> Vec<u32> {
+        let diagnoses = of_version(job, version, session).await;
+        diagnoses.into_iter().filter(|it| it.persistent).flat_map(|it| it.indexes).collect()
+    };
+    let begun = Instant::now();
+    loop {
+        sleep(MIN_POLL_INTERVAL.max(begun.elapsed() / 8)).await;
+        let suspects = failing().await;
+        if suspects.is_empty() {
+            continue;
+        }
+        sleep(CONFIRMATION_TIME).await;
+        if failing().await.iter().any(|index| suspects.contains(index)) {
+            return;
+        }
+    }
+}
+
+/// Returns the text of the diagnoses, each with the last lines that its first task has logged.
+pub(crate) async fn describe(
+    job: &JobName,
+    details: &JobDetails,
+    diagnoses: &[Diagnosis],
+    session: &Session,
+) -> String {
+    let mut text = String::new();
+    for diagnosis in diagnoses {
+        let Some(&index) = diagnosis.indexes.first() else { continue };
+        let mut log = None;
+        if !diagnosis.kind.is(FailureKind::MissingProgram) && !diagnosis.kind.is(FailureKind::FailedPull) {
+            let task = details.tasks.iter().find(|task| task.index == index);
+            log = excerpt::last_lines(job, index, &Runs::of(details, task, diagnosis.version), session).await;
+            if log.is_none() && !details.job.has_ended() {
+                // If the task has just moved, the log belongs to its previous copy.
+                log = excerpt::last_lines(job, index, &Runs::of(details, None, diagnosis.version), session)
+                    .await;
+            }
+        }
+        text.push_str(&output::diagnosis(diagnosis, &format!("{job}/{index}"), log.as_deref()));
+    }
+    text
+}
