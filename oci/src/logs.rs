@@ -10,6 +10,7 @@ use std::{
 };
 
 use oci_image::os::if_found;
+use waiter::write_times::{FILE as TIMES_FILE, RECORD_BYTES};
 
 use crate::bundle::Stream;
 
@@ -79,6 +80,19 @@ pub fn read_both(dir: &Path, from: [Position; 2], most: [usize; 2]) -> Result<[C
 pub fn end_offsets(dir: &Path) -> Result<[u64; 2], Error> {
     let both = list(dir, [Stream::Stdout, Stream::Stderr])?;
     Ok(both.map(|segments| segments.last().map_or(0, |&(offset, length)| offset + length)))
+}
+
+/// The times of the newest writes in milliseconds since 1970, each with the end offsets of stdout and stderr
+/// after that write. They are in no particular order, and empty if they cannot be read.
+pub fn write_times(dir: &Path) -> Vec<(u64, [u64; 2])> {
+    let parse = |record: &[u8]| -> Option<(u64, [u64; 2])> {
+        let mut words =
+            record.chunks_exact(8).filter_map(|word| word.try_into().ok()).map(u64::from_ne_bytes);
+        // A failed write leaves a record of zeros.
+        let time_ms = words.next().filter(|time_ms| *time_ms > 0)?;
+        Some((time_ms, [words.next()?, words.next()?]))
+    };
+    fs::read(dir.join(TIMES_FILE)).unwrap_or_default().chunks_exact(RECORD_BYTES).filter_map(parse).collect()
 }
 
 /// A segment's offset and present length.

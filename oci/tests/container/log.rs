@@ -13,7 +13,8 @@ const LINE: &str = "0123456789abcde\n";
 fn used(dir: &std::path::Path) -> u64 {
     // The directory does not exist until the first byte is written.
     let segments = std::fs::read_dir(dir).into_iter().flatten();
-    segments.flatten().filter_map(|e| e.metadata().ok()).map(|m| m.len()).sum()
+    let segments = segments.flatten().filter(|entry| entry.file_name() != waiter::write_times::FILE);
+    segments.filter_map(|e| e.metadata().ok()).map(|m| m.len()).sum()
 }
 
 #[testing::needs(root, tools)]
@@ -30,6 +31,9 @@ fn every_byte_is_kept_below_the_cap_and_both_streams_apart() {
         let log = logs::read(&running.bundle.log(), stream, Position::Offset(0), usize::MAX).unwrap();
         assert!(log.bytes == expected.as_bytes(), "{stream:?}");
     }
+    let dir = running.bundle.log();
+    let timed = logs::write_times(&dir).into_iter().map(|(_, ends)| ends).max();
+    assert_eq!(timed, logs::end_offsets(&dir).ok(), "the last write has a time");
 }
 
 #[testing::needs(root, tools)]

@@ -28,6 +28,7 @@ pub mod pump;
 pub mod record;
 mod system;
 mod wait;
+pub mod write_times;
 
 use core::ffi::{CStr, c_char};
 

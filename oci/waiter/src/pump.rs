@@ -88,6 +88,15 @@ impl Pump {
         self.lost
     }
 
+    pub(crate) fn cap(&self) -> u64 {
+        self.cap
+    }
+
+    /// The offset after the last byte that was stored.
+    pub(crate) fn stored_end(&self) -> u64 {
+        self.newest().map_or(0, |segment| segment.0 + segment.1)
+    }
+
     /// Move up to `MAX_STEP_BYTES`. Returns false when the pipe is empty or closed.
     pub fn step(&mut self) -> bool {
         let mut left = MAX_STEP_BYTES;

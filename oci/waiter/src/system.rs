@@ -89,6 +89,14 @@ pub(crate) fn write(fd: i32, bytes: &[u8]) -> Result<usize> {
     call(libc::SYS_write, [fd as usize, bytes.as_ptr() as usize, bytes.len(), 0, 0, 0])
 }
 
+/// Writes numbers in the machine's byte order at `offset` in a file.
+pub(crate) fn write_words_at(file: &Fd, words: &[u64], offset: u64) -> Result<usize> {
+    call(
+        libc::SYS_pwrite64,
+        [file.0 as usize, words.as_ptr() as usize, size_of_val(words), offset as usize, 0, 0],
+    )
+}
+
 /// Move bytes from a pipe to a file at its present position.
 pub(crate) fn splice(pipe: i32, file: &Fd, length: usize) -> Result<usize> {
     let flags = (libc::SPLICE_F_NONBLOCK | libc::SPLICE_F_MOVE) as usize;

@@ -6,6 +6,7 @@ use crate::lease::Lease;
 use crate::pump::Pump;
 use crate::record::Record;
 use crate::system;
+use crate::write_times::WriteTimes;
 use crate::{StartMessage, Waiter};
 
 /// The polling interval on kernels without signalfd.
@@ -48,6 +49,7 @@ pub(crate) fn run(waiter: &Waiter<'_>) -> u8 {
     let [stdout, stderr] = waiter.output;
     let mut stdout = Pump::new(b"stdout", stdout, bundle.0);
     let mut stderr = Pump::new(b"stderr", stderr, bundle.0);
+    let mut times = WriteTimes::new();
     let mut children = Children {
         builder: waiter.builder,
         builder_status: None,
@@ -74,6 +76,7 @@ pub(crate) fn run(waiter: &Waiter<'_>) -> u8 {
         if children.init.is_some() {
             stdout.step();
             stderr.step();
+            times.record(&bundle, stdout.cap(), stdout.stored_end(), stderr.stored_end());
         }
         match children.builder_status {
             Some(0) => match children.init_status {
@@ -107,6 +110,7 @@ pub(crate) fn run(waiter: &Waiter<'_>) -> u8 {
     // All writers are dead, so the pipes hold the rest of the output.
     while stdout.step() {}
     while stderr.step() {}
+    times.record(&bundle, stdout.cap(), stdout.stored_end(), stderr.stored_end());
     let lost = stdout.lost() + stderr.lost();
     let record = Record { status, finished_at_ms: system::now_ms(), log_bytes_lost: lost };
     for _ in 0..100 {

@@ -3,6 +3,8 @@
 //! Program output has no timestamps, and the agent does not parse it. Instead, it records the log's end
 //! positions every few seconds in a file next to the segments. A program that has used no CPU cannot have
 //! written anything, and is skipped.
+//!
+//! The container's waiter records the exact times of the newest writes. Readers combine both sources.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -23,8 +25,12 @@ use oci::{
 const FILE: &str = "times";
 /// The minimum time between two entries.
 const MIN_INTERVAL_MS: u64 = 1_500;
-/// The maximum size of the index file. Beyond that, every other entry is deleted.
-const MAX_FILE_BYTES: u64 = 64 << 10;
+/// The maximum size of the index file. Beyond that, old entries are thinned out.
+const MAX_FILE_BYTES: u64 = 128 << 10;
+/// Thinning makes the time of a line late by at most its age divided by this number.
+const AGE_PER_ERROR: u64 = 64;
+/// The most entries that thinning keeps. Only a clock that jumps leaves that many.
+const MAX_THINNED_ENTRIES: usize = 2_000;
 /// The number of log bytes read at a time.
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -83,18 +89,42 @@ fn append_entry(path: &Path, now_ms: u64, [out, err]: StreamEnds) -> io::Result<
     if file.metadata()?.len() <= MAX_FILE_BYTES {
         return Ok(());
     }
-    let text = fs::read_to_string(path)?;
-    let half: String = text.lines().step_by(2).flat_map(|line| [line, "\n"]).collect();
+    let mut text = String::new();
+    for (at_ms, [out, err]) in thinned(&parse_entries(&fs::read_to_string(path)?), now_ms) {
+        text.push_str(&format!("{at_ms} {out} {err}\n"));
+    }
     let aside = path.with_extension("new");
-    fs::write(&aside, half)?;
+    fs::write(&aside, text)?;
     fs::rename(aside, path)
+}
+
+/// Keeps the first entry, and the last entry of each period. Periods grow with their age. Their lengths are
+/// powers of two, so that repeated thinning does not add up errors.
+fn thinned(entries: &Entries, now_ms: u64) -> Entries {
+    let mut kept = Entries::new();
+    for (position, &(at_ms, ends)) in entries.iter().enumerate() {
+        let shift = (now_ms.abs_diff(at_ms) / AGE_PER_ERROR).max(1).ilog2();
+        let ends_period = entries.get(position + 1).is_none_or(|next| next.0 >> shift != at_ms >> shift);
+        if position == 0 || ends_period {
+            kept.push((at_ms, ends));
+        }
+    }
+    kept.split_off(kept.len().saturating_sub(MAX_THINNED_ENTRIES))
 }
 
 /// Index entries, oldest first. Each has a time and the streams' end offsets at that time.
 pub type Entries = Vec<(u64, StreamEnds)>;
 
 pub fn entries(dir: &Path) -> Entries {
-    let text = fs::read_to_string(dir.join(FILE)).unwrap_or_default();
+    let mut entries = parse_entries(&fs::read_to_string(dir.join(FILE)).unwrap_or_default());
+    entries.extend(logs::write_times(dir));
+    entries.sort_by_key(|&(at_ms, ends)| (ends, at_ms));
+    // The earliest time of a position is the most exact one. Searches rely on both offsets growing.
+    entries.dedup_by(|next, kept| next.1 == kept.1 || next.1[1] < kept.1[1]);
+    entries
+}
+
+fn parse_entries(text: &str) -> Entries {
     let entry = |line: &str| {
         let mut numbers = line.split(' ').map(|number| number.parse::<u64>().ok());
         Some((numbers.next()??, [numbers.next()??, numbers.next()??]))
@@ -288,6 +318,31 @@ mod tests {
         let piece = |offset: usize| first_piece(&entries, 0, offset as u64, &b"one\ntwo\nsix\nten"[offset..]);
         assert_eq!([piece(0), piece(4), piece(8)], [(4, Some(2_000)), (4, Some(3_000)), (7, None)]);
         assert_eq!(first_piece(&entries, 1, 0, b"a\nb"), (3, Some(3_000)));
+    }
+
+    #[test]
+    fn exact_times_replace_the_sampled_ones() {
+        let temp = tempfile::tempdir().unwrap();
+        fs::write(temp.path().join(FILE), "2000 4 0\n4000 12 0\n").unwrap();
+        // The ring has wrapped around, and has a record of a failed write.
+        let ring = [3_500, 12, 0, 0, 0, 0, 2_100, 8, 0].map(u64::to_ne_bytes).concat();
+        fs::write(temp.path().join("write-times"), ring).unwrap();
+        assert_eq!(entries(temp.path()), [(2_000, [4, 0]), (2_100, [8, 0]), (3_500, [12, 0])]);
+    }
+
+    #[test]
+    fn repeated_thinning_keeps_the_error_a_fraction_of_the_age() {
+        let mut kept = Entries::new();
+        for n in 0..=40_000 {
+            kept.push((n * 2_000, [n, 0]));
+            if n % 2_000 == 0 {
+                kept = thinned(&kept, n * 2_000);
+            }
+        }
+        for pair in kept.windows(2) {
+            let written_ms = pair[0].0 + 2_000;
+            assert!(pair[1].0 - written_ms <= (80_000_000 - written_ms) / AGE_PER_ERROR, "{pair:?}");
+        }
     }
 
     #[test]

@@ -187,7 +187,11 @@ impl Reader {
             Some(since_ms) => time_index::positions_since(dir, since_ms, start),
             None => start,
         };
-        let reader = Reader::at(*run, dir.clone(), from);
+        let mut reader = Reader::at(*run, dir.clone(), from);
+        if let Some(end) = end {
+            // The task may have written more since the end was determined.
+            reader.marks.retain(|mark| mark[0] <= end[0] && mark[1] <= end[1]);
+        }
         // Without an end, the output of a task that writes faster than it is read would never end.
         Some(Reader { until: end.filter(|_| !wanted.follow), ..reader })
     }
@@ -243,6 +247,9 @@ impl Reader {
 
     /// Sends the available output, at most one chunk of each stream. Returns false if there is none.
     async fn send_some(&mut self, out: &mut Out) -> Result<bool, Stopped> {
+        while self.marks.front().is_some_and(|mark| mark[0] <= self.from[0] && mark[1] <= self.from[1]) {
+            self.marks.pop_front();
+        }
         let dir = self.dir.clone();
         let from = self.from.map(segments::Position::Offset);
         let lengths = self.next_lengths();
