@@ -151,8 +151,8 @@ pub static TASK: Keys = Keys {
         key("resources", Form::Map(&Form::Whole), "Countable resources that nodes declare: `{ gpu = 1 }`."),
         key(
             "ports",
-            TEXTS,
-            "Names the ports for health checks, `publish`, `domain` and SRV records; other ports are reachable too. `$PORT_name` holds the number to listen on. `\"pg=5432\"` sets the number. With `\"http=80:3000\"`, clients of the job's name use 80 and the program listens on 3000.",
+            Form::List(&Form::Amount),
+            "Names the ports for health checks, `publish`, `domain` and SRV records; other ports are reachable too. `$PORT_name` holds the number to listen on. `\"pg=5432\"` sets the number. `80` is short for `\"p80=80\"`, and checks can then use `port = 80`. With `\"http=80:3000\"`, clients of the job's name use 80 and the program listens on 3000.",
         ),
         key(
             "network",
@@ -344,7 +344,7 @@ pub(super) static UPDATE: Keys = Keys {
 pub(super) static GATE: Keys = Keys {
     known: &[
         required("http", Form::Text, "The path that serves metrics in the Prometheus text format."),
-        required("port", Form::Text, "Name of one of the task's ports."),
+        required("port", Form::Amount, "Name of one of the task's ports."),
         required(
             "metric",
             Form::Text,
@@ -360,9 +360,9 @@ pub(super) static GATE: Keys = Keys {
 pub(super) static HEALTH: Keys = Keys {
     known: &[
         key("http", Form::Text, "A path that must respond with a status from 200 to 399. Needs `port`."),
-        key("port", Form::Text, "Name of one of the task's ports."),
+        key("port", Form::Amount, "Name of one of the task's ports."),
         key("host", Form::Text, "With `http`: the header `Host`. Default: the task's address and port."),
-        key("tcp", Form::Text, "Name of a port that must accept connections."),
+        key("tcp", Form::Amount, "Name of a port that must accept connections."),
         key("command", TEXTS, "A program in the container that must exit with 0."),
         key("interval", Form::Time, "Time between two checks. Default `2s`."),
         key("timeout", Form::Time, "Timeout for each check. Default `1s`."),
@@ -505,7 +505,7 @@ pub(super) static SIGNAL: Keys = task_subtable(&[
         "Share of time in which the task waits for this resource, in percent.",
     ),
     key("http", Form::Text, "The path at which the task serves metrics. An alternative to `pressure`."),
-    key("port", Form::Text, "Name of one of the task's ports."),
+    key("port", Form::Amount, "Name of one of the task's ports."),
     key("metric", Form::Text, "The name of the metric."),
     required("above", Form::Whole, "The threshold."),
     key("for", Form::Time, "How long the threshold must be exceeded. Default `3s`."),

@@ -31,17 +31,27 @@ pub fn parse_cpu(text: &str) -> Result<u64, BadId> {
     milli.ok_or_else(|| BadId::new(text, "a number of cores such as 2, 0.5 or 250m (thousandths)"))
 }
 
-/// Parses `64MiB`, `1.5GB` or a plain number into bytes. Fractions of a byte are dropped.
+/// Parses `64MiB`, `512M`, `1.5GB` or a plain number into bytes. Fractions of a byte are dropped.
 pub fn parse_bytes(text: &str) -> Result<u64, BadId> {
     let bad = || BadId::new(text, "an amount such as 64MiB or 1.5GB");
     let (number, unit) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len()));
     let number = number.strip_suffix(' ').filter(|_| !unit.is_empty()).unwrap_or(number);
-    let size = BYTES.iter().find(|(name, _)| *name == unit).map(|(_, size)| *size).ok_or_else(bad)?;
+    let size = unit_size(unit).ok_or_else(bad)?;
     let thousandths = decimal(number).ok_or_else(bad)?;
     if unit.is_empty() && thousandths % 1000 != 0 {
         return Err(bad());
     }
     u64::try_from(u128::from(thousandths) * u128::from(size) / 1000).map_err(|_| bad())
+}
+
+/// Returns the bytes of a unit, in upper or lower case. Docker's `M` and Kubernetes' `Mi` both stand for `MiB`.
+fn unit_size(unit: &str) -> Option<u64> {
+    if unit.is_empty() {
+        return Some(1);
+    }
+    // The binary units come first in the table, so abbreviations match them.
+    let matches = |name: &str| name.get(..unit.len()).is_some_and(|start| start.eq_ignore_ascii_case(unit));
+    BYTES.iter().find(|(name, _)| matches(name)).map(|(_, size)| *size)
 }
 
 /// Parses `10s`, `500ms` or `1m30s` into milliseconds.
@@ -115,9 +125,17 @@ mod tests {
         for (text, milli) in [("250m", 250), ("2", 2000), ("0.5", 500), ("1.2500", 1250), ("0", 0)] {
             assert_eq!(parse_cpu(text).unwrap(), milli, "{text}");
         }
-        for (text, bytes) in
-            [("64MiB", 64 << 20), ("1.5GB", 1_500_000_000), ("2 TiB", 2 << 40), ("7", 7), ("1kB", 1000)]
-        {
+        for (text, bytes) in [
+            ("64MiB", 64 << 20),
+            ("1.5GB", 1_500_000_000),
+            ("2 TiB", 2 << 40),
+            ("7", 7),
+            ("512M", 512 << 20),
+            ("1g", 1 << 30),
+            ("2Gi", 2 << 30),
+            ("64mb", 64_000_000),
+            ("1kB", 1000),
+        ] {
             assert_eq!(parse_bytes(text).unwrap(), bytes, "{text}");
         }
         for (text, ms) in
@@ -132,7 +150,7 @@ mod tests {
         for text in ["", "m", "-1", "+1", "0.5m", "0.0001", "1e3", ".5", "1.", "2 ", "99999999999999999999"] {
             parse_cpu(text).unwrap_err();
         }
-        for text in ["", "MiB", "64mb", "64 M iB", "1.5", "-1MiB", "99999999TiB", "64KB", "7 "] {
+        for text in ["", "MiB", "64mx", "64 M iB", "1.5", "-1MiB", "99999999TiB", "64iB", "7 "] {
             parse_bytes(text).unwrap_err();
         }
         for text in ["", "10", "s", "30s1m", "1s1s", "1d", "10 s", "é", "9999999999999999h"] {

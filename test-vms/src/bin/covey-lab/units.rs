@@ -23,7 +23,9 @@ pub(crate) fn count(text: &str) -> Result<u32, &'static str> {
 
 /// Parses a size such as `64MiB`, `4GiB` or `1GB`.
 pub(crate) fn bytes(text: &str) -> Result<u64, String> {
-    const UNITS: [(&str, u64); 6] = [
+    const UNITS: [(&str, u64); 8] = [
+        ("M", 1 << 20),
+        ("G", 1 << 30),
         ("KiB", 1 << 10),
         ("MiB", 1 << 20),
         ("GiB", 1 << 30),
@@ -35,7 +37,7 @@ pub(crate) fn bytes(text: &str) -> Result<u64, String> {
     const LEAST: u64 = 16 << 20;
     let split = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(split);
-    let unit = UNITS.iter().find(|(name, _)| *name == unit).map(|(_, size)| *size);
+    let unit = UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit)).map(|(_, size)| *size);
     let number = number.parse::<f64>().ok().filter(|number| number.is_finite());
     let bytes = number.zip(unit).map(|(number, unit)| (number * unit as f64) as u64);
     bytes

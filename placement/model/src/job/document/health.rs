@@ -40,7 +40,7 @@ fn probe(f: &Field<'_>, table: &Table<'_>) -> Result<Probe, DocumentError> {
     let host = table.get("host").as_ref().map(host).transpose()?;
     match (table.get("http"), table.get("tcp"), table.get("command")) {
         (Some(http), None, None) => Ok(Probe::Http { http: path(&http)?, port: port(table)?, host }),
-        (None, Some(tcp), None) => Ok(Probe::Tcp { tcp: tcp.text("a string")?.to_string() }),
+        (None, Some(tcp), None) => Ok(Probe::Tcp { tcp: super::task::port_name(&tcp)? }),
         (None, None, Some(words)) => Ok(Probe::Command { command: command(&words)? }),
         (None, None, None) => {
             table.required(
@@ -65,7 +65,7 @@ fn host(f: &Field<'_>) -> Result<String, DocumentError> {
 
 /// Parses the name of the port for an HTTP request.
 pub(super) fn port(table: &Table<'_>) -> Result<String, DocumentError> {
-    Ok(table.required("port", "name one of the task's ports")?.text("a string")?.to_string())
+    super::task::port_name(&table.required("port", "name one of the task's ports")?)
 }
 
 /// Parses the path for an HTTP request.

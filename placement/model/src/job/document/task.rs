@@ -178,10 +178,31 @@ fn value(text: &str, f: &Field<'_>) -> Result<String, DocumentError> {
     Ok(text.to_string())
 }
 
-/// Reads `NAME`, `NAME=NUMBER` and `NAME=NUMBER:INSIDE`.
+/// Returns the number of a port that is written as `80` or `"80"`, and `None` for anything else.
+fn bare_port(f: &Field<'_>) -> Result<Option<u64>, DocumentError> {
+    if f.value.is_number() {
+        return f.integer(1..=65_535).map(Some);
+    }
+    Ok(f.value.as_str().and_then(|text| text.parse::<u16>().ok()).filter(|port| *port > 0).map(u64::from))
+}
+
+/// Reads a reference to a port. The port `80` has the name `p80`, as it has in a Compose stack.
+pub(super) fn port_name(f: &Field<'_>) -> Result<String, DocumentError> {
+    match bare_port(f)? {
+        Some(number) => Ok(format!("p{number}")),
+        None => Ok(f.text("a string")?.to_string()),
+    }
+}
+
+/// Reads `NUMBER`, `NAME`, `NAME=NUMBER` and `NAME=NUMBER:INSIDE`.
 fn ports(f: &Field<'_>, task: &mut Template) -> Result<(), DocumentError> {
     (task.ports, task.service_ports, task.container.container_ports) = Default::default();
-    for (text, item) in f.texts("a list of names such as [\"http\"]", MAX_PORTS)? {
+    for item in f.list("a list of names such as [\"http\"]", MAX_PORTS)? {
+        let numbered = bare_port(&item)?.map(|number| format!("p{number}={number}"));
+        let text = match &numbered {
+            Some(text) => text.as_str(),
+            None => item.text("a name or a number")?,
+        };
         let (name, numbers) = text.split_once('=').map_or((text, None), |(name, n)| (name, Some(n)));
         if !name::is_port(name) {
             let hint = "it becomes the variable PORT_name: a letter, then letters, digits and _";

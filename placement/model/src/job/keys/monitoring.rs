@@ -4,7 +4,7 @@ use super::{Form, Keys, TEXTS, key, required, task_subtable};
 
 pub(crate) static METRICS: Keys = task_subtable(&[
     required("http", Form::Text, "The path that serves metrics in the Prometheus text format."),
-    required("port", Form::Text, "Name of one of the task's ports."),
+    required("port", Form::Amount, "Name of one of the task's ports."),
     key("interval", Form::Time, "The scrape interval. Default `10s`."),
     key(
         "keep",
