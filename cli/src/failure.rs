@@ -16,6 +16,7 @@ use crate::{
     endpoint::{Endpoint, SendError},
     jobfile::JobFileError,
     printable::printable,
+    prose::relative_times,
     token::{TOKEN_VARIABLE, TokenError},
 };
 
@@ -225,7 +226,7 @@ impl Failure {
             Failure::Interrupted { .. } | Failure::ProblemsFound { .. } | Failure::JobsNotChanged { .. } => {
                 format!("covey: {self}")
             }
-            _ => format!("covey: cannot {action}: {}", printable(&self.to_string())),
+            _ => format!("covey: cannot {action}: {}", relative_times(&printable(&self.to_string()))),
         };
         if let Some(hint) = self.refusal().hint {
             text.push_str(&format!("\n  hint: {}", printable(&hint)));

@@ -6,12 +6,13 @@
 //!
 //! This crate must not duplicate decisions that belong to a node, such as where a task runs.
 
-/// Prints a message to stderr. A closed pipe is not an error.
+/// Prints a message to stderr, wrapped at words on a terminal. A closed pipe is not an error.
 macro_rules! say {
     ($($part:tt)*) => {{
         use std::io::Write as _;
+        let text = $crate::prose::fitted_to(&std::io::stderr(), &format!($($part)*));
         // If stderr is unwritable, there is nowhere left to report that.
-        let _ = writeln!(std::io::stderr(), $($part)*);
+        let _ = writeln!(std::io::stderr(), "{}", text);
     }};
 }
 
@@ -29,6 +30,7 @@ mod files;
 pub mod jobfile;
 mod output;
 mod printable;
+mod prose;
 mod session;
 mod token;
 mod upload;

@@ -28,7 +28,11 @@ use api::documents::{Coverage, List};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::{document, failure::Failure};
+use crate::{
+    document,
+    failure::Failure,
+    prose::{fitted_to, relative_times},
+};
 
 pub(crate) use model::text::counted;
 
@@ -149,10 +153,10 @@ impl Output {
         if self.json { self.print_json(document) } else { self.print_text(text) }
     }
 
-    /// Prints a text, with a newline at its end.
+    /// Prints a text, with a newline at its end. On a terminal, its sentences are wrapped at words.
     pub(crate) fn print_text(&self, text: &str) -> Result<(), Failure> {
         let mut to = self.to.borrow_mut();
-        to.write_all(text.as_bytes())?;
+        to.write_all(fitted_to(&io::stdout(), text).as_bytes())?;
         Ok(write_now(&mut *to, if text.ends_with('\n') { b"" } else { b"\n" })?)
     }
 }
@@ -194,11 +198,12 @@ fn hidden_note(what: &str, hidden: usize, failed: usize, ways: &str) -> String {
     }
 }
 
-/// Sanitizes a document's text for the terminal. Empty text becomes `-`.
+/// Sanitizes a document's text for the terminal, and makes the times in its sentences relative. Empty text
+/// becomes `-`.
 fn text(text: impl ToString) -> String {
     match text.to_string() {
         text if text.is_empty() => "-".to_owned(),
-        text => printable(&text).into_owned(),
+        text => relative_times(&printable(&text)),
     }
 }
 

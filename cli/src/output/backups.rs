@@ -100,7 +100,8 @@ pub(crate) fn taken(snapshot: &CellSnapshot) -> String {
 fn title(snapshot: &CellSnapshot) -> String {
     let cell = snapshot.ledger.cell.as_ref().map_or("?", |cell| &cell.name);
     let version = text(&snapshot.covey_snapshot.version);
-    format!("snapshot of the cell {}, taken at {} by covey {version}\n", text(cell), taken(snapshot))
+    text(format!("snapshot of the cell {}, taken at {} by covey {version}", text(cell), taken(snapshot)))
+        + "\n"
 }
 
 pub(crate) fn snapshot(snapshot: &CellSnapshot) -> String {

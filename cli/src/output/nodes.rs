@@ -69,7 +69,7 @@ pub(crate) fn drain_notes(node: &str, drain: &Drain) -> String {
     let deadline = drain
         .deadline
         .iter()
-        .map(|time| format!("any task still on {node} at the deadline, {}, is stopped", printable(time)));
+        .map(|time| format!("any task still on {node} is stopped at {}", printable(time)));
     blocked.chain(deadline).map(|line| paragraph(&line)).collect()
 }
 

@@ -6,6 +6,7 @@ use comfy_table::{CellAlignment, ContentArrangement, TableStyle};
 use model::task::State;
 
 use super::grid::Column;
+use crate::prose;
 
 /// The colour of a row on a terminal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -136,24 +137,11 @@ fn truncate_at_clause(text: &str, most: usize) -> String {
     format!("{}…", fits[..at.unwrap_or(fits.len())].trim_end_matches([',', ':', ' ']))
 }
 
-/// Breaks a sentence into lines of at most `WIDTH` characters. All but the first are indented.
+/// Breaks a sentence into lines that fit `WIDTH` and the terminal, and makes its times relative. All lines but
+/// the first are indented.
 pub(super) fn paragraph(sentence: &str) -> String {
-    let mut text = String::new();
-    let mut column = 0;
-    for word in sentence.split_whitespace() {
-        let length = word.chars().count();
-        if column > 0 && column + 1 + length > WIDTH {
-            text.push_str("\n  ");
-            column = 2;
-        } else if column > 0 {
-            text.push(' ');
-            column += 1;
-        }
-        text.push_str(word);
-        column += length;
-    }
-    text.push('\n');
-    text
+    let width = prose::terminal_width(&std::io::stdout()).map_or(WIDTH, |columns| columns.min(WIDTH));
+    prose::wrap_line(&prose::relative_times(sentence.trim_start()), width) + "\n"
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use api::documents::task::Exit;
 use model::{resources::Resources, task::Cause};
 
 use super::text;
+pub(super) use crate::prose::rough_time;
 
 /// Formats an amount with its unit.
 pub(super) type Format = fn(u64) -> String;
@@ -70,17 +71,6 @@ pub(super) fn age(time: &str, now: SystemTime) -> String {
     // The time may be slightly in the future, as clocks of machines differ.
     let (age, unit) = rough_time(now.duration_since(time).unwrap_or_default().as_secs());
     format!("{age}{unit:.1} ago")
-}
-
-/// Converts seconds to the largest unit that gives a value of at least two. The unit's first letter
-/// (`{unit:.1}`) is its symbol.
-pub(super) fn rough_time(s: u64) -> (u64, &'static str) {
-    match s {
-        0..120 => (s, "seconds"),
-        120..7_200 => (s / 60, "minutes"),
-        7_200..172_800 => (s / 3_600, "hours"),
-        _ => (s / 86_400, "days"),
-    }
 }
 
 /// A time in RFC 3339 without its milliseconds.

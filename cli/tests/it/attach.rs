@@ -327,7 +327,7 @@ fn a_command_for_a_task_that_has_ended_fails_with_the_reason() {
     cell.covey(&["run", &cell.file("once.toml", job), "--wait"]);
     let (code, why) = cell.refused(&["exec", "once/0", "--", "/hello"]);
     assert_eq!(code, Some(125));
-    assert!(why.contains("root/once/0 does not run: it is") && why.contains("since 20"), "{why}");
+    assert!(why.contains("root/once/0 does not run: it is") && why.contains("and has been for "), "{why}");
 }
 
 #[testing::needs(root, tools)]

@@ -37,7 +37,8 @@ fn each_screen_says_that_the_cell_is_frozen_and_commands_work() {
     node.run_job(TICK);
     assert_says(&node, "why tick", "no runs start while the cell is frozen");
     assert_says(&node, "trigger tick --wait --timeout 60s", "tick.1 is settled");
-    assert_says(&node, "freeze --for 1s", "the cell is frozen until 2");
+    assert_says(&node, "freeze --for 1h", "the cell is frozen for the next ");
+    assert_says(&node, "freeze --for 1s", "Updates and schedules wait");
     node.until("tick.2/0", |task| task["state"] == "succeeded");
     assert_says(&node, "events --kind thawed", "the freeze has expired");
     assert_says(&node, "thaw", "the cell is not frozen");

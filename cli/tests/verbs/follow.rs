@@ -138,6 +138,39 @@ fn the_logs_of_a_job_say_what_is_missing() {
     assert_eq!(done.err, "note: 1 of 2 tasks left out: web/1 has not run\n");
 }
 
+fn written_at(time_ms: u64, offset: u64, text: &str) -> Step {
+    let mut step = out("r0", offset, text);
+    if let Step::Say(Reply::Log { time_ms: time, .. }) = &mut step {
+        *time = Some(time_ms);
+    }
+    step
+}
+
+#[test]
+fn the_logs_of_a_stack_are_interleaved_by_time() {
+    let fake = FakeAgent::new(|_, call| match call {
+        Call::Tasks(TasksCall::Logs(calls::Logs { job, .. })) if job.name == "db" => {
+            vec![written_at(1_000, 0, "one\nthr"), written_at(3_000, 7, "ee\n"), end()]
+        }
+        Call::Tasks(TasksCall::Logs(_)) => vec![written_at(2_500, 0, "two\nfour"), end()],
+        _ if call.is::<calls::ListJobs>() => {
+            let labels = json!({(model::job::stack::STACK_LABEL): "shop"});
+            let jobs = ["db", "web"].map(|name| json!({"name": name, "owner": "root", "labels": labels}));
+            vec![item(json!({"items": jobs})), end()]
+        }
+        _ => vec![item(json!({"count": 1})), end()],
+    });
+    let wanted = [
+        "db/0  | 1970-01-01T00:00:01.000Z one",
+        "web/0 | 1970-01-01T00:00:02.500Z two",
+        "db/0  | 1970-01-01T00:00:01.000Z three",
+        "web/0 | 1970-01-01T00:00:02.500Z four",
+    ];
+    assert_eq!(fake.covey(&["logs", "--timestamps", "shop"]).out.lines().collect::<Vec<_>>(), wanted);
+    assert_eq!(fake.covey(&["logs", "--json", "shop"]).json()["items"][1]["job"], "web");
+    assert_eq!(fake.covey(&["logs", "-f", "shop"]).out.lines().count(), wanted.len());
+}
+
 #[test]
 fn an_unknown_task_is_an_error() {
     let fake =

@@ -7,6 +7,7 @@ mod fake_agent;
 mod follow;
 mod render;
 mod run;
+mod secret_prompt;
 mod show;
 mod simulate;
 mod simulate_placement;

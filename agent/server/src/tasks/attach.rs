@@ -286,7 +286,7 @@ fn not_running(about: &TaskName, task: &Task) -> Refusal {
     let TaskName { job, index } = about;
     let mut message = format!("{job}/{index} does not run: it is {}", task.state);
     if let Some(since) = &task.since {
-        message.push_str(&format!(" since {since}"));
+        message.push_str(&format!(", and has been since {since}"));
     }
     match task.exit.as_ref().map(|exit| (exit.code, exit.signal)) {
         Some((Some(code), _)) => message.push_str(&format!(", with exit code {code}")),
@@ -369,7 +369,7 @@ mod tests {
         };
         assert_eq!(
             queued(ended),
-            "root/etl/2 does not run: it is failed since 2026-01-01T00:00:00Z, with exit code 7 (it failed 4 times)"
+            "root/etl/2 does not run: it is failed, and has been since 2026-01-01T00:00:00Z, with exit code 7 (it failed 4 times)"
         );
         let killed = of(State::Lost, None, Some(9));
         assert_eq!(queued(killed), "root/etl/2 does not run: it is lost, ended by signal 9");

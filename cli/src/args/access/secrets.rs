@@ -11,6 +11,8 @@ pub(crate) enum Secret {
     ///
     /// A job with `secrets = ["NAME"]` under [task] gets the secret as the file /run/secrets/NAME. A new
     /// value also reaches running tasks. A value can be up to 1 MiB, and no command ever shows it again.
+    ///
+    /// On a terminal, covey asks for the value and does not show what you type.
     #[command(after_help = "Example: covey secret set db-password < password.txt")]
     Set {
         #[arg(value_name = "[OWNER/]NAME", value_parser = parse_name)]

@@ -3,36 +3,43 @@
 use clap::Args;
 
 use crate::{
-    args::number,
-    values::{names::Target, times::TimeArg},
+    args::{
+        jobs::targets::{Targets, required},
+        number,
+    },
+    values::times::TimeArg,
 };
 
-/// Print the logs of a task, or of all tasks of a job
+/// Print the logs of jobs, tasks or stacks
 ///
 /// The task's stdout goes to stdout and its stderr to stderr, byte for byte. On a terminal, control codes are
 /// replaced, except for colours and codes that redraw a line. -f follows the log across restarts of the task
-/// and the agent, until the task has ended for good. --since is accurate to a few seconds.
+/// and the agent, and adds new tasks, until all tasks have ended for good.
 ///
 /// --previous prints the run before the last restart, move or update, or the run of an earlier job with the
 /// same name.
 ///
-/// If the job has several tasks, each line starts with the task's name, and --tail applies to each task. For
-/// a scheduled job, the newest run is shown. To see another run, give its name, such as backup.17.
+/// The lines of several tasks are interleaved by time, and each starts with its task's name. --tail applies to
+/// each task. For a scheduled job, the newest run is shown.
+/// To see another run, give its name, such as backup.17.
 ///
 /// With --json, the `items` are pieces of the log, each with its `stream` and `text`. With -f, each item is
 /// printed on its own line.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey logs web\n  covey logs web/0\n  covey logs -f --tail 20 web/0\n  covey logs --since 10m web/0\n  covey logs \
+    mut_arg("names", required),
+    after_help = "Examples:\n  covey logs web\n  covey logs -f shop\n  covey logs -t web db\n  covey logs -f --tail 20 web/0\n  covey logs --since 10m web/0\n  covey logs \
                         --previous web/0    the run before the last restart"
 )]
 pub(crate) struct Logs {
-    /// The job, or the task
-    #[arg(value_name = "JOB[/INDEX]")]
-    pub(crate) target: Target,
+    #[command(flatten)]
+    pub(crate) targets: Targets,
     /// Print new output as it is written
     #[arg(short, long)]
     pub(crate) follow: bool,
+    /// Show when each line was written, in UTC
+    #[arg(short, long)]
+    pub(crate) timestamps: bool,
     /// Print only the last lines [default: all]
     #[arg(short = 'n', long, value_name = "LINES", value_parser = number::<u64>, allow_negative_numbers = true)]
     pub(crate) tail: Option<u64>,
@@ -47,6 +54,6 @@ pub(crate) struct Logs {
 impl Logs {
     /// Completes "cannot …" in error messages.
     pub(crate) fn action(&self) -> String {
-        format!("show the logs of {}", self.target)
+        format!("show the logs of {}", self.targets)
     }
 }

@@ -1,5 +1,7 @@
 //! `covey secret`.
 
+mod prompt;
+
 use std::{
     fs::File,
     io::{self, IsTerminal as _, Read as _, stdin},
@@ -12,10 +14,15 @@ use model::error::ErrorCode;
 
 use crate::{args::access::secrets::Secret, failure::Failure, output, session::Session};
 
+const PIPE_HINT: &str = "give it a file or a pipe: covey secret set NAME < FILE";
+
 pub(crate) async fn secret(args: Secret, session: &Session) -> Result<(), Failure> {
     let done = match args {
         Secret::Ls => return session.show(calls::ListSecrets {}, output::secrets).await,
-        Secret::Set { secret } => serde_json::json!(set(session, secret, &read_value()?, false).await?),
+        Secret::Set { secret } => {
+            let value = read_value(&secret).await?;
+            serde_json::json!(set(session, secret, &value, false).await?)
+        }
         Secret::Rm { secret } => session.ask(calls::RemoveSecret { secret }).await?,
     };
     session.out.print(&done, output::secret_changed)
@@ -38,17 +45,17 @@ pub(crate) async fn set(
 }
 
 /// Reads standard input, but at most one byte more than a secret may have.
-fn read_value() -> Result<Vec<u8>, Failure> {
+async fn read_value(secret: &JobName) -> Result<Vec<u8>, Failure> {
     let mut value = Vec::new();
-    // Do not read from a terminal, which would echo the value.
-    if !stdin().is_terminal() {
+    if stdin().is_terminal() {
+        value = prompt::ask(&format!("Value of the secret {secret} (not shown): ")).await?;
+    } else {
         let read = stdin().take(MAX_SECRET_BYTES as u64 + 1).read_to_end(&mut value);
         read.map_err(Failure::system("read standard input"))?;
     }
     // Empty input most likely means that the previous command in the pipeline failed.
     if value.is_empty() {
-        let hint = "give it a file or a pipe: covey secret set NAME < FILE";
-        return Err(Failure::new(ErrorCode::Invalid, "there is no value on standard input", Some(hint)));
+        return Err(Failure::new(ErrorCode::Invalid, "there is no value on standard input", Some(PIPE_HINT)));
     }
     Ok(value)
 }

@@ -69,7 +69,8 @@ fn usage_instructions(role: Role, made: &documents::cell::Token, token: &str) ->
         Role::Node | Role::Worker => format!("covey join HOST --token {token}"),
         Role::User | Role::Admin => format!("covey login --node HOST:7411 --token {token}"),
     };
-    format!("covey: until {expires} {whom} with this command (HOST is any node of the cell)\n  {command}")
+    let period = crate::prose::relative_times(&format!("until {expires}"));
+    format!("covey: {period}, {whom} with this command (HOST is any node of the cell)\n  {command}")
 }
 
 /// Describes the verb's action for error messages.

@@ -140,8 +140,8 @@ impl Listing<'_> {
                 Name::File(path) => self.file(path, files)?,
             });
         }
-        let is_single = targets.selector.is_none()
-            && matches!(items.as_slice(), [Item { source: Source::Name, .. }]);
+        let is_single =
+            targets.selector.is_none() && matches!(items.as_slice(), [Item { source: Source::Name, .. }]);
         if !is_single {
             items.iter().try_for_each(check_exists)?;
         }
@@ -265,7 +265,11 @@ fn check_exists(item: &Item) -> Result<(), Failure> {
     let is_numbered = !job.kind.is(model::job::Kind::System) && !job.has_ended();
     if is_numbered && item.target.index.is_some_and(|index| index >= job.count + job.stopped) {
         let hint = format!("`covey show {}` lists its tasks", item.target.job);
-        return Err(Failure::new(ErrorCode::NotFound, format!("there is no task {}", item.target), Some(&hint)));
+        return Err(Failure::new(
+            ErrorCode::NotFound,
+            format!("there is no task {}", item.target),
+            Some(&hint),
+        ));
     }
     Ok(())
 }

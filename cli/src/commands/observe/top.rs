@@ -9,9 +9,10 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use self::screen::{Screen, keys};
+use self::screen::Screen;
 use crate::{
     args::observe::usage::Top,
+    commands::tasks::attach::terminal::keys,
     document,
     failure::Failure,
     output::{self, Line, NO_TERMINAL, Sort},

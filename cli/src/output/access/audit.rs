@@ -2,7 +2,7 @@
 
 use api::{documents::List, observe::audit::AuditEntry};
 
-use crate::output::{notes, text};
+use crate::output::{notes, printable, text};
 
 /// Formats audit entries. `limit` is the number of entries that were requested.
 pub(crate) fn audit(list: &List<AuditEntry>, limit: u32) -> String {
@@ -20,7 +20,7 @@ pub(crate) fn audit(list: &List<AuditEntry>, limit: u32) -> String {
 /// One entry on one line. The columns have fixed widths, because with `-f` later lines are not known yet.
 pub(crate) fn audit_line(entry: &AuditEntry) -> String {
     let times = if entry.count > 1 { format!("{} times: ", entry.count) } else { String::new() };
-    let what = text(format!("{times}{} {}", entry.verb, entry.arguments).trim_end());
+    let what = printable(format!("{times}{} {}", entry.verb, entry.arguments).trim_end()).into_owned();
     let time = text(&entry.time);
     let node = text(&entry.node);
     let user = text(&entry.user);

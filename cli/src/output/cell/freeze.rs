@@ -2,15 +2,15 @@
 
 use api::documents::cell::freeze::{FreezeChanged, Frozen};
 
-use crate::output::{text, units::whole_seconds};
+use crate::output::text;
 
 fn until(frozen: &Frozen) -> String {
-    frozen.until.as_deref().map_or_else(|| "`covey thaw`".into(), whole_seconds)
+    text(format!("until {}", frozen.until.as_deref().unwrap_or("`covey thaw`")))
 }
 
 pub(crate) fn freeze_note(frozen: &Frozen) -> String {
     let by = frozen.by.as_ref().map(|by| format!(" by {}", text(by))).unwrap_or_default();
-    format!("note: the cell is frozen{by} until {}; `covey why` shows what waits\n", until(frozen))
+    format!("note: the cell is frozen{by} {}; `covey why` shows what waits\n", until(frozen))
 }
 
 pub(crate) fn freeze_changed(done: &FreezeChanged) -> String {
@@ -18,7 +18,7 @@ pub(crate) fn freeze_changed(done: &FreezeChanged) -> String {
         (None, true) => "the cell is thawed: waiting work resumes".into(),
         (None, false) => "the cell is not frozen".into(),
         (Some(frozen), _) => format!(
-            "the cell is frozen until {}\nUpdates and schedules wait, and no task is moved or replaced. Commands still work.",
+            "the cell is frozen {}\nUpdates and schedules wait, and no task is moved or replaced. Commands still work.",
             until(frozen)
         ),
     }

@@ -23,8 +23,11 @@ pub(crate) fn schedule(owner: &str, schedule: &JobSchedule) -> String {
     let mut out = format!("schedule \"{}\" in {}\n\n", text(&schedule.cron), text(&schedule.timezone));
     out += &table.render("no runs; `covey trigger JOB` starts one now");
     for times in &schedule.skipped {
-        let to = if times.first == times.last { String::new() } else { format!(" to {}", times.last) };
-        out += &paragraph(&text(format!("no run at {}{to}: {}", times.first, times.reason)));
+        let missed = match times.first == times.last {
+            true => format!("no run at {}", times.first),
+            false => format!("no run at {}, and none until {}", times.first, times.last),
+        };
+        out += &paragraph(&text(format!("{missed}: {}", times.reason)));
     }
     out
 }

@@ -15,7 +15,7 @@ use crate::output::{
 pub(crate) fn past_usage(usage: &PastUsage) -> String {
     let since = text(usage.since.replace(".000Z", "Z"));
     if usage.items.is_empty() {
-        return format!("no task was measured since {since}\n") + &notes(&usage.coverage);
+        return text(format!("no task was measured since {since}")) + "\n" + &notes(&usage.coverage);
     }
     let is_owned = matches!(usage.by, UsageBy::Job | UsageBy::Task);
     let name = |name| if is_owned { task_name(name) } else { text(name) };

@@ -28,11 +28,11 @@ pub(crate) struct ScreenSize {
 }
 
 /// Used if the output is not a terminal: all rows, and lines of a reasonable width.
-pub(crate) const NO_TERMINAL: ScreenSize = ScreenSize { columns: 160, rows: usize::MAX };
+pub(crate) const NO_TERMINAL: ScreenSize = ScreenSize { columns: 100, rows: usize::MAX };
 /// The width of a usage bar in characters.
 const BAR_WIDTH: usize = 20;
-/// Lines other than the rows of nodes, bands and tasks: the summary, three headings, three empty lines.
-const FIXED_LINES: usize = 7;
+/// Lines other than the summary and the rows of nodes, bands and tasks: three headings, three empty lines.
+const FIXED_LINES: usize = 6;
 
 pub(crate) struct Line {
     pub(crate) text: String,
@@ -51,13 +51,14 @@ pub(crate) fn top(document: &Top, sort: Sort, space: ScreenSize) -> Vec<Line> {
     let busy: Vec<&BandUsage> = document.bands.iter().filter(|band| band.share.tasks > 0).collect();
     let caveats = notes(&document.coverage)
         + &document.coverage.frozen.as_deref().map(crate::output::freeze_note).unwrap_or_default();
-    let left = space.rows.saturating_sub(FIXED_LINES + busy.len() + caveats.lines().count());
+    let summary = summary(document, space.columns);
+    let left = space.rows.saturating_sub(FIXED_LINES + summary.len() + busy.len() + caveats.lines().count());
     // Nodes get at most half of the lines, tasks the rest.
     let node_rows = document.nodes.len().min((left / 2).max(1));
     let task_rows = left.saturating_sub(node_rows);
 
     let plain = |text: String| Line { text: cut(&text, space.columns), head: false };
-    let mut lines = vec![plain(summary(document))];
+    let mut lines: Vec<Line> = summary.into_iter().map(plain).collect();
     lines.extend(caveats.lines().map(|line| plain(line.to_owned())));
     for (columns, rows) in [
         (node_columns(&document.nodes), node_rows),
@@ -73,7 +74,8 @@ pub(crate) fn top(document: &Top, sort: Sort, space: ScreenSize) -> Vec<Line> {
     lines
 }
 
-fn summary(document: &Top) -> String {
+/// The cell's totals, on two lines if one would be wider than `width`.
+fn summary(document: &Top, width: usize) -> Vec<String> {
     let total = &document.cell.total.share;
     let of = |resource: &str, unit: Format| {
         format!(
@@ -86,7 +88,11 @@ fn summary(document: &Top) -> String {
     let time = text(&document.as_of);
     let clock = time.get(11..19).unwrap_or(&time);
     let tasks = counted(total.tasks, "task");
-    format!("{clock}  {tasks}  CPU {}  memory {}", of(CPU, cpu), of(MEMORY, bytes))
+    let head = format!("{clock}  {tasks}  ");
+    let first = format!("{head}CPU {}", of(CPU, cpu));
+    let second = format!("memory {}", of(MEMORY, bytes));
+    let both = format!("{first}  {second}");
+    if both.len() <= width { vec![both] } else { vec![first, " ".repeat(head.len()) + &second] }
 }
 
 fn node_columns(nodes: &[NodeUsage]) -> Vec<Column> {

@@ -45,7 +45,7 @@ pub(crate) fn why_job(job: &WhyJob) -> String {
     let mut text = why_tasks(list, names.is_empty());
     text.extend(excluded.iter().flatten().map(|why| format!("not on all nodes: {}\n", printable(why))));
     for problem in names {
-        text.push_str(&format!("{}\n    {}\n", printable(&problem.text), printable(&problem.hint)));
+        text.push_str(&format!("{}\n    {}\n", crate::output::text(&problem.text), printable(&problem.hint)));
     }
     text + &notes(&list.coverage)
 }
@@ -88,7 +88,7 @@ pub(crate) fn why_no_tasks(details: &JobDetails) -> String {
             format!("{name} has no tasks: it was stopped; `covey run FILE` with its file starts it again\n")
         }
         false if details.schedule.is_some() => {
-            let next = printable(job.reason.as_deref().unwrap_or_default());
+            let next = crate::prose::relative_times(&printable(job.reason.as_deref().unwrap_or_default()));
             format!("{name} has a schedule: {next}\n`covey job {name}` lists its runs\n")
         }
         false if !job.excluded.is_empty() => {

@@ -63,9 +63,14 @@ fn a_job_stands_for_its_tasks() {
         "name = \"web\"\ncount = 2\n[task]\nimage = \"{BOX}\"\nsettle = \"0s\"\ngrace = \"0s\"\ncommand = [\"/busybox\", \"sh\", \"-c\", \"{script}\"]\n"
     );
     node.run_job(&job);
+    node.until("web/0", |_| node.covey(&["logs", "web/0"]).stdout.ends_with(b"two 0\n"));
     node.until("web/1", |_| node.covey(&["logs", "web/1"]).stdout.ends_with(b"two 1\n"));
     let out = |args: &[&str]| String::from_utf8(node.covey(args).stdout).unwrap();
-    assert_eq!(out(&["logs", "web", "--tail", "1"]), "web/0 | two 0\nweb/1 | two 1\n");
+    let last = out(&["logs", "web", "--tail", "1"]);
+    let mut last: Vec<&str> = last.lines().collect();
+    // Either task may have written first.
+    last.sort_unstable();
+    assert_eq!(last, ["web/0 | two 0", "web/1 | two 1"]);
     let said = node.covey(&["exec", "web", "--", "/busybox", "sh", "-c", "echo $COVEY_INDEX"]);
     assert_eq!(said.stdout, b"0\n", "{said:?}");
     assert_eq!(said.stderr, b"covey: using web/0, the first of several tasks\n");

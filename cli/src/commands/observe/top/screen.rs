@@ -1,11 +1,6 @@
 //! The terminal's alternate screen, for a page that is redrawn in place. Dropping it restores the terminal.
 
-use std::{
-    io::{self, IsTerminal, Read},
-    thread,
-};
-
-use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use std::io::{self, IsTerminal};
 
 use crate::{
     commands::tasks::attach::terminal::{RawMode, size},
@@ -54,13 +49,4 @@ impl Drop for Screen {
         // If the terminal is gone, there is nothing to restore.
         let _ = write_now(io::stdout(), LEAVE);
     }
-}
-
-/// The pressed keys. The thread that reads them runs until the process ends.
-pub(super) fn keys() -> UnboundedReceiver<u8> {
-    let (sender, keys) = unbounded_channel();
-    thread::spawn(move || {
-        io::stdin().lock().bytes().map_while(Result::ok).try_for_each(|key| sender.send(key))
-    });
-    keys
 }

@@ -1,9 +1,13 @@
 //! The terminal in which the command runs.
 
-use std::io;
+use std::{
+    io::{self, Read as _},
+    thread,
+};
 
 use gossip::parts::TerminalSize;
 use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 /// Used if there is no terminal, or if it reports no size.
 const DEFAULT_SIZE: TerminalSize = TerminalSize { rows: 24, columns: 80 };
@@ -40,4 +44,13 @@ impl Drop for RawMode {
         // If the terminal is gone, there is nothing to restore, and `drop` cannot report an error.
         let _ = tcsetattr(io::stdin(), SetArg::TCSADRAIN, &self.0);
     }
+}
+
+/// The pressed keys. The thread that reads them runs until the process ends.
+pub(crate) fn keys() -> UnboundedReceiver<u8> {
+    let (sender, keys) = unbounded_channel();
+    thread::spawn(move || {
+        io::stdin().lock().bytes().map_while(Result::ok).try_for_each(|key| sender.send(key))
+    });
+    keys
 }
