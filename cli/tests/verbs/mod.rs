@@ -8,6 +8,7 @@ mod follow;
 mod nouns;
 mod render;
 mod run;
+mod secret_prompt;
 mod show;
 mod simulate;
 mod simulate_placement;
