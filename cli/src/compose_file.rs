@@ -15,17 +15,15 @@ use api::{
     documents::{
         List,
         images::ImagePorts,
-        job::{JobDetails, JobState, JobSummary},
+        job::{JobDetails, JobSummary},
         volumes::Volumes,
     },
 };
-use compose::{Facts, HeldVolume, ImageFacts, Input, Message, OtherJob, Place, Predecessor, Stack};
+use compose::{Facts, HeldVolume, ImageFacts, Input, Message, OtherJob, Predecessor, Stack};
 use futures_util::{StreamExt as _, stream};
+use jobtext::stack::{check, check_names, error_at, held_volumes, located};
 use ledger::Origin;
-use model::job::{
-    Job, PathSegment,
-    stack::{Published, STACK_LABEL},
-};
+use model::job::stack::{Published, STACK_LABEL};
 use serde_json::Value;
 
 use self::disk::RealDisk;
@@ -33,13 +31,11 @@ use crate::{
     args::jobs::stack::ComposeOptions,
     document,
     failure::Failure,
-    jobfile::{self, DocumentOverride, Excerpt, JobFile, JobFileError, readable::Readable},
+    jobfile::{self, DocumentOverride, JobFile, JobFileError, readable::Readable},
     output::{current_user, printable},
     session::Session,
 };
 
-/// The maximum number of errors to show.
-const MAX_ERRORS: usize = 20;
 /// How many images are looked up at a time.
 const PARALLEL_IMAGES: usize = 4;
 
@@ -140,7 +136,7 @@ pub(crate) async fn read(
     // Validate the files before building anything. Skip `domain` for now, because its port may come from the
     // image.
     let draft = compose::convert(&input, &disk, &facts).map_err(failure)?;
-    check(&draft, |key| key != "domain")?;
+    check(&draft, |key| key != "domain").map_err(Failure::Configuration)?;
     note_outside_paths(&draft, &disk);
     let jobs = match cell {
         Ok((jobs, _)) => {
@@ -163,7 +159,7 @@ pub(crate) async fn read(
         }
     };
     let stack = compose::convert(&input, &disk, &facts).map_err(failure)?;
-    check(&stack, |_| true)?;
+    check(&stack, |_| true).map_err(Failure::Configuration)?;
     let new = stack.jobs.iter().filter(|job| jobs.iter().all(|known| known.name != job.name));
     let mut notes: Vec<&Message> = stack.notes.iter().chain(new.flat_map(|job| &job.remarks)).collect();
     notes.sort_by_key(|note| (&note.place.source.path, note.place.span.start));
@@ -234,13 +230,7 @@ fn input(request: &Request<'_>, purpose: Purpose) -> Result<(Input, PathBuf), Fa
 async fn ask_cell(owner: &str, session: &Session) -> Result<(Vec<JobSummary>, Vec<HeldVolume>), Failure> {
     let jobs: List<JobSummary> = session.read(calls::ListJobs {}).await?;
     let held: List<Volumes> = session.read(calls::ListVolumes {}).await?;
-    let held =
-        held.items.into_iter().filter(|item| item.volumes.owner == owner && item.set_aside_from.is_none());
-    let volumes = held.flat_map(|Volumes { volumes, stack, .. }| {
-        let job = volumes.job;
-        volumes.names.into_iter().map(move |name| HeldVolume { job: job.clone(), name, stack: stack.clone() })
-    });
-    Ok((jobs.items.into_iter().filter(|job| job.owner == owner).collect(), volumes.collect()))
+    Ok((jobs.items.into_iter().filter(|job| job.owner == owner).collect(), held_volumes(held.items, owner)))
 }
 
 /// Returns the active jobs that belong to other stacks. `jobs` lists all of the owner's jobs.
@@ -264,24 +254,6 @@ async fn jobs_of_other_stacks(
         });
     }
     Ok(others)
-}
-
-/// Checks that the stack would not replace a job of another stack, or a standalone job that is not stopped.
-fn check_names(stack: &Stack, jobs: &[JobSummary]) -> Result<(), Failure> {
-    for job in &stack.jobs {
-        let Some(other) = jobs.iter().find(|other| other.name == job.name) else { continue };
-        let whose = match other.labels.get(STACK_LABEL) {
-            Some(name) if *name == stack.name => continue,
-            Some(name) => format!("belongs to the stack {name}"),
-            None if other.state.is(JobState::Stopped) => continue,
-            None => "belongs to no stack".to_owned(),
-        };
-        let hint = "rename the service, or the stack with --stack NAME".to_owned();
-        return Err(
-            error_at(&job.place, format!("the job {} exists, and {whose}", job.name), Some(hint)).into()
-        );
-    }
-    Ok(())
 }
 
 /// Pulls the images of services with `pull_policy: always`, so that their tags match the registry.
@@ -350,37 +322,6 @@ async fn describe_images(
     if errors.is_empty() { Ok(all) } else { Err(Failure::Configuration(errors)) }
 }
 
-/// Validates the documents as a node would. `counts` selects the top-level keys whose errors are reported.
-fn check(stack: &Stack, counts: impl Fn(&str) -> bool) -> Result<(), Failure> {
-    let invalid = |job: &compose::Job| {
-        let error = Job::from_submission(&job.document).err()?;
-        let step = |step: &PathSegment| match step {
-            PathSegment::Key(key) => key.clone(),
-            PathSegment::Index(index) => index.to_string(),
-        };
-        let path: Vec<String> = error.path.iter().map(step).collect();
-        let message = format!("as the job {}: {}", job.name, error.message);
-        path.first().is_none_or(|key| counts(key)).then(|| error_at(job.place_of(&path), message, error.hint))
-    };
-    let errors: Vec<JobFileError> = stack.jobs.iter().filter_map(invalid).take(MAX_ERRORS).collect();
-    if errors.is_empty() { Ok(()) } else { Err(Failure::Configuration(errors)) }
-}
-
 fn failure(errors: Vec<Message>) -> Failure {
-    let errors =
-        errors.into_iter().take(MAX_ERRORS).map(|error| error_at(&error.place, error.text, error.hint));
-    Failure::Configuration(errors.collect())
-}
-
-fn error_at(Place { source, span }: &Place, message: String, hint: Option<String>) -> JobFileError {
-    let file = source.path.display().to_string();
-    match source.text.is_empty() {
-        true => JobFileError::Argument { argument: file, message, hint },
-        false => JobFileError::InText {
-            file,
-            excerpt: Box::new(Excerpt::of(&source.text, span.clone())),
-            message,
-            hint,
-        },
-    }
+    Failure::Configuration(located(errors))
 }

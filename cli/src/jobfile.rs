@@ -2,31 +2,24 @@
 //! the file, line and column, an excerpt of the line, and a hint.
 
 pub(crate) mod blame;
-mod excerpt;
 pub(crate) mod files;
-mod json;
 mod overrides;
 pub(crate) mod readable;
-mod spans;
-mod toml;
 
 use std::{
     fs::File,
     io::{self, Read},
-    ops::Range,
     path::{Path, PathBuf},
 };
 
+use jobtext::{parse_text, toml};
 use model::job::{DocumentError, Job, monitoring::AlertFile};
 use serde_json::Value;
 
 use self::readable::Readable;
-use crate::printable::printable;
 
-pub use self::{excerpt::Excerpt, overrides::DocumentOverride, toml::to_toml};
-
-/// The maximum size of a job file in bytes, so that naming the wrong file cannot exhaust memory.
-pub const MAX_SIZE: u64 = 1 << 20;
+pub use self::overrides::DocumentOverride;
+pub use jobtext::{Excerpt, JobFileError, MAX_SIZE, toml::to_toml};
 
 /// A valid job file.
 #[derive(Debug)]
@@ -35,63 +28,6 @@ pub struct JobFile {
     pub document: Value,
     /// The job that the document describes.
     pub job: Job,
-}
-
-/// Why a job file is not valid.
-#[derive(Debug, thiserror::Error)]
-pub enum JobFileError {
-    #[error("cannot read {file}: {source}")]
-    Read { file: String, source: io::Error },
-    #[error("{file} is too large for a job file: more than {MAX_SIZE} bytes")]
-    TooLong { file: String },
-    #[error("{file} is not a text file: byte {at} is not UTF-8")]
-    NotText { file: String, at: usize },
-    /// An error at a known position in the file.
-    #[error("{file}:{}:{}: {message}", excerpt.line, excerpt.column)]
-    InText { file: String, excerpt: Box<Excerpt>, message: String, hint: Option<String> },
-    /// An error in an argument that overrides a value in the document.
-    #[error("{argument}: {message}")]
-    Argument { argument: String, message: String, hint: Option<String> },
-    /// An error in a configuration that has no source position.
-    #[error("{message}")]
-    Configuration { message: String, hint: Option<String> },
-}
-
-impl JobFileError {
-    /// What the user can do.
-    pub fn hint(&self) -> Option<&str> {
-        match self {
-            JobFileError::Read { source, .. } if source.kind() == io::ErrorKind::NotFound => {
-                Some("give the path of a TOML or JSON file, or - for standard input")
-            }
-            JobFileError::Read { .. } | JobFileError::TooLong { .. } => None,
-            JobFileError::NotText { .. } => Some("a job file is TOML or JSON, in UTF-8"),
-            JobFileError::InText { hint, .. }
-            | JobFileError::Argument { hint, .. }
-            | JobFileError::Configuration { hint, .. } => hint.as_deref(),
-        }
-    }
-
-    /// Returns the human-readable text, with the excerpt and the hint. It starts with `FILE:LINE:COLUMN`, so
-    /// that editors can jump there.
-    pub fn explain(&self) -> String {
-        let mut text = printable(&self.to_string()).into_owned();
-        if let Some(excerpt) = self.excerpt() {
-            text.push_str(&format!("\n{excerpt}"));
-        }
-        if let Some(hint) = self.hint() {
-            text.push_str(&format!("\n  hint: {}", printable(hint)));
-        }
-        text
-    }
-
-    /// The line with the error, and a mark below it.
-    pub fn excerpt(&self) -> Option<&Excerpt> {
-        match self {
-            JobFileError::InText { excerpt, .. } => Some(excerpt),
-            _ => None,
-        }
-    }
 }
 
 /// Reads the job file at `path`, or standard input for `-`, and applies the overrides.
@@ -170,27 +106,6 @@ fn parse_in(
     finish(document, sets, located)
 }
 
-/// Parses text into a document. Also returns a function that maps an error in the document to its source
-/// position.
-fn parse_text(
-    file: &str,
-    text: &str,
-) -> Result<(Value, impl Fn(DocumentError) -> JobFileError), JobFileError> {
-    // Some editors write a byte order mark first.
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let at = move |TextError { span, message, hint }| JobFileError::InText {
-        file: file.to_owned(),
-        excerpt: Box::new(Excerpt::of(text, span)),
-        message,
-        hint,
-    };
-    let read = if text.trim_start().starts_with('{') { json::read(text) } else { toml::read(text) };
-    let (document, tree) = read.map_err(at)?;
-    Ok((document, move |DocumentError { path, about_key, message, hint }| {
-        at(TextError { span: tree.locate(&path, about_key), message, hint })
-    }))
-}
-
 /// Builds a job from a document that was specified on the command line. Errors refer to `argument`.
 pub fn from_document(
     document: Value,
@@ -223,25 +138,6 @@ fn finish(
             }
             None => Err(error(why)),
         },
-    }
-}
-
-/// An error in a text. `span` is in bytes.
-#[derive(Debug, PartialEq, Eq)]
-struct TextError {
-    span: Range<usize>,
-    message: String,
-    hint: Option<String>,
-}
-
-impl TextError {
-    fn new(span: Range<usize>, message: impl Into<String>) -> Self {
-        TextError { span, message: message.into(), hint: None }
-    }
-
-    fn hint(mut self, hint: &str) -> Self {
-        self.hint = Some(hint.to_owned());
-        self
     }
 }
 

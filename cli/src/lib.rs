@@ -28,7 +28,6 @@ mod failure;
 mod files;
 pub mod jobfile;
 mod output;
-mod printable;
 mod session;
 mod token;
 mod upload;
@@ -40,6 +39,7 @@ use clap::{
     CommandFactory as _, FromArgMatches as _,
     error::{ContextKind, ContextValue, ErrorKind},
 };
+use jobtext::printable;
 
 use crate::{args::Cli, failure::Failure, output::Output};
 

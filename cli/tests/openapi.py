@@ -109,6 +109,24 @@ def kinds():
     assert json.loads("".join(part["text"] for _, part in events("/snapshot", "")))["reports"]
 
 
+def editor():
+    shop = {"text": "name: shop\nservices:\n  web: {image: 'hello:1', scale: 0, environment: {KEY: private}}\n"}
+    assert call("POST", "/editor/preview", {"text": shop["text"] + "include: [/etc/passwd]"})["errors"][0]["line"] == 4
+    assert call("POST", "/editor/preview", shop)["diff"]["jobs"][0]["job"] == "shop-web"
+    call("POST", "/editor/apply", shop)
+    call("POST", "/editor/apply", shop, status=409)
+    opened = call("GET", "/editor/stacks/{owner}/{name}", name="shop")
+    assert opened == call("GET", "/editor" + JOB, name="shop-web") and 'KEY = "(hidden' in opened["text"]
+    call("POST", "/editor/apply", opened | {"text": opened["text"].replace("KEY =", 'NEW = "1"\nKEY =')})
+    call("POST", "/editor/apply", opened, status=409)
+    task = call("GET", JOB, query={"show_env": ""}, name="shop-web")["document"]["task"]
+    assert task["env"] == {"KEY": "private", "NEW": "1"}, task
+    deepest = "a = " + ("{" + "a." * 78 + "a = ") * 78 + "1" + "}" * 78
+    for text in [deepest, "a: " + "[" * 10_000]:
+        assert call("POST", "/editor/preview", {"text": text})["errors"]
+    call("POST", JOB + "/stop", name="shop-web")
+
+
 def reads():
     for path in ["/whatif/crash", "/whatif/drain"]:
         assert call("GET", path, query={"nodes": "rack=r1"})["tasks"]
@@ -255,7 +273,7 @@ def generated():
 
 
 SCHEMA.validate()
-for step in [submit, users, streams, kinds, backups, reads, dry_runs, changes, refusals, generated]:
+for step in [submit, users, streams, kinds, backups, editor, reads, dry_runs, changes, refusals, generated]:
     step()
 call("DELETE", "/session")
 assert not unused, f"add requests for these: {unused}"

@@ -332,6 +332,69 @@ class Step2Changing(PageTest):
             expect(page.get_by_role("button", name=label)).to_have_attribute("aria-pressed", "true")
 
 
+@unittest.skipUnless(os.environ.get("SLOW_PAGE_TESTS"), "slow: run by make long")
+class Step2Editing(PageTest):
+    STORE = """name: store
+services:
+  web:
+    image: hello:1
+    stop_grace_period: 1s
+    environment: {TOKEN: secret-value}
+  worker:
+    image: hello:1
+    scale: 0
+"""
+
+    def preview(self, page, text, expected):
+        page.get_by_role("textbox", name="Definition").fill(text)
+        press(page, "Preview")
+        expect(region(page, "Preview")).to_contain_text(expected)
+
+    def apply(self, page, expected):
+        press(page, "Apply")
+        expect(region(page, "Applied")).to_contain_text(expected)
+
+    def open_stack(self, page):
+        go(page, "job/root/store-web")
+        page.get_by_role("link", name="Edit stack").click()
+        box = page.get_by_role("textbox", name="Definition")
+        expect(box).to_have_value(re.compile("store-worker"))
+        return box.input_value()
+
+    def test_a_stack_is_deployed_and_edited_and_the_second_editor_keeps_their_text(self):
+        first = self.open()
+        go(first, "jobs")
+        first.get_by_role("link", name="Deploy", exact=True).click()
+        self.preview(first, self.STORE + "    env_file: /etc/passwd\n", "a pasted file has no local files")
+        expect(first.locator(".editor mark")).to_have_text("10")
+        expect(first.get_by_role("button", name="Apply")).to_be_disabled()
+        self.preview(first, self.STORE, "store-web would be created")
+        self.apply(first, "store-web was created")
+
+        # This session is on another node, and has never seen the Compose file.
+        second = self.open("h2")
+        text = self.open_stack(second)
+        self.assertNotIn("secret-value", text)
+        second_text = text.replace("TOKEN =", 'SECOND = "2"\nTOKEN =')
+        self.preview(second, second_text, "task.env.SECOND")
+        self.preview(first, self.open_stack(first).replace("TOKEN =", 'FIRST = "1"\nTOKEN ='), "task.env.FIRST")
+        self.apply(first, "store-web was changed")
+
+        press(second, "Apply")
+        expect(region(second, "Preview")).to_contain_text("store-web was changed while you were editing")
+        second.reload()
+        expect(second.get_by_role("textbox", name="Definition")).to_have_value(second_text)
+        press(second, "Preview")
+        their_line = second.locator(".editor-theirs mark").filter(has_text="FIRST").inner_text()
+        second.get_by_role("textbox", name="Definition").fill(second_text.replace("TOKEN =", f"{their_line}\nTOKEN ="))
+        press(second, "Continue with my text")
+        self.apply(second, "store-web was changed")
+        variables = LAB.covey("job", "store-web", "--show-env")["document"]["task"]["env"]
+        self.assertEqual(variables, {"FIRST": "1", "SECOND": "2", "TOKEN": "secret-value"})
+        for job in ["store-web", "store-worker"]:
+            LAB.covey("stop", job)
+
+
 class Step3Faults(PageTest):
     def test_the_page_outlasts_a_restart_an_upgrade_and_the_loss_of_the_majority(self):
         busy = [LAB.covey("task", "talker/0")["node"], LAB.covey("cell")["placer"]]

@@ -23,6 +23,7 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
     ("web", &["gossip", "oci-image", "agent-core", "raft"]),
     ("render", &["ledger", "oci-image", "tokio"]),
     ("compose", &["model", "tokio", "nix"]),
+    ("jobtext", &["tokio", "nix", "oci-image"]),
     ("agent-node", &["web", "backup"]),
     // Only the CLI may contain the Starlark interpreter.
     ("agent", &["render", "starlark"]),

@@ -11,6 +11,7 @@ import { frame, labelTab } from './parts/frame.js';
 import { command, placeholder } from './parts/layout.js';
 import { cellView } from './views/cell.js';
 import { eventsView } from './views/events.js';
+import { editorView } from './views/editor.js';
 import { jobView } from './views/job.js';
 import { jobsView } from './views/jobs.js';
 import { nodeView } from './views/node.js';
@@ -29,6 +30,8 @@ const VIEWS = new Map([
   ['cell', cellView],
   ['jobs', jobsView],
   ['job/*/*', jobView],
+  ['deploy', editorView],
+  ['edit/*/*/*', editorView],
   ['task/*/*/*', taskView],
   ['nodes', nodesView],
   ['node/*', nodeView],

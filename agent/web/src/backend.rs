@@ -55,6 +55,8 @@ pub(crate) struct Account {
     calls: Arc<Semaphore>,
     followed: Arc<Semaphore>,
     memory: Arc<Semaphore>,
+    /// Lets the login parse one text of the editor at a time.
+    pub(crate) parser: Arc<Semaphore>,
     /// The latest event for each polled path.
     pub(crate) polled: Mutex<BTreeMap<String, watch::Sender<Bytes>>>,
 }
@@ -63,7 +65,8 @@ impl Account {
     pub(crate) fn new(caller: Caller, backend: Arc<dyn Backend>) -> Account {
         let [calls, followed, memory] =
             [MAX_CALLS, MAX_FOLLOWED, MAX_BUFFERED_BYTES].map(|most| Arc::new(Semaphore::new(most)));
-        Account { caller, backend, calls, followed, memory, polled: Mutex::default() }
+        let parser = Arc::new(Semaphore::new(1));
+        Account { caller, backend, calls, followed, memory, parser, polled: Mutex::default() }
     }
 
     /// Makes the account share a memory budget with other accounts.

@@ -4,6 +4,7 @@ mod access;
 mod alerts;
 mod backups;
 mod cell;
+mod editor;
 mod jobs;
 mod secrets;
 mod session;
@@ -23,6 +24,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         jobs::reads,
         jobs::changes,
         submit::routes,
+        editor::routes,
         cell::reads,
         cell::whatif,
         cell::changes,

@@ -9,6 +9,7 @@
 //! of one service, and `stack` handles whatever involves several. `paths` has the rules for host paths that
 //! several services mount.
 
+mod budget;
 mod load;
 mod merge;
 mod message;
@@ -34,6 +35,11 @@ pub use self::{
 
 /// The client's files. Paths are as the user wrote them: relative to the working directory, or absolute.
 pub trait Disk {
+    /// Whether the Compose file was pasted into the page. Such a file has no folder, and has lower limits because a server
+    /// converts it.
+    fn is_pasted(&self) -> bool {
+        false
+    }
     /// Reads a file. Must fail if the file is too large to be a configuration file.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
     /// Returns whether `path` is a directory, or `None` if it does not exist.

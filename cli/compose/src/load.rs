@@ -9,6 +9,7 @@ use std::{
 
 use crate::{
     Disk, Input,
+    budget::Budget,
     merge::{merge, normalize, remove_resets},
     message::{Place, Result, Source},
     variables::Variables,
@@ -27,14 +28,18 @@ struct Loader<'a> {
     /// The files that `extends` names.
     extended: BTreeMap<PathBuf, Node>,
     included: Vec<PathBuf>,
+    /// Only a pasted file has a budget.
+    budget: Option<Budget>,
 }
 
 /// Returns the merged tree of all files, and the variables.
 pub(crate) fn load(input: &Input, disk: &dyn Disk) -> Result<(Node, Variables)> {
     let first = input.files.first().map_or(Path::new(""), |file| file);
     let base = directory(first);
-    let variables = Variables::new(input.variables.clone());
-    let mut loader = Loader { disk, variables, extended: BTreeMap::new(), included: Vec::new() };
+    let mut variables = Variables::new(input.variables.clone());
+    variables.is_pasted = disk.is_pasted();
+    let budget = disk.is_pasted().then(Budget::default);
+    let mut loader = Loader { disk, variables, extended: BTreeMap::new(), included: Vec::new(), budget };
     let usual = Some(base.join(".env"))
         .filter(|path| input.env_files.is_empty() && disk.is_directory(path) == Some(false));
     // The environment takes precedence, followed by the last file.
@@ -104,6 +109,10 @@ fn services(file: &mut Node) -> &mut [(String, Node)] {
 }
 
 impl Loader<'_> {
+    fn charge(&mut self, node: &Node) -> Result {
+        self.budget.as_mut().map_or(Ok(()), |budget| budget.charge(node))
+    }
+
     /// Parses one file and substitutes its variables.
     fn parse(&mut self, path: &Path, base: &Path, named_at: Option<&Place>) -> Result<Node> {
         let mut file = yaml::parse(&read(self.disk, path, base, named_at)?)?;
@@ -113,6 +122,7 @@ impl Loader<'_> {
                 .map_err(|_| place.says("this is not a Compose file, which begins with `services:`"))?,
         );
         self.variables.fill(&mut file)?;
+        self.charge(&file)?;
         if services(&mut file).len() > MAX_SERVICES {
             return Err(place.says(format!("a file may have at most {MAX_SERVICES} services")));
         }
@@ -188,6 +198,7 @@ impl Loader<'_> {
         let found = self.extended.get(&path).and_then(|file| file.get("services")?.declared(name)).cloned();
         let found =
             found.ok_or_else(|| extends.at.says(format!("{} has no service `{name}`", path.display())))?;
+        self.charge(&found)?;
         let mut base = Node { at: service.at.clone(), ..self.extend(found, chain)? };
         merge("", &mut base, service);
         Ok(base)

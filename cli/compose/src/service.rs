@@ -29,6 +29,9 @@ use crate::{
     yaml::{Data, Node},
 };
 
+/// Notes are limited because each reference to a definition repeats the notes about it.
+const MAX_NOTES: usize = 2_000;
+
 /// State shared by the conversion of all services.
 pub(crate) struct Project<'a> {
     pub(crate) name: String,
@@ -77,12 +80,15 @@ pub(crate) struct Need<'a> {
 
 impl<'a> Project<'a> {
     pub(crate) fn note(&mut self, at: &Place, text: impl std::fmt::Display) {
-        self.notes.push(at.says(text));
+        if self.notes.len() < MAX_NOTES {
+            self.notes.push(at.says(text));
+        }
     }
 
     /// Adds a note for each key of a map that is not in `known`.
     fn note_unknown_keys(&mut self, what: &str, node: &Node, known: &[&str]) -> Result {
-        for (key, node) in node.keys()?.filter(|(key, _)| !known.contains(key)) {
+        let room = MAX_NOTES.saturating_sub(self.notes.len());
+        for (key, node) in node.keys()?.filter(|(key, _)| !known.contains(key)).take(room) {
             self.note(&node.at, format!("`{what}.{key}` has no effect here"));
         }
         Ok(())

@@ -101,6 +101,9 @@ fn active_services<'a>(input: &Input, project: &mut Project<'a>) -> Result<Vec<(
         let text = format!("the stack is named {}, because a name must begin with a letter", project.name);
         project.note(&top.get("name").unwrap_or(top).at, text);
     }
+    if project.name.is_empty() && project.disk.is_pasted() {
+        return top.at.refuse("the stack has no name", "add a line such as `name: shop` at the top");
+    }
     if !project.name.starts_with(|c: char| c.is_ascii_lowercase()) {
         let error = top.get("name").unwrap_or(top).at.says(format!("`{}` cannot name a stack", project.name));
         return Err(error.hint("add `name: NAME` or --stack NAME, with a letter first"));

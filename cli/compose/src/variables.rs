@@ -23,6 +23,8 @@ pub(crate) struct Variables {
     pub(crate) defaults: BTreeSet<String>,
     /// One warning for each variable that is used but not set.
     pub(crate) warnings: Vec<Message>,
+    /// Whether the file was pasted, so that no variable can be set.
+    pub(crate) is_pasted: bool,
     unset: BTreeSet<String>,
     filled_bytes: usize,
 }
@@ -85,10 +87,16 @@ impl Variables {
             Some(rest) => (value.filter(|value| !value.is_empty()), rest),
             None => (value, operation),
         };
-        let way = "set it in the environment, or in the file .env";
+        let way = match self.is_pasted {
+            true => "a pasted file has no environment: write the value itself, or $$ for a dollar",
+            false => "set it in the environment, or in the file .env",
+        };
         let invalid = || at.says(format!("`${{{inside}}}` is not a variable")).hint("write $$ for a dollar");
         match (rest.split_at_checked(1), value) {
             _ if name.is_empty() => Err(invalid()),
+            (None, None) if operation.is_empty() && self.is_pasted => {
+                at.refuse(format!("the variable {name} is not set"), way)
+            }
             (None, None) if operation.is_empty() => {
                 if self.unset.insert(name.to_owned()) {
                     self.warnings.push(at.says(format!("the variable {name} is not set, so it is empty")));

@@ -10,3 +10,14 @@ fn the_page_shows_and_changes_the_cell() {
     tests.env("LAB", cell.name()).env("COVEY_LAB", env!("CARGO_BIN_EXE_covey-lab"));
     assert!(tests.status().unwrap().success());
 }
+
+#[testing::needs(root, tools)]
+#[test]
+#[ignore = "slow: run by make long"]
+fn the_page_deploys_and_edits_a_stack() {
+    let cell = Cell::new("editor", 2);
+    let mut tests = test_vms::programs::browser::script("tests.py").unwrap();
+    tests.env("LAB", cell.name()).env("COVEY_LAB", env!("CARGO_BIN_EXE_covey-lab"));
+    tests.env("SLOW_PAGE_TESTS", "1").arg("Step2Editing");
+    assert!(tests.status().unwrap().success());
+}

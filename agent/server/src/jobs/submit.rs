@@ -194,6 +194,7 @@ pub(crate) async fn run_all(
         .zip(&completed)
         .map(|(job, document)| submission(job, document))
         .collect::<Result<Vec<_>, Refusal>>()?;
+    let remark = cx.remark();
     let before = cx.ledger();
     let command = Command::SubmitAll { jobs: jobs.clone(), again, force };
     cx.propose_jobs(command, &documents).await?;
@@ -206,7 +207,7 @@ pub(crate) async fn run_all(
         if changed {
             let by = cx.stamp.principal.name();
             let others = if jobs.len() > 1 { " together with other jobs" } else { "" };
-            let text = format!("{by} submitted version {version}{others}");
+            let text = format!("{by} submitted version {version}{others}{remark}");
             record_submission(cx, job, document, text);
         }
         Submitted {

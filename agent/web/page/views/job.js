@@ -6,6 +6,7 @@ import { live } from '../data/store.js';
 import { ago, sentence } from '../lib/format.js';
 import { html } from '../lib/html.js';
 import { eventSection } from '../parts/events.js';
+import { editLinks } from '../parts/edit.js';
 import { usageSection } from '../parts/history.js';
 import { button, columns, errorText, note, placeholder, section, tags, title } from '../parts/layout.js';
 import { alertSection, metricSection } from '../parts/monitoring.js';
@@ -56,7 +57,7 @@ export function jobView([owner, name]) {
   const problems = job.problems.filter(({ kind }) => kind !== 'update_waits' && !(why && kind === 'pending'));
   const labels = tags(Object.entries(job.labels ?? {}).map(pair => pair.join('=')));
   return [
-    title(heading, lead(job), buttons(job)),
+    title(heading, lead(job), html`<div class="title-actions">${editLinks(job)}${buttons(job)}</div>`),
     problems.length > 0 && html`<section>${problemList(problems)}</section>`,
     why,
     alertSection(job),

@@ -46,7 +46,7 @@ use super::{
 };
 
 pub use self::files::MAX_FILES;
-pub use self::hidden::CONTENT_KEYS;
+pub use self::hidden::{CONTENT_KEYS, HIDDEN};
 pub use self::identity::{CREDENTIAL_VARIABLE, SOCKET_VARIABLE, identity_in};
 pub use self::monitoring::{has_metrics, rules_in};
 pub use self::{

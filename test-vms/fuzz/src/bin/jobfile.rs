@@ -9,13 +9,6 @@ mod command_line {
 }
 use command_line::jobfile;
 
-/// What `jobfile` uses of the rest of the client.
-mod printable {
-    pub fn printable(text: &str) -> std::borrow::Cow<'_, str> {
-        text.into()
-    }
-}
-
 libfuzzer_sys::fuzz_target!(|text: &str| {
     match jobfile::parse("fuzz", text, &[]) {
         Ok(job) => assert!(!job.job.name.is_empty() && job.document.is_object()),

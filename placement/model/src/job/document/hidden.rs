@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::job::field::{DocumentError, Field};
 
 /// What is shown instead of a variable's value.
-const HIDDEN: &str = "(hidden: --show-env shows it)";
+pub const HIDDEN: &str = "(hidden: --show-env shows it)";
 
 /// The keys that hold a file's content.
 pub const CONTENT_KEYS: [&str; 2] = ["content", "base64"];

@@ -6,7 +6,7 @@ use model::job::PathSegment;
 use serde::de::IgnoredAny;
 use serde_json::{Deserializer, Value};
 
-use super::{TextError, spans::SpanTree};
+use crate::{error::TextError, spans::SpanTree};
 
 pub(super) fn read(text: &str) -> Result<(Value, SpanTree), TextError> {
     let value: Value = serde_json::from_str(text).map_err(|why| syntax(text, &why))?;

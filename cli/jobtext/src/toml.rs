@@ -10,20 +10,23 @@ use serde_json::{Map, Number, Value};
 use serde_spanned::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::{TextError, spans::SpanTree};
+use crate::{error::TextError, spans::SpanTree};
+
+/// The parser limits brackets and dotted keys separately, which together allows thousands of levels.
+const MAX_DEPTH: usize = 64;
 
 pub(super) fn read(text: &str) -> Result<(Value, SpanTree), TextError> {
     let table = DeTable::parse(text).map_err(|why| syntax(text, &why))?;
-    convert_table(table.get_ref(), 0..text.len())
+    convert_table(table.get_ref(), 0..text.len(), 0)
 }
 
 /// Parses a single value, for `--set`.
-pub(super) fn value(text: &str) -> Option<Value> {
-    convert(&DeValue::parse(text).ok()?).ok().map(|(value, _)| value)
+pub fn value(text: &str) -> Option<Value> {
+    convert(&DeValue::parse(text).ok()?, 0).ok().map(|(value, _)| value)
 }
 
 /// Parses the steps of a dotted key: `a."b.c".d`.
-pub(super) fn key(text: &str) -> Option<Vec<String>> {
+pub fn key(text: &str) -> Option<Vec<String>> {
     let line = format!("{text} = 0");
     // With these characters the text would be more than a key.
     let table = if text.contains(['\n', '=', '#']) { None } else { DeTable::parse(&line).ok() }?;
@@ -111,8 +114,11 @@ fn syntax(text: &str, why: &toml::de::Error) -> TextError {
     }
 }
 
-fn convert(value: &Spanned<DeValue<'_>>) -> Result<(Value, SpanTree), TextError> {
+fn convert(value: &Spanned<DeValue<'_>>, depth: usize) -> Result<(Value, SpanTree), TextError> {
     let span = value.span();
+    if depth > MAX_DEPTH {
+        return Err(TextError::new(span, format!("the value is nested more than {MAX_DEPTH} levels deep")));
+    }
     let leaf = |value| Ok((value, SpanTree::leaf(span.clone())));
     match value.get_ref() {
         DeValue::String(text) => leaf(Value::String(text.to_string())),
@@ -131,18 +137,23 @@ fn convert(value: &Spanned<DeValue<'_>>) -> Result<(Value, SpanTree), TextError>
         DeValue::Datetime(_) => Err(TextError::new(span.clone(), "a job has no values of type date or time")
             .hint("quote it if it is text")),
         DeValue::Array(items) => {
-            let (values, trees) = items.iter().map(convert).collect::<Result<_, _>>()?;
+            let (values, trees) =
+                items.iter().map(|item| convert(item, depth + 1)).collect::<Result<_, _>>()?;
             Ok((Value::Array(values), SpanTree::array(span, trees)))
         }
-        DeValue::Table(table) => convert_table(table, span),
+        DeValue::Table(table) => convert_table(table, span, depth),
     }
 }
 
-fn convert_table(table: &DeTable<'_>, span: Range<usize>) -> Result<(Value, SpanTree), TextError> {
+fn convert_table(
+    table: &DeTable<'_>,
+    span: Range<usize>,
+    depth: usize,
+) -> Result<(Value, SpanTree), TextError> {
     let mut map = Map::new();
     let mut entries = Vec::new();
     for (key, value) in table {
-        let (converted, tree) = convert(value)?;
+        let (converted, tree) = convert(value, depth + 1)?;
         map.insert(key.get_ref().to_string(), converted);
         entries.push((PathSegment::Key(key.get_ref().to_string()), key.span(), tree));
     }

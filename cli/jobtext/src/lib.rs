@@ -1,0 +1,20 @@
+//! Turns the text of job files and Compose files into job documents, with a position for each error.
+//!
+//! The command line and the page's editor share this crate. [`parse_text`] reads TOML and JSON, [`stack`] checks converted
+//! Compose files, and [`pasted`] reads the editor's text. The crate is pure: it must not read files or the environment.
+
+mod error;
+mod excerpt;
+mod json;
+mod parse;
+pub mod pasted;
+pub mod printable;
+mod spans;
+pub mod stack;
+pub mod toml;
+
+pub use self::{
+    error::{JobFileError, MAX_SIZE},
+    excerpt::Excerpt,
+    parse::parse_text,
+};

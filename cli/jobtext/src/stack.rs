@@ -1,0 +1,76 @@
+//! Checks the jobs that were converted from Compose files.
+
+use api::documents::{
+    job::{JobState, JobSummary},
+    volumes::Volumes,
+};
+use compose::{HeldVolume, Message, Place, Stack};
+use model::job::{Job, PathSegment, stack::STACK_LABEL};
+
+use crate::{error::JobFileError, excerpt::Excerpt};
+
+/// The maximum number of errors to show.
+const MAX_ERRORS: usize = 20;
+
+/// Selects the volumes that the owner's stacks can use.
+pub fn held_volumes(all: Vec<Volumes>, owner: &str) -> Vec<HeldVolume> {
+    let held = all.into_iter().filter(|item| item.volumes.owner == owner && item.set_aside_from.is_none());
+    let volumes = held.flat_map(|Volumes { volumes, stack, .. }| {
+        let job = volumes.job;
+        volumes.names.into_iter().map(move |name| HeldVolume { job: job.clone(), name, stack: stack.clone() })
+    });
+    volumes.collect()
+}
+
+/// Checks that the stack would not replace a job of another stack, or a standalone job that is not stopped.
+pub fn check_names(stack: &Stack, jobs: &[JobSummary]) -> Result<(), JobFileError> {
+    for job in &stack.jobs {
+        let Some(other) = jobs.iter().find(|other| other.name == job.name) else { continue };
+        let whose = match other.labels.get(STACK_LABEL) {
+            Some(name) if *name == stack.name => continue,
+            Some(name) => format!("belongs to the stack {name}"),
+            None if other.state.is(JobState::Stopped) => continue,
+            None => "belongs to no stack".to_owned(),
+        };
+        let hint = "rename the service, or the stack with --stack NAME".to_owned();
+        return Err(error_at(&job.place, format!("the job {} exists, and {whose}", job.name), Some(hint)));
+    }
+    Ok(())
+}
+
+/// Validates the documents as a node would. `counts` selects the top-level keys whose errors are reported.
+pub fn check(stack: &Stack, counts: impl Fn(&str) -> bool) -> Result<(), Vec<JobFileError>> {
+    let invalid = |job: &compose::Job| {
+        let error = Job::from_submission(&job.document).err()?;
+        let step = |step: &PathSegment| match step {
+            PathSegment::Key(key) => key.clone(),
+            PathSegment::Index(index) => index.to_string(),
+        };
+        let path: Vec<String> = error.path.iter().map(step).collect();
+        let message = format!("as the job {}: {}", job.name, error.message);
+        path.first().is_none_or(|key| counts(key)).then(|| error_at(job.place_of(&path), message, error.hint))
+    };
+    let errors: Vec<JobFileError> = stack.jobs.iter().filter_map(invalid).take(MAX_ERRORS).collect();
+    if errors.is_empty() { Ok(()) } else { Err(errors) }
+}
+
+/// Gives the converter's errors the form of errors in job files.
+pub fn located(errors: Vec<Message>) -> Vec<JobFileError> {
+    let errors =
+        errors.into_iter().take(MAX_ERRORS).map(|error| error_at(&error.place, error.text, error.hint));
+    errors.collect()
+}
+
+/// Returns an error at a place in a Compose file.
+pub fn error_at(Place { source, span }: &Place, message: String, hint: Option<String>) -> JobFileError {
+    let file = source.path.display().to_string();
+    match source.text.is_empty() {
+        true => JobFileError::Argument { argument: file, message, hint },
+        false => JobFileError::InText {
+            file,
+            excerpt: Box::new(Excerpt::of(&source.text, span.clone())),
+            message,
+            hint,
+        },
+    }
+}
