@@ -29,7 +29,6 @@ mod failure;
 mod files;
 pub mod jobfile;
 mod output;
-mod printable;
 mod prose;
 mod session;
 mod signals;
@@ -40,6 +39,7 @@ mod values;
 use std::{ffi::OsString, process::ExitCode};
 
 use clap::{CommandFactory as _, FromArgMatches as _};
+use jobtext::printable;
 
 use crate::{args::Cli, failure::Failure, output::Output};
 
