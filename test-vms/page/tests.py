@@ -10,6 +10,7 @@ from pathlib import Path
 from urllib.parse import quote, unquote
 
 from harness import TIMEOUT_MS, Lab, change_summaries, chromium, expect, new_context
+from sample import fake_domains, populate
 
 HOSTILE = """<img src=x onerror="document.title='owned'">"""
 LAB = Lab(os.environ["LAB"])
@@ -250,6 +251,16 @@ class Step1Reading(PageTest):
         expect(box).to_have_value(statement)
         expect(result).to_contain_text("3 rows")
 
+    def test_a_job_shows_its_log_and_definition_and_empty_lists_say_so(self):
+        page = self.open()
+        go(page, "job/root/talker")
+        expect(page.get_by_role("log")).to_contain_text("line ")
+        expect(region(page, "Definition")).to_contain_text("TOKEN = (hidden)")
+        self.assertNotIn("secret-value", page.content())
+        for view in ["volumes", "secrets", "domains"]:
+            go(page, view)
+            expect(page.locator("main")).to_contain_text(f"No {view} yet")
+
     def test_notes_of_doctor_are_no_problems(self):
         change_summaries(self.context, """cell => cell.notes = [
             { ...cell.problems[0], kind: 'finding', severity: 'note', cause: 'versions differ' }]""")
@@ -262,7 +273,7 @@ class Step1Reading(PageTest):
         # Without what changes from second to second.
         content = """() => {
             const main = document.querySelector('main').cloneNode(true);
-            main.querySelectorAll('time, .graph, .gauge, .meter').forEach(element => element.remove());
+            main.querySelectorAll('time, .log, .graph, .gauge, .meter').forEach(element => element.remove());
             return main.textContent.replace(/\\s+/g, ' ');
         }"""
         for view, known in [("cell", "disk=ssd"), ("job/root/web", "created it"), ("updates", "v1 → v2")]:
@@ -362,6 +373,60 @@ class Step3Faults(PageTest):
         expect(page.locator("h1")).to_have_text("No majority")
         go(page, "job/root/web")
         expect(page.get_by_role("button", name="Scale…")).to_be_disabled()
+
+
+@unittest.skipUnless(os.environ.get("SLOW_PAGE_TESTS"), "slow: run by make long")
+class Step2Sample(PageTest):
+    @classmethod
+    def setUpClass(cls):
+        populate(LAB)
+
+    def expect_to_fit_a_phone(self, page):
+        page.set_viewport_size({"width": 390, "height": 844})
+        self.expect_equal(page, lambda: page.evaluate("document.body.scrollWidth"), lambda: 390)
+
+    def test_jobs_are_grouped_and_show_their_definition_and_all_logs(self):
+        page = self.open()
+        go(page, "jobs")
+        expect(page.locator(".group", has_text="wiki")).to_have_text("wiki stack")
+        expect(page.locator(".depth1", has_text="wiki-")).to_have_count(2)
+        page.get_by_role("link", name="1 past run").click()
+        expect(page.locator('[data-key="report"] + tr')).to_contain_text("report.1")
+        go(page, "job/root/wiki-app")
+        expect(region(page, "About")).to_contain_text("busybox")
+        expect(region(page, "Definition")).to_contain_text("TOKEN = (hidden)")
+        self.assertNotIn("secret-value", page.content())
+        for index in range(2):
+            expect(page.get_by_role("log")).to_contain_text(f"/{index} task {index} is up")
+        LAB.covey("scale", "wiki-app", "1")
+        expect(region(page, "Definition")).to_contain_text("count = 1")
+        self.expect_to_fit_a_phone(page)
+
+    def test_lists_show_volumes_secrets_domains_and_quotas(self):
+        page = self.open()
+        go(page, "domains")
+        expect(page.locator("main")).to_contain_text("No domains yet")
+        fake_domains(self.context)
+        page.reload()
+        for name, text in [("Domains", "does not point to this cell"), ("Secrets", "wiki-password"),
+                           ("Users", "0.00 of 2.00"), ("Volumes", "pages")]:
+            page.get_by_role("link", name=name, exact=True).click()
+            expect(page.locator(".records")).to_contain_text(text)
+            self.assertNotIn("hunter2", page.content())
+            self.expect_to_fit_a_phone(page)
+        page.get_by_role("link", name="wiki-db/0").click()
+        expect(region(page, "Backups")).to_contain_text("covey volume store set")
+
+    def test_the_view_of_a_failing_job_says_why_and_starts_it_after_a_stop(self):
+        page = self.open()
+        go(page, "job/root/importer")
+        expect(page.locator(".lead .state")).to_have_text("failing")
+        expect(region(page, "Diagnosis")).to_contain_text("no such file: import.conf")
+        LAB.covey("stop", "importer")
+        press(page, "Start…")
+        press(page.locator("dialog[open]"), "Do it")
+        expect(page.locator(".toast")).to_contain_text("Done: covey start importer")
+        expect(page.get_by_role("button", name="Stop…")).to_be_visible()
 
 
 if __name__ == "__main__":

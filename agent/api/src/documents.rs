@@ -10,6 +10,7 @@ pub mod cell;
 pub mod change;
 pub mod diff;
 pub mod doctor;
+pub mod domains;
 pub mod endpoint;
 pub mod images;
 pub mod job;

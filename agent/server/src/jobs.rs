@@ -2,6 +2,7 @@
 
 mod defaults;
 mod digests;
+mod domains;
 pub(crate) mod forecast;
 mod image_checks;
 mod image_volumes;

@@ -10,15 +10,19 @@ import { route } from './lib/route.js';
 import { frame, labelTab } from './parts/frame.js';
 import { command, placeholder } from './parts/layout.js';
 import { cellView } from './views/cell.js';
+import { domainsView } from './views/domains.js';
 import { eventsView } from './views/events.js';
 import { jobView } from './views/job.js';
 import { jobsView } from './views/jobs.js';
 import { nodeView } from './views/node.js';
 import { nodesView } from './views/nodes.js';
+import { secretsView } from './views/secrets.js';
 import { sqlView } from './views/sql.js';
 import { taskView } from './views/task.js';
 import { updatesView } from './views/updates.js';
 import { usageView } from './views/usage.js';
+import { usersView } from './views/users.js';
+import { volumeView, volumesView } from './views/volumes.js';
 
 /** Times such as "12 s" advance at this interval, and polled documents become due. */
 const REDRAW_INTERVAL_MS = 1000;
@@ -32,6 +36,11 @@ const VIEWS = new Map([
   ['task/*/*/*', taskView],
   ['nodes', nodesView],
   ['node/*', nodeView],
+  ['volumes', volumesView],
+  ['volume/*/*/*', volumeView],
+  ['secrets', secretsView],
+  ['domains', domainsView],
+  ['users', usersView],
   ['events', eventsView],
   ['usage', usageView],
   ['sql', sqlView],

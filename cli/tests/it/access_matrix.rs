@@ -23,6 +23,7 @@ use crate::access::{User, cell, done};
 const CALLS: &str = r#"
 {"nodes": {"list_nodes": {}}}
 {"jobs": {"list_jobs": {}}}
+{"jobs": {"list_domains": {}}}
 {"cell": {"show_cell": {}}}
 {"access": {"list_users": {}}}
 {"access": {"list_quotas": {}}}
@@ -302,7 +303,7 @@ const STAY_OUTSIDE: &str = "ListUsers ListQuotas CreateHttpKey EndHttpKeys ListA
     ShowCell SummarizeCell ShowRotation ShowUpgrade ExplainJob ExplainTask ListFits ListProblems Predict PredictMore
     Advise Diagnose ListImages InspectImage PullImage UploadImage ListJobs FindJobs ShowJob SummarizeJob ListVersions
     DiffJobs Watch ListNodes SummarizeNode ListEvents ShowUsage ShowSeries ShowPastUsage Sql ListTables Export ShowTop
-    ShowMetrics ListSecrets ListTasks ShowTask ListEndpoints Logs ListVolumes ListLimits RemoveImage";
+    ShowMetrics ListSecrets ListTasks ShowTask ListEndpoints Logs ListVolumes ListLimits RemoveImage ListDomains";
 
 #[test]
 fn every_call_of_a_user_declares_whether_it_is_a_way_into_a_job() {

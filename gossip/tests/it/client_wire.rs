@@ -182,6 +182,7 @@ fn about_images_secrets_and_alerts() -> Vec<Call> {
         }),
         Call::from(calls::ListVolumes {}),
         Call::from(calls::StartEmpty { job: name(), index: 2 }),
+        Call::from(calls::ListDomains {}),
         Call::from(calls::ListSecrets {}),
         Call::from(calls::SetSecret { secret: name(), value: Secret::encode(b"p"), by_run: true }),
         Call::from(calls::RemoveSecret { secret: name() }),

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     NamedImages,
     declaration::calls,
-    route::{Change, Read, Stream},
+    route::{Change, Direct, Read, Stream},
 };
 use crate::{
     JobDocument, JobName, JobVerb, ReadVersion, WhatIfCall,
@@ -17,6 +17,7 @@ use crate::{
         List,
         change::{Changed, Submitted, SubmittedAll},
         diff::Diff,
+        domains::DomainRoute,
         job::{HistoryItem, JobDetails, JobSummary},
     },
     observe::summary::{FoundJobs, JobFilter, JobOverview},
@@ -44,6 +45,12 @@ calls! {
         filter: JobFilter,
     } -> FoundJobs {
         route: Read,
+        verb: ListJobs::VERB,
+    }
+
+    /// Lists the domains of the jobs that the caller may read, with the state of their certificates.
+    pub struct ListDomains {} -> List<DomainRoute> {
+        route: Direct,
         verb: ListJobs::VERB,
     }
 

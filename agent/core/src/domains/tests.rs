@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 
+use api::documents::domains::CertificateState;
 use ledger::{Command, DomainStep, Entry, MAX_CELL_ROUTES, MAX_CHAIN_BYTES, NodeUse, OrderFailure, Sealed};
 use model::{
     ids::{JobKey, NodeId},
@@ -13,7 +14,7 @@ use model::{
 use serde_json::Value;
 
 use super::{proxy::Change, *};
-use crate::explain::doctor::{CellFacts, diagnose};
+use crate::explain::doctor::{CellFacts, diagnose, list_domains};
 
 const MINUTE: u64 = 60_000;
 const DAY: u64 = 24 * 60 * MINUTE;
@@ -234,4 +235,30 @@ fn the_proxy_keeps_what_an_admin_has_set() {
     domains.routes.clear();
     assert_eq!(proxy::change(&domains), Some(Change::Remove));
     assert_eq!(change(&mut domains, |it| it.document["labels"] = Value::Null), None);
+}
+
+#[test]
+fn the_list_of_domains_follows_a_certificate_through_its_life() {
+    let listed = |domains: &Domains, now_ms: u64| list_domains(domains, now_ms, |_| true).remove(0);
+    let mut domains = with(vec![route("web", "a.org")]);
+    assert!(listed(&domains, START).certificate.is(CertificateState::Pending));
+
+    run(&mut domains, START, MINUTE, true);
+    let valid = listed(&domains, START + DAY);
+    assert!(valid.certificate.is(CertificateState::Valid));
+    assert!(valid.expires.is_some());
+    assert!(listed(&domains, START + 91 * DAY).certificate.is(CertificateState::Expired));
+
+    run(&mut domains, START + 60 * DAY, MINUTE, false);
+    let failing = listed(&domains, START + 61 * DAY);
+    assert!(failing.certificate.is(CertificateState::Failing));
+    assert_eq!(failing.expires, valid.expires);
+    assert!(failing.failure.unwrap().ends_with("busy"));
+}
+
+#[test]
+fn the_list_of_domains_omits_the_jobs_that_the_caller_may_not_read() {
+    let domains = with(vec![route("web", "a.org"), route("api", "a.org/api")]);
+    assert_eq!(list_domains(&domains, START, |owner| owner == "ann").len(), 2);
+    assert!(list_domains(&domains, START, |owner| owner == "bob").is_empty());
 }

@@ -66,6 +66,7 @@ export const VERBS = {
     effect: (job, command) => `${affected(job, command)} will start again, within the job's max_unavailable.`,
   },
   stop: { of: 'task', effect: (job, command) => `${affected(job, command)} will end, and stay stopped.` },
+  start: { of: 'task', lacksDryRun: true, effect: (job, command) => `${affected(job, command)} will start again.` },
   trigger: { effect: () => 'One more run starts now. The schedule stays as it is.' },
   pause: {
     effect: ({ schedule }) => `The ${schedule ? 'schedule starts no run' : 'update changes no further task'} `
@@ -115,6 +116,17 @@ export function parseCommand(text) {
   return { ...command, owner, index, path, overview: jobOverviewPath(owner, job) };
 }
 
+const users = () => polled(api(['users']), RIGHTS_INTERVAL_MS).data?.items;
+const ownUser = () => users()?.find(({ name }) => name === session.user);
+
+/** Whether to request an owner's logs, job files and backups. Each denied request would go into the audit log. */
+export function mayRead(owner) {
+  if (owner === session.user) return true;
+  if (!users()) return false;
+  const user = ownUser();
+  return user?.role !== 'user' || [`jobs:${owner}`, 'admin.jobs', 'read.jobs'].some(right => user.grants.includes(right));
+}
+
 /** Why the command would be refused, or null. This only disables buttons: the agent checks each request. */
 export function refusal({ owner }) {
   const { data, error } = live(SUMMARY);
@@ -122,7 +134,7 @@ export function refusal({ owner }) {
   if (error) return 'The agent does not answer.';
   if (data.stale) return 'Nothing can be changed while the cell has no placer.';
   if (owner === session.user) return null;
-  const user = polled(api(['users']), RIGHTS_INTERVAL_MS).data?.items.find(({ name }) => name === session.user);
+  const user = ownUser();
   if (user?.role !== 'user') return null;
   if (!owner) return 'This needs the role admin. An admin gives it: covey token --role admin';
   const right = `jobs:${owner}`;

@@ -38,14 +38,20 @@ function update(entry, { data, error }) {
 async function refresh(entry, path, interval) {
   if (performance.now() < entry.due) return;
   entry.due = Infinity;
+  entry.isLoading = true;
   const answer = await get(path).then(data => ({ data }), error => ({ error }));
+  entry.isLoading = false;
   entry.due = performance.now() + (answer.error ? RETRY_INTERVAL_MS : Math.max(interval, answer.data.refresh_ms ?? 0));
   update(entry, answer);
 }
 
-/** A document that is costly to compute. It is read again after `interval` milliseconds, or its own `refresh_ms`. */
-export function polled(path, interval) {
+/**
+ * A document that is costly to compute. It is read again after `interval` milliseconds, or its own `refresh_ms`, and
+ * whenever `revision` changes.
+ */
+export function polled(path, interval, revision) {
   const entry = entryOf(path);
+  if (entry.revision !== revision && !entry.isLoading) Object.assign(entry, { revision, due: 0 });
   if (!isAsleep()) refresh(entry, path, interval);
   return entry;
 }

@@ -39,10 +39,10 @@ class Change {
     const present = await get(overview);
     // If somebody changes the job after this preview, the agent refuses the request.
     this.body = verb.checksVersion ? { ...body, read: present.read } : body;
-    const answer = await post(`${path}?dry_run`, this.body);
+    const answer = !verb.lacksDryRun && await post(`${path}?dry_run`, this.body);
     const remark = verb.effect?.(present, this.command)
       ?? (answer.jobs && present.update && isOpen(present.update) && 'This includes the rest of the open update.');
-    this.preview = [remark && html`<p class="note">${remark}</p>`, forecast(answer)];
+    this.preview = [remark && html`<p class="note">${remark}</p>`, answer && forecast(answer)];
   }
 
   async send(dialog) {

@@ -6,7 +6,7 @@ import { plural } from '../lib/format.js';
 import { html, on } from '../lib/html.js';
 import { PAGES, link } from '../lib/route.js';
 import { NODE_STATES } from '../parts/map.js';
-import { glyph, jobState } from '../parts/state.js';
+import { glyph, jobLook } from '../parts/state.js';
 import { confirmChange, showWhatIf } from './change.js';
 import { drawDialog, openDialog } from './dialog.js';
 
@@ -36,8 +36,8 @@ function jobPlaces(search) {
   return [...new Map([...jobs, ...found].map(job => [nameOf(job), job]))].map(([name, job]) => ({
     name,
     job,
-    state: jobState(job),
-    hint: `job, ${job.conditions.running ?? 0} of ${job.count} run`,
+    state: jobLook(job),
+    hint: `job, ${job.ready} of ${job.count} ready`,
     href: link.job(job),
   }));
 }

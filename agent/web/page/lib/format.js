@@ -55,6 +55,9 @@ export function amountText(resource, value) {
   return resource === CPU ? cores(value)[0] : bytes(value, value).join(' ');
 }
 
+/** A size on disk, as plain text. */
+export const size = count => (count < MIB ? `${Math.ceil(count / 1024)} KiB` : amountText(MEMORY, count));
+
 /** A figure for a table. */
 export const shortAmount = (resource, value) => (resource === CPU ? amountText(CPU, value) : amount(resource, value));
 

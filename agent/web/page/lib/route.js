@@ -1,5 +1,16 @@
 // Addresses of the views. They are in the URL's fragment: `#/task/ann/web/0?range=1d`.
 
+/** In a narrow window, these pages share the link "More". */
+export const MORE_PAGES = [
+  ['volumes', 'Volumes', 'v'],
+  ['secrets', 'Secrets', 'k'],
+  ['domains', 'Domains', 'o'],
+  ['users', 'Users', 'r'],
+];
+
+/** The list that each view of a single item belongs to. */
+export const PARENTS = { job: 'jobs', task: 'jobs', node: 'nodes', volume: 'volumes' };
+
 /** The pages of the top bar: the view, its title, and the key that follows `g`. */
 export const PAGES = [
   ['cell', 'Cell', 'c'],
@@ -9,6 +20,7 @@ export const PAGES = [
   ['usage', 'Usage', 'u'],
   ['sql', 'SQL', 's'],
   ['updates', 'Updates', 'p'],
+  ...MORE_PAGES,
 ];
 
 /** A path of escaped segments, with those of the parameters that have a value. */
@@ -36,6 +48,7 @@ export const link = {
   page: (view, parameters) => `#${url([view], parameters)}`,
   job: ({ owner, job, name }) => `#${url(['job', owner, job ?? name])}`,
   task: ({ owner, job, index }) => `#${url(['task', owner, job, index])}`,
+  volume: ({ owner, job, index }) => `#${url(['volume', owner, job, index])}`,
   node: name => `#${url(['node', name])}`,
   /** The present address with other parameters. */
   with(parameters) {
@@ -45,6 +58,6 @@ export const link = {
   /** One level up: from a task to its job, from there to the list. */
   up() {
     const { view, args: [owner, job] } = route();
-    return view === 'task' ? link.job({ owner, job }) : link.page({ job: 'jobs', node: 'nodes' }[view] ?? 'cell');
+    return view === 'task' ? link.job({ owner, job }) : link.page(PARENTS[view] ?? 'cell');
   },
 };

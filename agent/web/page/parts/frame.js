@@ -2,11 +2,10 @@
 import { session } from '../data/api.js';
 import { ago, at, capital, someNodes } from '../lib/format.js';
 import { html, on } from '../lib/html.js';
-import { PAGES, link } from '../lib/route.js';
+import { MORE_PAGES, PAGES, PARENTS, link } from '../lib/route.js';
 import { errorText, icon } from './layout.js';
 import { glyph } from './state.js';
 
-const PARENTS = { job: 'jobs', task: 'jobs', node: 'nodes' };
 const HOST_AND_PORT = /^(?:[\w.-]+|\[[\da-f:]+\]):\d+$/;
 const ICON_COLOURS = { bad: '#c62f28', wait: '#a96200', well: '#1d7a4a', lost: '#8b939b' };
 const BIRD = 'M0 5.5C2.5 5.5 3.5 1 7 1c2.2 0 3 1.6 5 1.6C11 5.8 8.8 7 6.2 7 3.6 7 1.6 6.8 0 5.5z';
@@ -59,7 +58,7 @@ function notice(view, cell, error) {
       + 'This is what the nodes that answer know.');
   }
   const silent = silentNodes(cell);
-  return silent.length > 0 && ['task', 'node', 'events'].includes(view)
+  return silent.length > 0 && ['job', 'task', 'node', 'events'].includes(view)
     && box('unknown', `No response from ${someNodes(silent)}. Logs and the latest events from there are missing.`);
 }
 
@@ -70,10 +69,17 @@ function freezeNotice(cell) {
     is moved or replaced. Commands still work. <code>covey thaw</code> ends it.</span></p>`;
 }
 
+function pageLinks(current, cell) {
+  const isMore = view => MORE_PAGES.some(([page]) => page === view);
+  const mark = html`aria-current="page"`;
+  return html`${PAGES.map(([page, title]) => html`<a href="${link.page(page)}" class="${isMore(page) && 'extra'}"
+    ${page === current && mark}>${title}${badge(page, cell)}</a>`)}
+    <a href="${link.page('volumes')}" class="siblings" ${isMore(current) && mark}>More</a>`;
+}
+
 /** The second argument is the store's entry of the summary. */
 export function frame({ view, args }, { data: cell, error }, body) {
-  const pages = PAGES.map(([page, title]) => html`<a href="${link.page(page)}"
-    ${page === (PARENTS[view] ?? view) && html`aria-current="page"`}>${title}${badge(page, cell)}</a>`);
+  const pages = pageLinks(PARENTS[view] ?? view, cell);
   return html`<button class="skip">Skip to the content</button>
     <header class="top"><a class="cell" href="#/">${LOGO}${cell?.cell ?? 'covey'}</a>
       <nav aria-label="Pages">${pages}</nav>

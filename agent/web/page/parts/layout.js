@@ -21,6 +21,14 @@ export function nameLink(item) {
   return html`<a class="mono" href="${item.index == null ? link.job(item) : link.task(item)}">${nameOf(item)}</a>`;
 }
 
+/** An address outside the page. Only HTTP and HTTPS become links. */
+export function addressLink(address) {
+  if (!/^https?:\/\//.test(address)) return html`<code>${address}</code>`;
+  return html`<a class="mono quiet" href="${address}" target="_blank" rel="noopener noreferrer">${address}</a>`;
+}
+
+export const imageName = image => html`<code title="${image}">${image.replace(/@sha256:(.{12}).*/, ' $1')}</code>`;
+
 /** `beside` follows the heading. */
 export const section = (heading, body, beside) => html`<section data-key="${heading}" aria-label="${heading}">
   <div class="head"><h2>${heading}</h2>${beside}</div>${body}</section>`;

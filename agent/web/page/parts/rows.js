@@ -31,5 +31,5 @@ export function moveSelection(step) {
 }
 
 on('click', 'tr[data-row]', (row, event) => {
-  if (!event.target.closest('a, button') && getSelection().isCollapsed) row.querySelector('a')?.click();
+  if (!event.target.closest('a, button') && getSelection().isCollapsed) row.querySelector('a:not([target])')?.click();
 });

@@ -7,14 +7,14 @@ const DASH = html`<path d="M2.5 6h7"/>`;
 
 /** The states, their tone (a CSS class), and their shape. */
 const LOOKS = [
-  ['running alive', 'calm', html`<circle class="m" cx="6" cy="6" r="4.5"/>`],
-  ['succeeded done', 'done', html`<path d="M2 6.5 5 9.5 10 3"/>`],
+  ['running alive valid', 'calm', html`<circle class="m" cx="6" cy="6" r="4.5"/>`],
+  ['succeeded finished done', 'done', html`<path d="M2 6.5 5 9.5 10 3"/>`],
   ['stopped todo scheduled', 'done', DASH],
   ['starting stopping', 'busy', html`${RING}<path class="m" d="M6 6V1.8A4.2 4.2 0 0 1 10.2 6z"/>`],
   ['updating draining drained', 'busy', html`${RING}<path class="m" d="M6 1.8a4.2 4.2 0 0 1 0 8.4z"/>`],
   ['pending waiting paused', 'wait', html`<circle cx="6" cy="6" r="4.2" stroke-dasharray="2.6 1.8"/>`],
   ['unhealthy suspect', 'wait', html`<path class="m" d="M6 1 11.2 10.5H.8z"/>`],
-  ['failing failed gone blocked halted broken', 'bad',
+  ['failing failed gone blocked halted broken expired', 'bad',
     html`<rect class="m" x=".8" y=".8" width="10.4" height="10.4" rx="2"/><path class="cut" d="M4 4l4 4m0-4L4 8"/>`],
   ['unknown lost', 'lost', html`${RING}<path d="M3 9 9 3"/>`],
   ['info note hint', 'done', html`<circle class="m" cx="6" cy="6" r="2"/>`],
@@ -28,7 +28,7 @@ export function glyph(state) {
   return html`<svg class="glyph ${tone}" viewBox="0 0 12 12" role="img" aria-label="${state}">${shape}</svg>`;
 }
 
-export const stateWord = state => html`<span class="state ${toneOf(state)}">${glyph(state)}${state}</span>`;
+export const stateWord = (state, look = state) => html`<span class="state ${toneOf(look)}">${glyph(look)}${state}</span>`;
 
 /** The conditions of tasks, worst first. */
 const CONDITIONS = 'failing failed lost unknown unhealthy pending starting stopping running succeeded stopped'
@@ -40,14 +40,11 @@ export const nodeState = node => (node.state === 'alive' && node.admin !== 'acti
 /** A job with a schedule is the only one that has a count and no tasks. */
 export const isScheduled = job => job.kind === 'batch' && job.count > 0 && Object.keys(job.conditions).length === 0;
 
-export function jobState(job) {
-  if (hasEnded(job.state) || job.state === 'blocked' || job.state === 'halted') return job.state;
-  if (isScheduled(job) && job.state === 'waiting') return job.troubled ? 'failing' : 'scheduled';
-  const worst = CONDITIONS.find(condition => job.conditions[condition]) ?? job.state;
-  if (worst !== 'running') return worst;
-  if (job.state === 'running') return job.troubled ? 'unhealthy' : 'running';
-  return job.troubled ? 'waiting' : job.state;
-}
+/** The state whose glyph and colour a job gets. A schedule that waits for its next time needs no attention. */
+export const jobLook = job => (isScheduled(job) && job.state === 'waiting' && !job.troubled ? 'scheduled' : job.state);
+
+/** The runs of a schedule are jobs named `SCHEDULE.NUMBER`. Undefined for any other job. */
+export const scheduleOf = job => /^(.+)\.\d+$/.exec(job.name)?.[1];
 
 const MAX_MARKS = 40;
 const BAR_WIDTH = 160;

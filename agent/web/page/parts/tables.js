@@ -1,10 +1,11 @@
 // The tables of jobs, tasks and nodes, and their meters.
 import { nameOf } from '../data/commands.js';
-import { RESOURCES, ago, amountText, grouped, percent, shortAmount, sum } from '../lib/format.js';
+import { RESOURCES, ago, amountText, grouped, percent, plural, shortAmount, sum } from '../lib/format.js';
 import { html } from '../lib/html.js';
-import { nameLink, nodeLink, note, section } from './layout.js';
+import { link, route } from '../lib/route.js';
+import { addressLink, nameLink, nodeLink, note, section } from './layout.js';
 import { steady } from './rows.js';
-import { glyph, hasEnded, isScheduled, jobState, nodeState, strip, toneOf } from './state.js';
+import { glyph, hasEnded, isScheduled, jobLook, nodeState, scheduleOf, strip, toneOf } from './state.js';
 
 /** Usage, reservation and request on one scale. The sums of the summary have their requests in `limit`. */
 export function meter(resource, { usage, reservation, limit, request = limit }, scale = request[resource.key]) {
@@ -32,20 +33,55 @@ function usageCells(item, holdsResources) {
 
 const USAGE_HEADS = html`<th class="opt">CPU</th><th class="opt">Memory</th>`;
 
-const jobRow = job => html`<tr data-row data-key="${nameOf(job)}" class="${hasEnded(job.state) && 'old'}">
-  <td class="name">${glyph(jobState(job))}${nameLink(job)}</td>
-  <td>${strip(job.conditions)}</td>
-  <td class="num">${hasEnded(job.state) || isScheduled(job)
-    ? (hasEnded(job.state) || job.state === 'paused' ? job.state : 'scheduled')
-    : html`${grouped(job.conditions.running ?? 0)}<span class="faint">/${grouped(job.count)}</span>`}</td>
+const readyCount = (ready, count) => html`${grouped(ready)}<span class="faint">/${grouped(count)}</span>`;
+const hasReadyCount = job => !hasEnded(job.state) && job.state !== 'finished' && !isScheduled(job);
+const stackOf = job => job.stack && nameOf({ owner: job.owner, name: job.stack });
+
+/** `depth` indents the name, and `beside` follows it. */
+const jobRow = (job, { depth, detailed, beside }) => html`
+  <tr data-row data-key="${nameOf(job)}" class="${hasEnded(job.state) && 'old'}">
+  <td class="name depth${depth}">${glyph(jobLook(job))}${nameLink(job)} ${beside}</td>
+  <td class="${job.state === 'running' ? 'soft' : toneOf(jobLook(job))}" title="${job.reason}">${job.state}</td>
+  <td class="opt">${strip(job.conditions)}</td>
+  <td class="num">${hasReadyCount(job) ? readyCount(job.ready, job.count) : '–'}</td>
   ${usageCells(job, job.limit.memory_bytes > 0)}
+  ${detailed && html`<td class="why opt2">${job.urls?.[0] && addressLink(job.urls[0])}</td>
+    <td class="num opt2 ${job.restarts > 2 ? 'wait' : 'faint'}">${job.restarts}</td>`}
   <td class="soft opt2">${job.band}</td><td class="num soft opt2">v${job.version}</td>
   <td class="num faint">${ago(job.changed)}</td></tr>`;
 
-export const jobTable = jobs => html`<table class="jobs">
-  <thead><tr><th>Job</th><th>Tasks</th><th class="num">Run</th>${USAGE_HEADS}<th class="opt2">Band</th>
+/** A job, and below it its runs. Runs that have ended without a problem are folded away. */
+function rowsWithRuns(job, runs, options) {
+  const isOpen = route().query.runs === nameOf(job);
+  const notable = runs.filter(run => run.troubled || !hasEnded(run.state));
+  const beside = notable.length < runs.length && html`<a class="quiet" aria-expanded="${String(isOpen)}"
+    href="${link.with({ runs: isOpen ? null : nameOf(job) })}">${plural(runs.length - notable.length, 'past run')}</a>`;
+  const shown = byName(isOpen ? runs : notable).reverse();
+  return [jobRow(job, { ...options, beside }), shown.map(run => jobRow(run, { ...options, depth: options.depth + 1 }))];
+}
+
+/** A stack or a schedule takes the place of its first job, so the worst still come first. */
+function groupedRows(jobs, detailed) {
+  const listed = new Map(jobs.map(job => [nameOf(job), job]));
+  const parentOf = job => listed.get(nameOf({ owner: job.owner, name: scheduleOf(job) ?? job.name })) ?? job;
+  const families = Map.groupBy(jobs, parentOf);
+  return [...Map.groupBy(families.keys(), job => stackOf(job) || job).values()].map(members => {
+    const stack = stackOf(members[0]);
+    const options = { depth: stack ? 1 : 0, detailed };
+    return [
+      stack && html`<tr class="group" data-key="stack:${stack}"><th colspan="${detailed ? 11 : 9}">
+        <b class="mono">${stack}</b> stack</th></tr>`,
+      members.map(job => rowsWithRuns(job, families.get(job).filter(run => run !== job), options)),
+    ];
+  });
+}
+
+/** `detailed` adds the columns that need the whole width of the window. */
+export const jobTable = (jobs, { detailed = false } = {}) => html`<table class="jobs">
+  <thead><tr><th>Job</th><th>State</th><th class="opt">Tasks</th><th class="num">Ready</th>${USAGE_HEADS}
+    ${detailed && html`<th class="opt2">Address</th><th class="num opt2">Restarts</th>`}<th class="opt2">Band</th>
     <th class="num opt2">Version</th><th class="num">Changed</th></tr></thead>
-  <tbody>${steady('jobs', jobs, nameOf).map(jobRow)}</tbody></table>`;
+  <tbody>${groupedRows(steady('jobs', jobs, nameOf), detailed)}</tbody></table>`;
 
 function taskRow(task, withNode) {
   const { condition, reason, restarts } = task;
@@ -72,14 +108,14 @@ export function taskSection({ tasks, conditions, node }) {
       <th class="num opt2">Restarts</th><th class="num opt2">Version</th><th class="num">Since</th></tr></thead>
     <tbody>${steady('tasks', tasks, nameOf).map(task => taskRow(task, !node))}</tbody></table>`;
   return section('Tasks', tasks.length > 0 ? [table, cutNote(tasks.length, total)] : note('None.'),
-    html`${strip(conditions)}<span class="soft">${grouped(conditions.running ?? 0)} of ${grouped(total)} run</span>`);
+    html`${strip(conditions)}<span class="soft">${grouped(conditions.running ?? 0)} of ${grouped(total)} ready</span>`);
 }
 
 const nodeRow = (node, cells) => html`<tr data-row data-key="${node.name}" class="${node.state !== 'alive' && 'past'}">
   <td class="name">${glyph(nodeState(node))}${nodeLink(node.name)}</td>${cells}
   <td class="num soft">${node.tasks}</td></tr>`;
 
-export const byName = nodes => nodes.toSorted((a, b) => a.name.localeCompare(b.name, 'en', { numeric: true }));
+export const byName = items => items.toSorted((a, b) => a.name.localeCompare(b.name, 'en', { numeric: true }));
 
 export const shortNodeTable = nodes => html`<table class="nodes"><tbody>
   ${byName(nodes).map(node => nodeRow(node, RESOURCES.map(resource => html`<td>${nodeMeter(resource, node)}</td>`)))}

@@ -1,4 +1,4 @@
-// One job: its problems, its update, its tasks and its history. Of a deleted job the history remains.
+// One job: its problems, its update, its tasks, logs, definition and history. Of a deleted job the history remains.
 import { jobOverviewPath } from '../data/api.js';
 import { covey, nameOf } from '../data/commands.js';
 import { events } from '../data/events.js';
@@ -8,18 +8,24 @@ import { html } from '../lib/html.js';
 import { eventSection } from '../parts/events.js';
 import { usageSection } from '../parts/history.js';
 import { button, columns, errorText, note, placeholder, section, tags, title } from '../parts/layout.js';
+import { definitionSection, jobFacts } from '../parts/definition.js';
+import { diagnosesOf, diagnosisSection, isDiagnosed } from '../parts/diagnosis.js';
+import { jobLogSection } from '../parts/log.js';
 import { alertSection, metricSection } from '../parts/monitoring.js';
 import { obstacles, problemList } from '../parts/problems.js';
 import { scheduleSection } from '../parts/schedule.js';
-import { hasEnded } from '../parts/state.js';
+import { jobLook, stateWord } from '../parts/state.js';
 import { taskSection } from '../parts/tables.js';
 import { isOpen, updateSection } from '../parts/update.js';
 
 function buttons(job) {
   const name = nameOf(job);
   const isRun = job.name.includes('.');
+  if (job.state === 'stopped') {
+    return !isRun && html`<div class="buttons">${button('Start', covey('start', name), 'button main')}</div>`;
+  }
   const toggle = job.schedule?.paused ? 'Resume' : 'Pause';
-  return job.state !== 'stopped' && job.state !== 'succeeded' && html`<div class="buttons">
+  return job.state !== 'succeeded' && html`<div class="buttons">
     ${job.schedule && [button('Run now', covey('trigger', name)), button(toggle, covey(toggle.toLowerCase(), name))]}
     ${!isRun && job.kind !== 'system' && button('Scale', covey('scale', name, job.count + 1))}
     ${!isRun && button('Limits', covey('set', name))}
@@ -30,7 +36,7 @@ function buttons(job) {
 
 function lead(job) {
   const { by, time } = job.versions.find(({ version }) => version === job.version) ?? {};
-  return html`${hasEnded(job.state) && `${job.state}, `}${job.kind} in the band ${job.band}, v${job.version}
+  return html`${stateWord(job.state, jobLook(job))}, ${job.kind} in the band ${job.band}, v${job.version}
     ${by && html`by ${by} ${ago(time)} ago`}`;
 }
 
@@ -52,17 +58,22 @@ export function jobView([owner, name]) {
   const waiting = job.tasks.find(task => task.condition === 'pending');
   const running = job.tasks.find(task => task.state === 'running');
   const why = waiting && obstacles(waiting);
-  // The update and the obstacles have sections of their own.
-  const problems = job.problems.filter(({ kind }) => kind !== 'update_waits' && !(why && kind === 'pending'));
+  const diagnoses = diagnosesOf(job);
+  // The update, the obstacles and the diagnoses have sections of their own.
+  const problems = job.problems.filter(({ kind }) => kind !== 'update_waits' && !(why && kind === 'pending'))
+    .filter(problem => !isDiagnosed(problem, diagnoses));
   const labels = tags(Object.entries(job.labels ?? {}).map(pair => pair.join('=')));
   return [
     title(heading, lead(job), buttons(job)),
+    jobFacts(job),
+    diagnosisSection(job, diagnoses),
     problems.length > 0 && html`<section>${problemList(problems)}</section>`,
     why,
     alertSection(job),
     job.update && isOpen(job.update) && updateSection(job.update),
-    columns([job.schedule ? scheduleSection(job) : taskSection(job), eventSection(history, filter)], [
+    columns([job.schedule ? scheduleSection(job) : taskSection(job), jobLogSection(job), eventSection(history, filter)], [
       usage,
+      definitionSection(job),
       running && metricSection(running, job, `Metrics of ${nameOf(running)}`),
       job.excluded && section('Nodes without a task', job.excluded.map(text => note(sentence(text)))),
       labels && section('Labels', labels),

@@ -14,5 +14,6 @@ export function jobsView(_, { show = 'all' }) {
     [name, html`${name === 'troubled' ? 'with problems' : name} <span class="faint">${grouped(count)}</span>`]));
   const head = title('Jobs', '', chips('show', show, choices));
   if (!data) return [head, placeholder(error)];
-  return [head, data.total > 0 ? jobTable(data.items) : note('No such jobs.'), cutNote(data.items.length, data.total)];
+  const table = data.total > 0 ? jobTable(data.items, { detailed: true }) : note('No such jobs.');
+  return [head, table, cutNote(data.items.length, data.total)];
 }

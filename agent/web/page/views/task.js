@@ -6,10 +6,11 @@ import { live, summary } from '../data/store.js';
 import { CPU, RESOURCES, ago, amountText, percent, plural, sentence } from '../lib/format.js';
 import { html } from '../lib/html.js';
 import { link } from '../lib/route.js';
+import { diagnosesOf, diagnosisSection } from '../parts/diagnosis.js';
 import { eventSection } from '../parts/events.js';
 import { usageSection } from '../parts/history.js';
 import {
-  button, columns, command, errorText, facts, nameLink, nodeLink, placeholder, section, tags, title,
+  button, columns, command, errorText, facts, imageName, nameLink, nodeLink, placeholder, section, tags, title,
 } from '../parts/layout.js';
 import { logSection } from '../parts/log.js';
 import { metricSection } from '../parts/monitoring.js';
@@ -25,7 +26,9 @@ function buttons(task, job) {
       title="${nameOf(other)}, ${other.condition}">${glyph(other.condition)}</a>`);
   return html`<div class="buttons">${siblings.length > 1 && html`<span class="peers">${siblings}</span>`}
     ${job.kind !== 'alloc' && button('Restart', covey('restart', nameOf(task)))}
-    ${button('Stop', covey('stop', nameOf(task)), 'button grave')}</div>`;
+    ${task.stopped
+      ? button('Start', covey('start', nameOf(task)), 'button main')
+      : button('Stop', covey('stop', nameOf(task)), 'button grave')}</div>`;
 }
 
 const lead = task => [
@@ -65,8 +68,7 @@ function taskFacts(task, job) {
   return facts([
     ['address', task.address && html`<code>${task.address}</code>`],
     ...Object.entries(task.ports).map(([name, port]) => [`port ${name}`, html`<code>${host}:${port}</code>`]),
-    ['image', task.image
-      && html`<code title="${task.image}">${task.image.replace(/@sha256:(.{12}).*/, ' $1')}</code>`],
+    ['image', task.image && imageName(task.image)],
     ...RESOURCES.map(resource => [resource.name, resourceText(task, resource)]),
     ['version', `v${task.version}`],
     ['alloc', task.alloc && nameLink({ owner: task.owner, job: task.alloc, index: task.index })],
@@ -92,8 +94,9 @@ export function taskView([owner, name, index]) {
   const hasRun = task.node || history.items.some(event => event.kind === 'started');
   return [
     title(heading, lead(task), buttons(task, job)),
+    diagnosisSection(job, diagnosesOf(job).filter(({ indexes }) => indexes.includes(task.index))),
     task.condition === 'pending' && obstacles(task),
-    columns([hasRun && job.kind !== 'alloc' && logSection(task), past], [
+    columns([hasRun && job.kind !== 'alloc' && logSection(task, [task]), past], [
       usage,
       metricSection(task, job),
       task.state === 'running' && job.kind !== 'alloc' && lookInside(task),

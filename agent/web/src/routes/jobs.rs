@@ -8,6 +8,7 @@ use api::{
         List, Single,
         advice::Advice,
         change::Changed,
+        domains::DomainRoute,
         endpoint::{Endpoint, Service},
         job::{HistoryItem, JobDetails, JobSummary},
         task::Task,
@@ -63,6 +64,8 @@ pub(super) fn reads() -> Vec<Route> {
             |c| calls::Watch { job: c.job()? }).hides_env().streams(),
         route!(GET "/v1/jobs/{owner}/{name}/why", "Explains why tasks of a job do not run", () -> WhyJob,
             |c| calls::ExplainJob { job: c.job()? }),
+        route!(GET "/v1/domains", "Lists domains and the state of their certificates", () -> List<DomainRoute>,
+            |_| calls::ListDomains {}),
         route!(GET "/v1/tasks", "Lists tasks", (
             job: Option<JobText>,
             /// Returns only tasks of jobs with matching labels.

@@ -1,9 +1,13 @@
 //! Findings that explain why HTTPS does not work for a domain, or will soon stop working.
 
+use api::documents::domains::{CertificateState, DomainRoute};
 use ledger::{JobRoute, Ledger};
 
 use super::{Finding, approximate_duration, finding, note};
-use crate::domains::{Domains, orders, proxy};
+use crate::{
+    domains::{Domains, orders, proxy},
+    text::rfc3339,
+};
 
 const IMAGE_HINT: &str =
     "covey events --kind warning says why; for another image: covey cell set proxy-image=IMAGE";
@@ -33,6 +37,38 @@ pub(super) fn domains(domains: &Domains, now_ms: u64) -> Vec<Finding> {
         found.push(finding("domain", Vec::new(), text, "its clients get HTTP status 502", hint));
     }
     found
+}
+
+/// Lists the routes of the owners that `may_read` accepts, sorted by domain and path.
+pub fn list_domains(domains: &Domains, now_ms: u64, may_read: impl Fn(&str) -> bool) -> Vec<DomainRoute> {
+    let readable = domains.routes.iter().filter(|route| may_read(&route.job.owner));
+    let mut items: Vec<DomainRoute> = readable.map(|route| describe_route(domains, route, now_ms)).collect();
+    items.sort_by(|a, b| a.domain.cmp(&b.domain).then_with(|| a.path.cmp(&b.path)));
+    items
+}
+
+fn describe_route(domains: &Domains, route: &JobRoute, now_ms: u64) -> DomainRoute {
+    let until_ms = domains.certificate(&route.route.name).map(|certificate| certificate.until_ms);
+    // covey does not retry an order for a stopped job.
+    let failure = certificate_finding(domains, route, now_ms)
+        .filter(|finding| finding.severity.is_problem() && !route.is_stopped);
+    let state = match until_ms {
+        Some(until_ms) if until_ms <= now_ms => CertificateState::Expired,
+        _ if failure.is_some() => CertificateState::Failing,
+        Some(_) => CertificateState::Valid,
+        None => CertificateState::Pending,
+    };
+    DomainRoute {
+        domain: route.route.name.clone(),
+        path: route.route.path.clone(),
+        owner: route.job.owner.clone(),
+        job: route.job.name.clone(),
+        stopped: route.is_stopped,
+        certificate: state.into(),
+        expires: until_ms.map(rfc3339),
+        failure: failure.as_ref().map(|finding| finding.text.clone()),
+        hint: failure.map(|finding| finding.hint),
+    }
 }
 
 fn proxy_finding(domains: &Domains) -> Option<Finding> {
