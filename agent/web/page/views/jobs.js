@@ -16,5 +16,6 @@ export function jobsView(_, { show = 'all' }) {
   const head = title('Jobs', '', html`<div class="title-actions">
     ${chips('show', show, choices)}${deployLink(session.user)}</div>`);
   if (!data) return [head, placeholder(error)];
-  return [head, data.total > 0 ? jobTable(data.items) : note('No such jobs.'), cutNote(data.items.length, data.total)];
+  const table = data.total > 0 ? jobTable(data.items, { detailed: true }) : note('No such jobs.');
+  return [head, table, cutNote(data.items.length, data.total)];
 }
