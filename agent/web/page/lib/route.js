@@ -9,7 +9,7 @@ export const MORE_PAGES = [
 ];
 
 /** The list that each view of a single item belongs to. */
-export const PARENTS = { job: 'jobs', task: 'jobs', node: 'nodes', volume: 'volumes' };
+export const PARENTS = { job: 'jobs', task: 'jobs', node: 'nodes', volume: 'volumes', deploy: 'jobs', edit: 'jobs' };
 
 /** The pages of the top bar: the view, its title, and the key that follows `g`. */
 export const PAGES = [
