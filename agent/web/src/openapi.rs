@@ -1,10 +1,12 @@
 //! The OpenAPI 3.1 description of the routes.
 
+mod portable;
+
 use std::sync::LazyLock;
 
 use axum::http::Method;
 use model::{ids::RequestId, job::Band};
-use schemars::{JsonSchema, SchemaGenerator, generate::SchemaSettings};
+use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings};
 use serde_json::{Map, Value, json};
 
 use crate::{
@@ -34,6 +36,7 @@ fn document() -> Value {
         errors[status.as_str()] = json!({"description": codes.join(", "), "content": content});
     }
     let mut schemas = answers.take_definitions(true);
+    schemas.values_mut().for_each(portable::rewrite);
     schemas.insert("JobFile".into(), api::job_schema());
     let key = json!({"type": "http", "scheme": "bearer", "description": "`covey ui --key` prints one."});
     json!({
@@ -52,11 +55,12 @@ fn document() -> Value {
 fn request(route: &Route, inputs: &mut SchemaGenerator) -> Value {
     let mut parameters = Vec::new();
     for name in route.path.split('/').filter_map(placeholder) {
-        let schema = match name {
+        let mut schema = match name {
             "index" => json!({"type": "integer", "minimum": 0, "maximum": u32::MAX}),
             "band" => Band::json_schema(inputs).into(),
             _ => json!({"type": "string", "minLength": 1}),
         };
+        portable::rewrite(&mut schema);
         parameters.push(json!({"name": name, "in": "path", "required": true, "schema": schema}));
     }
     for parameter in &route.query {
@@ -77,7 +81,10 @@ fn request(route: &Route, inputs: &mut SchemaGenerator) -> Value {
     }
     let words = route.path.trim_start_matches("/v1").replace(['{', '}'], "").replace('/', "_");
     let id = route.method.as_str().to_lowercase() + &words;
-    let mut operation = json!({"operationId": id, "summary": route.summary, "parameters": parameters});
+    // Generators make one module for each tag. The tag is the segment after `/v1`.
+    let tag = route.path.split('/').nth(2).unwrap_or("cell");
+    let mut operation =
+        json!({"operationId": id, "tags": [tag], "summary": route.summary, "parameters": parameters});
     if !route.body.is_empty() {
         let fields: Map<_, _> =
             route.body.iter().map(|field| (field.name.into(), schema(field, inputs))).collect();
@@ -101,19 +108,25 @@ fn schema(parameter: &Parameter, inputs: &mut SchemaGenerator) -> Value {
     if let Some(default) = &parameter.default {
         schema.insert("default".into(), default.clone());
     }
-    schema.into()
+    to_portable(schema)
+}
+
+fn to_portable(schema: Schema) -> Value {
+    let mut schema = Value::from(schema);
+    portable::rewrite(&mut schema);
+    schema
 }
 
 fn responses(route: &Route, answers: &mut SchemaGenerator) -> Value {
     let mut content = json!({});
-    match &route.answers.iter().map(|schema| schema(answers)).collect::<Vec<_>>()[..] {
+    match &route.answers.iter().map(|schema| to_portable(schema(answers))).collect::<Vec<_>>()[..] {
         [] => {}
         [one] => content["application/json"] = json!({"schema": one}),
         several => content["application/json"] = json!({"schema": {"anyOf": several}}),
     }
     if let Some(data) = route.events {
         // OpenAPI 3.1 has no keyword for the items of a stream.
-        content["text/event-stream"] = json!({"x-data-schema": data(answers)});
+        content["text/event-stream"] = json!({"x-data-schema": to_portable(data(answers))});
     }
     let mut responses = json!({"200": {"description": "Success", "content": content}});
     for (status, _) in STATUSES {

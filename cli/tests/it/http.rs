@@ -48,6 +48,24 @@ fn curl() -> Command {
 #[testing::needs(root, tools)]
 #[test]
 fn every_answer_matches_the_openapi_file() {
+    run_python("openapi.py");
+}
+
+#[testing::needs(root, tools)]
+#[test]
+#[ignore = "slow: run by make long"]
+fn a_generated_python_client_lists_submits_and_removes_a_job() {
+    run_python("generated_client.py");
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn the_job_schema_accepts_the_examples_and_agrees_with_the_parser() {
+    run_python("job_schema.py");
+}
+
+/// Runs a script in `cli/tests` against an empty cell of one node.
+fn run_python(name: &str) {
     support::own_network();
     let node = support::node::Node::start("cpu=2,memory=1GiB");
     let ui = Ui::start(support::command(node.dir.path(), &UI));
@@ -56,7 +74,7 @@ fn every_answer_matches_the_openapi_file() {
     let cache =
         below("COVEY_CACHE", "").or(below("XDG_CACHE_HOME", "covey")).or(below("HOME", ".cache/covey"));
     let mut script = Command::new(cache.unwrap().join("tools/python/bin/python"));
-    script.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/openapi.py"));
+    script.arg(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests").join(name));
     script.args([&ui.1.url, ui.1.key.as_ref().unwrap(), support::binary()]);
     let status = script.current_dir(node.dir.path()).env("no_proxy", "*").status();
     assert!(status.expect("`test-vms/scripts/needs test` installs Python").success());

@@ -26,6 +26,7 @@ pub struct Keys {
 pub struct Key {
     pub name: &'static str,
     pub form: Form,
+    pub constraint: Option<Constraint>,
     /// The key's description and default, in Markdown.
     pub about: &'static str,
     pub required: bool,
@@ -34,6 +35,19 @@ pub struct Key {
     /// Whether the key belongs to the job and not to a version. Changing it creates no new version, and a rollback keeps its value.
     /// Only keys of [`JOB`] can be job settings.
     pub is_job_setting: bool,
+}
+
+/// What the schema checks in addition to a value's form. It must allow every value that the parser accepts.
+#[derive(Debug, Clone, Copy)]
+pub enum Constraint {
+    /// A DNS label.
+    Label,
+    /// A size such as `512MiB`.
+    Bytes,
+    /// An amount of CPU such as `250m`.
+    Cores,
+    /// A whole number in this inclusive range.
+    Range { min: u64, max: u64 },
 }
 
 /// The type of a key's value.
@@ -64,7 +78,7 @@ pub enum Form {
 }
 
 const fn key(name: &'static str, form: Form, about: &'static str) -> Key {
-    Key { name, form, about, required: false, level: FIRST_LEVEL, is_job_setting: false }
+    Key { name, form, constraint: None, about, required: false, level: FIRST_LEVEL, is_job_setting: false }
 }
 
 const fn required(name: &'static str, form: Form, about: &'static str) -> Key {
@@ -79,6 +93,14 @@ const fn job_setting(name: &'static str, form: Form, about: &'static str) -> Key
 const FIRST_LEVEL: u32 = 1;
 
 impl Key {
+    const fn holding(self, constraint: Constraint) -> Key {
+        Key { constraint: Some(constraint), ..self }
+    }
+
+    const fn within(self, min: u64, max: u64) -> Key {
+        self.holding(Constraint::Range { min, max })
+    }
+
     /// Marks a key that was added after covey 2.0.0. The cell rejects it until the upgrade to this ledger level is finished.
     pub const fn since_level(self, level: u32) -> Key {
         Key { level, ..self }
@@ -129,15 +151,19 @@ pub static TASK: Keys = Keys {
             "cpu",
             Form::AmountOr(&REQUEST_RANGE),
             "A number is the CPU limit in cores: `0.25` or `\"250m\"`. Default: automatic, with no limit.",
-        ),
+        )
+        .holding(Constraint::Cores),
         key(
             "memory",
             Form::AmountOr(&REQUEST_RANGE),
             "An amount is the memory limit: `\"512MiB\"`. Default: automatic, with half of the node as the limit.",
-        ),
-        key("disk", Form::Amount, "Disk limit for written files and logs. Default: none."),
+        )
+        .holding(Constraint::Bytes),
+        key("disk", Form::Amount, "Disk limit for written files and logs. Default: none.")
+            .holding(Constraint::Bytes),
         key("io", Form::Table(&IO), "Disk I/O limits."),
-        key("pids", Form::Whole, "Maximum number of processes and threads."),
+        key("pids", Form::Whole, "Maximum number of processes and threads.")
+            .within(1, 4 << 20),
         key(
             "class",
             Form::Choice(&["latency", "batch"]),
@@ -148,7 +174,8 @@ pub static TASK: Keys = Keys {
             Form::Table(&SIGNAL),
             "For production jobs. A metric that shows when the task is overloaded. Its node then throttles or evicts tasks of lower bands.",
         ),
-        key("resources", Form::Map(&Form::Whole), "Countable resources that nodes declare: `{ gpu = 1 }`."),
+        key("resources", Form::Map(&Form::Whole), "Countable resources that nodes declare: `{ gpu = 1 }`.")
+            .within(0, 1 << 32),
         key(
             "ports",
             TEXTS,
@@ -267,7 +294,8 @@ pub static TASK: Keys = Keys {
             "Secrets of the job's owner, from `covey secret set`. A name alone is the file `/run/secrets/NAME`.",
         ),
         key("files", Form::List(&Form::Table(&FILE)), "Read-only files that come with the job."),
-        key("logs", Form::Amount, "How much of stdout and stderr to keep, per stream. Default `64MiB`."),
+        key("logs", Form::Amount, "How much of stdout and stderr to keep, per stream. Default `64MiB`.")
+            .holding(Constraint::Bytes),
         key("process", Form::List(&Form::Table(&PROCESS)), "Additional processes of the task."),
         key(
             "privileges",
@@ -323,8 +351,10 @@ pub(super) static UPDATE: Keys = Keys {
             "retries",
             Form::Whole,
             "How many times a new task may fail before its index counts as failed. Default 2.",
-        ),
-        key("failures", Form::Whole, "How many indexes may fail before the update fails. Default 0."),
+        )
+        .within(0, 100),
+        key("failures", Form::Whole, "How many indexes may fail before the update fails. Default 0.")
+            .within(0, 100_000),
         key(
             "rollback",
             Form::Flag,
@@ -366,7 +396,7 @@ pub(super) static HEALTH: Keys = Keys {
         key("command", TEXTS, "A program in the container that must exit with 0."),
         key("interval", Form::Time, "Time between two checks. Default `2s`."),
         key("timeout", Form::Time, "Timeout for each check. Default `1s`."),
-        key("failures", Form::Whole, "How many checks in a row must fail. Default 3."),
+        key("failures", Form::Whole, "How many checks in a row must fail. Default 3.").within(1, 1000),
         key(
             "from_image",
             Form::Flag,
@@ -399,8 +429,9 @@ pub(super) static REQUEST_RANGE: Keys = task_subtable(&[
     key("max", Form::Amount, "The limit that the kernel enforces. Only the request takes up room and quota."),
 ]);
 pub(super) static IO: Keys = task_subtable(&[
-    key("iops", Form::Whole, "Operations per second, for reads and writes separately."),
-    key("bandwidth", Form::Amount, "Bytes per second, for reads and writes separately: `\"20MiB\"`."),
+    key("iops", Form::Whole, "Operations per second, for reads and writes separately.").within(1, 10_000_000),
+    key("bandwidth", Form::Amount, "Bytes per second, for reads and writes separately: `\"20MiB\"`.")
+        .holding(Constraint::Bytes),
 ]);
 pub(super) static VOLUME: Keys = task_subtable(&[
     required("path", Form::Text, "The mount point in the container."),
@@ -413,7 +444,8 @@ pub(super) static VOLUME: Keys = task_subtable(&[
         "size",
         Form::Amount,
         "For `name`: the most that the volume may hold. You can raise it later, but not lower it.",
-    ),
+    )
+    .holding(Constraint::Bytes),
     key(
         "of_stack",
         Form::Flag,
@@ -429,7 +461,8 @@ pub(super) static VOLUME: Keys = task_subtable(&[
         Form::Text,
         "A directory that the tasks of an alloc share. It is deleted when the alloc moves or ends.",
     ),
-    key("tmpfs", Form::Amount, "A directory in memory of this size. It counts as memory of the task."),
+    key("tmpfs", Form::Amount, "A directory in memory of this size. It counts as memory of the task.")
+        .holding(Constraint::Bytes),
     key("host", Form::Text, "A directory of the node, read-only. Needs the right `host.path:PATH`."),
     key(
         "image",

@@ -7,8 +7,8 @@ pub(crate) const SIGNALS: &[&str] =
     &["SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM", "SIGUSR1", "SIGUSR2", "SIGWINCH"];
 
 const MODE: Key = key("mode", Form::Text, "Permissions in octal: `\"0400\"`. Default `\"0444\"`.");
-const UID: Key = key("uid", Form::Whole, "The file's owner in the container. Default 0.");
-const GID: Key = key("gid", Form::Whole, "The file's group in the container. Default 0.");
+const UID: Key = key("uid", Form::Whole, "The file's owner in the container. Default 0.").within(0, 65_535);
+const GID: Key = key("gid", Form::Whole, "The file's group in the container. Default 0.").within(0, 65_535);
 const SIGNAL: Key =
     key("signal", Form::Choice(SIGNALS), "A signal to send to the main process after a change.");
 const COMMAND: Key = key("command", TEXTS, "A program that runs in the container after a change.");

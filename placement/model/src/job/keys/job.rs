@@ -1,6 +1,6 @@
 //! The top-level keys of a job file, and the keys of `[backup]`.
 
-use super::{Form, Keys, OVERRIDE, RULE, TASK, TEXTS, UPDATE, job_setting, key, required};
+use super::{Constraint, Form, Keys, OVERRIDE, RULE, TASK, TEXTS, UPDATE, job_setting, key, required};
 
 pub static JOB: Keys = Keys {
     known: &[
@@ -8,7 +8,8 @@ pub static JOB: Keys = Keys {
             "name",
             Form::Text,
             "A DNS label: lower-case letters, digits and `-`. Other tasks find the job by it.",
-        ),
+        )
+        .holding(Constraint::Label),
         key(
             "kind",
             Form::Choice(&["service", "batch", "system", "alloc"]),
@@ -23,13 +24,16 @@ pub static JOB: Keys = Keys {
             "priority",
             Form::Whole,
             "Within the band: free 0 to 99, batch 100 to 199, production 200 to 299, monitoring 300 to 399. Without `band`, the priority selects the band. Default: the middle of the band.",
-        ),
-        job_setting("count", Form::Whole, "Number of tasks. Default 1, or what `covey scale` has set."),
+        )
+        .within(0, 399),
+        job_setting("count", Form::Whole, "Number of tasks. Default 1, or what `covey scale` has set.")
+            .within(0, 10_000),
         key(
             "retries",
             Form::Whole,
             "For batch jobs. How many times a task is retried before it counts as failed. Default 3.",
-        ),
+        )
+        .within(0, 1000),
         key(
             "deadline",
             Form::Time,
@@ -55,7 +59,8 @@ pub static JOB: Keys = Keys {
             "keep_runs",
             Form::Whole,
             "How many ended runs of the schedule are kept. The last 5 failed runs stay longer. Default 20.",
-        ),
+        )
+        .within(1, 1000),
         key(
             "after_failure",
             Form::Choice(&["wait", "fail", "start"]),
@@ -80,7 +85,8 @@ pub static JOB: Keys = Keys {
             "max_per",
             Form::Map(&Form::Whole),
             "Maximum number of tasks per value of a node label: `{ rack = 2 }`. `{ node = 1 }` puts them on distinct nodes.",
-        ),
+        )
+        .within(1, 100_000),
         job_setting(
             "labels",
             Form::Map(&Form::Text),
@@ -107,7 +113,8 @@ pub static JOB: Keys = Keys {
             "alloc",
             Form::Text,
             "The name of an alloc set of the same owner: each task runs in the alloc with its index.",
-        ),
+        )
+        .holding(Constraint::Label),
         job_setting(
             "rebalance",
             Form::Flag,
@@ -200,7 +207,7 @@ pub(crate) static BACKUP: Keys = Keys {
             Form::Text,
             "When to back up, in UTC: `\"@hourly\"`, `\"30 2 * * *\"` or `\"@every 10m\"`. Default: only by command.",
         ),
-        key("keep", Form::Whole, "How many backups to keep for each task. Default 24."),
+        key("keep", Form::Whole, "How many backups to keep for each task. Default 24.").within(1, 1_000),
         key("max_pause", Form::Time, "A backup fails if it would freeze the task for longer. Default `30s`."),
     ],
     elsewhere: (&JOB, "it belongs above the first [table]"),
