@@ -94,6 +94,9 @@ pub(crate) struct Cli {
     pub(crate) global: Global,
     #[command(subcommand)]
     pub(crate) verb: Verb,
+    // The values of `effect_options`, which no verb has a field for.
+    #[arg(skip)]
+    pub(crate) waiting: jobs::wait_options::WaitOptions,
 }
 
 #[derive(Debug, Args)]

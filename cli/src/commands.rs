@@ -5,6 +5,7 @@ mod backups;
 mod cell;
 pub(crate) mod completion;
 mod details;
+mod effect;
 mod images;
 pub(crate) mod jobs;
 pub(crate) mod nodes;
@@ -70,7 +71,9 @@ pub(crate) fn run(cli: Cli, out: &Output) -> Result<(), Failure> {
             let session = connect(given, node.as_deref(), out.is_json())?;
             let before = session.endpoint.nodes();
             let shows_freeze = freeze::is_shown_by(&verb);
-            let done = block_on(request(verb, &session))?;
+            let effect = effect::Effect::of(&verb);
+            let command = Box::pin(request(verb, &session));
+            let done = block_on(effect.wait_after(command, cli.waiting, &session))?;
             if !shows_freeze {
                 freeze::note(&session);
             }

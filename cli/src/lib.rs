@@ -63,7 +63,11 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let matches = Cli::command().try_get_matches_from(&args);
     // Building all verbs takes 2 ms, and only help and errors need them.
     let matches = matches.or_else(|_| args::help::examples_first(Cli::built()).try_get_matches_from(&args));
-    match matches.and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches)) {
+    let parsed = matches.and_then(|mut matches| {
+        let waiting = args::jobs::wait_options::WaitOptions::for_effect(&matches);
+        Cli::from_arg_matches_mut(&mut matches).map(|cli| Cli { waiting, ..cli })
+    });
+    match parsed {
         Ok(cli) => {
             let out = Output::new(cli.global.json);
             let action = commands::describe(&cli.verb);

@@ -114,12 +114,19 @@ pub(crate) fn current_user() -> &'static str {
 pub(crate) struct Output {
     json: bool,
     has_shown_cell: Cell<bool>,
+    /// The JSON documents that are not printed yet, while [`Output::hold_json`] is in effect.
+    held: RefCell<Option<Vec<Value>>>,
     to: RefCell<anstream::AutoStream<io::Stdout>>,
 }
 
 impl Output {
     pub(crate) fn new(json: bool) -> Self {
-        Output { json, has_shown_cell: Cell::new(false), to: RefCell::new(anstream::stdout()) }
+        Output {
+            json,
+            has_shown_cell: Cell::new(false),
+            held: RefCell::default(),
+            to: RefCell::new(anstream::stdout()),
+        }
     }
 
     /// Whether `--json` was given.
@@ -132,8 +139,22 @@ impl Output {
         self.has_shown_cell.get()
     }
 
+    /// Holds back JSON documents, so that the error of a later step can be the only document.
+    pub(crate) fn hold_json(&self) {
+        self.held.replace(Some(Vec::new()));
+    }
+
+    /// Prints the documents that were held back.
+    pub(crate) fn release_json(&self) -> Result<(), Failure> {
+        self.held.take().unwrap_or_default().iter().try_for_each(|document| self.print_json(document))
+    }
+
     /// Prints a JSON document on one line.
     pub(crate) fn print_json(&self, document: &Value) -> Result<(), Failure> {
+        if let Some(held) = self.held.borrow_mut().as_mut() {
+            held.push(document.clone());
+            return Ok(());
+        }
         let mut bytes = serde_json::to_vec(document).map_err(io::Error::from)?;
         bytes.push(b'\n');
         Ok(write_now(io::stdout(), &bytes)?)

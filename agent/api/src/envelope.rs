@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::{
     documents::{
         Coverage, List, Single, advice, backups,
-        cell::{freeze::Frozen, recovery, rotation, upgrades},
+        cell::{freeze::Frozen, propagation, recovery, rotation, upgrades},
         change, diff, doctor, images, job, node, usage, volumes, why,
     },
     http,
@@ -138,6 +138,7 @@ impl Response for monitoring::TaskMetrics {}
 impl Response for node::Left {}
 impl Response for node::Pruned {}
 impl Response for node::ShutDown {}
+impl Response for propagation::Propagation {}
 impl Response for recovery::Recovered {}
 impl Response for recovery::Trusted {}
 impl Response for rotation::Rotation {}

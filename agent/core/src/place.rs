@@ -371,7 +371,9 @@ impl Active {
                     // The step that starts a new job has the same numbers as the step that marks its version
                     // as passed, so also compare `queued`.
                     let was_queued = self.ledger.jobs.get(&wanted.key).is_some_and(|was| was.queued);
-                    sent.update == 0 && !wanted.passed && was_queued == wanted.record.queued
+                    // A job that is started again can be queued with a version that has passed.
+                    let is_due = !wanted.passed || wanted.record.queued;
+                    sent.update == 0 && is_due && was_queued == wanted.record.queued
                 }
             }
         });

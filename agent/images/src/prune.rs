@@ -1,6 +1,7 @@
 //! Garbage collection of unused images: by age, under disk pressure, and by `covey image prune`. Each node
 //! collects its own images. Images of jobs in the ledger and of runs on this node are kept, and so are running
 //! transfers. An image that was loaded from a file may exist nowhere else, so it is removed only on request.
+//! The images of stopped jobs do not expire, and are the last to be removed when the disk is short.
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
@@ -8,7 +9,7 @@ use agent_core::eviction::log_retention::{DiskNeed, MaxAges};
 use agent_member::dir::DirError;
 use api::documents::images::NodePruned;
 use host::clock;
-use model::{error::Refusal, text::counted};
+use model::{error::Refusal, image::Pinned, text::counted};
 use oci_image::{
     content::{self, Store, StoredImage},
     digest::Digest,
@@ -135,7 +136,11 @@ impl Images {
         self.mark_images_in_use().await;
         let unused = u64::try_from(policy.max_unused_age.as_millis()).unwrap_or(u64::MAX);
         let until = clock::now().wall_ms.saturating_sub(unused);
-        match self.collect(move |all| all.retain(|held| held.used_ms <= until && !held.loaded), false).await {
+        let startable = self.of_stopped_jobs();
+        let expired = move |all: &mut Vec<StoredImage>| {
+            all.retain(|held| held.used_ms <= until && !held.loaded && !startable.contains(&held.digest));
+        };
+        match self.collect(expired, false).await {
             Ok(pruned) => self.log_pruned(&pruned, "unused for a long time"),
             Err(refusal) => tracing::warn!("cannot remove unused images: {refusal}"),
         }
@@ -231,12 +236,22 @@ impl Images {
     /// Removes the image that was unused for the longest time, if there is one.
     async fn collect_oldest(&self) -> Result<NodePruned, Refusal> {
         let fresh = clock::now().wall_ms.saturating_sub(MIN_UNUSED_AGE_MS);
+        let startable = self.of_stopped_jobs();
         let oldest = move |all: &mut Vec<StoredImage>| {
             all.retain(|held| held.used_ms < fresh && !held.loaded);
-            all.sort_by_key(|held| held.used_ms);
+            all.sort_by_key(|held| (startable.contains(&held.digest), held.used_ms));
             all.truncate(1);
         };
         self.collect(oldest, false).await
+    }
+
+    /// The images that stopped jobs need for `covey start`, and for a rollback after it.
+    pub(crate) fn of_stopped_jobs(&self) -> BTreeSet<Digest> {
+        let ledger = self.inner.cell.state();
+        let stopped = ledger.jobs.values().filter(|job| job.stays_startable());
+        let manifests =
+            stopped.flat_map(|job| job.needed_images()).flat_map(|image| Pinned(image).manifests());
+        manifests.filter_map(|(_, manifest)| manifest.parse().ok()).collect()
     }
 
     /// Removes the unused images that remain in the list after `select` has filtered it.

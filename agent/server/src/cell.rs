@@ -1,6 +1,7 @@
 //! Requests about the cell as a whole: settings, freezes, rotations, recovery and upgrades.
 
 mod freeze;
+pub(crate) mod propagation;
 mod recovery;
 mod rotation;
 mod settings;

@@ -219,7 +219,10 @@ impl ChangeHandler for calls::Stop {
 
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
         let job = cx.key(&self.job);
-        let command = Command::Stop { job: job.clone(), index: self.index };
+        let command = match self.index {
+            None if self.prune => Command::Prune { job: job.clone() },
+            index => Command::Stop { job: job.clone(), index },
+        };
         lifecycle::commit_change(
             cx,
             command,

@@ -9,7 +9,10 @@ use model::{
     job::{Band, quantity::parse_bytes},
 };
 
-use crate::values::times::{TimeArg, parse_date};
+use crate::{
+    args::jobs::wait_options::effect_options,
+    values::times::{TimeArg, parse_date},
+};
 
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
@@ -22,6 +25,7 @@ pub(crate) enum User {
     /// The user's requests are rejected from now on, whichever certificate they use, and their open requests
     /// are closed. Their jobs keep running. The name cannot be reused while it has jobs, volumes or a quota.
     #[command(after_help = "Examples:\n  covey user rm ann\n  covey user rm ann --login 3f9a2c")]
+    #[command(args = effect_options())]
     Rm {
         /// Name of the user
         #[arg(value_name = "USER")]
@@ -42,6 +46,7 @@ pub(crate) enum TokenVerb {
     #[command(
         after_help = "Examples:\n  covey cell token rm 3f9a2c\n  covey cell token rm 3f9a2c --with-nodes"
     )]
+    #[command(args = effect_options())]
     Rm {
         /// The token's id from `covey cell token ls`, or a prefix of it
         id: String,
@@ -64,12 +69,14 @@ pub(crate) enum Quota {
         after_help = "Examples:\n  covey user quota set ann production cpu=20 memory=64GiB\n  covey user quota set ci batch cpu=100 \
                             --until 2027-06-30"
     )]
+    #[command(args = effect_options())]
     Set(SetQuota),
     /// List quotas and their usage
     #[command(after_help = "Example: covey user quota ls")]
     Ls,
     /// Remove the quota of an owner in a band
     #[command(after_help = "Example: covey user quota rm ann batch")]
+    #[command(args = effect_options())]
     Rm {
         /// Owner of the jobs
         owner: String,
@@ -98,6 +105,7 @@ pub(crate) enum Quota {
     #[command(
         after_help = "Examples:\n  covey user quota bounds\n  covey user quota bounds ci --jobs 5000 --ledger 256MiB"
     )]
+    #[command(args = effect_options())]
     Bounds(Bounds),
 }
 

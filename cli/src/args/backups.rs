@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use model::job::backup::DEFAULT_KEPT_BACKUPS;
 
+use crate::args::jobs::wait_options::effect_options;
+
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub(crate) enum Snapshot {
@@ -18,6 +20,7 @@ pub(crate) enum Snapshot {
         after_help = "Examples:\n  covey cell snapshot save cell.json\n  covey cell snapshot save cell.json --password-file password\n  \
                       covey cell snapshot save --stored"
     )]
+    #[command(args = effect_options())]
     Save(Save),
     /// Describe a snapshot and verify its checksum
     #[command(
@@ -31,6 +34,7 @@ pub(crate) enum Snapshot {
     /// have to log in again. Snapshots do not include volumes: see `covey volume restore`.
     #[command(after_help = "Examples:\n  covey cell snapshot restore cell.json --password-file password\n  \
                       covey cell snapshot restore --stored 4bba301e --password-file password --dry-run")]
+    #[command(args = effect_options())]
     Restore(Restore),
     /// List the snapshots in the cell's store
     #[command(after_help = "Example: covey cell snapshot ls")]
@@ -41,6 +45,7 @@ pub(crate) enum Snapshot {
     #[command(
         after_help = "Examples:\n  covey cell snapshot schedule @hourly --keep 48\n  covey cell snapshot schedule never"
     )]
+    #[command(args = effect_options())]
     Schedule {
         /// In UTC: @hourly, "30 2 * * *", "@every 10m"; or never
         schedule: String,

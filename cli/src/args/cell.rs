@@ -9,7 +9,10 @@ use ledger::{Role, access::grants::RIGHTS};
 use model::network::Ipv4Net;
 
 use super::access::TokenVerb;
-use crate::values::{names::LabelChange, times::DurationArg};
+use crate::{
+    args::jobs::wait_options::{WAIT_FOR_EFFECT, effect_options},
+    values::{names::LabelChange, times::DurationArg},
+};
 
 /// Create a token for joining nodes, or for the login of a user
 ///
@@ -213,6 +216,7 @@ pub(crate) enum Node {
     ///
     /// Tasks with volumes on the node keep waiting until you restore their backups or let them start empty.
     #[command(after_help = "Examples:\n  covey node rm n3\n  covey node rm n3 --force")]
+    #[command(args = effect_options())]
     Rm {
         /// Name of the node
         #[arg(value_name = "NODE")]
@@ -228,12 +232,14 @@ pub(crate) enum Node {
     /// others start here again after the boot. The node accepts no tasks until its agent starts again. The command needs no
     /// other node, and does not power the machine off.
     #[command(after_help = "Example: covey node shutdown")]
+    #[command(args = effect_options())]
     Shutdown,
     /// Make a worker a full node
     ///
     /// The node gets the whole ledger and may vote, and its root user becomes an admin of the cell. Its agent
     /// restarts, but its tasks keep running.
     #[command(after_help = "Example: covey node promote w1")]
+    #[command(args = effect_options())]
     Promote {
         /// Name of the worker
         #[arg(value_name = "NODE")]
@@ -245,6 +251,7 @@ pub(crate) enum Node {
     /// passwords, the audit log and the history. Its agent restarts, but its tasks keep running. A
     /// compromised node could keep all this data, so remove it with `covey node rm --force` instead.
     #[command(after_help = "Example: covey node demote n3")]
+    #[command(args = effect_options())]
     Demote {
         /// Name of the node
         #[arg(value_name = "NODE")]
@@ -255,6 +262,7 @@ pub(crate) enum Node {
     /// The cell records the capacity from a worker's first report, and ignores higher values that the worker
     /// reports later.
     #[command(after_help = "Example: covey node capacity w1 cpu=8,memory=32GiB")]
+    #[command(args = effect_options())]
     Capacity {
         /// Name of the worker
         #[arg(value_name = "NODE")]
@@ -269,6 +277,7 @@ pub(crate) enum Node {
     /// lists them. An agent that starts in that directory stops them at once, other agents of the host after ten to twenty
     /// minutes. Containers of other agents (another cell, `covey dev`) are not touched, even if those agents do not run.
     #[command(after_help = "Examples:\n  covey node prune\n  covey node prune n3")]
+    #[command(args = effect_options())]
     Prune {
         /// Name of the node [default: the node that receives the request]
         #[arg(value_name = "NODE")]
@@ -321,11 +330,13 @@ pub(crate) enum CellVerb {
     /// proxy-image: an image with Caddy 2.7 or newer, for the proxy that serves domains; default:
     /// caddy:2.11.4-alpine, pinned by digest.
     #[command(after_help = "Example: covey cell set lost-after=5s")]
+    #[command(args = effect_options())]
     Set {
         /// The setting and its new value
         #[arg(value_name = "KEY=VALUE", required = true)]
         settings: Vec<Setting>,
     },
+    #[command(args = effect_options())]
     Rotate(Rotate),
 }
 
@@ -347,7 +358,7 @@ pub(crate) struct Rotate {
     #[arg(long, value_name = "DURATION", default_value = "10s")]
     pub(crate) grace: DurationArg,
     /// Return at once
-    #[arg(long)]
+    #[arg(long, conflicts_with = WAIT_FOR_EFFECT)]
     pub(crate) no_wait: bool,
     /// End the grace period of the current rotation, and wait until it is done
     #[arg(long, conflicts_with = "grace")]

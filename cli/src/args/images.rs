@@ -4,13 +4,14 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 
-use crate::values::times::DurationArg;
+use crate::{args::jobs::wait_options::effect_options, values::times::DurationArg};
 
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub(crate) enum Image {
     /// Load an image from a file: an OCI layout (directory or tar) or a `docker save` archive
     #[command(after_help = "Example: docker save app:2 | covey image load -")]
+    #[command(args = effect_options())]
     Load {
         /// The file or directory, or - for an archive on standard input
         file: PathBuf,
@@ -26,6 +27,7 @@ pub(crate) enum Image {
     #[command(
         after_help = "Examples:\n  covey image pull nginx:1.27\n  covey image pull registry.example.org/team/app:2"
     )]
+    #[command(args = effect_options())]
     Pull {
         /// Name of the image
         #[arg(value_name = "REF")]
@@ -40,6 +42,7 @@ pub(crate) enum Image {
     #[command(
         after_help = "Example: covey image login registry.example.org --user ci --password-stdin < password"
     )]
+    #[command(args = effect_options())]
     Login {
         /// Host name of the registry, with its port if it has one
         registry: String,
@@ -52,6 +55,7 @@ pub(crate) enum Image {
     },
     /// Delete the credentials of a registry from all nodes
     #[command(after_help = "Example: covey image logout registry.example.org")]
+    #[command(args = effect_options())]
     Logout {
         /// Host name of the registry, as at the login
         registry: String,
@@ -73,6 +77,7 @@ pub(crate) enum Image {
     /// disk is more than 85 % full (see `collect` in the agent's configuration). An image that was loaded
     /// from a file cannot be pulled again, so only --loaded or `covey image rm` removes it.
     #[command(after_help = "Examples:\n  covey image prune\n  covey image prune --older-than 24h")]
+    #[command(args = effect_options())]
     Prune {
         /// Only images unused for at least this long
         #[arg(long, value_name = "DURATION", default_value = "0s")]
@@ -85,6 +90,7 @@ pub(crate) enum Image {
     ///
     /// Tasks that run from it continue.
     #[command(after_help = "Example: covey image rm app:1")]
+    #[command(args = effect_options())]
     Rm {
         /// Name of the image
         #[arg(value_name = "REF")]

@@ -13,7 +13,7 @@ use super::{
     simulate,
     tasks::attach,
 };
-use crate::values::names::TaskName;
+use crate::{args::jobs::wait_options::effect_options, values::names::TaskName};
 
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
@@ -45,6 +45,7 @@ pub(crate) enum Job {
     History(update::OfJob),
     /// Pause a job's update or schedule; running tasks are not affected
     #[command(after_help = "Example: covey job pause web")]
+    #[command(args = effect_options())]
     Pause(update::OfJob),
     /// Resume a job's paused or halted update, or its schedule
     ///
@@ -89,6 +90,7 @@ pub(crate) enum Task {
         #[arg(value_name = "JOB/INDEX")]
         task: TaskName,
     },
+    #[command(args = effect_options())]
     Cp(attach::Cp),
     PortForward(attach::PortForward),
     Metrics(alerts::Metrics),
@@ -116,15 +118,18 @@ pub(crate) enum Node {
     },
     #[command(flatten)]
     Manage(cell::Node),
+    #[command(args = effect_options())]
     Label(cell::Label),
     Drain(cell::Drain),
     /// End the drain of a node: it accepts tasks again
     #[command(after_help = "Example: covey node undrain n2")]
+    #[command(args = effect_options())]
     Undrain {
         /// Name of the node
         #[arg(value_name = "NODE")]
         name: String,
     },
+    #[command(args = effect_options())]
     Leave(cell::Leave),
     Agent(Box<Agent>),
 }
@@ -143,6 +148,7 @@ pub(crate) enum Cell {
     /// warnings of its agent. Exits with 1 if something is wrong; notes and hints do not count.
     #[command(after_help = "Example: covey cell doctor")]
     Doctor,
+    #[command(args = effect_options())]
     Token(cell::Token),
     /// List the cells that you have logged in to, and select one
     #[command(subcommand, after_help = "Examples:\n  covey cell context ls\n  covey cell context use lab")]
@@ -156,14 +162,18 @@ pub(crate) enum Cell {
     /// Save and restore the jobs and settings of the cell
     #[command(subcommand, after_help = "Example: covey cell snapshot save cell.json")]
     Snapshot(backups::Snapshot),
+    #[command(args = effect_options())]
     Upgrade(Upgrade),
+    #[command(args = effect_options())]
     Freeze(freeze::Freeze),
     /// End the freeze and resume waiting work
     ///
     /// Scheduled runs that were due during the freeze count as missed. The job's `missed` key decides which
     /// of them still run.
     #[command(after_help = "Example: covey cell thaw")]
+    #[command(args = effect_options())]
     Thaw,
+    #[command(args = effect_options())]
     Recover(recovery::Recover),
 }
 
@@ -179,6 +189,7 @@ pub(crate) enum User {
         #[arg(value_name = "USER")]
         name: String,
     },
+    #[command(args = effect_options())]
     Grant(cell::Grant),
     /// Show and set what an owner's tasks may request
     ///

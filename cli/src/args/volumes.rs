@@ -4,7 +4,10 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 
-use crate::values::names::{TaskName, VolumeName};
+use crate::{
+    args::jobs::wait_options::effect_options,
+    values::names::{TaskName, VolumeName},
+};
 
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
@@ -27,6 +30,7 @@ pub(crate) enum Volume {
     /// crash-consistent. The job's `before_backup` runs first, and backups beyond its `backup.keep` are
     /// deleted afterwards.
     #[command(after_help = "Example: covey volume backup db/0")]
+    #[command(args = effect_options())]
     Backup {
         /// The task
         #[arg(value_name = "JOB/INDEX")]
@@ -49,6 +53,7 @@ pub(crate) enum Volume {
         after_help = "Examples:\n  covey stop db/0 && covey volume restore db/0 --replace && covey restart db/0\n  \
                       covey volume restore db/0 4bba301e --on h2"
     )]
+    #[command(args = effect_options())]
     Restore {
         /// The task
         #[arg(value_name = "JOB/INDEX")]
@@ -69,6 +74,7 @@ pub(crate) enum Volume {
     /// starts the task there. Tasks that share the volumes move with it. The old volumes are deleted last. If the copy fails, the
     /// task stays on its node.
     #[command(after_help = "Example: covey volume move db/0 h2")]
+    #[command(args = effect_options())]
     Move {
         /// The task
         #[arg(value_name = "JOB/INDEX")]
@@ -93,6 +99,7 @@ pub(crate) enum Volume {
     /// Deletes a directory with all its content. The task need not be running. If one of the paths does not exist, nothing is
     /// deleted.
     #[command(after_help = "Example: covey volume rm-files db/0/data dumps/monday.sql tmp")]
+    #[command(args = effect_options())]
     RmFiles {
         /// The task, and the name of the volume
         #[arg(value_name = "JOB/INDEX/NAME")]
@@ -109,6 +116,7 @@ pub(crate) enum Volume {
     /// Nothing is deleted. The node keeps the old data under a name such as db-old-1/0, even if it only
     /// returns later.
     #[command(after_help = "Example: covey volume start-empty db/0")]
+    #[command(args = effect_options())]
     StartEmpty {
         /// The task
         #[arg(value_name = "JOB/INDEX")]
@@ -119,6 +127,7 @@ pub(crate) enum Volume {
     /// Use it to rename a job, or to go back to data that was set aside. The first task must not run, and the second must have no
     /// volumes.
     #[command(after_help = "Example: covey volume rename db-old-1/0 db/0")]
+    #[command(args = effect_options())]
     Rename {
         /// The task that has the volumes
         #[arg(value_name = "JOB/INDEX")]
@@ -132,6 +141,7 @@ pub(crate) enum Volume {
     /// Lists the volumes that no active job mounts, including those of stopped jobs, and asks for
     /// confirmation.
     #[command(after_help = "Example: covey volume prune")]
+    #[command(args = effect_options())]
     Prune {
         /// Whose volumes to delete [default: your own]
         #[arg(long, value_name = "NAME")]
@@ -149,6 +159,7 @@ pub(crate) enum Volume {
         after_help = "Examples:\n  covey volume rm db/0               all volumes of index 0\n  covey volume rm db/0/data          \
                       one volume\n  covey volume rm db/0 --on h2       only on node h2"
     )]
+    #[command(args = effect_options())]
     Rm {
         /// The task, and the name of one volume [default: all volumes of the task]
         #[arg(value_name = "JOB/INDEX[/NAME]")]
@@ -175,6 +186,7 @@ pub(crate) enum Store {
     /// nobody can read the backups. A store that was used before accepts only its first password.
     #[command(after_help = "Examples:\n  covey volume store set /mnt/backups --password-file password\n  \
                       covey volume store set s3:https://s3.example.org/backups --password-file password")]
+    #[command(args = effect_options())]
     Set {
         /// An absolute path, or s3:https://HOST/BUCKET[/PREFIX]
         url: String,
@@ -187,5 +199,6 @@ pub(crate) enum Store {
     },
     /// Forget the store; the backups stay in it
     #[command(after_help = "Example: covey volume store rm")]
+    #[command(args = effect_options())]
     Rm,
 }

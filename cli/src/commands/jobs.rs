@@ -9,6 +9,7 @@ pub(crate) mod schema;
 pub(crate) mod set;
 pub(crate) mod settle;
 pub(crate) mod stack;
+mod stop_order;
 pub(crate) mod targets;
 pub(crate) mod trigger;
 pub(crate) mod update;

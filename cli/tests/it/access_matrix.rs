@@ -145,6 +145,7 @@ const CALLS: &str = r#"
 {"tasks": {"stop_here": {JOB}}}
 {"nodes": {"prune_node": {"node": "none"}}}
 {"cell": {"show_upgrade": {}}}
+{"cell": {"show_propagation": {}}}
 {"cell": {"upload_binary": {"digest": "none", "bytes": 0}}}
 {"cell": {"control_upgrade": {"step": {"start": {"release": {"version": "1", "level": 0, "binaries": []}}}}}}
 {"cell": {"control_upgrade": {"step": "finish"}}}
@@ -304,7 +305,7 @@ const STAY_OUTSIDE: &str = "ListUsers ListQuotas CreateHttpKey EndHttpKeys ListA
     ShowCell SummarizeCell ShowRotation ShowUpgrade ExplainJob ExplainTask ListFits ListProblems Predict PredictMore
     Advise Diagnose ListImages InspectImage PullImage UploadImage ListJobs FindJobs ShowJob SummarizeJob ListVersions
     DiffJobs Watch ListNodes SummarizeNode ListEvents ShowUsage ShowSeries ShowPastUsage Sql ListTables Export ShowTop
-    ShowMetrics ListSecrets ListTasks ShowTask ListEndpoints Logs ListVolumes ListLimits RemoveImage";
+    ShowMetrics ListSecrets ListTasks ShowTask ListEndpoints Logs ListVolumes ListLimits RemoveImage ShowPropagation";
 
 #[test]
 fn every_call_of_a_user_declares_whether_it_is_a_way_into_a_job() {

@@ -22,10 +22,14 @@ command = ["/busybox", "sh", "-c", "trap 'echo hup' HUP; echo up; while :; do /b
 "#;
 
 fn set(node: &Node, name: &str, value: &[u8]) -> Output {
+    set_with(node, name, value, &[])
+}
+
+fn set_with(node: &Node, name: &str, value: &[u8], options: &[&str]) -> Output {
     let file = node.dir.path().join("value");
     fs::write(&file, value).unwrap();
     let mut set = command(node.dir.path(), &["secret", "set", name, "--json"]);
-    set.stdin(fs::File::open(file).unwrap()).output().unwrap()
+    set.args(options).stdin(fs::File::open(file).unwrap()).output().unwrap()
 }
 
 fn text(output: Output) -> String {
@@ -74,9 +78,10 @@ fn a_task_waits_for_its_secrets_gets_new_values_and_none_is_on_disk_or_in_an_ans
     assert!(shell(&node, "/busybox chmod 600 /run/secrets/pw").contains("Read-only"));
 
     assert_eq!(support::json(&set(&node, "pw", b"hunter2-pw1"))["changed"], false);
-    assert_eq!(support::json(&set(&node, "pw", b"hunter2-pw2"))["version"], 2);
-    assert_eq!(after_signals(&node, 1)["pid"], first["pid"]);
+    let delivered = set_with(&node, "pw", b"hunter2-pw2", &["--wait", "--timeout", "2m"]);
+    assert_eq!(support::json(&delivered)["version"], 2);
     assert!(shell(&node, show).starts_with("hunter2-pw2 400 7"));
+    assert_eq!(after_signals(&node, 1)["pid"], first["pid"]);
 
     // The restarted agent continues without repeating any signal.
     node.until("app/0", |_| node.events("app").contains("sent SIGHUP"));

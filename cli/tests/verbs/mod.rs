@@ -2,6 +2,7 @@
 
 mod advise;
 mod cell;
+mod changes;
 mod context;
 mod fake_agent;
 mod follow;

@@ -213,8 +213,8 @@ fn stop_restart_and_scale_report_what_they_do() {
     let job = || JobName { owner: None, name: "web".into() };
     let alice = JobName { owner: Some("alice".into()), name: "web".into() };
     let wanted = [
-        Call::from(calls::Stop { job: job(), index: Some(1) }),
-        Call::from(calls::Stop { job: alice, index: None }),
+        Call::from(calls::Stop { job: job(), index: Some(1), prune: false }),
+        Call::from(calls::Stop { job: alice, index: None, prune: false }),
         Call::from(calls::Restart { job: job(), index: None }),
         Call::from(calls::Scale { job: job(), count: 1, read: None }),
         Call::from(calls::Scale { job: job(), count: 5, read: None }),

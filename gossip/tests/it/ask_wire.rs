@@ -95,6 +95,7 @@ fn questions() -> Vec<PeerRequest> {
         PeerRequest::Monitoring(MonitoringRequest::TakeAlerts(Default::default())),
         PeerRequest::Secret { task: TASK, name: "pw".into(), recipient: "age1".into(), have: 7 },
         PeerRequest::EndOrphans,
+        PeerRequest::ConfirmApplied { index: 7, jobs: Vec::new() },
         PeerRequest::Worker(wire::peer_request::worker::WorkerRequest::PullPart {
             after: 7,
             wait_ms: 100,

@@ -57,7 +57,7 @@ fn about_jobs() -> Vec<Call> {
             again: false,
             force: false,
         }),
-        Call::from(calls::Stop { job: name(), index: None }),
+        Call::from(calls::Stop { job: name(), index: None, prune: false }),
         Call::from(calls::ControlUpdate { job: name(), verb: UpdateVerb::Promote }),
         Call::from(calls::ControlUpdate { job: name(), verb: UpdateVerb::Rollback { to: Some(4) } }),
         Call::from(calls::RunAll {
@@ -241,6 +241,7 @@ fn about_the_cell() -> Vec<Call> {
         Call::from(calls::Drain { node: "n2".into(), on: true, leaves: false, deadline_ms: Some(5000) }),
         Call::from(calls::UploadBinary { digest: "sha256:0f".into(), bytes: 1024 }),
         Call::from(calls::ShowUpgrade {}),
+        Call::from(calls::ShowPropagation { index: Some(7), secret: Some(name()), renamed: None }),
         Call::from(calls::ControlUpgrade { step: api::upgrades::UpgradeCall::Finish }),
         Call::from(calls::ControlUpgrade {
             step: api::upgrades::UpgradeCall::Start {

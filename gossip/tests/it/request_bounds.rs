@@ -65,7 +65,7 @@ fn a_refusal_names_the_field_its_length_and_the_bound() {
     let long = "a".repeat(7_000_000);
     let job = JobName { owner: Some("root".into()), name: long.clone() };
     assert_eq!(
-        said(Call::from(calls::Stop { job, index: None })),
+        said(Call::from(calls::Stop { job, index: None, prune: false })),
         "`job.name` has 7000000 bytes, and at most 63 are allowed"
     );
     let path = Call::from(calls::CopyOut { job: name(), index: 0, path: long, previous: false });

@@ -13,7 +13,7 @@ use ledger::CellGeneration;
 use model::{
     ceilings::{Ceilings, TenantUse},
     error::Refusal,
-    ids::{Activation, CellId, JobKey, NodeId, Principal, TaskKey},
+    ids::{Activation, CellId, JobKey, NodeId, Principal, TaskKey, Uid},
     job::Band,
     node::{Allocations, NodeInfo},
     resources::Resources,
@@ -105,6 +105,12 @@ pub enum PeerRequest {
     Diagnose,
     /// Asks whether the node could keep the cell running if others fail. The response is `Readiness`.
     Readiness(ReadinessRequest),
+    /// Asks whether the node has applied the ledger entry `index`, and has updated the files of the running tasks of
+    /// `jobs`. The response is `Done`, or a refusal.
+    ConfirmApplied {
+        index: u64,
+        jobs: Vec<Uid>,
+    },
     /// A join request that a member forwards after verifying the proof of the key. Only the placer handles
     /// it, and responds with `Joined`.
     Join(Box<CertificateRequest>),

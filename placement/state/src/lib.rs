@@ -530,6 +530,10 @@ pub enum Command {
         job: JobKey,
         index: Option<u32>,
     },
+    /// Stops a job that its configuration no longer describes.
+    Prune {
+        job: JobKey,
+    },
     /// Deletes a job that has ended, with its versions.
     Delete {
         job: JobKey,
@@ -622,7 +626,9 @@ impl Command {
             | Command::Trigger { job, .. }
             | Command::Restart { job, .. }
             | Command::Scale { job, .. } => Right::OperateJob(job),
-            Command::Stop { job, .. } | Command::Delete { job } => Right::EndJob(job),
+            Command::Stop { job, .. } | Command::Prune { job } | Command::Delete { job } => {
+                Right::EndJob(job)
+            }
             Command::SetSecret { secret, .. } | Command::RemoveSecret { secret } => {
                 Right::ChangeSecret(secret)
             }
@@ -740,6 +746,7 @@ impl Ledger {
             Command::StepTimed { steps } => Ok(self.step_timed(at, steps)),
             Command::Trigger { job, time } => self.trigger(at, job, time),
             Command::Stop { job, index } => self.stop(at, job, *index),
+            Command::Prune { job } => self.prune_job(at, job),
             Command::Delete { job } => self.delete(job),
             Command::Restart { job, index } => self.restart(at, job, *index),
             Command::Scale { job, count, expect } => self.scale(at, job, *count, expect),

@@ -4,6 +4,7 @@ mod finished;
 pub(crate) mod groups;
 pub(crate) mod protection;
 pub(crate) mod start_first;
+mod stopped;
 
 use ledger::{Answer, Command, Entry, RequestStamp, UpdateState, UpdateStep, UpdateVerb};
 use model::{

@@ -1,7 +1,7 @@
 //! Calls about the whole cell: its settings, freezes, rotations, recoveries and upgrades.
 
 use ledger::{Binary, DomainSettings, NodeLossSettings, Release};
-use model::{image::Architecture, network::Ipv4Net};
+use model::{image::Architecture, job::files::MAX_SECRET_NAME, network::Ipv4Net};
 
 use super::{
     declaration::calls,
@@ -9,7 +9,7 @@ use super::{
     route::{Change, Direct, Read, Upload},
 };
 use crate::{
-    Secret,
+    JobName, Secret,
     access::{Audited, Need, Verb},
     bounds::{
         Bounded, Checked, MAX_AUTHORITIES, MAX_DIGEST, MAX_HASH, MAX_IMAGE, MAX_NAME, MAX_REGISTRY, MAX_URL,
@@ -20,6 +20,7 @@ use crate::{
         cell::{
             Cell,
             freeze::FreezeChanged,
+            propagation::Propagation,
             recovery::{Recovered, Resolved, Trusted},
             rotation::Rotation,
             upgrades::{Upgrade, Uploaded},
@@ -60,6 +61,19 @@ calls! {
         verb: Verb::new("cell set", Need::Admin, Audited::AtEnd),
         action: |call, action| action.fields(call),
         events: ["cell_set"],
+    }
+
+    /// Asks all nodes whether they have applied the committed changes.
+    pub struct ShowPropagation {
+        /// The last ledger entry that counts. The default is the placer's newest.
+        index: Option<u64>,
+        /// Also checks that running tasks have the current value of this secret.
+        secret: Option<JobName> [MAX_SECRET_NAME],
+        /// Also checks that no node still has to rename volumes of this job.
+        renamed: Option<JobName>,
+    } -> Propagation {
+        route: Direct,
+        verb: ShowCell::VERB,
     }
 
     /// Starts or finishes a rotation of the cell's authority.

@@ -161,6 +161,9 @@ calls! {
     pub struct Stop {
         job: JobName,
         index: Option<u32>,
+        /// The job's configuration no longer describes it, so it does not start with its stack. Ignored for a task.
+        #[serde(default, skip_serializing_if = "model::is_default")]
+        prune: bool,
     } -> Changed {
         route: Change,
         verb: Verb::new("stop", Need::Change, Audited::AtEnd),

@@ -1,6 +1,7 @@
 //! The cell, its users and its tokens.
 
 pub mod freeze;
+pub mod propagation;
 pub mod recovery;
 pub mod rotation;
 pub mod tolerance;

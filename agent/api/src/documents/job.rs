@@ -47,6 +47,9 @@ pub struct JobSummary {
     /// The number of tasks that a user has stopped individually.
     #[serde(skip_serializing_if = "model::is_default")]
     pub stopped: u32,
+    /// Whether `covey run --prune` has stopped the job. Starting its stack leaves it stopped.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub pruned: bool,
     /// The job's newest version number.
     pub version: u64,
     pub state: OpenEnum<JobState>,

@@ -43,7 +43,8 @@ public_fields! {
     Frozen { since, until, by }
     JobSummary {
         name, owner, uid, band, priority, kind, count, running, pending, stopped, version, state, reason,
-        labels, published, excluded, created, changed, ready, restarts, image, urls, cell_addresses, stack
+        labels, published, excluded, created, changed, ready, restarts, image, urls, cell_addresses, stack,
+        pruned
     }
     ReadVersion { uid, version, revision }
     Task {

@@ -86,6 +86,7 @@ impl Active {
             cell_addresses: reachable.map(|job| cell_addresses(job)).unwrap_or_default(),
             stack: job.and_then(|job| job.labels.get(STACK_LABEL).cloned()),
             stopped: wanted.record.stopped_tasks().count() as u32,
+            pruned: wanted.record.pruned,
             state: state.into(),
             reason,
             labels: job.map(|j| j.labels.clone()).unwrap_or_default(),

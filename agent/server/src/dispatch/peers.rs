@@ -21,6 +21,7 @@ use wire::peer_request::{ForwardedRequest, PeerRequest, PeerResponse};
 use super::route::Dispatch;
 use crate::{
     access::node_limits,
+    cell::propagation,
     explain::advise,
     nodes::orphans,
     observe::cell_history,
@@ -112,6 +113,9 @@ pub async fn answer_peer_request(request: &PeerRequest, server: &Server) -> Opti
             wall_ms: clock::now().wall_ms,
             applied: Some(server.common.cell.state().applied),
         }),
+        PeerRequest::ConfirmApplied { index, jobs } => {
+            propagation::confirm(&server.containers, *index, jobs).await.map(|()| PeerResponse::Done)
+        }
         PeerRequest::EndOrphans => orphans::prune_local(&server.nodes).await.map(PeerResponse::Orphans),
         PeerRequest::Diagnose => {
             Ok(PeerResponse::Diagnosis(Box::new(doctor::examine(&server.control.examiner).await)))

@@ -44,7 +44,8 @@ pub(crate) async fn commit_change(
         Command::Stop { index, .. } | Command::Restart { index, .. } => *index,
         _ => None,
     };
-    let ends_job = matches!(command, Command::Stop { index: None, .. } | Command::Delete { .. });
+    let ends_job =
+        matches!(command, Command::Stop { index: None, .. } | Command::Prune { .. } | Command::Delete { .. });
     let text = format!("{by} {text}{}", cx.remark());
     let (done, changed) = cx.propose(command).await?;
     if changed {

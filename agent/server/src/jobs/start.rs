@@ -75,7 +75,7 @@ fn submission(key: &JobKey, record: &JobRecord) -> Result<Submission, Refusal> {
         job: key.clone(),
         document: record.document.value(),
         images: record.images.clone(),
-        expect: Expect::Version { uid: record.uid, version: record.version, revision: record.revision },
+        expect: Expect::Stopped { uid: record.uid },
         origin: record.origin().cloned(),
     })
 }

@@ -37,6 +37,10 @@ pub(super) fn reads() -> Vec<Route> {
         route!(GET "/v1/cell", "Describes the cell", () -> Single<Cell>, |_| calls::ShowCell {}),
         route!(GET "/v1/cell/rotation", "Shows the latest rotation of the cell's authority", () -> Rotation,
             |_| calls::ShowRotation { wait_for: None }),
+        route!(GET "/v1/cell/propagation", "Lists the nodes that have not applied all changes yet", (
+            /// The `index` of an earlier response. Later changes are then ignored.
+            index: Option<u64>,
+        ) -> api::documents::cell::propagation::Propagation, |_| calls::ShowPropagation { index, secret: None, renamed: None }),
         route!(GET "/v1/nodes", "Lists nodes", () -> List<Node>, |_| calls::ListNodes {}),
         route!(GET "/v1/doctor", "Checks all nodes for problems", () -> Doctor, |_| calls::Diagnose {}),
         route!(GET "/v1/snapshot", "Streams a new snapshot, as `covey snapshot save` writes it", () -> SnapshotPart,

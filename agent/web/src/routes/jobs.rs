@@ -105,13 +105,13 @@ pub(super) fn reads() -> Vec<Route> {
 pub(super) fn changes() -> Vec<Route> {
     vec![
         route!(POST "/v1/jobs/{owner}/{name}/stop", "Stops a job", () -> Changed,
-            |c| calls::Stop { job: c.job()?, index: None })
+            |c| calls::Stop { job: c.job()?, index: None, prune: false })
         .with_whatif(),
         route!(POST "/v1/jobs/{owner}/{name}/restart", "Restarts the tasks of a job", () -> Changed,
             |c| calls::Restart { job: c.job()?, index: None })
         .with_whatif(),
         route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/stop", "Stops a task", () -> Changed,
-            |c| calls::Stop { job: c.job()?, index: Some(c.path("index")?) })
+            |c| calls::Stop { job: c.job()?, index: Some(c.path("index")?), prune: false })
         .with_whatif(),
         route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/restart", "Restarts a task", () -> Changed,
             |c| calls::Restart { job: c.job()?, index: Some(c.path("index")?) })

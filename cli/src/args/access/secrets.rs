@@ -4,6 +4,8 @@ use api::JobName;
 use clap::Subcommand;
 use model::job::files::{SECRET_NAME_RULE, is_secret_name};
 
+use crate::args::jobs::wait_options::effect_options;
+
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub(crate) enum Secret {
@@ -14,6 +16,7 @@ pub(crate) enum Secret {
     ///
     /// On a terminal, covey asks for the value and does not show what you type.
     #[command(after_help = "Example: covey secret set db-password < password.txt")]
+    #[command(args = effect_options())]
     Set {
         #[arg(value_name = "[OWNER/]NAME", value_parser = parse_name)]
         secret: JobName,
@@ -29,6 +32,7 @@ pub(crate) enum Secret {
     },
     /// Delete a secret that no job needs
     #[command(after_help = "Example: covey secret rm db-password")]
+    #[command(args = effect_options())]
     Rm {
         #[arg(value_name = "[OWNER/]NAME", value_parser = parse_name)]
         secret: JobName,

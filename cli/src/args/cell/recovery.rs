@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use crate::values::address::HostPort;
+use crate::{args::jobs::wait_options::effect_options, values::address::HostPort};
 
 /// Recover a cell that has lost the majority of its voters
 ///
@@ -53,9 +53,11 @@ pub(crate) enum RecoverVerb {
     #[command(
         after_help = "Examples:\n  covey cell recover adopt web user:ann\n  covey cell recover adopt --all"
     )]
+    #[command(args = effect_options())]
     Adopt(Held),
     /// Delete held changes, and end their tasks
     #[command(after_help = "Examples:\n  covey cell recover drop web\n  covey cell recover drop --all")]
+    #[command(args = effect_options())]
     Drop(Held),
     /// Make this node trust the cell's new certificate authority
     ///
@@ -64,6 +66,7 @@ pub(crate) enum RecoverVerb {
     #[command(
         after_help = "Examples:\n  covey cell recover trust 10.0.0.4:7411 FINGERPRINT\n  covey cell recover trust n1:7411 --token @token"
     )]
+    #[command(args = effect_options())]
     Trust {
         /// A node that trusts the new authority
         #[arg(value_name = "HOST:PORT")]

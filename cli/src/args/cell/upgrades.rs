@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
 
+use crate::args::jobs::wait_options::WAIT_FOR_EFFECT;
+
 /// Upgrade the agents on all nodes while their containers keep running
 ///
 /// One node gets the binary first and is monitored. The others follow rack by rack, one voter at a time, with
@@ -30,7 +32,7 @@ pub(crate) struct Upgrade {
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Return when the upgrade has started
-    #[arg(long)]
+    #[arg(long, conflicts_with = WAIT_FOR_EFFECT)]
     pub(crate) no_wait: bool,
     /// Show the newest upgrade
     #[arg(long, group = "other")]

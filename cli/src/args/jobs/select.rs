@@ -14,6 +14,8 @@ use crate::args::number;
 /// Each task gets SIGTERM, and SIGKILL after its grace period. A task that was stopped by its index stays stopped until
 /// it is started or its job changes. The command returns when the cell has committed the stop; tasks may still be
 /// stopping.
+///
+/// A stack stops in reverse dependency order. If you interrupt the command, its remaining jobs stop at once.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey stop web\n  covey stop web/2\n  covey stop -l team=shop")]
 #[command(mut_arg("names", required))]
@@ -24,7 +26,7 @@ pub(crate) struct Stop {
     pub(crate) wait: WaitOptions,
     /// Stop only the copies on this node, even while it is cut off. The job is unchanged, so a placer
     /// restarts them
-    #[arg(long, conflicts_with_all = ["selector", "wait"])]
+    #[arg(long, conflicts_with = "selector")]
     pub(crate) here: bool,
 }
 

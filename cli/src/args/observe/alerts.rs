@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use api::JobName;
 use clap::{Args, Subcommand};
 
-use crate::values::names::TaskName;
+use crate::{args::jobs::wait_options::effect_options, values::names::TaskName};
 
 const FILE: &str = "\
 Example: covey cell alert set alerts.toml
@@ -35,6 +35,7 @@ pub(crate) enum Alert {
     /// Other rules and receivers are left unchanged. A rule covers its owner's jobs, and nodes. Rules owned
     /// by root cover the whole cell, and some of them are built in. A job file can also contain rules.
     #[command(after_help = FILE)]
+    #[command(args = effect_options())]
     Set {
         /// TOML or JSON; - for standard input
         file: PathBuf,
@@ -47,6 +48,7 @@ pub(crate) enum Alert {
     Ls,
     /// Delete a rule or a receiver, or disable a built-in rule
     #[command(after_help = "Examples:\n  covey cell alert rm errors\n  covey cell alert rm --receiver ops")]
+    #[command(args = effect_options())]
     Rm {
         /// The rule
         #[arg(value_name = "[OWNER/]NAME", value_parser = crate::values::names::parse_job, required_unless_present = "receiver")]

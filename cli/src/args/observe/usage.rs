@@ -110,6 +110,8 @@ pub(crate) struct Advise {
     /// Set the recommended limits
     #[arg(long)]
     pub(crate) apply: bool,
+    #[command(flatten)]
+    pub(crate) waiting: crate::args::jobs::wait_options::WaitOptions,
 }
 
 /// Parses `--risk` into a probability from 0 to 1.

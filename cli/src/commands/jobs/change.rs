@@ -13,11 +13,14 @@ use api::{
     },
 };
 use model::job::Kind;
+use serde_json::Value;
 
 pub(crate) use self::{outcomes::Outcomes, removal::remove, rolling_back::rollback, starting::start};
 use super::{
     goal::Goal,
-    targets::{Item, Source, resolve},
+    stop_order::StopOrder,
+    targets::{Item, Resolved, Source, resolve},
+    wait::limited,
 };
 use crate::{
     args::jobs::{
@@ -35,22 +38,40 @@ fn about_volumes(done: &Changed) -> &'static str {
     if done.keeps_volumes { "; its volumes are kept (`covey volume ls` lists them)" } else { "" }
 }
 
-pub(crate) async fn stop(args: Stop, session: &Session) -> Result<(), Failure> {
+pub(crate) async fn stop(mut args: Stop, session: &Session) -> Result<(), Failure> {
     if args.here {
-        return stop_here(&args.targets.names, session).await;
+        let Some(late) = limited(args.wait.timeout, stop_here(&args.targets.names, session)).await? else {
+            return Ok(());
+        };
+        let hint = "`covey task ls` shows the tasks".to_owned();
+        return Err(Failure::Unsettled { message: format!("the tasks did not stop {late}"), hint });
     }
     let mut resolved = resolve(&args.targets, session).await?;
     // Stopping a stack twice is no error, just as for a job.
     resolved.narrow("is active", |item| item.source != Source::Selector || !item.has_ended())?;
     let mut outcomes = Outcomes::new(&resolved, session);
-    for target in resolved.targets() {
-        let response = session.ask(calls::Stop { job: target.job.clone(), index: target.index }).await;
+    let targets: Vec<Target> = resolved.targets().cloned().collect();
+    let order = stop_order(&targets, &resolved, session).await?;
+    let report = |target: &Target, response: Result<Value, Failure>| {
         outcomes.add(target, response, |done: &Changed| {
             let state = if done.changed { "stopping" } else { "already stopped" };
             format!("{target} is {state}{}", about_volumes(done))
-        })?;
-    }
+        })
+    };
+    order.stop(&mut args.wait, session, report).await?;
     outcomes.finish(Goal::Stopped, args.wait).await
+}
+
+/// Only a command that names a stack takes the time to stop its jobs in order.
+async fn stop_order(
+    targets: &[Target],
+    resolved: &Resolved,
+    session: &Session,
+) -> Result<StopOrder, Failure> {
+    if resolved.stacks.is_empty() {
+        return Ok(StopOrder::at_once(targets));
+    }
+    StopOrder::by_dependencies(targets, session).await
 }
 
 /// Stops only the copies on this node. The node may be cut off, so the name is not looked up in the cell.

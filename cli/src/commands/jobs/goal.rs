@@ -18,7 +18,7 @@ use crate::{
     values::{names::Target, times::DurationArg},
 };
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The condition to wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub(crate) async fn wait_for(
 }
 
 /// Subtracts whole seconds only, so that an error message names a round time.
-pub(super) fn time_left(timeout: DurationArg, elapsed: Duration) -> DurationArg {
+pub(crate) fn time_left(timeout: DurationArg, elapsed: Duration) -> DurationArg {
     DurationArg(timeout.0.saturating_sub(Duration::from_secs(elapsed.as_secs())))
 }
 
@@ -100,7 +100,11 @@ async fn until_down(
 }
 
 /// Returns why the target is not stopped or gone yet, or `None` if it is.
-async fn find_obstacle(goal: Goal, target: &Target, session: &Session) -> Result<Option<String>, Failure> {
+pub(super) async fn find_obstacle(
+    goal: Goal,
+    target: &Target,
+    session: &Session,
+) -> Result<Option<String>, Failure> {
     match session.read(calls::ShowJob { job: target.job.clone() }).await {
         Ok(_) if goal == Goal::Gone => Ok(Some("the job still exists".to_owned())),
         Ok(details) => Ok(why_not_stopped(&details, target.index)),

@@ -359,7 +359,7 @@ async fn until_started(task: &TaskName, session: &Session) -> Result<(), Failure
 }
 
 async fn stop(task: &TaskName, session: &Session) -> Result<(), Failure> {
-    let call = calls::Stop { job: task.job.clone(), index: None };
+    let call = calls::Stop { job: task.job.clone(), index: None, prune: false };
     session.ask(call).await.map(drop)
 }
 

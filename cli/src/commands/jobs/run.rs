@@ -95,7 +95,7 @@ pub(crate) async fn run(mut args: args::Run, session: &Session) -> Result<(), Fa
     if args.prune {
         for name in &dropped {
             let job = JobName { owner: args.owner.clone(), name: name.clone() };
-            session.ask(calls::Stop { job, index: None }).await?;
+            session.ask(calls::Stop { job, index: None, prune: true }).await?;
         }
     }
     let lines = targets.iter().zip(&submitted).map(|((_, job), done)| report(&job.name, done));

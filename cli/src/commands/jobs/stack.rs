@@ -11,11 +11,13 @@ use api::{
 };
 use compose::Predecessor;
 use model::{error::ErrorCode, job::stack::STACK_LABEL};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{
     goal::{Goal, wait_for},
-    render, update,
+    render,
+    stop_order::StopOrder,
+    update,
 };
 use crate::{
     args::jobs::{
@@ -87,7 +89,7 @@ async fn stop_predecessors(
                 let hint = format!("add --prune, which stops {name}; its data is kept");
                 return Err(Failure::new(ErrorCode::Conflict, message, Some(&hint)));
             }
-            session.ask(calls::Stop { job: job.clone(), index: None }).await?;
+            session.ask(calls::Stop { job: job.clone(), index: None, prune: true }).await?;
             say!("stopped {}", printable(name));
         }
         if *has_only_paths {
@@ -121,7 +123,7 @@ pub(crate) fn describe(args: &Stack) -> String {
 pub(crate) async fn stack(args: Stack, session: &Session) -> Result<(), Failure> {
     let List { as_of, coverage, items } = session.read(calls::ListJobs {}).await?;
     let items = stacks(items);
-    let (stack, data, waiting) = match args {
+    let (stack, data, mut waiting) = match args {
         Stack::Ls => return session.out.print(&json!(List { as_of, coverage, items }), output::stacks),
         Stack::Stop { stack, waiting } => (stack, None, waiting),
         Stack::Rm { stack, data, waiting } => (stack, Some(data), waiting),
@@ -140,10 +142,11 @@ pub(crate) async fn stack(args: Stack, session: &Session) -> Result<(), Failure>
         None => None,
     };
     let mut changed = removes;
-    for job in &found.jobs {
-        changed |= session.read(calls::Stop { job: named(job), index: None }).await?.changed;
-    }
     let targets: Vec<Target> = found.jobs.iter().map(|job| Target { job: named(job), index: None }).collect();
+    let note_change = |_: &Target, response: Result<Value, Failure>| {
+        response.map(|done| changed |= done["changed"] == true)
+    };
+    StopOrder::by_dependencies(&targets, session).await?.stop(&mut waiting, session, note_change).await?;
     wait_for(Goal::Stopped, &targets, waiting, session).await?;
     let state = if waiting.wait { "stopped" } else { "stopping" };
     let jobs = found.jobs.join(", ");

@@ -14,7 +14,10 @@ use api::{
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::{args::observe::usage::Advise, document, failure::Failure, output, session::Session};
+use crate::{
+    args::observe::usage::Advise, commands::effect::until_services_ready, document, failure::Failure, output,
+    session::Session,
+};
 
 /// How long to wait for running tasks to get the new limits. Slower tasks still get them, but are left out of
 /// the report.
@@ -42,6 +45,11 @@ pub(crate) async fn advise(args: Advise, session: &Session) -> Result<(), Failur
         if !session.out.is_json() {
             session.out.print_text(&output::applied(&document::parse(item)?))?;
         }
+    }
+    if args.waiting.wait && wrong == 0 {
+        let changed = advice.list.items.iter().filter(|item| item.has_changes());
+        let jobs = changed.map(|item| JobName { owner: Some(item.owner.clone()), name: item.job.clone() });
+        until_services_ready(jobs.collect(), args.waiting, session).await?;
     }
     if session.out.is_json() {
         session.out.print_json(&document)?;

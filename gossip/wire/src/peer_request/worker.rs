@@ -82,6 +82,7 @@ impl PeerRequest {
             | PeerRequest::StoreDailySums(_) => FromWorker,
             PeerRequest::Snapshot
             | PeerRequest::Diagnose
+            | PeerRequest::ConfirmApplied { .. }
             | PeerRequest::Authorities
             | PeerRequest::Runs { .. }
             | PeerRequest::LastLine { .. }

@@ -8,7 +8,9 @@ use alloc::vec::Vec;
 use model::ids::{JobKey, Uid, Version};
 use serde::{Deserialize, Serialize};
 
-use crate::{Command, Ledger, Sealed, SecretKey, SecretRecord, Submission, UpdateStep, context::Context};
+use crate::{
+    Command, Expect, Ledger, Sealed, SecretKey, SecretRecord, Submission, UpdateStep, context::Context,
+};
 
 /// Maximum number of earlier values per secret.
 const MAX_EARLIER_VALUES: usize = 5;
@@ -69,6 +71,7 @@ impl Ledger {
             _ if self.secrets.is_empty() => None,
             Command::Submit { job, .. } | Command::ControlUpdate { job, .. } => Some(job),
             Command::SubmitAll { jobs, .. } => {
+                jobs.iter().for_each(|submission| self.relink_secrets(submission));
                 self.link_secrets(at, jobs);
                 jobs.first().map(|first| &first.job)
             }
@@ -82,6 +85,19 @@ impl Ledger {
         let secrets = self.secrets.of(&owner).filter(|(_, record)| !record.earlier.is_empty());
         for key in secrets.map(|(key, _)| key).collect::<Vec<_>>() {
             self.restore_secret(at, &key);
+        }
+    }
+
+    /// Moves the earlier values of secrets to the new uid of a started job, so that its rollback still restores them.
+    fn relink_secrets(&mut self, submission: &Submission) {
+        let Expect::Stopped { uid: stopped } = submission.expect else { return };
+        let Some(started) = self.jobs.get(&submission.job).map(|record| record.uid) else { return };
+        let secrets = self.secrets.of(&submission.job.owner).filter(|(_, record)| !record.earlier.is_empty());
+        let secrets: Vec<_> = secrets.map(|(key, record)| (key, SecretRecord::clone(record))).collect();
+        for (key, mut secret) in secrets {
+            let links = secret.earlier.iter_mut().flat_map(|value| &mut value.replaced_for);
+            links.filter(|link| link.uid == stopped).for_each(|link| link.uid = started);
+            self.secrets.insert(&key, secret);
         }
     }
 

@@ -61,6 +61,11 @@ impl Ledger {
                 }
                 if let Some(earlier) = self.jobs.get(key) {
                     record.chosen_ports.clone_from(&earlier.chosen_ports);
+                    if matches!(expect, Expect::Stopped { .. })
+                        && earlier.is_made_of(document, &record.images)
+                    {
+                        record.continue_history(earlier);
+                    }
                 }
                 let answer = record.answer(true);
                 self.jobs.insert(key.clone(), Arc::new(record));
@@ -128,6 +133,15 @@ impl Ledger {
             self.stop_runs(at, key);
         }
         Ok(answer)
+    }
+
+    /// Stops a job that its configuration no longer describes.
+    pub(crate) fn prune_job(&mut self, at: &Context<'_>, key: &JobKey) -> Result<Answer, Rejection> {
+        self.stop(at, key, None)?;
+        let record = self.job_mut(key).ok_or_else(|| Rejection::no_job(key))?;
+        let changed = record.stopped && !record.pruned;
+        record.pruned = record.stopped;
+        Ok(record.answer(changed))
     }
 
     /// Deletes a job that has ended. Copies that are still stopping then have an unknown uid, so the placer
@@ -243,6 +257,11 @@ fn check_expected(expect: &Expect, key: &JobKey, record: Option<&JobRecord>) -> 
         (Expect::Absent, Some(record)) => {
             Err(JobReason::Exists { key: key.clone(), version: record.version.number }.into())
         }
+        (Expect::Stopped { .. }, None) => Err(Rejection::no_job(key)),
+        (Expect::Stopped { uid }, Some(record)) if record.uid == *uid && record.stopped => {
+            record.check_complete(key)
+        }
+        (Expect::Stopped { .. }, Some(_)) => Err(JobReason::ChangedSinceRead { key: key.clone() }.into()),
         (Expect::Version { version, .. }, None) => {
             Err(JobReason::DeletedSinceRead { key: key.clone(), read: version.number }.into())
         }
@@ -284,6 +303,15 @@ impl JobRecord {
         };
         record.change(at, document, images);
         record
+    }
+
+    /// Takes over the versions of the stopped job that this record starts again.
+    fn continue_history(&mut self, stopped: &JobRecord) {
+        self.version = stopped.version;
+        self.versions.clone_from(&stopped.versions);
+        // A completed update names the target of a rollback. Any other update describes tasks that no longer exist.
+        let completed = stopped.update.clone().filter(|update| update.state == UpdateState::Done);
+        self.update = completed.map(|update| Update { group: 0, retried: BTreeMap::new(), ..update });
     }
 
     /// Adds a new version, identified by the cell generation and the next number (PROTOCOL 4).
@@ -469,4 +497,6 @@ pub enum Expect {
         #[serde(default, skip_serializing_if = "model::is_default")]
         revision: u64,
     },
+    /// The job has this uid and is stopped. If it is submitted unchanged, it keeps its versions.
+    Stopped { uid: Uid },
 }

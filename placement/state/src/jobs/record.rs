@@ -53,6 +53,9 @@ pub struct JobRecord {
     pub versions: Vec<VersionRecord>,
     /// Stopped by `covey stop JOB`.
     pub stopped: bool,
+    /// Stopped by `covey run --prune`, so the job does not start with its stack.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub pruned: bool,
     /// Indexes that were stopped by `covey stop JOB/I`.
     #[serde(default)]
     pub stopped_indexes: BTreeSet<u32>,

@@ -225,7 +225,10 @@ impl Switch {
         }
         // The owner of the volumes stops last, because the others may be its clients.
         for task in self.tasks.iter().rev() {
-            backups.calls.stop(&self.by, calls::Stop { job: task.name(), index: Some(task.index) }).await?;
+            backups
+                .calls
+                .stop(&self.by, calls::Stop { job: task.name(), index: Some(task.index), prune: false })
+                .await?;
         }
         let volume_key = self.key();
         let patience = Duration::from_millis(self.grace_ms) + STOP_MARGIN;

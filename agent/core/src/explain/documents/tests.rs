@@ -176,6 +176,7 @@ fn job_row(kind: Kind) -> JobSummary {
         stack: None,
         pending: 1,
         stopped: 0,
+        pruned: false,
         state: api::documents::job::JobState::Waiting.into(),
         reason: Some("no node has room".into()),
         created: rfc3339(1000),

@@ -7,7 +7,10 @@ use std::{
 
 use agent_core::event::{RunId, about_task, of_cell};
 use host::{own_thread::in_own_thread, sync::locked};
-use model::job::files::{Files, OnChange};
+use model::{
+    ids::Uid,
+    job::files::{Files, OnChange},
+};
 use oci::{
     bundle::{Bundle, Process},
     exec::{self, Exec},
@@ -70,6 +73,23 @@ impl Containers {
         // The `OnceLock` was just created, so this cannot fail.
         let _ = followed.task.set(tokio::spawn(followed.clone().follow(self.clone())).abort_handle());
         locked(&self.files.followed).insert(run, followed);
+    }
+
+    /// Whether the running containers of `jobs` have the files that this node's ledger asks for, and were told so.
+    pub async fn has_current_files(&self, jobs: &[Uid]) -> bool {
+        let mut runs: Vec<Arc<Followed>> = locked(&self.files.followed).values().cloned().collect();
+        runs.retain(|followed| jobs.contains(&followed.run.key.uid) && followed.init.exists());
+        for followed in runs {
+            let written = followed.state.lock().await;
+            let state = &written.state;
+            let inputs =
+                self.files.inputs(followed.run, &state.job.owner, &state.files, Age::AsInOwnLedger).await;
+            let is_written = inputs.is_ok_and(|inputs| written.used.as_ref() == Some(&inputs));
+            if !is_written || !state.pending.is_empty() {
+                return false;
+            }
+        }
+        true
     }
 
     /// Gives a running container the files of another version of its job. On error, the old files are

@@ -148,7 +148,11 @@ fn stop() -> ForwardedRequest {
         protocol: PROTOCOL.into(),
         principal: Some(Principal("ann".into())),
         id: RequestId("7".into()),
-        call: Call::from(calls::Stop { job: JobName { owner: None, name: "web".into() }, index: None }),
+        call: Call::from(calls::Stop {
+            job: JobName { owner: None, name: "web".into() },
+            index: None,
+            prune: false,
+        }),
     };
     ForwardedRequest { request, to: ForwardTarget::Placer, images: None, task: None, run: None, rights: None }
 }

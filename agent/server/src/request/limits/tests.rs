@@ -49,7 +49,7 @@ async fn read(intake: &Intake, by: &str, call: Call) -> Result<(Request, Held), 
 #[tokio::test]
 async fn a_request_of_seven_megabytes_is_refused_with_its_length_and_the_bound() {
     let job = JobName { owner: None, name: "a".repeat(7_000_000) };
-    let bytes = frame::encode(&request(Call::from(calls::Stop { job, index: None }))).unwrap();
+    let bytes = frame::encode(&request(Call::from(calls::Stop { job, index: None, prune: false }))).unwrap();
     let (mut client, mut server) = duplex(4096);
     let intake = Intake::default();
     let ann = who("ann");

@@ -6,7 +6,7 @@ use api::{
 };
 use model::{error::ErrorCode, ids::base_name, job::stack::STACK_LABEL};
 
-use super::{Outcomes, about_volumes};
+use super::{Outcomes, about_volumes, stop_order};
 use crate::{
     args::jobs::{select::Rm, targets::Name, wait_options::WaitOptions},
     commands::{
@@ -107,11 +107,13 @@ async fn stop_and_wait(resolved: &Resolved, args: &Rm, session: &Session) -> Res
     let mut stopping = Vec::new();
     for item in &resolved.items {
         if args.force || matches!(item.source, Source::Stack(_) | Source::File) {
-            session.ask(calls::Stop { job: item.target.job.clone(), index: None }).await?;
             stopping.push(item.target.clone());
         }
     }
-    wait_for(Goal::Stopped, &stopping, WaitOptions { wait: true, ..args.wait }, session).await
+    let mut waiting = WaitOptions { wait: true, ..args.wait };
+    let order = stop_order(&stopping, resolved, session).await?;
+    order.stop(&mut waiting, session, |_, response| response.map(drop)).await?;
+    wait_for(Goal::Stopped, &stopping, waiting, session).await
 }
 
 fn with_force_hint(mut failure: Failure, target: &Target) -> Failure {

@@ -14,16 +14,21 @@ use crate::{
     args::jobs::select::Start,
     commands::jobs::{
         goal::Goal,
-        targets::{Item, resolve},
+        targets::{Item, Source, resolve},
     },
     failure::Failure,
-    output::current_user,
+    output::{current_user, printable},
     session::Session,
     values::names::Target,
 };
 
 pub(crate) async fn start(args: Start, session: &Session) -> Result<(), Failure> {
     let mut resolved = resolve(&args.targets, session).await?;
+    for item in resolved.items.iter().filter(|item| stays_pruned(item)) {
+        let name = printable(&item.target.to_string()).into_owned();
+        say!("note: {name} stays stopped, because it was pruned; `covey start {name}` starts it");
+    }
+    resolved.items.retain(|item| !stays_pruned(item));
     // A migration that has completed does not run again with its stack.
     resolved.narrow("can be started", |item| {
         let name = item.target.job.name.as_str();
@@ -53,6 +58,11 @@ pub(crate) async fn start(args: Start, session: &Session) -> Result<(), Failure>
         outcomes.add(target, response, |done: &Changed| describe(target, done))?;
     }
     outcomes.finish(Goal::Ready, args.wait).await
+}
+
+fn stays_pruned(item: &Item) -> bool {
+    matches!(item.source, Source::Stack(_) | Source::Selector)
+        && item.summary.as_ref().is_some_and(|job| job.pruned)
 }
 
 fn is_stopped_job(item: &Item) -> bool {

@@ -1,0 +1,175 @@
+//! Stops the jobs of a stack in reverse dependency order, so that a database outlives the shutdown of its clients.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use api::calls;
+use model::{ids::JobKey, job::document::items};
+use serde_json::Value;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::goal::{Goal, POLL_INTERVAL, find_obstacle, time_left};
+use crate::{
+    args::jobs::wait_options::WaitOptions,
+    failure::Failure,
+    output::{current_user, printable},
+    session::Session,
+    signals::Signals,
+    values::names::Target,
+};
+
+/// How long one stage can delay the next. A task on an unreachable node may never be reported as stopped.
+const STAGE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Jobs and tasks in stages. The containers of one stage exit before the next stage is stopped.
+pub(super) struct StopOrder {
+    stages: Vec<Vec<Target>>,
+}
+
+/// A target, and the jobs that should outlive it.
+struct Dependent {
+    target: Target,
+    key: JobKey,
+    needs: Vec<JobKey>,
+}
+
+impl Dependent {
+    fn new(target: Target, document: &Value) -> Dependent {
+        let key = target.job.key(current_user());
+        let listed = items(document, "after").chain(items(document, "depends_on")).filter_map(Value::as_str);
+        let with_condition = document["depends_on"].as_object().into_iter().flat_map(|table| table.keys());
+        let names = listed.chain(with_condition.map(String::as_str));
+        let needs = names.map(|name| JobKey { owner: key.owner.clone(), name: name.to_owned() }).collect();
+        Dependent { target, key, needs }
+    }
+}
+
+impl StopOrder {
+    pub(super) fn at_once(targets: &[Target]) -> StopOrder {
+        StopOrder { stages: vec![targets.to_vec()] }
+    }
+
+    /// Orders the targets by the `after` and `depends_on` of their jobs.
+    pub(super) async fn by_dependencies(targets: &[Target], session: &Session) -> Result<StopOrder, Failure> {
+        let mut jobs = Vec::new();
+        for target in targets {
+            let details = session.read(calls::ShowJob { job: target.job.clone() }).await?;
+            jobs.push(Dependent::new(target.clone(), &details.document));
+        }
+        Ok(StopOrder { stages: stages(jobs) })
+    }
+
+    /// Stops all targets, passes each response to `report`, and deducts the time that this took from `waiting`.
+    ///
+    /// A signal or a timeout ends only the waiting between the stages, so that it leaves no stack half stopped.
+    pub(super) async fn stop(
+        self,
+        waiting: &mut WaitOptions,
+        session: &Session,
+        mut report: impl FnMut(&Target, Result<Value, Failure>) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let began = Instant::now();
+        let mut signals = (self.stages.len() > 1).then(Signals::new).transpose()?;
+        let mut outcome: Result<(), Failure> = Ok(());
+        let mut stopping = Vec::new();
+        for stage in self.stages {
+            if let Some(signals) = signals.as_mut().filter(|_| outcome.is_ok() && !stopping.is_empty()) {
+                let left =
+                    waiting.timeout.map_or(STAGE_TIMEOUT, |limit| limit.0.saturating_sub(began.elapsed()));
+                tokio::select! {
+                    biased;
+                    // All signals have the same effect.
+                    _ = signals.next() => outcome = Err(interrupted()),
+                    () = let_exit(&stopping, left.min(STAGE_TIMEOUT), session) => {}
+                }
+            }
+            stopping.clear();
+            for target in stage {
+                let call = calls::Stop { job: target.job.clone(), index: target.index, prune: false };
+                let response = session.ask(call).await;
+                if response.is_ok() {
+                    stopping.push(target.clone());
+                }
+                match report(&target, response) {
+                    // A closed terminal or pipe must not keep the remaining jobs running.
+                    Err(why @ Failure::Output(_)) => outcome = Err(why),
+                    other => other?,
+                }
+            }
+        }
+        if let Some(signals) = signals {
+            signals.exit_on_next();
+        }
+        waiting.timeout = waiting.timeout.map(|limit| time_left(limit, began.elapsed()));
+        outcome
+    }
+}
+
+fn interrupted() -> Failure {
+    Failure::Interrupted {
+        goes_on: "the remaining jobs were stopped at once".to_owned(),
+        hint: "`covey task ls` shows the tasks that are still stopping".to_owned(),
+    }
+}
+
+/// Waits for at most `limit` until the containers of the targets have exited.
+async fn let_exit(targets: &[Target], limit: Duration, session: &Session) {
+    let began = Instant::now();
+    for target in targets {
+        let exited = async {
+            while find_obstacle(Goal::Stopped, target, session).await?.is_some() {
+                sleep(POLL_INTERVAL).await;
+            }
+            Ok::<(), Failure>(())
+        };
+        if !matches!(timeout(limit.saturating_sub(began.elapsed()), exited).await, Ok(Ok(()))) {
+            let name = target.to_string();
+            say!("note: {} may still be running; stopping the next jobs anyway", printable(&name));
+            return;
+        }
+    }
+}
+
+/// Each stage has the jobs that no job of the same or a later stage needs. A cycle stops in the last stage.
+fn stages(mut jobs: Vec<Dependent>) -> Vec<Vec<Target>> {
+    let mut stages = Vec::new();
+    while !jobs.is_empty() {
+        let needed: BTreeSet<JobKey> = jobs.iter().flat_map(|job| job.needs.iter().cloned()).collect();
+        let is_cycle = jobs.iter().all(|job| needed.contains(&job.key));
+        let stage = jobs.extract_if(.., |job| is_cycle || !needed.contains(&job.key));
+        stages.push(stage.map(|job| job.target).collect());
+    }
+    stages
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use serde_json::json;
+
+    use super::*;
+
+    fn order(documents: &Value) -> Vec<String> {
+        let documents = documents.as_object().unwrap().iter();
+        let jobs = documents.map(|(name, document)| Dependent::new(name.parse().unwrap(), document));
+        let names = |stage: &Vec<Target>| stage.iter().map(Target::to_string).collect::<Vec<_>>().join(" ");
+        stages(jobs.collect()).iter().map(names).collect()
+    }
+
+    #[test]
+    fn a_job_stops_after_the_jobs_that_need_it() {
+        let jobs = json!({
+            "api": {"depends_on": {"db": "ready"}},
+            "db": {},
+            "mail": {"after": ["elsewhere"]},
+            "web": {"after": ["api", "db"]},
+        });
+        assert_eq!(order(&jobs), ["mail web", "api", "db"]);
+    }
+
+    #[test]
+    fn jobs_that_need_each_other_stop_together() {
+        let jobs = json!({"a": {"depends_on": ["b"]}, "b": {"depends_on": ["a"]}, "c": {"after": ["a"]}});
+        assert_eq!(order(&jobs), ["c", "a b"]);
+    }
+}

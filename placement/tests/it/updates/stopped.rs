@@ -1,0 +1,46 @@
+//! A stopped job keeps its versions when it is started.
+
+use ledger::{Command, Expect, Submission, UpdateVerb};
+use serde_json::json;
+
+use super::{control, record, running, submit, versions};
+use crate::world::{World, job};
+
+fn start_command(world: &World) -> Command {
+    let stopped = record(world);
+    let submission = Submission {
+        job: job("me", "web"),
+        document: stopped.document.value(),
+        images: stopped.images.clone(),
+        expect: Expect::Stopped { uid: stopped.uid },
+        origin: None,
+    };
+    Command::SubmitAll { jobs: vec![submission], again: false, force: false }
+}
+
+#[test]
+fn a_started_job_keeps_its_versions_and_can_roll_back() {
+    let mut world = running(json!({}));
+    submit(&mut world, json!({"task.command": ["/hello", "2"]}), false).unwrap();
+    world.entry(Command::Stop { job: job("me", "web"), index: None });
+    world.settle();
+    let stopped = record(&world).clone();
+    world.entry(start_command(&world));
+    assert_ne!(record(&world).uid, stopped.uid);
+    assert_eq!(record(&world).versions, stopped.versions);
+    world.settle();
+    assert_eq!(versions(&world), [2]);
+    assert!(control(&mut world, UpdateVerb::Rollback { to: None }).unwrap());
+    assert_eq!(record(&world).version.number, 1);
+}
+
+#[test]
+fn a_job_counts_as_pruned_until_it_is_started() {
+    let mut world = running(json!({}));
+    world.entry(Command::Prune { job: job("me", "web") });
+    assert!(record(&world).stopped && record(&world).pruned);
+    let start = start_command(&world);
+    world.entry(start.clone());
+    assert!(!record(&world).stopped && !record(&world).pruned);
+    assert!(world.ledger.try_command(0, start).is_err(), "the job is no longer stopped");
+}
