@@ -23,7 +23,7 @@ use compose::{Facts, HeldVolume, ImageFacts, Input, Message, OtherJob, Predecess
 use futures_util::{StreamExt as _, stream};
 use jobtext::stack::{check, check_names, error_at, held_volumes, located};
 use ledger::Origin;
-use model::job::stack::{Published, STACK_LABEL};
+use model::job::stack::STACK_LABEL;
 use serde_json::Value;
 
 use self::disk::RealDisk;
@@ -84,21 +84,9 @@ impl Places {
     /// or jobs.
     pub(crate) fn add_to(&self, failure: Failure) -> Failure {
         let Failure::Refused(mut refusal) = failure else { return failure };
-        let words = refusal.message.split([' ', ',', '`']).map(|word| word.trim_end_matches(':'));
-        let words: Vec<&str> = words.collect();
-        let named = |word: &&str| self.0.iter().find(|job| word.rsplit('/').next() == Some(&job.name));
-        let position = |job: &compose::Job, key: &str, shown: fn(&str) -> Option<String>| {
-            let mut items = job.document[key].as_array()?.iter().map(|item| shown(item.as_str()?));
-            let at = items.position(|item| item.is_some_and(|item| words.contains(&&*item)))?;
-            Some(job.place_of(&[key.to_owned(), at.to_string()]).clone())
-        };
-        let of_job = words.iter().find_map(named).map(|job| {
-            let port = |text: &str| Some(text.parse::<Published>().ok()?.to_string());
-            position(job, "publish", port).filter(|_| words.contains(&"port")).unwrap_or(job.place.clone())
-        });
-        let domain = |route: &str| route.split(['/', '=']).next().map(str::to_owned);
-        let of_domain = self.0.iter().find_map(|job| position(job, "domain", domain));
-        if let Some(place) = of_domain.or(of_job) {
+        let documents: Vec<&Value> = self.0.iter().map(|job| &job.document).collect();
+        if let Some(blamed) = jobtext::blame::refused_key(&documents, &refusal) {
+            let place = self.0[blamed.job].place_of(&blamed.path);
             refusal.message =
                 format!("{}:{}: {}", place.source.path.display(), place.line(), refusal.message);
         }

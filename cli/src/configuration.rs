@@ -56,10 +56,8 @@ pub(crate) async fn read(
     let mut jobs = Vec::new();
     for path in paths {
         if !is_configuration(path) {
-            jobs.push(Described {
-                file: jobfile::read_allowing(Path::new(path), allowed, sets)?,
-                origin: None,
-            });
+            let files = jobfile::read_allowing(Path::new(path), allowed, sets)?;
+            jobs.extend(files.into_iter().map(|file| Described { file, origin: None }));
             continue;
         }
         let found = evaluate(path, arguments(sets)?, false, None, session).await?;

@@ -1,7 +1,6 @@
 //! Parses TOML or JSON job files into the document that is submitted. Syntax and validation errors include
 //! the file, line and column, an excerpt of the line, and a hint.
 
-pub(crate) mod blame;
 pub(crate) mod files;
 mod overrides;
 pub(crate) mod readable;
@@ -12,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use jobtext::{parse_text, toml};
+use jobtext::{blame, parse_text, parts, toml};
 use model::job::{DocumentError, Job, monitoring::AlertFile};
 use serde_json::Value;
 
@@ -30,8 +29,8 @@ pub struct JobFile {
     pub job: Job,
 }
 
-/// Reads the job file at `path`, or standard input for `-`, and applies the overrides.
-pub fn read(path: &Path, sets: &[DocumentOverride]) -> Result<JobFile, JobFileError> {
+/// Reads the jobs in the file at `path`, or standard input for `-`, and applies the overrides.
+pub fn read(path: &Path, sets: &[DocumentOverride]) -> Result<Vec<JobFile>, JobFileError> {
     read_allowing(path, &[], sets)
 }
 
@@ -40,19 +39,43 @@ pub(crate) fn read_allowing(
     path: &Path,
     allowed: &[PathBuf],
     sets: &[DocumentOverride],
-) -> Result<JobFile, JobFileError> {
+) -> Result<Vec<JobFile>, JobFileError> {
     let (file, text) = read_text(path)?;
     let readable = match path.parent() {
         Some(folder) if !is_stream(path) => Readable::new(folder, allowed),
         _ => Readable::only(allowed),
     };
-    parse_in(path.parent(), &readable, &file, &text, sets)
+    let mut jobs = Vec::new();
+    for part in parts::split(&text) {
+        let job = parse_in(path.parent(), &readable, &file, part.text, sets);
+        jobs.push(job.map_err(|error| part.locate(error))?);
+    }
+    Ok(jobs)
 }
 
-/// Reads only the name of the job in a file. The files that the job refers to need not exist.
-pub(crate) fn read_name(path: &Path) -> Result<String, JobFileError> {
+/// Returns `FILE:LINE` of the key that `find_key` finds in this job file.
+pub(crate) fn line_of(path: &Path, find_key: impl Fn(&Value) -> Option<Vec<String>>) -> Option<String> {
+    // A pipe cannot be read a second time.
+    if !path.is_file() {
+        return None;
+    }
+    let (file, text) = read_text(path).ok()?;
+    let line = blame::line_of(&text, find_key)?;
+    Some(format!("{file}:{line}"))
+}
+
+/// Reads only the names of the jobs in a file. The files that the jobs refer to need not exist.
+pub(crate) fn read_names(path: &Path) -> Result<Vec<String>, JobFileError> {
     let (file, text) = read_text(path)?;
-    let (document, located) = parse_text(&file, &text)?;
+    let mut names = Vec::new();
+    for part in parts::split(&text) {
+        names.push(parse_name(&file, part.text).map_err(|error| part.locate(error))?);
+    }
+    Ok(names)
+}
+
+fn parse_name(file: &str, text: &str) -> Result<String, JobFileError> {
+    let (document, located) = parse_text(file, text)?;
     if let Some(name) = document["name"].as_str() {
         return Ok(name.to_owned());
     }

@@ -57,7 +57,7 @@ use crate::{
     services::ServiceList,
 };
 
-pub(crate) use self::task::total_backoff_ms;
+pub(crate) use self::task::{BACKOFF_RESET_MS, total_backoff_ms};
 pub use self::{resources::estimate::EstimatorConfig, shutdown::ShutdownProgress};
 
 /// The first pause before a failed write is retried.

@@ -3,10 +3,12 @@
 //! The command line and the page's editor share this crate. [`parse_text`] reads TOML and JSON, [`stack`] checks converted
 //! Compose files, and [`pasted`] reads the editor's text. The crate is pure: it must not read files or the environment.
 
+pub mod blame;
 mod error;
 mod excerpt;
 mod json;
 mod parse;
+pub mod parts;
 pub mod pasted;
 pub mod printable;
 mod spans;

@@ -5,6 +5,7 @@
 
 mod compose_file;
 mod job_files;
+mod source;
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 
-pub use self::job_files::to_text;
+pub use self::{job_files::to_text, source::Source};
 use crate::error::JobFileError;
 
 /// The maximum size of a text.
@@ -89,10 +90,11 @@ pub struct Known {
 }
 
 /// The jobs of a valid text.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Jobs {
     pub documents: Vec<Value>,
     pub notes: Vec<Diagnostic>,
+    pub source: Source,
 }
 
 /// Finds the jobs and images that a text names. `facts` needs only the owner's volumes.

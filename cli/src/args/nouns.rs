@@ -30,6 +30,9 @@ pub(crate) enum Job {
         /// NAME or OWNER/NAME
         #[arg(value_name = "JOB", value_parser = crate::values::names::parse_job)]
         job: JobName,
+        /// Print only the job file, which `covey run` accepts. It includes the values of environment variables
+        #[arg(long)]
+        toml: bool,
         /// Show the environment variables with their values
         #[arg(long)]
         show_env: bool,

@@ -88,6 +88,18 @@ fn insert_show(line: &mut Vec<OsString>) {
     }
 }
 
+/// Reads `covey job history` as `covey job show history`. `line` must not be expanded, because `covey history`
+/// never names a job.
+pub(crate) fn subcommand_as_job(line: &[OsString]) -> Option<Vec<OsString>> {
+    let [noun, name] = word_positions(line)[..] else { return None };
+    if line[noun] != "job" || !Job::has_subcommand(line[name].to_str()?) {
+        return None;
+    }
+    let mut line = line.to_vec();
+    line.insert(noun + 1, "show".into());
+    Some(line)
+}
+
 /// Returns the positions of the arguments that are neither options nor values of global options.
 pub(super) fn word_positions(line: &[OsString]) -> Vec<usize> {
     let is_option = |at: usize| line[at].as_encoded_bytes().starts_with(b"-");

@@ -137,7 +137,7 @@ mod tests {
     fn files_of(dir: &Path, item: &str) -> Result<Value, String> {
         let file = dir.join("job.toml");
         fs::write(&file, format!("name = 'a'\n[task]\nimage = 'a'\nfiles = [{item}]\n")).unwrap();
-        let read = crate::jobfile::read(&file, &[]).map_err(|error| error.to_string())?;
+        let read = crate::jobfile::read(&file, &[]).map_err(|error| error.to_string())?.remove(0);
         Ok(read.document["task"]["files"].clone())
     }
 

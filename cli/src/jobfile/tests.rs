@@ -183,3 +183,28 @@ fn a_file_of_the_maximum_size_is_read_quickly() {
     // A quadratic algorithm would take minutes.
     assert!(begin.elapsed().as_secs() < 30, "{:?}", begin.elapsed());
 }
+
+#[test]
+fn a_file_can_have_several_jobs_and_errors_count_all_its_lines() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("shop.toml");
+    let text = "name = 'db'\ntask.image = 'a'\n# --- next job ---\nname = 'web'\ntask.image = 'a'\n";
+    std::fs::write(&path, text).unwrap();
+    assert_eq!(read(&path, &[]).unwrap().len(), 2);
+    assert_eq!(read_names(&path).unwrap(), ["db", "web"]);
+    std::fs::write(&path, format!("{text}cuont = 2\n")).unwrap();
+    assert_eq!(read(&path, &[]).unwrap_err().excerpt().unwrap().line, 6);
+}
+
+#[test]
+fn a_port_can_be_written_as_a_bare_number() {
+    let with_ports = |keys: &str| parse("-", &format!("name = 'web'\n[task]\nimage = 'a'\n{keys}"), &[]);
+    let named = with_ports("ports = ['p80=80']\nhealth = {tcp = 'p80'}").unwrap().job.task;
+    assert_eq!(named.service_ports["p80"], 80);
+    for keys in ["ports = [80]\nhealth = {tcp = 80}", "ports = ['80']\nhealth = {tcp = '80'}"] {
+        assert_eq!(with_ports(keys).unwrap().job.task, named);
+    }
+    for keys in ["ports = [0]", "ports = [65536]", "ports = [-1]", "ports = [80, 80]"] {
+        assert_eq!(with_ports(keys).unwrap_err().excerpt().unwrap().line, 4, "{keys}");
+    }
+}

@@ -21,6 +21,8 @@ pub(crate) enum Step {
     Say(Reply),
     /// Waits until the client disconnects.
     Wait,
+    /// Leaves the connection open, and goes on to the next request.
+    KeepOpen,
     /// The state that was sent lasts longer than a second, so that `run --wait` prints it.
     Lasts,
     /// Removes the socket and creates it again, as a restarted agent does.
@@ -129,6 +131,7 @@ fn serve(
     seen: &Mutex<Vec<Request>>,
     mut script: impl FnMut(usize, &Call) -> Vec<Step>,
 ) {
+    let mut kept_open = Vec::new();
     // Ends when the test's directory is deleted.
     while let Ok((mut stream, _)) = listener.accept() {
         let Some(request) = read(&mut stream) else { continue };
@@ -144,6 +147,7 @@ fn serve(
                 Step::Say(reply) => drop(stream.write_all(&frame::encode(&reply).unwrap())),
                 Step::Lasts => thread::sleep(Duration::from_millis(1200)),
                 Step::Wait => drop(stream.read(&mut [0])),
+                Step::KeepOpen => kept_open.push(stream.try_clone().unwrap()),
                 Step::Restart => restart = true,
             }
         }

@@ -1,5 +1,7 @@
 //! Tests of `covey logs` and `covey events`, whose responses consist of many replies.
 
+use std::io::{BufRead as _, BufReader};
+
 use api::{
     Call, LogPosition, LogStream, Reply,
     calls::{self, ObserveCall, TasksCall},
@@ -169,6 +171,30 @@ fn the_logs_of_a_stack_are_interleaved_by_time() {
     assert_eq!(fake.covey(&["logs", "--timestamps", "shop"]).out.lines().collect::<Vec<_>>(), wanted);
     assert_eq!(fake.covey(&["logs", "--json", "shop"]).json()["items"][1]["job"], "web");
     assert_eq!(fake.covey(&["logs", "-f", "shop"]).out.lines().count(), wanted.len());
+}
+
+#[test]
+fn following_a_stack_picks_up_new_tasks_and_new_jobs() {
+    let mut has_grown = false;
+    let fake = FakeAgent::new(move |_, call| match call {
+        Call::Tasks(TasksCall::Logs(_)) => {
+            has_grown = true;
+            vec![out("r0", 0, "hello\n"), Step::KeepOpen]
+        }
+        _ if call.is::<calls::ListJobs>() => {
+            let job = |name: &str| json!({"name": name, "owner": "root", "labels": {"stack": "shop"}});
+            let jobs = if has_grown { vec![job("api"), job("web")] } else { vec![job("web")] };
+            vec![item(json!({"items": jobs})), end()]
+        }
+        _ => vec![item(json!({"count": 1 + u32::from(has_grown)})), end()],
+    });
+    let mut child = fake.spawn(&["logs", "-f", "shop"]);
+    let output = BufReader::new(child.stdout.take().unwrap());
+    let mut lines: Vec<String> = output.lines().take(4).map(Result::unwrap).collect();
+    child.kill().unwrap();
+    child.wait().unwrap();
+    lines.sort();
+    assert_eq!(lines, ["api/0 | hello", "api/1 | hello", "web/0 | hello", "web/1 | hello"]);
 }
 
 #[test]

@@ -1,8 +1,10 @@
 //! `show` below the nouns, `version`, and completion.
 
+use api::{Call, calls::JobsCall};
+use model::error::ErrorCode;
 use serde_json::{Value, json};
 
-use super::fake_agent::{FakeAgent, end, item};
+use super::fake_agent::{FakeAgent, end, item, refuse};
 
 /// An agent that responds to every request with a list of `items`.
 fn listing(items: Value) -> FakeAgent {
@@ -56,4 +58,39 @@ fn version_and_completion_need_no_agent() {
     assert_eq!(fake.covey(&["__complete", "covey", "ini"]).out, "init\n");
     let done = fake.covey(&["__complete", "covey", "--socket", "/nonexistent", "logs", ""]);
     assert!(done.code == Some(0) && done.out.is_empty() && done.err.is_empty(), "{done:?}");
+}
+
+#[test]
+fn a_job_that_is_named_like_a_subcommand_is_shown_in_place_of_a_usage_error() {
+    let fake = FakeAgent::new(|_, call| match call {
+        Call::Jobs(JobsCall::ShowJob(show)) if show.job.name != "pause" => {
+            vec![item(json!({"name": show.job.name})), end()]
+        }
+        _ => vec![refuse(ErrorCode::NotFound, "no such job", None)],
+    });
+    for name in ["history", "render", "stack"] {
+        assert_eq!(fake.covey(&["job", name, "--json"]).json()["name"], name);
+    }
+    assert_eq!(fake.covey(&["job", "pause"]).code, Some(2));
+    assert_eq!(fake.covey(&["history"]).code, Some(2));
+    assert!(fake.covey(&["job", "history", "--help"]).out.contains("versions"));
+}
+
+#[test]
+fn a_stack_is_printed_as_one_file_that_can_be_read_again() {
+    let job = |name: &str| {
+        let document = json!({"name": name, "task": {"image": "a"}});
+        json!({"name": name, "owner": "root", "labels": {"stack": "shop"}, "document": document})
+    };
+    let fake = FakeAgent::new(move |_, call| match call {
+        Call::Jobs(JobsCall::ShowJob(show)) => vec![item(job(&show.job.name)), end()],
+        _ => vec![item(json!({"items": [job("db"), job("web")]})), end()],
+    });
+    let printed = |args: &[&str]| -> Vec<String> {
+        let file = fake.file("shown.toml", &fake.covey(args).out);
+        let jobs = cli::jobfile::read(std::path::Path::new(&file), &[]).unwrap();
+        jobs.into_iter().map(|file| file.job.name).collect()
+    };
+    assert_eq!(printed(&["show", "root/shop", "--toml"]), ["db", "web"]);
+    assert_eq!(printed(&["job", "show", "root/web", "--toml"]), ["web"]);
 }

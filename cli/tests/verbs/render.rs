@@ -45,7 +45,7 @@ fn it_prints_job_files() {
     assert_eq!(again.json(), wanted);
     // The printed text is a job file with the same meaning.
     let read = cli::jobfile::read(Path::new(&file), &[]).unwrap();
-    assert_eq!(json!([read.document]), wanted);
+    assert_eq!(json!([read[0].document]), wanted);
 }
 
 /// Whatever a file does, covey survives and reports the location of the error.

@@ -310,3 +310,28 @@ fn several_settled_jobs_are_one_document() {
     let done = fake.covey(&["run", "--wait", "--json", &files[0], &files[1]]);
     assert_eq!(done.json()["jobs"].as_array().map(Vec::len), Some(2), "{done:?}");
 }
+
+#[test]
+fn a_run_of_several_jobs_ends_with_the_outside_url() {
+    let fake = FakeAgent::new(|_, call| match call {
+        Call::Jobs(JobsCall::ShowJob(_)) => vec![refuse(ErrorCode::NotFound, "no such job", None)],
+        Call::Jobs(JobsCall::RunAll(_)) => {
+            let created = json!({"version": 1, "was": null, "changed": true});
+            vec![item(json!({"jobs": [created, created]})), end()]
+        }
+        Call::Jobs(JobsCall::Watch(watch)) => {
+            let name = &watch.job.name;
+            let urls = if name == "web" { json!(["http://10.0.0.1:8080"]) } else { json!([]) };
+            let details = json!({
+                "name": name, "owner": "root", "state": "running", "count": 1, "version": 1,
+                "tasks": [task(0, "running", None, None)], "settled": {"state": "yes", "reason": null},
+                "urls": urls, "cell_addresses": [format!("{name}:80")],
+            });
+            vec![item(details), end()]
+        }
+        _ => vec![item(json!({"items": []})), end()],
+    });
+    let text = "name = 'web'\ntask.image = 'a'\n# --- next job ---\nname = 'db'\ntask.image = 'a'\n";
+    let done = fake.covey(&["run", &fake.file("shop.toml", text), "--wait", "--timeout", "60s"]);
+    assert!(done.out.ends_with("db is at db:80 (in cell)\nweb is at http://10.0.0.1:8080\n"), "{done:?}");
+}

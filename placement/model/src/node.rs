@@ -180,6 +180,9 @@ pub struct FailureRecord {
     pub restart_at: u64,
     /// Number of consecutive failures.
     pub count: u32,
+    /// How long the last failed run had lasted.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub failed_run_ms: u64,
     /// The reason for the last failure.
     pub reason: String,
     /// When the record expires, in milliseconds since 1970. For display only.
@@ -193,10 +196,10 @@ pub struct FailureRecord {
 }
 
 impl FailureRecord {
-    /// Formats the expiry time as `HH:MM UTC`.
+    /// Formats the expiry time as RFC 3339, which the command line turns into a relative time.
     pub fn until_text(&self) -> String {
-        let minutes = self.until_ms / 60_000;
-        format!("{:02}:{:02} UTC", minutes / 60 % 24, minutes % 60)
+        let time = jiff::Timestamp::from_second((self.until_ms / 1_000) as i64).unwrap_or_default();
+        format!("{time}")
     }
 }
 

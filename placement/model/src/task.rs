@@ -333,6 +333,9 @@ pub struct Report {
     /// not count.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub failures: u32,
+    /// How long the last failed run had lasted.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub failed_run_ms: u64,
     /// The successor that was started beside this copy, or how the last one failed.
     pub successor: Option<Successor>,
     /// The generation of the older copy that this one has taken over from, until that copy ends.
@@ -350,6 +353,14 @@ impl Report {
     /// Returns the number of restarts that users see, which includes those before a move.
     pub fn all_restarts(&self) -> u32 {
         self.earlier_restarts.saturating_add(self.restarts)
+    }
+
+    /// Returns the restart count with which the copy that replaces this one begins.
+    pub fn restarts_of_next_copy(&self, is_strict: bool) -> u32 {
+        // The node counts a strict singleton's crash, but not a kill at the end of its lease.
+        let has_lost_lease =
+            is_strict && self.restarts == 0 && matches!(self.state, State::Running | State::Failed);
+        self.all_restarts().saturating_add(u32::from(has_lost_lease))
     }
 
     /// Returns the task's limits. A resource without a limit is absent.

@@ -66,6 +66,7 @@ fn what_a_node_is_given_and_reports() {
         oom_kills: None,
         watched: false,
         machine_lost: false,
+        failed_run_ms: 0,
         failures: 0,
         successor: None,
         replaces: None,
@@ -120,6 +121,7 @@ fn names_and_amounts() {
         reclaimed: false,
         external: false,
         everywhere: false,
+        failed_run_ms: 0,
     };
     let node = NodeInfo {
         id: NodeId(0xA1),

@@ -100,6 +100,7 @@ pub(crate) fn report(world: &World, key: TaskKey, job: &JobKey, generation: u64,
         oom_kills: None,
         watched: false,
         machine_lost: false,
+        failed_run_ms: 0,
         failures: 0,
         successor: None,
         replaces: None,
@@ -325,6 +326,7 @@ impl World {
             reclaimed: false,
             external: false,
             everywhere: false,
+            failed_run_ms: 0,
         };
         self.node(node).info.as_mut().unwrap().failures.push(bad);
     }

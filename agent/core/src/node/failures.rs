@@ -32,6 +32,7 @@ impl Task {
             version: self.record.version,
             restart_at: self.record.restart_at,
             count: self.failures,
+            failed_run_ms: self.failed_run_ms,
             reason: why.to_string(),
             until_ms,
             reclaimed: false,
@@ -55,12 +56,14 @@ impl NodeCore {
         let failure = task.failure_record(why, self.now.wall_ms + FAILURE_EXPIRY_MS);
         let bad = FailureRecord { external: fault == Fault::External, everywhere, ..failure };
         let times = bad.count;
-        let until = bad.until_text();
         let before = self.config.node.failures.iter().any(|b| b.key == key && b.generation == bad.generation);
         self.add_failure(bad, FAILURE_EXPIRY_MS);
         self.failures_changed();
         if !before && !everywhere {
-            let text = format!("failed {times} times in a row here: other nodes are preferred until {until}");
+            let minutes = FAILURE_EXPIRY_MS / 60_000;
+            let text = format!(
+                "failed {times} times in a row here: other nodes are preferred for {minutes} minutes"
+            );
             self.record_event(copy, "node_avoided", text);
         }
     }

@@ -281,6 +281,7 @@ impl Task {
             watched: self.run.as_ref().is_some_and(|run| run.watched),
             machine_lost: record.machine_lost,
             failures: record.failures,
+            failed_run_ms: self.failed_run_ms,
             successor: record.failed_successor.as_deref().cloned(),
             replaces: None,
             waits_for: self.victims().to_vec(),

@@ -48,6 +48,7 @@ pub(crate) struct EarlierCopy {
     restart_at: u64,
     own_failures: u32,
     failures: u32,
+    failed_run_ms: u64,
     evictions: u32,
     exit: Option<Exit>,
     left_ms: u64,
@@ -157,12 +158,15 @@ impl NodeCore {
     /// Instead of a restart in place the copy leaves the node, and the placer offers a new one.
     pub(crate) fn leave_for_new_copy(&mut self, copy: CopyId) {
         let left_ms = self.now.mono_ms;
-        let Some(Task { record, failures, evictions, .. }) = self.tasks.get(&copy) else { return };
+        let Some(Task { record, failures, failed_run_ms, evictions, .. }) = self.tasks.get(&copy) else {
+            return;
+        };
         let earlier = EarlierCopy {
             version: record.version,
             restart_at: record.restart_at,
             own_failures: record.failures,
             failures: *failures,
+            failed_run_ms: *failed_run_ms,
             evictions: *evictions,
             exit: record.exit.clone(),
             left_ms,
@@ -182,6 +186,7 @@ impl NodeCore {
             record.failures = earlier.own_failures;
             record.exit = earlier.exit;
             task.failures = earlier.failures;
+            task.failed_run_ms = earlier.failed_run_ms;
             task.evictions = earlier.evictions;
         }
     }

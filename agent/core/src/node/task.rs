@@ -30,7 +30,7 @@ use crate::{
 const MIN_BACKOFF_MS: u64 = 500;
 const MAX_BACKOFF_MS: u64 = 60_000;
 /// A run that lasts this long resets the backoff to the minimum.
-const BACKOFF_RESET_MS: u64 = 300_000;
+pub(crate) const BACKOFF_RESET_MS: u64 = 300_000;
 
 /// An exit reaches the core within this time, unless the agent was not running.
 const MAX_EXIT_DELAY_MS: u64 = 60_000;
@@ -124,6 +124,8 @@ pub(crate) struct Task {
     pub(crate) depends_since: Option<u64>,
     /// Failures in a row, for the back-off.
     pub(crate) failures: u32,
+    /// How long the last failed run had lasted.
+    pub(crate) failed_run_ms: u64,
     /// Starts in a row that found an allocated port in use.
     pub(crate) busy_ports: u32,
     /// The number of evictions, which determines the next backoff.
@@ -276,6 +278,7 @@ impl Task {
             waits_for: None,
             depends_since: None,
             failures: 0,
+            failed_run_ms: 0,
             busy_ports: 0,
             evictions: 0,
             evicted_for: None,
@@ -467,6 +470,7 @@ impl Task {
 
     /// Counts a failure, and returns the backoff before the next start.
     pub(crate) fn back_off(&mut self, ran_ms: u64, fault: Fault) -> u64 {
+        self.failed_run_ms = ran_ms;
         if ran_ms >= BACKOFF_RESET_MS {
             self.failures = 0;
         }

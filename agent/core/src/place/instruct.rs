@@ -136,7 +136,8 @@ impl Active {
             && self.intent.by_uid(key.uid).is_some_and(|wanted| wanted.has_finished_before(key.index));
         // The node stores the count, so a later placer learns it from the node's report.
         let earlier = self.last.get(key, &self.view).filter(|(_, last)| last.version == version);
-        let earlier_restarts = earlier.map_or(0, |(_, last)| last.all_restarts());
+        let earlier_restarts =
+            earlier.map_or(0, |(_, last)| last.restarts_of_next_copy(spec.lease_ms.is_some()));
         let offer = Offer {
             key,
             generation,

@@ -165,11 +165,12 @@ fn blocks(node: &NodeInfo) -> String {
 fn bad(node: &NodeInfo) -> String {
     let each = node.failures.iter().map(|b| {
         format!(
-            "; {} {} failed {} times until {}: {}",
+            "; {} {} failed {} times until {:02}:{:02} UTC: {}",
             b.key,
             b.generation,
             b.count,
-            b.until_text(),
+            b.until_ms / 3_600_000,
+            b.until_ms / 60_000 % 60,
             b.reason
         )
     });

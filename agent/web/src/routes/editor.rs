@@ -139,9 +139,17 @@ async fn preview(context: &Context, edit: Edit) -> Result<EditorPreview, Refusal
         Err(Rejected::Request(refusal)) => return Err(refusal),
     };
     let documents = prepared.jobs.into_iter().map(|job| job.document).collect();
-    let diff =
-        context.ask(calls::DiffJobs { documents, owner: Some(edit.owner), keep_images: false }).await?;
-    Ok(EditorPreview { errors: Vec::new(), notes: prepared.notes, diff, read: prepared.read })
+    let call = calls::DiffJobs { documents, owner: Some(edit.owner), keep_images: false };
+    match context.ask(call).await {
+        Ok(diff) => {
+            Ok(EditorPreview { errors: Vec::new(), notes: prepared.notes, diff, read: prepared.read })
+        }
+        Err(refusal) => {
+            let source = prepared.source;
+            let error = parser::run(context, move || source.locate(refusal)).await??;
+            Ok(EditorPreview { errors: vec![error], ..EditorPreview::default() })
+        }
+    }
 }
 
 async fn submission(context: &Context, edit: Edit) -> Result<calls::RunAll, Refusal> {

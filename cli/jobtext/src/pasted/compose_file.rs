@@ -7,7 +7,7 @@ use model::job::Job;
 use serde_json::Value;
 
 use super::{
-    Checked, Diagnostic, Jobs, Known, Outline, Pasted, USE_RUN, check_job_count, file_image_error,
+    Checked, Diagnostic, Jobs, Known, Outline, Pasted, Source, USE_RUN, check_job_count, file_image_error,
     is_file_image,
 };
 use crate::{
@@ -89,7 +89,8 @@ pub(super) fn read(pasted: &Pasted, known: &Known) -> Checked<Jobs> {
         }
     }
     notes.sort_by_key(|note| note.line);
-    Ok(Jobs { documents: stack.jobs.into_iter().map(|job| job.document).collect(), notes })
+    let documents = stack.jobs.iter().map(|job| job.document.clone()).collect();
+    Ok(Jobs { documents, notes, source: Source::Compose(stack.jobs) })
 }
 
 fn convert(pasted: &Pasted, facts: &Facts) -> Checked<Stack> {

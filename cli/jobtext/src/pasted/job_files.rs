@@ -8,11 +8,15 @@ use model::job::{
 };
 use serde_json::Value;
 
-use super::{Checked, Diagnostic, Jobs, Outline, USE_RUN, check_job_count, file_image_error, is_file_image};
-use crate::{error::JobFileError, parse::parse_text, toml::to_toml};
-
-/// The line between two jobs.
-const SEPARATOR: &str = "# --- next job ---";
+use super::{
+    Checked, Diagnostic, Jobs, Outline, Source, USE_RUN, check_job_count, file_image_error, is_file_image,
+};
+use crate::{
+    error::JobFileError,
+    parse::parse_text,
+    parts::{self, Part},
+    toml::to_toml,
+};
 
 /// Writes jobs as one text, in which the values of variables and the contents of files are hidden.
 ///
@@ -24,43 +28,21 @@ pub fn to_text(documents: Vec<Value>) -> Result<String, String> {
         hide_env(&mut document);
         files.push(to_toml(document.as_object().ok_or("it is not a table")?)?);
     }
-    Ok(files.join(&format!("\n{SEPARATOR}\n")))
+    Ok(parts::join(&files))
 }
 
-/// The text of one job.
-#[derive(Default)]
-struct Part {
-    text: String,
-    lines_before: usize,
+fn diagnostic(part: Part<'_>, error: JobFileError) -> Diagnostic {
+    part.locate(error).into()
 }
 
-impl Part {
-    fn diagnostic(&self, error: JobFileError) -> Diagnostic {
-        let mut diagnostic = Diagnostic::from(error);
-        diagnostic.line = diagnostic.line.map(|line| line + self.lines_before);
-        diagnostic
-    }
-}
-
-fn split(text: &str) -> Checked<Vec<Part>> {
-    let mut parts = Vec::new();
-    let mut current = Part::default();
-    for (index, line) in text.split_inclusive('\n').enumerate() {
-        if line.trim_end() == SEPARATOR {
-            parts.push(current);
-            current = Part { text: String::new(), lines_before: index + 1 };
-        } else {
-            current.text.push_str(line);
-        }
-    }
-    parts.push(current);
-    parts.retain(|part| !part.text.trim().is_empty());
-    if parts.is_empty() {
+fn split(text: &str) -> Checked<Vec<Part<'_>>> {
+    if text.trim().is_empty() {
         return Err(vec![Diagnostic::general(
             "the text is empty".to_owned(),
             "paste a job file or a Compose file",
         )]);
     }
+    let parts = parts::split(text);
     check_job_count(parts.len())?;
     Ok(parts)
 }
@@ -68,16 +50,16 @@ fn split(text: &str) -> Checked<Vec<Part>> {
 pub(super) fn outline(text: &str) -> Checked<Outline> {
     let mut outline = Outline::default();
     for part in split(text)? {
-        let (document, located) = parse_text("", &part.text).map_err(|error| vec![part.diagnostic(error)])?;
+        let (document, located) = parse_text("", part.text).map_err(|error| vec![diagnostic(part, error)])?;
         if let Some(name) = document["name"].as_str() {
             if outline.jobs.iter().any(|other| other == name) {
                 let error = error_at(&["name"], format!("the job {name} appears twice"));
-                return Err(vec![part.diagnostic(located(error))]);
+                return Err(vec![diagnostic(part, located(error))]);
             }
             outline.jobs.push(name.to_owned());
         }
         if let Some(image) = document["task"]["image"].as_str().filter(|image| !is_file_image(image)) {
-            let position = part.diagnostic(located(error_at(&["task", "image"], String::new())));
+            let position = diagnostic(part, located(error_at(&["task", "image"], String::new())));
             outline.images.insert(image.to_owned(), position.line);
         }
     }
@@ -85,15 +67,19 @@ pub(super) fn outline(text: &str) -> Checked<Outline> {
 }
 
 pub(super) fn read(text: &str, mut current: BTreeMap<String, Value>) -> Checked<Jobs> {
-    let mut jobs = Jobs::default();
+    let mut documents = Vec::new();
     let mut errors = Vec::new();
     for part in split(text)? {
-        match read_one(&part.text, &mut current) {
-            Ok(document) => jobs.documents.push(document),
-            Err(error) => errors.push(part.diagnostic(error)),
+        match read_one(part.text, &mut current) {
+            Ok(document) => documents.push(document),
+            Err(error) => errors.push(diagnostic(part, error)),
         }
     }
-    if errors.is_empty() { Ok(jobs) } else { Err(errors) }
+    if !errors.is_empty() {
+        return Err(errors);
+    }
+    let source = Source::JobFiles { text: text.to_owned(), documents: documents.clone() };
+    Ok(Jobs { documents, notes: Vec::new(), source })
 }
 
 fn read_one(text: &str, current: &mut BTreeMap<String, Value>) -> Result<Value, JobFileError> {

@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used)]
 
+use model::error::{ErrorCode, Refusal};
 use serde_json::json;
 
 use super::*;
@@ -83,4 +84,21 @@ fn edited_jobs_keep_their_hidden_values_and_errors_count_the_lines_of_earlier_jo
 
     let errors = read_text(&text.replace("KEY", "RENAMED"), known()).unwrap_err();
     assert_eq!(errors[0].line, text.lines().position(|line| line.contains("KEY")).map(|index| index + 1));
+}
+
+#[test]
+fn a_missing_right_and_a_taken_port_are_shown_at_their_lines() {
+    let compose = format!("{SHOP}    privileged: true\n    ports: ['8080:80']\n");
+    let job_files = "name = 'db'\ntask.image = 'a'\n# --- next job ---\nname = 'shop-web'\n\
+                     task = {image = 'a', ports = ['http'], privileges = {privileged = true}}\npublish = ['8080:80']\n";
+    let right = "`ann` lacks rights that the job shop-web needs: privileged";
+    let port = "job ann/shop-web cannot publish the port 8080: job bob/db has it";
+    for text in [compose.as_str(), job_files] {
+        let source = read_text(text, Known::default()).unwrap().source;
+        let locate =
+            |code: ErrorCode, message: &str| source.locate(Refusal::new(code, message.to_owned(), None));
+        assert_eq!(locate(ErrorCode::Denied, right).unwrap().line, Some(5), "{text}");
+        assert_eq!(locate(ErrorCode::Conflict, port).unwrap().line, Some(6), "{text}");
+        assert!(locate(ErrorCode::Timeout, "no response about shop-web").is_err());
+    }
 }

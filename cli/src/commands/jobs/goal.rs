@@ -7,11 +7,13 @@ use api::{
     documents::{job::JobDetails, task::Task},
 };
 use model::{error::ErrorCode, job::Job, task::State};
+use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::wait::{self, Display};
 use crate::{
     args::jobs::wait_options::WaitOptions,
+    commands::observe::show::print_urls,
     failure::Failure,
     output::{counted, current_user},
     session::Session,
@@ -46,14 +48,15 @@ pub(crate) async fn wait_for(
         return Ok(());
     }
     let began = Instant::now();
+    let mut settled = Vec::new();
     for target in targets {
         let timeout = options.timeout.map(|timeout| time_left(timeout, began.elapsed()));
         match goal {
-            Goal::Ready => until_ready(&target.job, timeout, session).await?,
+            Goal::Ready => settled.push(until_ready(&target.job, timeout, session).await?),
             Goal::Stopped | Goal::Gone => until_down(goal, target, timeout, session).await?,
         }
     }
-    Ok(())
+    print_urls(&settled, session)
 }
 
 /// Subtracts whole seconds only, so that an error message names a round time.
@@ -61,13 +64,17 @@ pub(super) fn time_left(timeout: DurationArg, elapsed: Duration) -> DurationArg 
     DurationArg(timeout.0.saturating_sub(Duration::from_secs(elapsed.as_secs())))
 }
 
-async fn until_ready(name: &JobName, timeout: Option<DurationArg>, session: &Session) -> Result<(), Failure> {
+async fn until_ready(
+    name: &JobName,
+    timeout: Option<DurationArg>,
+    session: &Session,
+) -> Result<Value, Failure> {
     let details: JobDetails = session.read(calls::ShowJob { job: name.clone() }).await?;
     let target = match Job::from_document(&details.document) {
         Ok(job) => wait::Target::of(&job, name.clone(), details.job.version),
         Err(_) => wait::Target::without_definition(&details, name.clone()),
     };
-    wait::settle(target, timeout, session).await.map(drop)
+    wait::settle(target, timeout, session).await
 }
 
 async fn until_down(

@@ -25,16 +25,9 @@ pub(crate) fn print_jobs(jobs: &[Map<String, Value>], out: &Output) -> Result<()
     if out.is_json() {
         return out.print_json(&json!(jobs));
     }
-    let texts = jobs.iter().map(|job| text(job, jobs.len() > 1)).collect::<Result<Vec<_>, Failure>>()?;
-    out.print_text(texts.join("\n").trim_end())
-}
-
-/// The job file, with a line that names it if there are several.
-fn text(job: &Map<String, Value>, is_one_of_several: bool) -> Result<String, Failure> {
-    let text = jobfile::to_toml(job)
-        .map_err(|why| Failure::Arguments(format!("cannot write a job as TOML: {why}")))?;
-    let name = job.get("name").and_then(Value::as_str).unwrap_or_default();
-    Ok(if is_one_of_several { format!("# {name}.toml\n{text}") } else { text })
+    let files: Result<Vec<String>, String> = jobs.iter().map(jobfile::to_toml).collect();
+    let files = files.map_err(|why| Failure::Arguments(format!("cannot write a job as TOML: {why}")))?;
+    out.print_text(jobtext::parts::join(&files).trim_end())
 }
 
 fn report(file: &str, found: &render::Found, out: &Output) -> Result<(), Failure> {

@@ -12,6 +12,7 @@ use api::{
         job::JobState,
     },
 };
+use jobtext::blame;
 use model::{
     error::ErrorCode,
     error::Refusal,
@@ -25,7 +26,7 @@ use crate::{
     configuration::{self, Described},
     document,
     failure::Failure,
-    jobfile::{DocumentOverride, blame},
+    jobfile::{self, DocumentOverride},
     output,
     session::Session,
 };
@@ -120,7 +121,7 @@ fn with_line(mut failure: Failure, sources: &[String], places: &Places) -> Failu
         Failure::Unsettled { message, .. } => blame::unresponsive_key(document, message),
         _ => None,
     };
-    let in_job_file = || sources.iter().find_map(|source| blame::line_of(Path::new(source), find_key));
+    let in_job_file = || sources.iter().find_map(|source| jobfile::line_of(Path::new(source), find_key));
     let Some(line) = places.line_of(find_key).or_else(in_job_file) else { return places.add_to(failure) };
     if let Failure::Refused(Refusal { message, .. }) | Failure::Unsettled { message, .. } = &mut failure {
         *message = format!("{line}: {message}");

@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     args::jobs::{update::Set, wait_options::WaitOptions},
+    commands::observe::show::print_urls,
     document,
     failure::Failure,
     jobfile::{self, DocumentOverride, JobFile},
@@ -64,10 +65,12 @@ pub(crate) async fn set(args: Set, session: &Session) -> Result<(), Failure> {
         return wait::until_settled(awaited, args.wait.timeout, session).await;
     }
     let began = Instant::now();
+    let mut settled = Vec::new();
     for target in awaited {
         let timeout = args.wait.timeout.map(|timeout| time_left(timeout, began.elapsed()));
-        wait::settle(target, timeout, session).await?;
+        settled.push(wait::settle(target, timeout, session).await?);
     }
+    print_urls(&settled, session)?;
     outcomes.finish(Goal::Ready, WaitOptions::default()).await
 }
 

@@ -130,7 +130,7 @@ pub(super) async fn read_files(names: &[Name], session: &Session) -> Result<File
             let jobs = configuration::read(paths, &[], &[], session).await?;
             found.jobs.insert(path.clone(), jobs.iter().map(|it| it.file.job.name.clone()).collect());
         } else {
-            found.jobs.insert(path.clone(), vec![jobfile::read_name(Path::new(path))?]);
+            found.jobs.insert(path.clone(), jobfile::read_names(Path::new(path))?);
         }
     }
     if !compose_files.is_empty() {

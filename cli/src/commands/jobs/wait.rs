@@ -50,13 +50,13 @@ pub(crate) async fn until_settled(
         jobs.push(settle(target, timeout, session).await?);
     }
     match jobs.as_slice() {
-        _ if !session.out.is_json() => Ok(()),
+        _ if !session.out.is_json() => print_urls(&jobs, session),
         [job] => session.out.print_json(job),
         _ => session.out.print_json(&json!({"jobs": jobs})),
     }
 }
 
-/// Returns the document of the settled job.
+/// Returns the document of the settled job. The caller passes it to [`print_urls`] once all jobs have settled.
 pub(super) async fn settle(
     target: Target,
     timeout: Option<DurationArg>,
@@ -77,7 +77,6 @@ pub(super) async fn settle(
             hide_env(&mut document);
             if !session.out.is_json() {
                 session.out.print(&document, |_: &Value| format!("{name} is settled: {how}"))?;
-                print_urls(&document::read::<JobDetails>(&document)?.job, session)?;
             }
             Ok(document)
         }

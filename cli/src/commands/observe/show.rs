@@ -16,7 +16,7 @@ use api::{
 use query::examples::EXAMPLES;
 use serde_json::json;
 
-pub(crate) use self::jobs::{job, print_urls, ps, show};
+pub(crate) use self::jobs::{job, job_as_toml, print_urls, ps, show};
 use crate::{
     args::{
         self,

@@ -13,13 +13,17 @@ use crate::output::{
     full_name,
     grid::cut,
     hidden_note, notes,
-    table::{RowStyle, Table, WIDTH},
+    table::{RowStyle, Table, WIDTH, paragraph},
     text,
     units::age,
 };
 
 /// Images are not cut below this width.
 const MIN_IMAGE_WIDTH: usize = 8;
+/// Names are not cut below this width.
+const MIN_NAME_WIDTH: usize = 20;
+/// Stands for a URL that does not fit into the table.
+const SEE_BELOW: &str = "see below";
 /// A job can publish hundreds of ports.
 const MAX_URL_LINES: usize = 5;
 
@@ -31,26 +35,73 @@ pub(crate) struct ListOptions {
     pub(crate) now: SystemTime,
 }
 
-/// Formats the job list. Only images are cut to make it fit, because users copy names and URLs.
+/// The maximum widths of the columns that can shrink.
+#[derive(Clone, Copy)]
+struct Widths {
+    name: usize,
+    image: usize,
+    url: usize,
+}
+
+/// Formats the job list. A URL that does not fit follows the table, because a part of a URL is useless.
 pub(crate) fn jobs(list: &List<JobSummary>, options: ListOptions) -> String {
     let ended = |job: &&JobSummary| !options.all && job.has_ended();
     let (hidden, shown): (Vec<&JobSummary>, Vec<&JobSummary>) = list.items.iter().partition(ended);
     let failed = hidden.iter().filter(|job| job.state.is(JobState::Failed)).count();
     let none = if hidden.is_empty() { "no jobs; `covey run FILE` creates one" } else { "no jobs run" };
-    let longest = shown.iter().map(|job| text(&job.image).chars().count()).max().unwrap_or(0);
-    let excess = if options.wide { 0 } else { table(&shown, options, longest).width().saturating_sub(WIDTH) };
-    let image_width = longest.saturating_sub(excess).max(MIN_IMAGE_WIDTH);
+    let widths = fit(&shown, options);
+    let mut long_urls = String::new();
+    for job in shown.iter().filter(|job| has_long_url(job, widths)) {
+        long_urls += &paragraph(&format!("{} is at {}", name(job), first_address(job)));
+    }
     let ways = "`covey ps --all` lists them, `covey rm JOB` removes one";
-    table(&shown, options, image_width).render(none)
+    table(&shown, options, widths).render(none)
+        + &long_urls
         + &hidden_note("job", hidden.len(), failed, ways)
         + &notes(&list.coverage)
 }
 
-fn table<'a>(jobs: &[&'a JobSummary], options: ListOptions, image_width: usize) -> Table<&'a JobSummary> {
+/// Makes the table fit. Images shrink first and names last, because users copy names and URLs.
+fn fit(jobs: &[&JobSummary], options: ListOptions) -> Widths {
+    if options.wide {
+        return Widths { name: usize::MAX, image: usize::MAX, url: usize::MAX };
+    }
+    let longest = |cell: fn(&JobSummary) -> String| {
+        jobs.iter().copied().map(cell).map(|shown| shown.chars().count()).max().unwrap_or(0)
+    };
+    let excess = |widths: Widths| table(jobs, options, widths).width().saturating_sub(WIDTH);
+    let mut widths = Widths { name: longest(name), image: MIN_IMAGE_WIDTH, url: longest(first_address) };
+    widths.url = widths.url.saturating_sub(excess(widths)).max(SEE_BELOW.len());
+    widths.name = widths.name.saturating_sub(excess(widths)).max(MIN_NAME_WIDTH);
+    widths.image = longest(|job| text(&job.image));
+    widths.image = widths.image.saturating_sub(excess(widths)).max(MIN_IMAGE_WIDTH);
+    widths
+}
+
+fn name(job: &JobSummary) -> String {
+    full_name(&job.owner, &job.name, None)
+}
+
+/// Cuts the middle out of a long name, since the jobs of a stack differ only at the end.
+fn short_name(name: &str, width: usize) -> String {
+    let length = name.chars().count();
+    if length <= width {
+        return name.to_owned();
+    }
+    let start: String = name.chars().take(width.saturating_sub(1) / 2).collect();
+    let end: String = name.chars().skip(length - width / 2).collect();
+    format!("{start}…{end}")
+}
+
+fn has_long_url(job: &JobSummary, widths: Widths) -> bool {
+    first_address(job).chars().count() > widths.url
+}
+
+fn table<'a>(jobs: &[&'a JobSummary], options: ListOptions, widths: Widths) -> Table<&'a JobSummary> {
     let ListOptions { wide, now, .. } = options;
     Table::new(jobs.iter().copied())
         .style(|job| RowStyle::of_job(&job.state))
-        .column("NAME", |job| full_name(&job.owner, &job.name, None))
+        .column("NAME", |job| short_name(&name(job), widths.name))
         .column("STATE", state)
         .column(">READY", ready)
         .column(">RESTARTS", |job| text(job.restarts))
@@ -59,9 +110,17 @@ fn table<'a>(jobs: &[&'a JobSummary], options: ListOptions, image_width: usize) 
         .column_if(wide, ">PRIORITY", |job| text(job.priority))
         .column_if(wide, ">PENDING", |job| text(job.pending))
         .column_if(wide, ">VERSION", |job| version(job.version))
-        .column("IMAGE", |job| short_image(&text(&job.image), image_width))
+        .column("IMAGE", |job| short_image(&text(&job.image), widths.image))
         .column(">AGE", |job| age(&job.created, now).trim_end_matches(" ago").to_owned())
-        .column("URL", |job| if wide { text(addresses(job).join(", ")) } else { first_address(job) })
+        .column("URL", |job| {
+            if wide {
+                text(addresses(job).join(", "))
+            } else if has_long_url(job, widths) {
+                SEE_BELOW.to_owned()
+            } else {
+                first_address(job)
+            }
+        })
 }
 
 fn ready(job: &JobSummary) -> String {
@@ -97,16 +156,20 @@ fn first_address(job: &JobSummary) -> String {
     }
 }
 
-/// Says where a job can be reached, with one line for each address. Empty if the job has no address.
-pub(crate) fn urls(job: &JobSummary) -> String {
-    let name = full_name(&job.owner, &job.name, None);
-    let addresses = best_addresses(job);
+/// Says where jobs can be reached, with one line for each address. Jobs that can only be reached inside the cell come
+/// first, and those that a browser can open come last.
+pub(crate) fn urls(mut jobs: Vec<JobSummary>) -> String {
+    jobs.sort_by_key(|job| (!job.urls.is_empty(), job.urls.iter().any(|url| url.starts_with("http"))));
     let mut lines = String::new();
-    for address in addresses.iter().take(MAX_URL_LINES) {
-        lines += &format!("{name} is at {address}\n");
-    }
-    if addresses.len() > MAX_URL_LINES {
-        lines += &format!("`covey show {name}` lists all {} addresses\n", addresses.len());
+    for job in &jobs {
+        let name = name(job);
+        let addresses = best_addresses(job);
+        if addresses.len() > MAX_URL_LINES {
+            lines += &format!("`covey show {name}` lists all {} addresses\n", addresses.len());
+        }
+        for address in addresses.iter().take(MAX_URL_LINES) {
+            lines += &format!("{name} is at {address}\n");
+        }
     }
     lines
 }
@@ -130,5 +193,23 @@ mod tests {
             assert!(shown.contains(part), "{shown}");
         }
         assert!(shown.lines().all(|line| line.chars().count() <= WIDTH), "{shown}");
+    }
+
+    #[test]
+    fn long_names_and_urls_fit_and_no_url_is_cut() {
+        let options = ListOptions { all: false, wide: false, now: SystemTime::UNIX_EPOCH };
+        for length in 1..=63 {
+            let url = format!("https://{}.example.org", "u".repeat(length));
+            let job = JobSummary {
+                name: "n".repeat(length),
+                image: "i".repeat(30),
+                urls: vec![url.clone()],
+                ..JobSummary::default()
+            };
+            let shown = jobs(&list_of(vec![job]), options);
+            let shown = anstream::adapter::strip_str(&shown).to_string();
+            assert!(shown.contains(&url), "{shown}");
+            assert!(shown.lines().all(|line| line.chars().count() <= WIDTH), "{shown}");
+        }
     }
 }

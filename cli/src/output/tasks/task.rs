@@ -15,7 +15,7 @@ use model::{
 use crate::output::{
     full_name, hidden_note,
     jobs::job::version,
-    notes, optional, pairs, printable,
+    notes, optional, pairs,
     table::{RowStyle, Table},
     text,
     units::{Format, age, amount, bytes, cpu, describe_exit},
@@ -82,7 +82,7 @@ pub(crate) fn task(task: &Task, now: SystemTime) -> String {
         let text = format!("{} of its processes were killed at the memory limit", task.oom_kills);
         rows.push(("oom kills", text));
     }
-    rows.extend(task.reason.as_ref().map(|why| ("reason", printable(why).into_owned())));
+    rows.extend(task.reason.as_ref().map(|why| ("reason", text(why))));
     rows.extend(describe_exit(task.exit.as_ref()).map(|how| ("last exit", how)));
     let mut text = format!("{}\n", name(task));
     for (name, value) in rows.iter().filter(|(_, value)| value != "-") {
@@ -142,7 +142,7 @@ fn since(task: &Task, now: SystemTime) -> String {
 fn reason(task: &Task) -> Option<String> {
     let exit = describe_exit(task.exit.as_ref());
     match &task.reason {
-        Some(reason) if !reason.is_empty() => Some(printable(reason).into_owned()),
+        Some(reason) if !reason.is_empty() => Some(text(reason)),
         // The exit belongs to the previous run, and does not explain the current state.
         _ if task.state.is(State::Running) => exit.map(|how| format!("previous run: {how}")),
         _ => exit,

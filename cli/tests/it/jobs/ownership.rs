@@ -155,3 +155,20 @@ fn a_tenant_sees_their_real_limits_and_an_admin_resets_one() {
     }
     node.stop_job("ann/db");
 }
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_new_job_with_the_name_of_another_owners_job_gets_a_note_once() {
+    let node = Node::start(CAPACITY);
+    log_in(&node, "ann");
+    let file = job_file(&node, "");
+    let run_as = |owner: &str| {
+        let output = node.covey(&["run", &file, "--count", "0", "--owner", owner]);
+        assert!(output.status.success(), "{}", text(&output));
+        text(&output)
+    };
+    assert!(!run_as("ann").contains("is a new job"));
+    let said = run_as("root");
+    assert!(said.contains("root/db is a new job") && said.contains("add --owner ann"), "{said}");
+    assert!(!run_as("root").contains("is a new job"));
+}

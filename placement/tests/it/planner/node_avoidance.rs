@@ -16,7 +16,7 @@ fn what_fails_again_and_again_is_tried_elsewhere() {
     assert!(plan.offers.is_empty());
     assert_eq!(
         plan.stops[0].reason,
-        "it failed 3 times in a row on n1: other nodes are preferred until 12:34 UTC"
+        "it failed 3 times in a row on n1: other nodes are preferred until 1970-01-01T12:34:00Z"
     );
     world.settle();
     assert_eq!(world.at("me", "web"), [(0, 2)]);

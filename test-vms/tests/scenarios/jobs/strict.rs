@@ -41,7 +41,7 @@ fn a_strict_singleton_ends_without_its_agent_before_it_starts_elsewhere() {
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(second.pid as i32), nix::sys::signal::SIGKILL).unwrap();
     let is_new = |task: &Task| task.state == "running" && task.pid != second.pid;
     let third = &cell.wait_tasks(&others[0], "short", "a new copy", |tasks| tasks.iter().any(is_new))[&0];
-    assert!(third.generation > second.generation && third.restarts == 0, "{third:?}");
+    assert!(third.generation > second.generation && third.restarts == second.restarts + 1, "{third:?}");
     assert!(token(third) > second_token);
 }
 

@@ -2,16 +2,25 @@
 
 use api::documents::task::Condition;
 use model::{
+    job::Kind,
     node::FailureRecord,
     obstacle::{Infeasible, Obstacle},
     task::{Cause, Report, State},
 };
 use placement::plan::Pending;
 
+use crate::node::BACKOFF_RESET_MS;
+
 /// A single crash is not a crash loop.
 const MIN_FAILURES: u32 = 2;
 /// A program that has not become ready after running this long is unhealthy, unless health checks decide that.
 const MAX_CLOSED_PORTS_MS: u64 = 30_000;
+/// A task has recovered once it has run `RECOVERY_FACTOR` times as long as its last failed run, or for
+/// `LONG_RECOVERY_MS` and twice as long as that run.
+const RECOVERY_FACTOR: u64 = 12;
+const LONG_RECOVERY_MS: u64 = 120_000;
+/// A batch task has no settle time that would cover a short run.
+const MIN_BATCH_RECOVERY_MS: u64 = 10_000;
 
 /// What is known about the newest copy of a task.
 pub(crate) struct CopyFacts<'a> {
@@ -52,12 +61,28 @@ impl CopyFacts<'_> {
         let has_failed = self.failure.is_some() || has_failed_repeatedly(report);
         match self.state {
             State::Starting => has_failed,
+            State::Running if has_failed && self.may_fail_again() => true,
             State::Running if self.failure.is_some() => !(has_settled(report) && report.watched),
             // The failures may be long ago, so a readiness check that fails now says more.
             State::Running => has_failed && !has_settled(report) && !is_unhealthy,
             State::Stopping => has_failed_here || has_failed && is_unhealthy,
             State::Failed => has_failed_here,
             State::Pending | State::Succeeded | State::Lost | State::Unknown => false,
+        }
+    }
+
+    /// Whether the current run has not clearly outlasted the last failed one. The time is relative, so that a program
+    /// that has exited at once until its database was up does not look broken for minutes.
+    fn may_fail_again(&self) -> bool {
+        let report = self.report;
+        let failed_run_ms = report.failed_run_ms.max(self.failure.map_or(0, |record| record.failed_run_ms));
+        let scaled_ms = failed_run_ms.saturating_mul(RECOVERY_FACTOR).min(LONG_RECOVERY_MS);
+        let recovery_ms = scaled_ms.max(failed_run_ms.saturating_mul(2));
+        let ran_ms = self.wall_ms.saturating_sub(report.since_ms);
+        match report.kind {
+            Kind::Batch => ran_ms < recovery_ms.max(MIN_BATCH_RECOVERY_MS),
+            // A crash after a long run is not part of a crash loop.
+            _ => failed_run_ms < BACKOFF_RESET_MS && ran_ms < recovery_ms,
         }
     }
 }
@@ -82,7 +107,12 @@ pub(crate) fn has_settled(report: &Report) -> bool {
 
 /// Whether a task counts towards its job's `ready`.
 pub(crate) fn is_ready(condition: Condition, report: &Report) -> bool {
-    report.ready && matches!(condition, Condition::Starting | Condition::Running)
+    match condition {
+        Condition::Starting | Condition::Running => report.ready,
+        // The task serves requests while it proves that it has recovered.
+        Condition::Failing => has_settled(report) && report.watched,
+        _ => false,
+    }
 }
 
 fn has_failed_repeatedly(report: &Report) -> bool {

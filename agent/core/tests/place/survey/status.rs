@@ -106,3 +106,51 @@ fn a_job_lists_its_urls_and_hides_its_domains_from_others() {
     assert_eq!(urls, ["http://10.0.0.7:8080", "tcp://127.0.0.1:5433"]);
     assert_eq!(web(&cell).cell_addresses, ["web:80", "web:5432"]);
 }
+
+#[test]
+fn a_task_is_failing_until_it_has_clearly_outlasted_its_last_run() {
+    for (kind, failed_run_ms, recovery_ms) in [
+        ("service", 500, 6_000),
+        ("service", 10_000, 120_000),
+        ("service", 60_000, 120_000),
+        ("batch", 5, 10_000),
+        ("batch", 600_000, 1_200_000),
+    ] {
+        let mut cell = Cell::new(1);
+        cell.submit("web", 1, "1", json!({"kind": kind, "band": "batch"}));
+        report(&mut cell, |task| {
+            task.failures = 2;
+            task.failed_run_ms = failed_run_ms;
+            task.since_ms = 1_000;
+        });
+        cell.pass(recovery_ms - 2_000);
+        assert_word(&cell, "failing");
+        cell.pass(2_000);
+        assert_word(&cell, "running");
+    }
+}
+
+#[test]
+fn a_service_that_crashes_once_a_day_is_running() {
+    let mut cell = Cell::new(1);
+    cell.submit("web", 1, "1", json!({}));
+    report(&mut cell, |task| {
+        task.failures = 5;
+        task.failed_run_ms = 86_400_000;
+    });
+    assert_word(&cell, "running");
+}
+
+#[test]
+fn a_strict_singleton_counts_a_crash_and_a_lost_lease_once_each() {
+    let mut cell = Cell::new(2);
+    cell.submit("web", 1, "1", json!({"singleton": "strict"}));
+    report(&mut cell, |task| task.restarts = 1);
+    cell.change("web", 0, |node, task| node.fails(task));
+    assert_eq!(web(&cell).restarts, 1);
+    report(&mut cell, |task| {
+        task.state = State::Failed;
+        assert_eq!(task.restarts_of_next_copy(true), 2);
+        assert_eq!(task.restarts_of_next_copy(false), 1);
+    });
+}

@@ -9,7 +9,7 @@ use api::{
 };
 use compose::{Facts, ImageFacts, OtherJob};
 use jobtext::{
-    pasted::{self, Diagnostic, Known, Outline, Pasted},
+    pasted::{self, Diagnostic, Known, Outline, Pasted, Source},
     stack::held_volumes,
 };
 use model::{
@@ -31,6 +31,7 @@ pub(super) struct Edit {
 pub(super) struct Prepared {
     pub(super) jobs: Vec<RunJob>,
     pub(super) notes: Vec<Diagnostic>,
+    pub(super) source: Source,
     /// The current versions of the jobs that exist.
     pub(super) read: Versions,
 }
@@ -111,7 +112,7 @@ pub(super) async fn prepare(context: &Context, edit: &Edit) -> Result<Prepared, 
             document: document.into(),
         });
     }
-    Ok(Prepared { jobs, notes, read })
+    Ok(Prepared { jobs, notes, source: parsed.source, read })
 }
 
 async fn show(context: &Context, job: &JobSummary) -> Result<JobDetails, Refusal> {

@@ -257,7 +257,8 @@ fn unready_task(job: &JobDetails, target: &Target, task: &Task) -> UnreadyTask {
         details.push_str(", no check has passed yet");
     }
     if let Some(reason) = task.reason.as_ref().filter(|reason| !reason.is_empty()) {
-        details.push_str(&format!(": {}", printable(reason.trim_start_matches(STOPPING_PREFIX))));
+        let reason = crate::prose::relative_times(reason.trim_start_matches(STOPPING_PREFIX));
+        details.push_str(&format!(": {}", printable(&reason)));
     }
     if let Some(how) = describe_exit(task.exit.as_ref()).filter(|how| !details.contains(how)) {
         details.push_str(&format!("; the previous run {how}"));

@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use crate::{
     args::jobs::{
         show::{Ps, Show},
-        targets::Targets,
+        targets::{Name, Targets},
     },
     commands::jobs::targets::{Resolved, resolve, resolve_among},
     document,
@@ -166,12 +166,11 @@ async fn print_job_files(resolved: &Resolved, session: &Session) -> Result<(), F
     let mut files = Vec::new();
     for target in resolved.targets() {
         let details = session.read(calls::ShowJob { job: target.job.clone() }).await?;
-        let file = job_file(&details)?;
-        files.push(match resolved.items.len() {
-            1 => file,
-            _ => format!("# {}.toml\n{file}", printable(&details.job.name)),
-        });
-        documents.push(details.document);
+        // Several tasks can belong to one job.
+        if !documents.contains(&details.document) {
+            files.push(job_file(&details)?);
+            documents.push(details.document);
+        }
     }
     if session.out.is_json() {
         return match resolved.single().and(documents.first()) {
@@ -179,10 +178,13 @@ async fn print_job_files(resolved: &Resolved, session: &Session) -> Result<(), F
             None => session.out.print_json(&json!({"items": documents})),
         };
     }
-    if files.len() > 1 {
-        say!("note: these are {} job files; `covey run` needs each job in its own file", files.len());
-    }
-    Ok(output::write_now(io::stdout(), files.join("\n").as_bytes())?)
+    Ok(output::write_now(io::stdout(), jobtext::parts::join(&files).as_bytes())?)
+}
+
+/// `covey job show --toml`.
+pub(crate) async fn job_as_toml(job: JobName, session: &Session) -> Result<(), Failure> {
+    let targets = Targets { names: vec![Name::Job(Target { job, index: None })], selector: None };
+    print_job_files(&resolve(&targets, session).await?, session).await
 }
 
 fn job_file(details: &JobDetails) -> Result<String, Failure> {
@@ -202,11 +204,15 @@ fn job_file(details: &JobDetails) -> Result<String, Failure> {
     })
 }
 
-/// Prints where a job can be reached. Prints nothing with `--json`, or if the job has no address.
-pub(crate) fn print_urls(job: &JobSummary, session: &Session) -> Result<(), Failure> {
-    let mut job = job.clone();
-    adapt_urls(&mut job, session);
-    let text = output::jobs::list::urls(&job);
+/// Prints where jobs can be reached, given their [`JobDetails`]. Prints nothing with `--json`, or if no job has an address.
+pub(crate) fn print_urls(details: &[Value], session: &Session) -> Result<(), Failure> {
+    let mut jobs = Vec::new();
+    for response in details {
+        let mut job = document::read::<JobDetails>(response)?.job;
+        adapt_urls(&mut job, session);
+        jobs.push(job);
+    }
+    let text = output::jobs::list::urls(jobs);
     if text.is_empty() || session.out.is_json() {
         return Ok(());
     }

@@ -1,7 +1,5 @@
 //! Finds the key of a job that has caused an error in the cell, so that the error can name a line.
 
-use std::path::Path;
-
 use model::{
     error::{ErrorCode, Refusal},
     job::{
@@ -12,28 +10,68 @@ use model::{
 };
 use serde_json::Value;
 
-use super::{parse_text, read_text};
+use crate::{parse::parse_text, parts::split};
 
-/// Returns `FILE:LINE` of the key that `find_key` finds in this job file.
-pub(crate) fn line_of(file: &Path, find_key: impl Fn(&Value) -> Option<Vec<String>>) -> Option<String> {
-    // A pipe cannot be read a second time.
-    if !file.is_file() {
-        return None;
-    }
-    let (name, text) = read_text(file).ok()?;
-    let (document, located) = parse_text(&name, &text).ok()?;
+/// A key in one of several jobs.
+#[derive(Debug)]
+pub struct Blamed {
+    /// The position of the job's document.
+    pub job: usize,
+    /// The path of the key. It is empty if the error is about the whole job.
+    pub path: Vec<String>,
+}
+
+/// Returns the line of the first key that `find_key` finds in the job files of a text.
+pub fn line_of(text: &str, find_key: impl Fn(&Value) -> Option<Vec<String>>) -> Option<usize> {
     let segment = |step: String| match step.parse::<usize>() {
         Ok(index) => PathSegment::Index(index),
         Err(_) => PathSegment::Key(step),
     };
-    let path = find_key(&document)?.into_iter().map(segment).collect();
-    let error = located(DocumentError { path, about_key: true, message: String::new(), hint: None });
-    let line = error.excerpt()?.line;
-    Some(format!("{name}:{line}"))
+    split(text).into_iter().find_map(|part| {
+        let (document, located) = parse_text("", part.text).ok()?;
+        let path = find_key(&document)?.into_iter().map(segment).collect();
+        let error = located(DocumentError { path, about_key: true, message: String::new(), hint: None });
+        part.locate(error).excerpt().map(|excerpt| excerpt.line)
+    })
+}
+
+/// Finds the cause of a refusal: a key that needs a missing right, or else the domain, port or job that it names.
+pub fn refused_key(documents: &[&Value], refusal: &Refusal) -> Option<Blamed> {
+    let words = refusal.message.split([' ', ',', '`']).map(|word| word.trim_end_matches(':'));
+    let words: Vec<&str> = words.collect();
+    let is_named_domain =
+        |route: &str| route.split(['/', '=']).next().is_some_and(|name| words.contains(&name));
+    let denied = first_key(documents, |document| denied_key(document, refusal));
+    let found =
+        denied.or_else(|| first_key(documents, |document| find_text(document, "/domain", is_named_domain)));
+    if found.is_some() {
+        return found;
+    }
+    let job = words.iter().find_map(|word| {
+        documents.iter().position(|document| word.rsplit('/').next() == document["name"].as_str())
+    })?;
+    let is_named_port = |text: &str| {
+        let port = text.parse::<Published>().map(|port| port.to_string());
+        words.contains(&"port") && port.is_ok_and(|port| words.contains(&port.as_str()))
+    };
+    Some(Blamed { job, path: find_text(documents[job], "/publish", is_named_port).unwrap_or_default() })
+}
+
+fn first_key(documents: &[&Value], find_key: impl Fn(&Value) -> Option<Vec<String>>) -> Option<Blamed> {
+    (0..documents.len()).find_map(|job| Some(Blamed { job, path: find_key(documents[job])? }))
+}
+
+/// Returns the path of a wanted string in a key that holds one string or a list.
+fn find_text(document: &Value, pointer: &str, is_wanted: impl Fn(&str) -> bool) -> Option<Vec<String>> {
+    let matches = |item: &Value| item.as_str().is_some_and(&is_wanted);
+    if matches(document.pointer(pointer)?) {
+        return Some(steps(pointer));
+    }
+    find_item(document, pointer, matches).as_deref().map(steps)
 }
 
 /// Returns the path of a key that needs one of the missing rights, if the refusal is about this job.
-pub(crate) fn denied_key(document: &Value, refusal: &Refusal) -> Option<Vec<String>> {
+pub fn denied_key(document: &Value, refusal: &Refusal) -> Option<Vec<String>> {
     if refusal.code != ErrorCode::Denied {
         return None;
     }
@@ -50,7 +88,7 @@ pub(crate) fn denied_key(document: &Value, refusal: &Refusal) -> Option<Vec<Stri
 
 /// Returns the path of the share or the health check that does not respond, if `message` says that this job did not
 /// settle for such a reason.
-pub(crate) fn unresponsive_key(document: &Value, message: &str) -> Option<Vec<String>> {
+pub fn unresponsive_key(document: &Value, message: &str) -> Option<Vec<String>> {
     let (job, reasons) = message.split_once(" did not settle")?;
     if job.rsplit('/').next() != document["name"].as_str() {
         return None;
