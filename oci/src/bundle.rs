@@ -113,6 +113,18 @@ pub struct Failure {
     /// What the user can do; may be empty.
     #[serde(default)]
     pub hint: String,
+    /// Present if the step that failed was executing the program.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub program: Option<Box<FailedProgram>>,
+}
+
+/// A program that could not be executed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailedProgram {
+    /// The first word of the command.
+    pub name: String,
+    /// A program of the image with almost the same name.
+    pub similar: Option<String>,
 }
 
 /// How a run ended. Exactly one of `code`, `signal` and `error` is set.

@@ -14,7 +14,10 @@ use model::{
     network::NodeNetwork,
     node::{FailureRecord, IndexVolumes, NodeFinding},
     resources::Resources,
-    task::{Cause, ResourcePressure, TaskSpec},
+    task::{
+        Cause, ResourcePressure, TaskSpec,
+        symptom::{Symptom, SymptomKind},
+    },
 };
 use wire::{FromAgent, Hello, SessionId, ToAgent, Welcome};
 
@@ -164,6 +167,8 @@ pub enum Fault {
 pub enum RunEvent {
     /// A startup phase began. The text is shown to users, for example "unpacking hello:1".
     Phase(String),
+    /// The start cannot continue for now, and the runner keeps trying.
+    StartBlocked(Box<Symptom>),
     /// A startup phase ended. `text` tells users what was done.
     PhaseDone { kind: &'static str, text: String, duration_ms: u64 },
     /// The container runs its init processes. `Started` follows when they have ended.
@@ -174,7 +179,7 @@ pub enum RunEvent {
     /// long as the copy does.
     HasImageVolumes,
     /// The container never started, and has been cleaned up.
-    StartFailed { reason: String, fault: Fault },
+    StartFailed { reason: String, fault: Fault, symptom: Option<SymptomKind> },
     /// Another process is using an allocated port, so nothing was started.
     PortBusy { port: u16 },
     /// The container ran and exited.
@@ -193,13 +198,13 @@ pub enum RunEvent {
     /// The `post_start` hook at this position has failed, counting from 0. The container keeps running.
     PostStartFailed { position: usize },
     /// The result of a health check. Repeated successes may be omitted.
-    Health { check: Check, ok: bool, text: String },
+    Health { check: Check, ok: bool, text: String, symptom: Option<SymptomKind> },
     /// The command of a health check was killed at its timeout, which counts as a failure.
     CheckTimedOut { check: Check, text: String },
     /// Enough of the container's ports are open. Sent in response to `AwaitPorts`.
     Listening,
     /// Tells users why the run has not become ready so far. `None` withdraws the explanation.
-    NotReadyYet(Option<String>),
+    NotReadyYet(Option<Box<Symptom>>),
     /// New connections are no longer routed to the container. Sent in response to `Withdraw`.
     Withdrawn,
 }

@@ -8,7 +8,7 @@ use model::{
     ids::{Generation, JobKey, TaskKey, Version},
     job::Kind,
     preemption::Victim,
-    task::{Exit, State, Successor, TaskSpec},
+    task::{Exit, State, Successor, TaskSpec, symptom::Symptom},
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -61,6 +61,8 @@ pub struct TaskRecord {
     /// failure, `Stop`).
     pub outcome: Option<State>,
     pub reason: Option<String>,
+    /// The failure that `reason` describes, if it is of a known kind.
+    pub symptom: Option<Box<Symptom>>,
     /// A note for the owner that is shown as long as this copy exists.
     pub remark: Option<String>,
     /// Wall time of the last stored change of state, milliseconds since 1970.
@@ -108,6 +110,12 @@ pub struct TaskRecord {
 impl TaskRecord {
     pub fn copy_id(&self) -> CopyId {
         CopyId { key: self.key, generation: self.generation }
+    }
+
+    /// Replaces the reason with one that describes no failure.
+    pub(crate) fn set_reason(&mut self, reason: Option<String>) {
+        self.reason = reason;
+        self.symptom = None;
     }
 
     /// Returns this record or its nested successor, whichever has the given generation.

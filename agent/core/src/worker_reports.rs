@@ -11,7 +11,10 @@ use model::{
     network::{MAX_MACHINE_ADDRESSES, MAX_ROUTES},
     node::{Allocations, NodeFinding, NodeInfo, Severity},
     resources::{CPU, MEMORY, Resources},
-    task::Report,
+    task::{
+        Report,
+        symptom::{PullFailure, Symptom, SymptomKind},
+    },
     text::truncate,
     volume::VolumeKey,
 };
@@ -31,6 +34,18 @@ const MAX_IMAGES: usize = 256;
 const MAX_PORTS: usize = 32;
 /// The maximum ratio of a worker's task limits to its predicted usage.
 const MAX_OVERCOMMIT: u64 = 4;
+
+fn sanitize_symptom(symptom: &mut Symptom) {
+    symptom.truncate(MAX_TEXT_BYTES);
+    // `covey why` must not tell a user to send their password to a host that the worker has chosen.
+    if let SymptomKind::FailedPull { image, failure } = &mut symptom.kind
+        && let PullFailure::NeedsLogin { registry } = &*failure
+        && registry != "docker.io"
+        && !image.starts_with(&format!("{registry}/"))
+    {
+        *failure = PullFailure::Other;
+    }
+}
 
 /// The ledger's facts about one worker, against which its claims are checked.
 pub struct Belief {
@@ -77,6 +92,8 @@ impl Belief {
                 address.take_if(|address| !self.member.network.blocks.contains(*address));
             }
             report.reason = report.reason.take().map(|text| truncate(text, MAX_TEXT_BYTES));
+            let of_successor = report.successor.as_mut().and_then(|next| next.symptom.as_deref_mut());
+            report.symptom.as_deref_mut().into_iter().chain(of_successor).for_each(sanitize_symptom);
         }
     }
 
@@ -128,6 +145,10 @@ impl Belief {
         });
         info.failures.retain(|failure| self.entrusted.has_had(failure.key, failure.generation));
         info.failures.iter_mut().for_each(|failure| failure.everywhere = false);
+        info.failures
+            .iter_mut()
+            .filter_map(|failure| failure.symptom.as_deref_mut())
+            .for_each(sanitize_symptom);
         let network = &mut info.network;
         network.mesh_key = truncate(std::mem::take(&mut network.mesh_key), MAX_TEXT_BYTES);
         network.routes.truncate(MAX_ROUTES);

@@ -1,5 +1,6 @@
 //! Why an image could not be fetched.
 
+use model::task::symptom::PullFailure;
 use oci_image::digest::Digest;
 
 use crate::join_names;
@@ -20,7 +21,13 @@ pub enum FetchError {
         unanswered: Vec<String>,
     },
     #[error("{what} {digest} of image {image} cannot be fetched: {}", why.join("; "))]
-    AllSourcesFailed { image: String, what: &'static str, digest: Digest, why: Vec<String> },
+    AllSourcesFailed {
+        image: String,
+        what: &'static str,
+        digest: Digest,
+        why: Vec<String>,
+        failure: Box<PullFailure>,
+    },
     #[error("image {image} cannot be stored: {why}")]
     Store { image: String, why: String },
     #[error("{digest} is not an image, and cannot run as {image}: {why}")]
@@ -30,6 +37,17 @@ pub enum FetchError {
 }
 
 impl FetchError {
+    /// Classifies the error for `covey why`.
+    pub fn pull_failure(&self) -> PullFailure {
+        match self {
+            FetchError::NotFound { .. } => PullFailure::NoSource,
+            FetchError::AllSourcesFailed { failure, .. } => PullFailure::clone(failure),
+            FetchError::Store { .. } | FetchError::NotAnImage { .. } | FetchError::Aborted { .. } => {
+                PullFailure::Other
+            }
+        }
+    }
+
     pub(crate) fn is_permanent(&self) -> bool {
         matches!(self, FetchError::NotAnImage { .. })
     }

@@ -12,7 +12,11 @@ use std::{
     fmt::Display,
 };
 
-use model::{error::Refusal, ids::NodeId};
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::NodeId,
+    task::symptom::PullFailure,
+};
 use oci_image::{
     content::{self, ImageBlob, IncomingBlob, Lease},
     reference::Reference,
@@ -106,6 +110,8 @@ struct Transfer<'a> {
     /// sources was corrupt, to identify the culprit.
     single_source: bool,
     failures: BTreeMap<Source, Failures>,
+    /// The code of the registry's latest error.
+    registry_error: Option<ErrorCode>,
     busy_answers: u32,
     phase: &'a watch::Sender<FetchPhase>,
 }
@@ -156,6 +162,7 @@ impl Images {
             resumed: present > 0,
             single_source: false,
             failures: BTreeMap::new(),
+            registry_error: None,
             busy_answers: 0,
             phase,
         };
@@ -184,6 +191,9 @@ impl Transfer<'_> {
             let gained = self.received() > before;
             if gained {
                 self.contributors.insert(source);
+            }
+            if let Ok(TransferEnd::RegistryFailed(error)) = &end {
+                self.registry_error = Some(error.code());
             }
             match end.map_err(|error| store_failed(self.image, error))? {
                 TransferEnd::Complete => {
@@ -368,6 +378,17 @@ impl Transfer<'_> {
         }
     }
 
+    fn pull_failure(&self) -> PullFailure {
+        let Some(reference) = &self.registry else { return PullFailure::NoSource };
+        match self.registry_error {
+            Some(ErrorCode::Denied) => {
+                PullFailure::NeedsLogin { registry: self.images.inner.registries.registry_host(reference) }
+            }
+            Some(ErrorCode::NotFound) => PullFailure::Deleted,
+            _ => PullFailure::Unavailable,
+        }
+    }
+
     fn all_sources_failed(&self) -> FetchError {
         let why = self.failures.iter().map(|(source, failures)| match source {
             Source::Node(node) => format!("{}: {}", self.images.node_name(*node), failures.why),
@@ -375,7 +396,13 @@ impl Transfer<'_> {
             Source::Registry => failures.why.clone(),
         });
         let ImageBlob { what, digest, .. } = self.blob;
-        FetchError::AllSourcesFailed { image: self.image.to_string(), what, digest, why: why.collect() }
+        FetchError::AllSourcesFailed {
+            image: self.image.to_string(),
+            what,
+            digest,
+            why: why.collect(),
+            failure: Box::new(self.pull_failure()),
+        }
     }
 }
 

@@ -32,7 +32,10 @@ use agent_core::event::{
 };
 use agent_member::{journal::Journal, node_handle::NodeHandle, retry::Retry};
 use host::{clock, sync::locked};
-use model::job::{Check, Health};
+use model::{
+    job::{Check, Health},
+    task::symptom::{Symptom, SymptomKind},
+};
 use oci::{
     bundle::{Bundle, Process},
     container::{self, LiveRun},
@@ -316,26 +319,37 @@ impl Runner {
         let begun = Instant::now();
         let task = spawn_for(
             run,
-            probe::watch(check, health, of, good, move |probe::Attempt { ok, timed_out, text }| {
-                if ok || !containers.pauses.was_frozen_within(run, length) {
-                    let mut text = text;
-                    if !ok && !timed_out && begun.elapsed() >= listeners::EXPLANATION_DELAY {
-                        let pid = locked(&inits).get(&run).map(|init| init.pid);
-                        text = port.and_then(|port| listeners::elsewhere(pid?, &[port])).unwrap_or(text);
-                        // All users see the reason, and a command or its output may contain passwords.
-                        let shown =
-                            if port.is_some() { text.as_str() } else { "its command did not succeed" };
-                        let reason = format!("a {check} check failed: {shown}");
-                        node.tell(Event::Run { run, event: RunEvent::NotReadyYet(Some(reason)) });
+            probe::watch(
+                check,
+                health,
+                of,
+                good,
+                move |probe::Attempt { ok, timed_out, has_no_path, text }| {
+                    if ok || !containers.pauses.was_frozen_within(run, length) {
+                        let mut text = text;
+                        let mut kind = SymptomKind::FailedCheck { check, has_no_path };
+                        if !ok && !timed_out && begun.elapsed() >= listeners::EXPLANATION_DELAY {
+                            let pid = locked(&inits).get(&run).map(|init| init.pid);
+                            if let Some(found) = port.and_then(|port| listeners::elsewhere(pid?, &[port])) {
+                                text = found.cause;
+                                kind = found.kind;
+                            }
+                            // All users see the reason, and a command or its output may contain passwords.
+                            let shown =
+                                if port.is_some() { text.as_str() } else { "its command did not succeed" };
+                            let symptom =
+                                Symptom::new(kind.clone(), &format!("a {check} check failed: {shown}"));
+                            node.tell(Event::Run { run, event: RunEvent::NotReadyYet(Some(symptom)) });
+                        }
+                        let event = match timed_out {
+                            true => RunEvent::CheckTimedOut { check, text },
+                            false => RunEvent::Health { check, ok, text, symptom: (!ok).then_some(kind) },
+                        };
+                        node.tell(Event::Run { run, event });
                     }
-                    let event = match timed_out {
-                        true => RunEvent::CheckTimedOut { check, text },
-                        false => RunEvent::Health { check, ok, text },
-                    };
-                    node.tell(Event::Run { run, event });
-                }
-                true
-            }),
+                    true
+                },
+            ),
         );
         if let Some(old) = self.probes.insert((run, check), task.abort_handle()) {
             old.abort();
@@ -349,8 +363,8 @@ impl Runner {
         let inits = self.inits.clone();
         let pid = move || Some(locked(&inits).get(&run)?.pid);
         let task = spawn_for(run, async move {
-            let explain = |reason: Option<String>| {
-                node.tell(Event::Run { run, event: RunEvent::NotReadyYet(reason) });
+            let explain = |symptom: Option<Box<Symptom>>| {
+                node.tell(Event::Run { run, event: RunEvent::NotReadyYet(symptom) });
             };
             let needs_port = !matches!(needed, PortsNeeded::OneThenNone);
             tokio::select! {

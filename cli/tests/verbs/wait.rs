@@ -195,6 +195,7 @@ fn a_program_on_another_port_is_no_success_and_why_gives_the_same_answer() {
     let cause = "the program listens on port 3000 instead of 80";
     let mut deaf = task(0, "running", None, Some(cause));
     deaf["ports"] = json!({"http": 80});
+    deaf["symptom"] = json!("other_port");
     let fix = json!({"command": "covey set web x=y", "text": "use that port"});
     let found = json!({"kind": "other_port", "cause": cause, "indexes": [0], "condition": "starting",
                        "version": 1, "stage": "current", "fixes": [fix]});

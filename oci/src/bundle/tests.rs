@@ -70,6 +70,7 @@ fn failure() -> Failure {
         what: "run /nope".into(),
         why: "no such file /nope in the image".into(),
         hint: "check the job's command".into(),
+        program: None,
     }
 }
 

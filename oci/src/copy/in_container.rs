@@ -44,7 +44,10 @@ fn failure(operation: &Operation, error: &super::Error) -> CopyResult {
         }
         _ => "",
     };
-    CopyResult::Failed { failure: Failure { what, why: error.to_string(), hint: hint.into() }, not_found }
+    CopyResult::Failed {
+        failure: Failure { what, why: error.to_string(), hint: hint.into(), program: None },
+        not_found,
+    }
 }
 
 /// Borrows the standard stream with this file descriptor number.

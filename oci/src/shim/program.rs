@@ -27,7 +27,11 @@ use super::{
     report::Reporter,
     start::{Step as _, failed},
 };
-use crate::{bundle::Failure, cgroup::CgroupProcs, seccomp::Filter};
+use crate::{
+    bundle::{FailedProgram, Failure},
+    cgroup::CgroupProcs,
+    seccomp::Filter,
+};
 
 /// The maximum number of files in one directory that are compared with the name of a missing program.
 const MAX_COMPARED_FILES: usize = 10_000;
@@ -97,7 +101,11 @@ pub(super) fn become_program(args: &[String]) -> Result<std::convert::Infallible
     let whole = args.first().map_or("nothing", |a| a);
     let shown =
         whole.split_once(char::is_whitespace).map_or(whole.to_string(), |(first, _)| format!("{first} …"));
-    let fail = |why: String, hint: &str| failed(format!("run {shown}"), why.replace(whole, &shown), hint);
+    let program = |similar: Option<String>| Some(Box::new(FailedProgram { name: shown.clone(), similar }));
+    let fail = |why: String, hint: &str| Failure {
+        program: program(None),
+        ..failed(format!("run {shown}"), why.replace(whole, &shown), hint)
+    };
     let name = args.first().filter(|name| !name.is_empty());
     let name =
         name.ok_or_else(|| fail("there is no command".into(), "give the job a command: the image has none"))?;
@@ -120,7 +128,7 @@ pub(super) fn become_program(args: &[String]) -> Result<std::convert::Infallible
         }
     }
     let similar = similar_program(name, &path_var).filter(|_| denied.is_none());
-    let question = similar.map(|similar| format!("did you mean {similar}?"));
+    let question = similar.as_ref().map(|similar| format!("did you mean {similar}?"));
     let (why, hint) = match denied {
         Some((path, errno)) => diagnose(&path, errno),
         None if name.contains('/') => {
@@ -131,7 +139,7 @@ pub(super) fn become_program(args: &[String]) -> Result<std::convert::Infallible
             "check the job's command, or use an absolute path",
         ),
     };
-    Err(fail(why, question.as_deref().unwrap_or(hint)))
+    Err(Failure { program: program(similar), ..fail(why, question.as_deref().unwrap_or(hint)) })
 }
 
 /// Finds the program that a missing `name` probably stands for: the same name in the search path, or a name that

@@ -70,7 +70,7 @@ pub(super) fn read(pipe: OwnedFd) -> Option<Failure> {
         }
     }
     let why = first_event?;
-    Some(Failure { what: "build the container".into(), why, hint: String::new() })
+    Some(Failure { what: "build the container".into(), why, hint: String::new(), program: None })
 }
 
 /// A minimal `tracing` subscriber that forwards errors.

@@ -32,7 +32,7 @@ pub(super) struct Shared {
 }
 
 pub(super) fn failed(what: impl Into<String>, why: impl ToString, hint: &str) -> Failure {
-    Failure { what: what.into(), why: why.to_string(), hint: hint.into() }
+    Failure { what: what.into(), why: why.to_string(), hint: hint.into(), program: None }
 }
 
 /// Converts the error of a step into a [`Failure`] without a hint.

@@ -54,6 +54,7 @@ pub(super) fn resolve(
             what: format!("run as {}:{}", user.uid, user.gid),
             why: format!("the container's user namespace has only the ids 0 to {}", size - 1),
             hint: "use a smaller id, or run the container without a user namespace".into(),
+            program: None,
         }),
         _ => Ok(user),
     }
@@ -64,7 +65,7 @@ fn look_up_extra_group(name: &str, group_file: &str, idmap: Option<IdMap>) -> Re
     let entry = group_file.lines().map(fields).find(|f| f.len() >= 3 && f[0] == name);
     let Some(gid) = entry.and_then(|f| id(f[2])).or(id(name)) else {
         let why = "the image has no such group in /etc/group".into();
-        return Err(Failure { what, why, hint: "use the group's number".into() });
+        return Err(Failure { what, why, hint: "use the group's number".into(), program: None });
     };
     match idmap {
         Some(IdMap { size, .. }) if gid >= size => {
@@ -73,6 +74,7 @@ fn look_up_extra_group(name: &str, group_file: &str, idmap: Option<IdMap>) -> Re
                 what,
                 why,
                 hint: "use a smaller id, or run the container without a user namespace".into(),
+                program: None,
             })
         }
         _ => Ok(gid),
@@ -92,6 +94,7 @@ fn look_up(wanted: &str, passwd: &str, group: &str) -> Result<User, Failure> {
         what: format!("run as {wanted}"),
         why: format!("the image has no {kind} {name} in {file}"),
         hint: format!("name one that is in the image's {file}, or use a number"),
+        program: None,
     };
     let uid = entry.as_ref().map_or(number, |f| id(f[2]));
     let uid = uid.ok_or_else(|| unknown("user", name, "/etc/passwd"))?;

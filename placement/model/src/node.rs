@@ -1,6 +1,7 @@
 //! What a node reports about itself.
 
 use alloc::{
+    boxed::Box,
     collections::{BTreeMap, BTreeSet},
     format,
     string::String,
@@ -16,6 +17,7 @@ use crate::{
     job::{Band, eligibility::ROLE},
     network::NodeNetwork,
     resources::{CPU, MEMORY, Resources},
+    task::symptom::Symptom,
 };
 
 /// Labels that the agent detects. `node` is the node's name. Operators set all others.
@@ -182,6 +184,9 @@ pub struct FailureRecord {
     pub count: u32,
     /// The reason for the last failure.
     pub reason: String,
+    /// The failure that `reason` describes, if it is of a known kind.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub symptom: Option<Box<Symptom>>,
     /// When the record expires, in milliseconds since 1970. For display only.
     pub until_ms: u64,
     /// The task did not fail, but was evicted.

@@ -11,6 +11,7 @@ use core::{fmt, net::Ipv4Addr};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use self::symptom::Symptom;
 pub use self::{in_alloc::InAlloc, oom::OomKills};
 use crate::{
     ceilings::NodeCeilings,
@@ -306,6 +307,8 @@ pub struct Report {
     /// A human-readable reason for the state.
     #[serialize_always]
     pub reason: Option<String>,
+    /// The failure that `reason` describes, if it is of a known kind.
+    pub symptom: Option<Box<Symptom>>,
     #[serialize_always]
     pub exit: Option<Exit>,
     /// What the placer and the quota count for the task. [`Self::limit`] returns what the kernel enforces.
@@ -433,6 +436,8 @@ pub struct Successor {
     pub failures: u32,
     /// A human-readable reason for the state.
     pub reason: Option<String>,
+    /// The failure that `reason` describes, if it is of a known kind.
+    pub symptom: Option<Box<Symptom>>,
     pub exit: Option<Exit>,
     pub since_ms: u64,
 }

@@ -175,7 +175,13 @@ fn entries_of_updates_and_the_record_that_they_lead_to() {
         step(
             4,
             UpdateStep::Halt {
-                reason: UpdateCause::TaskFailed { name: "web".into(), index: 0, times: 1, why: "oom".into() },
+                reason: UpdateCause::TaskFailed {
+                    name: "web".into(),
+                    index: 0,
+                    times: 1,
+                    why: "oom".into(),
+                    symptom: None,
+                },
                 index: Some(0),
             },
         ),

@@ -77,6 +77,7 @@ fn what_a_node_is_given_and_reports() {
             text: "errors is 9, above 3".into(),
             figures: Vec::new(),
         }),
+        symptom: None,
     };
     let written = frozen("report", &report);
     with_later_fields(&written, &["", "/job", "/version"], &report);
@@ -120,6 +121,7 @@ fn names_and_amounts() {
         reclaimed: false,
         external: false,
         everywhere: false,
+        symptom: None,
     };
     let node = NodeInfo {
         id: NodeId(0xA1),

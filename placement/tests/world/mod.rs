@@ -107,6 +107,7 @@ pub(crate) fn report(world: &World, key: TaskKey, job: &JobKey, generation: u64,
         preempted_by: None,
         alloc: None,
         gate: None,
+        symptom: None,
     }
 }
 
@@ -325,6 +326,7 @@ impl World {
             reclaimed: false,
             external: false,
             everywhere: false,
+            symptom: None,
         };
         self.node(node).info.as_mut().unwrap().failures.push(bad);
     }

@@ -49,7 +49,7 @@ public_fields! {
     Task {
         job, owner, index, uid, generation, state, stopped, node, pid, ports, address, alloc, restarts,
         version, image, healthy, ready, settling_ms, since, reason, exit, request, limit, automatic,
-        reservation, usage, pressure, oom_kills, condition
+        reservation, usage, pressure, oom_kills, condition, symptom
     }
     ResourcePressure {
         memory_peak_bytes, io_bytes_per_second, throttled_permille, waits_for_cpu_permille,

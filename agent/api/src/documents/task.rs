@@ -10,7 +10,7 @@ use model::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::OpenEnum;
+use super::{OpenEnum, why::FailureKind};
 
 /// One index of a job: its newest copy, or why there is none.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
@@ -57,6 +57,9 @@ pub struct Task {
     pub since: Option<String>,
     /// Why the task is in this state.
     pub reason: Option<String>,
+    /// The kind of failure that the task's node has observed, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub symptom: Option<OpenEnum<FailureKind>>,
     /// How the last run ended.
     pub exit: Option<Exit>,
     /// What the placer and the quota count for the task.

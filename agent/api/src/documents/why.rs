@@ -1,6 +1,6 @@
 //! The output of `covey why`.
 
-use model::task::State;
+use model::task::{State, symptom::SymptomKind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -64,6 +64,20 @@ pub enum FailureKind {
     FailedCheck,
     OtherPort,
     FailedPull,
+}
+
+impl FailureKind {
+    /// Classifies the symptom that a node has reported.
+    pub fn of(symptom: &SymptomKind) -> FailureKind {
+        match symptom {
+            SymptomKind::Crash => FailureKind::Crash,
+            SymptomKind::MissingProgram { .. } => FailureKind::MissingProgram,
+            SymptomKind::OutOfMemory => FailureKind::OutOfMemory,
+            SymptomKind::FailedCheck { .. } => FailureKind::FailedCheck,
+            SymptomKind::OtherPort { .. } | SymptomKind::OnlyLocalhost => FailureKind::OtherPort,
+            SymptomKind::FailedPull { .. } => FailureKind::FailedPull,
+        }
+    }
 }
 
 /// Whether a failing version is the task's current one, is about to replace that, or was rolled back.

@@ -1,6 +1,7 @@
 //! Finds the cause of a job's failures, and the commands that help.
 
 mod corrections;
+mod pulls;
 
 use api::documents::why::{Diagnosis, FailureKind, FailureStage, Fix, Why};
 use ledger::{JobRecord, StuckTask, UpdateCause, UpdateState, VersionRecord};
@@ -13,7 +14,7 @@ use model::{
     sizing::Sizing,
     task::{
         Cause, State,
-        symptom::{Symptom, cause_in, is_past_start_period},
+        symptom::{Symptom, SymptomKind},
     },
 };
 use placement::{forecast::Forecast, intent::DesiredJob, plan::is_current, why::LimitKill};
@@ -34,8 +35,9 @@ const ADVICE_COST: u32 = 90;
 
 /// A failure of one task.
 struct Evidence {
-    symptom: Symptom,
+    symptom: SymptomKind,
     cause: String,
+    overdue: bool,
     index: u32,
     version: Version,
     stage: FailureStage,
@@ -88,32 +90,16 @@ pub fn diagnose(
 }
 
 impl Evidence {
-    fn new(reason: &str, index: u32, version: Version, stage: FailureStage) -> Option<Evidence> {
-        Some(Evidence {
-            symptom: Symptom::of(reason)?,
-            cause: cause_in(reason).to_owned(),
-            index,
-            version,
-            stage,
-        })
+    fn new(symptom: &Symptom, index: u32, version: Version, stage: FailureStage) -> Evidence {
+        let Symptom { kind, cause, overdue } = symptom.clone();
+        Evidence { symptom: kind, cause, overdue, index, version, stage }
     }
 
     /// Causes may contain a task's address, so they are compared only for crashes.
     fn is_like(&self, other: &Evidence) -> bool {
         self.symptom == other.symptom
             && self.version == other.version
-            && (self.symptom != Symptom::Crash || self.cause == other.cause)
-    }
-
-    fn kind(&self) -> FailureKind {
-        match self.symptom {
-            Symptom::Crash => FailureKind::Crash,
-            Symptom::MissingProgram { .. } => FailureKind::MissingProgram,
-            Symptom::OutOfMemory => FailureKind::OutOfMemory,
-            Symptom::FailedCheck { .. } => FailureKind::FailedCheck,
-            Symptom::OtherPort { .. } | Symptom::OnlyLocalhost => FailureKind::OtherPort,
-            Symptom::FailedPull => FailureKind::FailedPull,
-        }
+            && (self.symptom != SymptomKind::Crash || self.cause == other.cause)
     }
 }
 
@@ -121,14 +107,14 @@ impl Case<'_> {
     fn of_successor(&self, row: &TaskRow) -> Option<Evidence> {
         let copy = row.report.as_ref()?;
         let next = copy.successor.as_ref().filter(|next| next.version == self.record.version)?;
-        Evidence::new(next.reason.as_deref()?, row.key.index, next.version, FailureStage::Updating)
+        Some(Evidence::new(next.symptom.as_deref()?, row.key.index, next.version, FailureStage::Updating))
     }
 
     fn of_task(&self, row: &TaskRow) -> Option<Evidence> {
         let index = row.key.index;
-        let evidence = |reason: &str| Evidence::new(reason, index, row.version, FailureStage::Current);
-        let reported = || evidence(row.report.as_ref()?.reason.as_deref()?);
-        let last_exit = || evidence(&row.exit.as_ref().filter(|exit| exit.cause != Cause::Disk)?.to_string());
+        let evidence = |symptom: &Symptom| Evidence::new(symptom, index, row.version, FailureStage::Current);
+        let reported = || row.report.as_ref()?.symptom.as_deref().map(evidence);
+        let last_exit = || row.exit.as_ref().and_then(Symptom::of_exit).map(|symptom| evidence(&symptom));
         if row.state == State::Failed {
             return if row.reason.is_some() { reported() } else { last_exit() };
         }
@@ -140,7 +126,7 @@ impl Case<'_> {
             return None;
         }
         // An earlier failure must not hide what keeps the task from starting now.
-        if copy.reason.is_some() {
+        if copy.symptom.is_some() || copy.reason.is_some() && row.state != State::Stopping {
             return reported();
         }
         // After a move, only the former node knows why the task failed.
@@ -151,7 +137,7 @@ impl Case<'_> {
             .filter(|failure| is_current(failure, self.wanted))
             .max_by_key(|failure| failure.generation);
         match remembered {
-            Some(failure) => evidence(&failure.reason),
+            Some(failure) => failure.symptom.as_deref().map(evidence),
             None if copy.failures > 0 => last_exit(),
             None => None,
         }
@@ -165,9 +151,9 @@ impl Case<'_> {
             _ => return None,
         };
         match update.reason.as_ref()? {
-            UpdateCause::TaskFailed { index, why, .. }
-            | UpdateCause::NoProgress { task: Some(StuckTask { index, reason: Some(why), .. }), .. } => {
-                Evidence::new(why, *index, update.to, stage)
+            UpdateCause::TaskFailed { index, symptom, .. }
+            | UpdateCause::NoProgress { task: Some(StuckTask { index, symptom, .. }), .. } => {
+                Some(Evidence::new(symptom.as_deref()?, *index, update.to, stage))
             }
             _ => None,
         }
@@ -179,7 +165,7 @@ impl Case<'_> {
         let mut cause = evidence.cause.clone();
         let mut fixes = Vec::new();
         let mut correction = corrections::correct(&evidence.symptom, &job.task);
-        if evidence.symptom == Symptom::OutOfMemory {
+        if evidence.symptom == SymptomKind::OutOfMemory {
             let copy = row.report.as_ref().filter(|_| evidence.stage == FailureStage::Current);
             let reported = copy.and_then(|copy| copy.limit().0.get(MEMORY).copied());
             let limit = reported.or_else(|| memory_limit(&job, evidence.index));
@@ -197,13 +183,25 @@ impl Case<'_> {
         if let Some(correction) = correction.filter(|_| !job.overrides.contains_key(&evidence.index)) {
             fixes.push(self.apply(evidence, correction, failed.document.value()));
         }
-        fixes.extend(self.rollback(evidence));
-        if fixes.is_empty() || evidence.symptom == Symptom::OnlyLocalhost {
-            fixes.push(self.advice(evidence, &job));
+        let rollback = self.rollback(evidence);
+        // A worker could name any image.
+        if let SymptomKind::FailedPull { image, failure } = &evidence.symptom
+            && job.images().contains(image.as_str())
+        {
+            let can_set = *image == job.task.image
+                && evidence.stage != FailureStage::RolledBack
+                && self.record.run.is_none()
+                && !self.record.is_batch();
+            fixes.extend(pulls::fixes(image, failure, can_set.then_some(self.name.as_str())));
+            fixes.retain(|fix| rollback.is_none() || fix.cost < ADVICE_COST);
+        }
+        fixes.extend(rollback);
+        if fixes.is_empty() || evidence.symptom == SymptomKind::OnlyLocalhost {
+            fixes.push(self.advice(evidence));
         }
         fixes.sort_by_key(|fix| fix.cost);
         Some(Diagnosis {
-            kind: evidence.kind().into(),
+            kind: FailureKind::of(&evidence.symptom).into(),
             cause,
             indexes: vec![evidence.index],
             condition: why.condition.clone(),
@@ -224,15 +222,15 @@ impl Case<'_> {
         {
             return false;
         }
-        let successor = copy.successor.as_ref().filter(|_| evidence.stage == FailureStage::Updating);
-        let reason = successor.map_or(copy.reason.as_deref(), |next| next.reason.as_deref());
         let was_killed =
             copy.failures > 0 && copy.exit.as_ref().is_some_and(|it| it.cause == Cause::Unhealthy);
         match evidence.symptom {
             // The tasks in an alloc share a network, so the open port may belong to another task.
-            Symptom::OtherPort { .. } | Symptom::OnlyLocalhost if !task.is_checked() => job.alloc.is_none(),
-            Symptom::OtherPort { .. } | Symptom::OnlyLocalhost | Symptom::FailedCheck { .. } => {
-                reason.is_some_and(is_past_start_period) || was_killed && !is_updating
+            SymptomKind::OtherPort { .. } | SymptomKind::OnlyLocalhost if !task.is_checked() => {
+                evidence.overdue && job.alloc.is_none()
+            }
+            SymptomKind::OtherPort { .. } | SymptomKind::OnlyLocalhost | SymptomKind::FailedCheck { .. } => {
+                evidence.overdue || was_killed && !is_updating
             }
             _ => false,
         }
@@ -261,7 +259,7 @@ impl Case<'_> {
     fn apply(&self, evidence: &Evidence, correction: Correction, failed: Value) -> Fix {
         let current = self.record.document.value();
         let base = if evidence.stage == FailureStage::RolledBack { failed } else { current.clone() };
-        let is_check = matches!(evidence.symptom, Symptom::FailedCheck { .. });
+        let is_check = matches!(evidence.symptom, SymptomKind::FailedCheck { .. });
         // A scheduled run cannot be changed.
         let Some(arguments) = correction.arguments(&current, base).filter(|_| self.record.run.is_none())
         else {
@@ -289,21 +287,19 @@ impl Case<'_> {
     }
 
     /// The next step if covey does not know a change that helps.
-    fn advice(&self, evidence: &Evidence, job: &Job) -> Fix {
+    fn advice(&self, evidence: &Evidence) -> Fix {
         let name = &self.name;
         let (command, text) = match evidence.symptom {
-            Symptom::OnlyLocalhost => (String::new(), "make the program listen on 0.0.0.0"),
+            SymptomKind::OnlyLocalhost => (String::new(), "make the program listen on 0.0.0.0"),
             _ if evidence.stage == FailureStage::RolledBack => {
                 (format!("covey history {name}"), "see what the failed version changed, and correct its file")
             }
-            Symptom::FailedPull => (
-                format!("covey image pull {}", corrections::quoted(&job.template(evidence.index).image)),
-                "pull the image again; if it came from a file, use `covey image load`",
-            ),
-            Symptom::MissingProgram { .. } | Symptom::OtherPort { .. } => {
+            SymptomKind::FailedPull { .. }
+            | SymptomKind::MissingProgram { .. }
+            | SymptomKind::OtherPort { .. } => {
                 (format!("covey show {name}"), "compare the job's command and ports with its image")
             }
-            Symptom::Crash | Symptom::OutOfMemory | Symptom::FailedCheck { .. } => {
+            SymptomKind::Crash | SymptomKind::OutOfMemory | SymptomKind::FailedCheck { .. } => {
                 (format!("covey logs {name}/{}", evidence.index), "read the whole log")
             }
         };

@@ -163,6 +163,7 @@ pub fn task(row: &TaskRow) -> Task {
         settling_ms: copy.filter(|_| runs).and_then(|c| c.settling_ms),
         since: copy.map(|c| rfc3339(c.since_ms)),
         reason: row.reason.clone(),
+        symptom: copy.and_then(|c| c.symptom.as_ref()).map(|it| why::FailureKind::of(&it.kind).into()),
         exit: row.exit.as_ref().map(Into::into),
         request: row.request.clone(),
         limit: row.sizing.limit(&row.request),

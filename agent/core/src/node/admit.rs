@@ -78,6 +78,7 @@ impl NodeCore {
             exit: finished.then_some(Exit { code: Some(0), signal: None, cause: Cause::Exited }),
             outcome: finished.then_some(State::Succeeded),
             reason: finished.then(|| "it has already finished on another node".to_string()),
+            symptom: None,
             remark: remark.clone(),
             since_ms: self.now.wall_ms,
             stopping: None,

@@ -83,7 +83,8 @@ impl NodeCore {
             task.record.exit.get_or_insert(Exit { code: None, signal: None, cause }).cause = cause;
         }
         task.goal = Goal::Run;
-        task.record.reason = task.record.stopping.take().map(|stopping| stopping.reason);
+        let reason = task.record.stopping.take().map(|stopping| stopping.reason);
+        task.record.set_reason(reason);
         task.record.outcome = Some(State::Failed);
         task.record.preemption = None;
         self.dirty.insert(copy.key);

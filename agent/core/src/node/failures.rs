@@ -33,6 +33,7 @@ impl Task {
             restart_at: self.record.restart_at,
             count: self.failures,
             reason: why.to_string(),
+            symptom: None,
             until_ms,
             reclaimed: false,
             external: false,
@@ -53,7 +54,11 @@ impl NodeCore {
             |t: &&Task| !t.is_batch() && !t.is_on_trial() && (everywhere || t.failures >= MIN_FAILURES);
         let Some(task) = self.tasks.get(&copy).filter(counts) else { return };
         let failure = task.failure_record(why, self.now.wall_ms + FAILURE_EXPIRY_MS);
-        let bad = FailureRecord { external: fault == Fault::External, everywhere, ..failure };
+        let mut symptom = task.record.symptom.clone();
+        if let Some(symptom) = &mut symptom {
+            symptom.truncate(MAX_REASON_BYTES);
+        }
+        let bad = FailureRecord { external: fault == Fault::External, everywhere, symptom, ..failure };
         let times = bad.count;
         let until = bad.until_text();
         let before = self.config.node.failures.iter().any(|b| b.key == key && b.generation == bad.generation);

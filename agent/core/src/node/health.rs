@@ -2,7 +2,11 @@
 
 use model::{
     job::{Check, Probe, quantity::format_duration},
-    task::{Cause, State},
+    resources::CPU,
+    task::{
+        Cause, State,
+        symptom::{Symptom, SymptomKind},
+    },
 };
 
 use super::{
@@ -13,6 +17,19 @@ use crate::{
     event::{Action, RunId},
     record::{CheckResults, CopyId},
 };
+
+/// The time that a program without health checks has to open its port. A JVM, for example, opens its debug or
+/// management port long before its main one.
+const IDLE_START_PERIOD_MS: u64 = 60_000;
+/// The start period of a program without health checks that is still using the CPU.
+const BUSY_START_PERIOD_MS: u64 = 300_000;
+const MIN_BUSY_CPU_MILLI: u64 = 50;
+
+/// Whether a program without health checks should have opened its port by now.
+fn is_overdue(running_ms: u64, cpu_milli: u64) -> bool {
+    let period_ms = if cpu_milli >= MIN_BUSY_CPU_MILLI { BUSY_START_PERIOD_MS } else { IDLE_START_PERIOD_MS };
+    running_ms >= period_ms
+}
 
 /// How one attempt of a check has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -141,7 +158,7 @@ impl NodeCore {
             return self.end_and_restart(copy, Cause::Unhealthy, &why);
         }
         if run.checks.ready.good != Some(false) {
-            task.record.reason = task.record.remark.clone();
+            task.record.set_reason(task.record.remark.clone());
         }
         self.start_probes(copy);
     }
@@ -154,7 +171,14 @@ impl NodeCore {
         self.save(copy.key);
     }
 
-    pub(crate) fn on_health(&mut self, copy: CopyId, check: Check, outcome: CheckOutcome, text: &str) {
+    pub(crate) fn on_health(
+        &mut self,
+        copy: CopyId,
+        check: Check,
+        outcome: CheckOutcome,
+        text: &str,
+        kind: Option<SymptomKind>,
+    ) {
         let now = self.now.mono_ms;
         let Some(task) = self.tasks.get_mut(&copy).filter(|task| task.goal == Goal::Run) else { return };
         let (Some(health), Some(run)) = (task.record.spec.check(check), task.run.as_mut()) else { return };
@@ -168,6 +192,7 @@ impl NodeCore {
             }
             return;
         }
+        let kind = kind.unwrap_or(SymptomKind::FailedCheck { check, has_no_path: false });
         let timeout = (outcome == CheckOutcome::TimedOut).then(|| {
             format!("the command did not end within {} and was killed", format_duration(health.timeout_ms))
         });
@@ -175,7 +200,9 @@ impl NodeCore {
         if let Some(timeout) = &timeout
             && said.good.is_none()
         {
-            task.record.reason = Some(format!("a {check} check failed: {timeout}"));
+            let reason = format!("a {check} check failed: {timeout}");
+            task.record.symptom = Some(Symptom::new(kind.clone(), &reason));
+            task.record.reason = Some(reason);
             self.dirty.insert(copy.key);
         }
         // Before the first success, failures within `start_ms` do not count.
@@ -200,23 +227,34 @@ impl NodeCore {
             Probe::Http { .. } | Probe::Tcp { .. } => text.clone(),
         };
         self.dirty.insert(copy.key);
+        let mut symptom = Symptom::new(kind, &reason);
         if check == Check::Ready {
-            self.set_reason(copy, &format!("not ready: {reason}"));
+            symptom.overdue = true;
+            self.set_failure(copy, &format!("not ready: {reason}"), Some(symptom));
             self.store_check_results(copy);
             return self.record_event(copy, "not_ready", text);
         }
-        self.set_reason(copy, &reason);
+        self.set_failure(copy, &reason, Some(symptom));
         self.store_check_results(copy);
         self.record_event(copy, "unhealthy", text);
         self.end_and_restart(copy, Cause::Unhealthy, &reason);
     }
 
     /// Shows why a run is not ready, until its ports are open or its checks have a result.
-    pub(crate) fn on_not_ready_yet(&mut self, copy: CopyId, reason: Option<String>) {
+    pub(crate) fn on_not_ready_yet(&mut self, copy: CopyId, mut symptom: Option<Box<Symptom>>) {
         let Some(task) = self.tasks.get_mut(&copy).filter(|task| task.goal == Goal::Run) else { return };
-        let reason = reason.or_else(|| task.record.remark.clone());
-        if !task.ready() && task.healthy().is_none() && task.record.reason != reason {
+        if let Some(symptom) = &mut symptom
+            && !task.record.spec.is_checked()
+            && let Some(Stage::Running { since, ran_ms, .. }) = task.run.as_ref().map(|run| run.stage)
+        {
+            let running_ms = self.now.mono_ms.saturating_sub(since).saturating_add(ran_ms);
+            symptom.overdue = is_overdue(running_ms, task.usage.get(CPU));
+        }
+        let reason = symptom.as_ref().map(|it| it.cause.clone()).or_else(|| task.record.remark.clone());
+        let is_new = task.record.reason != reason || task.record.symptom != symptom;
+        if !task.ready() && task.healthy().is_none() && is_new {
             task.record.reason = reason;
+            task.record.symptom = symptom;
             self.dirty.insert(copy.key);
         }
     }
@@ -235,9 +273,22 @@ impl NodeCore {
         if let Some(task) = self.tasks.get_mut(&copy)
             && task.healthy() == Some(true)
         {
-            task.record.reason = task.record.remark.clone();
+            task.record.set_reason(task.record.remark.clone());
         }
         self.store_check_results(copy);
         self.dirty.insert(copy.key);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_starter_has_a_minute_to_open_its_port_and_five_while_it_is_busy() {
+        assert!(!is_overdue(59_000, 0));
+        assert!(is_overdue(60_000, 0));
+        assert!(!is_overdue(299_000, 800));
+        assert!(is_overdue(300_000, 800));
     }
 }

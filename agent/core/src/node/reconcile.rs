@@ -209,7 +209,7 @@ impl NodeCore {
         task.goal = Goal::Run;
         task.record.shutdown_ms = None;
         if task.waits_for.take().is_some() | task.depends_since.take().is_some() {
-            task.record.reason = None;
+            task.record.set_reason(None);
             self.dirty.insert(copy.key);
         }
         task.run = Some(Run::new(task.record.run, Stage::Starting));

@@ -13,7 +13,7 @@ use model::{
     node::{Allocations, NodeInfo},
     resources::{DISK, Resources},
     sizing::Size,
-    task::{Report, State},
+    task::{Report, State, symptom::Symptom},
     volume::VolumeKey,
 };
 use wire::usage::EndedRuns;
@@ -189,7 +189,18 @@ impl NodeCore {
         if let Some(task) = self.tasks.get_mut(&copy)
             && task.record.reason.as_deref() != Some(reason)
         {
+            task.record.set_reason(Some(reason.to_string()));
+            self.dirty.insert(copy.key);
+        }
+    }
+
+    /// Sets a reason together with the failure that it describes.
+    pub(crate) fn set_failure(&mut self, copy: CopyId, reason: &str, symptom: Option<Box<Symptom>>) {
+        if let Some(task) = self.tasks.get_mut(&copy)
+            && (task.record.reason.as_deref() != Some(reason) || task.record.symptom != symptom)
+        {
             task.record.reason = Some(reason.to_string());
+            task.record.symptom = symptom;
             self.dirty.insert(copy.key);
         }
     }
@@ -243,6 +254,12 @@ impl Task {
             (Some(reason), Some(hook)) => Some(format!("{reason}; {hook}")),
             (reason, hook) => reason.or(hook),
         };
+        let mut symptom = record.symptom.clone().filter(|_| self.write_error.is_none() && stalled.is_none());
+        if let Some(symptom) = &mut symptom
+            && let Some(hook) = self.hook_failure()
+        {
+            symptom.cause.push_str(&format!("; {hook}"));
+        }
         let is_settling = self.state == State::Running && self.settles_at().is_some();
         Report {
             key: record.key,
@@ -268,6 +285,7 @@ impl Task {
             settling_ms: is_settling.then_some(record.spec.settle_ms),
             since_ms: record.since_ms,
             reason: self.write_error.clone().or(stalled).or(reason),
+            symptom,
             exit: record.exit.clone(),
             request: record.spec.request.clone(),
             sizing: record.spec.sizing,

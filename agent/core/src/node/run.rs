@@ -2,7 +2,10 @@
 
 use model::{
     job::quantity::format_duration,
-    task::{Cause, Exit, State},
+    task::{
+        Cause, Exit, State,
+        symptom::{Symptom, SymptomKind},
+    },
     text::truncate,
 };
 use serde_json::json;
@@ -51,6 +54,10 @@ impl NodeCore {
             (RunEvent::Phase(text), Stage::Starting) if task.goal == Goal::Run => {
                 self.set_reason(copy, &text)
             }
+            (RunEvent::StartBlocked(symptom), Stage::Starting) if task.goal == Goal::Run => {
+                let reason = symptom.cause.clone();
+                self.set_failure(copy, &reason, Some(symptom));
+            }
             (RunEvent::PhaseDone { kind, text, duration_ms: ms }, Stage::Starting) => {
                 self.record(copy, of_cell(kind, text).with_detail(vec![("ms", ms.into())]));
             }
@@ -67,8 +74,8 @@ impl NodeCore {
                 run.initializing = false;
                 self.on_started(copy, pid);
             }
-            (RunEvent::StartFailed { reason: why, fault }, Stage::Starting) => {
-                self.on_start_failed(copy, truncate(why, MAX_REASON_BYTES), fault);
+            (RunEvent::StartFailed { reason: why, fault, symptom }, Stage::Starting) => {
+                self.on_start_failed(copy, truncate(why, MAX_REASON_BYTES), fault, symptom);
             }
             (RunEvent::PortBusy { port }, Stage::Starting) => self.on_port_busy(copy, port),
             (RunEvent::Exited(ended), Stage::Starting | Stage::Running { .. }) => self.on_exited(copy, ended),
@@ -98,14 +105,14 @@ impl NodeCore {
                 }
             }
             (RunEvent::Listening, Stage::Running { .. }) => self.on_listening(copy),
-            (RunEvent::NotReadyYet(reason), Stage::Running { .. }) => self.on_not_ready_yet(copy, reason),
+            (RunEvent::NotReadyYet(symptom), Stage::Running { .. }) => self.on_not_ready_yet(copy, symptom),
             (RunEvent::Withdrawn, Stage::Running { .. }) => run.withdrawal.on_done(self.now.mono_ms),
-            (RunEvent::Health { check, ok, text }, Stage::Running { .. }) => {
+            (RunEvent::Health { check, ok, text, symptom }, Stage::Running { .. }) => {
                 let outcome = if ok { CheckOutcome::Passed } else { CheckOutcome::Failed };
-                self.on_health(copy, check, outcome, &text)
+                self.on_health(copy, check, outcome, &text, symptom)
             }
             (RunEvent::CheckTimedOut { check, text }, Stage::Running { .. }) => {
-                self.on_health(copy, check, CheckOutcome::TimedOut, &text)
+                self.on_health(copy, check, CheckOutcome::TimedOut, &text, None)
             }
             _ => return,
         }
@@ -127,7 +134,7 @@ impl NodeCore {
             && task.goal == Goal::Run
         {
             task.run.iter_mut().for_each(|run| run.gate.from_start = task.record.spec.gate.is_some());
-            task.record.reason = task.record.remark.clone();
+            task.record.set_reason(task.record.remark.clone());
             self.start_probes(copy);
             self.await_ports(copy);
         }
@@ -135,7 +142,7 @@ impl NodeCore {
         self.dirty.insert(copy.key);
     }
 
-    fn on_start_failed(&mut self, copy: CopyId, why: String, fault: Fault) {
+    fn on_start_failed(&mut self, copy: CopyId, why: String, fault: Fault, kind: Option<SymptomKind>) {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         task.run = None;
         task.record.shutdown_ms = None;
@@ -146,7 +153,7 @@ impl NodeCore {
             return self.after_shutdown(copy, "its start was cancelled: the machine is shutting down");
         }
         self.record_event(copy, "start_failed", why.clone());
-        self.after_failure(copy, fault, 0, &why);
+        self.after_failure(copy, fault, 0, &why, kind);
     }
 
     fn on_port_busy(&mut self, copy: CopyId, port: u16) {
@@ -154,7 +161,7 @@ impl NodeCore {
             |task: &Task| task.record.spec.container.container_ports.values().any(|own| *own == port);
         if self.tasks.get(&copy).is_some_and(is_fixed) {
             let why = format!("port {port} of the node is in use by another process");
-            return self.on_start_failed(copy, why, Fault::External);
+            return self.on_start_failed(copy, why, Fault::External, None);
         }
         self.ports.mark_busy(port, self.now.mono_ms);
         let text = format!("port {port} is in use by another process; using another port");
@@ -170,13 +177,13 @@ impl NodeCore {
             task.record.ports.iter().filter(|(_, p)| **p == port).map(|(name, _)| name.clone()).collect();
         let Ok(others) = self.ports.allot(&names, &used, self.now.mono_ms) else {
             let why = format!("port {port} is in use, and no other port is free");
-            return self.after_failure(copy, Fault::External, 0, &why);
+            return self.after_failure(copy, Fault::External, 0, &why, None);
         };
         task.record.ports.extend(others);
         task.record.shutdown_ms = None;
         if task.busy_ports > MAX_BUSY_PORTS {
             let why = format!("port {port} and all ports tried before it are in use by other processes");
-            return self.after_failure(copy, Fault::External, 0, &why);
+            return self.after_failure(copy, Fault::External, 0, &why, None);
         }
         if let Goal::Restart(_) = task.goal {
             task.goal = Goal::Run;
@@ -269,20 +276,27 @@ impl NodeCore {
             }
             Goal::Restart(Cause::Reclaimed) if cause == Cause::Reclaimed => self.after_eviction(copy, &how),
             // The node has killed the task for being above its request.
-            Goal::Restart(Cause::OomHost) => self.after_failure(copy, Fault::Task, ran_ms, &how),
+            Goal::Restart(Cause::OomHost) => self.after_failure(copy, Fault::Task, ran_ms, &how, None),
             // The task is not to blame for a lost shim (usually a power failure) or for the node running out
             // of memory.
             Goal::Run | Goal::Restart(_) => {
                 let external = matches!(cause, Cause::ShimLost | Cause::OomHost);
                 let fault = if external { Fault::External } else { Fault::Task };
-                self.after_failure(copy, fault, ran_ms, &how)
+                self.after_failure(copy, fault, ran_ms, &how, SymptomKind::of_exit(&exit))
             }
         }
     }
 
     /// Restarts the task after a backoff, unless it is a batch task that has used up its retries or can never
     /// start.
-    fn after_failure(&mut self, copy: CopyId, fault: Fault, ran_ms: u64, why: &str) {
+    fn after_failure(
+        &mut self,
+        copy: CopyId,
+        fault: Fault,
+        ran_ms: u64,
+        why: &str,
+        kind: Option<SymptomKind>,
+    ) {
         let now = self.now;
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         if task.goal == Goal::Remove {
@@ -294,6 +308,12 @@ impl NodeCore {
         let unhealthy = task.record.exit.as_ref().is_some_and(|exit| exit.cause == Cause::Unhealthy);
         let check = task.record.reason.clone().filter(|_| ran && unhealthy);
         let why = check.as_deref().unwrap_or(why);
+        let symptom = match check {
+            Some(_) => task.record.symptom.clone(),
+            None => kind.map(|kind| Symptom::new(kind, why)),
+        };
+        // A failed trial, a final outcome and a failure record all take the symptom from the task's record.
+        task.record.symptom.clone_from(&symptom);
         // An external cause of a failed start may be transient, so a successor retries instead of failing its
         // trial.
         if (ran || counts) && self.fail_trial(copy, counts, why) || self.yield_to_successor(copy, false) {
@@ -319,7 +339,7 @@ impl NodeCore {
             0..3 => format!("{why}; restarting in {}", format_duration(pause)),
             _ => format!("failed {times} times in a row: {why}; restarting in {}", format_duration(pause)),
         };
-        self.set_reason(copy, &text);
+        self.set_failure(copy, &text, symptom);
         self.record_event(copy, "restarting", text);
     }
 
@@ -339,6 +359,9 @@ impl NodeCore {
         task.record.stopping = None;
         task.record.outcome = Some(outcome);
         task.record.reason = reason.clone();
+        if outcome == State::Succeeded {
+            task.record.symptom = None;
+        }
         task.unsaved = true;
         self.dirty.insert(copy.key);
         match outcome {

@@ -10,7 +10,7 @@ use model::{
     job::{Band, Kind},
     node::FailureRecord,
     resources::Resources,
-    task::TaskSpec,
+    task::{TaskSpec, symptom::SymptomKind},
     time::Now,
 };
 use wire::{AgentReport, Hello, Offer, OfferRefusal, PlacerCommand, SessionId, ToAgent, Welcome};
@@ -63,7 +63,11 @@ impl Node {
                     self.starts += 1;
                     let event = match start.ports.values().next().filter(|_| self.are_ports_taken) {
                         Some(port) => RunEvent::PortBusy { port: *port },
-                        None => RunEvent::StartFailed { reason: "x".repeat(2_000), fault: Fault::Job },
+                        None => RunEvent::StartFailed {
+                            reason: "x".repeat(2_000),
+                            fault: Fault::Job,
+                            symptom: Some(SymptomKind::MissingProgram { program: "x".into(), similar: None }),
+                        },
                     };
                     self.tell(Event::Run { run: start.run, event });
                 }
@@ -109,6 +113,17 @@ fn many_failures_of_one_job_do_not_displace_that_of_another() {
     (0..220).for_each(|index| node.offer(2, index, Kind::Service, Band::Batch));
     assert_eq!((node.failures.len(), node.failures[0].key.uid.index), (200, 1));
     assert!(node.failures.iter().all(|record| record.reason.len() < 600));
+}
+
+#[test]
+fn the_symptom_of_a_failed_start_is_reported_and_remembered_with_a_limited_size() {
+    let mut node = Node::new();
+    node.offer(1, 0, Kind::Service, Band::Batch);
+    let reported = node.core.reports()[0].symptom.clone().unwrap();
+    let remembered = node.failures[0].symptom.clone().unwrap();
+    assert!(matches!(reported.kind, SymptomKind::MissingProgram { .. }));
+    assert_eq!(remembered.kind, reported.kind);
+    assert!(reported.cause.len() < 1_100 && remembered.cause.len() < 600);
 }
 
 #[test]

@@ -99,6 +99,7 @@ fn record_with_successor_golden() {
         reason: Some("exited with code 1".into()),
         exit: Some(Exit { code: Some(1), signal: None, cause: Cause::Exited }),
         since_ms: 1_700_000_000_000,
+        symptom: None,
     }));
     record.newer = Some(Box::new(newer));
     golden("record_with_successor.json", &record);

@@ -376,7 +376,7 @@ impl Stage {
             "image-volumes" => RunEvent::HasImageVolumes,
             "initializing" => RunEvent::Initializing { pid: words[2].parse().unwrap() },
             "started" => RunEvent::Started { pid: words[2].parse().unwrap() },
-            "failed" => RunEvent::StartFailed { reason: rest(3), fault: fault(words[2]) },
+            "failed" => RunEvent::StartFailed { reason: rest(3), fault: fault(words[2]), symptom: None },
             "busy" => RunEvent::PortBusy { port: words[2].parse().unwrap() },
             // `oom RUN COUNT [host]`
             "oom" => RunEvent::OomKills {
@@ -393,9 +393,13 @@ impl Stage {
             "listening" => RunEvent::Listening,
             "withdrawn" => RunEvent::Withdrawn,
             // `healthy RUN [startup|ready]`
-            "healthy" => RunEvent::Health { check: check(words), ok: true, text: "200".into() },
+            "healthy" => {
+                RunEvent::Health { check: check(words), ok: true, text: "200".into(), symptom: None }
+            }
             "check-hangs" => RunEvent::CheckTimedOut { check: check(words), text: "no end".into() },
-            "unhealthy" => RunEvent::Health { check: check(words), ok: false, text: "503".into() },
+            "unhealthy" => {
+                RunEvent::Health { check: check(words), ok: false, text: "503".into(), symptom: None }
+            }
             _ => return None,
         })
     }

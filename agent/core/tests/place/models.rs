@@ -142,6 +142,7 @@ impl NodeModel {
             reclaimed: false,
             external: false,
             everywhere: false,
+            symptom: None,
         });
     }
 

@@ -33,6 +33,7 @@ impl Transfer<'_> {
     pub(super) async fn pull(&mut self, pull: &RegistryPull) -> Result<TransferEnd, content::Error> {
         let registries = &self.images.inner.registries;
         if let Some(error) = registries.recent_failure(self.image, &self.blob.digest) {
+            self.registry_error = Some(error.code());
             return Ok(TransferEnd::Interrupted(error.to_string()));
         }
         let Some(size) = self.blob.size else { return self.pull_manifest(&pull.reference).await };

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use model::task::symptom::{only_localhost_reason, other_port_reason};
+use model::task::symptom::{MAX_FOUND_PORTS, Symptom, SymptomKind};
 use tokio::time::{Instant, sleep};
 
 /// A task that becomes ready within this time needs no explanation.
@@ -15,7 +15,6 @@ pub(crate) const EXPLANATION_DELAY: Duration = Duration::from_secs(1);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// The maximum number of sockets that are read from each table.
 const MAX_SOCKETS: usize = 256;
-const MAX_NAMED_PORTS: usize = 4;
 /// The state of a listening socket in `/proc/PID/net/tcp`.
 const LISTENING: &str = "0A";
 const IPV6_LOOPBACK: &str = "00000000000000000000000001000000";
@@ -25,22 +24,27 @@ struct Listener {
     is_loopback: bool,
 }
 
-/// Calls `tell` whenever the result of [`elsewhere`] changes. It never returns.
-pub(crate) async fn watch(expected: &[u16], pid: impl Fn() -> Option<i32>, tell: impl Fn(Option<String>)) {
+/// Calls `tell` repeatedly while the program listens [`elsewhere`], so that the node can decide when the program
+/// is overdue, and once when that ends. It never returns.
+pub(crate) async fn watch(
+    expected: &[u16],
+    pid: impl Fn() -> Option<i32>,
+    tell: impl Fn(Option<Box<Symptom>>),
+) {
     let begun = Instant::now();
-    let mut told = None;
+    let mut was_elsewhere = false;
     loop {
         sleep((begun.elapsed() / 10).clamp(EXPLANATION_DELAY, MAX_POLL_INTERVAL)).await;
-        let reason = pid().and_then(|pid| elsewhere(pid, expected));
-        if reason != told {
-            tell(reason.clone());
-            told = reason;
+        let symptom = pid().and_then(|pid| elsewhere(pid, expected));
+        if symptom.is_some() || was_elsewhere {
+            was_elsewhere = symptom.is_some();
+            tell(symptom);
         }
     }
 }
 
 /// Says where the container of `pid` listens, unless it listens on an expected port or not at all.
-pub(crate) fn elsewhere(pid: i32, expected: &[u16]) -> Option<String> {
+pub(crate) fn elsewhere(pid: i32, expected: &[u16]) -> Option<Box<Symptom>> {
     // In the node's network, the sockets may belong to any program.
     if fs::read_link(format!("/proc/{pid}/ns/net")).ok()? == fs::read_link("/proc/self/ns/net").ok()? {
         return None;
@@ -64,19 +68,29 @@ fn parse(line: &str) -> Option<Listener> {
     (words.nth(1)? == LISTENING).then_some(Listener { port, is_loopback })
 }
 
-fn describe(listeners: &[Listener], expected: &[u16]) -> Option<String> {
+fn describe(listeners: &[Listener], expected: &[u16]) -> Option<Box<Symptom>> {
     let reachable: BTreeSet<u16> = listeners.iter().filter(|it| !it.is_loopback).map(|it| it.port).collect();
     if expected.iter().any(|port| reachable.contains(port)) {
         return None;
     }
     if let Some(local) = listeners.iter().find(|it| expected.contains(&it.port)) {
-        return Some(only_localhost_reason(local.port));
+        return Some(only_localhost(local.port));
     }
     if reachable.is_empty() {
-        return listeners.first().map(|local| only_localhost_reason(local.port));
+        return listeners.first().map(|local| only_localhost(local.port));
     }
-    let found: Vec<u16> = reachable.into_iter().take(MAX_NAMED_PORTS).collect();
-    Some(other_port_reason(&found, *expected.first()?))
+    let found: Vec<u16> = reachable.into_iter().take(MAX_FOUND_PORTS).collect();
+    Some(other_port(&found, *expected.first()?))
+}
+
+fn other_port(found: &[u16], expected: u16) -> Box<Symptom> {
+    let numbers: Vec<String> = found.iter().map(ToString::to_string).collect();
+    let cause = format!("the program listens on port {} instead of {expected}", numbers.join(" and "));
+    Symptom::new(SymptomKind::OtherPort { found: found.to_vec(), expected }, &cause)
+}
+
+fn only_localhost(port: u16) -> Box<Symptom> {
+    Symptom::new(SymptomKind::OnlyLocalhost, &format!("the program listens only on localhost:{port}"))
 }
 
 #[cfg(test)]
@@ -86,8 +100,8 @@ mod tests {
     #[test]
     fn only_a_program_that_listens_elsewhere_is_described() {
         let described = |line: &str| describe(parse(line).as_slice(), &[80]);
-        assert_eq!(described("0: 00000000:0BB8 00000000:0000 0A"), Some(other_port_reason(&[3000], 80)));
-        assert_eq!(described("0: 0100007F:0050 00000000:0000 0A"), Some(only_localhost_reason(80)));
+        assert_eq!(described("0: 00000000:0BB8 00000000:0000 0A"), Some(other_port(&[3000], 80)));
+        assert_eq!(described("0: 0100007F:0050 00000000:0000 0A"), Some(only_localhost(80)));
         assert_eq!(described("0: 00000000:0050 00000000:0000 0A"), None);
         assert_eq!(described("0: 0200000A:9C40 0300000A:1538 01"), None);
     }

@@ -40,12 +40,14 @@ pub(crate) struct Attempt {
     pub(crate) ok: bool,
     /// Whether the check is a command that was killed at its timeout.
     pub(crate) timed_out: bool,
+    /// Whether an HTTP check got the status 404.
+    pub(crate) has_no_path: bool,
     pub(crate) text: String,
 }
 
 impl Attempt {
     fn new(ok: bool, text: String) -> Attempt {
-        Attempt { ok, timed_out: false, text }
+        Attempt { ok, timed_out: false, has_no_path: false, text }
     }
 }
 
@@ -98,10 +100,7 @@ pub(crate) async fn watch(
         let attempt = match (&of, &command) {
             (_, Some(Ok(command))) => command.once(health.timeout_ms).await,
             (_, Some(Err(why))) => Attempt::new(false, why.clone()),
-            (Target::Port(to), None) => {
-                let (ok, text) = once(&health, *to).await;
-                Attempt::new(ok, text)
-            }
+            (Target::Port(to), None) => once(&health, *to).await,
             (Target::Container { .. }, None) => Attempt::new(false, "there is no port to check".to_string()),
         };
         let ok = attempt.ok;
@@ -204,7 +203,7 @@ impl Command {
         match output.status {
             None => {
                 let text = format!("`{shown}` did not end within {timeout_ms} ms{said}");
-                Attempt { ok: false, timed_out: true, text }
+                Attempt { ok: false, timed_out: true, has_no_path: false, text }
             }
             Some(status) => match (status.code, status.signal) {
                 (Some(code), _) => {
@@ -274,26 +273,30 @@ fn has_udp_socket(pid: i32, port: u16) -> bool {
     ["udp", "udp6"].into_iter().any(|name| table(name).lines().any(is_bound))
 }
 
-/// Checks a port once. Returns whether it is healthy, and a description of the result.
-async fn once(health: &Health, to: SocketAddr) -> (bool, String) {
+/// Checks a port once.
+async fn once(health: &Health, to: SocketAddr) -> Attempt {
     let most = Duration::from_millis(health.timeout_ms);
     let ms = health.timeout_ms;
     let Probe::Http { http, host, .. } = &health.probe else {
         return match timeout(most, TcpStream::connect(to)).await {
-            Ok(Ok(_)) => (true, format!("{to} accepts connections")),
-            Ok(Err(why)) => (false, format!("no connection to {to}: {why}")),
-            Err(_) => (false, format!("no connection to {to} within {ms} ms")),
+            Ok(Ok(_)) => Attempt::new(true, format!("{to} accepts connections")),
+            Ok(Err(why)) => Attempt::new(false, format!("no connection to {to}: {why}")),
+            Err(_) => Attempt::new(false, format!("no connection to {to} within {ms} ms")),
         };
     };
     let get = Get { to, host: host.as_deref(), path: http, user_agent: "covey-health" };
     let status = async { get.status().await.map(|status| status.as_u16()) };
     match timeout(most, status).await {
-        Ok(Ok(status @ (400 | 403 | 421))) if host.is_none() => {
-            (false, format!("GET http://{to}{http} answered {status} (does the check need a `host`?)"))
+        Ok(Ok(status @ (400 | 403 | 421))) if host.is_none() => Attempt::new(
+            false,
+            format!("GET http://{to}{http} answered {status} (does the check need a `host`?)"),
+        ),
+        Ok(Ok(status)) => {
+            let text = format!("GET http://{to}{http} answered {status}");
+            Attempt { has_no_path: status == 404, ..Attempt::new((200..400).contains(&status), text) }
         }
-        Ok(Ok(status)) => ((200..400).contains(&status), format!("GET http://{to}{http} answered {status}")),
-        Ok(Err(why)) => (false, format!("GET http://{to}{http} failed: {why}")),
-        Err(_) => (false, format!("GET http://{to}{http} did not answer within {ms} ms")),
+        Ok(Err(why)) => Attempt::new(false, format!("GET http://{to}{http} failed: {why}")),
+        Err(_) => Attempt::new(false, format!("GET http://{to}{http} did not answer within {ms} ms")),
     }
 }
 
@@ -412,7 +415,7 @@ mod tests {
         });
         for (host, end) in [(None, "need a `host`?)"), (Some("shop.example"), "answered 200")] {
             let probe = Probe::Http { http: "/".into(), port: "http".into(), host: host.map(String::from) };
-            let (ok, text) = once(&Health { probe, timeout_ms: 60_000, ..health() }, to).await;
+            let Attempt { ok, text, .. } = once(&Health { probe, timeout_ms: 60_000, ..health() }, to).await;
             assert!(ok == host.is_some() && text.ends_with(end), "{text}");
         }
     }
@@ -427,10 +430,11 @@ mod tests {
         ] {
             let health = Health { probe, ..health() };
             if word == "no connection" {
-                assert_eq!(once(&health, to).await, (true, format!("{to} accepts connections")));
+                let Attempt { ok, text, .. } = once(&health, to).await;
+                assert_eq!((ok, text), (true, format!("{to} accepts connections")));
             }
             let nobody = "127.0.0.1:1".parse().unwrap();
-            let (ok, text) = once(&health, nobody).await;
+            let Attempt { ok, text, .. } = once(&health, nobody).await;
             assert!(!ok && text.contains(word), "{text}");
         }
     }

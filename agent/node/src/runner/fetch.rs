@@ -4,8 +4,11 @@
 use std::time::{Duration, Instant};
 
 use agent_core::event::{RunEvent, StartRun};
-use agent_images::{FetchPhase, Fetched, Images, own_manifest};
-use model::{image::Pinned, task::symptom::failed_pull_reason};
+use agent_images::{FetchError, FetchPhase, Fetched, Images, own_manifest};
+use model::{
+    image::Pinned,
+    task::symptom::{Symptom, SymptomKind},
+};
 use oci_image::{content::Lease, digest::Digest};
 use tokio::{
     sync::{oneshot, watch},
@@ -97,21 +100,22 @@ impl Watched {
         name: &str,
         phase: &mut watch::Receiver<FetchPhase>,
     ) -> Result<Fetched, Failure> {
-        let mut said = String::new();
+        let mut said = RunEvent::Phase(String::new());
         loop {
             let now = phase.borrow_and_update().clone();
-            let text = match now {
+            let event = match now {
                 FetchPhase::Done(fetched) => return Ok(fetched),
                 FetchPhase::Failed(error) => {
-                    return Err(lasting(failed_pull_reason(&images.public_text(&error.to_string()))));
+                    let Symptom { kind, cause, .. } = *failed_pull(images, name, &error);
+                    return Err(Failure { symptom: Some(kind), ..lasting(cause) });
                 }
-                FetchPhase::Locating => String::new(),
-                FetchPhase::Fetching(moving) => format!("fetching {name}{moving}"),
-                FetchPhase::Waiting(error) => failed_pull_reason(&images.public_text(&error.to_string())),
+                FetchPhase::Locating => RunEvent::Phase(String::new()),
+                FetchPhase::Fetching(moving) => RunEvent::Phase(format!("fetching {name}{moving}")),
+                FetchPhase::Waiting(error) => RunEvent::StartBlocked(failed_pull(images, name, &error)),
             };
-            if text != said {
-                self.tell(RunEvent::Phase(text.clone()));
-                said = text;
+            if event != said {
+                self.tell(event.clone());
+                said = event;
                 // Until the next report, only the end of the fetch is relevant.
                 let ended =
                     phase.wait_for(|phase| matches!(phase, FetchPhase::Done(_) | FetchPhase::Failed(_)));
@@ -126,4 +130,9 @@ impl Watched {
             }
         }
     }
+}
+
+fn failed_pull(images: &Images, name: &str, error: &FetchError) -> Box<Symptom> {
+    let kind = SymptomKind::FailedPull { image: name.to_owned(), failure: error.pull_failure() };
+    Symptom::new(kind, &format!("cannot pull the image: {}", images.public_text(&error.to_string())))
 }

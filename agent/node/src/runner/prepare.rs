@@ -14,7 +14,7 @@ use model::{
     job::container::{Class, Container, HostNamespace, Network, ProcessKind},
     network::{block_of, node_address, range_of},
     resources::{CPU, DISK, MEMORY},
-    task::TaskSpec,
+    task::{TaskSpec, symptom::SymptomKind},
 };
 use oci::{
     bundle::{Bind, BindKind, Bundle, BundleConfig, IdMap},
@@ -43,6 +43,7 @@ use crate::{logs, machine::cgroup_band, network::task_dns::forwardable_servers};
 pub(super) struct Failure {
     pub(super) why: String,
     pub(super) fault: Fault,
+    pub(super) symptom: Option<SymptomKind>,
 }
 
 /// The first user ID for job owners. It is above the range that systemd assigns to its own containers.
@@ -425,16 +426,16 @@ pub(super) fn oom_score(containers: &Containers, spec: &TaskSpec) -> i32 {
 }
 
 pub(super) fn transient(error: impl ToString) -> Failure {
-    Failure { why: error.to_string(), fault: Fault::External }
+    Failure { why: error.to_string(), fault: Fault::External, symptom: None }
 }
 
 pub(super) fn lasting(error: impl ToString) -> Failure {
-    Failure { why: error.to_string(), fault: Fault::Task }
+    Failure { why: error.to_string(), fault: Fault::Task, symptom: None }
 }
 
 /// A failure that persists until the job is changed.
 pub(super) fn impossible(error: impl ToString) -> Failure {
-    Failure { why: error.to_string(), fault: Fault::Job }
+    Failure { why: error.to_string(), fault: Fault::Job, symptom: None }
 }
 
 #[cfg(test)]

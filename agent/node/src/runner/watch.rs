@@ -11,7 +11,7 @@ use std::{
 use agent_core::event::{ContainerExit, Event, Fault, RunEvent, RunId, RunOutcome, StartRun};
 use agent_member::node_handle::NodeHandle;
 use host::{clock, sync::locked};
-use model::task::Cause;
+use model::task::{Cause, symptom::SymptomKind};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use oci::{
     bundle::{Announcement, Bundle, ExitRecord, Process, Stream},
@@ -97,8 +97,7 @@ impl Watched {
         }
         let state = match container::parse_announcement(bundle.dir(), &said).map_err(transient)? {
             Announcement::Started(state) => state,
-            Announcement::Failed(failure) if failure.hint.is_empty() => return Err(lasting(failure)),
-            Announcement::Failed(failure) => return Err(lasting(format!("{failure} ({})", failure.hint))),
+            Announcement::Failed(failure) => return Err(shim_failure(failure)),
         };
         // Opened before the start is reported, so that the shim's end is not missed. A shim that has
         // already ended needs no pidfd.
@@ -184,7 +183,11 @@ impl Watched {
         if let Ok(Err(error)) = spawn_blocking(move || containers.remove(run, RunOutcome::Failed)).await {
             tracing::warn!("cannot clean up after a failed start: {error}");
         }
-        self.tell(RunEvent::StartFailed { reason: failure.why, fault: failure.fault });
+        self.tell(RunEvent::StartFailed {
+            reason: failure.why,
+            fault: failure.fault,
+            symptom: failure.symptom,
+        });
     }
 
     pub(super) async fn adopted(self, bundle: Bundle, shim: OwnedFd, started: bool) {
@@ -211,11 +214,20 @@ impl Watched {
             }
         }
         match bundle.exit_record() {
-            Ok(Some(ExitRecord { error: Some(failure), .. })) => self.failed(lasting(failure)).await,
+            Ok(Some(ExitRecord { error: Some(failure), .. })) => self.failed(shim_failure(failure)).await,
             // The container started and ended between two checks, or the shim was lost.
             _ => self.exited(&bundle),
         }
     }
+}
+
+/// Converts the error of a shim that could not start its container.
+fn shim_failure(failure: oci::bundle::Failure) -> Failure {
+    let why =
+        if failure.hint.is_empty() { failure.to_string() } else { format!("{failure} ({})", failure.hint) };
+    let symptom =
+        failure.program.map(|it| SymptomKind::MissingProgram { program: it.name, similar: it.similar });
+    Failure { symptom, ..lasting(why) }
 }
 
 /// Reports when a container's init processes have ended and its main process runs. Returns when the container

@@ -95,7 +95,11 @@ impl World {
             return self.send_run_event(
                 id,
                 run,
-                RunEvent::StartFailed { reason: "injected fault".into(), fault: Fault::External },
+                RunEvent::StartFailed {
+                    reason: "injected fault".into(),
+                    fault: Fault::External,
+                    symptom: None,
+                },
             );
         }
         this.stage = Stage::Running { since_ms: wall_ms };
@@ -175,7 +179,7 @@ impl World {
             let Some(this) = w.run(id, run).filter(|run| run.is_alive()) else { return };
             let ok = this.defect != Some(Defect::NeverReady);
             let text = if ok { "it answers" } else { "it does not answer" }.to_string();
-            w.send_run_event(id, run, RunEvent::Health { check, ok, text });
+            w.send_run_event(id, run, RunEvent::Health { check, ok, text, symptom: None });
         });
     }
 
@@ -229,7 +233,7 @@ impl World {
             self.send_run_event(
                 id,
                 run,
-                RunEvent::StartFailed { reason: "cancelled".into(), fault: Fault::External },
+                RunEvent::StartFailed { reason: "cancelled".into(), fault: Fault::External, symptom: None },
             );
         }
     }

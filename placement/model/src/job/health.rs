@@ -54,7 +54,10 @@ impl Health {
 }
 
 /// The kinds of health checks, all of which are optional. Each displays as its key in the job file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::Display, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Check {
     /// Startup: runs first, until it succeeds once. The other checks start after that.

@@ -1,26 +1,39 @@
 //! The common ways in which a task fails.
 //!
-//! A node's reason is the only account of a failure that outlasts a move and a rollback, because failure records and
-//! the ledger quote it. This module is the one place that reads such a reason. The result selects advice for users:
-//! neither a node nor the placer acts on it.
+//! A node reports a symptom beside the reason for a task's state. Failure records and the ledger keep a copy, so it
+//! outlasts a move and a rollback. A symptom selects advice for users: neither a node nor the placer acts on it.
 
 use alloc::{
-    format,
+    boxed::Box,
     string::{String, ToString},
     vec::Vec,
 };
 
-use super::STOPPING_PREFIX;
-use crate::job::Check;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
-const LISTENS_ON: &str = "the program listens on port ";
-const INSTEAD_OF: &str = " instead of ";
-const LISTENS_LOCALLY: &str = "the program listens only on localhost:";
-const PULL_FAILED: &str = "cannot pull the image: ";
+use super::{Cause, Exit};
+use crate::{job::Check, text::truncate};
 
-/// What is wrong with a task.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Symptom {
+/// The maximum number of ports in [`SymptomKind::OtherPort`].
+pub const MAX_FOUND_PORTS: usize = 4;
+const MAX_TEXT_BYTES: usize = 1_000;
+
+/// What a node has observed about a task that does not work.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Symptom {
+    pub kind: SymptomKind,
+    /// Describes the failure, without the task's state or the time of its next start.
+    pub cause: String,
+    /// The task keeps running, and has used up its time to become ready.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub overdue: bool,
+}
+
+/// What is wrong with a task. The ledger stores it, so a new variant needs a new ledger level.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SymptomKind {
     Crash,
     /// The program cannot be executed. `similar` is a program of the image with almost the same name.
     MissingProgram {
@@ -38,114 +51,90 @@ pub enum Symptom {
         expected: u16,
     },
     OnlyLocalhost,
-    FailedPull,
+    /// `image` belongs to the task or to one of its volumes.
+    FailedPull {
+        image: String,
+        failure: PullFailure,
+    },
+}
+
+/// Why a node cannot get an image.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum PullFailure {
+    /// The registry is down, or responds with errors.
+    Unavailable,
+    /// The registry no longer has the content to which the job is pinned.
+    Deleted,
+    NeedsLogin {
+        registry: String,
+    },
+    /// No node has the image, and it has no registry.
+    NoSource,
+    Other,
 }
 
 impl Symptom {
-    /// Recognizes the reason that a node has given for the state of a task.
-    pub fn of(reason: &str) -> Option<Symptom> {
-        let cause = cause_in(reason);
-        if cause.contains(PULL_FAILED) {
-            return Some(Symptom::FailedPull);
+    /// Returns a symptom of limited size. It is boxed because most reports have none.
+    pub fn new(kind: SymptomKind, cause: &str) -> Box<Symptom> {
+        let mut symptom = Box::new(Symptom { kind, cause: cause.into(), overdue: false });
+        symptom.truncate(MAX_TEXT_BYTES);
+        symptom
+    }
+
+    /// Describes an exit, if the task has caused it.
+    pub fn of_exit(exit: &Exit) -> Option<Box<Symptom>> {
+        Some(Symptom::new(SymptomKind::of_exit(exit)?, &exit.to_string()))
+    }
+
+    /// Limits each text to `max_bytes`, and the ports to [`MAX_FOUND_PORTS`].
+    pub fn truncate(&mut self, max_bytes: usize) {
+        let shorten = |text: &mut String| *text = truncate(core::mem::take(text), max_bytes);
+        shorten(&mut self.cause);
+        match &mut self.kind {
+            SymptomKind::MissingProgram { program, similar } => {
+                shorten(program);
+                *similar = similar.take().filter(|name| name.len() <= max_bytes);
+            }
+            SymptomKind::OtherPort { found, .. } => found.truncate(MAX_FOUND_PORTS),
+            SymptomKind::FailedPull { image, failure } => {
+                shorten(image);
+                if let PullFailure::NeedsLogin { registry } = failure {
+                    shorten(registry);
+                }
+            }
+            SymptomKind::Crash
+            | SymptomKind::OutOfMemory
+            | SymptomKind::FailedCheck { .. }
+            | SymptomKind::OnlyLocalhost => {}
         }
-        if cause.contains(LISTENS_LOCALLY) {
-            return Some(Symptom::OnlyLocalhost);
+    }
+}
+
+impl SymptomKind {
+    /// Classifies an exit, if the task has caused it.
+    pub fn of_exit(exit: &Exit) -> Option<SymptomKind> {
+        match exit.cause {
+            Cause::Exited if exit.code.is_some() || exit.signal.is_some() => Some(SymptomKind::Crash),
+            Cause::OomLimit => Some(SymptomKind::OutOfMemory),
+            Cause::Unhealthy => Some(SymptomKind::FailedCheck { check: Check::Live, has_no_path: false }),
+            _ => None,
         }
-        other_port(cause)
-            .or_else(|| missing_program(cause))
-            .or_else(|| failed_check(cause))
-            .or_else(|| exit(cause))
-    }
-
-    /// Whether the program accepts connections, but not where the job expects them.
-    pub fn listens_elsewhere(&self) -> bool {
-        matches!(self, Symptom::OtherPort { .. } | Symptom::OnlyLocalhost)
-    }
-}
-
-/// Returns the reason for [`Symptom::OtherPort`].
-pub fn other_port_reason(found: &[u16], expected: u16) -> String {
-    let found: Vec<String> = found.iter().map(ToString::to_string).collect();
-    format!("{LISTENS_ON}{}{INSTEAD_OF}{expected}", found.join(" and "))
-}
-
-/// Returns the reason for [`Symptom::OnlyLocalhost`].
-pub fn only_localhost_reason(port: u16) -> String {
-    format!("{LISTENS_LOCALLY}{port}")
-}
-
-/// Returns the reason for [`Symptom::FailedPull`].
-pub fn failed_pull_reason(error: &str) -> String {
-    format!("{PULL_FAILED}{error}")
-}
-
-/// Removes the task's state, its number of failures and the time of its next start from a reason.
-pub fn cause_in(reason: &str) -> &str {
-    let reason = reason.trim_start_matches(STOPPING_PREFIX).trim_start_matches("not ready: ");
-    let reason = reason.split_once("; restarting in ").map_or(reason, |(cause, _)| cause);
-    match reason.split_once(": ") {
-        Some((count, cause)) if count.starts_with("failed ") && count.contains(" times") => cause,
-        _ => reason,
-    }
-}
-
-/// Whether a reason says that the readiness check has used up its start period and its allowed failures.
-pub fn is_past_start_period(reason: &str) -> bool {
-    reason.contains(&format!(" {} checks failed in a row", Check::Ready))
-}
-
-fn other_port(cause: &str) -> Option<Symptom> {
-    let (_, ports) = cause.split_once(LISTENS_ON)?;
-    let (found, rest) = ports.split_once(INSTEAD_OF)?;
-    let found = found.split(" and ").filter_map(|port| port.parse().ok()).collect();
-    let expected = rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()?;
-    Some(Symptom::OtherPort { found, expected })
-}
-
-fn missing_program(cause: &str) -> Option<Symptom> {
-    // `run as USER` is about a user that the image lacks.
-    let (program, rest) =
-        cause.strip_prefix("run ").filter(|step| !step.starts_with("as "))?.split_once(": ")?;
-    let question = rest.split_once("did you mean ").and_then(|(_, question)| question.split_once('?'));
-    Some(Symptom::MissingProgram { program: program.into(), similar: question.map(|(name, _)| name.into()) })
-}
-
-fn failed_check(cause: &str) -> Option<Symptom> {
-    let is_named = |check: &Check| {
-        cause.contains(&format!(" {check} check failed"))
-            || cause.contains(&format!(" {check} checks failed"))
-            || cause.ends_with(&format!(" failed {check} checks"))
-    };
-    let check = Check::ALL.into_iter().find(is_named)?;
-    Some(Symptom::FailedCheck { check, has_no_path: cause.ends_with(" 404") })
-}
-
-fn exit(cause: &str) -> Option<Symptom> {
-    let status =
-        cause.strip_prefix("exited with code ").or_else(|| cause.strip_prefix("killed by signal "))?;
-    match status.trim_start_matches(|c: char| c.is_ascii_digit()) {
-        ": it reached its memory limit" => Some(Symptom::OutOfMemory),
-        rest if rest.is_empty() || rest.starts_with(',') => Some(Symptom::Crash),
-        _ => None,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::task::{Cause, Exit};
 
     #[test]
     fn only_an_exit_that_the_task_has_caused_is_a_symptom() {
-        let after = |cause| {
-            let exit = Exit { code: None, signal: Some(9), cause };
-            Symptom::of(&format!("failed 3 times in a row: {exit}; restarting in 2s"))
-        };
-        assert_eq!(after(Cause::Exited), Some(Symptom::Crash));
-        assert_eq!(after(Cause::OomLimit), Some(Symptom::OutOfMemory));
+        let after = |cause| SymptomKind::of_exit(&Exit { code: None, signal: Some(9), cause });
+        assert_eq!(after(Cause::Exited), Some(SymptomKind::Crash));
+        assert_eq!(after(Cause::OomLimit), Some(SymptomKind::OutOfMemory));
         assert_eq!(
             after(Cause::Unhealthy),
-            Some(Symptom::FailedCheck { check: Check::Live, has_no_path: false })
+            Some(SymptomKind::FailedCheck { check: Check::Live, has_no_path: false })
         );
         for cause in [Cause::Stopped, Cause::OomHost, Cause::Reclaimed, Cause::Preempted, Cause::Shutdown] {
             assert_eq!(after(cause), None);
@@ -153,14 +142,17 @@ mod tests {
     }
 
     #[test]
-    fn each_reason_is_recognized_again() {
-        let reason = format!("3 health checks failed in a row: {}", other_port_reason(&[3000, 9000], 80));
-        assert_eq!(
-            Symptom::of(&reason),
-            Some(Symptom::OtherPort { found: [3000, 9000].into(), expected: 80 })
-        );
-        assert_eq!(Symptom::of(&only_localhost_reason(80)), Some(Symptom::OnlyLocalhost));
-        assert_eq!(Symptom::of(&failed_pull_reason("timeout")), Some(Symptom::FailedPull));
-        assert_eq!(Symptom::of("unpacking app:1"), None);
+    fn the_format_of_each_kind_is_stable() {
+        let stored = serde_json::json!([
+            "crash",
+            "out_of_memory",
+            "only_localhost",
+            {"missing_program": {"program": "htpd", "similar": "httpd"}},
+            {"failed_check": {"check": "live", "has_no_path": true}},
+            {"other_port": {"found": [3000], "expected": 80}},
+            {"failed_pull": {"image": "app:1", "failure": {"needs_login": {"registry": "docker.io"}}}},
+        ]);
+        let kinds: Option<Vec<SymptomKind>> = serde_json::from_value(stored.clone()).ok();
+        assert_eq!(serde_json::json!(kinds), stored);
     }
 }

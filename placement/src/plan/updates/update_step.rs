@@ -5,6 +5,7 @@
 //! at a time, and its next step is computed once that entry is applied.
 
 use alloc::{
+    boxed::Box,
     collections::{BTreeMap, BTreeSet},
     format,
     string::ToString,
@@ -17,7 +18,10 @@ use model::{
     ids::NodeId,
     job::{Job, Kind, timing::AfterFailure, update::Stage},
     obstacle::{Infeasible, Obstacle},
-    task::{GateVerdict, State},
+    task::{
+        GateVerdict, State,
+        symptom::{Symptom, SymptomKind},
+    },
 };
 
 use super::{
@@ -389,11 +393,12 @@ fn failed_tasks(
     let failed = |task: &Seen<'_>| -> Option<UpdateCause> {
         let key = wanted.task(task.index);
         let name = &wanted.key.name;
-        let cause = |times: u32, why: &str| UpdateCause::TaskFailed {
+        let cause = |times: u32, why: &str, symptom: Option<Box<Symptom>>| UpdateCause::TaskFailed {
             name: name.clone(),
             index: key.index,
             times,
             why: why.into(),
+            symptom,
         };
         let restart_at = wanted.restart_at(task.index);
         let retries = job.update.retries;
@@ -407,30 +412,35 @@ fn failed_tasks(
         if let Some(record) =
             records.find(|record| record.everywhere || !record.external && record.count > retries)
         {
-            return Some(cause(record.count, &record.reason));
+            return Some(cause(record.count, &record.reason, record.symptom.clone()));
         }
         let copy = task.copy?;
         let refused = copy.node.needs_restart(key, update.to, restart_at);
         if let Some(refused) = refused.filter(|refused| refused.failed) {
-            return Some(cause(1, &refused.why));
+            return Some(cause(1, &refused.why, None));
         }
         let report = copy.report;
         if wanted.has_exited_instead_of_serving(report) {
-            return Some(cause(1, "exited with code 0, but it replaces a server and must keep running"));
+            let why = "exited with code 0, but it replaces a server and must keep running";
+            return Some(cause(1, why, Some(Symptom::new(SymptomKind::Crash, why))));
         }
         if let Some(next) = report.successor.as_ref().filter(|next| is_new(next.version, next.restart_at))
             && next.failures > retries
         {
-            return Some(cause(next.failures, next.reason.as_deref().unwrap_or("it ended")));
+            return Some(cause(
+                next.failures,
+                next.reason.as_deref().unwrap_or("it ended"),
+                next.symptom.clone(),
+            ));
         }
         if let Some(gate) = report.gate.as_ref().filter(|gate| gate.verdict == GateVerdict::Failed)
             && is_new(report.version, report.restart_at)
         {
-            return Some(cause(1, &gate.text));
+            return Some(cause(1, &gate.text, None));
         }
         let tries = report.failures;
         (is_new(report.version, report.restart_at) && tries > retries)
-            .then(|| cause(tries, report.reason.as_deref().unwrap_or("it ended")))
+            .then(|| cause(tries, report.reason.as_deref().unwrap_or("it ended"), report.symptom.clone()))
     };
     seen.iter().filter(|task| task.is_released).filter_map(|task| Some((task.index, failed(task)?))).collect()
 }
@@ -439,10 +449,16 @@ fn failed_tasks(
 fn waiting_reason(wanted: &DesiredJob, task: &Seen<'_>, plan: &Plan) -> StuckTask {
     let reason = plan.obstacles_of(wanted.task(task.index)).first().map(Obstacle::text);
     let report = task.copy.map(|copy| copy.report);
-    let reason = reason.or_else(|| start_first::on_trial(task.copy.as_ref()?)?.reason.clone());
+    let successor = task.copy.as_ref().and_then(start_first::on_trial);
+    let symptom = match successor {
+        _ if reason.is_some() => None,
+        Some(next) => next.symptom.clone(),
+        None => report.and_then(|report| report.symptom.clone()),
+    };
+    let reason = reason.or_else(|| successor?.reason.clone());
     let reason = reason.or_else(|| report.and_then(|report| report.reason.clone()));
     // A gate has no value until its task is ready.
     let gate = report.and_then(|report| report.gate.as_ref()).filter(|_| task.is_ready);
     let reason = reason.or_else(|| gate.map(|gate| gate.text.clone()));
-    StuckTask { name: wanted.key.name.clone(), index: task.index, reason }
+    StuckTask { name: wanted.key.name.clone(), index: task.index, reason, symptom }
 }

@@ -277,7 +277,8 @@ fn a_failed_update_restores_the_secret_and_restarts_the_tasks_that_have_it_as_a_
     let mut stack = Stack::new();
     stack.run(2, "two");
     stack.run(3, "three");
-    let reason = UpdateCause::TaskFailed { name: "app".into(), index: 0, times: 1, why: "oom".into() };
+    let reason =
+        UpdateCause::TaskFailed { name: "app".into(), index: 0, times: 1, why: "oom".into(), symptom: None };
     stack.step(UpdateStep::GoBack { reason, index: None });
     assert_eq!(stack.value(), "one");
     let app = &stack.0.jobs[&job("ann", "app")];

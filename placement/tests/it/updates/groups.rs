@@ -106,6 +106,7 @@ fn a_job_starts_after_one_whose_last_successor_has_failed() {
         reason: None,
         exit: None,
         since_ms: 0,
+        symptom: None,
     });
     submit_all(&mut world, &[("web", json!({"after": ["db"]}))]).unwrap();
     world.settle();

@@ -79,8 +79,17 @@ fn failed_beside(world: &mut World, failures: u32) {
     let state = State::Failed;
     let exit = None;
     let since_ms = 0;
-    copy.successor =
-        Some(Successor { generation, version, restart_at, state, failures, reason, exit, since_ms });
+    copy.successor = Some(Successor {
+        generation,
+        version,
+        restart_at,
+        state,
+        failures,
+        reason,
+        exit,
+        since_ms,
+        symptom: None,
+    });
 }
 
 #[test]

@@ -65,6 +65,7 @@ fn no_successor_starts_while_another_copy_of_the_task_ends() {
         reason: None,
         exit: None,
         since_ms: 0,
+        symptom: None,
     });
     world.node(free.0).tasks.insert(key, older);
     let plan = world.plan();
@@ -91,6 +92,7 @@ fn a_successor_is_cancelled_when_its_version_is_taken_back() {
         reason: None,
         exit: None,
         since_ms: 0,
+        symptom: None,
     };
     let copy = world.view.nodes.values_mut().find_map(|node| node.tasks.values_mut().next()).unwrap();
     copy.successor = Some(next.clone());

@@ -3,7 +3,7 @@
 use model::{
     job::{Check, Job, Template},
     resources::MEMORY,
-    task::symptom::Symptom,
+    task::symptom::SymptomKind,
 };
 use placement::why::exact_amount;
 use serde_json::{Value, json};
@@ -22,11 +22,13 @@ pub(super) struct Correction {
 }
 
 /// Returns the change that removes a symptom, if there is an evident one.
-pub(super) fn correct(symptom: &Symptom, task: &Template) -> Option<Correction> {
+pub(super) fn correct(symptom: &SymptomKind, task: &Template) -> Option<Correction> {
     match symptom {
-        Symptom::MissingProgram { program, similar: Some(similar) } => rename_program(task, program, similar),
-        Symptom::OtherPort { found, expected } => move_port(task, *expected, *found.first()?),
-        Symptom::FailedCheck { check, has_no_path: true } => check_port_only(task, *check),
+        SymptomKind::MissingProgram { program, similar: Some(similar) } => {
+            rename_program(task, program, similar)
+        }
+        SymptomKind::OtherPort { found, expected } => move_port(task, *expected, *found.first()?),
+        SymptomKind::FailedCheck { check, has_no_path: true } => check_port_only(task, *check),
         _ => None,
     }
 }
@@ -140,25 +142,27 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    const OTHER_PORT: &str = "the program listens on port 3000 instead of 80";
+    fn other_port() -> SymptomKind {
+        SymptomKind::OtherPort { found: vec![3000], expected: 80 }
+    }
 
     fn web() -> Value {
         let health = json!({"http": "/healthz", "port": "http"});
         json!({"name": "web", "task": {"image": "app:1", "args": ["htpd", "it's"], "ports": ["http"], "health": health}})
     }
 
-    fn arguments(reason: &str, failed: Value) -> Option<String> {
+    fn arguments(symptom: &SymptomKind, failed: Value) -> Option<String> {
         let job = Job::from_document(&failed).unwrap();
-        correct(&Symptom::of(reason)?, &job.task)?.arguments(&web(), failed)
+        correct(symptom, &job.task)?.arguments(&web(), failed)
     }
 
     #[test]
     fn corrections_are_quoted_for_a_shell() {
-        assert_eq!(arguments(OTHER_PORT, web()).unwrap(), r#"'task.ports=["http=80:3000"]'"#);
-        let missing = "run htpd: there is no htpd in the image's search path /bin (did you mean httpd?)";
-        assert_eq!(arguments(missing, web()).unwrap(), r#"'task.args=["httpd","it'\''s"]'"#);
-        let check = "a health check failed: GET http://10.0.0.1:80/healthz answered 404";
-        assert_eq!(arguments(check, web()).unwrap(), r#"'task.health={tcp="http"}'"#);
+        assert_eq!(arguments(&other_port(), web()).unwrap(), r#"'task.ports=["http=80:3000"]'"#);
+        let missing = SymptomKind::MissingProgram { program: "htpd".into(), similar: Some("httpd".into()) };
+        assert_eq!(arguments(&missing, web()).unwrap(), r#"'task.args=["httpd","it'\''s"]'"#);
+        let check = SymptomKind::FailedCheck { check: Check::Live, has_no_path: true };
+        assert_eq!(arguments(&check, web()).unwrap(), r#"'task.health={tcp="http"}'"#);
     }
 
     #[test]
@@ -166,8 +170,8 @@ mod tests {
         let mut failed = web();
         failed["task"]["image"] = json!("app:2");
         let expected = r#"task.image=app:2 'task.ports=["http=80:3000"]'"#;
-        assert_eq!(arguments(OTHER_PORT, failed.clone()).unwrap(), expected);
+        assert_eq!(arguments(&other_port(), failed.clone()).unwrap(), expected);
         failed["task"]["env"] = json!({"PASSWORD": "s3cret"});
-        assert_eq!(arguments(OTHER_PORT, failed), None);
+        assert_eq!(arguments(&other_port(), failed), None);
     }
 }

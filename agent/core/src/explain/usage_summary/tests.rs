@@ -56,6 +56,7 @@ pub fn report(job: &str, index: u32, band: Band, state: State, of: [u64; 3]) -> 
         preempted_by: None,
         alloc: None,
         gate: None,
+        symptom: None,
     }
 }
 

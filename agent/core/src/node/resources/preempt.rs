@@ -288,7 +288,7 @@ impl NodeCore {
         }
         // Save this before the start. Otherwise a restarted agent would wait for spared victims again.
         task.record.preemption = None;
-        task.record.reason = None;
+        task.record.set_reason(None);
         task.unsaved = true;
         task.need.list_again();
         self.reconcile(copy);

@@ -35,8 +35,19 @@ impl Task {
 
     /// Describes this successor for the report of the older copy.
     fn as_successor(&self, failures: u32) -> Successor {
-        let TaskRecord { generation, version, restart_at, reason, exit, since_ms, .. } = self.record.clone();
-        Successor { generation, version, restart_at, state: self.state, failures, reason, exit, since_ms }
+        let TaskRecord { generation, version, restart_at, reason, symptom, exit, since_ms, .. } =
+            self.record.clone();
+        Successor {
+            generation,
+            version,
+            restart_at,
+            state: self.state,
+            failures,
+            reason,
+            symptom,
+            exit,
+            since_ms,
+        }
     }
 }
 
@@ -98,7 +109,12 @@ impl NodeCore {
             Some(next) if next.is_on_trial() && next.accepting.is_none() => {
                 let mut successor = next.as_successor(task.record.failures_of(&next.record));
                 let failed = task.record.failed_successor.as_ref().filter(|_| successor.failures > 0);
-                successor.reason = successor.reason.or_else(|| failed?.reason.clone());
+                if let Some(failed) = failed
+                    && successor.reason.is_none()
+                {
+                    successor.reason.clone_from(&failed.reason);
+                    successor.symptom.clone_from(&failed.symptom);
+                }
                 report.successor = Some(successor);
             }
             Some(older) if !older.is_on_trial() => report.replaces = Some(older.record.generation),
@@ -196,12 +212,15 @@ impl NodeCore {
         let failures = older.record.failures_of(&next.record) + u32::from(counts);
         let reason = Some(why.to_string());
         let since_ms = self.now.wall_ms;
-        let failed = Successor { state: State::Failed, reason, since_ms, ..next.as_successor(failures) };
+        let symptom = next.record.symptom.clone().filter(|_| counts);
+        let failed =
+            Successor { state: State::Failed, reason, symptom, since_ms, ..next.as_successor(failures) };
         let version = older.record.version.number;
         let older = older.record.copy_id();
         if let Some(next) = self.tasks.get_mut(&copy) {
             next.goal = Goal::Remove;
             next.record.reason.clone_from(&failed.reason);
+            next.record.symptom.clone_from(&failed.symptom);
             next.record.stopping = Some(Stopping { reason: why.to_string(), ..Stopping::default() });
         }
         if let Some(older) = self.tasks.get_mut(&older) {

@@ -77,10 +77,10 @@ impl World {
         }
         let what = match run.stage {
             Stage::Starting if !benign && luck < 10 => {
-                RunEvent::StartFailed { reason: "luck".into(), fault: Fault::External }
+                RunEvent::StartFailed { reason: "luck".into(), fault: Fault::External, symptom: None }
             }
             Stage::Starting if !benign && luck < 15 => {
-                RunEvent::StartFailed { reason: "luck".into(), fault: Fault::Task }
+                RunEvent::StartFailed { reason: "luck".into(), fault: Fault::Task, symptom: None }
             }
             Stage::Starting if !benign && luck < 30 && !run.ports.is_empty() => {
                 RunEvent::PortBusy { port: run.ports[luck % run.ports.len()] }
@@ -101,11 +101,11 @@ impl World {
                 RunEvent::Started { pid }
             }
             Stage::Running { .. } if !benign && run.probed && luck < 70 => {
-                RunEvent::Health { check: Check::Live, ok: luck < 10, text: "luck".into() }
+                RunEvent::Health { check: Check::Live, ok: luck < 10, text: "luck".into(), symptom: None }
             }
             Stage::Running { .. } if benign && run.probed && !run.healthy => {
                 run.healthy = true;
-                RunEvent::Health { check: Check::Live, ok: true, text: "luck".into() }
+                RunEvent::Health { check: Check::Live, ok: true, text: "luck".into(), symptom: None }
             }
             Stage::Running { .. }
                 if !run.told && !run.killed && !run.batch && (benign || !luck.is_multiple_of(4)) =>

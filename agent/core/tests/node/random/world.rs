@@ -203,7 +203,11 @@ impl World {
                 let in_time = self.dice.below(2) == 0;
                 if in_time && self.runs.get(&id).is_some_and(|run| run.stage == Stage::Starting) {
                     self.runs.remove(&id);
-                    let what = RunEvent::StartFailed { reason: "cancelled".into(), fault: Fault::External };
+                    let what = RunEvent::StartFailed {
+                        reason: "cancelled".into(),
+                        fault: Fault::External,
+                        symptom: None,
+                    };
                     self.news.push_back(Event::Run { run: id, event: what });
                 }
             }

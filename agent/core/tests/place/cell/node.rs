@@ -252,7 +252,7 @@ impl Node {
         }
         let what = match run.stage {
             Stage::Starting if !benign && dice.chance(10) => {
-                RunEvent::StartFailed { reason: "luck".into(), fault: Fault::External }
+                RunEvent::StartFailed { reason: "luck".into(), fault: Fault::External, symptom: None }
             }
             Stage::Starting => {
                 run.stage = Stage::Running { since_ms: 0 };

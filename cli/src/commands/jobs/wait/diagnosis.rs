@@ -17,7 +17,7 @@ use crate::{output, session::Session};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// A diagnosis is expensive for the cell, so the interval grows while a job shows no persistent failure.
 const MIN_POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a persistent failure must last. A slow program may open another port before its main one.
+/// How long a persistent failure must last. A program may become ready just after its start period.
 const CONFIRMATION_TIME: Duration = Duration::from_secs(15);
 
 /// Returns the diagnoses of one version of a job, or none if the cell does not respond.

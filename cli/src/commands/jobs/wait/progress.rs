@@ -7,12 +7,13 @@ use api::{
     documents::{
         job::{JobDetails, SettledState},
         task::Task,
+        why::FailureKind,
     },
 };
 use ledger::UpdateState;
 use model::{
     job::{Job, Kind, quantity::format_duration},
-    task::{STOPPING_PREFIX, State, symptom::Symptom},
+    task::{STOPPING_PREFIX, State},
 };
 
 use super::excerpt::Runs;
@@ -121,10 +122,10 @@ impl Ports {
         // A job of a stack also has the ports that its image exposes, which its program may not use.
         let are_optional = details.document["stack"].is_string() && details.job.published.is_empty();
         let closed = || details.tasks.iter().filter(|task| is_closed(task));
-        let mut symptoms = closed().filter_map(|task| Symptom::of(task.reason.as_deref()?));
+        let mut symptoms = closed().filter_map(|task| task.symptom.as_ref());
         if target.kind != Kind::Service || are_optional || closed().next().is_none() {
             Ports::Open
-        } else if symptoms.any(|symptom| symptom.listens_elsewhere()) {
+        } else if symptoms.any(|symptom| symptom.is(FailureKind::OtherPort)) {
             Ports::Elsewhere
         } else {
             Ports::Closed

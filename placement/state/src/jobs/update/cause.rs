@@ -1,13 +1,14 @@
 //! Why an update was halted or rolled back. The ledger stores the cause, and the node that shows it chooses the words.
 
 use alloc::{
+    boxed::Box,
     format,
     string::{String, ToString},
     vec::Vec,
 };
 use core::fmt;
 
-use model::{job::quantity::format_duration, text::truncate};
+use model::{job::quantity::format_duration, task::symptom::Symptom, text::truncate};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +24,14 @@ const MAX_NOTED_REASON_BYTES: usize = 600;
 #[serde(rename_all = "snake_case")]
 pub enum UpdateCause {
     /// A task of the new version failed. `why` quotes the report of its node.
-    TaskFailed { name: String, index: u32, times: u32, why: String },
+    TaskFailed {
+        name: String,
+        index: u32,
+        times: u32,
+        why: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        symptom: Option<Box<Symptom>>,
+    },
     /// These nodes were lost while they ran the new version for the first time.
     NodesLost { nodes: Vec<String> },
     /// The update made no progress within its deadline.
@@ -53,6 +61,9 @@ pub struct StuckTask {
     pub index: u32,
     /// Quotes the planner's obstacle or the report of the task's node, if there was one.
     pub reason: Option<String>,
+    /// The failure that `reason` describes, if it is of a known kind.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub symptom: Option<Box<Symptom>>,
 }
 
 impl UpdateCause {
@@ -70,6 +81,11 @@ impl UpdateCause {
         {
             *quote = truncate(core::mem::take(quote), MAX_REASON_BYTES);
         }
+        if let Self::TaskFailed { symptom: Some(symptom), .. }
+        | Self::NoProgress { task: Some(StuckTask { symptom: Some(symptom), .. }), .. } = &mut cause
+        {
+            symptom.truncate(MAX_REASON_BYTES);
+        }
         cause
     }
 }
@@ -77,10 +93,10 @@ impl UpdateCause {
 impl fmt::Display for UpdateCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::TaskFailed { name, index, times: 0 | 1, why } => {
+            Self::TaskFailed { name, index, times: 0 | 1, why, .. } => {
                 write!(f, "{name}/{} failed: {why}", index)
             }
-            Self::TaskFailed { name, index, times, why } => {
+            Self::TaskFailed { name, index, times, why, .. } => {
                 write!(f, "{name}/{} failed {times} times: {why}", index)
             }
             Self::NodesLost { nodes } => {
