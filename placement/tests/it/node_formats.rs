@@ -78,6 +78,7 @@ fn what_a_node_is_given_and_reports() {
             text: "errors is 9, above 3".into(),
             figures: Vec::new(),
         }),
+        symptom: None,
     };
     let written = frozen("report", &report);
     with_later_fields(&written, &["", "/job", "/version"], &report);
@@ -122,6 +123,7 @@ fn names_and_amounts() {
         external: false,
         everywhere: false,
         failed_run_ms: 0,
+        symptom: None,
     };
     let node = NodeInfo {
         id: NodeId(0xA1),

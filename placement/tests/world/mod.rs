@@ -108,6 +108,7 @@ pub(crate) fn report(world: &World, key: TaskKey, job: &JobKey, generation: u64,
         preempted_by: None,
         alloc: None,
         gate: None,
+        symptom: None,
     }
 }
 
@@ -327,6 +328,7 @@ impl World {
             external: false,
             everywhere: false,
             failed_run_ms: 0,
+            symptom: None,
         };
         self.node(node).info.as_mut().unwrap().failures.push(bad);
     }

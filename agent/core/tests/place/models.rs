@@ -143,6 +143,7 @@ impl NodeModel {
             external: false,
             everywhere: false,
             failed_run_ms: 0,
+            symptom: None,
         });
     }
 
