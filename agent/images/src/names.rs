@@ -71,7 +71,7 @@ impl Images {
         let Some(similar) = similar.filter(|name| *name != text && wanted.digest().is_none()) else {
             return refusal;
         };
-        let otherwise = refusal.hint.map(|hint| format!(" Otherwise: {hint}")).unwrap_or_default();
+        let otherwise = refusal.hint.map(|hint| format!(" If not, {hint}")).unwrap_or_default();
         Refusal { hint: Some(format!("did you mean {similar}?{otherwise}")), ..refusal }
     }
 

@@ -20,6 +20,12 @@ const DESTRUCTIVE: &[&str] = &[
 const USUAL_VERBS: &[(&[&str], &str)] = &[
     (&["list", "get"], "ps"),
     (&["deploy", "submit", "create", "update", "job compose up", "job stack deploy"], "run FILE"),
+    (&["delete", "remove"], "rm NAME"),
+    (&["kill"], "stop NAME"),
+    (&["edit", "patch"], "set JOB KEY=VALUE"),
+    (&["rollout"], "wait JOB', 'covey rollback JOB' or 'covey job history JOB"),
+    (&["rmi"], "image rm REF"),
+    (&["load"], "image load FILE"),
     (&["images", "image list"], "image ls"),
     (&["pull"], "image pull REF"),
     (&["volumes", "volume list"], "volume ls"),
@@ -45,6 +51,9 @@ const NAMED: &[(&[&str], &str)] = &[
     ),
 ];
 
+/// Verbs whose arguments end with a command for the container.
+const TAKE_COMMANDS: &[&str] = &["run", "up", "apply", "exec"];
+
 /// A shorter word does not count as an abbreviation.
 const MIN_PREFIX_LENGTH: usize = 3;
 
@@ -59,6 +68,10 @@ pub(crate) fn improve(mut error: clap::Error, line: &[OsString]) -> clap::Error 
     let wrong = error.get(ContextKind::InvalidSubcommand).or(error.get(ContextKind::InvalidArg));
     let wrong = wrong.map(ToString::to_string).unwrap_or_default();
     let words: Vec<&str> = word_positions(line).into_iter().filter_map(|at| line[at].to_str()).collect();
+    // clap suggests `-- -x` for every unknown option, but that only helps in the command for a container.
+    if !words.iter().take(2).any(|word| TAKE_COMMANDS.contains(word)) {
+        remove_double_dash_tip(&mut error);
+    }
     let Some(at) = words.iter().position(|word| *word == wrong) else { return error };
     let mut close = close_verbs(&words[..at], &wrong);
     let usual = look_up(USUAL_VERBS, &words[..=at]).map(|verb| format!("try 'covey {verb}'"));
@@ -71,6 +84,14 @@ pub(crate) fn improve(mut error: clap::Error, line: &[OsString]) -> clap::Error 
         error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(close));
     }
     error
+}
+
+fn remove_double_dash_tip(error: &mut clap::Error) {
+    let Some(ContextValue::StyledStrs(mut tips)) = error.remove(ContextKind::Suggested) else { return };
+    tips.retain(|tip| !tip.to_string().starts_with("to pass "));
+    if !tips.is_empty() {
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
+    }
 }
 
 fn look_up(table: &[(&[&str], &'static str)], words: &[&str]) -> Option<&'static str> {
@@ -118,6 +139,12 @@ mod tests {
     fn message(line: &str) -> String {
         let line = expand(line.split(' '));
         improve(Cli::try_parse_from(&line).unwrap_err(), &line).to_string()
+    }
+
+    #[test]
+    fn habits_from_other_tools_get_only_tips_that_help() {
+        assert!(message("covey delete web").contains("covey rm NAME"));
+        assert!(!message("covey scale web --replicas 2").contains("as a value"));
     }
 
     #[test]

@@ -91,7 +91,7 @@ impl Restart {
 /// Start stopped jobs, tasks or stacks
 ///
 /// You need no file: a job starts with the definition, count, images and volumes that it had. Jobs wait for the jobs that
-/// they depend on. Rights and quota are checked as for `covey run`, and the job's versions begin again at v1.
+/// they depend on. Rights and quota are checked as for `covey run`. The job keeps its version and history.
 #[derive(Debug, Args)]
 #[command(after_help = "Example: covey start web")]
 #[command(mut_arg("names", required))]
@@ -112,6 +112,8 @@ impl Start {
 /// Change the number of tasks of a job
 ///
 /// This sets `count` in the job's document. A later `covey run` of a file that has a `count` sets it again.
+///
+/// With a stack or -l, jobs that keep data in a volume are skipped. Scale such a job by its own name.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey scale web 5\n  covey scale -l tier=front 2")]
 #[command(override_usage = "covey scale [OPTIONS] [NAME]... <N>")]
@@ -119,7 +121,7 @@ pub(crate) struct Scale {
     /// Jobs, stacks or files, followed by the number of tasks
     #[arg(value_name = "NAME", required = true, allow_negative_numbers = true)]
     words: Vec<String>,
-    /// The jobs with these labels: team=shop,tier!=db. With owner=NAME those of that owner
+    /// Select jobs by label: team=shop,tier!=db. Add owner=NAME for another owner's jobs
     #[arg(short = 'l', long, value_name = "SELECTOR")]
     pub(crate) selector: Option<Selector>,
     #[command(flatten)]
@@ -130,7 +132,8 @@ impl Scale {
     /// Returns the targets and the count.
     pub(crate) fn split(&self) -> Result<(Targets, u32), String> {
         let (count, names) = self.words.split_last().ok_or("the number of tasks is missing")?;
-        let count: u32 = number(count).map_err(|why| format!("the last argument, `{count}`, {why}"))?;
+        let count: u32 = number(count)
+            .map_err(|why| format!("the last argument, `{count}`, {why} (example: covey scale web 3)"))?;
         Ok((Targets::of_jobs(names, self.selector.as_ref())?, count))
     }
 
@@ -147,7 +150,7 @@ impl Scale {
 #[derive(Debug, Args)]
 pub(crate) struct WithVolumes {
     /// Also delete the volumes and their data, after confirmation
-    #[arg(long)]
+    #[arg(long, short)]
     pub(crate) volumes: bool,
     /// Do not ask for confirmation
     #[arg(long, short, requires = "volumes")]

@@ -17,7 +17,7 @@ pub(crate) struct Targets {
     /// Jobs, tasks (JOB/INDEX), stacks or files; job:NAME and stack:NAME are explicit
     #[arg(value_name = "NAME")]
     pub(crate) names: Vec<Name>,
-    /// The jobs with these labels: team=shop,tier!=db. With owner=NAME those of that owner
+    /// Select jobs by label: team=shop,tier!=db. Add owner=NAME for another owner's jobs
     #[arg(short = 'l', long, value_name = "SELECTOR")]
     pub(crate) selector: Option<Selector>,
 }

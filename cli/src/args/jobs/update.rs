@@ -31,7 +31,7 @@ pub(crate) struct Rollback {
     /// Jobs, stacks or files. A version may follow one job [default: the one that ran previously]
     #[arg(value_name = "NAME", required_unless_present = "selector")]
     words: Vec<String>,
-    /// The jobs with these labels: team=shop,tier!=db. With owner=NAME those of that owner
+    /// Select jobs by label: team=shop,tier!=db. Add owner=NAME for another owner's jobs
     #[arg(short = 'l', long, value_name = "SELECTOR")]
     pub(crate) selector: Option<Selector>,
     #[command(flatten)]
@@ -71,10 +71,10 @@ fn version(text: &str) -> Result<u64, &'static str> {
 #[derive(Debug, Args)]
 #[command(after_help = "Example: covey diff web.toml")]
 pub(crate) struct Diff {
-    /// Files, jobs or stacks; - for standard input
-    #[arg(value_name = "NAME", required_unless_present = "selector")]
+    /// Files, jobs or stacks; - for standard input [default: compose.yaml]
+    #[arg(value_name = "NAME")]
     words: Vec<String>,
-    /// The jobs with these labels: team=shop,tier!=db. With owner=NAME those of that owner
+    /// Select jobs by label: team=shop,tier!=db. Add owner=NAME for another owner's jobs
     #[arg(short = 'l', long, value_name = "SELECTOR")]
     pub(crate) selector: Option<Selector>,
     /// Override a value, for example task.memory=64MiB; may be repeated
@@ -122,7 +122,7 @@ pub(crate) struct Set {
     /// Jobs, stacks or files, followed by new values such as task.memory=1GiB
     #[arg(value_name = "NAME", required = true)]
     words: Vec<String>,
-    /// The jobs with these labels: team=shop,tier!=db. With owner=NAME those of that owner
+    /// Select jobs by label: team=shop,tier!=db. Add owner=NAME for another owner's jobs
     #[arg(short = 'l', long, value_name = "SELECTOR")]
     pub(crate) selector: Option<Selector>,
     /// Allow a version that was rolled back, or a job that has ended

@@ -41,7 +41,7 @@ pub(crate) struct Exec {
     /// Run the command in each of several jobs in turn, without input, until it fails
     #[arg(long, conflicts_with = "tty")]
     pub(crate) each: bool,
-    /// The jobs with these labels: team=shop,tier!=db. With owner=NAME those of that owner
+    /// Select jobs by label: team=shop,tier!=db. Add owner=NAME for another owner's jobs
     #[arg(short = 'l', long, value_name = "SELECTOR")]
     pub(crate) selector: Option<Selector>,
     /// A task, job, stack or file; a job means its first running task. Left out with -l

@@ -45,7 +45,12 @@ async fn copy_and_load(name: Option<String>, session: &Session) -> Result<Value,
         }
         name => {
             let path = archive.path().display().to_string();
-            session.ask_with_bar(calls::LoadImage { path, name }).await
+            let mut loaded = session.ask_with_bar(calls::LoadImage { path: path.clone(), name }).await;
+            // The user has never seen the temporary file's name.
+            if let Err(Failure::Refused(refusal)) = &mut loaded {
+                refusal.message = refusal.message.replace(&path, "standard input");
+            }
+            loaded
         }
     }
 }

@@ -28,6 +28,7 @@ use crate::{
         targets::Name,
     },
     failure::Failure,
+    jobfile,
     output::{counted, printable},
     session::Session,
     values::names::Target,
@@ -128,6 +129,7 @@ pub(crate) async fn scale(args: Scale, session: &Session) -> Result<(), Failure>
         Source::Stack(_) => is_kind(item, Kind::Service),
         _ => !is_kind(item, Kind::System),
     })?;
+    skip_jobs_with_data(&mut resolved, count, session).await?;
     let tasks = counted(count, "task");
     let mut outcomes = Outcomes::new(&resolved, session);
     for target in resolved.targets() {
@@ -138,6 +140,29 @@ pub(crate) async fn scale(args: Scale, session: &Session) -> Result<(), Failure>
         })?;
     }
     outcomes.finish(Goal::Ready, args.wait).await
+}
+
+/// Leaves out the jobs of stacks and selectors that keep data. A new task of a database would start with an empty
+/// volume, and still receive a share of the connections.
+async fn skip_jobs_with_data(resolved: &mut Resolved, count: u32, session: &Session) -> Result<(), Failure> {
+    let mut skipped = Vec::new();
+    for item in &resolved.items {
+        let is_unchanged = item.summary.as_ref().is_some_and(|job| job.count == count);
+        if is_unchanged || matches!(item.source, Source::Name | Source::File) {
+            continue;
+        }
+        let name = item.target.to_string();
+        let details = session.read(calls::ShowJob { job: item.target.job.clone() }).await?;
+        let job = jobfile::from_document(details.document, &name, &[])?.job;
+        if job.templates().any(|task| task.container.kept_volumes().next().is_some()) {
+            let name = printable(&name);
+            say!(
+                "note: skipping {name}, which keeps data in a volume; `covey scale {name} {count}` scales it anyway"
+            );
+            skipped.push(item.target.clone());
+        }
+    }
+    resolved.narrow("can be scaled unless you name it", |item| !skipped.contains(&item.target))
 }
 
 fn is_kind(item: &Item, kind: Kind) -> bool {

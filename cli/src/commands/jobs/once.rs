@@ -83,9 +83,7 @@ pub(crate) async fn once(args: args::Run, session: &Session) -> Result<(), Failu
     };
     if let Err(why) = remove(&task, session).await {
         let name = &task.job;
-        say!(
-            "covey: the job {name} was not removed: {why}\n  hint: `covey stop {name}`, then `covey rm {name}`"
-        );
+        say!("covey: the job {name} was not removed: {why}\n  hint: `covey rm --force {name}` removes it");
     }
     ended
 }
@@ -130,7 +128,7 @@ async fn check_name_is_free(job: &JobName, session: &Session) -> Result<(), Fail
         Err(Failure::Refused(refusal)) if refusal.code == ErrorCode::NotFound => Ok(()),
         Err(why) => Err(why),
         Ok(_) => {
-            let hint = format!("choose another --name, or run `covey stop {job}` and `covey rm {job}`");
+            let hint = format!("choose another --name, or run `covey rm --force {job}`");
             Err(Failure::new(ErrorCode::Conflict, format!("the job {job} already exists"), Some(&hint)))
         }
     }
@@ -155,7 +153,7 @@ async fn detach(args: &args::Run, file: JobFile, name: JobName, session: &Sessio
     let submitted = document::read::<Submitted>(&done)?;
     print_notes(&submitted.notes);
     if args.image.rm {
-        say!("note: with -d, the job stays until you remove it with `covey rm {name}`");
+        say!("note: with -d, the job stays until you remove it with `covey rm --force {name}`");
     }
     if !args.waiting.wait {
         note_chosen_ports(&submitted);
@@ -190,7 +188,7 @@ async fn create(
             number = signals.next() => {
                 if interrupted_by.replace(number).is_some() {
                     let goes_on = format!("the cell may still create the job {job}");
-                    let hint = format!("`covey stop {job}`, then `covey rm {job}`");
+                    let hint = format!("`covey rm --force {job}` removes it");
                     return Err(Failure::Interrupted { goes_on, hint });
                 }
                 say!("covey: removing the job as soon as the cell responds; press Ctrl-C again to quit now");
@@ -267,6 +265,8 @@ async fn follow_until_exit(
                     return Err(Failure::CommandExited(128 + number));
                 }
                 stopped_by = Some(number);
+                // A program that ignores SIGTERM runs until its grace period ends.
+                say!("covey: stopping the task; press Ctrl-C again to stop waiting for it");
                 stop(task, session).await?;
             }
             ended = &mut output => break ended,

@@ -12,13 +12,17 @@ use serde_json::json;
 
 pub(crate) use super::change::rollback;
 use super::{
+    run::default_file::default_files,
     set,
     targets::{Resolved, resolve},
 };
 use crate::{args::jobs::update::Diff, configuration, document, failure::Failure, output, session::Session};
 
 pub(crate) async fn diff(args: Diff, session: &Session) -> Result<(), Failure> {
-    let (files, targets) = args.split().map_err(Failure::Arguments)?;
+    let (mut files, targets) = args.split().map_err(Failure::Arguments)?;
+    if files.is_empty() && targets.is_empty() {
+        files = default_files()?;
+    }
     if files.is_empty() {
         if args.owner.is_some() {
             return Err(Failure::Arguments("--owner is only for files: write OWNER/NAME".to_owned()));

@@ -32,6 +32,29 @@ fn verbs_act_on_the_selected_jobs_only() {
     }
 }
 
+/// The jobs stay pending, because no node satisfies their constraint.
+#[testing::needs(root, tools)]
+#[test]
+fn a_job_with_a_volume_is_scaled_only_by_its_own_name() {
+    let node = Node::start("cpu=2,memory=1GiB");
+    let file = node.dir.path().join("job.toml");
+    for (name, volumes) in [("db", "task.volumes = [{ name = 'data', path = '/data' }]"), ("app", "")] {
+        let job =
+            format!("name = '{name}'\nstack = 'shop'\nrequire = ['a=b']\ntask.image = 'hello:1'\n{volumes}");
+        std::fs::write(&file, job).unwrap();
+        let run = node.covey(&["run", file.to_str().unwrap()]);
+        assert!(run.status.success(), "{run:?}");
+    }
+    let count = |name: &str| node.json(&["job", name, "--json"])["count"].clone();
+    let scaled = node.covey(&["scale", "shop", "3"]);
+    assert!(scaled.status.success(), "{scaled:?}");
+    assert!(String::from_utf8_lossy(&scaled.stderr).contains("note: skipping db"), "{scaled:?}");
+    assert_eq!(count("app"), 3);
+    assert_eq!(count("db"), 1);
+    assert!(node.covey(&["scale", "db", "2"]).status.success());
+    assert_eq!(count("db"), 2);
+}
+
 /// No node satisfies the jobs' constraint, so no container runs.
 #[testing::needs(root, tools)]
 #[test]

@@ -18,7 +18,7 @@ pub(crate) fn default_files() -> Result<Vec<String>, Failure> {
     }
     let here = env::current_dir().map_err(Failure::system("find the current directory"))?;
     let Some(file) = nearest(&here) else {
-        let message = "there is no compose.yaml in this directory or above it; name a file or an image";
+        let message = "there is no compose.yaml in this directory or above it; name a file (`covey run` also takes an image)";
         return Err(Failure::Arguments(message.into()));
     };
     if let Ok(name) = file.strip_prefix(&here) {

@@ -262,7 +262,8 @@ fn unready_task(job: &JobDetails, target: &Target, task: &Task) -> UnreadyTask {
         details.push_str(&format!(": {}", printable(&reason)));
     }
     if let Some(how) = describe_exit(task.exit.as_ref()).filter(|how| !details.contains(how)) {
-        details.push_str(&format!("; the previous run {how}"));
+        let was = if how.starts_with("killed") { "was " } else { "" };
+        details.push_str(&format!("; the previous run {was}{how}"));
     }
     match task.restarts {
         0 => {}

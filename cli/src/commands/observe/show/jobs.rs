@@ -45,7 +45,7 @@ pub(crate) async fn ps(args: Ps, session: &Session) -> Result<(), Failure> {
         });
     }
     session.out.print(&response, |list: &List<JobSummary>| match &args.targets.selector {
-        Some(selector) if list.items.is_empty() => format!("no job has {selector}"),
+        Some(selector) if list.items.is_empty() => format!("no job matches {selector}"),
         _ => {
             let mut list = list.clone();
             list.items.iter_mut().for_each(|job| adapt_urls(job, session));
