@@ -144,7 +144,7 @@ fn endpoint_or_node_name(node: Arg) -> Arg {
 #[command(defer = true)]
 pub(crate) enum Verb {
     #[command(visible_aliases = ["up", "apply"])]
-    Run(Run),
+    Run(Box<Run>),
     #[command(visible_aliases = ["ls", "status"])]
     Ps(jobs::show::Ps),
     #[command(visible_aliases = ["describe", "inspect"])]

@@ -136,7 +136,7 @@ async fn request(verb: Verb, session: &Session) -> Result<(), Failure> {
         // `run` handles these: they need no session.
         Verb::Dev | Verb::Init(_) | Verb::Join(_) | Verb::Login(_) => Ok(()),
         Verb::Version | Verb::Completion { .. } => Ok(()),
-        Verb::Run(args) => run::run(args, session).await,
+        Verb::Run(args) => run::run(*args, session).await,
         Verb::Ps(args) => show::ps(args, session).await,
         Verb::Show(args) => show::show(args, session).await,
         Verb::Logs(args) => logs::logs(args, session).await,

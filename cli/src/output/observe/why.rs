@@ -153,7 +153,7 @@ fn state(task: &Why) -> String {
     let word = condition_word(&task.condition, &task.state);
     match reason(task) {
         "" => word,
-        reason => format!("{word}: {}", crate::output::text(reason)),
+        reason => format!("{word}: {}", text(reason)),
     }
 }
 
