@@ -226,6 +226,11 @@ impl Failure {
             Failure::Interrupted { .. } | Failure::ProblemsFound { .. } | Failure::JobsNotChanged { .. } => {
                 format!("covey: {self}")
             }
+            // The message has one clause for the cell and one for the registry, and no error code of its own.
+            Failure::Refused(refusal) if refusal.message.contains("no node has an image named ") => {
+                let message = printable(&refusal.message).replace(": this node has none; ", "; ");
+                format!("covey: cannot {action}:\n  {}", message.replace("; ", "\n  "))
+            }
             _ => format!("covey: cannot {action}: {}", relative_times(&printable(&self.to_string()))),
         };
         if let Some(hint) = self.refusal().hint {
@@ -248,5 +253,20 @@ impl Failure {
             error["column"] = json!(excerpt.column);
         }
         json!({ "error": error })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_image_has_a_line_for_each_place_that_was_searched() {
+        let message = "no node has an image named a:1: this node has none; registry r has no a:1";
+        let failure = Failure::from(Refusal::new(ErrorCode::NotFound, message, Some("load it")));
+        assert_eq!(
+            failure.explain("run a:1"),
+            "covey: cannot run a:1:\n  no node has an image named a:1\n  registry r has no a:1\n  hint: load it"
+        );
     }
 }

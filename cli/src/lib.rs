@@ -70,8 +70,11 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Cli::from_arg_matches_mut(&mut matches).map(|cli| Cli { waiting, ..cli })
     });
     match parsed {
-        Ok(cli) => {
+        Ok(mut cli) => {
             let out = Output::new(cli.global.json);
+            if let Err(why) = commands::jobs::run::default_file::add_default_target(&mut cli.verb, &args) {
+                return report(&out, "tell which jobs you mean", Err(why), 1);
+            }
             let action = commands::describe(&cli.verb);
             // `exec` and `run IMAGE` pass on their command's exit code, so covey's own failures use 125, as
             // Docker's do.

@@ -65,7 +65,7 @@ PROMPTS = {
 }
 
 # Commands that do not end by themselves. They must print something, and must not have failed at the end of their page.
-RUN_ON = r": covey (agent .*|dev|top|ui|ui --key|port-forward .*|.* -f)$"
+RUN_ON = r": covey (agent .*|dev|top|ui|ui --key|(task )?port-forward .*|.* -f)$"
 
 # Placeholders, and answers to questions: pattern, old text, new text.
 REPLACE = [

@@ -64,6 +64,11 @@ pub(crate) fn expand(line: impl IntoIterator<Item = impl Into<OsString>>) -> Vec
     line
 }
 
+/// Whether the line's verb is spelled `verb`. clap does not report which alias was typed.
+pub(crate) fn has_verb(line: &[OsString], verb: &str) -> bool {
+    word_positions(line).into_iter().next().is_some_and(|at| line[at] == verb)
+}
+
 /// Replaces a verb of `SHORT_FORMS`, even after `help`.
 pub(super) fn expand_verb(line: &mut Vec<OsString>) {
     let Some(at) = word_positions(line).into_iter().find(|at| line[*at] != "help") else { return };

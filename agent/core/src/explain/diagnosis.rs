@@ -197,7 +197,7 @@ impl Case<'_> {
         }
         fixes.extend(rollback);
         if fixes.is_empty() || evidence.symptom == SymptomKind::OnlyLocalhost {
-            fixes.push(self.advice(evidence));
+            fixes.push(self.advice(evidence, row));
         }
         fixes.sort_by_key(|fix| fix.cost);
         Some(Diagnosis {
@@ -287,7 +287,10 @@ impl Case<'_> {
     }
 
     /// The next step if covey does not know a change that helps.
-    fn advice(&self, evidence: &Evidence) -> Fix {
+    fn advice(&self, evidence: &Evidence, row: &TaskRow) -> Fix {
+        // The row's exit belongs to the failing version only if that version is the task's current one.
+        let has_finished =
+            evidence.stage == FailureStage::Current && row.exit.as_ref().is_some_and(|exit| exit.success());
         let name = &self.name;
         let (command, text) = match evidence.symptom {
             SymptomKind::OnlyLocalhost => (String::new(), "make the program listen on 0.0.0.0"),
@@ -299,6 +302,11 @@ impl Case<'_> {
             | SymptomKind::OtherPort { .. } => {
                 (format!("covey show {name}"), "compare the job's command and ports with its image")
             }
+            SymptomKind::Crash if has_finished && !self.record.is_batch() => (
+                String::new(),
+                "a service must keep running: if the program is meant to finish, run it with kind = \"batch\" \
+                 (in a Compose file, restart: \"no\"); if it starts a daemon, make it stay in the foreground",
+            ),
             SymptomKind::Crash | SymptomKind::OutOfMemory | SymptomKind::FailedCheck { .. } => {
                 (format!("covey logs {name}/{}", evidence.index), "read the whole log")
             }

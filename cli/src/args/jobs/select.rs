@@ -3,10 +3,7 @@
 use api::selector::Selector;
 use clap::Args;
 
-use super::{
-    targets::{Targets, required},
-    wait_options::WaitOptions,
-};
+use super::{targets::Targets, wait_options::WaitOptions};
 use crate::args::number;
 
 /// Stop jobs, tasks or stacks
@@ -16,9 +13,10 @@ use crate::args::number;
 /// stopping.
 ///
 /// A stack stops in reverse dependency order. If you interrupt the command, its remaining jobs stop at once.
+///
+/// Without a name, covey looks for compose.yaml in this directory and above it.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey stop web\n  covey stop web/2\n  covey stop -l team=shop")]
-#[command(mut_arg("names", required))]
 pub(crate) struct Stop {
     #[command(flatten)]
     pub(crate) targets: Targets,
@@ -44,11 +42,12 @@ impl Stop {
 ///
 /// The cell forgets the job and its versions. The logs and files of its tasks are deleted later, like
 /// those of any ended task. Its volumes are kept unless you add --volumes.
+///
+/// `covey rm` needs a name or -l. Without either, `covey down` looks for compose.yaml in this directory and above it.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey rm etl\n  covey rm --force web\n  covey rm compose.yaml --volumes"
 )]
-#[command(mut_arg("names", required))]
 pub(crate) struct Rm {
     #[command(flatten)]
     pub(crate) targets: Targets,
@@ -64,16 +63,17 @@ pub(crate) struct Rm {
 impl Rm {
     /// Completes "cannot …" in error messages.
     pub(crate) fn action(&self) -> String {
-        format!("remove {}", self.targets)
+        if self.targets.is_empty() { "remove jobs".to_owned() } else { format!("remove {}", self.targets) }
     }
 }
 
 /// Restart jobs, tasks or stacks
 ///
 /// Each task is stopped as by `covey stop`, and started again on the same node with the same image and settings.
+///
+/// Without a name, covey looks for compose.yaml in this directory and above it.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey restart web\n  covey restart web/2")]
-#[command(mut_arg("names", required))]
 pub(crate) struct Restart {
     #[command(flatten)]
     pub(crate) targets: Targets,
@@ -92,9 +92,10 @@ impl Restart {
 ///
 /// You need no file: a job starts with the definition, count, images and volumes that it had. Jobs wait for the jobs that
 /// they depend on. Rights and quota are checked as for `covey run`. The job keeps its version and history.
+///
+/// Without a name, covey looks for compose.yaml in this directory and above it.
 #[derive(Debug, Args)]
 #[command(after_help = "Example: covey start web")]
-#[command(mut_arg("names", required))]
 pub(crate) struct Start {
     #[command(flatten)]
     pub(crate) targets: Targets,

@@ -14,6 +14,9 @@ pub(crate) struct Ps {
     /// Also list jobs that have ended
     #[arg(short, long)]
     pub(crate) all: bool,
+    /// Print only the names, one per line. It has no effect with --json
+    #[arg(short, long)]
+    pub(crate) quiet: bool,
     #[command(flatten)]
     pub(crate) targets: Targets,
     #[command(flatten)]

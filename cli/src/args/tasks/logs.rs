@@ -3,10 +3,7 @@
 use clap::Args;
 
 use crate::{
-    args::{
-        jobs::targets::{Targets, required},
-        number,
-    },
+    args::{jobs::targets::Targets, number},
     values::times::TimeArg,
 };
 
@@ -25,9 +22,10 @@ use crate::{
 ///
 /// With --json, the `items` are pieces of the log, each with its `stream` and `text`. With -f, each item is
 /// printed on its own line.
+///
+/// Without a name, covey looks for compose.yaml in this directory and above it.
 #[derive(Debug, Args)]
 #[command(
-    mut_arg("names", required),
     after_help = "Examples:\n  covey logs web\n  covey logs -f shop\n  covey logs -t web db\n  covey logs -f --tail 20 web/0\n  covey logs --since 10m web/0\n  covey logs \
                         --previous web/0    the run before the last restart"
 )]

@@ -389,7 +389,11 @@ pub(super) static GATE: Keys = Keys {
 
 pub(super) static HEALTH: Keys = Keys {
     known: &[
-        key("http", Form::Text, "A path that must respond with a status from 200 to 399. Needs `port`."),
+        key(
+            "http",
+            Form::Text,
+            "A path that must respond with a status from 200 to 399. Needs `port`, unless the task has only one.",
+        ),
         key("port", Form::Amount, "Name of one of the task's ports."),
         key("host", Form::Text, "With `http`: the header `Host`. Default: the task's address and port."),
         key("tcp", Form::Amount, "Name of a port that must accept connections."),

@@ -436,3 +436,13 @@ fn invalid_confinement_is_refused() {
         assert!(Job::from_document(&json!({"name": "a", "task": task})).is_err(), "{task}");
     }
 }
+
+#[test]
+fn an_http_check_needs_no_port_if_the_task_has_only_one() {
+    let parse = |ports: &[&str]| {
+        let task = json!({"image": "hello:1", "ports": ports, "health": {"http": "/"}});
+        Job::from_submission(&json!({"name": "web", "task": task}))
+    };
+    assert_eq!(parse(&["web=3000"]).unwrap().task.health.unwrap().port(), Some("web"));
+    assert!(parse(&["web", "admin"]).unwrap_err().to_string().contains("`task.health.port` is missing"));
+}

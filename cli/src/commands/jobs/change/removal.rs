@@ -26,6 +26,9 @@ use crate::{
 
 /// The volumes are deleted last, so that they stay if a job cannot be removed.
 pub(crate) async fn remove(args: Rm, session: &Session) -> Result<(), Failure> {
+    if args.targets.is_empty() {
+        return Err(Failure::Arguments("name a job, a stack or a file, or use -l".to_owned()));
+    }
     args.targets.check_whole_jobs().map_err(Failure::Arguments)?;
     let jobs = session.read(calls::ListJobs {}).await?.items;
     if args.data.volumes

@@ -2,24 +2,51 @@
 
 use std::{
     env,
+    ffi::OsString,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
 
-use crate::{failure::Failure, output::printable};
+use crate::{
+    args::{Verb, jobs::targets::Name, short_forms::has_verb},
+    failure::Failure,
+    output::printable,
+};
 
 /// In order of preference.
 const NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
 
+/// Makes the Compose file the target of `logs`, `stop`, `start`, `restart` or `down`, if `line` names none.
+pub(crate) fn add_default_target(verb: &mut Verb, line: &[OsString]) -> Result<(), Failure> {
+    let advice = "name a job, a stack or a file, or use -l";
+    let targets = match verb {
+        Verb::Logs(args) => &mut args.targets,
+        Verb::Stop(args) => &mut args.targets,
+        Verb::Start(args) => &mut args.targets,
+        Verb::Restart(args) => &mut args.targets,
+        Verb::Rm(args) if has_verb(line, "down") => &mut args.targets,
+        _ => return Ok(()),
+    };
+    if targets.is_empty() {
+        targets.names = find_files(advice)?.into_iter().map(Name::File).collect();
+    }
+    Ok(())
+}
+
 /// Returns the files in `COMPOSE_FILE`, or else the nearest Compose file.
 pub(crate) fn default_files() -> Result<Vec<String>, Failure> {
+    find_files("name a file (`covey run` also takes an image)")
+}
+
+/// `advice` tells the user what to do if there is no file.
+fn find_files(advice: &str) -> Result<Vec<String>, Failure> {
     if let Some(files) = env::var("COMPOSE_FILE").ok().filter(|files| !files.is_empty()) {
         return Ok(files.split(':').map(String::from).collect());
     }
     let here = env::current_dir().map_err(Failure::system("find the current directory"))?;
     let Some(file) = nearest(&here) else {
-        let message = "there is no compose.yaml in this directory or above it; name a file (`covey run` also takes an image)";
-        return Err(Failure::Arguments(message.into()));
+        let message = format!("there is no compose.yaml in this directory or above it; {advice}");
+        return Err(Failure::Arguments(message));
     };
     if let Ok(name) = file.strip_prefix(&here) {
         return Ok(vec![name.display().to_string()]);
@@ -28,7 +55,7 @@ pub(crate) fn default_files() -> Result<Vec<String>, Failure> {
     // Anybody can put a file into a directory such as /tmp.
     let owner = |path: &Path| path.symlink_metadata().ok().map(|metadata| metadata.uid());
     if owner(&file) != owner(&here) {
-        let message = format!("{path} and this directory have different owners; name the file to run it");
+        let message = format!("{path} and this directory have different owners; name the file to use it");
         return Err(Failure::Arguments(message));
     }
     say!("covey: using {}", printable(&path));
@@ -44,6 +71,12 @@ mod tests {
     use std::{fs, io};
 
     use super::*;
+
+    #[test]
+    fn only_the_verb_tells_down_from_rm() {
+        assert!(has_verb(&["covey", "--node", "n1", "down"].map(OsString::from), "down"));
+        assert!(!has_verb(&["covey", "--node", "down", "rm"].map(OsString::from), "down"));
+    }
 
     #[test]
     fn the_nearest_file_with_the_preferred_name_is_found() -> io::Result<()> {

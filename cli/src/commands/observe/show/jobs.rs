@@ -34,15 +34,23 @@ use crate::{
 pub(crate) async fn ps(args: Ps, session: &Session) -> Result<(), Failure> {
     let all = args.all || !args.targets.names.is_empty();
     let options = ListOptions { all, wide: args.wide.is_wide(), now: SystemTime::now() };
+    let quiet = args.quiet && !session.out.is_json();
     let mut response = session.ask(calls::ListJobs {}).await?;
     if !args.targets.is_empty() {
         let chosen = choose(&args.targets, &document::read(&response)?, session).await?;
         if !chosen.tasks.is_empty() {
-            return list_tasks(&chosen, options, session).await;
+            return list_tasks(&chosen, options, quiet, session).await;
         }
         document::retain(&mut response, |job| {
             document::parse::<JobSummary>(job).is_ok_and(|job| chosen.jobs.contains(&key_of(&job)))
         });
+    }
+    if quiet {
+        let list: List<JobSummary> = document::read(&response)?;
+        for job in list.items.iter().filter(|job| all || !job.has_ended()) {
+            session.out.print_text(&output::full_name(&job.owner, &job.name, None))?;
+        }
+        return Ok(());
     }
     session.out.print(&response, |list: &List<JobSummary>| match &args.targets.selector {
         Some(selector) if list.items.is_empty() => format!("no job matches {selector}"),
@@ -86,13 +94,25 @@ async fn choose(targets: &Targets, list: &List<JobSummary>, session: &Session) -
     Ok(chosen)
 }
 
-async fn list_tasks(chosen: &Chosen, options: ListOptions, session: &Session) -> Result<(), Failure> {
+async fn list_tasks(
+    chosen: &Chosen,
+    options: ListOptions,
+    quiet: bool,
+    session: &Session,
+) -> Result<(), Failure> {
     let mut response = session.ask(calls::ListTasks { job: None }).await?;
     let is_chosen = |task: Task| {
         let job = JobKey { owner: task.owner, name: task.job };
         chosen.jobs.contains(&job) || chosen.tasks.contains(&(job, task.index))
     };
     document::retain(&mut response, |task| document::parse::<Task>(task).is_ok_and(is_chosen));
+    if quiet {
+        let list: List<Task> = document::read(&response)?;
+        for task in &list.items {
+            session.out.print_text(&output::full_name(&task.owner, &task.job, Some(task.index)))?;
+        }
+        return Ok(());
+    }
     session.out.print(&response, |tasks| output::tasks(tasks, true, options.wide, options.now))
 }
 

@@ -9,11 +9,12 @@ use crate::job::{
     keys::{CHECK_TIMING, HEALTH},
 };
 
-pub(super) fn health(f: &Field<'_>) -> Result<Health, DocumentError> {
+/// Parses a check of a task that has these `ports`.
+pub(super) fn health(f: &Field<'_>, ports: &[String]) -> Result<Health, DocumentError> {
     let table = f.table(&HEALTH)?;
     // The mark has no effect on the check itself.
     table.flag("from_image")?;
-    with_timing(probe(f, &table)?, &table)
+    with_timing(probe(f, &table, ports)?, &table)
 }
 
 /// Validates `image_check_timing`, whose keys are later copied into the image's check.
@@ -33,13 +34,20 @@ fn with_timing(probe: Probe, table: &Table<'_>) -> Result<Health, DocumentError>
     })
 }
 
-fn probe(f: &Field<'_>, table: &Table<'_>) -> Result<Probe, DocumentError> {
+fn probe(f: &Field<'_>, table: &Table<'_>, ports: &[String]) -> Result<Probe, DocumentError> {
     if table.get("http").is_none() {
         table.refuse(&["host"], "is for checks with `http`", "remove it")?;
     }
     let host = table.get("host").as_ref().map(host).transpose()?;
     match (table.get("http"), table.get("tcp"), table.get("command")) {
-        (Some(http), None, None) => Ok(Probe::Http { http: path(&http)?, port: port(table)?, host }),
+        (Some(http), None, None) => {
+            let http = path(&http)?;
+            let port = match ports {
+                [only] if table.get("port").is_none() => only.clone(),
+                _ => port(table)?,
+            };
+            Ok(Probe::Http { http, port, host })
+        }
         (None, Some(tcp), None) => Ok(Probe::Tcp { tcp: super::task::port_name(&tcp)? }),
         (None, None, Some(words)) => Ok(Probe::Command { command: command(&words)? }),
         (None, None, None) => {

@@ -59,9 +59,9 @@ pub(super) fn template(table: &Table<'_>, base: Option<&Template>) -> Result<Tem
     }
     table.read("grace", &mut task.grace_ms, |f| duration(f, 0..=DAY_MS))?;
     table.read("settle", &mut task.settle_ms, |f| duration(f, 0..=DAY_MS))?;
-    table.read("health", &mut task.health, health)?;
-    table.read("ready", &mut task.ready, health)?;
-    table.read("startup", &mut task.startup, health)?;
+    table.read("health", &mut task.health, |f| health(f, &task.ports))?;
+    table.read("ready", &mut task.ready, |f| health(f, &task.ports))?;
+    table.read("startup", &mut task.startup, |f| health(f, &task.ports))?;
     // Only the node that receives the job acts on this key, when it adds the image's check.
     table.flag("image_check")?;
     if let Some(f) = table.get("image_check_timing") {
