@@ -20,7 +20,7 @@ pub enum FetchError {
         answered: Vec<String>,
         unanswered: Vec<String>,
     },
-    #[error("{what} {digest} of image {image} cannot be fetched: {}", why.join("; "))]
+    #[error("a {what} of {image} cannot be fetched: {}", why.join("; "))]
     AllSourcesFailed {
         image: String,
         what: &'static str,

@@ -191,7 +191,7 @@ impl ChangeHandler for calls::RunAll {
 
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
         let owner = context::owner_of(&cx.stamp, self.owner.as_ref())?;
-        submit::run_all(cx, &self.jobs, owner, self.again, self.force).await
+        submit::run_all(cx, self, owner).await
     }
 
     async fn receive(
@@ -203,7 +203,7 @@ impl ChangeHandler for calls::RunAll {
         let jobs = NewJobs {
             documents: self.jobs.iter_mut().map(|job| &mut job.document).collect(),
             owner: self.owner.as_ref(),
-            keep_images: false,
+            keep_images: self.keep_images,
         };
         let notes = jobs.prepare(&mut cx, images).await?;
         let response = change::submit(cx, self).await?;

@@ -63,6 +63,8 @@ fn about_jobs() -> Vec<Call> {
         Call::from(calls::RunAll {
             owner: None,
             jobs: vec![RunJob { document: json!({"name": "web"}).into(), read: None, origin: None }],
+            keep_images: false,
+            keep_origin: false,
             again: true,
             force: false,
         }),

@@ -10,3 +10,4 @@ pub(crate) mod job_lifecycle;
 pub(crate) mod strict;
 pub(crate) mod system_job;
 pub(crate) mod updates;
+pub(crate) mod working_day;

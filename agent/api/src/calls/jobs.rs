@@ -147,6 +147,12 @@ calls! {
     /// Creates or changes several jobs atomically.
     pub struct RunAll {
         jobs: Vec<RunJob> [MAX_JOBS],
+        /// Image names keep the digests that they have in each job's current version.
+        #[serde(default)]
+        keep_images: bool,
+        /// Each job still belongs to the configuration that its current version came from.
+        #[serde(default)]
+        keep_origin: bool,
         /// Defaults to the caller.
         owner: Option<String> [MAX_NAME],
         /// Also accepts a version that was rolled back before.

@@ -14,7 +14,7 @@ use model::{
     sizing::Sizing,
     task::{
         Cause, State,
-        symptom::{Symptom, SymptomKind},
+        symptom::{PullFailure, Symptom, SymptomKind},
     },
 };
 use placement::{forecast::Forecast, intent::DesiredJob, plan::is_current, why::LimitKill};
@@ -232,6 +232,11 @@ impl Case<'_> {
             SymptomKind::OtherPort { .. } | SymptomKind::OnlyLocalhost | SymptomKind::FailedCheck { .. } => {
                 evidence.overdue || was_killed && !is_updating
             }
+            // The node retries for ever, but these failures end only when somebody acts.
+            SymptomKind::FailedPull {
+                failure: PullFailure::Deleted | PullFailure::NeedsLogin { .. },
+                ..
+            } => true,
             _ => false,
         }
     }

@@ -29,6 +29,28 @@ pub(super) struct Hold {
     _fetch: Option<watch::Receiver<FetchPhase>>,
 }
 
+/// Keeps the error of a failed attempt visible until a later attempt receives data.
+#[derive(Default)]
+struct Attempts {
+    failure: Option<FetchPhase>,
+    bytes_done: u64,
+}
+
+impl Attempts {
+    fn phase_to_show(&mut self, phase: FetchPhase) -> FetchPhase {
+        match &phase {
+            FetchPhase::Waiting(_) => self.failure = Some(phase.clone()),
+            FetchPhase::Fetching(progress) if progress.bytes_done != self.bytes_done => {
+                self.bytes_done = progress.bytes_done;
+                self.failure = None;
+            }
+            FetchPhase::Locating | FetchPhase::Fetching(_) => {}
+            FetchPhase::Done(_) | FetchPhase::Failed(_) => self.failure = None,
+        }
+        self.failure.clone().unwrap_or(phase)
+    }
+}
+
 impl Watched {
     /// Ensures that the task's image and those of its volumes are complete and unpacked. Keep the returned value until the run
     /// is registered: it protects them from garbage collection.
@@ -101,8 +123,9 @@ impl Watched {
         phase: &mut watch::Receiver<FetchPhase>,
     ) -> Result<Fetched, Failure> {
         let mut said = RunEvent::Phase(String::new());
+        let mut attempts = Attempts::default();
         loop {
-            let now = phase.borrow_and_update().clone();
+            let now = attempts.phase_to_show(phase.borrow_and_update().clone());
             let event = match now {
                 FetchPhase::Done(fetched) => return Ok(fetched),
                 FetchPhase::Failed(error) => {
@@ -120,10 +143,11 @@ impl Watched {
                 let ended =
                     phase.wait_for(|phase| matches!(phase, FetchPhase::Done(_) | FetchPhase::Failed(_)));
                 tokio::select! {
-                    // The next iteration reads the final phase, or notices that the channel is closed.
-                    _ = ended => continue,
+                    _ = ended => {}
                     () = sleep(PROGRESS_INTERVAL) => {}
                 }
+                // `wait_for` has marked every phase since the report as seen, so `changed` would miss a failure.
+                continue;
             }
             if phase.changed().await.is_err() {
                 return Err(transient(format_args!("the fetch of {name} was interrupted")));
@@ -135,4 +159,26 @@ impl Watched {
 fn failed_pull(images: &Images, name: &str, error: &FetchError) -> Box<Symptom> {
     let kind = SymptomKind::FailedPull { image: name.to_owned(), failure: error.pull_failure() };
     Symptom::new(kind, &format!("cannot pull the image: {}", images.public_text(&error.to_string())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fetching(bytes_done: u64) -> FetchPhase {
+        let mut phase = FetchPhase::Fetching(Default::default());
+        if let FetchPhase::Fetching(progress) = &mut phase {
+            progress.bytes_done = bytes_done;
+        }
+        phase
+    }
+
+    #[test]
+    fn a_failed_pull_stays_visible_until_a_retry_receives_data() {
+        let failed = FetchPhase::Waiting(FetchError::Aborted { image: "app:1".into() });
+        let mut attempts = Attempts::default();
+        assert_eq!(attempts.phase_to_show(failed.clone()), failed);
+        assert_eq!(attempts.phase_to_show(fetching(0)), failed);
+        assert_eq!(attempts.phase_to_show(fetching(1)), fetching(1));
+    }
 }

@@ -156,13 +156,9 @@ fn record_submission(cx: &Context<'_>, key: &JobKey, document: &JobDocument, tex
 }
 
 /// Submits several jobs in one entry.
-pub(crate) async fn run_all(
-    cx: &Context<'_>,
-    jobs: &[RunJob],
-    owner: String,
-    again: bool,
-    force: bool,
-) -> Decided<SubmittedAll> {
+pub(crate) async fn run_all(cx: &Context<'_>, call: &calls::RunAll, owner: String) -> Decided<SubmittedAll> {
+    let jobs = &call.jobs;
+    let calls::RunAll { again, force, .. } = *call;
     let mut rules = Vec::new();
     for job in jobs {
         // An invalid document is reported below.
@@ -184,10 +180,17 @@ pub(crate) async fn run_all(
             check_count(job.count)?;
             let expect = read.map_or(Expect::Absent, as_read);
             let document = document.json().clone();
-            let images = digests_of(&job, &images);
-            let origin = origin.clone();
-            let job = JobKey { owner: owner.clone(), name: job.name.clone() };
-            Ok(Submission { job, document, images, expect, origin })
+            let key = JobKey { owner: owner.clone(), name: job.name.clone() };
+            let ledger = cx.ledger();
+            let images = match ledger.jobs.get(&key) {
+                Some(record) if call.keep_images => record.images.clone(),
+                _ => digests_of(&job, &images),
+            };
+            let origin = match ledger.jobs.get(&key) {
+                Some(record) if call.keep_origin => record.origin().cloned(),
+                _ => origin.clone(),
+            };
+            Ok(Submission { job: key, document, images, expect, origin })
         };
     let documents = completed.iter().collect::<Vec<_>>();
     let jobs = jobs

@@ -157,5 +157,12 @@ async fn submission(context: &Context, edit: Edit) -> Result<calls::RunAll, Refu
     if let Some(name) = prepared.read.keys().find(|name| !edit.read.contains_key(*name)) {
         return Err(conflict(name, "created"));
     }
-    Ok(calls::RunAll { jobs: prepared.jobs, owner: Some(edit.owner), again: false, force: false })
+    Ok(calls::RunAll {
+        jobs: prepared.jobs,
+        keep_images: false,
+        keep_origin: false,
+        owner: Some(edit.owner),
+        again: false,
+        force: false,
+    })
 }

@@ -64,7 +64,7 @@ pub(super) fn routes() -> Vec<Route> {
             for document in documents {
                 jobs.push(RunJob { read: version(c, &owner, &document).await?, document, origin: None });
             }
-            calls::RunAll { jobs, owner, again, force }
+            calls::RunAll { jobs, owner, keep_images: false, keep_origin: false, again, force }
         })
         .dry_run::<Diff>(),
         route!(POST "/v1/jobs/{owner}/{name}/set", "Changes individual values of a job", (

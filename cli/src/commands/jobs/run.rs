@@ -85,7 +85,7 @@ pub(crate) async fn run(mut args: args::Run, session: &Session) -> Result<(), Fa
         let keep_origin = false;
         Call::from(calls::Run { document, owner, create, read, keep_images, keep_origin, again, force })
     } else {
-        Call::from(calls::RunAll { jobs, owner, again, force })
+        Call::from(calls::RunAll { jobs, owner, keep_images: false, keep_origin: false, again, force })
     };
     let done = session.ask(call).await.map_err(|why| with_line(why, &args.sources, &places))?;
     let SubmittedAll { jobs: submitted, dropped, notes } = match is_one {

@@ -47,8 +47,12 @@ pub(crate) async fn set(args: Set, session: &Session) -> Result<(), Failure> {
     }
     let mut outcomes = Outcomes::new(&resolved, session);
     let mut awaited = Vec::new();
+    let mut together = submit_together(&resolved, &edits, args.force, session).await?.into_iter();
     for Edit { target, job, call } in edits {
-        let response = session.ask(calls::Run { force: args.force, ..call }).await;
+        let response = match together.next() {
+            Some(submitted) => Ok(json!(submitted)),
+            None => session.ask(calls::Run { force: args.force, ..call }).await,
+        };
         let submitted: Submitted = match &response {
             Ok(done) => document::read(done)?,
             Err(_) => Submitted::default(),
@@ -72,6 +76,40 @@ pub(crate) async fn set(args: Set, session: &Session) -> Result<(), Failure> {
     }
     print_urls(&settled, session)?;
     outcomes.finish(Goal::Ready, WaitOptions::default()).await
+}
+
+/// Submits the edits of a stack as one deployment, which `covey rollback STACK` can undo as a whole. Returns a result
+/// for each edit, or no results if the edits must be submitted one by one.
+async fn submit_together(
+    resolved: &Resolved,
+    edits: &[Edit],
+    force: bool,
+    session: &Session,
+) -> Result<Vec<Submitted>, Failure> {
+    let Some(first) = edits.first().map(|edit| &edit.call) else { return Ok(Vec::new()) };
+    let is_like_first =
+        |edit: &Edit| edit.call.owner == first.owner && edit.call.keep_images == first.keep_images;
+    // Only the submission of a single job runs an ended job again.
+    let has_ended_job = resolved.items.iter().any(|item| item.has_ended());
+    if resolved.stacks.is_empty() || has_ended_job || !edits.iter().all(is_like_first) {
+        return Ok(Vec::new());
+    }
+    let job = |edit: &Edit| calls::RunJob {
+        document: edit.call.document.clone(),
+        read: edit.call.read,
+        origin: None,
+    };
+    let call = calls::RunAll {
+        jobs: edits.iter().map(job).collect(),
+        owner: first.owner.clone(),
+        keep_images: first.keep_images,
+        keep_origin: true,
+        again: first.again,
+        force,
+    };
+    let submitted = session.read(call).await?;
+    print_notes(&submitted.notes);
+    Ok(submitted.jobs)
 }
 
 /// Prints what setting these values would change.

@@ -8,6 +8,7 @@ use std::{io::IsTerminal, ops::ControlFlow, time::Duration};
 
 use api::{calls, documents::job::JobDetails};
 use indicatif::ProgressBar;
+use ledger::UpdateState;
 use model::{
     error::ErrorCode,
     job::{Kind, document::hide_env},
@@ -117,14 +118,19 @@ async fn unsettled(
     if !diagnoses.is_empty()
         && let Ok(details) = document::read::<JobDetails>(&document)
     {
-        message.push('\n');
-        message.push_str(diagnosis::describe(name, &details, &diagnoses, session).await.trim_end());
+        // The progress of an update quotes the cause, which the diagnosis is about to give.
+        if details.update.as_ref().is_some_and(|update| update.state.is(UpdateState::Moving)) {
+            message = format!("{name} did not settle{late}: the update is not complete");
+        }
+        // The blank lines keep the hint apart from the suggested command.
+        message.push_str("\n\n");
+        message.push_str(&diagnosis::describe(name, &details, &diagnoses, session).await);
         let hint = if details.job.version < target.version {
-            "correct the file and run it again, or retry this version with --again".to_owned()
+            "to retry this version unchanged, repeat the command with --again".to_owned()
         } else if details.job.has_ended() {
             format!("`covey why {name}` shows this again")
         } else {
-            format!("the job continues; `covey why {name}` shows this again, `covey stop {name}` stops it")
+            format!("the job continues; `covey stop {name}` stops it")
         };
         return Failure::Unsettled { message, hint };
     }

@@ -10,7 +10,7 @@ use ledger::UpdateState;
 use model::{
     job::Band,
     resources::{CPU, DISK, MEMORY},
-    task::State,
+    task::{STOPPING_PREFIX, State},
 };
 use placement::why::exact_amount;
 
@@ -151,7 +151,7 @@ fn reason(task: &Why) -> &str {
 
 fn state(task: &Why) -> String {
     let word = condition_word(&task.condition, &task.state);
-    match reason(task) {
+    match reason(task).trim_start_matches(STOPPING_PREFIX) {
         "" => word,
         reason => format!("{word}: {}", text(reason)),
     }

@@ -58,7 +58,12 @@ pub(crate) async fn remove(args: Rm, session: &Session) -> Result<(), Failure> {
     if outcomes.all_accepted() {
         volumes.carry_out_and_tell(session).await?;
     }
-    outcomes.finish(Goal::Gone, args.wait).await
+    let has_waited = resolved.items.iter().all(|item| is_stopped_first(item, &args));
+    outcomes.finish(Goal::Gone, if has_waited { WaitOptions::default() } else { args.wait }).await
+}
+
+fn is_stopped_first(item: &Item, args: &Rm) -> bool {
+    args.force || matches!(item.source, Source::Stack(_) | Source::File)
 }
 
 /// Returns the only target if no job has its name or belongs to it. A stack's volumes outlive its jobs.
@@ -106,7 +111,7 @@ fn spare_active_jobs(resolved: &mut Resolved, args: &Rm, jobs: &[JobSummary]) ->
 async fn stop_and_wait(resolved: &Resolved, args: &Rm, session: &Session) -> Result<(), Failure> {
     let mut stopping = Vec::new();
     for item in &resolved.items {
-        if args.force || matches!(item.source, Source::Stack(_) | Source::File) {
+        if is_stopped_first(item, args) {
             stopping.push(item.target.clone());
         }
     }

@@ -116,7 +116,7 @@ impl fmt::Display for UpdateCause {
             Self::OtherJob { job } => write!(f, "{job}, which was submitted with it, was rolled back"),
             Self::Resubmitted { by } => write!(f, "{by} submitted the old version again"),
             Self::Aborted { by } => write!(f, "{by} aborted the update"),
-            Self::RolledBack { by } => write!(f, "{by} rolled back"),
+            Self::RolledBack { by } => write!(f, "{by} requested a rollback"),
             Self::RolledBackTo { by, number } => write!(f, "{by} rolled back to version {}", number),
             Self::Legacy(text) => f.write_str(text),
         }
