@@ -122,7 +122,7 @@ def follow_logs():
 def break_worker():
     chapter("A crash")
     enter("""covey set shop-worker 'task.args=["work","odrers"]'""")
-    repeat("covey ps", until="shop-worker +halted +0/1")
+    repeat("covey ps", until="shop-worker +failing +0/1")
     follow_advice("shop-worker", cause="(?s)is failing.*code 3.*no queue")
 
     chapter("A failed pull")

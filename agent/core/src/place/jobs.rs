@@ -130,9 +130,12 @@ impl Active {
             return (JobState::Blocked, Some(why));
         }
         let own = || rows.iter().filter(|row| row.is_wanted_by(wanted));
+        let first = |condition: Condition| own().find(|row| row.condition == condition);
         let outdated = own().find(|row| row.report.as_ref().is_some_and(|copy| is_outdated(wanted, copy)));
         if let (Some(update), Ok(job)) = (record.open_update(), &wanted.job) {
             let state = match update.state {
+                // The update will not replace these tasks, so their failures are the more urgent news.
+                UpdateState::Paused | UpdateState::Halted if first(Condition::Failing).is_some() => JobState::Failing,
                 UpdateState::Paused => JobState::Paused,
                 UpdateState::Halted => JobState::Halted,
                 UpdateState::Queued | UpdateState::Moving | UpdateState::Done | UpdateState::Back => {
@@ -144,7 +147,6 @@ impl Active {
         if let Some(row) = outdated {
             return (JobState::Updating, row.reason.clone());
         }
-        let first = |condition: Condition| own().find(|row| row.condition == condition);
         if let Some(row) = first(Condition::Failing) {
             let exit = row.exit.as_ref().map(ToString::to_string);
             return (JobState::Failing, row.reason.clone().or(exit));

@@ -3,7 +3,7 @@
 use api::selector::Selector;
 use clap::Args;
 
-use super::{targets::Targets, wait_options::WaitOptions};
+use super::{targets::{Targets, required}, wait_options::WaitOptions};
 use crate::args::number;
 
 /// Stop jobs, tasks or stacks
@@ -13,10 +13,9 @@ use crate::args::number;
 /// stopping.
 ///
 /// A stack stops in reverse dependency order. If you interrupt the command, its remaining jobs stop at once.
-///
-/// Without a name, covey looks for compose.yaml in this directory and above it.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey stop web\n  covey stop web/2\n  covey stop -l team=shop")]
+#[command(mut_arg("names", required))]
 pub(crate) struct Stop {
     #[command(flatten)]
     pub(crate) targets: Targets,
@@ -70,10 +69,9 @@ impl Rm {
 /// Restart jobs, tasks or stacks
 ///
 /// Each task is stopped as by `covey stop`, and started again on the same node with the same image and settings.
-///
-/// Without a name, covey looks for compose.yaml in this directory and above it.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey restart web\n  covey restart web/2")]
+#[command(mut_arg("names", required))]
 pub(crate) struct Restart {
     #[command(flatten)]
     pub(crate) targets: Targets,

@@ -16,14 +16,14 @@ use crate::{
 /// In order of preference.
 const NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
 
-/// Makes the Compose file the target of `logs`, `stop`, `start`, `restart` or `down`, if `line` names none.
+/// Makes the Compose file the target of `logs`, `start` or `down`, if `line` names none.
+///
+/// `stop`, `restart` and `rm` need a name, so that `covey stop $(covey ps -q …)` does nothing if the list is empty.
 pub(crate) fn add_default_target(verb: &mut Verb, line: &[OsString]) -> Result<(), Failure> {
     let advice = "name a job, a stack or a file, or use -l";
     let targets = match verb {
         Verb::Logs(args) => &mut args.targets,
-        Verb::Stop(args) => &mut args.targets,
         Verb::Start(args) => &mut args.targets,
-        Verb::Restart(args) => &mut args.targets,
         Verb::Rm(args) if has_verb(line, "down") => &mut args.targets,
         _ => return Ok(()),
     };
