@@ -123,7 +123,7 @@ fn errors_have_their_place() {
             "base = dict(memroy = 1)\njob(name = 'a', task = merge(base, image = 'a:1'))",
             &["1:13 job `a`: unknown key"],
         ),
-        ("job(name = 'a', task = dict(image = 'a:1', ports = ['x', 7]))", &["1:58 job `a`: `task.ports[1]`"]),
+        ("job(name = 'a', task = dict(image = 'a:1', ports = ['x', 0]))", &["1:58 job `a`: `task.ports[1]`"]),
         (
             "job(name = 'a')\njob(name = 'b')",
             &["1:1 job `a`: `task` is missing", "2:1 job `b`: `task` is missing"],

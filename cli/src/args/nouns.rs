@@ -18,8 +18,6 @@ use crate::{args::jobs::wait_options::effect_options, values::names::TaskName};
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub(crate) enum Job {
-    /// List jobs, as `covey ps` does
-    #[command(after_help = "Example: covey job ls")]
     Ls {
         #[command(flatten)]
         args: Ps,
@@ -37,8 +35,7 @@ pub(crate) enum Job {
         #[arg(long)]
         show_env: bool,
     },
-    /// Remove jobs, as `covey rm` does
-    #[command(name = "rm", after_help = "Example: covey job rm etl")]
+    #[command(name = "rm")]
     Remove {
         #[command(flatten)]
         args: Rm,

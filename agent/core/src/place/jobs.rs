@@ -135,7 +135,9 @@ impl Active {
         if let (Some(update), Ok(job)) = (record.open_update(), &wanted.job) {
             let state = match update.state {
                 // The update will not replace these tasks, so their failures are the more urgent news.
-                UpdateState::Paused | UpdateState::Halted if first(Condition::Failing).is_some() => JobState::Failing,
+                UpdateState::Paused | UpdateState::Halted if first(Condition::Failing).is_some() => {
+                    JobState::Failing
+                }
                 UpdateState::Paused => JobState::Paused,
                 UpdateState::Halted => JobState::Halted,
                 UpdateState::Queued | UpdateState::Moving | UpdateState::Done | UpdateState::Back => {

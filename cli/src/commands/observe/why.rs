@@ -34,7 +34,7 @@ pub(crate) async fn why(args: args::observe::why::Why, session: &Session) -> Res
     if let Some(target) = resolved.single() {
         let document = ask(target, session).await?;
         let text = describe(target, &document, session).await?;
-        return session.out.print_either(&document, &text);
+        return session.out.print(&document, |_: &Value| text);
     }
     let mut items = Vec::new();
     let mut sections = Vec::new();

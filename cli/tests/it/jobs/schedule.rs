@@ -15,7 +15,8 @@ fn runs_have_their_own_logs_and_share_a_volume() {
     let node = Node::start("cpu=2,memory=1GiB");
     let keys = "schedule = '0 0 29 2 *'\ntimezone = 'Asia/Tokyo'\nkeep_runs = 1000";
     node.run_job(&job("tick", keys, "echo ${COVEY_RUN_NUMBER} >> /data/runs; /busybox cat /data/runs"));
-    assert_says(&node, "why tick", "-02-29T00:00:00+09:00");
+    assert_says(&node, "why tick", "next run in ");
+    assert_says(&node, "show tick --json", "-02-29T00:00:00+09:00");
     assert_says(&node, "pause tick", "the schedule of tick is paused");
     assert_says(&node, "trigger tick --wait --timeout 60s", "tick.1 is settled");
     assert_says(&node, "logs tick", "1\n");
@@ -34,7 +35,7 @@ fn runs_have_their_own_logs_and_share_a_volume() {
 fn a_job_fails_at_its_deadline_and_blocks_the_next() {
     let node = Node::start("cpu=2,memory=1GiB");
     assert!(!node.run(&job("slow", "deadline = '1s'", "/busybox sleep 999")).status.success());
-    assert_says(&node, "job slow", "failed (it did not end within its deadline of 1s)");
+    assert_says(&node, "job slow", "failed, 0/1 ready, v1\nit did not end within its deadline of 1s");
     assert!(!node.run(&job("next", "after = ['slow']", "true")).status.success());
     assert_says(&node, "job next", "blocked (slow failed");
 }
