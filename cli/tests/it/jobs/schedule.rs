@@ -37,5 +37,5 @@ fn a_job_fails_at_its_deadline_and_blocks_the_next() {
     assert!(!node.run(&job("slow", "deadline = '1s'", "/busybox sleep 999")).status.success());
     assert_says(&node, "job slow", "failed, 0/1 ready, v1\nit did not end within its deadline of 1s");
     assert!(!node.run(&job("next", "after = ['slow']", "true")).status.success());
-    assert_says(&node, "job next", "blocked (slow failed");
+    assert_says(&node, "job next", "blocked, 0/1 ready, v1\nslow failed");
 }

@@ -88,7 +88,7 @@ fn a_drain_says_what_blocks_it_and_ends_that_at_its_deadline() {
     assert_says(&node, &format!("drain {name} --deadline 1h"), "web/0 cannot leave");
     assert_says(&node, "nodes", &format!("any task still on {name} is stopped in "));
     assert_eq!(node.task("web/0")["state"], "running");
-    assert_says(&node, &format!("drain {name} --deadline 300ms"), "deadline");
+    assert_says(&node, &format!("drain {name} --deadline 300ms"), "is stopped");
     node.until("web/0", |task| task["state"] == "pending");
     assert_says(&node, &format!("undrain {name}"), "accepts tasks again");
     node.until("web/0", |task| task["state"] == "running");
