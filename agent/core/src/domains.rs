@@ -6,7 +6,9 @@ pub mod proxy;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use ledger::{Certificate, DomainRecord, DomainSettings, JobRecord, JobRoute, Ledger, Rotation};
+use ledger::{
+    Certificate, DomainRecord, DomainSettings, JobRecord, JobRoute, Ledger, Rotation, SecretKey, SecretRecord,
+};
 use model::ids::CellId;
 
 use crate::services::ServiceList;
@@ -17,6 +19,8 @@ pub struct Domains {
     pub routes: Vec<JobRoute>,
     /// The certificate and order state, by domain name.
     pub records: Arc<BTreeMap<String, DomainRecord>>,
+    /// The existing secrets that the routes name.
+    pub secrets: BTreeMap<SecretKey, Arc<SecretRecord>>,
     pub settings: DomainSettings,
     /// The cell's current authority. Keys sealed under a different authority cannot be decrypted.
     pub authority: Option<CellId>,
@@ -31,8 +35,10 @@ pub struct Domains {
 impl Domains {
     /// Collects the inputs from a node's ledger and service list.
     pub fn of(ledger: &Ledger, services: &ServiceList, authority: CellId) -> Domains {
+        let routes = ledger.routes();
         Domains {
-            routes: ledger.routes(),
+            secrets: secrets_of(&routes, ledger),
+            routes,
             records: ledger.domains.clone(),
             settings: ledger.settings.domains.clone(),
             authority: Some(authority),
@@ -60,6 +66,11 @@ impl Domains {
                 || self.rotation.as_ref().is_some_and(|it| it.accepts(authority))
         })
     }
+}
+
+fn secrets_of(routes: &[JobRoute], ledger: &Ledger) -> BTreeMap<SecretKey, Arc<SecretRecord>> {
+    let keys = routes.iter().flat_map(|it| it.route.secret_names().map(move |name| it.secret_key(name)));
+    keys.filter_map(|key| ledger.secrets.get(&key).cloned().map(|record| (key, record))).collect()
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ mod image;
 mod long;
 mod page;
 mod programs;
+mod proxy;
 mod secrets;
 mod shared_paths;
 mod sizing;

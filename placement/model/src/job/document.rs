@@ -320,7 +320,7 @@ fn overrides(f: &Field<'_>, base: &Template) -> Result<BTreeMap<u32, Arc<Templat
 }
 
 /// Parses a size, which must be within `range` bytes.
-fn bytes(f: &Field<'_>, example: &str, range: RangeInclusive<u64>) -> Result<u64, DocumentError> {
+pub(super) fn bytes(f: &Field<'_>, example: &str, range: RangeInclusive<u64>) -> Result<u64, DocumentError> {
     let text = f.scalar(&format!("an amount such as \"{example}\""))?;
     within(f, quantity::parse_bytes(&text).map_err(|bad| f.invalid(bad))?, range, quantity::format_bytes)
 }

@@ -1,11 +1,15 @@
 //! The key `domain`: the names and paths at which the internet reaches a job (docs/domains.md).
 
+mod table;
+
 use alloc::{
     format,
     string::{String, ToString},
     vec::Vec,
 };
 use derive_more::Display;
+use ipnet::IpNet;
+use serde_json::Value;
 
 use super::{
     Job, Template,
@@ -18,8 +22,8 @@ pub const MAX_NAME_BYTES: usize = 253;
 /// Maximum length of a route's path.
 pub const MAX_PATH_BYTES: usize = 100;
 
-/// An item of `domain`: `NAME[/PATH][=PORT]`.
-#[derive(Debug, Clone, PartialEq, Eq, Display)]
+/// An item of `domain`: `NAME[/PATH][=PORT]`, or a table.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Display)]
 #[display("{name}{path}")]
 pub struct Route {
     /// The domain name, in lower case.
@@ -29,6 +33,54 @@ pub struct Route {
     pub path: String,
     /// The name of the target port. If absent, `Route::port_of` chooses one.
     pub port: Option<String>,
+    pub protocol: Protocol,
+    /// If set, the proxy answers with a redirect, and no request reaches the job.
+    pub redirect: Option<Redirect>,
+    /// Whether the proxy removes `path` from the requests.
+    pub strip_prefix: bool,
+    /// The maximum size of a request's body, in bytes.
+    pub max_body: Option<u64>,
+    /// The networks whose clients are admitted. An empty list admits all clients.
+    pub allow: Vec<IpNet>,
+    /// The name of the owner's secret that lists users and passwords.
+    pub basic_auth: Option<String>,
+    /// The source of the certificate, if the route names one.
+    pub tls: Option<Tls>,
+}
+
+/// The protocol between the proxy and the task.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Protocol {
+    /// HTTP/1.1.
+    #[default]
+    Http,
+    /// HTTP/2 without TLS.
+    Http2,
+    Grpc,
+}
+
+/// The source of a domain's certificate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Tls {
+    Acme,
+    /// The cell's own authority.
+    Cell,
+    /// The domain is served over plain HTTP.
+    Off,
+    /// The name of the owner's secret that holds the certificate chain and the key.
+    Secret(String),
+}
+
+/// The target of a redirect. The rest of the request's path and its query are appended to it.
+#[derive(Debug, Clone, PartialEq, Eq, Display)]
+#[display("{scheme}://{name}{path}")]
+pub struct Redirect {
+    /// `https` or `http`.
+    pub scheme: &'static str,
+    /// The domain name, in lower case.
+    pub name: String,
+    /// The path as it was written, with a leading but no trailing `/`, or empty.
+    pub path: String,
 }
 
 impl Route {
@@ -61,8 +113,35 @@ impl Route {
                 "a path has at most 100 letters, digits and `-._~/`, and includes all below it: \"example.org/api\"",
             )
         } else {
-            Ok(Route { name: name.into(), path: path.into(), port: port.map(Into::into) })
+            Ok(Route { name: name.into(), path: path.into(), port: port.map(Into::into), ..Route::default() })
         }
+    }
+
+    /// Returns the valid routes of a job's document, without parsing the whole job.
+    pub fn all_in(document: &Value) -> impl Iterator<Item = Route> {
+        let domain = document.get("domain").map(|value| match value {
+            Value::Array(items) => items.as_slice(),
+            single => core::slice::from_ref(single),
+        });
+        domain.into_iter().flatten().filter_map(|item| table::route(&Field::root(item)).ok())
+    }
+
+    /// Returns the names of the owner's secrets that the proxy needs for this route.
+    pub fn secret_names(&self) -> impl Iterator<Item = &str> {
+        let certificate = match &self.tls {
+            Some(Tls::Secret(name)) => Some(name.as_str()),
+            _ => None,
+        };
+        self.basic_auth.as_deref().into_iter().chain(certificate)
+    }
+
+    /// Returns the URL at which clients reach the route.
+    pub fn url(&self) -> String {
+        format!("{}://{self}", self.scheme())
+    }
+
+    fn scheme(&self) -> &'static str {
+        if self.tls == Some(Tls::Off) { "http" } else { "https" }
     }
 
     /// Returns the service port that this route targets. If the route names no port, this is `http`, the
@@ -84,12 +163,18 @@ impl Route {
     }
 }
 
+fn items<'a>(f: &Field<'a>) -> Result<Vec<Field<'a>>, DocumentError> {
+    if f.value.is_string() || f.value.is_object() {
+        return Ok(Vec::from([f.clone()]));
+    }
+    f.list("a name such as \"app.example.org\", or a list of them", MAX_ROUTES)
+}
+
 /// Reads a route, or a list of them.
 pub(super) fn read(f: &Field<'_>) -> Result<Vec<Route>, DocumentError> {
     let mut routes: Vec<Route> = Vec::new();
-    for (text, f) in f.text_or_texts("a name such as \"app.example.org\", or a list of them", MAX_ROUTES)? {
-        let bad = |hint: &str| f.hinted(format_args!("must be a domain, not `{text}`"), hint);
-        let route = Route::parse(text).map_err(bad)?;
+    for f in items(f)? {
+        let route = table::route(&f)?;
         if routes.iter().any(|other| other.is_same(&route)) {
             return Err(f.error(format_args!("repeats `{route}`"), None));
         }

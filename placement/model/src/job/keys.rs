@@ -1,12 +1,14 @@
 //! All keys of a job file, with their descriptions. The parsers in `document` reject keys that are not listed
 //! here. The schema (`covey schema`) and the reference documentation are generated from these tables.
 
+mod domain;
 mod files;
 mod job;
 mod monitoring;
 
 use serde_json::Value;
 
+pub(super) use self::domain::{ROUTE, TLS};
 pub(super) use self::files::{FILE, SECRET, SIGNALS};
 pub(super) use self::job::BACKUP;
 pub use self::job::JOB;
@@ -65,7 +67,11 @@ pub enum Form {
     /// A duration such as `10s`.
     Time,
     Choice(&'static [&'static str]),
+    /// One of these words, or a table.
+    ChoiceOr(&'static [&'static str], &'static Keys),
     List(&'static Form),
+    /// A single value, or a list of such values.
+    OneOrList(&'static Form),
     /// A string or a list of strings.
     Texts,
     /// `true`, `false`, or a list of strings.
@@ -118,8 +124,13 @@ impl Keys {
 impl Form {
     fn level_of(self, value: &Value) -> u32 {
         let highest = match (self, value) {
-            (Form::Table(keys) | Form::Named(keys) | Form::AmountOr(keys), _) => Some(keys.level_of(value)),
-            (Form::List(form), Value::Array(items)) => items.iter().map(|item| form.level_of(item)).max(),
+            (Form::Table(keys) | Form::Named(keys) | Form::AmountOr(keys) | Form::ChoiceOr(_, keys), _) => {
+                Some(keys.level_of(value))
+            }
+            (Form::List(form) | Form::OneOrList(form), Value::Array(items)) => {
+                items.iter().map(|item| form.level_of(item)).max()
+            }
+            (Form::OneOrList(form), _) => Some(form.level_of(value)),
             (Form::Map(form), Value::Object(items)) => items.values().map(|item| form.level_of(item)).max(),
             _ => None,
         };

@@ -167,6 +167,13 @@ pub struct JobRoute {
     pub changed_ms: u64,
 }
 
+impl JobRoute {
+    /// Returns the key of the secret `name` of the route's owner.
+    pub fn secret_key(&self, name: &str) -> crate::SecretKey {
+        JobKey { owner: self.job.owner.clone(), name: name.into() }
+    }
+}
+
 impl Ledger {
     /// Returns the routes of all jobs, including stopped ones. If a recovery gave a domain to two owners, the
     /// older job wins.

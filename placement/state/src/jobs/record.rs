@@ -377,7 +377,5 @@ impl Asked {
 
 /// Reads the routes directly from the document, without parsing the whole job.
 pub(crate) fn routes_in(document: &Value) -> impl Iterator<Item = Route> {
-    let items =
-        document["domain"].as_array().map_or(core::slice::from_ref(&document["domain"]), Vec::as_slice);
-    items.iter().filter_map(|item| Route::parse(item.as_str()?).ok())
+    Route::all_in(document)
 }

@@ -1,6 +1,6 @@
 //! The top-level keys of a job file, and the keys of `[backup]`.
 
-use super::{Constraint, Form, Keys, OVERRIDE, RULE, TASK, TEXTS, UPDATE, job_setting, key, required};
+use super::{Constraint, Form, Keys, OVERRIDE, ROUTE, RULE, TASK, TEXTS, UPDATE, job_setting, key, required};
 
 pub static JOB: Keys = Keys {
     known: &[
@@ -142,8 +142,8 @@ pub static JOB: Keys = Keys {
         ),
         job_setting(
             "domain",
-            Form::Texts,
-            "Domains at which the job is served over HTTPS: `\"app.example.org\"`. With a path: `\"example.org/api\"`. With a port other than `http`: `\"example.org=web\"`.",
+            Form::OneOrList(&Form::Named(&ROUTE)),
+            "Domains at which the job is served over HTTPS: `\"app.example.org\"`. With a path: `\"example.org/api\"`. With a port other than `http`: `\"example.org=web\"`. A table in place of a name has more settings.",
         ),
         key(
             "networks",

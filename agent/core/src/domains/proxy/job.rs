@@ -1,0 +1,74 @@
+//! The proxy's system job.
+
+use ledger::ROOT;
+use model::ids::JobKey;
+use serde_json::{Value, json};
+
+use crate::domains::Domains;
+
+/// The name of the job.
+const NAME: &str = model::job::eligibility::PROXY_JOB;
+/// The name of the root-owned secret that holds the proxy's configuration.
+pub const CONFIGURATION: &str = "covey-proxy.json";
+/// Marks the job as covey's own. Another job of this name is left alone.
+const LABEL: &str = "covey";
+
+/// Returns the key of the proxy job.
+pub fn key() -> JobKey {
+    JobKey { owner: ROOT.into(), name: NAME.into() }
+}
+
+/// What to do with the proxy's job.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Change {
+    /// Submit this document.
+    Submit(Value),
+    /// Stop and delete the job.
+    Remove,
+}
+
+/// Returns the change that the proxy job needs, if any. The job exists as long as any job has a domain.
+///
+/// An admin's edits are preserved except for the image, and a job that they stopped is not restarted.
+pub fn change(domains: &Domains) -> Option<Change> {
+    let image = domains.settings.proxy_image();
+    match &domains.proxy {
+        None => (!domains.routes.is_empty()).then(|| Change::Submit(job(image))),
+        Some(record) if record.document["labels"][LABEL] != "proxy" => None,
+        Some(_) if domains.routes.is_empty() => Some(Change::Remove),
+        Some(record) if record.stopped || record.document["task"]["image"] == image => None,
+        Some(record) => {
+            let mut document = record.document.value();
+            *document.pointer_mut("/task/image")? = image.into();
+            Some(Change::Submit(document))
+        }
+    }
+}
+
+fn job(image: &str) -> Value {
+    let path = format!("/run/secrets/{CONFIGURATION}");
+    json!({
+        "name": NAME,
+        "kind": "system",
+        "band": "production",
+        "labels": { LABEL: "proxy" },
+        "require": ["public=true"],
+        "tolerate": ["*"],
+        "task": {
+            "image": image,
+            "command": ["caddy", "run", "--config", path],
+            "secrets": [{ "name": CONFIGURATION, "command": ["caddy", "reload", "--config", path] }],
+            "cpu": "500m",
+            "memory": "256MiB",
+            "network": "host",
+            "ports": ["health"],
+            "health": { "http": "/", "port": "health", "timeout": "5s" },
+            // In a user namespace, the proxy could not bind the node's ports 80 and 443. It runs as non-root,
+            // with no other capability.
+            "privileges": { "host_users": true, "capabilities": ["NET_BIND_SERVICE"] },
+            "user": "65532:65532",
+            "volumes": [{ "path": "/tmp", "tmpfs": "16MiB" }],
+            "env": { "XDG_CONFIG_HOME": "/tmp", "XDG_DATA_HOME": "/tmp" },
+        },
+    })
+}

@@ -1,0 +1,10 @@
+//! Scenarios about the proxy that serves the domains.
+
+mod access;
+mod budget;
+mod certs;
+mod gates;
+mod hairpin;
+mod routes;
+mod thousand;
+mod upstreams;
