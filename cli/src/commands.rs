@@ -301,6 +301,7 @@ async fn request_cell(verb: Cell, session: &Session) -> Result<(), Failure> {
         Cell::Snapshot(args) => backups::snapshot(args, session).await,
         Cell::Recover(args) => recovery::recover(args, session).await,
         Cell::Upgrade(args) => upgrades::upgrade(args, session).await,
+        Cell::Ca => cell::site_authority(session).await,
         Cell::Doctor => show::doctor(session).await,
         Cell::Manage(verb) => cell::cell(Some(verb), session).await,
         Cell::Freeze(args) => {
@@ -323,6 +324,7 @@ fn describe_cell(verb: &Cell) -> String {
         Cell::Manage(args) => cell::describe(args).into(),
         Cell::Freeze(_) => "freeze the cell".into(),
         Cell::Thaw => "end the freeze".into(),
+        Cell::Ca => "print the root certificate".into(),
         Cell::Doctor => "check the cell".into(),
         Cell::Token(args) => token::describe(args).into(),
         Cell::Context(verb) => context::describe(verb),

@@ -2,6 +2,9 @@
 //! decisions are made in `agent_core::domains`.
 
 mod acme;
+mod site_authority;
+mod sources;
+pub mod supplied;
 
 use std::time::Duration;
 
@@ -10,6 +13,7 @@ use agent_core::{
         Domains,
         orders::{self, ORDER_TIMEOUT_MS},
         proxy::{self, Change},
+        sources::PROXY_PASSWORD,
     },
     services::LocalServices,
 };
@@ -46,7 +50,7 @@ const ORDER_WARNING: &str = "cannot order a certificate";
 
 /// Whether covey manages this secret itself, and recreates it if it is lost.
 pub fn is_own_secret(key: &SecretKey) -> bool {
-    key.owner == ROOT && [ACCOUNT, proxy::CONFIGURATION].contains(&key.name.as_str())
+    key.owner == ROOT && [ACCOUNT, PROXY_PASSWORD, proxy::CONFIGURATION].contains(&key.name.as_str())
 }
 
 /// The parts of the agent that domains need. Clones share their state.
@@ -101,6 +105,7 @@ impl Keeper {
             if !role.borrow().is_leader() {
                 self.journal.withdraw(PROXY_WARNING);
                 self.journal.withdraw(ORDER_WARNING);
+                self.journal.withdraw(sources::STORE_WARNING);
             }
             // This fails only when the ledger has shut down, and the agent is then exiting.
             let _ = role.wait_for(|role| role.is_leader()).await;

@@ -79,6 +79,7 @@ pub fn start(supervisor: &Supervisor, handles: &Handles, control: Control, dir: 
     supervisor.spawn("cell generation", give_way::run(recovery.clone(), dir.join(SURPLUS)));
     supervisor.spawn("automatic recovery", automatic::run(recovery));
     supervisor.spawn("proxy", domains.clone().maintain_proxy());
+    supervisor.spawn("site certificates", domains.clone().store_certificates());
     supervisor.spawn("domain certificates", domains.renew_certificates());
     supervisor.spawn("backups", schedule::run(backups));
     supervisor.spawn("alerts", alerts::run(alerts));

@@ -3,6 +3,7 @@
 
 pub mod orders;
 pub mod proxy;
+pub mod sources;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,7 +20,7 @@ pub struct Domains {
     pub routes: Vec<JobRoute>,
     /// The certificate and order state, by domain name.
     pub records: Arc<BTreeMap<String, DomainRecord>>,
-    /// The existing secrets that the routes name.
+    /// The existing secrets that the routes name, and those that covey needs for certificates.
     pub secrets: BTreeMap<SecretKey, Arc<SecretRecord>>,
     pub settings: DomainSettings,
     /// The cell's current authority. Keys sealed under a different authority cannot be decrypted.
@@ -48,12 +49,19 @@ impl Domains {
         }
     }
 
-    /// Returns the domain names of running jobs, each with the route of the most recently changed job.
+    /// Returns the domain names of running jobs, each with the route that decides about its certificate.
     pub fn names(&self) -> BTreeMap<&str, &JobRoute> {
-        let mut running: Vec<&JobRoute> = self.routes.iter().filter(|route| !route.is_stopped).collect();
-        running.sort_by_key(|route| route.changed_ms);
+        let mut names = self.deciding_routes();
+        names.retain(|_, route| !route.is_stopped);
+        names
+    }
+
+    /// Like [`Self::names`], but includes the names of stopped jobs. Among equal routes, the latest change decides.
+    pub(crate) fn deciding_routes(&self) -> BTreeMap<&str, &JobRoute> {
+        let mut routes: Vec<&JobRoute> = self.routes.iter().collect();
+        routes.sort_by_key(|route| (!route.is_stopped, sources::rank(route), route.changed_ms));
         let mut names = BTreeMap::new();
-        names.extend(running.into_iter().map(|route| (route.route.name.as_str(), route)));
+        names.extend(routes.into_iter().map(|route| (route.route.name.as_str(), route)));
         names
     }
 
@@ -70,6 +78,7 @@ impl Domains {
 
 fn secrets_of(routes: &[JobRoute], ledger: &Ledger) -> BTreeMap<SecretKey, Arc<SecretRecord>> {
     let keys = routes.iter().flat_map(|it| it.route.secret_names().map(move |name| it.secret_key(name)));
+    let keys = keys.chain([sources::SITE_AUTHORITY, sources::PROXY_PASSWORD].map(sources::root_secret));
     keys.filter_map(|key| ledger.secrets.get(&key).cloned().map(|record| (key, record))).collect()
 }
 

@@ -17,6 +17,7 @@ mod access;
 mod alerts;
 mod backups;
 mod cell;
+mod certificates;
 pub mod dispatch;
 pub mod explain;
 pub mod https;

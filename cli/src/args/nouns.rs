@@ -148,6 +148,12 @@ pub(crate) enum Cell {
     /// warnings of its agent. Exits with 1 if something is wrong; notes and hints do not count.
     #[command(after_help = "Example: covey cell doctor")]
     Doctor,
+    /// Print the root certificate that clients need for the cell's internal domains
+    ///
+    /// The cell issues the certificates for names such as app.localhost and wiki.internal itself. Add this root to the
+    /// trust store of your browser or system. It is not valid for public names.
+    #[command(after_help = "Example: covey cell ca > covey-sites.crt")]
+    Ca,
     #[command(args = effect_options())]
     Token(cell::Token),
     /// List the cells that you have logged in to, and select one

@@ -6,6 +6,8 @@ pub(crate) mod upgrades;
 
 use api::{Call, calls, documents::cell::rotation::Rotation, rotation::RotateCall};
 use ledger::{DomainSettings, NodeLossSettings};
+use model::error::ErrorCode;
+use serde_json::json;
 
 use super::jobs::wait::Display;
 use crate::{
@@ -45,6 +47,19 @@ pub(super) async fn cell(verb: Option<CellVerb>, session: &Session) -> Result<()
         }
     };
     session.out.print(&session.ask(call).await?, output::cell)
+}
+
+/// `covey cell ca`.
+pub(super) async fn site_authority(session: &Session) -> Result<(), Failure> {
+    let Some(root) = session.read(calls::ShowCell {}).await?.site_authority else {
+        let message = "no domain has a certificate from the cell's authority yet";
+        let hint = "first run a job with an internal name, such as domain = \"app.localhost\"";
+        return Err(Failure::new(ErrorCode::NotFound, message, Some(hint)));
+    };
+    if session.out.is_json() {
+        return session.out.print_json(&json!({ "certificate": root }));
+    }
+    root.lines().try_for_each(|line| session.out.print_text(&printable(line)))
 }
 
 /// Describes the verb's action for error messages.

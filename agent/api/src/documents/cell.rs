@@ -41,6 +41,9 @@ pub struct Cell {
     /// Ranges that `covey cell set range=…` has replaced, and in which tasks may still have addresses.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub retired_ranges: Vec<Ipv4Net>,
+    /// The root certificate of the cell's authority for internal domains, in PEM. Absent while no domain uses it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub site_authority: Option<String>,
     pub settings: CellSettings,
     /// Whether any setting changed. Only present for `cell set`.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -33,8 +33,10 @@ pub enum CertificateState {
     Pending,
     /// The certificate has not expired.
     Valid,
-    /// The latest order has failed, and covey will retry it.
+    /// The latest order has failed, or a certificate from a secret must be replaced.
     Failing,
     /// The certificate has expired.
     Expired,
+    /// The domain is served over plain HTTP.
+    Off,
 }

@@ -2,8 +2,9 @@
 //! milliseconds.
 
 use ledger::{DomainRecord, DomainStep, JobRoute, MAX_CELL_ROUTES, Order};
+use model::job::domain::Tls;
 
-use super::Domains;
+use super::{Domains, sources};
 
 const HOUR_MS: u64 = 3_600_000;
 /// The timeout of an order. It is shorter than the minimum backoff, so that two orders for one name never
@@ -55,11 +56,15 @@ fn to_forget(domains: &Domains, now_ms: u64) -> Option<&String> {
     oldest.map(|(name, _)| name)
 }
 
-/// When the next order for the name of this route is due.
+/// When the next order for the name of this route is due. That is never if the route does not use ACME.
 pub fn due_ms(domains: &Domains, route: &JobRoute, now_ms: u64) -> u64 {
+    if route.route.tls_or_default() != Tls::Acme {
+        return u64::MAX;
+    }
     let name = &route.route.name;
     let server = domains.settings.acme();
-    let Some(DomainRecord { order, .. }) = domains.records.get(name) else {
+    let ordered = domains.records.get(name).filter(|record| !record.order.server.is_empty());
+    let Some(DomainRecord { order, .. }) = ordered else {
         let is_recent =
             |order: &&Order| order.owner == route.job.owner && order.began_ms.abs_diff(now_ms) < HOUR_MS;
         let recent = domains.records.values().map(|record| &record.order).filter(is_recent);
@@ -68,7 +73,7 @@ pub fn due_ms(domains: &Domains, route: &JobRoute, now_ms: u64) -> u64 {
     };
     // Renew after two thirds of the certificate's lifetime, as Let's Encrypt recommends.
     let certificate = domains.certificate(name).filter(|certificate| certificate.server == server);
-    let renewal_ms = certificate.map_or(0, |it| it.until_ms - it.until_ms.saturating_sub(it.from_ms) / 3);
+    let renewal_ms = certificate.map_or(0, sources::last_third_ms);
     // An order dated far in the future comes from a wrong clock.
     if order.server != server || order.began_ms > now_ms + MAX_PAUSE_MS {
         return renewal_ms;
@@ -80,6 +85,10 @@ pub fn due_ms(domains: &Domains, route: &JobRoute, now_ms: u64) -> u64 {
         let has_failed = |it: &&DomainRecord| it.order.owner == order.owner && it.order.attempts > 0;
         pause_ms =
             pause_ms.min(MIN_PAUSE_MS * domains.records.values().filter(has_failed).count().max(1) as u64);
+    }
+    // A certificate from another source resets the count of attempts. Switching back and forth must not gain orders.
+    if order.attempts == 0 && domains.certificate(name).is_some_and(|it| !sources::is_from_acme(it)) {
+        pause_ms = HOUR_MS;
     }
     renewal_ms.max(order.began_ms + pause_ms)
 }

@@ -4,6 +4,7 @@ mod job;
 mod logging;
 mod routes;
 mod servers;
+mod supplied;
 mod tls;
 mod upstream;
 
@@ -36,7 +37,7 @@ impl Inputs<'_> {
     }
 }
 
-/// Builds Caddy's configuration, with routes only for names that have a certificate. It does not depend on
+/// Builds Caddy's configuration, in which a name has HTTPS routes once it has a certificate. It does not depend on
 /// tasks or orders, so the proxy reloads only when routes or certificates change.
 ///
 /// `zone` is the DNS domain of the cell's jobs, and `thumbprint` is the thumbprint of the ACME account key.
@@ -60,6 +61,9 @@ pub fn configuration<E>(
         "apps": { "http": { "servers": servers::servers(&inputs, &served) }, "tls": served.app },
     });
     logging::configure(&mut configuration);
+    if let Some(server) = served.certificate_server {
+        configuration["apps"]["http"]["servers"]["certificates"] = server;
+    }
     Ok(configuration)
 }
 

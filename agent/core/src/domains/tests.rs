@@ -1,5 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
+mod certificates;
+
 use std::convert::Infallible;
 
 use api::documents::domains::CertificateState;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use agent_core::domains::sources::site_root;
 use agent_member::journal::of_cell;
 use api::documents::cell::{Cell, CellSettings};
 use ledger::{Command, DomainSettings, Ledger};
@@ -26,6 +27,7 @@ pub(crate) fn describe(ledger: &Ledger, voters: &BTreeSet<NodeId>) -> Cell {
         tolerance: None,
         ranges: ranges.clone(),
         retired_ranges: ledger.ranges_in_use().into_iter().filter(|range| !ranges.contains(range)).collect(),
+        site_authority: site_root(ledger).map(str::to_owned),
         settings: settings(ledger),
         changed: None,
     }

@@ -9,7 +9,7 @@ import { stateWord } from '../parts/state.js';
 const expiry = time => (Date.parse(time) > clock.now ? html`in ${until(time)}` : html`${ago(time)} ago`);
 
 const cells = route => [
-  addressLink(`https://${route.domain}${route.path}`),
+  addressLink(`${route.certificate === 'off' ? 'http' : 'https'}://${route.domain}${route.path}`),
   html`${nameLink(route)} ${route.stopped && stateWord('stopped')}`,
   html`${stateWord(route.certificate)}
     ${route.failure && html`<p class="soft">${sentence(route.failure)} ${sentence(route.hint)}</p>`}`,
@@ -18,7 +18,7 @@ const cells = route => [
 
 export const domainsView = () => inventory({
   heading: 'Domains',
-  lead: 'covey starts routing a domain as soon as its first certificate has been issued.',
+  lead: 'covey starts routing a domain as soon as it has a certificate, or at once if it uses plain HTTP.',
   list: listOf('domains'),
   empty: html`No domains yet. Add one to a job file: <code>domain = "app.example.org"</code>`,
   heads: ['Domain', 'Job', 'Certificate', 'Expires'],

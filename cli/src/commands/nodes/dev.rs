@@ -31,7 +31,10 @@ pub(crate) fn dev(socket: Option<PathBuf>, out: &Output) -> Result<(), Failure> 
         listen: Some((Ipv4Addr::LOCALHOST, 0).into()),
         ..args::Agent::default()
     };
-    let config = Config { dev: true, registries: Default::default(), ..agent::configure(options, socket)? };
+    let mut config =
+        Config { dev: true, registries: Default::default(), ..agent::configure(options, socket)? };
+    // The only node serves the domains, although it has no public address.
+    config.labels.entry("public".into()).or_insert_with(|| "true".into());
     let data = config.data.display().to_string();
     let json = out.is_json();
     let mut said = Ok(());

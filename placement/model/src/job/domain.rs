@@ -1,5 +1,6 @@
 //! The key `domain`: the names and paths at which the internet reaches a job (docs/domains.md).
 
+mod names;
 mod table;
 
 use alloc::{
@@ -11,6 +12,7 @@ use derive_more::Display;
 use ipnet::IpNet;
 use serde_json::Value;
 
+pub use self::names::{INTERNAL_DOMAINS, without_wildcard};
 use super::{
     Job, Template,
     field::{DocumentError, Field, Table},
@@ -101,12 +103,13 @@ impl Route {
             !segment.trim_matches('.').is_empty()
                 && segment.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._~".contains(&b))
         };
-        let has_top_level = name.rsplit_once('.').is_some_and(|(_, last)| last.contains(char::is_alphabetic));
-        if name.contains('*') {
-            Err("covey cannot get certificates for wildcards: list the names")
+        let base = without_wildcard(name);
+        let has_top_level = base.rsplit_once('.').is_some_and(|(_, last)| last.contains(char::is_alphabetic));
+        if base.contains('*') {
+            Err("only the whole first label can be a wildcard: \"*.example.org\"")
         } else if name.contains(':') {
             Err("write the name without `https://` and without a port")
-        } else if name.len() > MAX_NAME_BYTES || !has_top_level || !name.split('.').all(is_label) {
+        } else if name.len() > MAX_NAME_BYTES || !has_top_level || !base.split('.').all(is_label) {
             Err("a name has letters, digits and `-` between its dots: \"app.example.org\"")
         } else if path.len() > MAX_PATH_BYTES || !path.split('/').skip(1).all(is_segment) {
             Err(

@@ -11,7 +11,12 @@ use alloc::{
     vec::Vec,
 };
 
-use model::{error::Refusal, ids::JobKey, job::domain::Route, text::truncate};
+use model::{
+    error::Refusal,
+    ids::JobKey,
+    job::domain::{Route, without_wildcard},
+    text::truncate,
+};
 use public_suffix::{DEFAULT_PROVIDER, EffectiveTLDProvider as _};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -129,7 +134,7 @@ pub struct Certificate {
     pub chain: String,
     /// The private key, in PEM.
     pub key: Sealed,
-    /// The directory URL of the issuing ACME server.
+    /// The directory URL of the issuing ACME server, or the secret from which the certificate was made.
     pub server: String,
     /// The start of the validity period, in milliseconds since 1970.
     pub from_ms: u64,
@@ -205,7 +210,11 @@ impl Ledger {
             for route in routes_in(document) {
                 let taken: &Vec<JobRoute> = cached.get_or_insert_with(|| self.routes());
                 let above = taken.iter().filter(|it| is_within(&route.name, &it.route.name));
-                let rival = match above.max_by_key(|it| it.route.name.len()) {
+                let nearness = |it: &&JobRoute| {
+                    let name = &it.route.name;
+                    (*name == route.name, without_wildcard(name).len(), it.route.is_wildcard())
+                };
+                let rival = match above.max_by_key(nearness) {
                     // `check_domains` rejects the very name of another owner, also for admins.
                     Some(nearest) if nearest.route.name == route.name || nearest.job.owner == key.owner => {
                         None
@@ -312,6 +321,9 @@ impl Ledger {
 ///
 /// The list of suffixes differs between releases, so code that applies a ledger entry must not call this.
 fn is_within(name: &str, domain: &str) -> bool {
+    // A wildcard claims the same names as the domain above it.
+    let name = without_wildcard(name);
+    let domain = without_wildcard(domain);
     name.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
         && registered_domain(name) == registered_domain(domain)
 }

@@ -139,7 +139,7 @@ fn routes_are_bounded_for_owners_and_for_the_cell() {
 fn a_domain_is_checked_and_makes_no_new_version() {
     let error = |document: &Value| Job::from_submission(document).unwrap_err().to_string();
     for bad in
-        ["org", "*.a.org", "https://a.org", "a.org:80", "10.0.0.1", "a..org", "-a.org", "ü.org", "{a}.org"]
+        ["org", "a*.a.org", "https://a.org", "a.org:80", "10.0.0.1", "a..org", "-a.org", "ü.org", "{a}.org"]
     {
         assert!(error(&document("web", json!(bad))).contains("must be a domain"), "{bad}");
     }

@@ -1,28 +1,34 @@
 //! Findings that explain why HTTPS does not work for a domain, or will soon stop working.
 
 use api::documents::domains::{CertificateState, DomainRoute};
-use ledger::{JobRoute, Ledger};
+use ledger::{JobRoute, Ledger, SecretKey};
+use model::job::domain::Tls;
 
 use super::{Finding, approximate_duration, finding, note};
 use crate::{
-    domains::{Domains, orders, proxy},
+    domains::{Domains, orders, proxy, sources},
+    services::ServiceList,
     text::rfc3339,
 };
 
+/// How long before its expiry a supplied certificate is reported. ACME clients usually renew 30 days before.
+const EXPIRY_WARNING_MS: u64 = 21 * 86_400_000;
+/// How long the placer may take to store a certificate that needs no order.
+const STORE_TIMEOUT_MS: u64 = 60_000;
 const IMAGE_HINT: &str =
     "covey events --kind warning says why; for another image: covey cell set proxy-image=IMAGE";
 
 /// Returns the domain problems that can be detected from the ledger alone. Unready proxy tasks are reported
 /// as a problem of the proxy job instead.
 pub(crate) fn failing_domains(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
-    let known = Domains {
-        routes: ledger.routes(),
-        records: ledger.domains.clone(),
-        settings: ledger.settings.domains.clone(),
-        proxy: ledger.jobs.get(&proxy::key()).cloned(),
-        ready_proxies: u32::MAX,
-        ..Domains::default()
+    // The ledger does not name the current authority, but the placer always seals the proxy's configuration to it.
+    let configuration = ledger.secrets.get(&sources::root_secret(proxy::CONFIGURATION));
+    let first = ledger.cell.as_ref().map(|cell| cell.id.clone());
+    let Some(authority) = configuration.map(|it| it.sealed.authority.clone()).or(first) else {
+        return Vec::new();
     };
+    let known =
+        Domains { ready_proxies: u32::MAX, ..Domains::of(ledger, &ServiceList::default(), authority) };
     domains(&known, now_ms).into_iter().filter(|finding| finding.severity.is_problem()).collect()
 }
 
@@ -42,20 +48,27 @@ pub(super) fn domains(domains: &Domains, now_ms: u64) -> Vec<Finding> {
 /// Lists the routes of the owners that `may_read` accepts, sorted by domain and path.
 pub fn list_domains(domains: &Domains, now_ms: u64, may_read: impl Fn(&str) -> bool) -> Vec<DomainRoute> {
     let readable = domains.routes.iter().filter(|route| may_read(&route.job.owner));
-    let mut items: Vec<DomainRoute> = readable.map(|route| describe_route(domains, route, now_ms)).collect();
+    let names = domains.deciding_routes();
+    let mut items = Vec::new();
+    for route in readable {
+        let deciding = names.get(route.route.name.as_str()).copied().unwrap_or(route);
+        items.push(describe_route(domains, route, deciding, now_ms));
+    }
     items.sort_by(|a, b| a.domain.cmp(&b.domain).then_with(|| a.path.cmp(&b.path)));
     items
 }
 
-fn describe_route(domains: &Domains, route: &JobRoute, now_ms: u64) -> DomainRoute {
-    let until_ms = domains.certificate(&route.route.name).map(|certificate| certificate.until_ms);
+/// `deciding` is the route that decides about the certificate of the name.
+fn describe_route(domains: &Domains, route: &JobRoute, deciding: &JobRoute, now_ms: u64) -> DomainRoute {
+    let until_ms = sources::served(domains, deciding).map(|certificate| certificate.until_ms);
     // covey does not retry an order for a stopped job.
-    let failure = certificate_finding(domains, route, now_ms)
+    let failure = certificate_finding(domains, deciding, now_ms)
         .filter(|finding| finding.severity.is_problem() && !route.is_stopped);
     let state = match until_ms {
         Some(until_ms) if until_ms <= now_ms => CertificateState::Expired,
         _ if failure.is_some() => CertificateState::Failing,
         Some(_) => CertificateState::Valid,
+        None if deciding.route.tls == Some(Tls::Off) => CertificateState::Off,
         None => CertificateState::Pending,
     };
     DomainRoute {
@@ -103,9 +116,67 @@ fn proxy_finding(domains: &Domains) -> Option<Finding> {
 }
 
 fn certificate_finding(domains: &Domains, route: &JobRoute, now_ms: u64) -> Option<Finding> {
+    match route.route.tls_or_default() {
+        Tls::Off => None,
+        Tls::Acme => order_finding(domains, route, now_ms),
+        Tls::Cell => unstored_finding(domains, route, &sources::root_secret(sources::SITE_AUTHORITY), now_ms),
+        Tls::Secret(name) => {
+            let secret = route.secret_key(&name);
+            expiry_finding(domains, route, &secret, now_ms)
+                .or_else(|| unstored_finding(domains, route, &secret, now_ms))
+        }
+    }
+}
+
+/// Reports a supplied certificate near its end, because only its owner can renew it.
+fn expiry_finding(domains: &Domains, route: &JobRoute, secret: &SecretKey, now_ms: u64) -> Option<Finding> {
+    let certificate = sources::served(domains, route).filter(|it| sources::is_supplied(it))?;
+    let left_ms = certificate.until_ms.saturating_sub(now_ms);
+    if left_ms > EXPIRY_WARNING_MS || now_ms < sources::last_third_ms(certificate) {
+        return None;
+    }
+    let when = match left_ms {
+        0 => "has expired".to_owned(),
+        _ => format!("expires in {}", approximate_duration(left_ms)),
+    };
+    let text = format!("the certificate for {} of {} {when}", route.route.name, route.job);
+    let hint = format!("renew it: cat fullchain.pem key.pem | covey secret set {secret}");
+    Some(finding("certificate", Vec::new(), text, "clients reject an expired certificate", &hint))
+}
+
+/// Reports that the placer has not made a certificate from the current value of `secret`.
+fn unstored_finding(domains: &Domains, route: &JobRoute, secret: &SecretKey, now_ms: u64) -> Option<Finding> {
     let name = &route.route.name;
     let job = &route.job;
-    let left_ms = domains.certificate(name).and_then(|it| it.until_ms.checked_sub(now_ms));
+    let record = domains.secrets.get(secret);
+    let valid = sources::served(domains, route).filter(|it| it.until_ms > now_ms);
+    // A renewal that has just become due is not a problem.
+    let is_current = sources::due(domains, route, now_ms)
+        .is_none_or(|due| valid.is_some_and(|it| it.server == due.server));
+    if record.is_some() && is_current {
+        return None;
+    }
+    let means = match valid {
+        Some(_) => "its old certificate stays".to_owned(),
+        None => format!("HTTPS does not work for {name}"),
+    };
+    let changed_ms = route.changed_ms.max(record.map_or(0, |it| it.at_ms));
+    if now_ms.saturating_sub(changed_ms) < STORE_TIMEOUT_MS {
+        let text = format!("{name} of {job} is waiting for its certificate");
+        return Some(note("certificate", Vec::new(), text, &means, "wait a few seconds"));
+    }
+    let hint = match record {
+        Some(_) => format!("covey events {job} says why"),
+        None => format!("the secret does not exist: covey secret set {secret}"),
+    };
+    let text = format!("{name} of {job} gets no certificate from the secret {secret}");
+    Some(finding("certificate", Vec::new(), text, &means, &hint))
+}
+
+fn order_finding(domains: &Domains, route: &JobRoute, now_ms: u64) -> Option<Finding> {
+    let name = &route.route.name;
+    let job = &route.job;
+    let left_ms = sources::served(domains, route).and_then(|it| it.until_ms.checked_sub(now_ms));
     let means = match left_ms {
         Some(ms) => format!("its old certificate stays, and is valid for {}", approximate_duration(ms)),
         None => format!("HTTPS does not work for {name}"),

@@ -5,7 +5,7 @@ use core::net::IpAddr;
 
 use ipnet::IpNet;
 
-use super::{Protocol, Redirect, Route, Tls};
+use super::{Protocol, Redirect, Route, Tls, names};
 use crate::job::{
     document::bytes,
     field::{DocumentError, Field},
@@ -19,9 +19,12 @@ const PROTOCOLS: [(&str, Protocol); 3] =
     [("http", Protocol::Http), ("http2", Protocol::Http2), ("grpc", Protocol::Grpc)];
 
 pub(super) fn route(f: &Field<'_>) -> Result<Route, DocumentError> {
-    if !f.value.is_object() {
-        return one_line(f);
-    }
+    let route = if f.value.is_object() { from_table(f)? } else { one_line(f)? };
+    names::check(f, &route)?;
+    Ok(route)
+}
+
+fn from_table(f: &Field<'_>) -> Result<Route, DocumentError> {
     let table = f.table(&ROUTE)?;
     let mut route = one_line(&table.required("name", "add name = \"app.example.org\"")?)?;
     if route.port.is_some() {
