@@ -1,8 +1,11 @@
 //! Decisions about domains (docs/domains.md). [`orders`] schedules certificate orders, and [`proxy`] builds
 //! the proxy's job and configuration.
 
+pub mod admission;
 pub mod orders;
+mod passwords;
 pub mod proxy;
+pub(crate) mod route_map;
 
 use std::{collections::BTreeMap, sync::Arc};
 

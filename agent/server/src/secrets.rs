@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use agent_control::errors::invalid;
-use agent_core::explain::documents;
+use agent_core::{domains::admission, explain::documents};
 use agent_member::{cell::Cell, identity::IdentityHandle, journal::of_cell, secrets};
 use api::{
     EventRecord, Secret, calls,
@@ -58,6 +58,7 @@ pub(crate) async fn set(
     by_run: bool,
 ) -> Decided<SecretChanged> {
     let value = value.decode().ok_or_else(|| invalid("the value is not base64"))?;
+    admission::check_new_secret(&cx.ledger(), &key, &value)?;
     check_variables(&cx.ledger(), &key, &value)?;
     // Propose the change even if the value looks unchanged here, because this node may no longer be the
     // placer.

@@ -277,6 +277,11 @@ impl<'a> Service<'a> {
     fn override_keys<'n>(&mut self, path: &mut Vec<&'n str>, keys: &'n Node) -> Result {
         for (key, node) in keys.entries()? {
             path.push(key);
+            if path[..] == ["domain"] {
+                // `route_domains` turns a single route into a list.
+                let is_list = matches!(node.data, Data::List(_));
+                self.record_places(if is_list { "domain" } else { "domain.0" }, node);
+            }
             match &node.data {
                 _ if ["name", "stack"].contains(&path[0]) || path[..] == ["task", "image"] => {
                     return Err(node.at.says(format!("`x-covey` cannot change `{key}`")));
@@ -302,6 +307,24 @@ impl<'a> Service<'a> {
             path.pop();
         }
         Ok(())
+    }
+
+    /// Records the source locations of a value and of everything in it.
+    fn record_places(&mut self, path: &str, node: &Node) {
+        self.job.places.insert(path.to_owned(), node.at.clone());
+        match &node.data {
+            Data::List(items) => {
+                for (position, item) in items.iter().enumerate() {
+                    self.record_places(&format!("{path}.{position}"), item);
+                }
+            }
+            Data::Map(entries) => {
+                for (key, value) in entries {
+                    self.record_places(&format!("{path}.{key}"), value);
+                }
+            }
+            Data::Null | Data::Text(_) => {}
+        }
     }
 
     /// Sets a value in the job document and records its source location.

@@ -5,6 +5,7 @@ use model::{
     job::{
         Check, DocumentError, PathSegment,
         container::{DeviceMapping, NfsShare},
+        domain::Route,
         stack::Published,
     },
 };
@@ -39,11 +40,12 @@ pub fn line_of(text: &str, find_key: impl Fn(&Value) -> Option<Vec<String>>) -> 
 pub fn refused_key(documents: &[&Value], refusal: &Refusal) -> Option<Blamed> {
     let words = refusal.message.split([' ', ',', '`']).map(|word| word.trim_end_matches(':'));
     let words: Vec<&str> = words.collect();
-    let is_named_domain =
-        |route: &str| route.split(['/', '=']).next().is_some_and(|name| words.contains(&name));
-    let denied = first_key(documents, |document| denied_key(document, refusal));
-    let found =
-        denied.or_else(|| first_key(documents, |document| find_text(document, "/domain", is_named_domain)));
+    let is_named_domain = |route: &Route| words.contains(&route.name.as_str());
+    let found = first_key(documents, |document| denied_key(document, refusal))
+        .or_else(|| first_key(documents, |document| route_key(document, refusal)))
+        .or_else(|| {
+            first_key(documents, |document| find_route(document, is_named_domain).as_deref().map(steps))
+        });
     if found.is_some() {
         return found;
     }
@@ -55,6 +57,25 @@ pub fn refused_key(documents: &[&Value], refusal: &Refusal) -> Option<Blamed> {
         words.contains(&"port") && port.is_ok_and(|port| words.contains(&port.as_str()))
     };
     Some(Blamed { job, path: find_text(documents[job], "/publish", is_named_port).unwrap_or_default() })
+}
+
+/// Returns the path of the route with which the refusal begins, or of its key that the refusal names in backticks.
+pub fn route_key(document: &Value, refusal: &Refusal) -> Option<Vec<String>> {
+    let (subject, rest) = refusal.message.split_once(' ')?;
+    // Of two jobs that claim one route, the message names the one that has it.
+    let holder = rest.strip_prefix("is already routed to the job ");
+    if holder.is_some_and(|job| job.rsplit('/').next() == document["name"].as_str()) {
+        return None;
+    }
+    let route = find_route(document, |route| route.to_string() == subject)?;
+    let key = rest.split('`').nth(1).map(|key| format!("{route}/{key}"));
+    Some(steps(&key.filter(|key| document.pointer(key).is_some()).unwrap_or(route)))
+}
+
+/// Returns the JSON pointer of a wanted route.
+fn find_route(document: &Value, is_wanted: impl Fn(&Route) -> bool) -> Option<String> {
+    let position = Route::all_in(document).position(|route| is_wanted(&route))?;
+    Some(if document["domain"].is_array() { format!("/domain/{position}") } else { "/domain".to_owned() })
 }
 
 fn first_key(documents: &[&Value], find_key: impl Fn(&Value) -> Option<Vec<String>>) -> Option<Blamed> {
@@ -171,6 +192,19 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_refused_route_is_traced_to_its_line() {
+        let text =
+            "name = 'web'\n[[domain]]\nname = 'a.org'\n[[domain]]\nname = 'A.org/x/'\nbasic_auth = 'staff'\n";
+        let line = |message: &str| line_of(text, |document| route_key(document, &Refusal::invalid(message)));
+        assert_eq!(
+            line("a.org/x cannot use the secret ann/staff for `basic_auth`: it does not exist"),
+            Some(6)
+        );
+        assert_eq!(line("a.org/x is already routed to the job ann/api"), Some(4));
+        assert_eq!(line("a.org/x is already routed to the job ann/web"), None);
+    }
 
     #[test]
     fn a_share_or_a_check_that_does_not_respond_is_traced_to_its_key() {

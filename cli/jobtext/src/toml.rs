@@ -65,6 +65,7 @@ fn table(map: &Map<String, Value>, keys: Option<&Keys>) -> Result<toml::Table, S
             Some(
                 Form::Table(keys)
                 | Form::AmountOr(keys)
+                | Form::OneOrList(&Form::Named(keys))
                 | Form::List(&Form::Table(keys) | &Form::Named(keys)),
             ) => Some(keys),
             _ => None,

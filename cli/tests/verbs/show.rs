@@ -61,6 +61,13 @@ fn a_job_shows_its_domains() {
 }
 
 #[test]
+fn a_job_shows_the_settings_of_its_routes() {
+    let details = json!({"name": "web", "document": {"domain": {"name": "a.org", "redirect": "b.org"}}});
+    let done = FakeAgent::new(move |_, _| vec![item(details.clone()), end()]).covey(&["job", "web"]);
+    assert!(done.out.contains("\ndomain: a.org (redirects to https://b.org)\n"), "{done:?}");
+}
+
+#[test]
 fn values_of_variables_are_hidden_unless_asked_for() {
     let document = json!({"name": "web", "task": {"image": "a:1", "env": {"PASSWORD": "secret"}}});
     let version = json!({"version": 1, "document": document.clone()});

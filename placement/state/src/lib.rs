@@ -665,7 +665,7 @@ impl Command {
     }
 
     /// Returns the jobs that this command submits, with their documents.
-    pub(crate) fn documents(&self) -> Vec<(&JobKey, &Value)> {
+    pub fn documents(&self) -> Vec<(&JobKey, &Value)> {
         match self {
             Command::Submit { job, document, .. } => Vec::from([(job, document)]),
             Command::SubmitAll { jobs, .. } => jobs.iter().map(|new| (&new.job, &new.document)).collect(),

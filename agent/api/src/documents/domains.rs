@@ -12,6 +12,10 @@ pub struct DomainRoute {
     pub domain: String,
     /// The path prefix, such as `/api`. Empty if the route covers the whole domain.
     pub path: String,
+    /// The URL at which clients reach the route.
+    pub url: String,
+    /// The route's settings in words, such as `redirects to https://example.org`.
+    pub settings: Vec<String>,
     pub owner: String,
     pub job: String,
     /// Whether the job is stopped. A stopped job keeps its domain, but receives no requests.

@@ -58,6 +58,10 @@ fn value(form: Form, constraint: Option<Constraint>) -> Value {
         Form::Amount => constrained(json!({"type": ["number", "string"]}), constraint),
         Form::Choice(values) => json!({"enum": values}),
         Form::List(item) => json!({"type": "array", "items": value(*item, constraint)}),
+        Form::ChoiceOr(values, keys) => json!({"anyOf": [{"enum": values}, table(keys, None)]}),
+        Form::OneOrList(item) => {
+            json!({"anyOf": [value(*item, constraint), value(Form::List(item), constraint)]})
+        }
         Form::Texts => json!({"type": ["string", "array"], "items": {"type": "string"}}),
         Form::FlagOrTexts => json!({"type": ["boolean", "array"], "items": {"type": "string"}}),
         Form::Named(keys) => json!({"anyOf": [{"type": "string"}, table(keys, None)]}),

@@ -218,6 +218,17 @@ fn the_largest_configuration_fits_into_a_secret() {
 }
 
 #[test]
+fn the_protected_path_of_a_stopped_job_stays_closed_and_the_doctor_says_so() {
+    let mut admin = JobRoute { is_stopped: true, ..route("admin", "a.org/admin") };
+    admin.route.basic_auth = Some("staff".into());
+    let mut domains = with(vec![route("web", "a.org"), admin]);
+    run(&mut domains, START, MINUTE, true);
+    assert!(configuration(&domains).to_string().contains("the job that serves this path is stopped"));
+    let found = diagnose(&CellFacts { domains, now_ms: START, ..CellFacts::default() });
+    assert!(found.iter().any(|it| it.text.contains("a.org/admin is closed")), "{found:?}");
+}
+
+#[test]
 fn the_proxy_keeps_what_an_admin_has_set() {
     let mut domains = with(vec![route("web", "a.org")]);
     let change = |domains: &mut Domains, edit: fn(&mut JobRecord)| {

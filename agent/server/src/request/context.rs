@@ -3,8 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use agent_control::{errors::invalid, survey::Surveyor};
+use agent_core::domains::admission;
 use agent_member::{
     cell::Cell, handles::Handles, identity::IdentityHandle, journal::Journal, placer_handle::PlacerHandle,
+    secrets,
 };
 use api::{Call, EventRecord, JobDocument, JobName, Request};
 use host::clock;
@@ -147,6 +149,9 @@ impl<'a> Context<'a> {
             documents.iter().map(|document| (document.json()["name"].as_str(), document)).collect();
         self.ledger().authorize_parsed(&self.stamp.principal, &command, &|json| {
             by_name.get(&json["name"].as_str()).filter(|document| document.json() == json)?.job().ok()
+        })?;
+        admission::check_routes(&self.ledger(), &command.documents(), |sealed| {
+            secrets::open(self.identity, sealed).ok()
         })?;
         self.share_jobs(documents);
         let entry = Entry::new(Some(self.stamp.clone()), clock::now().wall_ms, command);

@@ -9,7 +9,8 @@ import { stateWord } from '../parts/state.js';
 const expiry = time => (Date.parse(time) > clock.now ? html`in ${until(time)}` : html`${ago(time)} ago`);
 
 const cells = route => [
-  addressLink(`https://${route.domain}${route.path}`),
+  html`${addressLink(route.url || `https://${route.domain}${route.path}`)}
+    ${route.settings?.length > 0 && html`<p class="soft">${route.settings.join(', ')}</p>`}`,
   html`${nameLink(route)} ${route.stopped && stateWord('stopped')}`,
   html`${stateWord(route.certificate)}
     ${route.failure && html`<p class="soft">${sentence(route.failure)} ${sentence(route.hint)}</p>`}`,

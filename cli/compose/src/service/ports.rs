@@ -16,6 +16,28 @@ const MAX_PORTS: usize = 32;
 /// The maximum number of published ports per job.
 const MAX_PUBLISHED: usize = 250;
 
+/// Names the target port of a route as the job does. `usual` is the port for a route that has none.
+fn with_port(mut route: Value, usual: Option<u16>) -> Value {
+    if let Some(text) = route.as_str() {
+        let (name, port) =
+            text.split_once('=').map_or((text, usual), |(name, port)| (name, port.parse().ok()));
+        return port.map_or(route.clone(), |port| json!(format!("{name}=p{port}")));
+    }
+    if route["name"].is_string() && route["port"].is_null() && route["redirect"].is_null() {
+        let name = route["name"].take();
+        route["name"] = with_port(name, usual);
+    }
+    route
+}
+
+/// Returns the number of the port that a result of [`with_port`] targets.
+fn routed_port(route: &Value) -> Option<u16> {
+    if let Some(number) = route["port"].as_u64() {
+        return u16::try_from(number).ok();
+    }
+    route.as_str().or(route["name"].as_str())?.split_once("=p")?.1.parse().ok()
+}
+
 /// A port that is published on every node.
 pub(crate) struct Published {
     address: Option<Ipv4Addr>,
@@ -207,8 +229,7 @@ impl Service<'_> {
         ranges.sort_by_key(|range| range.len());
         let mut ports: Vec<u16> = ranges.concat();
         let routes = self.job.document["domain"].as_array().into_iter().flatten();
-        let routed: Vec<u16> =
-            routes.filter_map(|route| route.as_str()?.split_once("=p")?.1.parse::<u16>().ok()).collect();
+        let routed: Vec<u16> = routes.filter_map(routed_port).collect();
         ports.sort_by_key(|port| !routed.contains(port));
         ports.truncate(MAX_PORTS);
         ports.sort_unstable();
@@ -227,14 +248,9 @@ impl Service<'_> {
         };
         let at_80 = self.published.iter().find(|port| port.outside == Some(80)).map(|port| port.inside);
         let usual = at_80.or(self.ports.first().copied().filter(|_| self.ports.len() == 1));
-        let with_port = |route: Value| {
-            let Some(text) = route.as_str() else { return route };
-            let (name, port) =
-                text.split_once('=').map_or((text, usual), |(name, port)| (name, port.parse().ok()));
-            self.ports.extend(port);
-            port.map_or(route.clone(), |port| json!(format!("{name}=p{port}")))
-        };
-        self.job.document["domain"] = routes.into_iter().map(with_port).collect();
+        let routes: Vec<Value> = routes.into_iter().map(|route| with_port(route, usual)).collect();
+        self.ports.extend(routes.iter().filter_map(routed_port));
+        self.job.document["domain"] = routes.into();
         for port in self.published.extract_if(.., |port| matches!(port.outside, Some(80 | 443))) {
             project.note(
                 &port.at,

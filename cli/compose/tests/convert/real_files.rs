@@ -140,3 +140,14 @@ fn a_service_that_traefik_may_protect_gets_no_domain() {
         assert!(notes(&stack).contains("Traefik's labels have no effect"), "{label}");
     }
 }
+
+#[test]
+fn a_route_can_be_a_table() {
+    let single = "expose: [3000], x-covey: {domain: {name: a.org/x, strip_prefix: true}}";
+    let list = "x-covey: {domain: [{name: a.org, port: 81}, {name: b.org, redirect: a.org}]}";
+    assert_converted(&[
+        (single, "/domain", json!([{"name": "a.org/x=p3000", "strip_prefix": true}])),
+        (list, "/domain/1", json!({"name": "b.org", "redirect": "a.org"})),
+        (list, "/task/ports", json!(["p81=81"])),
+    ]);
+}

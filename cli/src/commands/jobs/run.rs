@@ -117,7 +117,9 @@ pub(crate) async fn run(mut args: args::Run, session: &Session) -> Result<(), Fa
 /// Prefixes an error with the line of the job file or Compose file that causes it.
 fn with_line(mut failure: Failure, sources: &[String], places: &Places) -> Failure {
     let find_key = |document: &serde_json::Value| match &failure {
-        Failure::Refused(refusal) => blame::denied_key(document, refusal),
+        Failure::Refused(refusal) => {
+            blame::denied_key(document, refusal).or_else(|| blame::route_key(document, refusal))
+        }
         Failure::Unsettled { message, .. } => blame::unresponsive_key(document, message),
         _ => None,
     };

@@ -48,8 +48,12 @@ fn section(text: &mut String, title: &str, keys: &Keys) {
         match key.form {
             // `override` needs no section, because its other keys are the same as the task's.
             Form::List(Form::Table(_)) if key.name == "override" => {}
-            Form::Table(keys) | Form::AmountOr(keys) => below.push((key.name, keys)),
-            Form::List(Form::Table(keys) | Form::Named(keys)) => below.push((key.name, *keys)),
+            Form::Table(keys) | Form::AmountOr(keys) | Form::ChoiceOr(_, keys) => {
+                below.push((key.name, keys))
+            }
+            Form::List(Form::Table(keys) | Form::Named(keys)) | Form::OneOrList(Form::Named(keys)) => {
+                below.push((key.name, *keys))
+            }
             _ => {}
         }
     }
@@ -77,6 +81,8 @@ fn shown(form: Form) -> String {
         }
         Form::List(Form::Table(_)) => "list of tables".into(),
         Form::List(item) => format!("list: {}", shown(*item)),
+        Form::ChoiceOr(values, _) => format!("{}, or table", shown(Form::Choice(values))),
+        Form::OneOrList(item) => format!("{}, or list of these", shown(*item)),
         Form::Texts => "text, or list of texts".into(),
         Form::FlagOrTexts => "`true`, `false`, or list of texts".into(),
         Form::Named(_) => "name or table".into(),
@@ -98,7 +104,10 @@ mod tests {
         fn check(keys: &Keys) {
             for key in keys.known {
                 assert!(key.about.len() > 10 && key.about.ends_with('.'), "{}: {}", key.name, key.about);
-                if let Form::Table(keys) | Form::List(&Form::Table(keys) | &Form::Named(keys)) = key.form {
+                if let Form::Table(keys)
+                | Form::List(&Form::Table(keys) | &Form::Named(keys))
+                | Form::OneOrList(&Form::Named(keys)) = key.form
+                {
                     check(keys);
                 }
             }

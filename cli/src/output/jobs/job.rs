@@ -7,6 +7,7 @@ use api::documents::{
     job::{JobDetails, JobState, JobSummary, StackSummary},
 };
 use ledger::{Origin, UpdateState};
+use model::job::domain::Route;
 
 use crate::output::{
     counted, full_name, joined, notes, pairs, printable,
@@ -18,6 +19,13 @@ use crate::output::{
 /// Formats a version number as `v3`. Versions start at 1, so 0 means unknown and is shown as `-`.
 pub(crate) fn version(number: u64) -> String {
     if number == 0 { "-".to_owned() } else { format!("v{number}") }
+}
+
+/// Formats a route in its one-line form, followed by its other settings.
+fn route_text(route: &Route) -> String {
+    let port = route.port.as_ref().map(|port| format!("={port}")).unwrap_or_default();
+    let settings = route.settings().join(", ");
+    if settings.is_empty() { format!("{route}{port}") } else { format!("{route}{port} ({settings})") }
 }
 
 pub(crate) fn stacks(list: &List<StackSummary>) -> String {
@@ -73,9 +81,7 @@ pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
     if !job.published.is_empty() {
         text.push_str(&paragraph(&format!("published: {}", joined(&job.published, " "))));
     }
-    let domain = &details.document["domain"];
-    let routes = domain.as_array().map_or(std::slice::from_ref(domain), Vec::as_slice);
-    let routes: Vec<&str> = routes.iter().filter_map(|route| route.as_str()).collect();
+    let routes: Vec<String> = Route::all_in(&details.document).map(|route| route_text(&route)).collect();
     if !routes.is_empty() {
         text.push_str(&paragraph(&format!("domain: {}", printable(&routes.join(" ")))));
     }

@@ -14,6 +14,7 @@ use serde_json::Value;
 use super::{
     Job, Template,
     field::{DocumentError, Field, Table},
+    quantity::format_bytes,
 };
 
 const MAX_ROUTES: usize = 16;
@@ -157,6 +158,35 @@ impl Route {
         port.copied()
     }
 
+    /// Whether the route admits only some clients.
+    pub fn is_protected(&self) -> bool {
+        !self.allow.is_empty() || self.basic_auth.is_some()
+    }
+
+    /// Whether `path`, in lower case, is the route's path or lies below it.
+    pub fn covers(&self, path: &str) -> bool {
+        path.strip_prefix(self.path.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    }
+
+    /// Describes the settings that restrict or change requests, each in a few words.
+    pub fn settings(&self) -> Vec<String> {
+        let networks: Vec<String> = self.allow.iter().map(ToString::to_string).collect();
+        let protocol = match self.protocol {
+            Protocol::Http => None,
+            Protocol::Http2 => Some("HTTP/2"),
+            Protocol::Grpc => Some("gRPC"),
+        };
+        let settings = [
+            self.redirect.as_ref().map(|target| format!("redirects to {target}")),
+            protocol.map(String::from),
+            self.strip_prefix.then(|| format!("strips {}", self.path)),
+            self.max_body.map(|bytes| format!("bodies up to {}", format_bytes(bytes))),
+            (!networks.is_empty()).then(|| format!("only from {}", networks.join(" "))),
+            self.basic_auth.as_ref().map(|secret| format!("passwords in the secret {secret}")),
+        ];
+        settings.into_iter().flatten().collect()
+    }
+
     /// Whether both have the same name and path.
     pub fn is_same(&self, other: &Route) -> bool {
         self.name == other.name && self.path == other.path
@@ -190,15 +220,19 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
     if !job.kind.is_service() {
         return Err(f.key_error("is for services and system jobs", "remove it, or `kind`"));
     }
-    let Some(route) = job.domain.iter().find(|route| route.port_of(&job.task).is_none()) else {
+    let lacks_port = |route: &Route| route.redirect.is_none() && route.port_of(&job.task).is_none();
+    let Some((route, item)) = job.domain.iter().zip(items(&f)?).find(|(route, _)| lacks_port(route)) else {
         return Ok(());
     };
     let hint = match (&route.port, job.task.service_ports.keys().next()) {
+        (Some(port), _) if item.value.is_object() => {
+            format!("`port` must name a port with a number: ports = [\"{port}=8080\"]")
+        }
         (Some(port), _) => {
             format!("after `=` comes the name of a port with a number: ports = [\"{port}=8080\"]")
         }
         (None, Some(first)) => format!("name the one that speaks HTTP: \"{route}={first}\""),
         (None, None) => "add ports = [\"http\"] below [task]".to_string(),
     };
-    Err(f.hinted(format_args!("cannot route `{route}` to any port of the task"), hint))
+    Err(item.hinted(format_args!("cannot route `{route}` to any port of the task"), hint))
 }

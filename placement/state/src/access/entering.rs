@@ -121,6 +121,9 @@ impl Ledger {
         key: &JobKey,
         job: &Job,
     ) -> Result<(), Refusal> {
+        for name in job.domain.iter().flat_map(|route| route.secret_names()) {
+            check_not_reserved(&JobKey { owner: key.owner.clone(), name: name.to_string() })?;
+        }
         for Template { container, .. } in job.templates() {
             for name in container.files.secret_names() {
                 check_not_reserved(&JobKey { owner: key.owner.clone(), name: name.to_string() })?;
@@ -150,7 +153,8 @@ impl Ledger {
         let mut entered = Entered::default();
         for (key, record) in self.jobs_of(&secret.owner) {
             let is_mentioned = record.versions.iter().any(|known| known.document.mentions(&secret.name));
-            if is_mentioned && record.has_needed_secret(&secret.name) {
+            let is_for_tasks = is_mentioned && record.has_needed_secret(&secret.name);
+            if is_for_tasks || record.route_secrets().contains(&secret.name) {
                 entered.names.push(base_name(&key.name).to_string());
             }
         }

@@ -14,6 +14,7 @@ use model::{
     job::{
         Job, Template,
         document::task_tables,
+        domain::Route,
         files::{SECRET_NAME_RULE, is_secret_name},
         name::is_label,
     },
@@ -152,7 +153,17 @@ impl JobRecord {
             return Vec::new();
         }
         let old = self.rollback_target().into_iter();
-        old.flat_map(|old| secrets_in(&old.document.load())).chain(secrets_in(&self.document)).collect()
+        let of_tasks = old.flat_map(|old| secrets_in(&old.document.load())).chain(secrets_in(&self.document));
+        of_tasks.chain(self.route_secrets()).collect()
+    }
+
+    /// Returns the names of the secrets that the proxy needs for the job's routes. The job's tasks do not get them.
+    pub(crate) fn route_secrets(&self) -> Vec<String> {
+        let mut names = Vec::new();
+        for route in Route::all_in(&self.document) {
+            names.extend(route.secret_names().map(String::from));
+        }
+        names
     }
 
     /// The indexes that a new value of the secret restarts (PROTOCOL 163).

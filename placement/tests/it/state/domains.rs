@@ -238,3 +238,37 @@ fn an_old_port_gets_no_clients_that_could_not_reach_it() {
     assert_eq!(moved(json!(["8081:80", "127.0.0.1:9090:80"])), []);
     assert_eq!(moved(json!(["9090:80"])), []);
 }
+
+#[test]
+fn a_bad_setting_of_a_route_is_refused_at_its_key() {
+    for (key, value, message) in [
+        ("allow", json!(["::1", "10.0.0.0/33"]), "`domain.allow[1]` must be a network"),
+        ("allow", json!("10.0.0.1/8"), "`domain.allow` must be a network"),
+        ("allow", json!("{env.A}"), "`domain.allow` must be a network"),
+        ("allow", json!([]), "`domain.allow` lists no network"),
+        ("redirect", json!("b.org/{env.A}"), "`domain.redirect` must be a domain"),
+        ("redirect", json!("ftp://b.org"), "`domain.redirect` must be a domain"),
+        ("basic_auth", json!("ann:password"), "`domain.basic_auth` must be the name of a secret"),
+        ("strip_prefix", json!(true), "`domain.strip_prefix` needs a path"),
+        ("max_body", json!(0), "`domain.max_body`"),
+        ("alow", json!("::1"), "unknown key `domain.alow`"),
+    ] {
+        let error = Job::from_submission(&document("web", json!({"name": "a.org", key: value}))).unwrap_err();
+        assert!(error.message.starts_with(message), "{error}");
+    }
+}
+
+#[test]
+fn a_secret_that_a_route_uses_cannot_be_removed() {
+    let ledger = &mut cell();
+    let sealed = Sealed { authority: CellId("c".into()), text: "text".into() };
+    assert_eq!(
+        apply(ledger, Command::SetSecret { secret: key("ann/staff"), sealed, bytes: 4, by_run: false }),
+        ""
+    );
+    assert_eq!(submit(ledger, &[("ann/web", json!({"name": "a.org", "basic_auth": "staff"}))]), "");
+    let remove = || Command::RemoveSecret { secret: key("ann/staff") };
+    assert_eq!(apply(ledger, remove()), "the job ann/web needs the secret ann/staff");
+    assert_eq!(submit(ledger, &[("ann/web", json!("a.org"))]), "");
+    assert_eq!(apply(ledger, remove()), "");
+}

@@ -5,7 +5,10 @@ use ledger::{JobRoute, Ledger};
 
 use super::{Finding, approximate_duration, finding, note};
 use crate::{
-    domains::{Domains, orders, proxy},
+    domains::{
+        Domains, orders, proxy,
+        route_map::{RedirectLoop, RouteMap},
+    },
     text::rfc3339,
 };
 
@@ -30,13 +33,43 @@ pub(super) fn domains(domains: &Domains, now_ms: u64) -> Vec<Finding> {
     let names = domains.names();
     let mut found = if names.is_empty() { Vec::new() } else { Vec::from_iter(proxy_finding(domains)) };
     found.extend(names.values().filter_map(|route| certificate_finding(domains, route, now_ms)));
-    for JobRoute { route, job, .. } in domains.routes.iter().filter(|it| !it.is_stopped && it.port.is_none())
-    {
+    let lacks_port = |it: &&JobRoute| !it.is_stopped && it.port.is_none() && it.route.redirect.is_none();
+    for JobRoute { route, job, .. } in domains.routes.iter().filter(lacks_port) {
         let text = format!("{route} routes to a port that the current version of {job} does not have");
         let hint = "run the job's file again";
         found.push(finding("domain", Vec::new(), text, "its clients get HTTP status 502", hint));
     }
+    found.extend(closed_path_notes(domains));
+    found.extend(loop_findings(domains));
     found
+}
+
+/// Reports the protected paths of stopped jobs that another route would otherwise serve.
+fn closed_path_notes(domains: &Domains) -> Vec<Finding> {
+    let running = RouteMap::of_running(&domains.routes);
+    let mut notes = Vec::new();
+    for JobRoute { route, job, .. } in
+        domains.routes.iter().filter(|it| it.is_stopped && it.route.is_protected())
+    {
+        if let Some(wider) = running.find(&route.name, &route.path).filter(|it| !it.is_same(route)) {
+            let text = format!("the protected route {route} is closed, because {job} is stopped");
+            let hint =
+                format!("covey start {job}; after covey rm {job}, the route {wider} gets these requests");
+            notes.push(note("domain", Vec::new(), text, "its clients get HTTP status 503", &hint));
+        }
+    }
+    notes
+}
+
+/// Loops are refused at submission, but one can still arise when the route that ended a chain of redirects goes away.
+fn loop_findings(domains: &Domains) -> Vec<Finding> {
+    let running = RouteMap::of_running(&domains.routes);
+    let describe = |RedirectLoop { route, path }: RedirectLoop<'_>| {
+        let text = format!("{route} redirects in a loop: {path}");
+        let hint = "change `redirect`, or start the job that serves its target";
+        finding("domain", Vec::new(), text, "its clients get no page", hint)
+    };
+    running.loops().into_iter().map(describe).collect()
 }
 
 /// Lists the routes of the owners that `may_read` accepts, sorted by domain and path.
@@ -61,6 +94,8 @@ fn describe_route(domains: &Domains, route: &JobRoute, now_ms: u64) -> DomainRou
     DomainRoute {
         domain: route.route.name.clone(),
         path: route.route.path.clone(),
+        url: route.route.url(),
+        settings: route.route.settings(),
         owner: route.job.owner.clone(),
         job: route.job.name.clone(),
         stopped: route.is_stopped,

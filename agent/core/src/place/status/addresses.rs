@@ -14,7 +14,7 @@ const HTTPS_PORTS: [u16; 2] = [443, 8443];
 impl Active {
     /// Returns the URLs of a job's domains, followed by those of its published ports.
     pub(crate) fn urls(&self, job: &Job, published: &[Published]) -> Vec<String> {
-        let domains = job.domain.iter().map(|route| route.url());
+        let domains = job.domain.iter().filter(|route| route.redirect.is_none()).map(|route| route.url());
         let ports = published.iter().filter_map(|port| {
             let address = port.address.or_else(|| self.live_address())?;
             Some(format!("{}://{address}:{}", scheme(port, &job.task), port.port))

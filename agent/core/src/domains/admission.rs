@@ -1,0 +1,87 @@
+//! The checks of routes that need the values of secrets or the routes of other jobs. The placer runs them before it
+//! proposes a change.
+//!
+//! Each refusal begins with the route and names its key in backticks, from which the client finds the line.
+
+use std::collections::BTreeSet;
+
+use ledger::{Ledger, Sealed, SecretKey};
+use model::{error::Refusal, ids::JobKey, job::domain::Route};
+use serde_json::Value;
+
+use super::{
+    passwords,
+    route_map::{RedirectLoop, RouteMap},
+};
+
+/// Checks the routes of submitted jobs. `open` decrypts a secret.
+///
+/// # Errors
+/// Fails if a route is part of a redirect loop, or its `basic_auth` names a missing or malformed secret.
+pub fn check_routes(
+    ledger: &Ledger,
+    jobs: &[(&JobKey, &Value)],
+    open: impl Fn(&Sealed) -> Option<Vec<u8>>,
+) -> Result<(), Refusal> {
+    let mut submitted = Vec::new();
+    let mut checked = BTreeSet::new();
+    for &(job, document) in jobs {
+        for route in Route::all_in(document) {
+            if let Some(name) = &route.basic_auth {
+                let key = SecretKey { owner: job.owner.clone(), name: name.clone() };
+                if checked.insert(key.clone()) {
+                    check_stored(ledger, &key, &open).map_err(|why| unusable(&route, &key, &why))?;
+                }
+            }
+            submitted.push(route);
+        }
+    }
+    // The ledger rejects too many routes, and searching them for loops could take long.
+    if submitted.len() > ledger::MAX_CELL_ROUTES || submitted.iter().all(|route| route.redirect.is_none()) {
+        return Ok(());
+    }
+    let mut others = ledger.routes();
+    others.retain(|it| !it.is_stopped && jobs.iter().all(|&(job, _)| *job != it.job));
+    let loops = RouteMap::new(others.iter().map(|it| &it.route).chain(&submitted)).loops();
+    match loops.into_iter().find(|found| submitted.contains(found.route)) {
+        Some(RedirectLoop { route, path }) => {
+            let message = format!("{route} has a `redirect` that leads into a loop: {path}");
+            Err(Refusal::invalid(message).with_hint("redirect to a name and path that a job serves"))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Checks the new value of a secret.
+///
+/// # Errors
+/// Fails if the `basic_auth` of a running job names the secret, and the value would lock all users out.
+pub fn check_new_secret(ledger: &Ledger, key: &SecretKey, value: &[u8]) -> Result<(), Refusal> {
+    let running = ledger.jobs_of(&key.owner).filter(|(_, record)| !record.stopped);
+    let mut routes = running.flat_map(|(_, record)| Route::all_in(&record.document));
+    match routes.find(|route| route.basic_auth.as_ref() == Some(&key.name)) {
+        Some(route) => passwords::parse(value).map(drop).map_err(|why| unusable(&route, key, &why)),
+        None => Ok(()),
+    }
+}
+
+fn check_stored(
+    ledger: &Ledger,
+    key: &SecretKey,
+    open: &impl Fn(&Sealed) -> Option<Vec<u8>>,
+) -> Result<(), String> {
+    let record = ledger.secrets.get(key).ok_or("it does not exist")?;
+    if record.bytes > passwords::MAX_BYTES as u64 {
+        return Err(passwords::too_large());
+    }
+    let value = open(&record.sealed).ok_or("it cannot be decrypted")?;
+    passwords::parse(&value).map(drop)
+}
+
+fn unusable(route: &Route, key: &SecretKey, why: &str) -> Refusal {
+    let message = format!("{route} cannot use the secret {key} for `basic_auth`: {why}");
+    let hint = format!(
+        "write a line for each user, as user:password or with htpasswd -B; then: covey secret set {key} < FILE"
+    );
+    Refusal::invalid(message).with_hint(hint.as_str())
+}

@@ -1,0 +1,113 @@
+//! Parses the secret that a route's `basic_auth` names.
+
+use std::{collections::BTreeMap, ops::RangeInclusive};
+
+/// Each route that names the secret has a copy of it in the proxy's configuration.
+pub(super) const MAX_BYTES: usize = 2048;
+const MAX_USERS: usize = 25;
+/// The proxy of all owners computes a hash for each wrong password, and each step doubles that work.
+const BCRYPT_COSTS: RangeInclusive<u8> = 4..=8;
+/// The length of the salt and the digest together.
+const BCRYPT_DATA_CHARS: usize = 53;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Password<'a> {
+    Plain(&'a str),
+    Bcrypt(&'a str),
+}
+
+/// Passwords by user name. Names and hashes contain no braces, which Caddy would expand.
+pub(super) type Users<'a> = BTreeMap<&'a str, Password<'a>>;
+
+/// Parses the lines of a secret. An error never quotes them.
+pub(super) fn parse(value: &[u8]) -> Result<Users<'_>, String> {
+    if value.len() > MAX_BYTES {
+        return Err(too_large());
+    }
+    let text = str::from_utf8(value).map_err(|_| "it is not text")?;
+    let mut users = Users::new();
+    for (index, line) in text.lines().enumerate() {
+        if !line.trim().is_empty() && !line.starts_with('#') {
+            add_line(&mut users, line).map_err(|why| format!("line {} {why}", index + 1))?;
+        }
+    }
+    match users.len() {
+        0 => Err("it lists no user".into()),
+        1..=MAX_USERS => Ok(users),
+        count => Err(format!("it lists {count} users (limit {MAX_USERS})")),
+    }
+}
+
+pub(super) fn too_large() -> String {
+    format!("it is too large (limit {MAX_BYTES} bytes)")
+}
+
+fn add_line<'a>(users: &mut Users<'a>, line: &'a str) -> Result<(), String> {
+    let (user, text) = line.split_once(':').ok_or("is not of the form user:password")?;
+    if user.is_empty() || !user.chars().all(|c| c.is_ascii_alphanumeric() || "._-@+".contains(c)) {
+        return Err("needs a user name of letters, digits and . _ - @ +".into());
+    }
+    match users.insert(user, password(text)?) {
+        Some(_) => Err("repeats a user".into()),
+        None => Ok(()),
+    }
+}
+
+fn password(text: &str) -> Result<Password<'_>, String> {
+    let parts: Vec<&str> = text.split('$').collect();
+    let is_other_hash = text.starts_with("{SHA}") || text.starts_with("{SSHA}");
+    match parts[..] {
+        [""] => Err("has no password".into()),
+        ["", "2a" | "2b" | "2y", cost, data] => check_bcrypt(cost, data).map(|()| Password::Bcrypt(text)),
+        // If another kind of hash counted as a password, anybody who has seen the hash could log in.
+        ["", _, _, ..] => Err("has a hash other than bcrypt".into()),
+        _ if is_other_hash => Err("has a hash other than bcrypt".into()),
+        _ => Ok(Password::Plain(text)),
+    }
+}
+
+fn check_bcrypt(cost: &str, data: &str) -> Result<(), String> {
+    if data.len() != BCRYPT_DATA_CHARS || !data.chars().all(|c| c.is_ascii_alphanumeric() || "./".contains(c))
+    {
+        return Err("has a malformed bcrypt hash".into());
+    }
+    if cost.len() != 2 || !cost.parse::<u8>().is_ok_and(|cost| BCRYPT_COSTS.contains(&cost)) {
+        return Err(format!("needs a bcrypt cost from {} to {}", BCRYPT_COSTS.start(), BCRYPT_COSTS.end()));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hash(cost: &str) -> String {
+        format!("$2y${cost}${}", "a".repeat(BCRYPT_DATA_CHARS))
+    }
+
+    #[test]
+    fn passwords_and_bcrypt_hashes_can_be_mixed() {
+        let hash = hash("05");
+        let text = format!("# staff\nann:a:b $c\r\n\nbob:{hash}\n");
+        let expected = Users::from([("ann", Password::Plain("a:b $c")), ("bob", Password::Bcrypt(&hash))]);
+        assert_eq!(parse(text.as_bytes()), Ok(expected));
+    }
+
+    #[test]
+    fn a_bad_line_is_named_but_not_quoted() {
+        let costly = format!("ann:{}", hash("14"));
+        for (text, why) in [
+            ("\n", "it lists no user"),
+            ("hunter2", "line 1 is not of the form user:password"),
+            ("ann:", "line 1 has no password"),
+            ("ann:a\nann:b", "line 2 repeats a user"),
+            ("{env.A}:a", "line 1 needs a user name of letters, digits and . _ - @ +"),
+            ("ann:$apr1$salt$digest", "line 1 has a hash other than bcrypt"),
+            ("ann:{SHA}digest", "line 1 has a hash other than bcrypt"),
+            ("ann:$2y$05${env.A}", "line 1 has a malformed bcrypt hash"),
+            (costly.as_str(), "line 1 needs a bcrypt cost from 4 to 8"),
+        ] {
+            assert_eq!(parse(text.as_bytes()), Err(why.to_owned()));
+        }
+    }
+}
