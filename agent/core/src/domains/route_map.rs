@@ -32,8 +32,14 @@ impl<'a> RouteMap<'a> {
         Self::new(routes.iter().filter(|it| !it.is_stopped).map(|it| &it.route))
     }
 
+    /// Returns the routes of a name or, if it has none, those of the wildcard that covers it.
     pub(crate) fn of_name(&self, name: &str) -> &[&'a Route] {
-        self.0.get(name).map(Vec::as_slice).unwrap_or_default()
+        let of_wildcard = || {
+            let (_, parent) = name.split_once('.')?;
+            let wildcard = format!("*.{parent}");
+            self.0.get(wildcard.as_str())
+        };
+        self.0.get(name).or_else(of_wildcard).map(Vec::as_slice).unwrap_or_default()
     }
 
     /// Returns the route with the longest path that covers `path`, which must be in lower case.
