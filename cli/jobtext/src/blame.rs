@@ -59,8 +59,13 @@ pub fn refused_key(documents: &[&Value], refusal: &Refusal) -> Option<Blamed> {
     Some(Blamed { job, path: find_text(documents[job], "/publish", is_named_port).unwrap_or_default() })
 }
 
-/// Returns the path of the route with which the refusal begins, or of its key that the refusal names in backticks.
+/// Returns the path of the route or domain with which the refusal begins, or of its key that the refusal names in backticks.
 pub fn route_key(document: &Value, refusal: &Refusal) -> Option<Vec<String>> {
+    if let Some(rest) = refusal.message.strip_prefix("the domain ") {
+        let (name, _) = rest.split_once(' ')?;
+        let with_tls = find_route(document, |route| route.name == name && route.tls.is_some());
+        return with_tls.or_else(|| find_route(document, |route| route.name == name)).as_deref().map(steps);
+    }
     let (subject, rest) = refusal.message.split_once(' ')?;
     // Of two jobs that claim one route, the message names the one that has it.
     let holder = rest.strip_prefix("is already routed to the job ");
@@ -204,6 +209,7 @@ mod tests {
         );
         assert_eq!(line("a.org/x is already routed to the job ann/api"), Some(4));
         assert_eq!(line("a.org/x is already routed to the job ann/web"), None);
+        assert_eq!(line("the domain a.org belongs to `bob`"), Some(2));
     }
 
     #[test]
