@@ -49,7 +49,8 @@ fn check(route: &Route, key: &SecretKey, value: &[u8]) -> Result<(), Refusal> {
         .map_err(|why| refusal(route, key, &why.to_string()))
 }
 
+/// The client finds the line from the route at the start of the message, and from the key in backticks.
 fn refusal(route: &Route, key: &SecretKey, why: &str) -> Refusal {
     let hint = format!("store a valid chain and its key: cat fullchain.pem key.pem | covey secret set {key}");
-    Refusal::invalid(format!("the domain {} cannot use the secret {key}: {why}", route.name)).with_hint(&hint)
+    Refusal::invalid(format!("{route} cannot use the secret {key} for `tls`: {why}")).with_hint(&hint)
 }

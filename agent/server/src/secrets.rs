@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use agent_control::errors::invalid;
-use agent_core::explain::documents;
+use agent_core::{domains::admission, explain::documents};
 use agent_member::{cell::Cell, identity::IdentityHandle, journal::of_cell, secrets};
 use api::{
     EventRecord, Secret, calls,
@@ -59,6 +59,7 @@ pub(crate) async fn set(
 ) -> Decided<SecretChanged> {
     let value = value.decode().ok_or_else(|| invalid("the value is not base64"))?;
     crate::certificates::check_secret(&cx.ledger(), &key, &value)?;
+    admission::check_new_secret(&cx.ledger(), &key, &value)?;
     check_variables(&cx.ledger(), &key, &value)?;
     // Propose the change even if the value looks unchanged here, because this node may no longer be the
     // placer.
