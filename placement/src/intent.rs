@@ -341,6 +341,19 @@ impl DesiredJob {
         Ok(TaskSpec { gate, ..spec })
     }
 
+    /// The percentage of the domains' requests that the last update's new version gets, if a stage has set one.
+    /// After a failure it is 0, so that requests do not wait until the version's tasks are replaced.
+    pub fn traffic_share(&self) -> Option<u8> {
+        let update = self.record.update.as_ref()?;
+        let percent = self.job.as_ref().ok()?.update.traffic_at(update.stage)?;
+        match update.state {
+            UpdateState::Queued | UpdateState::Moving | UpdateState::Paused => Some(percent),
+            UpdateState::Halted => Some(0),
+            UpdateState::Back => (self.record.version != update.to).then_some(0),
+            UpdateState::Done => None,
+        }
+    }
+
     /// Whether the job's gate applies to tasks of this version. Nodes only read gate metrics from such tasks.
     pub fn is_judged(&self, version: Version) -> bool {
         self.record.open_update().is_some_and(|update| update.to == version)

@@ -53,6 +53,16 @@ pub struct Service {
     pub host_network: bool,
     /// If other jobs depend on this one, its progress on the two nodes where it is furthest along.
     pub reached: Vec<Reached>,
+    pub canary: Option<Canary>,
+}
+
+/// The share of the requests to a job's domains that one version gets during an update. The other versions get the
+/// rest. If either side has no ready task, the other side gets all requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Canary {
+    pub version: Version,
+    /// From 0 to 100. A version that has failed gets 0.
+    pub percent: u8,
 }
 
 impl Service {

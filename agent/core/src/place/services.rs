@@ -13,7 +13,7 @@ use model::{
 use placement::{intent::DesiredJob, plan::Pending, view::NodeStatus};
 use wire::{
     PlacerCommand, SessionId, ToAgent,
-    service::{Endpoint, Member, Reached, Service, ServiceChanges, StackMember},
+    service::{Canary, Endpoint, Member, Reached, Service, ServiceChanges, StackMember},
 };
 
 use super::{Active, PlacerAction};
@@ -298,7 +298,13 @@ fn without_tasks(wanted: &DesiredJob, is_awaited: bool) -> Service {
         reached: Vec::from_iter(
             has_succeeded.then_some(Reached { condition: Condition::Succeeded, node: None }),
         ),
+        canary: canary(wanted),
     }
+}
+
+/// Nodes learn the share before the new version has a ready task, so that task never gets more than its share.
+fn canary(wanted: &DesiredJob) -> Option<Canary> {
+    Some(Canary { version: wanted.record.update.as_ref()?.to, percent: wanted.traffic_share()? })
 }
 
 fn message(node: NodeId, session: SessionId, services: ServiceChanges) -> PlacerAction {

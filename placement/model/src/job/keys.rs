@@ -343,7 +343,7 @@ pub(super) static UPDATE: Keys = Keys {
     known: &[
         key(
             "stages",
-            Form::List(&Form::Amount),
+            Form::List(&Form::AmountOr(&STAGE)),
             "The stages of the rollout: `3`, `\"10%\"`, `\"zone=a\"`, `\"2 of zone=a\"`, a pause `\"10m\"`, or `\"approve\"` until `covey promote`. The rest follows. Default `[1]`.",
         ),
         key("watch", Form::Time, "How long a new task must be ready. Default `10s`."),
@@ -369,6 +369,19 @@ pub(super) static UPDATE: Keys = Keys {
         key("gate", Form::Table(&GATE), "Judges the new version by a metric of its own tasks."),
     ],
     elsewhere: (&JOB, "it belongs to the job, not to its updates"),
+};
+
+pub(super) static STAGE: Keys = Keys {
+    known: &[
+        key("tasks", Form::Amount, "The tasks that get the new version: `3`, `\"10%\"` or `\"zone=a\"`."),
+        key("wait", Form::Text, "Instead of `tasks`: a pause such as `\"10m\"`, or `\"approve\"`."),
+        key(
+            "traffic",
+            Form::Text,
+            "The share of the requests to the job's domains that the new version gets from this stage on: `\"5%\"`.",
+        ),
+    ],
+    elsewhere: (&UPDATE, "it belongs to `update`, not to a stage"),
 };
 
 pub(super) static GATE: Keys = Keys {

@@ -1,7 +1,12 @@
 //! How a job gets from one version to the next: the keys `max_unavailable` and `update`. Both belong to the job, not to a
 //! version.
 
-use alloc::{format, string::String, vec::Vec};
+use alloc::{
+    collections::BTreeMap,
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
 use core::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -71,6 +76,8 @@ impl fmt::Display for Stage {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UpdatePolicy {
     pub stages: Vec<Stage>,
+    /// The percentages of the stages that set `traffic`, by their position in `stages`.
+    pub traffic: BTreeMap<u32, u8>,
     /// How long a task of the new version must stay ready to pass, in milliseconds.
     pub watch_ms: u64,
     /// How often a task of the new version may fail before its index counts as failed.
@@ -124,10 +131,32 @@ impl Gate {
     }
 }
 
+impl UpdatePolicy {
+    /// The percentage of the domains' requests that the new version gets during a stage. A share applies until
+    /// another stage sets one, and ends with the last stage.
+    pub fn traffic_at(&self, stage: u32) -> Option<u8> {
+        self.stages.get(stage as usize)?;
+        self.traffic.range(..=stage).next_back().map(|(_, percent)| *percent)
+    }
+
+    /// Describes each stage, with the share of the traffic that it sets.
+    pub fn stage_names(&self) -> Vec<String> {
+        let mut names = Vec::new();
+        for (position, stage) in (0_u32..).zip(&self.stages) {
+            names.push(match self.traffic.get(&position) {
+                Some(percent) => format!("{stage} with {percent}% of the traffic"),
+                None => stage.to_string(),
+            });
+        }
+        names
+    }
+}
+
 impl Default for UpdatePolicy {
     fn default() -> Self {
         UpdatePolicy {
             stages: Vec::from([Stage::Tasks(Share::Tasks(1))]),
+            traffic: BTreeMap::new(),
             watch_ms: DEFAULT_WATCH_MS,
             retries: 2,
             failures: 0,

@@ -15,7 +15,7 @@ use super::{
 use crate::job::{
     Job,
     field::{DocumentError, Field, Table},
-    keys::{GATE, UPDATE},
+    keys::{GATE, STAGE, UPDATE},
     name, quantity,
     selector::Selector,
     update::{Gate, Share, Stage, UpdatePolicy},
@@ -57,7 +57,9 @@ pub(super) fn update(f: &Field<'_>) -> Result<UpdatePolicy, DocumentError> {
         let message = format_args!("leaves no time: the deadline is {deadline}, and `watch` takes {watch}");
         return Err(f.hinted(message, "use a longer `deadline` or a shorter `watch`"));
     }
-    table.read("stages", &mut policy.stages, stages)?;
+    if let Some(f) = table.get("stages") {
+        read_stages(&f, &mut policy)?;
+    }
     table.read("retries", &mut policy.retries, |f| f.integer_u32(0..=MAX_RETRIES))?;
     table.read("failures", &mut policy.failures, |f| f.integer_u32(0..=MAX_COUNT))?;
     table.read("rollback", &mut policy.rollback, Field::flag)?;
@@ -124,9 +126,46 @@ pub(super) fn check_gate(table: &Table<'_>, job: &Job) -> Result<(), DocumentErr
     }
 }
 
-fn stages(f: &Field<'_>) -> Result<Vec<Stage>, DocumentError> {
+fn read_stages(f: &Field<'_>, policy: &mut UpdatePolicy) -> Result<(), DocumentError> {
     let items = f.list("a list such as [1, \"10m\", \"approve\"]", MAX_STAGES)?;
-    items.iter().map(stage).collect()
+    policy.stages = Vec::new();
+    for (position, item) in (0_u32..).zip(&items) {
+        if !item.value.is_object() {
+            policy.stages.push(stage(item)?);
+            continue;
+        }
+        let table = item.table(&STAGE)?;
+        policy.stages.push(stage_of_table(item, &table)?);
+        if let Some(f) = table.get("traffic") {
+            policy.traffic.insert(position, traffic(&f)?);
+        }
+    }
+    Ok(())
+}
+
+fn stage_of_table(item: &Field<'_>, table: &Table<'_>) -> Result<Stage, DocumentError> {
+    match (table.get("tasks"), table.get("wait")) {
+        (Some(f), None) => match stage(&f) {
+            Ok(Stage::Wait(_) | Stage::Approve) => {
+                Err(f.hinted("must select tasks", "for a pause, use `wait`"))
+            }
+            other => other,
+        },
+        (None, Some(f)) => match stage(&f) {
+            Ok(pause @ (Stage::Wait(_) | Stage::Approve)) => Ok(pause),
+            _ => Err(f.error("must be a time such as \"10m\", or \"approve\"", None)),
+        },
+        _ => {
+            Err(item
+                .hinted("must have either `tasks` or `wait`", "for instance { tasks = 1, traffic = \"5%\" }"))
+        }
+    }
+}
+
+fn traffic(f: &Field<'_>) -> Result<u8, DocumentError> {
+    let number = f.value.as_str().and_then(|text| text.strip_suffix('%'));
+    let percent = number.and_then(|number| number.parse::<u8>().ok()).filter(|percent| *percent <= 100);
+    percent.ok_or_else(|| f.error("must be a whole percentage from \"0%\" to \"100%\"", None))
 }
 
 fn stage(f: &Field<'_>) -> Result<Stage, DocumentError> {
