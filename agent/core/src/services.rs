@@ -3,6 +3,7 @@
 //! The placer sends each node what has changed. When a session opens, the node sends digests of the parts of its list, and
 //! the placer sends only the parts that differ: after a change of placer that is almost nothing.
 
+pub mod backends;
 #[cfg(test)]
 mod fixtures;
 pub mod machines;
@@ -17,7 +18,7 @@ use std::{
 };
 
 use model::{
-    ids::{JobKey, NodeId},
+    ids::{JobKey, NodeId, Version},
     job::{Kind, network::Group, stack::Condition},
     network::Blocks,
     task::{Report, State},
@@ -205,6 +206,7 @@ pub struct LocalServices {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OwnTask {
     pub index: u32,
+    pub version: Version,
     /// See [`Member::unnamed`].
     pub unnamed: bool,
     /// `None` if the task uses the node's network.
@@ -257,20 +259,27 @@ struct Listener<'a> {
     /// The task's own address, or the mesh address of its node.
     address: Ipv4Addr,
     has_own_address: bool,
+    version: Version,
     ports: &'a BTreeMap<String, u16>,
 }
 
 impl<'a> Listener<'a> {
-    fn new(own: Option<Ipv4Addr>, node: &Blocks, ports: &'a BTreeMap<String, u16>) -> Option<Listener<'a>> {
+    fn new(
+        own: Option<Ipv4Addr>,
+        node: &Blocks,
+        ports: &'a BTreeMap<String, u16>,
+        version: Version,
+    ) -> Option<Listener<'a>> {
         Some(Listener {
             address: own.or_else(|| node.mesh_address())?,
             has_own_address: own.is_some(),
+            version,
             ports,
         })
     }
 
     fn of_endpoint(endpoint: &'a Endpoint, peers: &Peers) -> Option<Listener<'a>> {
-        Listener::new(endpoint.address, &peers.get(&endpoint.node)?.blocks, &endpoint.ports)
+        Listener::new(endpoint.address, &peers.get(&endpoint.node)?.blocks, &endpoint.ports, endpoint.version)
     }
 
     /// Everything that belongs to the task: its whole address, or its ports on the node.
@@ -317,7 +326,7 @@ impl LocalServices {
     }
 
     fn listener<'a>(&self, task: &'a OwnTask) -> Option<Listener<'a>> {
-        Listener::new(task.address.map(|address| address.ip), &self.blocks, &task.ports)
+        Listener::new(task.address.map(|address| address.ip), &self.blocks, &task.ports, task.version)
     }
 
     /// Returns the ready tasks of a job on live nodes, this node's own first. Tasks on suspected nodes are used

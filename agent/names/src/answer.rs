@@ -13,6 +13,7 @@ use domain::{
 };
 
 use crate::{
+    balance::{Backend, backends},
     meaning::{Domain, JobName, Meaning, Target, searched_tasks},
     zone::{Alias, JobEntry, Stack, TaskEntry},
 };
@@ -216,6 +217,10 @@ enum Records<'a> {
     /// The name of the job, or of its task, that has this address.
     Pointer(&'a JobEntry, Ipv4Addr),
     Ports(&'a JobEntry, Vec<(&'a TaskEntry, u16)>),
+    /// The tasks that the proxy chooses from.
+    Backends(&'a JobEntry, Vec<Backend>),
+    /// A port of the job's service address.
+    ServicePort(&'a JobEntry, u16),
 }
 
 struct Writer<'a> {
@@ -227,15 +232,37 @@ struct Writer<'a> {
 impl Writer<'_> {
     /// Builds the response for an existing job.
     fn job(&self, job: &JobEntry, name: &JobName, kind: Rtype) -> Vec<u8> {
-        let is_one_task = matches!(name.target, Target::Task(_));
-        let tasks =
-            || job.tasks.iter().filter(|task| !is_one_task || name.target == Target::Task(task.index));
-        if is_one_task && tasks().next().is_none() {
+        let ready = job.ready.iter().filter(|task| match name.target {
+            Target::Version(version) => task.version == version,
+            Target::Backend(backend) => backend.belongs_to(task),
+            _ => false,
+        });
+        let ready: BTreeSet<Ipv4Addr> = ready.map(|task| task.address).collect();
+        let wants_ready = matches!(name.target, Target::Version(_) | Target::Backend(_));
+        let tasks = || {
+            job.tasks.iter().filter(|task| match name.target {
+                Target::Task(index) => task.index == index,
+                _ => !wants_ready || ready.contains(&task.address),
+            })
+        };
+        let exists = match name.target {
+            Target::Proxy { port, is_retry } => {
+                let records =
+                    if kind == Rtype::SRV { self.for_proxy(job, port, is_retry) } else { Records::None };
+                return self.write(Rcode::NOERROR, records);
+            }
+            Target::Task(_) => tasks().next().is_some(),
+            // The proxy resolves this name for each request, so its cache cannot send one to a task that has left.
+            Target::Backend(_) => !ready.is_empty(),
+            Target::Service | Target::AllTasks | Target::Version(_) => true,
+        };
+        if !exists {
             return self.write(Rcode::NXDOMAIN, Records::None);
         }
         let records = match kind {
             Rtype::A | Rtype::ANY if name.port.is_some() => Records::None,
             Rtype::A | Rtype::ANY if name.target == Target::Service => Records::Address(job.address),
+            Rtype::A | Rtype::ANY if wants_ready => Records::TaskAddresses(ready.iter().copied().collect()),
             Rtype::A | Rtype::ANY => {
                 // Tasks on a node's network share their address.
                 let addresses: BTreeSet<Ipv4Addr> = tasks().map(|task| task.address).collect();
@@ -252,6 +279,17 @@ impl Writer<'_> {
             _ => Records::None,
         };
         self.write(Rcode::NOERROR, records)
+    }
+
+    /// Returns the records from which the proxy chooses. Retries go to the service address, because the packet rules
+    /// learn of changes before the zone does, and hold connections while a task is starting.
+    fn for_proxy<'j>(&self, job: &'j JobEntry, port: u16, is_retry: bool) -> Records<'j> {
+        let chosen = backends(job, port, self.query.header().id().into());
+        if is_retry || chosen.is_empty() {
+            Records::ServicePort(job, port)
+        } else {
+            Records::Backends(job, chosen)
+        }
     }
 
     /// Builds an error response without records.
@@ -306,6 +344,19 @@ impl Writer<'_> {
                         break;
                     }
                 }
+            }
+            Records::Backends(job, chosen) => {
+                let domain = self.job_domain(job)?;
+                for backend in chosen {
+                    let target: Name<Vec<u8>> = format!("{}.{domain}", backend.labels()).parse().ok()?;
+                    if answer.push((name, TTL, Srv::new(0, 1, backend.socket.port(), target))).is_err() {
+                        answer.header_mut().set_tc(self.transport == Transport::Udp);
+                        break;
+                    }
+                }
+            }
+            Records::ServicePort(job, port) => {
+                answer.push((name, TTL, Srv::new(0, 1, port, self.job_domain(job)?))).ok()?
             }
             Records::None | Records::TaskAddresses(_) | Records::Ports(..) => {
                 return Some(self.finish(answer, Some(self.soa(&name))));

@@ -9,9 +9,11 @@
 //! The responder does not bind port 53, which other programs may need. Instead, packet rules redirect port 53
 //! of certain addresses to its own port. These addresses also identify the client ([`Zone::clients`]).
 //!
-//! `meaning` interprets names and `answer` builds responses. Both are pure, and the other modules do the I/O.
+//! `meaning` interprets names, `balance` chooses tasks for the proxy, and `answer` builds responses. They are pure,
+//! and the other modules do the I/O.
 
 mod answer;
+mod balance;
 mod meaning;
 mod overloads;
 mod process;
@@ -24,5 +26,5 @@ pub use self::{
     overloads::overloads,
     process::{Responder, SUBCOMMAND, StartError, main},
     resolv_conf::resolv_conf,
-    zone::{Alias, JobEntry, Stack, TaskEntry, Zone},
+    zone::{Alias, Canary, JobEntry, ReadyTask, Stack, TaskEntry, Zone},
 };

@@ -2,6 +2,8 @@
 
 use std::net::Ipv4Addr;
 
+use crate::balance::Backend;
+
 /// The domain of a cell.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Domain<'a> {
@@ -53,6 +55,13 @@ pub(crate) enum Target {
     Task(u32),
     /// All tasks, as in `tasks.web`.
     AllTasks,
+    /// The ready tasks of one version, as in `v3.web`.
+    Version(u64),
+    /// Where the proxy sends the requests for a port of the service address, as in `_80._proxy.web`. For a retry, the
+    /// proxy appends a number to `_proxy`.
+    Proxy { port: u16, is_retry: bool },
+    /// A task that the proxy has chosen, as in `10-61-2-7-8080.v3.web`.
+    Backend(Backend),
 }
 
 impl JobName {
@@ -125,12 +134,22 @@ fn job_name(start: &[&str], job: &str, owner: &str) -> Option<JobName> {
     let target = match index {
         [] => Target::Service,
         ["tasks"] => Target::AllTasks,
+        [version] if version.starts_with('v') => Target::Version(parse_version(version)?),
+        [port, proxy] if proxy.starts_with("_proxy") => {
+            Target::Proxy { port: port.strip_prefix('_')?.parse().ok()?, is_retry: *proxy != "_proxy" }
+        }
+        [socket, version] => Target::Backend(Backend::parse(socket, parse_version(version)?)?),
         [index] => Target::Task(parse_index(index)?),
         _ => return None,
     };
     // Job and owner names start with a letter, unlike indexes and ports.
     let valid = |name: &str| name.starts_with(|first: char| first.is_ascii_lowercase());
     (valid(job) && valid(owner)).then(|| JobName { owner: owner.into(), job: job.into(), target, port })
+}
+
+/// Parses a label such as `v3`.
+fn parse_version(label: &str) -> Option<u64> {
+    parse_index(label.strip_prefix('v')?).map(u64::from)
 }
 
 /// Parses a number without a sign or leading zeros.

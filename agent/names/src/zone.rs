@@ -2,10 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs::{self, OpenOptions},
+    fs::{self, OpenOptions, Permissions},
     io::{self, BufWriter, Write},
     net::Ipv4Addr,
-    os::unix::fs::OpenOptionsExt,
+    os::unix::fs::{OpenOptionsExt, PermissionsExt},
     path::Path,
 };
 
@@ -67,6 +67,29 @@ pub struct JobEntry {
     pub address: Ipv4Addr,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<TaskEntry>,
+    /// The tasks to which the node routes the service address.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ready: Vec<ReadyTask>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub canary: Option<Canary>,
+}
+
+/// A task that may get requests.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadyTask {
+    pub address: Ipv4Addr,
+    /// The number of the job's version that the task runs.
+    pub version: u64,
+    /// The ports on which the task listens, by the port of the service address.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub ports: BTreeMap<u16, u16>,
+}
+
+/// The share of the proxy's requests that one version gets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Canary {
+    pub version: u64,
+    pub percent: u8,
 }
 
 /// Where a task of a job can be reached.
@@ -104,7 +127,17 @@ impl Zone {
     ///
     /// The whole file is rewritten and reread, so callers should batch frequent changes. It is not synced to
     /// disk, so the agent must write it again at startup.
+    ///
+    /// If the write fails, the old file is marked as outdated by making it read-only, which needs no free space. The
+    /// responder then ignores [`JobEntry::ready`], because those addresses may pass to other jobs.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
+        self.replace(dir).inspect_err(|_| {
+            // There may be no old file, and the caller needs the first error.
+            let _ = fs::set_permissions(dir.join(ZONE_FILE), Permissions::from_mode(0o400));
+        })
+    }
+
+    fn replace(&self, dir: &Path) -> io::Result<()> {
         let new = dir.join(NEW_ZONE_FILE);
         let path = dir.join(ZONE_FILE);
         // After an interrupted write, the responder may have this file open, so unlink it instead of

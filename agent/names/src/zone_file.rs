@@ -151,7 +151,12 @@ impl OpenZone {
     fn read(&self, line: &Line) -> io::Result<JobEntry> {
         let mut text = vec![0; line.length as usize];
         self.file.read_exact_at(&mut text, line.start.into())?;
-        Ok(serde_json::from_slice(&text)?)
+        let mut job: JobEntry = serde_json::from_slice(&text)?;
+        // `Zone::write` makes the file read-only if it cannot replace it.
+        if !job.ready.is_empty() && self.file.metadata()?.permissions().readonly() {
+            job.ready.clear();
+        }
+        Ok(job)
     }
 }
 
@@ -180,6 +185,8 @@ mod tests {
             name: "db".into(),
             address: Ipv4Addr::new(240, 9, 0, last),
             tasks,
+            ready: Vec::new(),
+            canary: None,
         };
         let zone = Zone {
             cell: "prod".into(),
@@ -205,6 +212,18 @@ mod tests {
         fs::write(dir.path().join(ZONE_FILE), ZONE.replace(r#"3,"address""#, r#"3,"node""#)).unwrap();
         let mut older = ZoneFile::open(dir.path()).unwrap();
         assert_eq!(older.current().job("bob", "db").unwrap().as_ref(), Some(&zone.jobs[1]));
+    }
+
+    #[test]
+    fn a_zone_that_could_not_be_replaced_has_no_ready_tasks() {
+        let dir = tempfile::tempdir().unwrap();
+        let ready = r#""ready":[{"address":"10.77.0.1","version":1,"ports":{"80":20000}}],"tasks""#;
+        fs::write(dir.path().join(ZONE_FILE), ZONE.replace(r#""tasks""#, ready)).unwrap();
+        let mut file = ZoneFile::open(dir.path()).unwrap();
+        assert_eq!(file.current().job("bob", "db").unwrap().unwrap().ready.len(), 1);
+        fs::create_dir(dir.path().join("zone.new")).unwrap();
+        assert!(Zone::default().write(dir.path()).is_err());
+        assert!(file.current().job("bob", "db").unwrap().unwrap().ready.is_empty());
     }
 
     #[test]

@@ -327,7 +327,7 @@ pub(crate) enum CellVerb {
     /// Encrypt), and a PEM file with the CA of that server's own certificate (default: the CAs that the node
     /// trusts). An empty value restores the default.
     ///
-    /// proxy-image: an image with Caddy 2.7 or newer, for the proxy that serves domains; default:
+    /// proxy-image: an image with Caddy 2.11 or newer, for the proxy that serves domains; default:
     /// caddy:2.11.4-alpine, pinned by digest.
     #[command(after_help = "Example: covey cell set lost-after=5s")]
     #[command(args = effect_options())]

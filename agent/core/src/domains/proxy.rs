@@ -59,6 +59,7 @@ pub fn configuration<E>(
         "admin": { "listen": "unix//tmp/admin.sock", "config": { "persist": false } },
         "apps": { "http": { "servers": servers::servers(&inputs, &served) }, "tls": served.app },
     });
+    upstream::configure(&mut configuration);
     logging::configure(&mut configuration);
     Ok(configuration)
 }

@@ -197,7 +197,8 @@ fn longer_paths_come_first_and_stopped_jobs_have_no_route() {
     run(&mut domains, START, MINUTE, true);
     let routes = configuration(&domains)["apps"]["http"]["servers"]["https"]["routes"].take();
     let job = |route: &Value| {
-        Some(route["handle"][0]["upstreams"][0]["dial"].as_str()?.split(['/', '.']).nth(1)?.to_owned())
+        let service = route["handle"].as_array()?.iter().find_map(|handler| handler["service"].as_str())?;
+        Some(service.split('.').next()?.to_owned())
     };
     assert_eq!(routes.as_array().unwrap().iter().filter_map(job).collect::<Vec<_>>(), ["v2", "api", "web"]);
 }

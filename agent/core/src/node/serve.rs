@@ -85,6 +85,7 @@ impl NodeCore {
         let is_staying = task.goal == Goal::Run && record.outcome.is_none();
         OwnTask {
             index: record.key.index,
+            version: record.version,
             unnamed: self.seen(record.key).is_some_and(|seen| seen.record.generation != record.generation),
             address: record.address,
             ports: record.ports.clone(),

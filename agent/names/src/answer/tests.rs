@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
+use crate::zone::{Canary, ReadyTask};
 
 const DOMAIN: Domain<'static> =
     Domain { cell: "prod", suffix: "covey.internal", host_search: "lan Corp.example." };
@@ -19,6 +20,8 @@ fn job(owner: &str, name: &str, last: u8, tasks: u32) -> JobEntry {
         name: name.into(),
         address: Ipv4Addr::new(240, 9, 0, last),
         tasks: (0..tasks).map(task).collect(),
+        ready: Vec::new(),
+        canary: None,
     }
 }
 
@@ -288,4 +291,61 @@ proptest! {
             prop_assert!(Message::from_slice(&answer).unwrap().header().qr());
         }
     }
+}
+
+/// Returns the job ann/web with one ready task for each entry of `versions`.
+fn with_versions(versions: &[u64]) -> JobEntry {
+    let mut web = job("ann", "web", 1, versions.len() as u32);
+    for (task, &version) in web.tasks.iter().zip(versions) {
+        web.ready.push(ReadyTask { address: task.address, version, ports: [(80, 20_000)].into() });
+    }
+    web
+}
+
+/// Queries a name below that of ann/web, and shortens the names in the response.
+fn ask_below(web: &JobEntry, labels: &str, kind: Rtype) -> String {
+    let query = question(&format!("{labels}.web.ann.prod.covey.internal"), kind);
+    match reply(&query, Transport::Tcp, ANN, DOMAIN, |_| Ok(Some(web.clone()))) {
+        Reply::Answer(answer) => shown(&answer).replace(".ann.prod.covey.internal", ""),
+        other => format!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_version_resolves_to_its_ready_tasks() {
+    let web = with_versions(&[1, 2, 1]);
+    assert_eq!(ask_below(&web, "v1", Rtype::A), "A 10.77.0.3, A 10.77.0.1");
+    assert_eq!(ask_below(&web, "_http._tcp.v2", Rtype::SRV), "SRV 0 1 20000 1.web");
+    assert_eq!(ask_below(&web, "v3", Rtype::A), "soa prod.covey.internal.");
+    assert_eq!(ask("v8.dev", Rtype::A), "world");
+}
+
+#[test]
+fn the_name_that_the_proxy_dials_resolves_only_while_the_task_is_ready() {
+    let web = with_versions(&[3]);
+    assert_eq!(ask_below(&web, "_80._proxy", Rtype::SRV), "SRV 0 1 20000 10-77-0-1-20000.v3.web");
+    assert_eq!(ask_below(&web, "10-77-0-1-20000.v3", Rtype::A), "A 10.77.0.1");
+    for stale in ["10-77-0-2-20000.v3", "10-77-0-1-20001.v3", "10-77-0-1-20000.v2"] {
+        assert!(ask_below(&web, stale, Rtype::A).starts_with("NXDOMAIN"), "{stale}");
+    }
+}
+
+#[test]
+fn the_proxy_gets_the_service_address_for_a_retry_or_if_no_task_is_ready() {
+    assert_eq!(ask_below(&with_versions(&[1]), "_80._proxy20000", Rtype::SRV), "SRV 0 1 80 web");
+    assert_eq!(ask_below(&with_versions(&[]), "_80._proxy", Rtype::SRV), "SRV 0 1 80 web");
+}
+
+#[test]
+fn a_canary_has_its_share_of_the_records_however_many_tasks_it_has() {
+    let records = |versions: &[u64], percent| {
+        let web = JobEntry { canary: Some(Canary { version: 2, percent }), ..with_versions(versions) };
+        let response = ask_below(&web, "_80._proxy", Rtype::SRV);
+        [".v1.", ".v2."].map(|version| response.matches(version).count())
+    };
+    assert_eq!(records(&[1, 2], 5), [95, 5]);
+    assert_eq!(records(&[1, 2, 2, 2], 1), [99, 1]);
+    assert_eq!(records(&[1, 2], 0), [100, 0]);
+    assert_eq!(records(&[2, 2], 0), [0, 2]);
+    assert_eq!(records(&[1; 200], 100), [100, 0]);
 }

@@ -123,6 +123,8 @@ pub fn zone(jobs: &[(&str, &str)]) -> Zone {
         name: name.to_string(),
         address: Ipv4Addr::from(u32::from(Ipv4Addr::new(240, 9, 0, 1)) + at as u32),
         tasks: vec![task.clone()],
+        ready: Vec::new(),
+        canary: None,
     };
     Zone {
         cell: "prod".into(),

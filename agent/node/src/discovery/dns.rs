@@ -11,6 +11,7 @@ use std::{
 
 use agent_core::{
     backoff::Backoff,
+    domains::proxy,
     services::{LocalServices, Peers, policy::service_address},
 };
 use host::{clock, private_files, sync::send_if_changed};
@@ -19,7 +20,7 @@ use model::{
     job::network::Group,
     network::{Ipv4Net, range_of},
 };
-use names::{Alias, JobEntry, Responder, Stack, TaskEntry, Zone};
+use names::{Alias, Canary, JobEntry, ReadyTask, Responder, Stack, TaskEntry, Zone};
 use oci_network::Resolver;
 use tokio::{
     sync::Notify,
@@ -173,7 +174,10 @@ impl Dns {
         // The names of tasks on the host network resolve to the mesh addresses of their nodes.
         if self.writing.is_none() && !Arc::ptr_eq(peers, &self.peers) {
             self.peers = peers.clone();
-            self.next_store.get_or_insert(Instant::now() + STORE_DELAY);
+            // The proxy must stop dialing the tasks of a dead node at once.
+            let delay = if has_proxy(services) { self.retry_pause } else { STORE_DELAY };
+            let due = Instant::now() + delay;
+            self.next_store = Some(self.next_store.map_or(due, |earlier| earlier.min(due)));
         }
         let due =
             write_interval(&self.written, services).map(|it| self.last_write + it.max(self.retry_pause));
@@ -255,6 +259,7 @@ impl Dns {
     }
 
     fn zone(&self, services: &LocalServices, range: Ipv4Net) -> Zone {
+        let needs_ports = has_proxy(services);
         let jobs = services.list.iter().filter_map(|service| {
             let mut tasks = BTreeMap::new();
             for member in services.members(service).filter(|member| !member.unnamed) {
@@ -267,11 +272,18 @@ impl Dns {
                     tasks.insert(member.index, TaskEntry { index: member.index, address, ports });
                 }
             }
+            let ready = services.backends(service, &self.peers).into_iter().map(|task| ReadyTask {
+                address: task.address,
+                version: task.version.number,
+                ports: if needs_ports { task.ports } else { BTreeMap::new() },
+            });
             Some(JobEntry {
                 owner: service.job.owner.clone(),
                 name: service.job.name.clone(),
                 address: service_address(range, service.address?),
                 tasks: tasks.into_values().collect(),
+                ready: ready.collect(),
+                canary: service.canary.map(|it| Canary { version: it.version.number, percent: it.percent }),
             })
         });
         Zone {
@@ -293,8 +305,11 @@ fn write_interval(written: &LocalServices, services: &LocalServices) -> Option<D
     if !clients(services).is_subset(&clients(written)) {
         return Some(Duration::ZERO);
     }
-    if services.list == written.list && clients(services) == clients(written) {
+    if services.list == written.list && services.tasks == written.tasks {
         return None;
+    }
+    if has_proxy(services) && frees_host_port(written, services) {
+        return Some(Duration::ZERO);
     }
     let has_new_name = services.list.iter().any(|new| {
         written.list.get(&new.job).is_none_or(|old| {
@@ -309,6 +324,20 @@ fn write_interval(written: &LocalServices, services: &LocalServices) -> Option<D
         (WRITE_INTERVAL_PER_ENTRY * u32::try_from(entries).unwrap_or(u32::MAX))
             .clamp(shortest, MAX_WRITE_INTERVAL),
     )
+}
+
+/// Whether the proxy of domains runs on this node.
+fn has_proxy(services: &LocalServices) -> bool {
+    services.tasks.contains_key(&proxy::key())
+}
+
+/// Whether a ready task on the host network has left. Another owner's task can get its port at once, whereas a
+/// private address rests for an hour.
+fn frees_host_port(written: &LocalServices, services: &LocalServices) -> bool {
+    written.list.iter().filter(|old| old.host_network).any(|old| {
+        let new = services.list.get(&old.job);
+        old.endpoints.iter().any(|(index, task)| new.and_then(|new| new.endpoints.get(index)) != Some(task))
+    })
 }
 
 /// Whether the stored list must be updated immediately. An agent that starts from it must not route

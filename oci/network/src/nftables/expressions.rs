@@ -110,6 +110,11 @@ pub(crate) fn protocol(protocol: i32) -> Rule {
     vec![meta(MetaKey::L4Proto), compare(Operator::Equal, [protocol as u8])]
 }
 
+/// Matches packets from the sockets of this user.
+pub(crate) fn sent_by_user(user: u32) -> Rule {
+    vec![meta(MetaKey::SocketUserId), compare(Operator::Equal, user.to_ne_bytes())]
+}
+
 pub(crate) fn to_port(port: u16, operator: Operator) -> Rule {
     vec![load(DESTINATION_PORT, Register::Reg1), compare(operator, port.to_be_bytes())]
 }

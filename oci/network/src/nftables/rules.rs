@@ -17,8 +17,8 @@ use super::{
         ACK, DESTINATION, DESTINATION_PORT, First, RST, Rule, SOURCE, SOURCE_PORT, accept, balance,
         change_address, change_port, discard, dscp_is_not, forged, invalid, is_in, is_reply, joined, jump,
         linked, local, masquerade, outside, overwrite, ping, protocol, record_in, reset, routed_via,
-        set_dscp, source_nat, tcp_flag, to_port, to_ports, translate, translated, unanswered, unassured,
-        unreachable, within,
+        sent_by_user, set_dscp, source_nat, tcp_flag, to_port, to_ports, translate, translated, unanswered,
+        unassured, unreachable, within,
     },
 };
 use crate::{
@@ -34,6 +34,8 @@ pub(crate) const MANY_SLOTS: u32 = 256;
 /// Tells the receiving node that a connection was made to a service or a published port, so that any task of the
 /// job may serve it. The value is from the pool for local use (RFC 2474), and only travels inside the mesh.
 const BALANCED_DSCP: u8 = 3;
+/// The user that the proxy of domains runs as.
+const PROXY_USER: u32 = 65532;
 
 const TCP_AND_UDP: [i32; 2] = [libc::IPPROTO_TCP, libc::IPPROTO_UDP];
 const DNS_PORT: u16 = 53;
@@ -449,6 +451,13 @@ impl Layout {
         // A NAT chain would not see a SYN that is sent again.
         let to_mesh = leaves_on(&links::mesh_device(self.node));
         rules.add(Chain::Leaving, [unanswered(), translated(true), to_mesh, set_dscp(BALANCED_DSCP)]);
+        // The proxy dials a task's own address, but any task of the job may respond. This chain runs before NAT.
+        for &range in &self.topology.ranges {
+            rules.add(
+                Chain::FromLoopback,
+                [within(DESTINATION, range), sent_by_user(PROXY_USER), set_dscp(BALANCED_DSCP)],
+            );
+        }
         rules.add(Chain::Late, [is_in(Set::Pinned, TO, &[]), dscp_is_not(BALANCED_DSCP), accept()]);
         for number in [TCP_AND_UDP, TCP_AND_UDP].concat() {
             rules.add(Chain::Late, [protocol(number), translate(Set::MovedPorts, TO, &[DESTINATION_PORT])]);

@@ -47,7 +47,7 @@ pub struct DomainSettings {
     pub acme: Option<String>,
     /// The CA certificates, in PEM, that verify the ACME server itself. Defaults to the node's trust store.
     pub acme_ca: Option<String>,
-    /// An image with Caddy 2.7 or newer.
+    /// An image with Caddy 2.11 or newer.
     pub proxy_image: Option<String>,
 }
 

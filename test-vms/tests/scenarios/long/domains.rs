@@ -66,7 +66,7 @@ fn updates_and_a_power_loss_cost_only_the_requests_on_connections_to_the_lost_ho
     let begun = Instant::now();
     let user =
         |number, end: &AtomicBool| in_network(inside, || Ok(send(&client, &servers, number, end))).unwrap();
-    let (outcomes, crash) = in_background(0..CLIENTS, user, || update(&cell, rounds(50)));
+    let (outcomes, crash) = in_background(0..CLIENTS, user, || update(&cell, rounds(100)));
     let took = begun.elapsed();
     let was_open = |request: &Failed| {
         request.connection.is_some_and(|(at, opened)| at == dead && opened < crash.end)

@@ -1,26 +1,113 @@
-//! How the proxy passes a request on to a task.
+//! How the proxy passes a request on to a task (PROTOCOL 175).
+//!
+//! The proxy learns the ready tasks from SRV records of the node's DNS responder. It dials a task by a name such as
+//! `10-61-2-7-8080.v3.web.ann.ZONE.`, which has the task's address, port and version.
 
 use ledger::JobRoute;
+use model::job::domain::Protocol;
 use serde_json::{Value, json};
 
 use super::{Inputs, answer};
 
+/// The names of the routes that all domains share. Separate handlers for each domain would take too much memory.
+const HTTP: &str = "to-http";
+const HTTP2: &str = "to-http2";
+/// The methods of the requests that may be sent twice. PUT is idempotent too, but the proxy does not keep its body.
+const REPEATABLE_METHODS: [&str; 2] = ["GET", "HEAD"];
+/// The gRPC status `UNAVAILABLE`.
+const GRPC_UNAVAILABLE: &str = "14";
+
 /// Returns the last handlers of a route, which pass the request on to the job.
 pub(super) fn handlers(inputs: &Inputs<'_>, route: &JobRoute) -> Vec<Value> {
     let Some(port) = route.port else { return vec![answer(502, "")] };
-    let job = &route.job;
-    let zone = inputs.zone;
-    vec![json!({
+    let service = format!("{}.{}.{}.", route.job.name, route.job.owner, inputs.zone);
+    let shared = match route.route.protocol {
+        Protocol::Http => HTTP,
+        Protocol::Http2 | Protocol::Grpc => HTTP2,
+    };
+    vec![json!({ "handler": "vars", "service": service, "service_port": port.to_string() }), invoke(shared)]
+}
+
+/// Adds the routes that [`handlers`] refers to to each server.
+pub(super) fn configure(configuration: &mut Value) {
+    let servers = configuration.pointer_mut("/apps/http/servers").and_then(Value::as_object_mut);
+    for server in servers.into_iter().flat_map(|servers| servers.values_mut()) {
+        let routes = [detected_grpc(), json!({ "handle": [reverse_proxy("1.1")] })];
+        server["named_routes"][HTTP] = json!({ "handle": [{ "handler": "subroute", "routes": routes }] });
+        server["named_routes"][HTTP2] = json!({ "handle": [reverse_proxy("h2c")] });
+    }
+}
+
+fn invoke(name: &str) -> Value {
+    json!({ "handler": "invoke", "name": name })
+}
+
+/// Returns a route that forwards gRPC calls over HTTP/2, although the domain has no `protocol`.
+///
+/// Anybody can send such a call to a task that speaks only HTTP/1.1. The failure must not be a 502, or strangers
+/// could make an update's gate fail.
+fn detected_grpc() -> Value {
+    let unavailable = json!({
+        "handler": "static_response",
+        "status_code": 415,
+        "headers": {
+            "Content-Type": ["application/grpc"],
+            "Grpc-Status": [GRPC_UNAVAILABLE],
+            "Grpc-Message": ["the proxy could not forward the call to a task"],
+        },
+    });
+    json!({
+        // This excludes gRPC-Web, which works over HTTP/1.1.
+        "match": [{ "header": { "Content-Type": ["application/grpc", "application/grpc+*"] } }],
+        "handle": [{
+            "handler": "subroute",
+            "routes": [{ "handle": [invoke(HTTP2)] }],
+            "errors": { "routes": [{ "handle": [unavailable] }] },
+        }],
+    })
+}
+
+fn reverse_proxy(http_version: &str) -> Value {
+    json!({
         "handler": "reverse_proxy",
-        // Dial by name, because the service address range can differ between nodes. `tcp4` avoids the
-        // IPv6 lookup.
-        "upstreams": [{ "dial": format!("tcp4/{}.{}.{zone}.:{port}", job.name, job.owner) }],
-        // A keep-alive connection would stay pinned to a stopping task, and could close just as a request
-        // is sent.
-        "transport": { "protocol": "http", "keep_alive": { "enabled": false }, "dial_timeout": "1s" },
-        // Retry any request that failed to connect, and any GET that got no response.
-        "load_balancing": { "retries": 10, "try_duration": "15s", "try_interval": "250ms" },
+        // Caddy caches only 100 names. A miss costs one query to the node's own responder.
+        "dynamic_upstreams": {
+            "source": "srv",
+            // The upstream's port is empty in the first attempt, so the responder can recognize a retry.
+            "name": "_{http.vars.service_port}._proxy{http.reverse_proxy.upstream.port}.{http.vars.service}",
+            "refresh": "200ms",
+            // Avoids an IPv6 lookup for each request.
+            "dial_network": "tcp4",
+        },
+        // Caddy falls back to the service address if the SRV query fails, as it does with an older responder.
+        "upstreams": [{ "dial": "tcp4/{http.vars.service}:{http.vars.service_port}" }],
+        "transport": {
+            "protocol": "http",
+            "versions": [http_version],
+            // A stopping task could close a keep-alive connection just as a request is sent.
+            "keep_alive": { "enabled": false },
+            "dial_timeout": "1s",
+        },
+        "load_balancing": {
+            "retries": 25,
+            "try_duration": "15s",
+            "try_interval": "100ms",
+            "retry_match": [repeat_once()],
+        },
         // How long WebSocket connections survive a reload.
         "stream_close_delay": "720h",
-    })]
+    })
+}
+
+/// Returns a matcher that accepts a repeatable request only the first time that it is evaluated.
+///
+/// Caddy evaluates it after each attempt that may have reached a task, but not after a failed dial. Caddy does not
+/// count these attempts, so the capture of a regular expression serves as a flag. `not` is used because it evaluates
+/// its operands in order, unlike a set of matchers.
+fn repeat_once() -> Value {
+    let was_repeated = json!({ "vars": { "{http.regexp.repeated.0}": REPEATABLE_METHODS } });
+    let pattern = format!("^({})$", REPEATABLE_METHODS.join("|"));
+    let is_repeatable =
+        json!({ "vars_regexp": { "{http.request.method}": { "name": "repeated", "pattern": pattern } } });
+    json!({ "not": [was_repeated, { "not": [is_repeatable] }] })
 }
