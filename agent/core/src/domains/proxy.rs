@@ -60,6 +60,7 @@ pub fn configuration<E>(
         "admin": { "listen": "unix//tmp/admin.sock", "config": { "persist": false } },
         "apps": { "http": { "servers": servers::servers(&inputs, &served) }, "tls": served.app },
     });
+    upstream::configure(&mut configuration);
     logging::configure(&mut configuration);
     if let Some(server) = served.certificate_server {
         configuration["apps"]["http"]["servers"]["certificates"] = server;
