@@ -28,6 +28,7 @@ use wire::{
 };
 
 use crate::{
+    large_secret::LargeSecret,
     peers::{Asked, Peers},
     standby::{KeptReports, OwnReport},
 };
@@ -61,6 +62,8 @@ pub struct Cell {
     /// This node's standby report. `kept_reports` holds those of other nodes.
     pub own_report: OwnReport,
     pub kept_reports: KeptReports,
+    /// The parts of the proxy's configuration, while this node is the placer.
+    pub large_secret: LargeSecret,
     acting: Arc<watch::Sender<Option<Acting>>>,
     /// The most recently observed activation of the ledger, and when it was first seen.
     activation: Arc<Mutex<(Activation, Instant)>>,
@@ -88,6 +91,7 @@ impl Cell {
             ledger,
             own_report: OwnReport::default(),
             kept_reports: KeptReports::default(),
+            large_secret: LargeSecret::default(),
             activation,
             acting,
             duplicate_until: Arc::default(),

@@ -110,7 +110,7 @@ impl Journal {
     }
 
     /// Like a failure in `warn_while`, but `covey doctor` shows a problem instead of a note.
-    pub(crate) fn report_stuck(&self, what: &str, why: impl Display) {
+    pub fn report_stuck(&self, what: &str, why: impl Display) {
         self.warn_while(what, Some(why));
         let prefix = format!("{what}: ");
         let mut state = locked(&self.state);

@@ -16,6 +16,7 @@ pub mod handles;
 pub mod identity;
 pub mod join;
 pub mod journal;
+pub mod large_secret;
 pub mod node_handle;
 pub mod peers;
 pub mod placer_handle;

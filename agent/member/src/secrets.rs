@@ -21,7 +21,9 @@ use ring::hmac;
 use rustls::pki_types::{PrivatePkcs8KeyDer, pem::PemObject as _};
 use wire::{AuthorityKey, peer_request::PeerResponse};
 
-use crate::{cell::Cell, identity::IdentityHandle, placer_handle::PlacerHandle};
+use crate::{
+    cell::Cell, identity::IdentityHandle, large_secret::may_have_parts, placer_handle::PlacerHandle,
+};
 
 pub use self::cache::{SecretCache, Value};
 
@@ -141,6 +143,8 @@ pub struct SecretRequest<'a> {
     pub recipient: &'a str,
     /// The version of the secret that the node already has.
     pub have: u64,
+    /// The digest of a part that the secret's manifest lists.
+    pub part: Option<String>,
 }
 
 /// Handles a node's request for a secret on the placer. The secret is sealed to the node's key, and is given
@@ -151,7 +155,7 @@ pub async fn answer(
     placer: &PlacerHandle,
     request: SecretRequest<'_>,
 ) -> Result<PeerResponse, Refusal> {
-    let SecretRequest { node, task, name, recipient, have } = request;
+    let SecretRequest { node, task, name, recipient, have, part } = request;
     let is_worker = cell.peers.is_worker(node);
     let has_task = placer.read(move |core| {
         let view = core.view()?.1.nodes.get(&node)?;
@@ -171,12 +175,22 @@ pub async fn answer(
     }
     let (job, _) =
         ledger.job_by_uid(task.uid).filter(|(_, job)| job.has_needed_secret(&name)).ok_or_else(unknown)?;
-    let record = find(cell, who, &SecretKey { owner: job.owner.clone(), name })?;
+    let key = SecretKey { owner: job.owner.clone(), name };
+    let record = find(cell, who, &key)?;
     if record.index == have {
         return Ok(PeerResponse::Secret { index: have, sealed: None });
     }
-    let sealed = encrypt(&recipient.parse::<Recipient>().map_err(failed)?, &open(who, &record.sealed)?)?;
+    let value = match part {
+        None => open(who, &record.sealed)?,
+        Some(_) if !may_have_parts(&key) => return Err(unknown()),
+        Some(part) => cell.large_secret.part(&part).ok_or_else(|| not_built(&key))?.to_vec(),
+    };
+    let sealed = encrypt(&recipient.parse::<Recipient>().map_err(failed)?, &value)?;
     Ok(PeerResponse::Secret { index: record.index, sealed: Some(sealed) })
+}
+
+fn not_built(key: &SecretKey) -> Refusal {
+    Refusal::new(ErrorCode::Failed, format_args!("the placer is still building the secret {key}"), None)
 }
 
 fn cell_key(who: &IdentityHandle, authority: &CellId) -> Result<Identity, Refusal> {

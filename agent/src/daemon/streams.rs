@@ -228,8 +228,8 @@ async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, streams: &
         PeerRequest::Upgrade(UpgradeRequest::KnownLevel) => {
             Ok(PeerResponse::KnownLevel(upgrades.known_since.now()))
         }
-        PeerRequest::Secret { task, name, recipient, have } => {
-            let request = SecretRequest { node: from, task, name, recipient: &recipient, have };
+        PeerRequest::Secret { task, name, recipient, have, part } => {
+            let request = SecretRequest { node: from, task, name, recipient: &recipient, have, part };
             agent_member::secrets::answer(cell, identity, &streams.placer, request).await
         }
         PeerRequest::StoreDailySums(sums) => recording::daily_sums::store(history, cell, from, sums).await,

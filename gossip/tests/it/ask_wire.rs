@@ -93,7 +93,7 @@ fn questions() -> Vec<PeerRequest> {
         PeerRequest::Monitoring(MonitoringRequest::Metrics { task: TASK, select: Some("up".into()) }),
         PeerRequest::Monitoring(MonitoringRequest::Figures),
         PeerRequest::Monitoring(MonitoringRequest::TakeAlerts(Default::default())),
-        PeerRequest::Secret { task: TASK, name: "pw".into(), recipient: "age1".into(), have: 7 },
+        PeerRequest::Secret { task: TASK, name: "pw".into(), recipient: "age1".into(), have: 7, part: None },
         PeerRequest::EndOrphans,
         PeerRequest::ConfirmApplied { index: 7, jobs: Vec::new() },
         PeerRequest::Worker(wire::peer_request::worker::WorkerRequest::PullPart {

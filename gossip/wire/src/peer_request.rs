@@ -166,6 +166,9 @@ pub enum PeerRequest {
         recipient: String,
         /// The `index` of the value that the node already has, or 0 if it has none.
         have: u64,
+        /// Requests the part with this digest instead. A large configuration of the proxy is sent in parts.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        part: Option<String>,
     },
     /// Asks what a tenant with these ceilings uses and may use on the node. The response is `TenantUse`.
     TenantUse {

@@ -18,6 +18,9 @@ use super::Domains;
 /// Larger secrets are not decrypted for the configuration.
 pub const MAX_ROUTE_SECRET_BYTES: u64 = 64 << 10;
 
+/// The maximum size of the configuration. It takes about 5 MiB with 1,000 certificates from Let's Encrypt.
+pub const MAX_CONFIGURATION_BYTES: usize = 32 << 20;
+
 /// What the parts of the configuration are built from.
 struct Inputs<'a> {
     domains: &'a Domains,

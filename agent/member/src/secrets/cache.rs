@@ -17,8 +17,13 @@ use model::{
 use tokio::time::{sleep, timeout};
 use wire::peer_request::{PeerRequest, PeerResponse};
 
-use super::{decrypt, failed, find, is_value_lost, open};
-use crate::{cell::Cell, identity::IdentityHandle, peers::AskError};
+use super::{decrypt, failed, find, is_value_lost, not_built, open};
+use crate::{
+    cell::Cell,
+    identity::IdentityHandle,
+    large_secret::{digest_of, may_have_parts, parse_manifest},
+    peers::AskError,
+};
 
 /// How long a node keeps querying the placer before it falls back to what it has.
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -39,6 +44,13 @@ struct Cached {
     tasks: BTreeSet<TaskKey>,
 }
 
+/// A value that was put together from the parts that its manifest lists.
+#[derive(Clone)]
+struct Assembled {
+    manifest: Value,
+    value: Value,
+}
+
 /// What to do if the placer does not know the task that a secret is requested for.
 #[derive(PartialEq)]
 enum Refused {
@@ -53,6 +65,7 @@ pub struct SecretCache {
     /// The key to which the placer seals values. The agent generates a new one at each start.
     key: Identity,
     values: Mutex<BTreeMap<SecretKey, Cached>>,
+    assembled: Mutex<Option<Assembled>>,
     /// Serializes fetches, so that one task fetches a new value for all the others.
     turn: tokio::sync::Mutex<()>,
 }
@@ -64,6 +77,7 @@ impl SecretCache {
             who,
             key: Identity::generate(),
             values: Mutex::default(),
+            assembled: Mutex::default(),
             turn: Default::default(),
         }
     }
@@ -71,14 +85,73 @@ impl SecretCache {
     /// Returns the newest value for a starting task. The placer is queried first, because this node's ledger
     /// may be behind (PROTOCOL 162).
     pub async fn newest(&self, task: TaskKey, key: &SecretKey) -> Result<Value, Refusal> {
-        match self.ask(task, key, Refused::AskAgain).await {
-            Some(answer) => answer,
-            None => self.own(task, key).unwrap_or_else(|| Err(unanswered(key))),
-        }
+        let stored = match self.ask(task, key, Refused::AskAgain).await {
+            Some(answer) => answer?,
+            None => self.own(task, key).unwrap_or_else(|| Err(unanswered(key)))?,
+        };
+        let assembled = self.assemble(task, key, stored).await;
+        // The proxy starts with its previous configuration rather than not at all, and reloads later.
+        assembled.or_else(|refusal| self.last_assembled(key).map(|last| last.value).ok_or(refusal))
     }
 
     /// The value that this node's ledger has, or a newer one.
     pub async fn current(&self, task: TaskKey, key: &SecretKey) -> Result<Value, Refusal> {
+        let stored = self.stored(task, key).await?;
+        self.assemble(task, key, stored).await
+    }
+
+    /// Replaces a manifest by the value that it describes. Any other value is returned unchanged.
+    async fn assemble(&self, task: TaskKey, key: &SecretKey, stored: Value) -> Result<Value, Refusal> {
+        if !may_have_parts(key) {
+            return Ok(stored);
+        }
+        let Some(parts) = parse_manifest(&stored) else {
+            *locked(&self.assembled) = None;
+            return Ok(stored.clone());
+        };
+        if let Some(last) = self.last_assembled(key).filter(|last| last.manifest == stored) {
+            return Ok(last.value);
+        }
+        let mut whole: Vec<u8> = Vec::new();
+        for part in parts {
+            whole.extend(self.fetch_part(task, key, part).await?);
+        }
+        let value = Value::from(whole);
+        *locked(&self.assembled) = Some(Assembled { manifest: stored.clone(), value: value.clone() });
+        Ok(value)
+    }
+
+    fn last_assembled(&self, key: &SecretKey) -> Option<Assembled> {
+        locked(&self.assembled).clone().filter(|_| may_have_parts(key))
+    }
+
+    async fn fetch_part(&self, task: TaskKey, key: &SecretKey, digest: &str) -> Result<Vec<u8>, Refusal> {
+        let peers = &self.cell.peers;
+        let placer = self.cell.placer().ok_or_else(|| unanswered(key))?;
+        if placer == peers.me() {
+            return self
+                .cell
+                .large_secret
+                .part(digest)
+                .map(|part| part.to_vec())
+                .ok_or_else(|| not_built(key));
+        }
+        let recipient = self.key.to_public().to_string();
+        let part = Some(digest.to_owned());
+        let question = PeerRequest::Secret { task, name: key.name.clone(), recipient, have: 0, part };
+        let bytes = match peers.ask(placer, &question).await {
+            Ok(PeerResponse::Secret { sealed: Some(text), .. }) => decrypt(&self.key, &text)?,
+            Err(AskError::Refused { refusal, .. }) => return Err(refusal),
+            _ => return Err(unanswered(key)),
+        };
+        if digest_of(&bytes) != digest {
+            return Err(failed("a part from the placer does not match its digest"));
+        }
+        Ok(bytes)
+    }
+
+    /// Like `current`, but returns a manifest as it is.
+    async fn stored(&self, task: TaskKey, key: &SecretKey) -> Result<Value, Refusal> {
         if let Some(value) = self.cached(task, key) {
             return Ok(value);
         }
@@ -95,10 +168,14 @@ impl SecretCache {
 
     /// Forgets the values that none of these tasks has needed.
     pub fn keep_for(&self, tasks: &BTreeSet<TaskKey>) {
-        locked(&self.values).retain(|_, cached| {
+        let mut values = locked(&self.values);
+        values.retain(|_, cached| {
             cached.tasks.retain(|task| tasks.contains(task));
             !cached.tasks.is_empty()
         });
+        if !values.keys().any(may_have_parts) {
+            *locked(&self.assembled) = None;
+        }
     }
 
     fn cached(&self, task: TaskKey, key: &SecretKey) -> Option<Value> {
@@ -146,7 +223,7 @@ impl SecretCache {
             locked(&self.values).get(key).filter(usable).map(|cached| (cached.index, cached.value.clone()));
         let (have, old) = had.unwrap_or_default();
         let recipient = self.key.to_public().to_string();
-        let question = PeerRequest::Secret { task, name: key.name.clone(), recipient, have };
+        let question = PeerRequest::Secret { task, name: key.name.clone(), recipient, have, part: None };
         let asked = async {
             let mut pause = FIRST_RETRY_INTERVAL;
             loop {

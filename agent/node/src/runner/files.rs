@@ -258,7 +258,7 @@ impl Watched {
             let mut pause = RETRY_INTERVALS[0];
             loop {
                 let inputs = shared.inputs(start.run, &start.spec.job.owner, files, Age::Newest).await;
-                match inputs.and_then(|inputs| render(files, &inputs, &start.env)) {
+                match inputs.and_then(|inputs| render(&start.spec.job, files, &inputs, &start.env)) {
                     Ok(rendered) => return rendered,
                     Err(why) => self.tell(RunEvent::Phase(why)),
                 }

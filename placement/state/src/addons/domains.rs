@@ -11,21 +11,25 @@ use alloc::{
     vec::Vec,
 };
 
-use model::{error::Refusal, ids::JobKey, job::domain::Route, text::truncate};
+use model::{
+    error::Refusal,
+    ids::{JobKey, Principal},
+    job::domain::Route,
+    text::truncate,
+};
 use public_suffix::{DEFAULT_PROVIDER, EffectiveTLDProvider as _};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    Answer, Ledger, ROOT, Rejection, Sealed, answer::CHANGED, context::Context, jobs::record::routes_in,
+    Answer, Ledger, Rejection, Role, Sealed, answer::CHANGED, context::Context, jobs::record::routes_in,
     wording::excerpt,
 };
 
-/// Maximum number of routes in the cell. The proxy's configuration, including all certificates, must fit in
-/// one secret of 1 MiB.
-pub const MAX_CELL_ROUTES: usize = 100;
-/// Maximum number of routes per owner. Root is exempt.
+/// Maximum number of routes in the cell. Each proxy holds all routes and certificates in memory.
+pub const MAX_CELL_ROUTES: usize = 1_000;
+/// Maximum number of routes per owner. Admins are exempt.
 const MAX_OWNER_ROUTES: usize = 50;
 /// Maximum size of a PEM certificate chain. Chains from Let's Encrypt are 3 to 5 KiB.
 pub const MAX_CHAIN_BYTES: usize = 8 << 10;
@@ -183,10 +187,12 @@ impl Ledger {
             index.with_domain.keys().filter_map(|key| Some((key, self.jobs.get(key)?))).collect();
         jobs.sort_by_key(|(_, record)| record.uid);
         let mut all: Vec<JobRoute> = Vec::new();
+        let mut owners: BTreeMap<String, &str> = BTreeMap::new();
         for (key, record) in jobs {
             let job = record.job().ok();
             for route in routes_in(&record.document) {
-                if all.iter().all(|other| other.route.name != route.name || other.job.owner == key.owner) {
+                let first_owner = *owners.entry(route.name.clone()).or_insert(key.owner.as_str());
+                if first_owner == key.owner {
                     let port = job.as_ref().and_then(|job| record.port_of_route(job, &route));
                     let is_stopped = record.stopped;
                     let changed_ms = record.changed_ms;
@@ -195,6 +201,11 @@ impl Ledger {
             }
         }
         all
+    }
+
+    /// Whether the owner is an admin, to whom the limits for tenants' domains do not apply.
+    pub fn is_admin_owner(&self, owner: &str) -> bool {
+        self.role(&Principal(owner.into())) == Some(Role::Admin)
     }
 
     /// Checks that a non-admin takes no name below or above another owner's domain. The nearest domain at or above
@@ -258,7 +269,7 @@ impl Ledger {
                 }
             }
             let own = taken.iter().filter(|(other, ..)| other.owner == key.owner).count();
-            if taken.len() >= MAX_CELL_ROUTES || own >= MAX_OWNER_ROUTES && key.owner != ROOT {
+            if taken.len() >= MAX_CELL_ROUTES || own >= MAX_OWNER_ROUTES && !self.is_admin_owner(&key.owner) {
                 return Err(DomainReason::TooManyRoutes { route: route.to_string() }.into());
             }
             taken.push((key.clone(), route, false));
@@ -352,7 +363,7 @@ impl DomainReason {
             }
             Self::TooManyRoutes { route } => {
                 let message = format_args!(
-                    "there is no room for {route}: an owner can have at most {MAX_OWNER_ROUTES} routes, and the cell {MAX_CELL_ROUTES}"
+                    "there is no room for {route}: an owner who is not an admin can have at most {MAX_OWNER_ROUTES} routes, and the cell {MAX_CELL_ROUTES}"
                 );
                 Refusal::over_quota(message, "stopped jobs count too: covey rm JOB")
             }

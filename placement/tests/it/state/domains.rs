@@ -128,11 +128,16 @@ fn no_job_publishes_a_port_of_the_proxy() {
 #[test]
 fn routes_are_bounded_for_owners_and_for_the_cell() {
     let ledger = &mut cell();
+    let admin = json!({"role": "admin", "created_ms": 0});
+    ledger.principals.insert(Principal("eve".into()), serde_json::from_value(admin).unwrap());
     let mut fill = |owner: &str| {
-        let mut one = |n| submit(ledger, &[(&format!("{owner}/j{n}"), json!(format!("{n}.{owner}.org")))]);
-        (0..200).take_while(|n| one(*n).is_empty()).count()
+        let mut add_ten = |job: usize| {
+            let names: Vec<String> = (0..10).map(|n| format!("n{job}-{n}.{owner}.org")).collect();
+            submit(ledger, &[(&format!("{owner}/j{job}"), json!(names))])
+        };
+        10 * (0..200).take_while(|job| add_ten(*job).is_empty()).count()
     };
-    assert_eq!([fill("ann"), fill("root"), fill("bob")], [50, 50, 0]);
+    assert_eq!([fill("ann"), fill("eve"), fill("root"), fill("bob")], [50, 950, 0, 0]);
 }
 
 #[test]

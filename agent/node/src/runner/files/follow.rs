@@ -5,7 +5,11 @@ use std::{
     time::Duration,
 };
 
-use agent_core::event::{RunId, about_task, of_cell};
+use agent_core::{
+    domains::proxy,
+    event::{RunId, about_task, of_cell},
+};
+use agent_member::journal::Journal;
 use host::{own_thread::in_own_thread, sync::locked};
 use model::{
     ids::Uid,
@@ -33,6 +37,31 @@ use crate::runner::{Containers, arguments::expanded, prepare::signal_number, sig
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of changed files named in an event.
 const MAX_NAMED_FILES: usize = 3;
+const OUTDATED_PROXY: &str = "the domain proxy has not loaded its new configuration";
+
+/// Reports a problem while the proxy serves an outdated configuration. The problem ends with the proxy's run.
+struct ProxyReloads(Journal);
+
+impl ProxyReloads {
+    /// `pause` is the present retry delay, which shows how long the failure has lasted.
+    fn report(&self, state: &State, failure: Option<&str>, pause: Duration) {
+        match failure {
+            None => self.0.withdraw(OUTDATED_PROXY),
+            Some(_) if !state.pending.is_empty() && pause > RETRY_INTERVALS[0] => {
+                let why = format!("`caddy reload` fails; `covey logs {}` says why", state.job);
+                self.0.report_stuck(OUTDATED_PROXY, why);
+            }
+            Some(why) if pause == RETRY_INTERVALS[1] => self.0.report_stuck(OUTDATED_PROXY, why),
+            Some(_) => {}
+        }
+    }
+}
+
+impl Drop for ProxyReloads {
+    fn drop(&mut self) {
+        self.0.withdraw(OUTDATED_PROXY);
+    }
+}
 
 /// A running container with files.
 pub(super) struct Followed {
@@ -129,6 +158,8 @@ impl Followed {
         let mut changed = containers.files.changed.subscribe();
         let mut failure = None;
         let mut pause = RETRY_INTERVALS[0];
+        let is_proxy = self.state.lock().await.state.job == proxy::key();
+        let reloads = is_proxy.then(|| ProxyReloads(containers.files.journal.clone()));
         loop {
             let mut written = self.state.lock().await;
             let now = self.refresh(&containers, &mut written, Age::AsInOwnLedger).await.err();
@@ -136,6 +167,9 @@ impl Followed {
             if let Some(why) = now.as_ref().filter(|_| pause > RETRY_INTERVALS[0] && now != failure) {
                 self.record(&containers, &written.state, "reload_failed", format!("{why}; trying again"));
                 failure.clone_from(&now);
+            }
+            if let Some(reloads) = &reloads {
+                reloads.report(&written.state, now.as_deref(), pause);
             }
             drop(written);
             if now.is_none() {
@@ -161,7 +195,7 @@ impl Followed {
         let inputs = containers.files.inputs(self.run, &state.job.owner, &state.files, age).await?;
         if used.as_ref() != Some(&inputs) {
             *used = None;
-            let rendered = render(&state.files, &inputs, &state.variables)?;
+            let rendered = render(&state.job, &state.files, &inputs, &state.variables)?;
             containers.reserve_files(self.run, rendered.tmpfs_bytes(&state.files, &state.variables))?;
             let changed = self.unless_ended(|| self.directory.write(state, &rendered))?;
             *used = Some(inputs);

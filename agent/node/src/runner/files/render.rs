@@ -3,9 +3,13 @@
 
 use std::collections::BTreeMap;
 
+use agent_core::domains::proxy;
 use agent_member::secrets::{Value, as_variable, one_line};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use model::job::files::{Content, File, Files, Piece, SecretVariable};
+use model::{
+    ids::JobKey,
+    job::files::{Content, File, Files, Piece, SecretVariable},
+};
 
 /// The maximum total size of a task's files and secret variables, which are held in the node's memory.
 const MAX_TASK_BYTES: usize = 4 << 20;
@@ -29,15 +33,18 @@ pub(crate) struct Rendered {
 /// Renders a task's files and secret variables. `variables` are those that covey sets. The error is a
 /// sentence that says what is missing.
 pub(super) fn render(
+    job: &JobKey,
     all: &Files,
     inputs: &Inputs,
     variables: &BTreeMap<String, String>,
 ) -> Result<Rendered, String> {
     let secret =
         |name: &String| inputs.secrets.get(name).ok_or_else(|| format!("the secret {name} is missing"));
-    let mut left = MAX_TASK_BYTES;
+    let limit =
+        if *job == proxy::key() { MAX_TASK_BYTES + proxy::MAX_CONFIGURATION_BYTES } else { MAX_TASK_BYTES };
+    let mut left = limit;
     let mut add = |to: &mut Vec<u8>, bytes: &[u8]| -> Result<(), String> {
-        let too_large = || format!("its files and secrets have more than {} MiB", MAX_TASK_BYTES >> 20);
+        let too_large = || format!("its files and secrets have more than {} MiB", limit >> 20);
         left = left.checked_sub(bytes.len()).ok_or_else(too_large)?;
         to.extend(bytes);
         Ok(())
@@ -105,7 +112,8 @@ mod tests {
             secrets: [("pw".into(), secret.into())].into(),
             labels: [("zone".into(), "a".into())].into(),
         };
-        render(&job.task.container.files, &inputs, &[("PORT_http".into(), "80".into())].into())
+        let key = JobKey { owner: "ann".into(), name: "a".into() };
+        render(&key, &job.task.container.files, &inputs, &[("PORT_http".into(), "80".into())].into())
     }
 
     fn template(content: &str) -> serde_json::Value {
