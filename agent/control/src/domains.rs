@@ -34,6 +34,7 @@ use model::{
 use rcgen::KeyPair;
 use tokio::{
     sync::watch,
+    task::spawn_blocking,
     time::{Instant, sleep, timeout},
 };
 
@@ -46,6 +47,7 @@ const RETRY_STEP: Duration = Duration::from_secs(5);
 /// The minimum interval between two checks, no matter how fast the ledger changes.
 const MIN_PAUSE: Duration = Duration::from_millis(200);
 const PROXY_WARNING: &str = "cannot update the domain proxy";
+const SIZE_WARNING: &str = "the domain proxy gets no new configuration";
 const ORDER_WARNING: &str = "cannot order a certificate";
 
 /// Whether covey manages this secret itself, and recreates it if it is lost.
@@ -75,6 +77,7 @@ impl Keeper {
             let failure = self.update_proxy(&last).await.err();
             failures = if failure.is_some() { failures.saturating_add(1) } else { 0 };
             self.journal.warn_while(PROXY_WARNING, failure);
+            sleep(proxy::reload_pause(&last)).await;
         }
     }
 
@@ -96,13 +99,17 @@ impl Keeper {
     /// Waits until this node is the placer, and the domains differ from `last` or the time `within` has passed.
     async fn changed(&mut self, last: &Domains, within: Duration) -> Domains {
         let me = self.cell.me();
-        let due = Instant::now() + within;
+        let mut due = Instant::now() + within;
         let mut role = self.cell.ledger.role();
         let mut applied = self.cell.ledger.applied_index();
         let mut acting = self.cell.acting();
         loop {
             sleep(MIN_PAUSE).await;
             if !role.borrow().is_leader() {
+                self.cell.large_secret.clear();
+                // If this node becomes the placer, it must build the configuration at once.
+                due = Instant::now();
+                self.journal.withdraw(SIZE_WARNING);
                 self.journal.withdraw(PROXY_WARNING);
                 self.journal.withdraw(ORDER_WARNING);
                 self.journal.withdraw(sources::STORE_WARNING);
@@ -140,10 +147,7 @@ impl Keeper {
                 key
             }
         };
-        let zone = format!("{}.{SUFFIX}", self.identity.identity().cell_name);
-        let open = |key: &_| String::from_utf8(secrets::open(&self.identity, key)?).map_err(failed);
-        let text = proxy::configuration(domains, &zone, &acme::thumbprint(&account), open)?.to_string();
-        self.store(proxy::CONFIGURATION, text.as_bytes()).await?;
+        self.publish_configuration(domains.clone(), acme::thumbprint(&account)).await?;
 
         let job = proxy::key();
         let (kind, text) = match change {
@@ -174,6 +178,27 @@ impl Keeper {
         };
         self.journal.add(of_job(kind, &job, text));
         Ok(())
+    }
+
+    /// Builds the proxy's configuration, and stores it or its manifest in the proxy's secret.
+    async fn publish_configuration(&self, domains: Domains, thumbprint: String) -> Result<(), Refusal> {
+        let identity = self.identity.clone();
+        // This decrypts a key for each domain, so it runs on a blocking thread.
+        let built = spawn_blocking(move || {
+            let zone = format!("{}.{SUFFIX}", identity.identity().cell_name);
+            let open = |key: &_| String::from_utf8(secrets::open(&identity, key)?).map_err(failed);
+            proxy::configuration(&domains, &zone, &thumbprint, open).map(|json| json.to_string())
+        });
+        let text = built.await.map_err(failed)??;
+        if text.len() > proxy::MAX_CONFIGURATION_BYTES {
+            let limit = proxy::MAX_CONFIGURATION_BYTES >> 20;
+            self.journal
+                .report_stuck(SIZE_WARNING, format!("it is larger than {limit} MiB; remove some routes"));
+            return Ok(());
+        }
+        self.journal.withdraw(SIZE_WARNING);
+        let stored = self.cell.large_secret.publish(text.as_bytes());
+        self.store(proxy::CONFIGURATION, &stored).await
     }
 
     /// Returns the ACME account key, or `None` if there is none or it was lost along with the cell's

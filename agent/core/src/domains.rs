@@ -5,7 +5,10 @@ pub mod orders;
 pub mod proxy;
 pub mod sources;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use ledger::{
     Certificate, DomainRecord, DomainSettings, JobRecord, JobRoute, Ledger, Rotation, SecretKey, SecretRecord,
@@ -18,6 +21,8 @@ use crate::services::ServiceList;
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Domains {
     pub routes: Vec<JobRoute>,
+    /// The owners of routes who are admins.
+    pub admins: BTreeSet<String>,
     /// The certificate and order state, by domain name.
     pub records: Arc<BTreeMap<String, DomainRecord>>,
     /// The existing secrets that the routes name, and those that covey needs for certificates.
@@ -37,9 +42,12 @@ impl Domains {
     /// Collects the inputs from a node's ledger and service list.
     pub fn of(ledger: &Ledger, services: &ServiceList, authority: CellId) -> Domains {
         let routes = ledger.routes();
+        let mut admins: BTreeSet<String> = routes.iter().map(|it| it.job.owner.clone()).collect();
+        admins.retain(|owner| ledger.is_admin_owner(owner));
         Domains {
             secrets: secrets_of(&routes, ledger),
             routes,
+            admins,
             records: ledger.domains.clone(),
             settings: ledger.settings.domains.clone(),
             authority: Some(authority),

@@ -1,7 +1,9 @@
 //! Decides when to order, retry and renew certificates (PROTOCOL 171 to 173). All timestamps are Unix
 //! milliseconds.
 
-use ledger::{DomainRecord, DomainStep, JobRoute, MAX_CELL_ROUTES, Order};
+use std::collections::{BTreeMap, BTreeSet};
+
+use ledger::{DomainRecord, DomainSettings, DomainStep, JobRoute, MAX_CELL_ROUTES, Order};
 use model::job::domain::Tls;
 
 use super::{Domains, sources};
@@ -15,6 +17,7 @@ pub const ORDER_TIMEOUT_MS: u64 = 90_000;
 const MIN_PAUSE_MS: u64 = 120_000;
 const MAX_PAUSE_MS: u64 = 6 * HOUR_MS;
 /// The maximum number of new names per owner and hour. Let's Encrypt allows 100 orders for the whole cell.
+/// At any other server, admins are exempt.
 const MAX_NEW_NAMES: usize = 50;
 /// How long an unused certificate is kept after its order. Let's Encrypt issues at most five per name in this
 /// period.
@@ -23,6 +26,25 @@ const UNUSED_CERTIFICATE_MS: u64 = 7 * 24 * HOUR_MS;
 const MAX_RECORDS: usize = 2 * MAX_CELL_ROUTES;
 /// How long orders wait for all tasks of a new proxy to become ready. After that, one ready task is enough.
 const PROXY_START_MS: u64 = 120_000;
+
+/// A summary of one owner's orders.
+#[derive(Clone, Copy, Default)]
+struct OwnerOrders {
+    /// The number of orders in the last hour.
+    recent: usize,
+    oldest_recent_ms: Option<u64>,
+    failing: u64,
+}
+
+impl OwnerOrders {
+    fn count(&mut self, order: &Order, now_ms: u64) {
+        self.failing += u64::from(order.attempts > 0);
+        if order.began_ms.abs_diff(now_ms) < HOUR_MS {
+            self.recent += 1;
+            self.oldest_recent_ms = Some(self.oldest_recent_ms.unwrap_or(u64::MAX).min(order.began_ms));
+        }
+    }
+}
 
 /// Returns the next step that is due, and the domain name that it applies to.
 pub fn next(domains: &Domains, now_ms: u64) -> Option<(String, DomainStep)> {
@@ -34,10 +56,20 @@ pub fn next(domains: &Domains, now_ms: u64) -> Option<(String, DomainStep)> {
         return None;
     }
     let order = |name: &str| domains.records.get(name).map(|record| &record.order);
-    let due = domains.names().into_iter().filter(|(_, route)| due_ms(domains, route, now_ms) <= now_ms);
-    // Renewals first, then the names that have failed least.
-    let (name, route) =
-        due.min_by_key(|(name, _)| (domains.certificate(name).is_none(), order(name).map(|it| it.attempts)))?;
+    let mut owners: BTreeMap<&str, OwnerOrders> = BTreeMap::new();
+    for record in domains.records.values() {
+        owners.entry(record.order.owner.as_str()).or_default().count(&record.order, now_ms);
+    }
+    let orders_of = |owner: &str| owners.get(owner).copied().unwrap_or_default();
+    let due = domains
+        .names()
+        .into_iter()
+        .filter(|(_, route)| due_after(domains, route, now_ms, &orders_of) <= now_ms);
+    // Renewals first, then the names that have failed least. Owners take turns, so that none waits for a long list.
+    let (name, route) = due.min_by_key(|(name, route)| {
+        let attempts = order(name).map(|it| it.attempts);
+        (domains.certificate(name).is_none(), attempts, orders_of(&route.job.owner).recent)
+    })?;
     let owner = route.job.owner.clone();
     let server = domains.settings.acme().to_owned();
     let after_ms = order(name).map_or(0, |it| it.began_ms);
@@ -47,10 +79,11 @@ pub fn next(domains: &Domains, now_ms: u64) -> Option<(String, DomainStep)> {
 /// Returns the oldest expired record that no route uses. Records stay for at least an hour, because they
 /// count towards their owner's limit on new names.
 fn to_forget(domains: &Domains, now_ms: u64) -> Option<&String> {
+    let used: BTreeSet<&str> = domains.routes.iter().map(|it| it.route.name.as_str()).collect();
     let is_over = |(name, record): &(&String, &DomainRecord)| {
         let is_kept = record.certificate.is_some() && domains.records.len() <= MAX_RECORDS;
         record.order.began_ms.abs_diff(now_ms) >= if is_kept { UNUSED_CERTIFICATE_MS } else { HOUR_MS }
-            && domains.routes.iter().all(|it| it.route.name != **name)
+            && !used.contains(name.as_str())
     };
     let oldest = domains.records.iter().filter(is_over).min_by_key(|(_, record)| record.order.began_ms);
     oldest.map(|(name, _)| name)
@@ -58,6 +91,23 @@ fn to_forget(domains: &Domains, now_ms: u64) -> Option<&String> {
 
 /// When the next order for the name of this route is due. That is never if the route does not use ACME.
 pub fn due_ms(domains: &Domains, route: &JobRoute, now_ms: u64) -> u64 {
+    let orders_of = |owner: &str| {
+        let mut orders = OwnerOrders::default();
+        for record in domains.records.values().filter(|record| record.order.owner == owner) {
+            orders.count(&record.order, now_ms);
+        }
+        orders
+    };
+    due_after(domains, route, now_ms, &orders_of)
+}
+
+/// Like [`due_ms`]. `orders_of` summarizes the earlier orders of an owner.
+fn due_after(
+    domains: &Domains,
+    route: &JobRoute,
+    now_ms: u64,
+    orders_of: &dyn Fn(&str) -> OwnerOrders,
+) -> u64 {
     if route.route.tls_or_default() != Tls::Acme {
         return u64::MAX;
     }
@@ -65,11 +115,14 @@ pub fn due_ms(domains: &Domains, route: &JobRoute, now_ms: u64) -> u64 {
     let server = domains.settings.acme();
     let ordered = domains.records.get(name).filter(|record| !record.order.server.is_empty());
     let Some(DomainRecord { order, .. }) = ordered else {
-        let is_recent =
-            |order: &&Order| order.owner == route.job.owner && order.began_ms.abs_diff(now_ms) < HOUR_MS;
-        let recent = domains.records.values().map(|record| &record.order).filter(is_recent);
-        let oldest = recent.clone().map(|order| order.began_ms + HOUR_MS).min();
-        return oldest.filter(|_| recent.count() >= MAX_NEW_NAMES).unwrap_or(0);
+        if domains.admins.contains(&route.job.owner) && server != DomainSettings::default().acme() {
+            return 0;
+        }
+        let orders = orders_of(&route.job.owner);
+        return orders
+            .oldest_recent_ms
+            .filter(|_| orders.recent >= MAX_NEW_NAMES)
+            .map_or(0, |ms| ms + HOUR_MS);
     };
     // Renew after two thirds of the certificate's lifetime, as Let's Encrypt recommends.
     let certificate = domains.certificate(name).filter(|certificate| certificate.server == server);
@@ -82,9 +135,7 @@ pub fn due_ms(domains: &Domains, route: &JobRoute, now_ms: u64) -> u64 {
     // A change or restart of the job may have fixed the cause, so retry sooner. All of an owner's names share
     // one extra order per minimum backoff.
     if route.changed_ms > order.began_ms {
-        let has_failed = |it: &&DomainRecord| it.order.owner == order.owner && it.order.attempts > 0;
-        pause_ms =
-            pause_ms.min(MIN_PAUSE_MS * domains.records.values().filter(has_failed).count().max(1) as u64);
+        pause_ms = pause_ms.min(MIN_PAUSE_MS * orders_of(&order.owner).failing.max(1));
     }
     // A certificate from another source resets the count of attempts. Switching back and forth must not gain orders.
     if order.attempts == 0 && domains.certificate(name).is_some_and(|it| !sources::is_from_acme(it)) {

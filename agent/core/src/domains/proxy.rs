@@ -2,6 +2,7 @@
 
 mod job;
 mod logging;
+mod reloads;
 mod routes;
 mod servers;
 mod supplied;
@@ -14,6 +15,7 @@ use ledger::{JobRoute, Sealed, SecretKey};
 use serde_json::{Value, json};
 
 pub use self::job::{CONFIGURATION, Change, change, key};
+pub use self::reloads::reload_pause;
 use super::Domains;
 
 /// Larger secrets are not decrypted for the configuration.

@@ -172,12 +172,44 @@ fn an_owner_who_restarts_his_jobs_all_the_time_gains_thirty_orders_an_hour() {
 #[test]
 fn unused_certificates_are_bounded() {
     let mut domains = with(vec![route("web", "a.org")]);
-    for hour in 0..6 {
-        domains.routes = (0..50).map(|n| route("web", &format!("n{hour}-{n}.org"))).collect();
-        assert_eq!(run(&mut domains, START + hour * 60 * MINUTE, MINUTE, true).len(), 50);
-    }
+    let names = (0..2 * MAX_CELL_ROUTES + 2).map(|n| format!("n{n}.org")).collect();
+    add_certificates(&mut domains, names);
+    assert_eq!(run(&mut domains, START + DAY, MINUTE, true), [0]);
     assert_eq!(domains.records.len(), 2 * MAX_CELL_ROUTES);
-    assert!(!domains.records.contains_key("n1-0.org") && domains.records.contains_key("n2-0.org"));
+    assert!(!domains.records.contains_key("n2.org") && domains.records.contains_key("n3.org"));
+}
+
+/// Stores a certificate for each name, as if they had been ordered one after another.
+fn add_certificates(domains: &mut Domains, names: Vec<String>) {
+    let DomainStep::Issued(certificate) = issued(domains, START) else { panic!() };
+    for (name, began_ms) in names.into_iter().zip(START..) {
+        let order = ledger::Order { began_ms, server: certificate.server.clone(), ..Default::default() };
+        let record = DomainRecord { order, certificate: Some(certificate.clone()) };
+        Arc::make_mut(&mut domains.records).insert(name, record);
+    }
+}
+
+#[test]
+fn an_admin_has_no_hourly_limit_except_at_lets_encrypt() {
+    let mut domains = with((0..60).map(|n| route("web", &format!("n{n}.org"))).collect());
+    let ordered = |domains: &Domains| run(&mut domains.clone(), START, MINUTE, true).len();
+    domains.settings.acme = Some("https://own".into());
+    assert_eq!(ordered(&domains), 50);
+    domains.admins.insert("ann".into());
+    assert_eq!(ordered(&domains), 60);
+    domains.settings.acme = None;
+    assert_eq!(ordered(&domains), 50);
+}
+
+#[test]
+fn owners_take_turns_to_order() {
+    let mut domains = with(vec![route("web", "a.org"), route("web", "b.org"), route("web", "z.org")]);
+    domains.routes[2].job.owner = "bob".into();
+    for expected in ["a.org", "z.org", "b.org"] {
+        let (name, step) = orders::next(&domains, START).unwrap();
+        assert_eq!(name, expected);
+        apply(&mut domains, &name, step, START);
+    }
 }
 
 /// Caddy would refuse the configuration of all domains for this name.
@@ -205,7 +237,7 @@ fn longer_paths_come_first_and_stopped_jobs_have_no_route() {
 }
 
 #[test]
-fn the_largest_configuration_fits_into_a_secret() {
+fn the_largest_configuration_is_within_its_limit() {
     let longest = |n: usize| {
         let name = format!("{n:03}{}.abcd", ".abcdef".repeat(35));
         let path = "/a".repeat(MAX_PATH_BYTES / 2);
@@ -214,9 +246,10 @@ fn the_largest_configuration_fits_into_a_secret() {
         JobRoute { job, ..route("", &(name + &path)) }
     };
     let mut domains = with((0..MAX_CELL_ROUTES).map(longest).collect());
-    assert_eq!(run(&mut domains, START, MINUTE, true).len(), MAX_CELL_ROUTES);
+    let names = domains.routes.iter().map(|it| it.route.name.clone()).collect();
+    add_certificates(&mut domains, names);
     let bytes = configuration(&domains).to_string().len();
-    assert!(bytes <= ledger::MAX_SECRET_BYTES, "{bytes}");
+    assert!((MAX_CELL_ROUTES * MAX_CHAIN_BYTES..=proxy::MAX_CONFIGURATION_BYTES).contains(&bytes), "{bytes}");
 }
 
 #[test]
