@@ -65,7 +65,7 @@ pub fn configuration<E>(
         "admin": { "listen": "unix//tmp/admin.sock", "config": { "persist": false } },
         "apps": { "http": { "servers": servers::servers(&inputs, &served) }, "tls": served.app },
     });
-    upstream::configure(&mut configuration);
+    upstream::configure(&mut configuration, reloads::stream_close_delay(domains));
     logging::configure(&mut configuration);
     if let Some(server) = served.certificate_server {
         configuration["apps"]["http"]["servers"]["certificates"] = server;

@@ -29,12 +29,12 @@ pub(super) fn handlers(inputs: &Inputs<'_>, route: &JobRoute) -> Vec<Value> {
 }
 
 /// Adds the routes that [`handlers`] refers to to each server.
-pub(super) fn configure(configuration: &mut Value) {
+pub(super) fn configure(configuration: &mut Value, stream_close_delay: &str) {
     let servers = configuration.pointer_mut("/apps/http/servers").and_then(Value::as_object_mut);
     for server in servers.into_iter().flat_map(|servers| servers.values_mut()) {
-        let routes = [detected_grpc(), json!({ "handle": [reverse_proxy("1.1")] })];
+        let routes = [detected_grpc(), json!({ "handle": [reverse_proxy("1.1", stream_close_delay)] })];
         server["named_routes"][HTTP] = json!({ "handle": [{ "handler": "subroute", "routes": routes }] });
-        server["named_routes"][HTTP2] = json!({ "handle": [reverse_proxy("h2c")] });
+        server["named_routes"][HTTP2] = json!({ "handle": [reverse_proxy("h2c", stream_close_delay)] });
     }
 }
 
@@ -67,7 +67,7 @@ fn detected_grpc() -> Value {
     })
 }
 
-fn reverse_proxy(http_version: &str) -> Value {
+fn reverse_proxy(http_version: &str, stream_close_delay: &str) -> Value {
     json!({
         "handler": "reverse_proxy",
         // Caddy caches only 100 names. A miss costs one query to the node's own responder.
@@ -95,7 +95,7 @@ fn reverse_proxy(http_version: &str) -> Value {
             "retry_match": [repeat_once()],
         },
         // How long WebSocket connections survive a reload.
-        "stream_close_delay": "720h",
+        "stream_close_delay": stream_close_delay,
     })
 }
 
