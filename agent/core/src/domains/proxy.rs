@@ -2,6 +2,7 @@
 
 mod job;
 mod logging;
+mod reloads;
 mod routes;
 mod servers;
 mod supplied;
@@ -14,10 +15,14 @@ use ledger::{JobRoute, Sealed, SecretKey};
 use serde_json::{Value, json};
 
 pub use self::job::{CONFIGURATION, Change, change, key};
+pub use self::reloads::reload_pause;
 use super::Domains;
 
 /// Larger secrets are not decrypted for the configuration.
 pub const MAX_ROUTE_SECRET_BYTES: u64 = 64 << 10;
+
+/// The maximum size of the configuration. It takes about 5 MiB with 1,000 certificates from Let's Encrypt.
+pub const MAX_CONFIGURATION_BYTES: usize = 32 << 20;
 
 /// What the parts of the configuration are built from.
 struct Inputs<'a> {
@@ -60,7 +65,7 @@ pub fn configuration<E>(
         "admin": { "listen": "unix//tmp/admin.sock", "config": { "persist": false } },
         "apps": { "http": { "servers": servers::servers(&inputs, &served) }, "tls": served.app },
     });
-    upstream::configure(&mut configuration);
+    upstream::configure(&mut configuration, reloads::stream_close_delay(domains));
     logging::configure(&mut configuration);
     if let Some(server) = served.certificate_server {
         configuration["apps"]["http"]["servers"]["certificates"] = server;
