@@ -7,5 +7,6 @@ pub mod problems;
 pub mod series;
 pub mod sql;
 pub mod summary;
+pub mod traffic;
 pub mod usage;
 pub(crate) mod whatif;

@@ -54,5 +54,11 @@ pub async fn answer(alerts: &Alerts, request: MonitoringRequest) -> Result<Monit
             alerts.hand_over.take(firing)?;
             MonitoringResponse::Taken
         }
+        MonitoringRequest::Traffic { job } => {
+            MonitoringResponse::Traffic(alerts.scraper.proxy.of_node(&alerts.cell, &job))
+        }
+        MonitoringRequest::AccessLog { job, query } => {
+            MonitoringResponse::AccessLog(alerts.scraper.proxy.page(&job, query))
+        }
     })
 }

@@ -11,6 +11,7 @@
 pub mod exposition;
 pub mod gate;
 pub mod scraped;
+pub mod traffic;
 
 use std::borrow::Cow;
 

@@ -2,3 +2,4 @@
 
 pub mod gates;
 pub mod task_metrics;
+pub mod traffic;

@@ -2,15 +2,17 @@
 
 use std::{path::PathBuf, sync::Arc};
 
+use agent_core::services::LocalServices;
 use agent_member::handles::Handles;
 use host::supervision::Supervisor;
 use model::resources::Resources;
+use tokio::sync::watch;
 
 use crate::{
     devices,
     eviction::{self, Snapshots, signals::Signals},
     measure,
-    metrics::{gates, task_metrics::Scraper},
+    metrics::{gates, task_metrics::Scraper, traffic},
     orphans,
     recording::{self, daily_sums, history_file},
     runner::Containers,
@@ -23,6 +25,8 @@ pub struct Parts {
     pub scraper: Arc<Scraper>,
     /// The snapshots that the event loop publishes.
     pub tasks: Snapshots,
+    /// The endpoints of all jobs, as this node knows them.
+    pub local_services: watch::Receiver<LocalServices>,
     pub devices: devices::Sources,
     /// The data directory, as it is configured.
     pub data: PathBuf,
@@ -91,6 +95,13 @@ fn start_recording(supervisor: &Supervisor, handles: &Handles, parts: &Parts) {
     supervisor.spawn("usage samples", recording::sample(node.clone(), journal.clone(), cell.clone()));
     supervisor.spawn("daily sums", daily_sums::maintain_sums(journal.history().clone(), cell.clone()));
     supervisor.spawn("history copies", recording::replicate(journal.clone(), cell.clone()));
+    let access_log = traffic::run(
+        parts.scraper.proxy.clone(),
+        parts.containers.clone(),
+        parts.tasks.clone(),
+        parts.local_services.clone(),
+    );
+    supervisor.spawn("access log", access_log);
     let address_of = parts.containers.addresses();
     supervisor
         .spawn("task metrics", parts.scraper.clone().run(parts.tasks.clone(), address_of, cell.clone()));

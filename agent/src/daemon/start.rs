@@ -73,7 +73,8 @@ impl Agent {
             released_ports: config.released_ports.clone(),
         };
         let discovery = Discovery::new(containers.clone(), node.clone(), journal.clone(), settings);
-        let discovery = supervisor.spawn("service discovery", discovery.run(local_services, withdrawals));
+        let discovery =
+            supervisor.spawn("service discovery", discovery.run(local_services.clone(), withdrawals));
         supervisor.spawn("node", node_loop.run(first, inbox));
         supervisor.spawn("placer", placer.run());
         let routed = containers.clone();
@@ -101,6 +102,7 @@ impl Agent {
             containers: containers.clone(),
             scraper,
             tasks,
+            local_services,
             devices: devices::Sources::new(&config.devices, &config.capacity),
             data: config.data.clone(),
             capacity: config.capacity.clone(),

@@ -24,6 +24,7 @@ mod session;
 pub mod snapshot;
 pub mod sql;
 pub mod standby;
+pub mod traffic;
 pub mod upgrades;
 pub mod usage;
 

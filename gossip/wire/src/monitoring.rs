@@ -8,6 +8,8 @@ use model::ids::{JobKey, TaskKey};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::traffic::{AccessPage, AccessQuery, NodeTraffic};
+
 /// A request between nodes about alerts and metrics.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -20,6 +22,10 @@ pub enum MonitoringRequest {
     /// Hands these alerts, keyed by id, over to the placer. The map may be empty. The placer responds with
     /// `Taken`, and any other node refuses.
     TakeAlerts(BTreeMap<String, Alert>),
+    /// Requests the counters that the node's proxy has for a job. The response is `Traffic`.
+    Traffic { job: JobKey },
+    /// Requests a part of a job's access log on the node. The response is `AccessLog`.
+    AccessLog { job: JobKey, query: AccessQuery },
 }
 
 /// The response to a [`MonitoringRequest`].
@@ -29,6 +35,8 @@ pub enum MonitoringResponse {
     Metrics(Box<TaskMetrics>),
     Figures(Vec<RuleFigures>),
     Taken,
+    Traffic(NodeTraffic),
+    AccessLog(AccessPage),
 }
 
 /// The result of evaluating one rule for some tasks of its job.

@@ -30,6 +30,7 @@ use tokio::{
 };
 use wire::monitoring::RuleFigures;
 
+use super::traffic::ProxyTraffic;
 use crate::{
     eviction::Snapshots,
     health::scrape::{AddressOf, scrape},
@@ -50,6 +51,8 @@ const PAUSE_FACTOR: u32 = 50;
 /// Scrapes the metrics of this node's tasks. No timer runs while there is nothing to scrape.
 #[derive(Default)]
 pub struct Scraper {
+    /// The metrics of jobs that come from the proxy instead of their tasks.
+    pub proxy: Arc<ProxyTraffic>,
     targets: Mutex<BTreeMap<RunId, (Arc<Target>, AbortHandle)>>,
     requests: Lanes<MAX_AT_ONCE>,
     parsing: Lanes<1>,

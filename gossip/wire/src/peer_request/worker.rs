@@ -140,7 +140,10 @@ impl PeerRequest {
                 | BackupRequest::Holders { .. } => Never,
             },
             PeerRequest::Monitoring(request) => match request {
-                MonitoringRequest::Metrics { .. } | MonitoringRequest::Figures => ToWorker,
+                MonitoringRequest::Metrics { .. }
+                | MonitoringRequest::Figures
+                | MonitoringRequest::Traffic { .. }
+                | MonitoringRequest::AccessLog { .. } => ToWorker,
                 MonitoringRequest::TakeAlerts(_) => Never,
             },
         }
