@@ -24,7 +24,9 @@ use agent_member::{
     peers::Peers,
     placer_handle::PlacerHandle,
 };
-use agent_node::{discovery::health, machine::has_io_weights, orphans, runner::Containers};
+use agent_node::{
+    discovery::health, machine::has_io_weights, metrics::traffic::ProxyTraffic, orphans, runner::Containers,
+};
 use api::documents::{
     Coverage,
     doctor::{self as document, Connection, Doctor, ExaminedNode, Finding, Warning},
@@ -75,6 +77,7 @@ pub struct Examiner {
     containers: Arc<Containers>,
     /// The endpoints of all jobs, as this node knows them.
     pub local_services: watch::Receiver<LocalServices>,
+    pub traffic: Arc<ProxyTraffic>,
     backups: Arc<Backups>,
     recovery: Arc<Recovery>,
     /// This node's last diagnosis. Sending `None` triggers an immediate self-check.
@@ -86,6 +89,7 @@ impl Examiner {
         handles: &Handles,
         containers: Arc<Containers>,
         local_services: watch::Receiver<LocalServices>,
+        traffic: Arc<ProxyTraffic>,
         backups: Arc<Backups>,
         recovery: Arc<Recovery>,
     ) -> Self {
@@ -98,6 +102,7 @@ impl Examiner {
             examined: Default::default(),
             containers,
             local_services,
+            traffic,
             backups,
             recovery,
         }

@@ -54,11 +54,18 @@ impl Control {
             images: containers.storage.images.clone(),
             services: local_services.clone(),
         };
+        let traffic = scraper.proxy.clone();
         let alerts = Arc::new(Alerts::new(handles, surveyor.clone(), scraper));
         let backups = Arc::new(Backups::new(handles, containers.clone(), surveyor, calls));
         let recovery = Arc::new(Recovery::new(handles, addr));
-        let examiner =
-            Arc::new(Examiner::new(handles, containers, local_services, backups.clone(), recovery.clone()));
+        let examiner = Arc::new(Examiner::new(
+            handles,
+            containers,
+            local_services,
+            traffic,
+            backups.clone(),
+            recovery.clone(),
+        ));
         Control { alerts, backups, examiner, recovery, upgrades, domains }
     }
 }

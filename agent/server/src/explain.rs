@@ -51,7 +51,13 @@ impl ReadHandler for calls::ExplainJob {
         let job = cx.key(&self.job);
         let response = gather::read(&cx, self).await?;
         let explained = response.decode()?;
-        let names = reachability::problems(examiner, &job, cx.stamp.principal.owner(), &explained).await;
+        let asker = cx.stamp.principal.owner();
+        let mut names = reachability::problems(examiner, &job, asker, &explained).await;
+        // Anybody may ask why a job is unreachable, but its domains are private.
+        let may_read = cx.ledger().may_read(&cx.stamp.principal, &job.owner);
+        if may_read && let Some(names) = &mut names {
+            names.extend(reachability::route_problems(examiner, &job, asker).await);
+        }
         response.map(|why| WhyJob { names, ..why })
     }
 }

@@ -4,6 +4,7 @@ pub(crate) mod cell_history;
 mod events;
 pub(crate) mod metrics;
 pub(crate) mod sql;
+mod traffic;
 
 use agent_node::metrics::task_metrics::Scraper;
 use api::{EventRecord, calls, observe::sql::ExportPart};

@@ -78,7 +78,11 @@ impl Server {
             tasks: Tasks::new(handles, containers.clone()),
             nodes: Nodes::new(handles, containers.tree.clone(), left),
             statements: Statements::new(queries.clone(), containers.tree.clone()),
-            exporter: Arc::new(Exporter { common: common.clone(), directory: directory.clone() }),
+            exporter: Arc::new(Exporter {
+                common: common.clone(),
+                directory: directory.clone(),
+                scraper: scraper.clone(),
+            }),
             local_volumes: LocalVolumes::new(handles, containers.clone()),
             common,
             control,

@@ -66,6 +66,8 @@ const CALLS: &str = r#"
 {"secrets": {"list_secrets": {}}}
 {"alerts": {"list_alerts": {}}}
 {"observe": {"show_metrics": {JOB, "index": 0}}}
+{"observe": {"show_traffic": {JOB}}}
+{"observe": {"read_access_log": {JOB}}}
 {"alerts": {"set_alerts": {"owner": "ann", "document": {"alert": [{"name": "a", "job": "none", "problem": "failed"}]}}}}
 {"alerts": {"set_alerts": {"owner": "ann", "document": {"receiver": [{"name": "a", "webhook": "s3cret"}]}}}}
 {"alerts": {"remove_rule": {"rule": {"owner": "ann", "name": "none"}}}}
@@ -307,7 +309,7 @@ const STAY_OUTSIDE: &str = "ListUsers ListQuotas CreateHttpKey EndHttpKeys ListA
     Advise Diagnose ListImages InspectImage PullImage UploadImage ListJobs FindJobs ShowJob SummarizeJob ListVersions
     DiffJobs Watch ListNodes SummarizeNode ListEvents ShowUsage ShowSeries ShowPastUsage Sql ListTables Export ShowTop
     ShowMetrics ListSecrets ListTasks ShowTask ListEndpoints Logs ListVolumes ListLimits RemoveImage ListDomains
-    ShowPropagation";
+    ShowPropagation ShowTraffic ReadAccessLog";
 
 #[test]
 fn every_call_of_a_user_declares_whether_it_is_a_way_into_a_job() {

@@ -192,6 +192,13 @@ fn about_images_secrets_and_alerts() -> Vec<Call> {
         Call::from(calls::RemoveSecret { secret: name() }),
         Call::from(calls::ListAlerts {}),
         Call::from(calls::ShowMetrics { job: name(), index: 0, select: Some("up".into()) }),
+        Call::from(calls::ShowTraffic { job: name() }),
+        Call::from(calls::ReadAccessLog {
+            job: name(),
+            tail: Some(5),
+            since_ms: Some(1),
+            after: Some("1-2".into()),
+        }),
         Call::from(calls::SetAlerts {
             owner: Some("ann".into()),
             document: serde_json::json!({"alert": []}).into(),

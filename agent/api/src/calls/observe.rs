@@ -7,7 +7,7 @@ use super::{
 use crate::{
     EventRecord, EventsCall, JobName,
     access::{Audited, Need, Verb},
-    bounds::{Bounded, Checked, MAX_NAME, MAX_URL, fixed_size},
+    bounds::{Bounded, Checked, MAX_ARGUMENT, MAX_NAME, MAX_URL, fixed_size},
     documents::{
         List,
         usage::{Top, Usage},
@@ -16,6 +16,7 @@ use crate::{
         monitoring::TaskMetrics,
         series::{PastUsage, Series, SeriesCall, UsageSinceCall},
         sql::{ExportPart, MAX_SQL_BYTES, SqlAnswer, SqlCall, SqlCatalog},
+        traffic::{AccessLog, RouteTraffic},
         usage::UsageBy,
     },
 };
@@ -108,6 +109,31 @@ calls! {
         route: Direct,
         verb: Verb::new("metrics", Need::Read, Audited::IfDenied),
         action: |call, action| action.on(&call.job, Some(call.index)),
+    }
+
+    /// Shows the recent requests, errors and latency of each route of a job.
+    pub struct ShowTraffic {
+        job: JobName,
+    } -> List<RouteTraffic> {
+        route: Direct,
+        verb: ShowMetrics::VERB,
+        action: |call, action| action.on(&call.job, None),
+    }
+
+    /// Lists the latest requests for a job's domains.
+    pub struct ReadAccessLog {
+        job: JobName,
+        /// The number of requests from the end.
+        tail: Option<u64>,
+        /// Skips requests that ended before this time, in milliseconds since 1970.
+        since_ms: Option<u64>,
+        /// The `next` of an earlier response.
+        after: Option<String> [MAX_ARGUMENT],
+    } -> AccessLog {
+        route: Direct,
+        verb: Verb::new("logs", Need::Read, Audited::IfDenied),
+        action: |call, action| action.on(&call.job, None),
+        is_large: true,
     }
 }
 

@@ -8,6 +8,7 @@ use agent_core::{
         doctor::{self, Severity},
         refusals::{refusal_hint, refusal_text},
     },
+    metrics::traffic::summary,
     services::ServiceList,
 };
 use agent_member::peers::REQUEST_TIMEOUT;
@@ -62,6 +63,16 @@ pub(crate) async fn problems(
         problems.extend(node_problems(&nodes));
     }
     Some(problems)
+}
+
+/// Finds the job's routes on which the proxy gets no responses.
+pub(crate) async fn route_problems(examiner: &Examiner, job: &JobKey, asker: &str) -> Vec<NameProblem> {
+    let has_domain = examiner.cell.state().jobs.get(job).is_some_and(|it| !it.document["domain"].is_null());
+    if !has_domain {
+        return Vec::new();
+    }
+    let name = if job.owner == asker { job.name.clone() } else { job.to_string() };
+    summary::problems(&examiner.traffic.of_cell(&examiner.cell, job).await, &name)
 }
 
 /// Returns the refused connections from and to the job that the policy would still refuse.

@@ -44,6 +44,7 @@ const MAX_SELECTOR_BYTES: usize = 1_000;
 pub(crate) struct Exporter {
     pub(crate) common: Common,
     pub(crate) directory: Arc<Directory>,
+    pub(crate) scraper: Arc<Scraper>,
 }
 
 /// `covey metrics`.
@@ -99,7 +100,13 @@ pub(crate) async fn page(
         ));
     }
     match page {
-        MetricsPage::Own => node_metrics(&exporter).await,
+        MetricsPage::Own => {
+            let own = node_metrics(&exporter).await?;
+            // Use a blocking thread, because there can be a thousand routes.
+            let proxy = spawn_blocking(move || exporter.scraper.proxy.exposition(&exporter.common.cell));
+            let proxy = proxy.await.map_err(|error| Refusal::new(ErrorCode::Internal, error, None))?;
+            Ok([own, proxy].concat())
+        }
         MetricsPage::Nodes => node_targets(&exporter).await,
         MetricsPage::Tasks => {
             let list = exporter.directory.local_services.borrow().list.clone();

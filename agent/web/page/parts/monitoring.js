@@ -1,11 +1,12 @@
-// The series that a node keeps of a task, and the alerts that fire.
+// The series that a node keeps of a task, the requests for a job's routes, and the alerts that fire.
 import { api } from '../data/api.js';
-import { nameOf } from '../data/commands.js';
+import { covey, mayRead, nameOf } from '../data/commands.js';
 import { polled } from '../data/store.js';
-import { ago, duration, grouped, plural, printable, sentence } from '../lib/format.js';
+import { ago, duration, grouped, plural, printable, sentence, someNodes } from '../lib/format.js';
 import { html } from '../lib/html.js';
 import { link } from '../lib/route.js';
-import { note, section } from './layout.js';
+import { recordTable } from './inventory.js';
+import { command, note, section } from './layout.js';
 import { glyph } from './state.js';
 
 const INTERVAL_MS = 10_000;
@@ -43,6 +44,28 @@ export function metricSection(task, job, heading = 'Metrics') {
     html`<table>${data.items.map(row)}</table>`,
   ], times.length > 1 && html`<span class="more faint">${grouped(data.items.length)} of ${grouped(data.series)} series,
     ${duration(times.at(-1) - times[0])}</span>`);
+}
+
+const latency = us => us != null && `${number(us / 1000)} ms`;
+
+const routeCells = ({ route, requests, errors, p50_us: median, p99_us: slow }) => [
+  html`<span class="mono">${printable(route)}</span>`,
+  grouped(requests),
+  html`<span class="${errors > 0 && 'bad'}">${grouped(errors)}</span>`,
+  latency(median),
+  latency(slow),
+];
+
+export function trafficSection(job) {
+  if (!mayRead(job.owner) || !job.urls?.length) return null;
+  const { data } = polled(api(['jobs', job.owner, job.name, 'traffic']), INTERVAL_MS);
+  if (!data?.items.length) return null;
+  const heads = ['Route', 'Requests', 'Errors', 'Median', '99th percentile'];
+  return section('Requests in the last 5 minutes', [
+    data.missing.length > 0 && note(`No response from ${someNodes(data.missing)}. These numbers may be too low.`),
+    recordTable({ items: data.items, heads, key: item => item.route, cells: routeCells }),
+    html`<div class="fix">${command(covey('logs', '--access', nameOf(job)))}</div>`,
+  ]);
 }
 
 function alertRow(alert) {

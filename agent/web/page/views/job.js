@@ -12,7 +12,7 @@ import { button, columns, errorText, note, placeholder, section, tags, title } f
 import { definitionSection, jobFacts } from '../parts/definition.js';
 import { diagnosesOf, diagnosisSection, isDiagnosed } from '../parts/diagnosis.js';
 import { jobLogSection } from '../parts/log.js';
-import { alertSection, metricSection } from '../parts/monitoring.js';
+import { alertSection, metricSection, trafficSection } from '../parts/monitoring.js';
 import { obstacles, problemList } from '../parts/problems.js';
 import { scheduleSection } from '../parts/schedule.js';
 import { jobLook, stateWord } from '../parts/state.js';
@@ -72,6 +72,7 @@ export function jobView([owner, name]) {
     why,
     alertSection(job),
     job.update && isOpen(job.update) && updateSection(job.update),
+    trafficSection(job),
     columns([job.schedule ? scheduleSection(job) : taskSection(job), jobLogSection(job), eventSection(history, filter)], [
       usage,
       definitionSection(job),

@@ -1,8 +1,12 @@
-//! Alerts and task metrics. No route reveals a receiver's URL.
+//! Alerts, metrics and access logs. No route reveals a receiver's URL.
 
 use api::{
     calls,
-    observe::monitoring::{Alerts, AlertsChanged, TaskMetrics},
+    documents::List,
+    observe::{
+        monitoring::{Alerts, AlertsChanged, TaskMetrics},
+        traffic::{AccessLog, RouteTraffic},
+    },
 };
 use serde_json::{Map, Value};
 
@@ -26,5 +30,14 @@ pub(super) fn routes() -> Vec<Route> {
             /// retained.
             select: Option<String>,
         ) -> TaskMetrics, |c| calls::ShowMetrics { job: c.job()?, index: c.path("index")?, select }),
+        route!(GET "/v1/jobs/{owner}/{name}/traffic", "Shows the requests, errors and latency of a job's routes",
+            () -> List<RouteTraffic>, |c| calls::ShowTraffic { job: c.job()? }),
+        route!(GET "/v1/jobs/{owner}/{name}/requests", "Reads the access log of a job", (
+            /// Returns only this many requests from the end.
+            tail: Option<u64>,
+            since_ms: Option<u64>,
+            /// The `next` of an earlier response.
+            after: Option<String>,
+        ) -> AccessLog, |c| calls::ReadAccessLog { job: c.job()?, tail, since_ms, after }),
     ]
 }

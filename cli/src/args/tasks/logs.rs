@@ -23,6 +23,9 @@ use crate::{
 /// With --json, the `items` are pieces of the log, each with its `stream` and `text`. With -f, each item is
 /// printed on its own line.
 ///
+/// --access prints the latest requests for one job's domains, merged from all public nodes. With --json, each
+/// item is a request.
+///
 /// Without a name, covey looks for compose.yaml in this directory and above it.
 #[derive(Debug, Args)]
 #[command(
@@ -47,6 +50,9 @@ pub(crate) struct Logs {
     /// Print the log of the previous run
     #[arg(long, conflicts_with = "follow")]
     pub(crate) previous: bool,
+    /// Print the requests for the job's domains instead
+    #[arg(long, conflicts_with = "previous")]
+    pub(crate) access: bool,
 }
 
 impl Logs {

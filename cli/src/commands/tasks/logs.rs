@@ -1,5 +1,6 @@
 //! `covey logs`.
 
+mod access;
 mod collected;
 mod follower;
 mod live;
@@ -45,6 +46,9 @@ pub(crate) async fn logs(args: args::Logs, session: &Session) -> Result<(), Fail
     let since_ms = args.since.as_ref().map(|since| since.0);
     let options = LogOptions { follow, previous, tail, since_ms, collected: collected.as_ref() };
     let resolved = resolve(&args.targets, session).await?;
+    if args.access {
+        return access::print(&args, &resolved, session).await;
+    }
     let coverage = match resolved.single().cloned() {
         Some(Target { job, index: Some(index) }) => {
             let task = TaskName { job, index };

@@ -254,6 +254,6 @@ impl StreamPrinter {
     }
 }
 
-fn timestamp(time_ms: u64) -> String {
+pub(super) fn timestamp(time_ms: u64) -> String {
     humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(time_ms.min(MAX_TIME_MS))).to_string()
 }
