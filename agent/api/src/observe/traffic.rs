@@ -42,8 +42,8 @@ pub struct AccessEntry {
     pub bytes: u64,
     /// The duration in microseconds. Null if the response was aborted.
     pub duration_us: Option<u64>,
-    /// The index of the task that got the request. Null if there was none, or if it is unknown.
-    pub index: Option<u32>,
+    /// The address of the task that got the request. Null if there was none, or if it is unknown.
+    pub upstream: Option<String>,
     /// The version of that task.
     pub version: Option<u64>,
     pub user_agent: String,

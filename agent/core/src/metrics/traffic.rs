@@ -10,20 +10,16 @@ mod log;
 pub mod summary;
 #[cfg(test)]
 mod tests;
-mod upstreams;
 
 use std::collections::BTreeMap;
 
 use model::ids::JobKey;
 use wire::traffic::{AccessPage, AccessQuery, NodeTraffic};
 
-use self::{counters::Counters, log::Log, upstreams::Upstreams};
+use self::{counters::Counters, log::Log};
 use crate::services::ServiceList;
 
-pub use self::{
-    line::{Request, parse},
-    upstreams::MeshAddresses,
-};
+pub use self::line::{Request, parse};
 
 /// The access logs and the counters of all jobs on one public node.
 #[derive(Debug, Default)]
@@ -31,15 +27,9 @@ pub struct Traffic {
     /// Earlier requests are logged but not counted, because the previous agent may have counted them.
     started_ms: u64,
     log: Log,
-    jobs: BTreeMap<JobKey, JobTraffic>,
+    jobs: BTreeMap<JobKey, Counters>,
     /// The bytes of the proxy's output that were deleted before the agent could read them.
     pub lost_bytes: u64,
-}
-
-#[derive(Debug, Default)]
-struct JobTraffic {
-    upstreams: Upstreams,
-    counters: Counters,
 }
 
 impl Traffic {
@@ -48,30 +38,18 @@ impl Traffic {
         Traffic { started_ms, ..Traffic::default() }
     }
 
-    /// Learns the addresses of new tasks, and drops the counters of jobs that are gone.
-    pub fn follow(&mut self, services: &ServiceList, mesh: MeshAddresses<'_>) {
-        self.jobs.retain(|key, job| {
-            let Some(service) = services.get(key) else { return false };
-            job.upstreams.learn(service, mesh);
-            true
-        });
+    /// Drops the counters of jobs that are gone.
+    pub fn follow(&mut self, services: &ServiceList) {
+        self.jobs.retain(|job, _| services.get(job).is_some());
     }
 
     /// Logs and counts a batch of requests.
-    pub fn record(&mut self, requests: Vec<Request>, services: &ServiceList, mesh: MeshAddresses<'_>) {
-        for mut request in requests {
-            if request.entry.time_ms >= self.started_ms
-                && let Some(service) = services.get(&request.job)
-            {
+    pub fn record(&mut self, requests: Vec<Request>, services: &ServiceList) {
+        for request in requests {
+            if request.entry.time_ms >= self.started_ms && services.get(&request.job).is_some() {
                 // The old output has been read. Counting must go on even if the clock is set back.
                 self.started_ms = 0;
-                let job = self.jobs.entry(request.job.clone()).or_default();
-                job.upstreams.learn(service, mesh);
-                if let Some(task) = request.upstream.and_then(|socket| job.upstreams.task_at(socket)) {
-                    request.entry.index = Some(task.index);
-                    request.entry.version = Some(task.version);
-                }
-                job.counters.count(&request);
+                self.jobs.entry(request.job.clone()).or_default().count(&request);
             }
             self.log.push(request.job, request.entry);
         }
@@ -85,7 +63,7 @@ impl Traffic {
 
     /// Returns a job's counters. The caller fills in the node.
     pub fn counters(&self, job: &JobKey, now_ms: u64) -> NodeTraffic {
-        self.jobs.get(job).map(|job| job.counters.report(now_ms)).unwrap_or_default()
+        self.jobs.get(job).map(|counters| counters.report(now_ms)).unwrap_or_default()
     }
 
     /// Returns a part of a job's access log. The caller fills in the node.

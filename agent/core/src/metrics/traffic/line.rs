@@ -18,8 +18,6 @@ const MAX_WORD_BYTES: usize = 48;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
     pub job: JobKey,
-    /// The last address that the proxy tried.
-    pub upstream: Option<SocketAddrV4>,
     pub entry: AccessEntry,
 }
 
@@ -56,7 +54,7 @@ pub fn parse(line: &[u8]) -> Option<Request> {
     let (job, route) = line.logger.strip_prefix(LOGGER_PREFIX)?.split_once(' ')?;
     let (owner, name) = job.rsplit_once('/')?;
     let grpc_status = line.grpc_trailer.iter().chain(&line.grpc_header).find_map(|text| text.parse().ok());
-    let entry = AccessEntry {
+    let mut entry = AccessEntry {
         time_ms: (line.ts * 1e3) as u64,
         client: clean(line.request.client_ip, MAX_WORD_BYTES),
         route: route.to_owned(),
@@ -70,8 +68,24 @@ pub fn parse(line: &[u8]) -> Option<Request> {
         user_agent: clean(line.user_agent.unwrap_or_default(), MAX_USER_AGENT_BYTES),
         ..AccessEntry::default()
     };
-    let upstream = line.upstream.and_then(|text| text.parse().ok());
-    Some(Request { job: JobKey { owner: owner.into(), name: name.into() }, upstream, entry })
+    if let Some(task) = line.upstream.as_deref().and_then(task_named) {
+        entry.upstream = Some(task.address.to_string());
+        entry.version = Some(task.version);
+    }
+    Some(Request { job: JobKey { owner: owner.into(), name: name.into() }, entry })
+}
+
+struct Task {
+    address: SocketAddrV4,
+    version: u64,
+}
+
+/// Parses the name by which the proxy has dialled a task, such as `10-61-2-7-8080.v3.web.ann.ZONE.:8080`.
+fn task_named(name: &str) -> Option<Task> {
+    let mut labels = name.split('.');
+    let address = labels.next()?.replacen('-', ".", 3).replace('-', ":").parse().ok()?;
+    let version = labels.next()?.strip_prefix('v')?.parse().ok()?;
+    Some(Task { address, version })
 }
 
 fn clean(mut text: String, most: usize) -> String {
@@ -101,6 +115,6 @@ impl Request {
 
     /// Whether the status says that no task has responded. Caddy sends 503 if it knows no task at all.
     pub(super) fn is_bad_gateway(&self) -> bool {
-        self.entry.status == 502 || self.entry.status == 503 && self.upstream.is_none()
+        self.entry.status == 502 || self.entry.status == 503 && self.entry.upstream.is_none()
     }
 }

@@ -30,7 +30,7 @@ struct Stored {
 
 fn size(entry: &AccessEntry) -> usize {
     let texts = [&entry.client, &entry.route, &entry.method, &entry.path, &entry.user_agent];
-    size_of::<Stored>() + texts.iter().map(|text| text.capacity()).sum::<usize>()
+    size_of::<Stored>() + texts.into_iter().chain(&entry.upstream).map(|text| text.capacity()).sum::<usize>()
 }
 
 impl JobLog {

@@ -1,18 +1,12 @@
 #![allow(clippy::unwrap_used)]
 
-use std::net::Ipv4Addr;
-
 use api::observe::traffic::{AccessCursor, MAX_ACCESS_ENTRIES};
-use model::ids::{Generation, NodeId, Version};
-use wire::{
-    service::{Endpoint, Service},
-    traffic::CellTraffic,
-};
+use wire::{service::Service, traffic::CellTraffic};
 
 use super::{exposition::Exposition, *};
 
 /// A line in the format of Caddy 2.11.2.
-const LINE: &str = r#"{"level":"info","ts":1798748910.5,"logger":"http.log.access.route.ann/web a.org/api","msg":"handled request","request":{"client_ip":"192.0.2.1","proto":"HTTP/1.1","method":"GET","uri":"/api/x"},"bytes_read":0,"duration":0.0078125,"size":1,"status":200,"grpc_trailer":"","grpc_header":"","user_agent":"curl","upstream":"10.0.0.1:80"}"#;
+const LINE: &str = r#"{"level":"info","ts":1798748910.5,"logger":"http.log.access.route.ann/web a.org/api","msg":"handled request","request":{"client_ip":"192.0.2.1","proto":"HTTP/1.1","method":"GET","uri":"/api/x"},"bytes_read":0,"duration":0.0078125,"size":1,"status":200,"grpc_trailer":"","grpc_header":"","user_agent":"curl","upstream":"10-0-0-1-80.v1.web.ann.zone.:80"}"#;
 const NOW_MS: u64 = 1_798_748_910_500;
 const ALL: AccessQuery = AccessQuery { after: 0, since_ms: 0, tail: u32::MAX };
 
@@ -30,22 +24,13 @@ fn changed(from: &str, to: &str) -> Request {
     parse(LINE.replace(from, to).as_bytes()).unwrap()
 }
 
-/// The job has one task, whose address ends in its version.
-fn services(version: u8) -> ServiceList {
-    let endpoint = Endpoint {
-        node: NodeId(1),
-        generation: Generation { cell: 1, activation: 1, seq: 1 },
-        version: Version { cell: 1, number: version.into() },
-        address: Some(Ipv4Addr::new(10, 0, 0, version)),
-        ports: BTreeMap::new(),
-        since_ms: 0,
-    };
-    ServiceList::from_iter([Service { job: web(), endpoints: [(0, endpoint)].into(), ..Service::default() }])
+fn services() -> ServiceList {
+    ServiceList::from_iter([Service { job: web(), ..Service::default() }])
 }
 
 fn recorded(requests: Vec<Request>) -> Traffic {
     let mut traffic = Traffic::default();
-    traffic.record(requests, &services(1), &|_| None);
+    traffic.record(requests, &services());
     traffic
 }
 
@@ -54,9 +39,10 @@ fn cell(traffic: &Traffic, now_ms: u64) -> CellTraffic {
 }
 
 #[test]
-fn a_request_keeps_its_version_after_its_task_has_been_replaced() {
+fn a_request_is_counted_under_the_version_of_its_task() {
+    assert_eq!(request(200).entry.upstream.as_deref(), Some("10.0.0.1:80"));
     let mut traffic = recorded(vec![request(200)]);
-    traffic.record(vec![request(200), changed("10.0.0.1", "10.0.0.2")], &services(2), &|_| None);
+    traffic.record(vec![request(200), changed(".v1.", ".v2.")], &services());
     let mut page = Exposition::default();
     page.add("n1", &web(), &traffic.counters(&web(), NOW_MS).series);
     let text = page.finish();
@@ -69,17 +55,19 @@ fn a_request_keeps_its_version_after_its_task_has_been_replaced() {
     ] {
         assert!(text.contains(expected), "{expected} is not in {text}");
     }
-    traffic.follow(&ServiceList::default(), &|_| None);
+    traffic.follow(&ServiceList::default());
     assert!(traffic.jobs().is_empty());
 }
 
 #[test]
 fn failed_grpc_calls_and_requests_without_an_upstream_are_errors() {
+    let mut unreachable = changed(r#""10-0-0-1-80.v1.web.ann.zone.:80""#, "null");
+    unreachable.entry.status = 502;
     let traffic = recorded(vec![
         changed(r#"trailer":"""#, r#"trailer":"0""#),
         changed(r#"trailer":"""#, r#"trailer":"13""#),
         changed(r#"header":"""#, r#"header":"14""#),
-        Request { upstream: None, ..request(502) },
+        unreachable,
     ]);
     let route = summary::routes(&cell(&traffic, NOW_MS)).remove(0);
     assert_eq!((route.requests, route.errors, route.p50_us), (4, 3, Some(7_500)));
@@ -91,7 +79,7 @@ fn a_route_is_a_problem_while_most_of_its_latest_requests_get_502() {
     let problems = summary::problems(&cell(&traffic, NOW_MS), "web");
     assert!(problems[0].text.starts_with("20 of the last 32 requests for a.org/api"));
     assert!(summary::problems(&cell(&traffic, NOW_MS + 300_000), "web").is_empty());
-    traffic.record(vec![request(200); 16], &services(1), &|_| None);
+    traffic.record(vec![request(200); 16], &services());
     assert!(summary::problems(&cell(&traffic, NOW_MS), "web").is_empty());
 }
 
@@ -103,7 +91,7 @@ fn busy_sites_do_not_erase_the_log_of_another_owner() {
     for job in &busy {
         let mut long = Request { job: job.clone(), ..request(200) };
         long.entry.path = "x".repeat(4_000);
-        traffic.record(vec![long; 200], &services(1), &|_| None);
+        traffic.record(vec![long; 200], &services());
     }
     assert_eq!(traffic.page(&web(), ALL).entries.len(), MAX_ACCESS_ENTRIES);
     let kept: usize = busy.iter().map(|job| traffic.page(job, ALL).entries.len()).sum();
@@ -118,7 +106,7 @@ fn a_follower_continues_after_a_restart_of_the_agent_and_nothing_is_counted_twic
     assert_eq!(AccessCursor::parse(&cursor.text()), Some(cursor));
 
     let mut traffic = Traffic::new(NOW_MS + 1);
-    traffic.record(vec![request(200), request(201), request(202)], &services(1), &|_| None);
+    traffic.record(vec![request(200), request(201), request(202)], &services());
     assert_eq!(traffic.page(&web(), AccessQuery { after: first.end, ..ALL }).entries, [request(202).entry]);
     assert!(traffic.page(&web(), AccessQuery { since_ms: NOW_MS + 1, ..ALL }).entries.is_empty());
     assert!(traffic.jobs().is_empty());

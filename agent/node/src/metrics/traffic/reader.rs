@@ -14,7 +14,6 @@ use agent_core::{
     services::{LocalServices, ServiceList},
 };
 use host::{clock, sync::locked};
-use model::ids::NodeId;
 use oci::{
     bundle::Stream,
     logs::{self as segments, Position},
@@ -88,10 +87,8 @@ struct Cursor {
 impl Reader {
     /// Records one batch of requests. Returns whether more are waiting.
     fn step(&mut self, list: Arc<ServiceList>) -> bool {
-        let ledger = self.containers.cell.state();
-        let mesh = |node: NodeId| ledger.roster.get(&node).and_then(|it| it.network.blocks.mesh_address());
         if !Arc::ptr_eq(&self.list, &list) {
-            locked(&self.traffic.own).follow(&list, &mesh);
+            locked(&self.traffic.own).follow(&list);
             self.list = list;
         }
         let lines = self.read_lines();
@@ -100,7 +97,7 @@ impl Reader {
             return false;
         }
         let requests = lines.split(|byte| *byte == b'\n').filter_map(parse).collect();
-        locked(&self.traffic.own).record(requests, &self.list, &mesh);
+        locked(&self.traffic.own).record(requests, &self.list);
         lines.len() > MAX_BATCH_BYTES / 2
     }
 

@@ -73,8 +73,8 @@ fn line(entry: &AccessEntry) -> String {
         Some(duration_us) => format!("{:.1}ms", duration_us as f64 / 1e3),
         None => "aborted".to_owned(),
     };
-    let task = match entry.index.zip(entry.version) {
-        Some((index, version)) => format!("task={index} v{version}"),
+    let task = match entry.upstream.as_ref().zip(entry.version) {
+        Some((address, version)) => format!("{address} v{version}"),
         None => "- -".to_owned(),
     };
     format!(
