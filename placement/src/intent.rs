@@ -20,7 +20,10 @@ use model::{
     change::Change,
     ids::{JobKey, NodeId, TaskKey, Uid, Version},
     image::is_same_value,
-    job::{Job, Kind, Template, update::Stage},
+    job::{
+        Job, Kind, Template,
+        update::{ProxyGate, Stage},
+    },
     task::{Report, TaskSpec},
 };
 
@@ -352,6 +355,26 @@ impl DesiredJob {
             UpdateState::Back => (self.record.version != update.to).then_some(0),
             UpdateState::Done => None,
         }
+    }
+
+    /// Returns the job's gate on the proxy's metrics while there is something to judge: a moving update has
+    /// released a task that changes, and lets requests reach it.
+    pub fn proxy_gate(&self) -> Option<&ProxyGate> {
+        let update = self.record.open_update().filter(|update| update.state == UpdateState::Moving)?;
+        let job = self.job.as_ref().ok()?;
+        let gate = job.update.proxy_gate.as_ref()?;
+        let is_tested = |index: &u32| self.verdict(*index) == Verdict::Wanted && self.needs_stages(*index);
+        let gets_requests = !job.domain.is_empty() && self.traffic_share() != Some(0);
+        (gets_requests && update.released.iter().any(is_tested)).then_some(gate)
+    }
+
+    /// Whether the update's change to an index is rolled out in stages, and not applied at once.
+    pub(crate) fn needs_stages(&self, index: u32) -> bool {
+        self.update_change(index).is_none_or(|change| match change {
+            Change::None | Change::Metadata => false,
+            Change::InPlace => self.names_stages(),
+            Change::Restart => true,
+        })
     }
 
     /// Whether the job's gate applies to tasks of this version. Nodes only read gate metrics from such tasks.

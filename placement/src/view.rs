@@ -11,7 +11,7 @@ use alloc::{
     vec::Vec,
 };
 
-use ledger::{Holder, IndexName};
+use ledger::{Holder, IndexName, Update};
 use model::{
     capacity::FreeCapacity,
     ids::{Generation, JobKey, NodeId, TaskKey, Uid, Version},
@@ -20,7 +20,7 @@ use model::{
     preemption::Victim,
     resources::Resources,
     sizing::Size,
-    task::{Cause, Report},
+    task::{Cause, GateReport, GateVerdict, Report},
 };
 
 pub use self::predecessor::Predecessor;
@@ -63,6 +63,28 @@ pub struct View {
     pub brake: Option<Brake>,
     /// The copies of strict singletons whose lease may not have ended (PROTOCOL 27).
     pub leases: BTreeMap<IndexName, Holder>,
+    /// What the proxies' metrics say about the open updates. A new placer starts without verdicts.
+    pub proxy_gates: BTreeMap<Uid, ProxyVerdict>,
+    /// Set in forecasts, where no requests arrive and updates are assumed to succeed.
+    pub skips_proxy_gates: bool,
+}
+
+/// The verdict of a gate on the proxy's metrics, and the point of the update at which it was reached.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ProxyVerdict {
+    pub update: u64,
+    pub stage: u32,
+    pub seq: u32,
+    pub report: GateReport,
+}
+
+impl ProxyVerdict {
+    /// Each stage needs its own evidence. A failure counts for one step only, so that a resumed update starts afresh.
+    pub fn applies_to(&self, update: &Update) -> bool {
+        self.update == update.id
+            && self.stage == update.stage
+            && (self.seq == update.seq || self.report.verdict != GateVerdict::Failed)
+    }
 }
 
 /// Limits how fast lost tasks are replaced.
@@ -89,6 +111,12 @@ pub struct SentStep {
 }
 
 impl View {
+    /// Returns what the proxies' metrics say about the current stage of a job's update.
+    pub fn proxy_gate(&self, job: Uid, update: &Update) -> Option<&GateReport> {
+        let verdict = self.proxy_gates.get(&job)?;
+        verdict.applies_to(update).then_some(&verdict.report)
+    }
+
     /// Notes that a task leaves this node, and is to be placed again.
     pub fn begin_move(&mut self, key: TaskKey, from: NodeId) {
         self.moving.insert(key, from);

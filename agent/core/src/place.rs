@@ -39,13 +39,13 @@ use std::{
 
 use ledger::{Command, Completion, Ledger};
 use model::{
-    ids::{Activation, JobKey, NodeId, TaskKey},
+    ids::{Activation, JobKey, NodeId, TaskKey, Uid},
     time::Now,
 };
 use placement::{
     intent::{Intent, Verdict},
     plan::{Plan, Planner},
-    view::{NodeStatus, NodeView, View},
+    view::{NodeStatus, NodeView, ProxyVerdict, View},
 };
 use wire::{FromAgent, SessionId, ToAgent};
 
@@ -91,6 +91,8 @@ pub enum PlacerEvent {
     MemberDead(NodeId),
     /// A dead member's machine is unreachable too, so its agent is not merely restarting or slow.
     MachineSilent(NodeId),
+    /// The verdicts of all gates on the proxy's metrics. They replace the earlier verdicts.
+    ProxyGates(BTreeMap<Uid, ProxyVerdict>),
     /// This node is no longer the placer: there is another one, or it has lost its quorum.
     Deposed,
     /// The timer from the last `SetTimer` expired.
@@ -318,6 +320,7 @@ impl Active {
                 self.set_earlier_services(earlier);
                 return Effect::Nothing;
             }
+            PlacerEvent::ProxyGates(verdicts) => self.view.proxy_gates = verdicts,
             PlacerEvent::MemberAlive(node) => self.set_member_dead(node, None),
             PlacerEvent::MemberDead(node) => self.set_member_dead(node, Some(now.mono_ms)),
             PlacerEvent::MachineSilent(node) => {

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use agent_core::place::PlacerCore;
-use model::ids::NodeId;
-use placement::view::NodeView;
+use model::ids::{NodeId, Uid};
+use placement::view::{NodeView, ProxyVerdict};
 use tokio::sync::{mpsc::UnboundedSender, oneshot, watch};
 
 use crate::session::PlacerEnd;
@@ -20,6 +20,8 @@ pub enum PlacerMsg {
     },
     /// The machine of a dead member does not respond.
     MachineSilent(NodeId),
+    /// The verdicts of all gates on the proxy's metrics.
+    ProxyGates(BTreeMap<Uid, ProxyVerdict>),
     /// The result of this node's activation.
     Proposed {
         done: bool,

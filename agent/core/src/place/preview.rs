@@ -54,7 +54,8 @@ fn preview_job(cell: &Forecast, ledger: &Ledger, job: &JobKey) -> Result<JobDiff
     let before = cell.ledger.jobs.get(job).filter(|before| before.uid == record.uid);
     let stages = match (&record.update, record.job()) {
         (Some(update), Ok(job)) if update.state.is_open() => {
-            job.update.stages.iter().map(|stage| show_stage(stage, &cell.view)).collect()
+            let named = job.update.stages.iter().zip(job.update.stage_names());
+            named.map(|(stage, name)| show_stage(stage, name, &cell.view)).collect()
         }
         _ => Vec::new(),
     };
@@ -79,13 +80,13 @@ fn preview_job(cell: &Forecast, ledger: &Ledger, job: &JobKey) -> Result<JobDiff
 
 /// Formats a stage, with a warning if no node has its label. Such a stage passes immediately, which is
 /// usually a mistake.
-fn show_stage(stage: &Stage, view: &View) -> String {
+fn show_stage(stage: &Stage, name: String, view: &View) -> String {
     match stage {
         Stage::Label { label, value, .. }
             if !view.nodes.values().any(|node| node.label(label) == Some(value.as_str())) =>
         {
-            format!("{stage} (no node has this label)")
+            format!("{name} (no node has this label)")
         }
-        _ => stage.to_string(),
+        _ => name,
     }
 }

@@ -14,7 +14,7 @@ export const isOpen = update => update.state !== 'done' && update.state !== 'bac
 
 function stageItem(update, { name, state, count, new: updated, tasks }) {
   // The number of a stage includes the tasks of earlier stages.
-  const heading = count < /^(\d+) tasks$/.exec(name)?.[1] ? `up to ${name}` : name;
+  const heading = count < /^(\d+) tasks\b/.exec(name)?.[1] ? `up to ${name}` : name;
   const squares = tasks.map(task => html`<a class="sq ${task.state}" href="${link.task({ ...update, ...task })}"
     title="task ${task.index}: ${TASK_WORDS[task.state] ?? task.state}">${task.index}</a>`);
   return html`<li class="${state === 'waiting' && 'gate'} n${Math.min(5, Math.ceil(count / 2))}">

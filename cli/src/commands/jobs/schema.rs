@@ -49,7 +49,9 @@ fn section(text: &mut String, title: &str, keys: &Keys) {
             // `override` needs no section, because its other keys are the same as the task's.
             Form::List(Form::Table(_)) if key.name == "override" => {}
             Form::Table(keys) | Form::AmountOr(keys) => below.push((key.name, keys)),
-            Form::List(Form::Table(keys) | Form::Named(keys)) => below.push((key.name, *keys)),
+            Form::List(Form::Table(keys) | Form::Named(keys) | Form::AmountOr(keys)) => {
+                below.push((key.name, *keys))
+            }
             _ => {}
         }
     }

@@ -96,6 +96,7 @@ impl Job {
         let table = root.table(&JOB)?;
         backup::check(&table, &job)?;
         labels::check_system(&table, job.kind)?;
+        update::check_domain(&table, &job)?;
         update::check_gate(&table, &job)?;
         monitoring::check(&table, &job, document)?;
         timing::check(&table, &job)?;

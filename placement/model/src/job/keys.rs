@@ -377,7 +377,7 @@ pub(super) static UPDATE: Keys = Keys {
             Form::Flag,
             "Whether the new task starts beside the old one. Default: where that is safe and the node has room. With `true` the update waits for room.",
         ),
-        key("gate", Form::Table(&GATE), "Judges the new version by a metric of its own tasks."),
+        key("gate", Form::Table(&GATE), "Judges the new version by the proxy's metrics or by its own."),
     ],
     elsewhere: (&JOB, "it belongs to the job, not to its updates"),
 };
@@ -397,15 +397,20 @@ pub(super) static STAGE: Keys = Keys {
 
 pub(super) static GATE: Keys = Keys {
     known: &[
-        required("http", Form::Text, "The path that serves metrics in the Prometheus text format."),
-        required("port", Form::Amount, "Name of one of the task's ports."),
-        required(
+        monitoring::ERRORS,
+        monitoring::STATUS,
+        monitoring::LATENCY,
+        monitoring::PERCENTILE,
+        monitoring::MIN_REQUESTS,
+        key("http", Form::Text, "The path that serves metrics in the Prometheus text format."),
+        key("port", Form::Amount, "Name of one of the task's ports."),
+        key(
             "metric",
             Form::Text,
-            "The metric to watch: `'http_requests_total{code=~\"5..\"}'`. Matching series are summed. For counters, the increase is used.",
+            "A metric of the tasks, which needs `http`, `port` and `above`: `'http_requests_total{code=~\"5..\"}'`. Matching series are summed. For counters, the increase is used.",
         ),
         key("of", Form::Text, "The metric by which `metric` is divided."),
-        required("above", Form::Amount, "The threshold: a number, or `\"5%\"` with `of`."),
+        key("above", Form::Amount, "The threshold: a number, or `\"5%\"` with `of`."),
         key("for", Form::Time, "How long the threshold must be exceeded. Default `10s`."),
     ],
     elsewhere: (&UPDATE, "it belongs to `update`, not to its gate"),

@@ -1,6 +1,6 @@
 //! Task metrics (`task.metrics`) and alert rules.
 
-use alloc::{string::String, vec::Vec};
+use alloc::{format, string::String, vec::Vec};
 use core::fmt;
 
 use schemars::JsonSchema;
@@ -70,6 +70,52 @@ pub enum Condition {
     Metric { metric: String, of: Option<String>, above: u64, percent: bool },
     /// There is a problem of one of these [`PROBLEM_KINDS`].
     Problem(Vec<String>),
+    /// The requests to the job's domains exceed a limit.
+    Proxy(ProxyLimits),
+}
+
+/// Limits on the requests to a job's domains, as the proxies measure them. At least one of `errors` and
+/// `latency_ms` is set.
+#[serde_with::skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ProxyLimits {
+    /// The share of the requests that may fail, in thousandths of a percent.
+    pub errors: Option<u64>,
+    /// The statuses that count as errors, such as `5xx` or `429`.
+    pub status: Vec<String>,
+    /// The time within which `percentile` percent of the requests must finish. One of [`LATENCY_LIMITS_MS`].
+    pub latency_ms: Option<u64>,
+    pub percentile: u32,
+    /// Fewer requests than this give no verdict.
+    pub min_requests: u32,
+}
+
+/// The valid values of `latency`. The proxy's histogram can count the slower requests only at its own bounds.
+pub const LATENCY_LIMITS_MS: [u64; 11] = [5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000];
+
+impl Default for ProxyLimits {
+    fn default() -> Self {
+        ProxyLimits {
+            errors: None,
+            status: Vec::from([String::from("5xx")]),
+            latency_ms: None,
+            percentile: 95,
+            min_requests: 20,
+        }
+    }
+}
+
+impl fmt::Display for ProxyLimits {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut parts = Vec::new();
+        if let Some(errors) = self.errors {
+            parts.push(format!("errors ({}) above {}%", self.status.join(", "), thousandths(errors)));
+        }
+        if let Some(ms) = self.latency_ms {
+            parts.push(format!("p{} latency above {}", self.percentile, format_duration(ms)));
+        }
+        f.write_str(&parts.join(" or "))
+    }
 }
 
 /// How urgent an alert is. Only receivers act on the severity.
@@ -82,13 +128,18 @@ pub enum AlertSeverity {
 }
 
 impl Rule {
-    /// Converts the condition to a gate without `http` and `port`. Returns `None` for a rule about problems.
+    /// Converts the condition to a gate without `http` and `port`. Returns `None` unless the rule is about a task metric.
     pub fn gate(&self) -> Option<Gate> {
         let Condition::Metric { metric, of, above, percent } = self.condition.clone() else { return None };
         Some(Gate { metric, of, above, percent, for_ms: self.for_ms, ..Gate::default() })
     }
 
-    /// Whether the rule watches a metric rather than problems.
+    /// Whether the rule watches the proxy's metrics.
+    pub fn is_about_proxy(&self) -> bool {
+        matches!(self.condition, Condition::Proxy(_))
+    }
+
+    /// Whether the rule watches a metric of the job's own tasks.
     pub fn is_about_metric(&self) -> bool {
         matches!(self.condition, Condition::Metric { .. })
     }
@@ -98,6 +149,7 @@ impl Rule {
 impl fmt::Display for Rule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.condition {
+            Condition::Proxy(limits) => write!(f, "{limits}")?,
             Condition::Problem(kinds) => f.write_str(&kinds.join(" or "))?,
             Condition::Metric { metric, of, above, percent } => {
                 write!(f, "{metric} above {}{}", thousandths(*above), if *percent { "%" } else { "" })?;

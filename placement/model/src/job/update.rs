@@ -11,7 +11,7 @@ use core::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{DEFAULT_WATCH_MS, quantity::format_duration};
+use super::{DEFAULT_WATCH_MS, monitoring::ProxyLimits, quantity::format_duration};
 use crate::text::thousandths;
 
 /// A number of a job's tasks.
@@ -92,6 +92,15 @@ pub struct UpdatePolicy {
     /// safe.
     pub start_first: Option<bool>,
     pub gate: Option<Gate>,
+    pub proxy_gate: Option<ProxyGate>,
+}
+
+/// Judges a new version by the requests that the proxies send to it (`update.gate` with `errors` or `latency`).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ProxyGate {
+    pub limits: ProxyLimits,
+    /// How long a limit must be exceeded, in milliseconds. Requests are counted over at least this time.
+    pub for_ms: u64,
 }
 
 /// Judges a new version by a metric of its own tasks (`update.gate`).
@@ -164,6 +173,7 @@ impl Default for UpdatePolicy {
             deadline_ms: 600_000,
             start_first: None,
             gate: None,
+            proxy_gate: None,
         }
     }
 }

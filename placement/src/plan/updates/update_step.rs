@@ -16,10 +16,10 @@ use ledger::{StuckTask, Update, UpdateCause, UpdateState, UpdateStep};
 use model::{
     change::Change,
     ids::NodeId,
-    job::{Job, Kind, timing::AfterFailure, update::Stage},
+    job::{Job, Kind, quantity::format_duration, timing::AfterFailure, update::Stage},
     obstacle::{Infeasible, Obstacle},
     task::{
-        GateVerdict, State,
+        GateReport, GateVerdict, State,
         symptom::{Symptom, SymptomKind},
     },
 };
@@ -241,11 +241,7 @@ fn look<'a>(cell: Cell<'a>, wanted: &DesiredJob, locations: &Locations, index: u
     Seen {
         index,
         copy,
-        needs_stages: wanted.update_change(index).is_none_or(|change| match change {
-            Change::None | Change::Metadata => false,
-            Change::InPlace => wanted.names_stages(),
-            Change::Restart => true,
-        }),
+        needs_stages: wanted.needs_stages(index),
         is_released: wanted.record.open_update().is_none_or(|update| update.released.contains(&index)),
         is_ready,
         is_watched: is_finished || is_ready && copy.is_some_and(|copy| is_watched(&copy)),
@@ -280,18 +276,26 @@ fn next_step(input: &StepInput<'_>) -> Next {
         let nodes = update.lost_nodes.keys().map(name).collect();
         return give_up(None, UpdateCause::NodesLost { nodes });
     }
+    let gate = unmet_proxy_gate(input);
+    if let Some(gate) = gate.as_ref().filter(|gate| gate.verdict == GateVerdict::Failed) {
+        return give_up(None, UpdateCause::ProxyGateFailed { why: gate.text.clone() });
+    }
     let stage = job.update.stages.get(update.stage as usize);
     let ends_ms = match stage {
         Some(Stage::Approve) => return Next::Nothing,
         Some(Stage::Wait(ms)) => match update.progress_ms.saturating_add(*ms) {
             ends_ms if view.wall_ms < ends_ms => return Next::At(ends_ms),
+            ends_ms if gate.is_some() => ends_ms.saturating_add(job.update.deadline_ms),
             _ => return Next::Step(UpdateStep::NextStage),
         },
         Some(Stage::Tasks(_) | Stage::Label { .. }) | None => {
             update.progress_ms.saturating_add(job.update.deadline_ms)
         }
     };
-    if let Some(step) = stage_step(input, &failed) {
+    if !matches!(stage, Some(Stage::Wait(_)))
+        && let Some(step) = stage_step(input, &failed)
+        && !gate.as_ref().is_some_and(|gate| holds_back(gate, &step))
+    {
         return Next::Step(step);
     }
     if view.wall_ms < ends_ms {
@@ -299,9 +303,37 @@ fn next_step(input: &StepInput<'_>) -> Next {
     }
     let open = seen.iter().find(|task| task.is_released && !task.is_watched);
     let open = open.or_else(|| seen.iter().find(|task| task.copy.is_none()));
+    if let (None, Some(gate)) = (open, gate) {
+        let deadline = format_duration(job.update.deadline_ms);
+        return give_up(
+            None,
+            UpdateCause::ProxyGateFailed { why: format!("after {deadline}, {}", gate.text) },
+        );
+    }
     let task = open.map(|task| waiting_reason(wanted, task, plan));
     let cause = UpdateCause::NoProgress { deadline_ms: job.update.deadline_ms, task };
     give_up(open.map(|task| task.index), cause)
+}
+
+/// Returns the report of the gate on the proxy's metrics, unless that gate is met or does not apply.
+fn unmet_proxy_gate(input: &StepInput<'_>) -> Option<GateReport> {
+    let view = input.cell.view;
+    if view.skips_proxy_gates || input.wanted.proxy_gate().is_none() {
+        return None;
+    }
+    let unread =
+        || GateReport { text: "the proxy's metrics were not read yet".into(), ..GateReport::default() };
+    let report = view.proxy_gate(input.wanted.uid(), input.update).cloned().unwrap_or_else(unread);
+    (report.verdict != GateVerdict::Within).then_some(report)
+}
+
+/// An unmet gate keeps the stage open. While a limit is exceeded, no further task gets the new version either.
+fn holds_back(gate: &GateReport, step: &UpdateStep) -> bool {
+    match step {
+        UpdateStep::NextStage | UpdateStep::Finish => true,
+        UpdateStep::Release { indexes, .. } => gate.verdict == GateVerdict::Above && !indexes.is_empty(),
+        _ => false,
+    }
 }
 
 /// Advances within the current stage or to the next one. Returns `None` while the update is waiting for

@@ -53,6 +53,9 @@ pub(super) fn progress(census: &Census<'_>, status: &JobUpdate, ledger: &Ledger)
     };
     let on_deadline = match job.update.stages.get(update.stage as usize) {
         _ if status.until.is_none() => "the update waits, and all tasks keep their versions".to_owned(),
+        Some(Stage::Wait(_)) if wanted.proxy_gate().is_some() => {
+            "the next stage begins if the gate is met".to_owned()
+        }
         Some(Stage::Wait(_)) => "the next stage begins".to_owned(),
         _ if job.update.rollback => {
             format!("without progress, it rolls back to version {}", update.from.number)
@@ -63,6 +66,13 @@ pub(super) fn progress(census: &Census<'_>, status: &JobUpdate, ledger: &Ledger)
     let worst_first = [GateVerdict::Failed, GateVerdict::Above, GateVerdict::Within, GateVerdict::Unknown];
     let series = job.update.gate.as_ref().and_then(|gate| gate_series(gate, gates.clone()));
     let gate = gates.min_by_key(|gate| worst_first.iter().position(|verdict| *verdict == gate.verdict));
+    let task_gate = gate.map(|report| {
+        let latest = series.as_ref().and_then(|series| series.figures.last()).zip(job.update.gate.as_ref());
+        let latest = latest.filter(|_| report.verdict != GateVerdict::Unknown);
+        latest.map_or_else(|| report.text.clone(), |(figure, gate)| gate.describe(*figure))
+    });
+    let proxy_gate = census.proxy_gate().map(|report| report.text.clone());
+    let gate_texts: Vec<String> = task_gate.into_iter().chain(proxy_gate).collect();
     let is_open = update.state.is_open();
     Some(UpdateProgress {
         job: wanted.key.name.clone(),
@@ -74,12 +84,7 @@ pub(super) fn progress(census: &Census<'_>, status: &JobUpdate, ledger: &Ledger)
         needs_decision: needs_decision(census),
         on_deadline: is_open.then_some(on_deadline),
         verbs: verbs.iter().map(ToString::to_string).collect(),
-        gate: gate.map(|report| {
-            let latest =
-                series.as_ref().and_then(|series| series.figures.last()).zip(job.update.gate.as_ref());
-            let latest = latest.filter(|_| report.verdict != GateVerdict::Unknown);
-            latest.map_or_else(|| report.text.clone(), |(figure, gate)| gate.describe(*figure))
-        }),
+        gate: (!gate_texts.is_empty()).then(|| gate_texts.join("; ")),
         gate_series: series,
         progress: if is_open { stages(census, job, update) } else { Vec::new() },
     })
@@ -111,6 +116,7 @@ fn stages(census: &Census<'_>, job: &Job, update: &Update) -> Vec<StageProgress>
     let mut tasks: Vec<_> =
         each.map(|(task, index)| (task_state(task, index, update), index, task.copy, false)).collect();
     tasks.sort_by_key(|(state, index, ..)| (*state, *index));
+    let mut names = job.update.stage_names().into_iter();
     let mut stages = Vec::new();
     for (at, stage) in (0..).zip(job.update.stages.iter().map(Some).chain([None])) {
         let (most, label) = match stage {
@@ -126,7 +132,7 @@ fn stages(census: &Census<'_>, job: &Job, update: &Update) -> Vec<StageProgress>
             Ordering::Equal if update.state == UpdateState::Moving => StageState::Running,
             Ordering::Equal | Ordering::Greater => StageState::Todo,
         };
-        let name = stage.map_or("the rest".to_owned(), ToString::to_string);
+        let name = names.next().unwrap_or_else(|| "the rest".to_owned());
         let mut progress = StageProgress { name, state: state.into(), ..StageProgress::default() };
         let concerned = tasks.iter_mut().filter(|(_, _, copy, _)| {
             label.is_none_or(|(label, value)| copy.is_some_and(|copy| copy.node.has_label(label, value)))

@@ -11,7 +11,7 @@ use model::{
     ids::{JobKey, NodeId, TaskKey, Uid},
     node::FailureRecord,
     obstacle::Obstacle,
-    task::{Report, State},
+    task::{GateReport, Report, State},
 };
 use placement::{
     intent::{DesiredJob, Verdict},
@@ -219,6 +219,11 @@ impl<'a> Census<'a> {
     pub(crate) fn last_report(&self, task: &Counted<'a>) -> Option<(NodeId, &'a Report)> {
         let last = || self.active.last.get(self.wanted.task(task.index), &self.active.view);
         task.copy.map(|copy| (copy.id, copy.report)).or_else(last)
+    }
+
+    /// Returns what the proxies' metrics say about the job's open update.
+    pub(crate) fn proxy_gate(&self) -> Option<&GateReport> {
+        self.active.view.proxy_gate(self.wanted.uid(), self.wanted.record.open_update()?)
     }
 
     /// Suggests a higher limit for a task that was OOM-killed at its memory limit.

@@ -53,7 +53,7 @@ impl Active {
             why: update.reason_text(),
             failed: update.failed,
             stage: update.stage + 1,
-            stages: job.update.stages.iter().map(ToString::to_string).collect(),
+            stages: job.update.stage_names(),
             released: update.released.len() as u32,
             until: until_ms.map(rfc3339),
             unavailable: unavailable(wanted, job, rows),
@@ -74,7 +74,12 @@ impl Active {
         let new = rows.iter().filter(|row| row.state == State::Running && row.version == update.to).count();
         let stage = update.stage as usize;
         let stages = job.update.stages.len();
-        let progress = format!("{new} of {} tasks have version {to}", job.count);
+        let mut progress = format!("{new} of {} tasks have version {to}", job.count);
+        if let Some(percent) = wanted.traffic_share().filter(|_| new > 0 && new < job.count as usize) {
+            progress += &format!(", which gets {percent}% of the traffic");
+        }
+        let unmet_gate =
+            self.view.proxy_gate(wanted.uid(), update).filter(|gate| gate.verdict != GateVerdict::Within);
         match (update.state, job.update.stages.get(stage)) {
             (UpdateState::Done, _) => format!("all tasks have version {to}"),
             (UpdateState::Back, _) => {
@@ -105,6 +110,9 @@ impl Active {
             ),
             (UpdateState::Moving, Some(Stage::Wait(ms))) => {
                 let left = update.progress_ms.saturating_add(*ms).saturating_sub(self.view.wall_ms) / 1000;
+                if let Some(gate) = unmet_gate.filter(|_| left == 0) {
+                    return format!("{progress}: {}", gate.text);
+                }
                 let left = format_duration(left * 1000);
                 format!("{progress}; stage {} of {stages} waits for {left}", stage + 1)
             }
@@ -113,6 +121,7 @@ impl Active {
                     failing(wanted, update, rows)
                         .or_else(|| watch_text(wanted, job, update, rows))
                         .or_else(|| gate_text(wanted, update, rows))
+                        .or_else(|| unmet_gate.map(|gate| gate.text.clone()))
                 };
                 match self.held_up(wanted).or_else(waits) {
                     Some(reason) => format!("{progress}: {reason}"),

@@ -14,7 +14,7 @@ use super::{
     duration,
     health::{path, port},
     label, task_tables, unique,
-    update::{MAX_GATE_FOR_MS, read_threshold, selector},
+    update::{MAX_GATE_FOR_MS, proxy_limits, read_threshold, selector},
 };
 use crate::job::{
     Job, Template,
@@ -121,10 +121,18 @@ fn rule(f: &Field<'_>, own: Option<&str>) -> Result<Rule, DocumentError> {
         (None, own) => own.map(String::from),
     };
     let of_metric = ["metric", "of", "above"].iter().any(|key| table.get(key).is_some());
-    let (condition, most_ms) = match table.get("problem") {
-        Some(f) if of_metric => return Err(f.error("excludes `metric`, `of` and `above`", None)),
-        Some(f) => (Condition::Problem(problems(&f)?), DAY_MS),
-        None => {
+    let (condition, most_ms) = match (table.get("problem"), proxy_limits(&table)?) {
+        (_, Some(limits)) => {
+            let others = ["problem", "metric", "of", "above"];
+            table.refuse(&others, "excludes `errors` and `latency`", "write two rules")?;
+            if job.is_none() {
+                table.required("job", "say which job gets the requests: job = \"web\"")?;
+            }
+            (Condition::Proxy(limits), MAX_GATE_FOR_MS)
+        }
+        (Some(f), None) if of_metric => return Err(f.error("excludes `metric`, `of` and `above`", None)),
+        (Some(f), None) => (Condition::Problem(problems(&f)?), DAY_MS),
+        (None, None) => {
             let hint = "say what to watch: metric = 'queue_length', or problem = \"failing\"";
             let metric = selector(&table.required("metric", hint)?)?;
             let of = table.get("of").map(|f| selector(&f)).transpose()?;

@@ -16,9 +16,10 @@ use crate::job::{
     Job,
     field::{DocumentError, Field, Table},
     keys::{GATE, STAGE, UPDATE},
+    monitoring::{LATENCY_LIMITS_MS, ProxyLimits},
     name, quantity,
     selector::Selector,
-    update::{Gate, Share, Stage, UpdatePolicy},
+    update::{Gate, ProxyGate, Share, Stage, UpdatePolicy},
 };
 
 const MAX_STAGES: usize = 100;
@@ -26,6 +27,7 @@ const MAX_RETRIES: u32 = 100;
 const MAX_SELECTOR_BYTES: usize = 500;
 /// The longest `for` of a gate. A node must keep its samples for this long.
 pub(super) const MAX_GATE_FOR_MS: u64 = 3_600_000;
+const MAX_STATUSES: usize = 10;
 const MAX_ABOVE: u64 = 1 << 53;
 
 /// Reads a number of tasks, or a percentage such as `"20%"`.
@@ -64,24 +66,93 @@ pub(super) fn update(f: &Field<'_>) -> Result<UpdatePolicy, DocumentError> {
     table.read("failures", &mut policy.failures, |f| f.integer_u32(0..=MAX_COUNT))?;
     table.read("rollback", &mut policy.rollback, Field::flag)?;
     table.read("start_first", &mut policy.start_first, Field::flag)?;
-    table.read("gate", &mut policy.gate, gate)?;
+    if let Some(f) = table.get("gate") {
+        let table = f.table(&GATE)?;
+        let for_ms = table.get("for").map_or(Ok(10_000), |f| duration(&f, 0..=MAX_GATE_FOR_MS))?;
+        policy.proxy_gate = proxy_limits(&table)?.map(|limits| ProxyGate { limits, for_ms });
+        if policy.proxy_gate.is_some() && for_ms >= policy.deadline_ms {
+            return Err(
+                f.hinted("cannot pass before the deadline", "use a longer `deadline` or a shorter `for`")
+            );
+        }
+        let reads_tasks =
+            ["http", "port", "metric", "of", "above"].iter().any(|key| table.get(key).is_some());
+        if reads_tasks || policy.proxy_gate.is_none() {
+            policy.gate = Some(gate(&table, for_ms)?);
+        }
+    }
     Ok(policy)
 }
 
-fn gate(f: &Field<'_>) -> Result<Gate, DocumentError> {
-    let table = f.table(&GATE)?;
+/// Reads the keys about the proxy's metrics that gates and alert rules share. Returns `None` if they set no limit.
+pub(super) fn proxy_limits(table: &Table<'_>) -> Result<Option<ProxyLimits>, DocumentError> {
+    if let Some(f) = table.get("metric")
+        && f.value.as_str().is_some_and(|text| text.starts_with("covey_proxy_"))
+    {
+        let hint = "write errors = \"5%\" or latency = \"500ms\" instead";
+        return Err(f.hinted("is read from the tasks, which do not have the proxy's metrics", hint));
+    }
+    let mut limits = ProxyLimits::default();
+    table.read("errors", &mut limits.errors, error_share)?;
+    table.read("status", &mut limits.status, statuses)?;
+    table.read("latency", &mut limits.latency_ms, latency)?;
+    table.read("percentile", &mut limits.percentile, |f| f.integer_u32(1..=99))?;
+    table.read("min_requests", &mut limits.min_requests, |f| f.integer_u32(1..=1_000))?;
+    if limits.errors.is_none() {
+        table.refuse(&["status"], "has no effect without `errors`", "add errors = \"5%\"")?;
+    }
+    if limits.latency_ms.is_none() {
+        table.refuse(&["percentile"], "has no effect without `latency`", "add latency = \"500ms\"")?;
+    }
+    if limits.errors.is_none() && limits.latency_ms.is_none() {
+        table.refuse(&["min_requests"], "has no effect without `errors` or `latency`", "remove it")?;
+        return Ok(None);
+    }
+    Ok(Some(limits))
+}
+
+fn error_share(f: &Field<'_>) -> Result<u64, DocumentError> {
+    let number = f.value.as_str().and_then(|text| text.strip_suffix('%'));
+    let share = number.and_then(quantity::decimal).filter(|share| *share < 100_000);
+    share.ok_or_else(|| f.error("must be a percentage below 100, such as \"5%\"", None))
+}
+
+fn statuses(f: &Field<'_>) -> Result<Vec<String>, DocumentError> {
+    let mut all = Vec::new();
+    for (text, item) in f.text_or_texts("a status such as \"5xx\", or a list of them", MAX_STATUSES)? {
+        if !matches!(text.as_bytes(), [b'1'..=b'5', b'x', b'x'] | [b'1'..=b'5', b'0'..=b'9', b'0'..=b'9']) {
+            return Err(item.error("must be a status such as \"429\" or \"5xx\"", None));
+        }
+        all.push(text.to_string());
+    }
+    if all.is_empty() {
+        return Err(f.error("must name at least one status", None));
+    }
+    Ok(all)
+}
+
+fn latency(f: &Field<'_>) -> Result<u64, DocumentError> {
+    let ms = duration(f, 0..=DAY_MS)?;
+    if !LATENCY_LIMITS_MS.contains(&ms) {
+        let valid = LATENCY_LIMITS_MS.map(quantity::format_duration).join(", ");
+        return Err(f.hinted("must be a bound of the proxy's histogram", format!("use one of {valid}")));
+    }
+    Ok(ms)
+}
+
+fn gate(table: &Table<'_>, for_ms: u64) -> Result<Gate, DocumentError> {
     let of = table.get("of").map(|f| selector(&f)).transpose()?;
-    let (above, percent) = read_threshold(&table, of.is_some())?;
+    let (above, percent) = read_threshold(table, of.is_some())?;
     Ok(Gate {
         http: path(&table.required("http", "say where the task has its metrics: http = \"/metrics\"")?)?,
-        port: port(&table)?,
+        port: port(table)?,
         metric: selector(
             &table.required("metric", "name the metric to watch: metric = 'errors_total{code=~\"5..\"}'")?,
         )?,
         of,
         above,
         percent,
-        for_ms: table.get("for").map_or(Ok(10_000), |f| duration(&f, 0..=MAX_GATE_FOR_MS))?,
+        for_ms,
     })
 }
 
@@ -110,6 +181,25 @@ pub(super) fn selector(f: &Field<'_>) -> Result<String, DocumentError> {
         Ok(_) => Ok(text.to_string()),
         Err(why) => Err(f.hinted(why, "for instance 'http_requests_total{code=~\"5..\"}'")),
     }
+}
+
+/// Checks at submission that a job has a domain if its update or its rules depend on the proxy.
+pub(super) fn check_domain(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
+    if !job.domain.is_empty() {
+        return Ok(());
+    }
+    let hint = "only requests through the proxy count: add domain = \"app.example.org\"";
+    let has_limits = "has `errors` or `latency`, but the job has no domain";
+    if job.update.proxy_gate.is_some() {
+        table.refuse(&["update"], has_limits, hint)?;
+    }
+    if !job.update.traffic.is_empty() {
+        table.refuse(&["update"], "has a stage with `traffic`, but the job has no domain", hint)?;
+    }
+    if job.alerts.iter().any(|rule| rule.is_about_proxy()) {
+        table.refuse(&["alert"], has_limits, hint)?;
+    }
+    Ok(())
 }
 
 /// Checks that the job's tasks have the port that its gate names. This runs only at submission: the current

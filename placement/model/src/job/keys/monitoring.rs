@@ -1,6 +1,6 @@
 //! The keys of `metrics`, of alert rules, and of the file that `covey alert set` reads.
 
-use super::{Form, Keys, TEXTS, key, required, task_subtable};
+use super::{Form, Key, Keys, TEXTS, key, required, task_subtable};
 
 pub(crate) static METRICS: Keys = task_subtable(&[
     required("http", Form::Text, "The path that serves metrics in the Prometheus text format."),
@@ -13,6 +13,31 @@ pub(crate) static METRICS: Keys = task_subtable(&[
     ),
 ]);
 
+pub(super) const ERRORS: Key = key(
+    "errors",
+    Form::Text,
+    "The share of the requests to the job's domains that may fail: `\"5%\"`. The proxy counts them.",
+);
+pub(super) const STATUS: Key = key(
+    "status",
+    Form::Texts,
+    "The statuses that count as `errors`: `[\"5xx\", \"429\"]`. Default `\"5xx\"`.",
+);
+pub(super) const LATENCY: Key = key(
+    "latency",
+    Form::Time,
+    "The time within which requests to the job's domains must finish: `\"500ms\"`.",
+);
+pub(super) const PERCENTILE: Key =
+    key("percentile", Form::Whole, "The percentage of the requests that must meet `latency`. Default 95.")
+        .within(1, 99);
+pub(super) const MIN_REQUESTS: Key = key(
+    "min_requests",
+    Form::Whole,
+    "How many requests `errors` and `latency` need for a verdict. Default 20.",
+)
+.within(1, 1_000);
+
 pub(crate) static RULE: Keys = Keys {
     known: &[
         required("name", Form::Text, "The rule's name, a DNS label. It is sent to receivers."),
@@ -24,6 +49,11 @@ pub(crate) static RULE: Keys = Keys {
         ),
         key("of", Form::Text, "The metric by which `metric` is divided."),
         key("above", Form::Amount, "The threshold: a number, or `\"5%\"` with `of`."),
+        ERRORS,
+        STATUS,
+        LATENCY,
+        PERCENTILE,
+        MIN_REQUESTS,
         key(
             "problem",
             Form::Texts,

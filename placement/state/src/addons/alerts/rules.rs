@@ -121,7 +121,7 @@ impl Ledger {
     /// Checks that a rule of this owner can fire.
     ///
     /// # Errors
-    /// Fails if the rule's job does not exist, or has no metrics although the rule needs them.
+    /// Fails if the rule's job does not exist, or lacks the metrics or the domain that the rule needs.
     pub fn check_rule(&self, owner: &str, rule: &Rule) -> Result<(), Rejection> {
         let Some(name) = &rule.job else { return Ok(()) };
         let job = JobKey { owner: owner.into(), name: name.clone() };
@@ -135,6 +135,11 @@ impl Ledger {
                 if rule.is_about_metric() && !record.is_ended() && !has_metrics(&record.document) =>
             {
                 Err(RuleReason::NoMetrics { rule: rule.name.clone(), job }.into())
+            }
+            Some(record)
+                if rule.is_about_proxy() && !record.is_ended() && record.document.get("domain").is_none() =>
+            {
+                Err(RuleReason::NoDomain { rule: rule.name.clone(), job }.into())
             }
             Some(_) => Ok(()),
         }
@@ -198,6 +203,7 @@ fn about_job(rule: &str, job: &JobKey, why: &str) -> String {
 pub(crate) enum RuleReason {
     NoJob { rule: String, job: JobKey, near: Option<String> },
     NoMetrics { rule: String, job: JobKey },
+    NoDomain { rule: String, job: JobKey },
     BadOwner { owner: String },
     TooManyOfOwner { owner: String },
     TooManyInCell,
@@ -216,6 +222,10 @@ impl RuleReason {
             Self::NoMetrics { rule, job } => {
                 let hint = "add this below its [task]: metrics = { http = \"/metrics\", port = \"http\" }";
                 Refusal::invalid(about_job(rule, job, "has no metrics")).with_hint(hint)
+            }
+            Self::NoDomain { rule, job } => {
+                let hint = "`errors` and `latency` count only requests through the proxy";
+                Refusal::invalid(about_job(rule, job, "has no domain")).with_hint(hint)
             }
             Self::BadOwner { owner } => {
                 Refusal::invalid(format_args!("`{}` cannot own a rule", owner.escape_debug()))

@@ -32,6 +32,8 @@ pub enum UpdateCause {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         symptom: Option<Box<Symptom>>,
     },
+    /// The new version exceeded a limit on the proxy's metrics. `why` quotes the measurement.
+    ProxyGateFailed { why: String },
     /// These nodes were lost while they ran the new version for the first time.
     NodesLost { nodes: Vec<String> },
     /// The update made no progress within its deadline.
@@ -77,6 +79,7 @@ impl UpdateCause {
         let mut cause = self.clone();
         if let Self::TaskFailed { why: quote, .. }
         | Self::NoProgress { task: Some(StuckTask { reason: Some(quote), .. }), .. }
+        | Self::ProxyGateFailed { why: quote }
         | Self::Legacy(quote) = &mut cause
         {
             *quote = truncate(core::mem::take(quote), MAX_REASON_BYTES);
@@ -99,6 +102,7 @@ impl fmt::Display for UpdateCause {
             Self::TaskFailed { name, index, times, why, .. } => {
                 write!(f, "{name}/{} failed {times} times: {why}", index)
             }
+            Self::ProxyGateFailed { why } => write!(f, "the gate failed: {why}"),
             Self::NodesLost { nodes } => {
                 let names = nodes.join(", ");
                 write!(f, "nodes were lost soon after the new version had started on them: {names}")
