@@ -3,6 +3,7 @@
 
 mod deliver;
 mod evaluate;
+pub(crate) mod proxy_limits;
 
 use std::sync::Arc;
 

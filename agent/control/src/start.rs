@@ -81,6 +81,7 @@ pub fn start(supervisor: &Supervisor, handles: &Handles, control: Control, dir: 
     supervisor.spawn("proxy", domains.clone().maintain_proxy());
     supervisor.spawn("domain certificates", domains.renew_certificates());
     supervisor.spawn("backups", schedule::run(backups));
+    supervisor.spawn("proxy gates", alerts::proxy_limits::run_gates(alerts.clone()));
     supervisor.spawn("alerts", alerts::run(alerts));
     supervisor.spawn("self-check", self_check::run(examiner));
 }

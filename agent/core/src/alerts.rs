@@ -4,6 +4,7 @@
 
 pub mod messages;
 pub mod observe;
+pub mod proxy_rules;
 
 use std::collections::{BTreeMap, BTreeSet};
 

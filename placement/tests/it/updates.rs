@@ -3,6 +3,7 @@
 mod finished;
 pub(crate) mod groups;
 pub(crate) mod protection;
+mod proxy_gate;
 pub(crate) mod start_first;
 mod stopped;
 

@@ -13,6 +13,7 @@ use agent_core::{
     alerts::{
         Observation, Tracker, messages,
         observe::{Affected, Figures, nodes_with, observe},
+        proxy_rules::ProxyRules,
     },
     explain::summary::Survey,
     place::PlacerCore,
@@ -31,7 +32,7 @@ use wire::{
     peer_request::{PeerRequest, PeerResponse},
 };
 
-use super::{Alerts, deliver::Deliveries};
+use super::{Alerts, deliver::Deliveries, proxy_limits::read_rules};
 use crate::survey::{self, reports};
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
@@ -78,6 +79,7 @@ struct Evaluator<'a> {
     placer_seen: Instant,
     next_assessment: Instant,
     deliveries: Deliveries,
+    proxy_rules: ProxyRules,
 }
 
 /// Evaluates the rules for the lifetime of the agent. No timer runs while the cell has no rules and no
@@ -93,6 +95,7 @@ pub(crate) async fn run(alerts: Arc<Alerts>) {
             placer_seen: Instant::now(),
             next_assessment: Instant::now(),
             deliveries: Deliveries::default(),
+            proxy_rules: ProxyRules::default(),
         };
         while cell.state().uses_alerts() {
             evaluator.round().await;
@@ -130,7 +133,8 @@ impl Evaluator<'_> {
         let ledger = cell.state();
         let tracker = self.tracker.get_or_insert_with(from_ledger);
         if Instant::now() >= self.next_assessment
-            && let Some((seen, is_complete)) = evaluate(alerts, &ledger, activation.is_some()).await
+            && let Some((seen, is_complete)) =
+                evaluate(alerts, &ledger, &mut self.proxy_rules, activation.is_some()).await
         {
             self.next_assessment = Instant::now() + INTERVAL_PER_NODE * ledger.roster.len() as u32;
             let id = ledger.cell.as_ref().map_or("", |cell| &cell.id.0);
@@ -167,6 +171,7 @@ impl Evaluator<'_> {
         }
         if has_placer {
             self.tracker = None;
+            self.proxy_rules = ProxyRules::default();
             self.activation = None;
             self.placer_seen = Instant::now();
         }
@@ -182,6 +187,7 @@ impl Evaluator<'_> {
 async fn evaluate(
     alerts: &Alerts,
     ledger: &Arc<Ledger>,
+    proxy_rules: &mut ProxyRules,
     is_placer: bool,
 ) -> Option<(Vec<Observation>, bool)> {
     let mut rules = ledger.alert_rules();
@@ -195,6 +201,10 @@ async fn evaluate(
     };
     let figures = figures(alerts, assessment.nodes).await;
     let mut seen = observe(ledger, &rules, &assessment.problems, &figures);
+    let is_running = |job: JobKey| ledger.jobs.get(&job).is_some_and(|record| !record.is_ended());
+    proxy_rules.set_rules(rules.iter().filter(|rule| rule.job().is_some_and(is_running)));
+    read_rules(alerts, proxy_rules).await;
+    seen.extend(proxy_rules.observations());
     if !is_placer {
         let name = alerts.cell.own_name();
         seen.iter_mut().for_each(|one| one.text += &format!(" (as {name} sees it)"));

@@ -68,7 +68,7 @@ pub fn nodes_with(view: &View, jobs: &BTreeSet<JobKey>) -> BTreeMap<NodeId, BTre
     all.filter(|(_, own)| !own.is_empty()).collect()
 }
 
-/// Evaluates all rules. `problems` must be sorted with the most severe first.
+/// Evaluates all rules except those about the proxy. `problems` must be sorted with the most severe first.
 pub fn observe(
     ledger: &Ledger,
     rules: &[ActiveRule],
@@ -80,7 +80,7 @@ pub fn observe(
         by_kind.entry(one.problem.kind.to_string()).or_default().push(one);
     }
     let mut seen = Vec::new();
-    for rule in rules {
+    for rule in rules.iter().filter(|it| !it.rule.is_about_proxy()) {
         let Condition::Problem(kinds) = &rule.rule.condition else {
             seen.extend(observe_metric(ledger, rule, figures));
             continue;
@@ -96,7 +96,7 @@ pub fn observe(
     seen
 }
 
-fn observation(
+pub(super) fn observation(
     ActiveRule { owner, rule, .. }: &ActiveRule,
     subject: Subject,
     sign: Sign,
