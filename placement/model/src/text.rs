@@ -45,7 +45,7 @@ pub fn hex(bytes: &[u8]) -> String {
 }
 
 /// Formats thousandths as a decimal without trailing zeros, as in `0.25` or `3`.
-pub(crate) fn thousandths(number: u64) -> String {
+pub fn thousandths(number: u64) -> String {
     let text = format!("{}.{:03}", number / 1000, number % 1000);
     text.trim_end_matches('0').trim_end_matches('.').into()
 }
