@@ -35,6 +35,8 @@ pub(crate) const MAX_IMAGE: usize = 512;
 pub(crate) const MAX_URL: usize = 512;
 /// Maximum size of a PEM bundle of CA certificates.
 pub(crate) const MAX_AUTHORITIES: usize = 16 << 10;
+/// A list of networks, separated by commas.
+pub(crate) const MAX_NETWORK_LIST: usize = 8 << 10;
 /// Maximum length of a host name with a port.
 pub(crate) const MAX_REGISTRY: usize = 260;
 /// Maximum length of a registry user name, or of `USER:GROUP`.

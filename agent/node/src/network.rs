@@ -2,5 +2,6 @@
 
 pub(crate) mod accept_queue;
 pub mod mesh;
+pub(crate) mod proxy_load;
 pub mod status;
 pub mod task_dns;

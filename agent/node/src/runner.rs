@@ -13,6 +13,7 @@ mod network;
 mod nfs;
 mod pauses;
 pub(crate) mod prepare;
+mod proxy_budget;
 mod shares;
 mod sidecar;
 mod update;

@@ -329,6 +329,9 @@ pub(crate) enum CellVerb {
     ///
     /// proxy-image: an image with Caddy 2.7 or newer, for the proxy that serves domains; default:
     /// caddy:2.11.4-alpine, pinned by digest.
+    ///
+    /// trusted-proxies: the networks of the CDNs or load balancers in front of the proxy, separated by commas.
+    /// Changing them restarts the proxy.
     #[command(after_help = "Example: covey cell set lost-after=5s")]
     #[command(args = effect_options())]
     Set {
@@ -382,6 +385,7 @@ pub(crate) enum Setting {
     /// The contents of the file.
     AcmeCa(String),
     ProxyImage(String),
+    TrustedProxies(String),
 }
 
 impl std::str::FromStr for Setting {
@@ -403,6 +407,7 @@ impl std::str::FromStr for Setting {
             "acme-ca" => std::fs::read_to_string(value)
                 .map(Setting::AcmeCa)
                 .map_err(|why| format!("cannot read {value}: {why}")),
+            "trusted-proxies" | "trusted_proxies" => Ok(Setting::TrustedProxies(value.into())),
             "proxy-image" => Ok(Setting::ProxyImage(value.into())),
             "range" => value
                 .parse()
@@ -410,7 +415,7 @@ impl std::str::FromStr for Setting {
                 .map_err(|_| format!("range is a network such as 10.61.0.0/16, not `{value}`")),
             other => Err(format!(
                 "unknown setting `{other}`; the settings are: lost-after, range, brake-nodes, brake-rate, \
-                 rebalance-after, recover-after, acme, acme-ca, proxy-image"
+                 rebalance-after, recover-after, acme, acme-ca, proxy-image, trusted-proxies"
             )),
         }
     }

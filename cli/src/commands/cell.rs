@@ -33,6 +33,7 @@ pub(super) async fn cell(verb: Option<CellVerb>, session: &Session) -> Result<()
                     Setting::BrakeRate(rate) => node_loss.brake_rate = Some(rate),
                     Setting::Acme(url) => domains.acme = Some(url),
                     Setting::AcmeCa(pem) => domains.acme_ca = Some(pem),
+                    Setting::TrustedProxies(networks) => domains.trusted_proxies = Some(networks),
                     Setting::ProxyImage(image) => domains.proxy_image = Some(image),
                     // Use at least 1 ms, because 0 means never.
                     Setting::RecoverAfter(after) => {

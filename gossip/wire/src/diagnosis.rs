@@ -152,6 +152,18 @@ pub struct ServiceDiagnosis {
     /// The published ports that the node cannot open.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub failed_ports: Vec<FailedPort>,
+    /// Set if the node has recently refused connections to the proxy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proxy_overload: Option<ProxyOverload>,
+}
+
+/// The limit at which a node has refused connections to the proxy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ProxyOverload {
+    /// The number of connections that the proxy may have.
+    pub limit: u32,
+    /// Whether all clients were refused, and not only those who had used up their share.
+    pub is_full: bool,
 }
 
 /// A published port that a node cannot open.

@@ -50,7 +50,10 @@ pub use crate::{
     },
     nftables::{
         monitor::Monitor,
-        table::shares::{Dropped, QUERIES_PER_SECOND, TrafficShare},
+        table::{
+            admission::{Admission, ConnectionLimits},
+            shares::{Dropped, QUERIES_PER_SECOND, TrafficShare},
+        },
     },
     policy::{Client, PolicyEntry, Refusal},
     public::PublicPort,
@@ -176,6 +179,25 @@ impl Networks {
             change = change.replacing(table.elements(), |set| set != Set::Uplinks);
         }
         table.change(&change)
+    }
+
+    /// Installs the limits of the proxy's connections unless they are in force, and returns what they have refused.
+    pub fn limit_connections(&self, limits: &ConnectionLimits) -> Result<Admission, Error> {
+        let rules = &mut *self.rules.lock();
+        let ensured = self.table(rules)?.ensure_admission(&links::prefix(self.node), limits);
+        ensured.map_err(Error::step("limit connections with the kernel module nft_connlimit"))
+    }
+
+    /// Suspends or resumes [`ConnectionLimits::total`]. Connections that open in between never count against it.
+    pub fn suspend_total_limit(&self, is_suspended: bool) -> Result<(), Error> {
+        let rules = &mut *self.rules.lock();
+        self.table(rules)?.suspend_total(is_suspended).map_err(Error::step("change the limit of connections"))
+    }
+
+    /// Removes the limits of the proxy's connections, if there are any.
+    pub fn remove_connection_limits(&self) -> Result<(), Error> {
+        let rules = &mut *self.rules.lock();
+        self.table(rules)?.remove_admission().map_err(Error::step("remove the limits of connections"))
     }
 
     /// Removes everything that this node or an earlier agent of it has set up on the host. No container may be

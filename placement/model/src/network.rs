@@ -6,7 +6,7 @@
 use alloc::{string::String, vec::Vec};
 use core::net::Ipv4Addr;
 
-pub use ipnet::Ipv4Net;
+pub use ipnet::{IpNet, Ipv4Net};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -12,8 +12,8 @@ use crate::{
     JobName, Secret,
     access::{Audited, Need, Verb},
     bounds::{
-        Bounded, Checked, MAX_AUTHORITIES, MAX_DIGEST, MAX_HASH, MAX_IMAGE, MAX_NAME, MAX_REGISTRY, MAX_URL,
-        NODE_NAMES, fixed_size,
+        Bounded, Checked, MAX_AUTHORITIES, MAX_DIGEST, MAX_HASH, MAX_IMAGE, MAX_NAME, MAX_NETWORK_LIST,
+        MAX_REGISTRY, MAX_URL, NODE_NAMES, fixed_size,
     },
     documents::{
         Single,
@@ -188,9 +188,10 @@ calls! {
 
 impl Bounded for DomainSettings {
     fn check(&self, _: &str, (): ()) -> Checked {
-        let DomainSettings { acme, acme_ca, proxy_image } = self;
+        let DomainSettings { acme, acme_ca, proxy_image, trusted_proxies } = self;
         acme.check("acme", MAX_URL)?;
         acme_ca.check("acme_ca", MAX_AUTHORITIES)?;
+        trusted_proxies.check("trusted_proxies", MAX_NETWORK_LIST)?;
         proxy_image.check("proxy_image", MAX_IMAGE)
     }
 }

@@ -1,5 +1,6 @@
 //! The proxy: a system job with Caddy on the public nodes, and its configuration (PROTOCOL 174, 175).
 
+pub mod budget;
 mod job;
 mod logging;
 mod routes;

@@ -238,6 +238,38 @@ fn the_proxy_keeps_what_an_admin_has_set() {
 }
 
 #[test]
+fn more_memory_gives_the_proxy_more_connections_and_a_larger_heap() {
+    let totals = [64, 512, 2048].map(|mib: u64| proxy::budget::Budget::new(mib << 20, "").total);
+    assert_eq!(totals, [64, 1877, 10_069]);
+
+    let mut domains = with(vec![route("web", "a.org")]);
+    Arc::make_mut(domains.proxy.as_mut().unwrap()).document["task"]["memory"] = "1000MiB".into();
+    let Some(Change::Submit(document)) = proxy::change(&domains) else { panic!() };
+    assert_eq!(document["task"]["env"]["GOMEMLIMIT"], "850MiB");
+}
+
+#[test]
+fn trusted_proxies_get_the_secure_routes_on_port_80() {
+    let mut domains = with(vec![route("web", "a.org")]);
+    run(&mut domains, START, MINUTE, true);
+    let plain = |domains: &Domains| configuration(domains)["apps"]["http"]["servers"]["http"].to_string();
+    assert!(!plain(&domains).contains("reverse_proxy"));
+
+    domains.settings.trusted_proxies = Some("192.0.2.7, 2001:db8::1/32".into());
+    assert!(plain(&domains).contains("reverse_proxy"));
+    let Some(Change::Submit(document)) = proxy::change(&domains) else { panic!() };
+    assert_eq!(document["task"]["env"]["TRUSTED_PROXIES"], "192.0.2.7/32,2001:db8::/32");
+}
+
+#[test]
+fn malformed_trusted_proxies_are_refused() {
+    for text in ["10.0.0.0/33", "10.0.0.1,", "{env.HOME}", "0.0.0.0/0"] {
+        let new = DomainSettings { trusted_proxies: Some(text.into()), ..DomainSettings::default() };
+        assert!(DomainSettings::default().change(&new).is_err(), "{text}");
+    }
+}
+
+#[test]
 fn the_list_of_domains_follows_a_certificate_through_its_life() {
     let listed = |domains: &Domains, now_ms: u64| list_domains(domains, now_ms, |_| true).remove(0);
     let mut domains = with(vec![route("web", "a.org")]);

@@ -2,10 +2,11 @@
 
 use std::{fmt, sync::Arc};
 
+use ledger::ROOT;
 use model::{
     change::growth,
     ids::Version,
-    job::{Kind, container::ProcessKind, network::Group},
+    job::{Kind, container::ProcessKind, eligibility::PROXY_JOB, network::Group},
     resources::Resources,
     task::{Cause, ResourcePressure, State},
 };
@@ -29,6 +30,8 @@ use crate::{
 /// The backoff before a restart in place. It doubles from the minimum to the maximum.
 const MIN_BACKOFF_MS: u64 = 500;
 const MAX_BACKOFF_MS: u64 = 60_000;
+/// A shorter run of the proxy has failed to start. This is also the pause after such a run.
+const PROXY_START_MS: u64 = 2_000;
 /// A run that lasts this long resets the backoff to the minimum.
 pub(crate) const BACKOFF_RESET_MS: u64 = 300_000;
 
@@ -474,7 +477,14 @@ impl Task {
         if ran_ms >= BACKOFF_RESET_MS {
             self.failures = 0;
         }
-        let pause = backoff_ms(self.failures);
+        // Strangers can crash the proxy, and all domains wait for it. If it fails right after its start, the
+        // cause is another, so it restarts less eagerly.
+        let job = &self.record.spec.job;
+        let pause = match job.owner == ROOT && job.name == PROXY_JOB {
+            true if ran_ms < PROXY_START_MS => PROXY_START_MS,
+            true => MIN_BACKOFF_MS,
+            false => backoff_ms(self.failures),
+        };
         self.failures = self.failures.saturating_add(1);
         if fault == Fault::Job { MAX_BACKOFF_MS } else { pause }
     }

@@ -25,6 +25,7 @@ pub fn diagnose(containers: &Containers, firewalls: Option<Vec<BlockingFirewall>
         network_problem: blocks::diagnose(containers),
         refused: containers.network.refusals(),
         failed_ports: locked(&containers.network.failed_ports).clone(),
+        proxy_overload: containers.network.proxy.overload(),
         tracked_connections: setting("nf_conntrack_count").unwrap_or(0),
         max_connections: setting("nf_conntrack_max").unwrap_or(0),
         idle_timeout_s: setting("nf_conntrack_tcp_timeout_established"),

@@ -12,6 +12,8 @@ use host::sync::locked;
 use tokio::{sync::watch, time::timeout};
 use wire::diagnosis::{FailedPort, RefusedConnection};
 
+use super::proxy_load::ProxyLoad;
+
 /// How long a start waits for the task's packet rules. They are nearly always in place already.
 const RULES_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a start waits for the task's names. A disk that hangs must not keep it from starting.
@@ -30,6 +32,7 @@ pub struct NetworkStatus {
     pub(crate) named: Arc<watch::Sender<BTreeSet<Ipv4Addr>>>,
     /// The published ports that this node cannot open.
     pub(crate) failed_ports: Arc<Mutex<Vec<FailedPort>>>,
+    pub(crate) proxy: Arc<ProxyLoad>,
     /// Each refusal with the time of its last attempt.
     refused: Arc<Mutex<BTreeMap<RefusedConnection, Instant>>>,
 }

@@ -150,6 +150,7 @@ pub(super) async fn spawn(
                 .map_err(transient)?;
         }
         containers.enforce_share(start.run, &config.cgroup)?;
+        containers.enforce_proxy_budget(&start).map_err(transient)?;
         devices::allow_devices(&config, &start.spec.container.privileges)?;
         if start.kill_at_ms.is_some() {
             bundle.create_lease(containers.deadlines.get(start.run)).map_err(transient)?;

@@ -135,9 +135,11 @@ pub(super) fn changes() -> Vec<Route> {
             /// For `acme`, `acme_ca` and `proxy_image`, an empty string restores the default. `acme_ca` is in
             /// PEM format.
             acme: Option<String>, acme_ca: Option<String>, proxy_image: Option<String>,
+            /// The networks of the CDNs or load balancers in front of the proxy, separated by commas.
+            trusted_proxies: Option<String>,
         ) -> Cell, |_| {
             let node_loss = NodeLossSettings { brake_nodes, brake_rate, rebalance_after_ms, recover_after_ms };
-            let domains = DomainSettings { acme, acme_ca, proxy_image };
+            let domains = DomainSettings { acme, acme_ca, proxy_image, trusted_proxies };
             calls::SetCell { lost_after_ms, range, node_loss, domains }
         }),
         route!(POST "/v1/cell/freeze", "Suspends the placer's automatic actions", (

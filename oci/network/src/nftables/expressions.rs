@@ -7,10 +7,10 @@ use netlink_packet_netfilter::nftables::{
     Verdict, VerdictAttribute,
 };
 
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 
 use super::{elements::Set, sets::TIMEOUT_MS};
-use crate::settings::BLOCK_MASK;
+use crate::{netlink::add_attribute, settings::BLOCK_MASK};
 
 pub(crate) type Rule = Vec<Expressions>;
 
@@ -24,6 +24,7 @@ pub(crate) struct Field {
 
 pub(crate) const SOURCE: Field = Field { base: 1, offset: 12, length: 4 };
 pub(crate) const DESTINATION: Field = Field { base: 1, offset: 16, length: 4 };
+const IPV6_SOURCE: Field = Field { base: 1, offset: 8, length: 16 };
 pub(crate) const SOURCE_PORT: Field = Field { base: 2, offset: 0, length: 2 };
 pub(crate) const DESTINATION_PORT: Field = Field { base: 2, offset: 2, length: 2 };
 const TCP_FLAGS: Field = Field { base: 2, offset: 13, length: 1 };
@@ -240,6 +241,51 @@ pub(crate) fn faster_than(per_second: u32, unit: Unit) -> Rule {
     vec![Expressions::Other { expression_type: "limit".into(), attributes }]
 }
 
+/// Makes `connlimit` match the connections beyond its limit.
+const OVER_LIMIT: u32 = 1;
+
+/// Counts the packet's connection, and matches if more than `limit` counted connections are open.
+pub(crate) fn more_connections_than(limit: u32) -> Rule {
+    vec![other("connlimit", &[(1, limit), (2, OVER_LIMIT)])]
+}
+
+/// Like [`more_connections_than`], but `set` has a count for each source network with this mask.
+pub(crate) fn client_has_more_than(limit: u32, set: &str, mask: &[u8]) -> Rule {
+    const ADD: u32 = 0;
+    let mut settings = Vec::new();
+    add_attribute(&mut settings, 1, &limit.to_be_bytes());
+    add_attribute(&mut settings, 2, &OVER_LIMIT.to_be_bytes());
+    let mut expression = Vec::new();
+    add_attribute(&mut expression, 1, b"connlimit\0");
+    add_attribute(&mut expression, 2, &settings);
+    let name = DefaultNla::new(1, [set.as_bytes(), &[0]].concat());
+    let attributes = vec![name, word(3, ADD), word(4, 1), DefaultNla::new(7, expression)];
+    joined([load_source(mask), vec![Expressions::Other { expression_type: "dynset".into(), attributes }]])
+}
+
+/// Matches packets from the network, in a table that sees both IPv4 and IPv6.
+pub(crate) fn comes_from(network: IpNet) -> Rule {
+    let matches =
+        |mask: &[u8], address: &[u8]| joined([load_source(mask), vec![compare(Operator::Equal, address)]]);
+    match network {
+        IpNet::V4(network) => matches(&network.netmask().octets(), &network.network().octets()),
+        IpNet::V6(network) => matches(&network.netmask().octets(), &network.network().octets()),
+    }
+}
+
+/// Matches packets whose addresses are as long as `mask`, and loads their masked source.
+fn load_source(mask: &[u8]) -> Rule {
+    let is_ipv4 = mask.len() == 4;
+    let family = if is_ipv4 { libc::NFPROTO_IPV4 } else { libc::NFPROTO_IPV6 };
+    let source = if is_ipv4 { SOURCE } else { IPV6_SOURCE };
+    vec![
+        meta(MetaKey::Nfproto),
+        compare(Operator::Equal, [family as u8]),
+        load(source, Register::Reg1),
+        masked(mask),
+    ]
+}
+
 pub(crate) fn count() -> Rule {
     vec![other("counter", &[])]
 }
@@ -293,6 +339,7 @@ pub(crate) fn unassured() -> Rule {
     conntrack(CT_STATUS, IPS_ASSURED, Operator::Equal)
 }
 
+pub(crate) const SYN: u8 = 0x02;
 pub(crate) const RST: u8 = 0x04;
 pub(crate) const ACK: u8 = 0x10;
 

@@ -1,6 +1,7 @@
 //! Manages the node's nftables table, either by rewriting it or by applying differences. Each change is one
 //! atomic batch.
 
+pub(crate) mod admission;
 pub(crate) mod shares;
 
 use std::io;
@@ -43,6 +44,7 @@ pub(crate) struct Table {
 const FAMILY: NetfilterProtoFamily = NetfilterProtoFamily::IPv4;
 /// The name prefix of every agent's tables.
 const AGENTS: &str = "covey-";
+const GET_RULES: u16 = 10 << 8 | 7;
 
 type Batch = Vec<(u16, NfTablesMessage)>;
 
@@ -167,6 +169,7 @@ impl Table {
 
     /// Removes the whole table. A missing table is not an error.
     pub(crate) fn remove(&mut self) -> Result<(), Error> {
+        self.remove_admission().map_err(Error::step("remove the limits of the proxy's connections"))?;
         self.remove_shares().map_err(Error::step("remove the limits of tenants' traffic"))?;
         let gone = TableMessage { attributes: vec![TableAttribute::Name(self.name.clone())] };
         tolerate(libc::ENOENT, self.commit(vec![(NLM_F_ACK, NfTablesMessage::DeleteTable(gone))]))
@@ -178,7 +181,7 @@ impl Table {
     /// Returns the names and handles of all tables in this table's family.
     fn tables(&mut self) -> io::Result<Vec<(String, u64)>> {
         let all = NfTablesMessage::GetTable(TableMessage { attributes: Vec::new() });
-        let tables = self.socket.dump(message(all))?.into_iter().filter_map(|answer| {
+        let tables = self.socket.dump(message(FAMILY, all))?.into_iter().filter_map(|answer| {
             let NetfilterMessageInner::NfTables(NfTablesMessage::NewTable(table)) = answer.inner else {
                 return None;
             };
@@ -238,20 +241,24 @@ impl Table {
     }
 
     fn commit(&mut self, batch: Batch) -> io::Result<()> {
+        self.commit_in(FAMILY, batch)
+    }
+
+    fn commit_in(&mut self, family: NetfilterProtoFamily, batch: Batch) -> io::Result<()> {
         const NFTABLES: u16 = 10;
         let control = |message| {
             let header = NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, NFTABLES);
             (0, NetfilterMessage::new(header, message))
         };
         let mut requests = vec![control(ControlMessage::BatchBegin)];
-        requests.extend(batch.into_iter().map(|(flags, content)| (flags, message(content))));
+        requests.extend(batch.into_iter().map(|(flags, content)| (flags, message(family, content))));
         requests.push(control(ControlMessage::BatchEnd));
         self.socket.request(requests).map_err(|refused| refused.source)
     }
 }
 
-fn message(content: NfTablesMessage) -> NetfilterMessage {
-    NetfilterMessage::new(NetfilterHeader::new(FAMILY, 0, 0), content)
+fn message(family: NetfilterProtoFamily, content: NfTablesMessage) -> NetfilterMessage {
+    NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), content)
 }
 
 fn new_set(table: &str, id: u32, set: Set) -> NfTablesMessage {
@@ -299,4 +306,20 @@ fn parse(element: &[u8], set: Set) -> Option<(Key, Data)> {
     let value = attribute(element, &[2, 1]).unwrap_or_default();
     data.get_mut(..value.len())?.copy_from_slice(value);
     Some((key, data))
+}
+
+/// Returns the name of a listed rule's chain.
+fn chain_of(rule: &[u8]) -> Option<&str> {
+    const CHAIN: &[u16] = &[2];
+    Some(std::str::from_utf8(attribute(rule, CHAIN)?).ok()?.trim_end_matches('\0'))
+}
+
+/// Returns the value of a listed rule's counter, if it has one.
+fn counted_packets(rule: &[u8]) -> Option<u64> {
+    const EXPRESSIONS: &[u16] = &[4];
+    const NAME: &[u16] = &[1];
+    const PACKETS: &[u16] = &[2, 2];
+    let (_, counter) = attributes(attribute(rule, EXPRESSIONS)?)
+        .find(|(_, expression)| attribute(expression, NAME) == Some(b"counter\0".as_slice()))?;
+    Some(u64::from_be_bytes(*attribute(counter, PACKETS)?.first_chunk()?))
 }

@@ -10,8 +10,9 @@ use alloc::{
     sync::Arc,
     vec::Vec,
 };
+use core::net::IpAddr;
 
-use model::{error::Refusal, ids::JobKey, job::domain::Route, text::truncate};
+use model::{error::Refusal, ids::JobKey, job::domain::Route, network::IpNet, text::truncate};
 use public_suffix::{DEFAULT_PROVIDER, EffectiveTLDProvider as _};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -30,6 +31,8 @@ const MAX_OWNER_ROUTES: usize = 50;
 /// Maximum size of a PEM certificate chain. Chains from Let's Encrypt are 3 to 5 KiB.
 pub const MAX_CHAIN_BYTES: usize = 8 << 10;
 const MAX_FAILURE_BYTES: usize = 400;
+/// Each network is a packet rule on every public node.
+const MAX_TRUSTED_PROXIES: usize = 256;
 
 const DEFAULT_ACME: &str = "https://acme-v02.api.letsencrypt.org/directory";
 /// Pinned to the digest of the official image's index. docs/domains.md explains where the digest comes from
@@ -49,6 +52,8 @@ pub struct DomainSettings {
     pub acme_ca: Option<String>,
     /// An image with Caddy 2.7 or newer.
     pub proxy_image: Option<String>,
+    /// The addresses and networks of the CDNs or load balancers in front of the proxy, separated by commas.
+    pub trusted_proxies: Option<String>,
 }
 
 impl DomainSettings {
@@ -60,6 +65,12 @@ impl DomainSettings {
     /// The image of a new proxy.
     pub fn proxy_image(&self) -> &str {
         self.proxy_image.as_deref().unwrap_or(DEFAULT_PROXY_IMAGE)
+    }
+
+    /// The networks whose `X-Forwarded-For` and `X-Forwarded-Proto` the proxy believes, in canonical form.
+    pub fn trusted_proxies(&self) -> Vec<String> {
+        let networks = self.trusted_proxies.as_deref().and_then(parse_trusted_proxies).unwrap_or_default();
+        networks.iter().map(ToString::to_string).collect()
     }
 
     pub fn change(&mut self, new: &DomainSettings) -> Result<(), Rejection> {
@@ -81,8 +92,26 @@ impl DomainSettings {
         let is_pem =
             |text: &str| text.contains("-----BEGIN CERTIFICATE-----") && !text.contains("PRIVATE KEY");
         set(&mut self.acme_ca, &new.acme_ca, &is_pem, DomainReason::BadAcmeAuthority)?;
+        let is_list = |text: &str| parse_trusted_proxies(text).is_some();
+        set(&mut self.trusted_proxies, &new.trusted_proxies, &is_list, DomainReason::BadTrustedProxies)?;
         set(&mut self.proxy_image, &new.proxy_image, &is_word, DomainReason::BadProxyImage)
     }
+}
+
+fn parse_trusted_proxies(text: &str) -> Option<Vec<IpNet>> {
+    let mut networks = Vec::new();
+    for word in text.split(',').map(str::trim) {
+        let network = match word.parse::<IpAddr>() {
+            Ok(address) => IpNet::from(address),
+            Err(_) => word.parse::<IpNet>().ok()?,
+        };
+        // Trusting everybody would let any client choose its address.
+        if network.prefix_len() == 0 {
+            return None;
+        }
+        networks.push(network.trunc());
+    }
+    (networks.len() <= MAX_TRUSTED_PROXIES).then_some(networks)
 }
 
 /// The ledger's record of a domain.
@@ -328,6 +357,7 @@ pub(crate) enum DomainReason {
     BadAcmeUrl,
     BadAcmeAuthority,
     BadProxyImage,
+    BadTrustedProxies,
     OtherOwner { name: String, other: JobKey },
     RouteTaken { route: String, other: JobKey },
     TooManyRoutes { route: String },
@@ -340,6 +370,10 @@ impl DomainReason {
         match self {
             Self::BadAcmeUrl => Refusal::invalid("acme must be the URL of a directory: https://HOST/PATH"),
             Self::BadAcmeAuthority => Refusal::invalid("acme-ca must have certificates as PEM, and no key"),
+            Self::BadTrustedProxies => Refusal::invalid(
+                "trusted-proxies must list at most 256 addresses or networks other than /0, such as \
+                 192.0.2.7,2001:db8::/32",
+            ),
             Self::BadProxyImage => Refusal::invalid("proxy-image must be the name of an image"),
             Self::OtherOwner { name, other } => {
                 let message = format_args!("the domain {} belongs to `{}`", name, other.owner);

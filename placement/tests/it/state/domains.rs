@@ -170,8 +170,11 @@ fn entries_about_domains() {
     let key = Sealed { authority: CellId("c".into()), text: "k".into() };
     let order = |after_ms| step(DomainStep::Order { owner: "ann".into(), server: server.clone(), after_ms });
     let set = |acme: &str| {
-        let domains =
-            DomainSettings { acme: Some(acme.into()), proxy_image: Some("mine:1".into()), acme_ca: None };
+        let domains = DomainSettings {
+            acme: Some(acme.into()),
+            proxy_image: Some("mine:1".into()),
+            ..DomainSettings::default()
+        };
         Command::Set { lost_after_ms: None, range: None, node_loss: Default::default(), domains }
     };
     let certificate =

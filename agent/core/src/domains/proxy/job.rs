@@ -1,9 +1,10 @@
 //! The proxy's system job.
 
 use ledger::ROOT;
-use model::ids::JobKey;
+use model::{ids::JobKey, job::quantity::parse_bytes};
 use serde_json::{Value, json};
 
+use super::budget::{TRUSTED_PROXIES_VARIABLE, heap_limit};
 use crate::domains::Domains;
 
 /// The name of the job.
@@ -29,20 +30,39 @@ pub enum Change {
 
 /// Returns the change that the proxy job needs, if any. The job exists as long as any job has a domain.
 ///
-/// An admin's edits are preserved except for the image, and a job that they stopped is not restarted.
+/// An admin's edits are preserved except for the image and the variables that covey derives. A job that they
+/// stopped is not restarted.
 pub fn change(domains: &Domains) -> Option<Change> {
     let image = domains.settings.proxy_image();
     match &domains.proxy {
-        None => (!domains.routes.is_empty()).then(|| Change::Submit(job(image))),
+        None if domains.routes.is_empty() => None,
+        None => with_settings(job(image), domains).map(Change::Submit),
         Some(record) if record.document["labels"][LABEL] != "proxy" => None,
         Some(_) if domains.routes.is_empty() => Some(Change::Remove),
-        Some(record) if record.stopped || record.document["task"]["image"] == image => None,
+        Some(record) if record.stopped => None,
         Some(record) => {
-            let mut document = record.document.value();
-            *document.pointer_mut("/task/image")? = image.into();
-            Some(Change::Submit(document))
+            let current = record.document.value();
+            with_settings(current.clone(), domains).filter(|wanted| *wanted != current).map(Change::Submit)
         }
     }
+}
+
+/// Sets the image and the derived variables. A changed variable restarts the proxy, and so its node counts all
+/// connections against the new budget.
+fn with_settings(mut document: Value, domains: &Domains) -> Option<Value> {
+    *document.pointer_mut("/task/image")? = domains.settings.proxy_image().into();
+    let memory = &document["task"]["memory"];
+    let memory_bytes = memory.as_u64().or_else(|| parse_bytes(memory.as_str()?).ok());
+    let trusted = Some(domains.settings.trusted_proxies().join(",")).filter(|list| !list.is_empty());
+    let task = document.get_mut("task")?.as_object_mut()?;
+    let env = task.entry("env").or_insert_with(|| json!({})).as_object_mut()?;
+    for (name, value) in [("GOMEMLIMIT", memory_bytes.map(heap_limit)), (TRUSTED_PROXIES_VARIABLE, trusted)] {
+        match value {
+            Some(value) => env.insert(name.to_owned(), value.into()),
+            None => env.remove(name),
+        };
+    }
+    Some(document)
 }
 
 fn job(image: &str) -> Value {
@@ -59,7 +79,7 @@ fn job(image: &str) -> Value {
             "command": ["caddy", "run", "--config", path],
             "secrets": [{ "name": CONFIGURATION, "command": ["caddy", "reload", "--config", path] }],
             "cpu": "500m",
-            "memory": "256MiB",
+            "memory": "512MiB",
             "network": "host",
             "ports": ["health"],
             "health": { "http": "/", "port": "health", "timeout": "5s" },

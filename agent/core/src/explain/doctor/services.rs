@@ -1,6 +1,6 @@
 //! Findings about service discovery: why job names do not work on a node, or soon will not.
 
-use wire::diagnosis::{NodeDiagnosis, ServiceDiagnosis};
+use wire::diagnosis::{NodeDiagnosis, ProxyOverload, ServiceDiagnosis};
 
 use super::{Finding, finding, note};
 
@@ -44,6 +44,7 @@ pub fn name_findings(node: &NodeDiagnosis) -> Vec<Finding> {
         let hint = "sysctl -w net.netfilter.nf_conntrack_tcp_timeout_established=432000";
         found.push(note("idle_connections", vec![name.clone()], text, means, hint));
     }
+    found.extend(services.proxy_overload.map(|overload| overload_finding(name, overload)));
     for firewall in firewalls {
         let text = format!("the firewall {} on {name} drops connections to tasks", firewall.name);
         let means = "tasks on that node cannot resolve names, or cannot reach other tasks";
@@ -51,4 +52,20 @@ pub fn name_findings(node: &NodeDiagnosis) -> Vec<Finding> {
         found.push(finding("firewall", vec![name.clone()], text, means, &hint));
     }
     found
+}
+
+fn overload_finding(node: &str, overload: ProxyOverload) -> Finding {
+    let limit = overload.limit;
+    let nodes = vec![node.to_owned()];
+    let raise = "covey set root/covey-proxy task.memory=SIZE raises the limit";
+    if overload.is_full {
+        let text =
+            format!("the proxy on {node} is overloaded: it has reached its limit of {limit} connections");
+        let means = "the node has refused new connections to all domains; open connections keep working";
+        return finding("proxy_overload", nodes, text, means, raise);
+    }
+    let text = format!("a client has used up its share of the {limit} connections of the proxy on {node}");
+    let hint =
+        format!("{raise}; if the client is your load balancer: covey cell set trusted-proxies=NETWORK");
+    note("proxy_client", nodes, text, "the node has refused further connections of that client", &hint)
 }

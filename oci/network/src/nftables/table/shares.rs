@@ -9,9 +9,9 @@ use netlink_packet_netfilter::nftables::{
     RuleAttribute, RuleMessage, TableAttribute, TableMessage,
 };
 
-use super::{Batch, FAMILY, Table};
+use super::{Batch, FAMILY, GET_RULES, Table, chain_of, counted_packets};
 use crate::{
-    netlink::{Raw, add_attribute, attribute, attributes},
+    netlink::{Raw, add_attribute},
     nftables::expressions::{
         DESTINATION, Rule, SOURCE, Unit, accept, count, discard, faster_than, joined, jump_to, linked, local,
         opens_connection, protocol, to_port, within,
@@ -127,7 +127,6 @@ impl Table {
 
     /// Returns the counters of each share, in the order in which they were written.
     pub(crate) fn read_dropped(&mut self) -> io::Result<Vec<Dropped>> {
-        const GET_RULES: u16 = 10 << 8 | 7;
         let mut content = vec![u8::from(FAMILY), 0, 0, 0];
         add_attribute(&mut content, 1, &[self.shares_name().as_bytes(), &[0]].concat());
         let mut all = BTreeMap::new();
@@ -149,15 +148,9 @@ impl Table {
 
 /// Adds the counter of a rule to its share. Returns `None` if the rule has no counter.
 fn add_counter(rule: &[u8], all: &mut BTreeMap<usize, Dropped>) -> Option<()> {
-    const CHAIN: &[u16] = &[2];
-    const EXPRESSIONS: &[u16] = &[4];
-    const NAME: &[u16] = &[1];
-    const PACKETS: &[u16] = &[2, 2];
-    let chain = String::from_utf8_lossy(attribute(rule, CHAIN)?);
-    let (parent, number) = chain.trim_end_matches('\0').split_once('_')?;
-    let (_, counter) = attributes(attribute(rule, EXPRESSIONS)?)
-        .find(|(_, expression)| attribute(expression, NAME) == Some(b"counter\0".as_slice()))?;
-    let packets = u64::from_be_bytes(*attribute(counter, PACKETS)?.first_chunk()?);
+    let chain = chain_of(rule)?;
+    let (parent, number) = chain.split_once('_')?;
+    let packets = counted_packets(rule)?;
     let dropped = all.entry(number.parse().ok()?).or_default();
     match parent {
         QUERIES => dropped.queries += packets,

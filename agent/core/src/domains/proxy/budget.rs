@@ -1,0 +1,50 @@
+//! Divides the proxy's memory between its configuration and its connections. docs/domains.md has the measurements.
+
+use model::network::IpNet;
+use serde::{Deserialize, Serialize};
+
+/// The proxy's variable that tells its node the trusted proxies, because a worker cannot read the cell's settings.
+pub const TRUSTED_PROXIES_VARIABLE: &str = "TRUSTED_PROXIES";
+
+/// Caddy's code, and a configuration with 1,000 certificates during a reload.
+const RESERVED_BYTES: u64 = 160 << 20;
+/// A WebSocket over TLS whose buffers have all been used.
+const CONNECTION_BYTES: u64 = 192 << 10;
+const MIN_CONNECTIONS: u64 = 64;
+/// The kernel keeps the counted connections in a list.
+const MAX_CONNECTIONS: u64 = 100_000;
+/// A client may have one part in this many of the connections. Thousands of tiny headers triple the size of a
+/// connection, and the memory must suffice for a client that sends them.
+const CLIENT_PARTS: u32 = 4;
+/// The rest of the memory is for Caddy's code, the sockets and the reload command.
+const HEAP_PERCENT: u64 = 85;
+
+/// How many connections a node lets through to its proxy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Budget {
+    pub total: u32,
+    pub per_client: u32,
+    /// For all tasks of the node together. Each task has an address, and so counts as a client of its own.
+    pub local_tasks: u32,
+    /// Clients to which only the total applies.
+    pub trusted: Vec<IpNet>,
+}
+
+impl Budget {
+    /// `trusted` is the value of [`TRUSTED_PROXIES_VARIABLE`].
+    pub fn new(memory_bytes: u64, trusted: &str) -> Budget {
+        let fitting = memory_bytes.saturating_sub(RESERVED_BYTES) / CONNECTION_BYTES;
+        let total = fitting.clamp(MIN_CONNECTIONS, MAX_CONNECTIONS) as u32;
+        Budget {
+            total,
+            per_client: total / CLIENT_PARTS,
+            local_tasks: total / 2,
+            trusted: trusted.split(',').filter_map(|network| network.parse().ok()).collect(),
+        }
+    }
+}
+
+/// Returns the value of `GOMEMLIMIT`. Without it, Go lets the heap grow to twice its live size.
+pub(super) fn heap_limit(memory_bytes: u64) -> String {
+    format!("{}MiB", (memory_bytes >> 20) * HEAP_PERCENT / 100)
+}

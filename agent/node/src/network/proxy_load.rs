@@ -1,0 +1,97 @@
+//! Interprets the counters of the rules that limit the proxy's connections.
+
+use std::{
+    sync::Mutex,
+    time::{Duration, Instant},
+};
+
+use host::sync::locked;
+use oci_network::Admission;
+use tokio::sync::Notify;
+use wire::diagnosis::ProxyOverload;
+
+/// How long an overload is reported after the last refusal.
+const OVERLOAD_LIFETIME: Duration = Duration::from_secs(300);
+const MAX_SUSPENSION: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub(crate) struct ProxyLoad {
+    /// Locked while the rules change.
+    pub(crate) history: Mutex<History>,
+    pub(crate) started: Notify,
+}
+
+impl ProxyLoad {
+    pub(crate) fn overload(&self) -> Option<ProxyOverload> {
+        locked(&self.history).overload(Instant::now())
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct History {
+    limit: u32,
+    counters: Option<Admission>,
+    full_at: Option<Instant>,
+    over_share_at: Option<Instant>,
+    suspended_at: Option<Instant>,
+}
+
+impl History {
+    /// Records the counters, and returns whether the total limit should be suspended. `open` counts the
+    /// connections that the proxy really has.
+    ///
+    /// The kernel also counts unfinished handshakes, which cost the proxy nothing. Without the suspension, a trickle
+    /// of SYN packets with forged sources would close all domains.
+    pub(crate) fn observe(
+        &mut self,
+        limit: u32,
+        counters: Admission,
+        now: Instant,
+        open: impl Fn() -> usize,
+    ) -> bool {
+        if self.limit != limit {
+            *self = History { limit, ..History::default() };
+        }
+        let before = self.counters.replace(counters).unwrap_or(counters);
+        if counters.over_share > before.over_share {
+            self.over_share_at = Some(now);
+        }
+        let has_refused = counters.over_total > before.over_total;
+        let is_suspended = self.suspended_at.is_some_and(|since| now < since + MAX_SUSPENSION);
+        let suspends = (has_refused || is_suspended) && open() < limit as usize / 2;
+        if has_refused {
+            self.full_at = Some(now);
+            self.suspended_at = Some(now);
+        }
+        if !suspends {
+            self.suspended_at = None;
+        }
+        suspends
+    }
+
+    fn overload(&self, now: Instant) -> Option<ProxyOverload> {
+        let is_recent = |at: Option<Instant>| at.is_some_and(|at| now < at + OVERLOAD_LIFETIME);
+        let is_full = is_recent(self.full_at);
+        (is_full || is_recent(self.over_share_at)).then_some(ProxyOverload { limit: self.limit, is_full })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_total_limit_is_suspended_only_while_the_proxy_has_room() {
+        let now = Instant::now();
+        let refused = |over_total| Admission { over_total, ..Admission::default() };
+        let mut history = History::default();
+        assert!(!history.observe(100, refused(0), now, || 3));
+        assert_eq!(history.overload(now), None);
+        assert!(history.observe(100, refused(1), now, || 3));
+        assert!(history.observe(100, refused(1), now, || 49));
+        assert!(!history.observe(100, refused(1), now, || 50));
+        assert!(!history.observe(100, refused(2), now, || 100));
+        assert_eq!(history.overload(now), Some(ProxyOverload { limit: 100, is_full: true }));
+        assert_eq!(history.overload(now + OVERLOAD_LIFETIME), None);
+    }
+}
