@@ -1,5 +1,6 @@
 //! The reasons to move a running task to another node.
 
+pub(crate) mod common_failure;
 pub(crate) mod node_avoidance;
 pub(crate) mod overflow;
 pub(crate) mod rebalance;

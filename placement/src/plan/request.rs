@@ -11,7 +11,14 @@ use model::{
     task::TaskSpec,
 };
 
-use super::{moves::node_avoidance, settle::JobProgress, volumes};
+use super::{
+    moves::{
+        common_failure::{CommonFailure, is_crash},
+        node_avoidance,
+    },
+    settle::JobProgress,
+    volumes,
+};
 use crate::{
     search::{Nodes, Place, Search},
     table::{Labels, RowSet, Table},
@@ -28,6 +35,8 @@ pub(crate) struct Request<'a> {
     full: Vec<RowSet>,
     /// The number of the job's tasks on each row, while that number is limited because the job is not measured yet.
     unmeasured: Option<BTreeMap<usize, usize>>,
+    /// Whether each node on which the job has not failed yet is preferred for only one task.
+    tries_nodes: bool,
     pub(super) spec: Arc<TaskSpec>,
     pub(super) search: Search,
     /// A remark for the owner if the task starts without its data.
@@ -62,7 +71,7 @@ fn sized_spec(now: &JobProgress<'_>, index: u32, must_leave: bool) -> Result<Tas
 
 impl<'a> Request<'a> {
     /// Builds the request for an index. `failed_on` is the row of a failing copy. If it is set, that node is
-    /// excluded, as is every node where a task of the job has failed.
+    /// excluded, as is every node that is unlikely to do better.
     ///
     /// # Errors
     /// Fails if no task specification can be built for the index.
@@ -83,8 +92,18 @@ impl<'a> Request<'a> {
         let task = job.template(index);
         let search = nodes.search(job, task, &spec);
         let (full, data_loss, scope, obstacles) = Default::default();
-        let mut request =
-            Request { job, index, full, unmeasured: None, spec, search, data_loss, scope, obstacles };
+        let mut request = Request {
+            job,
+            index,
+            full,
+            unmeasured: None,
+            tries_nodes: false,
+            spec,
+            search,
+            data_loss,
+            scope,
+            obstacles,
+        };
         let located = |id| table.row_of(id).zip(cell.view.nodes.get(&id));
 
         request.limit_scope(now, table);
@@ -110,21 +129,54 @@ impl<'a> Request<'a> {
                 request.exclude(table, RowSet::of(table, [row]), Infeasible::Refused(refusal.reason.clone()));
             }
         }
-        for (row, node) in cell.directory.failures.get(key.uid).filter_map(located) {
-            match node_avoidance::current_failure(node, wanted) {
-                Some(failure) if failed_on.is_some() => {
-                    request.exclude(table, RowSet::of(table, [row]), node_avoidance::obstacle(failure));
-                }
-                Some(_) => request.search.avoid(table, row),
-                None => {}
-            }
-        }
+        request.avoid_failures(now, failed_on, table);
         if job.is_latency_sensitive(index) {
             let slow = cell.directory.slow.iter().filter_map(|id| table.row_of(*id));
             slow.for_each(|row| request.search.avoid(table, row));
         }
         request.exclude_full(now, table);
         Ok(request)
+    }
+
+    /// Keeps the task away from the nodes on which its job has failed, unless the failure follows the job.
+    fn avoid_failures(&mut self, now: &JobProgress<'_>, failed_on: Option<usize>, table: &Table) {
+        let cell = now.cell;
+        let key = now.wanted.task(self.index);
+        // A copy that leaves for another reason, such as an eviction, must be able to join its siblings.
+        let has_crashed = || {
+            let copy = cell.newest(now.locations, key);
+            copy.and_then(|copy| node_avoidance::failure_of(&copy)).is_some_and(is_crash)
+        };
+        let common = now.common_failure.get_or_init(|| CommonFailure::find(now));
+        let common = common.as_ref().filter(|_| failed_on.is_none() || has_crashed());
+
+        let located = |id| table.row_of(id).zip(cell.view.nodes.get(&id));
+        for (row, node) in cell.directory.failures.get(key.uid).filter_map(located) {
+            match node_avoidance::current_failure(node, now.wanted) {
+                Some(failure) if common.is_some() && is_crash(failure) => {}
+                Some(failure) if failed_on.is_some() => {
+                    self.exclude(table, RowSet::of(table, [row]), node_avoidance::obstacle(failure));
+                }
+                Some(_) => self.search.avoid(table, row),
+                None => {}
+            }
+        }
+
+        let Some(common) = common else { return };
+        if let Some(from) = failed_on {
+            let is_useless = |row: usize| {
+                !common.allows_move(key.index, table.rows[from].id, table.rows[row].id)
+                    || now.placed.contains(&row)
+            };
+            self.exclude(table, RowSet::matching(table, is_useless), common.obstacle());
+        } else if !common.is_conclusive() {
+            // Once every node is avoided, the spread decides between them.
+            self.tries_nodes = true;
+            let tried = common.failed.union(&common.occupied).filter_map(|id| table.row_of(*id));
+            for row in tried.chain(now.placed.iter().copied()) {
+                self.search.avoid(table, row);
+            }
+        }
     }
 
     /// Restricts the request to a single node if the task belongs to a system job or already has volumes.
@@ -241,6 +293,9 @@ impl<'a> Request<'a> {
         now.placed.push(place.row);
         now.occupancy.add(self.index, place.row);
         self.index += 1;
+        if self.tries_nodes {
+            self.search.avoid(&nodes.table, place.row);
+        }
         self.count_unmeasured(place.row, &nodes.table);
         self.exclude_full(now, &nodes.table);
         if let Some((_, spread)) = &mut now.spread {

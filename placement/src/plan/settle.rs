@@ -1,7 +1,7 @@
 //! Decides what happens to existing copies, and which indexes have none.
 
 use alloc::{format, string::ToString, vec::Vec};
-use core::ops::Range;
+use core::{cell::OnceCell, ops::Range};
 
 use ledger::{Completion, FinishedRun};
 use model::{
@@ -20,7 +20,7 @@ use super::{
     disruption::{self, Disruptions, DownCause},
     max_per::Occupancy,
     missing,
-    moves::{node_avoidance, overflow, shutdown, slow_nodes},
+    moves::{common_failure::CommonFailure, node_avoidance, overflow, shutdown, slow_nodes},
     planner::OpenJob,
     sidecars,
     updates::start_first,
@@ -70,6 +70,8 @@ pub(crate) struct JobProgress<'a> {
     pub(super) placed: Vec<usize>,
     /// The spread of the job's copies and of `placed`, over this version's labels. Computed on demand.
     pub(super) spread: Option<(&'a Job, Spread)>,
+    /// Whether the job fails on most of its nodes. Computed on demand.
+    pub(super) common_failure: OnceCell<Option<CommonFailure>>,
 }
 
 impl<'a> JobProgress<'a> {
@@ -95,6 +97,7 @@ impl<'a> JobProgress<'a> {
             occupancy: Occupancy::default(),
             placed: Vec::new(),
             spread: None,
+            common_failure: OnceCell::new(),
         }
     }
 

@@ -67,7 +67,7 @@ impl NodeCore {
         if !before && !everywhere {
             let minutes = FAILURE_EXPIRY_MS / 60_000;
             let text = format!(
-                "failed {times} times in a row here: other nodes are preferred for {minutes} minutes"
+                "failed {times} times in a row here: other nodes are preferred for {minutes} minutes, unless the job fails there too"
             );
             self.record_event(copy, "node_avoided", text);
         }

@@ -97,3 +97,89 @@ fn a_task_that_runs_again_is_left_alone_and_room_is_needed_to_move() {
     world.node(1).tasks.get_mut(&key).unwrap().state = State::Running;
     assert!(world.plan().is_empty());
 }
+
+/// Returns a cell with this many nodes, in which `web` has `count` tasks.
+fn with_replicas(nodes: usize, count: u32) -> World {
+    let all = [("n1", 4, 4), ("n2", 4, 4), ("n3", 4, 4), ("n4", 4, 4)];
+    let mut world = World::new(&all[..nodes]);
+    world.submit("me", "web", json!({"count": count})).settle();
+    world
+}
+
+/// Makes a task of `web` fail three times in a row, wherever it is.
+fn crash(world: &mut World, index: u32) {
+    let (_, node) = world.at("me", "web")[index as usize];
+    world.fail(node, "me", "web", index);
+}
+
+/// Records one failure, this long ago, for each task of `web`.
+fn fail_once(world: &mut World, ago_ms: u64) {
+    let since_ms = world.view.wall_ms;
+    world.view.wall_ms += ago_ms;
+    for (index, node) in world.at("me", "web") {
+        let key = world.key("me", "web", index);
+        let copy = world.node(node).tasks.get_mut(&key).unwrap();
+        copy.failures = 1;
+        copy.since_ms = since_ms;
+    }
+}
+
+fn used_nodes(world: &World) -> Vec<u64> {
+    let mut nodes: Vec<u64> = world.at("me", "web").into_iter().map(|(_, node)| node).collect();
+    nodes.sort_unstable();
+    nodes
+}
+
+#[test]
+fn replicas_that_all_crash_stay_on_their_nodes() {
+    for nodes in [3, 4] {
+        let mut world = with_replicas(nodes, 3);
+        let before = world.at("me", "web");
+        fail_once(&mut world, 0);
+        for index in 0..3 {
+            crash(&mut world, index);
+            world.settle();
+            assert_eq!(world.at("me", "web"), before);
+        }
+        let text = world.plan().blocked[&world.key("me", "web", 0)][0].text();
+        assert!(text.contains("the job fails on 3 nodes"), "{text}");
+    }
+}
+
+#[test]
+fn a_task_that_has_joined_a_sibling_returns_when_the_failure_follows_it() {
+    let mut world = with_replicas(3, 3);
+    crash(&mut world, 0);
+    world.settle();
+    assert_ne!(used_nodes(&world), [1, 2, 3]);
+    crash(&mut world, 0);
+    world.settle();
+    assert_eq!(used_nodes(&world), [1, 2, 3]);
+}
+
+#[test]
+fn after_failures_on_two_nodes_only_one_task_tries_the_third() {
+    let mut world = with_replicas(3, 2);
+    let before = used_nodes(&world);
+    crash(&mut world, 0);
+    crash(&mut world, 1);
+    world.settle();
+    assert_eq!(used_nodes(&world).iter().filter(|node| !before.contains(node)).count(), 1);
+}
+
+#[test]
+fn new_tasks_of_a_job_that_fails_on_most_nodes_are_spread() {
+    let mut world = with_replicas(3, 3);
+    crash(&mut world, 0);
+    crash(&mut world, 1);
+    world.submit("me", "web", json!({"count": 6})).settle();
+    assert_eq!(used_nodes(&world), [1, 1, 2, 2, 3, 3]);
+}
+
+#[test]
+fn old_failures_of_its_siblings_do_not_keep_a_task_on_a_bad_node() {
+    let mut world = with_replicas(3, 3);
+    fail_once(&mut world, 180_000);
+    crash(&mut world, 0);
+    assert_eq!(world.plan().stops.len(), 1);
+}
