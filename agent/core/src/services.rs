@@ -132,7 +132,11 @@ impl ServiceList {
             let ports = service.ports.len() + service.published.len() + service.moved_ports.len();
             let policy =
                 service.allow.len() + service.groups.iter().map(|group| group.networks.len()).sum::<usize>();
-            1 + aliases + policy + (ports + service.members.len()) / 2 + endpoints.sum::<usize>()
+            1 + aliases
+                + 2 * service.domains.len()
+                + policy
+                + (ports + service.members.len()) / 2
+                + endpoints.sum::<usize>()
         };
         let mut messages: Vec<ServiceChanges> = Vec::new();
         let mut entries = 0;
@@ -238,6 +242,9 @@ pub struct Peer {
     pub blocks: Blocks,
     /// The addresses of the node's machine, apart from those in its blocks.
     pub addresses: BTreeSet<Ipv4Addr>,
+    /// An address that is forwarded to the machine, but that none of its interfaces has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nat_address: Option<Ipv4Addr>,
     pub is_worker: bool,
     /// Whether local membership sees the node as alive. This works without a placer.
     #[serde(skip)]
@@ -288,6 +295,7 @@ impl<'a> Listener<'a> {
         let mut names = [port].into_iter().chain(old).flat_map(named).map(|(name, _)| name).peekable();
         let port = match names.peek() {
             Some(_) => *names.find_map(|name| self.ports.get(name))?,
+            None if machines::domain_ports(service).contains(&port) => port,
             None => self.has_own_address.then_some(port)?,
         };
         Some(SocketAddrV4::new(self.address, port))

@@ -14,6 +14,7 @@ use domain::{
 
 use crate::{
     meaning::{Domain, JobName, Meaning, Target, searched_tasks},
+    sites::{Precedence, Sites},
     zone::{Alias, JobEntry, Stack, TaskEntry},
 };
 
@@ -58,6 +59,8 @@ pub(crate) struct Fallback {
     pub(crate) failure: Vec<u8>,
     /// Replaces NXDOMAIN, an error or a timeout of the host's resolver. Set if the name may belong to a job.
     pub(crate) if_unknown: Option<Vec<u8>>,
+    /// Replaces only NXDOMAIN.
+    pub(crate) if_nonexistent: Option<Vec<u8>>,
 }
 
 /// The task that sent the query.
@@ -67,6 +70,7 @@ pub(crate) struct Task<'a> {
     pub(crate) stack: Option<&'a Stack>,
     /// Whether the task's queries must not leave the node.
     pub(crate) is_internal: bool,
+    pub(crate) sites: Option<&'a Sites>,
 }
 
 /// Decides how to respond to `message`. `task` is `None` if the client is unknown.
@@ -133,7 +137,7 @@ impl Lookup<'_> {
 
     fn resolve(&self, meaning: Meaning, labels: &[String]) -> io::Result<Reply> {
         Ok(match meaning {
-            Meaning::World => self.forward(None),
+            Meaning::World => self.site(labels).unwrap_or_else(|| self.forward(None)),
             Meaning::Nothing => Reply::Answer(self.unknown()),
             Meaning::Domain if self.kind == Rtype::SOA => self.exists(Records::Soa),
             Meaning::Domain => self.exists(Records::None),
@@ -158,7 +162,33 @@ impl Lookup<'_> {
                 // If the owner has no job `bob`, then `tasks.bob` may be bob's job `tasks`.
                 None => self.resolve(Meaning::of(labels, self.writer.domain, None), labels)?,
             },
-            Meaning::WorldOrJob(name) => self.forward(self.answer(&name)?),
+            Meaning::WorldOrJob(name) => match self.answer(&name)? {
+                Some(answer) => self.forward(Some(answer)),
+                None => self.resolve(Meaning::World, labels)?,
+            },
+        })
+    }
+
+    /// Handles a name that may resolve to the cell's proxy for this client.
+    fn site(&self, labels: &[String]) -> Option<Reply> {
+        let task = self.task?;
+        let sites = task.sites?;
+        let precedence = sites.precedence(&labels.join("."), task.owner, self.writer.domain.host_search)?;
+        let records = match self.kind {
+            Rtype::A => Records::Address(sites.proxy),
+            Rtype::AAAA => Records::None,
+            _ => return None,
+        };
+        let answer = self.writer.write(Rcode::NOERROR, records);
+        Some(match precedence {
+            Precedence::Always => Reply::Answer(answer),
+            Precedence::IfUnknown => self.forward(Some(answer)),
+            Precedence::IfNonexistent => match self.forward(None) {
+                Reply::Forward(fallback) => {
+                    Reply::Forward(Fallback { if_nonexistent: Some(answer), ..fallback })
+                }
+                other => other,
+            },
         })
     }
 
@@ -191,7 +221,7 @@ impl Lookup<'_> {
         if self.is_internal() {
             return Reply::Answer(if_unknown.unwrap_or(failure));
         }
-        Reply::Forward(Fallback { failure, if_unknown })
+        Reply::Forward(Fallback { failure, if_unknown, if_nonexistent: None })
     }
 
     fn is_internal(&self) -> bool {

@@ -17,6 +17,7 @@ mod overloads;
 mod process;
 pub mod resolv_conf;
 mod responder;
+mod sites;
 mod zone;
 mod zone_file;
 
@@ -24,5 +25,6 @@ pub use self::{
     overloads::overloads,
     process::{Responder, SUBCOMMAND, StartError, main},
     resolv_conf::resolv_conf,
+    sites::Sites,
     zone::{Alias, JobEntry, Stack, TaskEntry, Zone},
 };

@@ -314,6 +314,7 @@ impl Server {
             owner,
             stack: header.stacks.iter().find(|stack| stack.clients.contains(&client)),
             is_internal: header.internal.contains(&client),
+            sites: header.sites.as_ref(),
         });
         let find = |wanted: Wanted<'_>| match wanted {
             Wanted::Name { owner, job } => zone.job(owner, job),

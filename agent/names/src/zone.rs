@@ -12,6 +12,8 @@ use std::{
 use nix::fcntl::{RenameFlags, renameat2};
 use serde::{Deserialize, Serialize};
 
+use crate::sites::Sites;
+
 /// The name of the file in the responder's directory. Its first line is a [`Header`], each other line a [`JobEntry`].
 pub(crate) const ZONE_FILE: &str = "zone";
 /// The temporary name of the zone file while it is being written.
@@ -34,6 +36,8 @@ pub struct Zone {
     /// The clients whose queries go to servers of their own instead of the host's. With an empty list, they go
     /// nowhere. The responder sends from the host's network, so list only servers that the client may reach.
     pub servers: BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
+    /// `None` if the cell has no proxy.
+    pub sites: Option<Sites>,
     /// The stacks that have tasks on this node.
     pub stacks: Vec<Stack>,
     pub jobs: Vec<JobEntry>,
@@ -94,6 +98,8 @@ pub(crate) struct Header {
     pub(crate) servers: BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) stacks: Vec<Stack>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sites: Option<Sites>,
     /// The number of lines that follow, which is used to detect a truncated file.
     pub(crate) jobs: usize,
 }
@@ -121,6 +127,7 @@ impl Zone {
             internal: self.internal.clone(),
             servers: self.servers.clone(),
             stacks: self.stacks.clone(),
+            sites: self.sites.clone(),
             jobs: self.jobs.len(),
         };
         write_line(&mut file, &header)?;

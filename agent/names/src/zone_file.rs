@@ -187,6 +187,7 @@ mod tests {
             clients: [(Ipv4Addr::new(127, 77, 0, 1), "ann".to_string())].into(),
             internal: [].into(),
             servers: [].into(),
+            sites: None,
             stacks: Vec::new(),
             jobs: vec![job("ann", 2, vec![]), job("bob", 1, vec![task])],
         };

@@ -14,7 +14,13 @@ mod published;
 mod rules;
 pub mod stored;
 
-use std::{net::SocketAddr, path::PathBuf, sync::Arc, thread, time::Duration};
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
+    sync::Arc,
+    thread,
+    time::Duration,
+};
 
 use agent_core::{
     backoff::Backoff,
@@ -23,7 +29,7 @@ use agent_core::{
 };
 use agent_member::{cell::Cell, journal::Journal, node_handle::NodeHandle, retry::Retry};
 use host::{clock, sync::send_if_changed};
-use model::network::Ipv4Net;
+use model::{network::Ipv4Net, node::PUBLIC_ADDRESS_LABEL};
 use oci_network::{Monitor, Resolver};
 use tokio::{
     sync::{mpsc::UnboundedReceiver, watch},
@@ -289,7 +295,9 @@ fn roster(cell: &Cell) -> Peers {
             Some(SocketAddr::V4(socket)) if !socket.ip().is_loopback() => Some(*socket.ip()),
             _ => None,
         };
+        let public = member.labels.get(PUBLIC_ADDRESS_LABEL).and_then(|text| text.parse::<Ipv4Addr>().ok());
         let peer = Peer {
+            nat_address: public.filter(|address| !is_trusted || !member.network.addresses.contains(address)),
             addresses: reported.chain(advertised).collect(),
             blocks: member.network.blocks.clone(),
             is_worker: member.worker.is_some(),

@@ -42,6 +42,8 @@ pub struct Service {
     pub stack: Option<Box<StackMember>>,
     /// The ports on every node that route to this service.
     pub published: Vec<Published>,
+    /// The names in the job's `domain`.
+    pub domains: Vec<String>,
     /// Fallback port numbers. If a task does not have the first port of a pair, its connections go to the
     /// second.
     pub moved_ports: Vec<(u16, u16)>,

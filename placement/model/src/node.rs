@@ -20,6 +20,9 @@ use crate::{
     task::symptom::Symptom,
 };
 
+/// The label with the IPv4 address that a cloud or a router forwards to a node.
+pub const PUBLIC_ADDRESS_LABEL: &str = "public.address";
+
 /// Labels that the agent detects. `node` is the node's name. Operators set all others.
 pub const DETECTED_LABELS: [&str; 16] = [
     "node",

@@ -108,3 +108,12 @@ pub(super) fn local(own: &[OwnTask], service: &Service) -> LocalServices {
         ..LocalServices::default()
     }
 }
+
+/// What node 1 knows if the proxy is ready on node 2, and in this phase on node 1.
+pub(super) fn with_proxy(phase: Phase) -> LocalServices {
+    let job = JobKey { owner: "root".into(), name: "covey-proxy".into() };
+    let proxy = Service { job: job.clone(), ..on_host(service(&[(2, 20)]), 20_000) };
+    let mut known = local(&[], &proxy);
+    known.tasks.insert(job, vec![OwnTask { address: None, phase, ..own(10) }]);
+    known
+}

@@ -9,7 +9,7 @@ use ledger::ROOT;
 use model::{ids::NodeId, job::eligibility::PROXY_JOB, network::block_of};
 use wire::service::Service;
 
-use super::{LocalServices, Peers};
+use super::{LocalServices, Peers, Phase};
 
 /// The ports on which the proxy serves domains.
 const PROXY_PORTS: [u16; 2] = [80, 443];
@@ -51,14 +51,28 @@ impl Machines {
         all
     }
 
-    /// Returns where the job serves domains, which is nowhere unless it is the proxy. A proxy that is not ready
-    /// is left out, because another program may have its ports.
-    pub(super) fn proxy_ports(&self, service: &Service) -> Vec<SocketAddrV4> {
-        if !is_proxy(service) {
-            return Vec::new();
+    /// Returns where this node's tasks connect directly to the job for domains, which is nowhere unless it is the
+    /// proxy. A proxy that is not ready is left out, because another program may have its ports.
+    ///
+    /// Of other nodes, only the mesh address is included. A permit for another address would let a connection
+    /// bypass the mesh, and the proxy would take the task for its node.
+    pub(super) fn proxy_ports(
+        &self,
+        local: &LocalServices,
+        peers: &Peers,
+        service: &Service,
+    ) -> Vec<SocketAddrV4> {
+        let mut all = Vec::new();
+        for &port in domain_ports(service) {
+            let others = service.endpoints.values().filter(|endpoint| endpoint.node != local.node);
+            let in_mesh = others.filter_map(|endpoint| peers.get(&endpoint.node)?.blocks.mesh_address());
+            all.extend(in_mesh.map(|address| SocketAddrV4::new(address, port)));
+            if local.tasks_of(&service.job).iter().any(|task| task.phase == Phase::Ready) {
+                let nat_address = peers.get(&local.node).and_then(|peer| peer.nat_address);
+                all.extend(self.sockets(local.node, port).filter(|to| Some(*to.ip()) != nat_address));
+            }
         }
-        let nodes = service.endpoints.values().map(|endpoint| endpoint.node);
-        nodes.flat_map(|node| PROXY_PORTS.map(|port| self.sockets(node, port))).flatten().collect()
+        all
     }
 
     fn sockets(&self, node: NodeId, port: u16) -> impl Iterator<Item = SocketAddrV4> {
@@ -66,7 +80,12 @@ impl Machines {
     }
 }
 
+/// Returns the ports on which the job serves domains. Only the proxy has any.
+pub(super) fn domain_ports(service: &Service) -> &'static [u16] {
+    if is_proxy(service) { &PROXY_PORTS } else { &[] }
+}
+
 /// Whether the job is covey's proxy for domains.
-pub(super) fn is_proxy(service: &Service) -> bool {
+pub fn is_proxy(service: &Service) -> bool {
     service.host_network && service.job.owner == ROOT && service.job.name == PROXY_JOB
 }

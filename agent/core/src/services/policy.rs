@@ -19,7 +19,7 @@ use wire::service::Service;
 
 use super::{
     ALL_PORTS, Listener, LocalServices, Peers, Phase,
-    machines::{Machines, is_proxy},
+    machines::{Machines, domain_ports, is_proxy},
 };
 
 /// How long a group keeps its permits after its last task has left. The kernel may still be sending that task's
@@ -117,7 +117,7 @@ impl Policy {
         let mut changes = PolicyChanges::default();
         if affects_all {
             self.machines = Machines::new(peers);
-            let addresses = peers.values().flat_map(|peer| &peer.addresses);
+            let addresses = peers.values().flat_map(|peer| peer.addresses.iter().chain(&peer.nat_address));
             self.replace(Part::Machines, addresses.copied().map(Entry::Machine).collect(), &mut changes);
         }
         let changed_groups = self.update_groups(now_ms);
@@ -225,7 +225,15 @@ impl Policy {
         host_ports.retain(|socket| !self.services.contains(socket.ip()));
         entries.extend(host_ports.iter().copied().map(Entry::HostPort));
         targets.extend(host_ports);
-        for to in self.machines.proxy_ports(service) {
+        let proxies = self.machines.proxy_ports(&self.local, &self.peers, service);
+        // Domains are open to all tasks, including those on workers.
+        for &to in proxies.iter().filter(|to| Some(*to.ip()) == self.local.blocks.mesh_address()) {
+            let blocks = self.workers.keys().flat_map(|node| self.blocks_of(node));
+            entries.extend(blocks.map(|block| Entry::Permit { client: Client::Worker(block), to }));
+        }
+        let balanced =
+            domain_ports(service).iter().filter_map(|port| Some(SocketAddrV4::new(address?, *port)));
+        for to in proxies.into_iter().chain(balanced) {
             entries.extend(
                 self.groups.keys().map(|&number| Entry::Permit { client: Client::Group(number), to }),
             );

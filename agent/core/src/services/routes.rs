@@ -13,7 +13,10 @@ use model::{
 };
 use wire::service::Service;
 
-use super::{ALL_PORTS, GROWTH_INTERVAL_MS, LocalServices, MANY_ENDPOINTS, Peers};
+use super::{
+    ALL_PORTS, GROWTH_INTERVAL_MS, LocalServices, MANY_ENDPOINTS, Peers,
+    machines::{domain_ports, is_proxy},
+};
 
 /// How long connections wait for the first ready task. Clients repeat a SYN after 1 and 3 seconds.
 const MAX_WAIT_MS: u64 = 5_000;
@@ -163,6 +166,22 @@ impl Routes {
         all.into_values().collect()
     }
 
+    /// Returns the ready proxies for the ports 80 and 443 of each address of a public node. This node sends its
+    /// tasks' connections there through the mesh, so that they keep their source and need no help from a router.
+    pub fn to_proxies(&self) -> BTreeMap<SocketAddrV4, Vec<SocketAddrV4>> {
+        let mut all = BTreeMap::new();
+        let Some(proxy) = self.known.values().find(|known| is_proxy(&known.service)) else { return all };
+        let mut addresses = BTreeSet::new();
+        for peer in self.local.members(&proxy.service).filter_map(|member| self.peers.get(&member.node)) {
+            addresses.extend(peer.addresses.iter().copied().chain(peer.nat_address));
+        }
+        for port in domain_ports(&proxy.service) {
+            let Some(ready) = proxy.routes.ports.get(port) else { continue };
+            all.extend(addresses.iter().map(|address| (SocketAddrV4::new(*address, *port), ready.clone())));
+        }
+        all
+    }
+
     /// When `update` must be called again without a change.
     pub fn next_ms(&self) -> Option<u64> {
         self.known.values().filter_map(Known::due_ms).min()
@@ -184,6 +203,7 @@ impl Routes {
 
         let mut numbers: BTreeSet<u16> =
             service.ports.values().flatten().copied().chain([ALL_PORTS]).collect();
+        numbers.extend(domain_ports(service));
         numbers.extend(service.moved_ports.iter().map(|(new, _)| new));
         numbers.extend(service.published.iter().map(|published| published.target));
         let endpoints =

@@ -78,7 +78,7 @@ fn shown(bytes: &[u8]) -> String {
     words.join(", ")
 }
 
-const ANN: Option<Task<'static>> = Some(Task { owner: "ann", stack: None, is_internal: false });
+const ANN: Option<Task<'static>> = Some(Task { owner: "ann", stack: None, is_internal: false, sites: None });
 
 fn ask(name: &str, kind: Rtype) -> String {
     match reply(&question(name, kind), Transport::Udp, ANN, DOMAIN, find) {
@@ -88,6 +88,39 @@ fn ask(name: &str, kind: Rtype) -> String {
         }
         Reply::Forward(_) => "world".into(),
         Reply::Nothing => "nothing".into(),
+    }
+}
+
+#[test]
+fn a_site_resolves_to_the_proxy_but_takes_no_name_from_another_owner() {
+    let cases = [
+        ("app.example.org", "ann", "if unknown: A 240.9.0.99"),
+        ("wiki.corp.example", "root", "if unknown: A 240.9.0.99"),
+        ("app.localhost", "ann", "A 240.9.0.99"),
+        ("wiki.internal", "bob", "if nonexistent: A 240.9.0.99"),
+        ("github.com", "bob", "world"),
+        ("github.com.corp.internal", "bob", "world"),
+        ("printer.home.arpa", "bob", "world"),
+        ("app.localhost", "bob", "world"),
+        ("web.ann.prod.covey.internal", "bob", "A 240.9.0.1"),
+    ];
+    let domain = Domain { host_search: "corp.internal Home.arpa.", ..DOMAIN };
+    for (name, owner, expected) in cases {
+        let owners = BTreeMap::from([(name.to_string(), owner.to_string())]);
+        let sites = Sites { proxy: Ipv4Addr::new(240, 9, 0, 99), admin: "root".into(), owners };
+        let task = ANN.map(|ann| Task { sites: Some(&sites), ..ann });
+        let found = match reply(&question(name, Rtype::A), Transport::Udp, task, domain, find) {
+            Reply::Answer(answer) => shown(&answer),
+            Reply::Forward(Fallback { if_unknown: Some(answer), .. }) => {
+                format!("if unknown: {}", shown(&answer))
+            }
+            Reply::Forward(Fallback { if_nonexistent: Some(answer), .. }) => {
+                format!("if nonexistent: {}", shown(&answer))
+            }
+            Reply::Forward(_) => "world".into(),
+            Reply::Nothing => "nothing".into(),
+        };
+        assert_eq!(found, expected, "{name} of {owner}");
     }
 }
 
@@ -194,7 +227,7 @@ fn aliases_count_only_in_their_stack() {
     let stack =
         Stack { clients: Vec::new(), aliases: aliases.map(|(name, alias)| (name.into(), alias)).into() };
     let within = |name, kind| {
-        let task = Some(Task { owner: "ann", stack: Some(&stack), is_internal: false });
+        let task = Some(Task { owner: "ann", stack: Some(&stack), is_internal: false, sites: None });
         match reply(&question(name, kind), Transport::Udp, task, DOMAIN, find) {
             Reply::Answer(answer) => shown(&answer),
             _ => "world".into(),

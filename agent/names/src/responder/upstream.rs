@@ -19,7 +19,7 @@ use nix::poll::PollFlags;
 pub(super) use self::links::LinkId;
 use self::{
     cache::Cache,
-    forward::{Forward, is_unknown},
+    forward::{Forward, is_nonexistent, is_unknown},
     links::{ForwardId, Links},
     query::{Echo, Query},
     quota::{Admission, Quota, WaiterId},
@@ -282,8 +282,9 @@ impl Request {
 
     /// Builds the client's response from that of the host's resolver, if there is one.
     fn respond(self, echo: &Echo, upstream: Option<&[u8]>) -> Response {
-        let message = match self.fallback.if_unknown {
-            Some(local) if upstream.is_none_or(is_unknown) => local,
+        let message = match (self.fallback.if_unknown, self.fallback.if_nonexistent) {
+            (Some(local), _) if upstream.is_none_or(is_unknown) => local,
+            (_, Some(local)) if upstream.is_some_and(is_nonexistent) => local,
             _ => upstream.map_or(self.fallback.failure, |message| echo.apply(message)),
         };
         Response { to: self.from, message }

@@ -130,6 +130,7 @@ pub fn zone(jobs: &[(&str, &str)]) -> Zone {
         clients: BTreeMap::from([(ANN, "ann".to_string()), (BOB, "bob".to_string())]),
         internal: [].into(),
         servers: [].into(),
+        sites: None,
         stacks: Vec::new(),
         jobs: jobs.iter().enumerate().map(job).collect(),
     }

@@ -11,7 +11,7 @@ use std::{
 
 use agent_core::{
     backoff::Backoff,
-    services::{LocalServices, Peers, policy::service_address},
+    services::{LocalServices, Peers, machines::is_proxy, policy::service_address},
 };
 use host::{clock, private_files, sync::send_if_changed};
 use model::{
@@ -19,7 +19,7 @@ use model::{
     job::network::Group,
     network::{Ipv4Net, range_of},
 };
-use names::{Alias, JobEntry, Responder, Stack, TaskEntry, Zone};
+use names::{Alias, JobEntry, Responder, Sites, Stack, TaskEntry, Zone};
 use oci_network::Resolver;
 use tokio::{
     sync::Notify,
@@ -279,9 +279,20 @@ impl Dns {
             suffix: SUFFIX.to_string(),
             jobs: jobs.collect(),
             servers: self.own_servers(services, range),
+            sites: sites(services, range),
             ..Zone::default()
         }
     }
+}
+
+/// Returns the cell's domains, or `None` if it has no proxy.
+fn sites(services: &LocalServices, range: Ipv4Net) -> Option<Sites> {
+    let proxy = services.list.iter().find(|service| is_proxy(service))?;
+    let mut owners = BTreeMap::new();
+    for service in services.list.iter() {
+        owners.extend(service.domains.iter().map(|name| (name.clone(), service.job.owner.clone())));
+    }
+    Some(Sites { proxy: service_address(range, proxy.address?), admin: proxy.job.owner.clone(), owners })
 }
 
 /// Returns how long after the last write `services` should be written, or `None` if nothing has changed.

@@ -120,7 +120,8 @@ impl Rules {
         let redirects: BTreeMap<_, _> = redirects
             .map(|(from, it)| (from, Redirect { to: it.to, only_balanced: it.only_balanced }))
             .collect();
-        let public = self.published.hold(self.routes.published(), |text| self.journal.warn(text));
+        let mut public = self.published.hold(self.routes.published(), |text| self.journal.warn(text));
+        public.extend(self.proxy_ports(&public));
         locked(&self.containers.network.failed_ports).clone_from(&self.published.failed);
 
         let mut stale = StaleFlows { rerouted: routes.left, ..StaleFlows::default() };
@@ -150,6 +151,25 @@ impl Rules {
         self.sweeper.sweep(stale);
         self.written = Some(Written { topology, redirects, public, ..written });
         Ok(range)
+    }
+
+    /// Returns the ports through which this node's tasks reach the proxy at the addresses of other machines.
+    fn proxy_ports(&self, published: &[PublicPort]) -> Vec<PublicPort> {
+        let mut ports = Vec::new();
+        for (at, endpoints) in self.routes.to_proxies() {
+            // A job can publish the port while the proxy is being removed, and a port has only one set of targets.
+            if published.iter().all(|other| other.udp || other.port != at.port()) {
+                let address = Some(*at.ip());
+                ports.push(PublicPort {
+                    port: at.port(),
+                    udp: false,
+                    address,
+                    is_open_here: false,
+                    endpoints,
+                });
+            }
+        }
+        ports
     }
 
     /// Keeps tenants from publishing the ports on which the node's own programs have listened.

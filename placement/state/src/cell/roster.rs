@@ -161,6 +161,11 @@ impl Ledger {
         for (key, value) in labels {
             let bad_key = key.is_empty() || key.contains(|c: char| c.is_whitespace() || c == '=');
             let is_role = key == model::job::eligibility::ROLE && member.worker.is_some();
+            let bad_address = key == model::node::PUBLIC_ADDRESS_LABEL
+                && value.as_deref().is_some_and(|text| text.parse::<core::net::Ipv4Addr>().is_err());
+            if bad_address {
+                return Err(RosterReason::BadPublicAddress.into());
+            }
             if bad_key || is_role || !fits(key) || !value.as_deref().is_none_or(fits) {
                 return Err(RosterReason::BadLabel { key: excerpt(key) }.into());
             }
@@ -199,6 +204,7 @@ pub(crate) enum RosterReason {
     NameTaken { name: String, other: NodeId },
     IsPlacer { node: NodeId },
     DeadlineTooFar,
+    BadPublicAddress,
     BadLabel { key: String },
     TooManyLabels,
     BadAddress { addr: String },
@@ -229,6 +235,9 @@ impl RosterReason {
             }
             Self::DeadlineTooFar => {
                 Refusal::invalid("the deadline is more than a year away").with_hint("leave it out")
+            }
+            Self::BadPublicAddress => {
+                Refusal::invalid("public.address must be an IPv4 address, such as 203.0.113.5")
             }
             Self::BadLabel { key } => Refusal::invalid(format_args!("`{key}` cannot be set as a label")),
             Self::TooManyLabels => {

@@ -131,8 +131,28 @@ fn a_new_task_of_any_owner_reaches_the_domains_of_the_proxy() {
         permitted(policy.update(&known, &peers, 0).added, Client::Group(CLIENT))
     };
     let itself = at(1, 99, ALL_PORTS);
-    assert_eq!(open("root"), [itself, at(2, 1, 80), at(2, 1, 443), on_lan(2, 80), on_lan(2, 443)]);
+    let balanced = |port| SocketAddrV4::new(DB, port);
+    assert_eq!(open("root"), [itself, at(2, 1, 80), at(2, 1, 443), balanced(80), balanced(443)]);
     assert_eq!(open("ann"), [itself]);
+}
+
+#[test]
+fn a_node_opens_only_the_ports_of_its_ready_proxy_to_tasks_and_workers() {
+    let mut peers = peers_with_addresses();
+    Arc::make_mut(&mut peers).get_mut(&NodeId(3)).unwrap().is_worker = true;
+    let open = |phase, client| {
+        let mut known = with_proxy(phase);
+        known.tasks.extend(with_client(group("bob"), &service(&[])).tasks);
+        let mut all = permitted(entries(&known, &peers), client);
+        all.retain(|to| [ip(1, 1), *on_lan(1, 0).ip()].contains(to.ip()));
+        all
+    };
+    let tasks = Client::Group(CLIENT);
+    assert_eq!(open(Phase::Ready, tasks), [at(1, 1, 80), at(1, 1, 443), on_lan(1, 80), on_lan(1, 443)]);
+    assert_eq!(open(Phase::Unready, tasks), []);
+    let worker = Client::Worker(block_of(ip(3, 0)));
+    assert_eq!(open(Phase::Ready, worker), [at(1, 1, 80), at(1, 1, 443), at(1, 1, PROBE_PORT)]);
+    assert_eq!(open(Phase::Unready, worker), [at(1, 1, PROBE_PORT)]);
 }
 
 #[test]

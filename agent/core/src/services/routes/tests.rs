@@ -160,3 +160,18 @@ fn each_version_gets_connections_at_its_own_port() {
     routes.update(&local(&[own(10)], &listed), &peers(&[]), 0);
     assert_eq!(routes.published()[0].1, [at(1, 10, PG), at(2, 20, PG), at(3, 30, 3000)]);
 }
+
+#[test]
+fn the_addresses_of_public_nodes_are_routed_to_the_ready_proxies() {
+    let outside = |host, port| SocketAddrV4::new([203, 0, 113, host].into(), port);
+    let mut peers = peers(&[]);
+    let all = Arc::make_mut(&mut peers);
+    all.get_mut(&NodeId(1)).unwrap().nat_address = Some(*outside(1, 0).ip());
+    all.get_mut(&NodeId(2)).unwrap().addresses.insert(*outside(2, 0).ip());
+    all.get_mut(&NodeId(3)).unwrap().addresses.insert(*outside(3, 0).ip());
+    let mut routes = Routes::default();
+    let changes = routes.update(&with_proxy(Phase::Unready), &peers, 0);
+    assert_eq!(only(&changes).ports[&443], [at(2, 1, 443)]);
+    let expected = [outside(1, 80), outside(1, 443), outside(2, 80), outside(2, 443)];
+    assert_eq!(routes.to_proxies(), BTreeMap::from(expected.map(|from| (from, vec![at(2, 1, from.port())]))));
+}

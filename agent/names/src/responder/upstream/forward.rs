@@ -103,7 +103,12 @@ impl Forward {
 
 /// Returns whether the server does not know the name, or failed to resolve it.
 pub(super) fn is_unknown(answer: &[u8]) -> bool {
-    is_refusal(answer) || code(answer) == Some(Rcode::NXDOMAIN)
+    is_refusal(answer) || is_nonexistent(answer)
+}
+
+/// Returns whether the server says that the name does not exist.
+pub(super) fn is_nonexistent(answer: &[u8]) -> bool {
+    code(answer) == Some(Rcode::NXDOMAIN)
 }
 
 /// Returns whether `answer` is a response to `question`. An error response may omit a question that the

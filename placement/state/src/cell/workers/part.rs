@@ -3,7 +3,10 @@
 
 use alloc::{collections::BTreeSet, string::String, sync::Arc, vec::Vec};
 
-use model::ids::{JobKey, NodeId, Principal};
+use model::{
+    ids::{JobKey, NodeId, Principal},
+    node::PUBLIC_ADDRESS_LABEL,
+};
 use serde_json::Value;
 
 use super::Entrusted;
@@ -139,8 +142,10 @@ impl Ledger {
     }
 }
 
-/// Returns what a worker may know about a member. A worker sees only its own labels and capacity.
+/// Returns what a worker may know about a member. A worker sees only its own labels and capacity, and
+/// the public addresses that its packet rules need.
 fn redacted_member(member: &Member, is_own: bool) -> Member {
+    let labels = member.labels.iter().filter(|(key, _)| is_own || key.as_str() == PUBLIC_ADDRESS_LABEL);
     Member {
         name: member.name.clone(),
         admitted: member.admitted,
@@ -148,7 +153,7 @@ fn redacted_member(member: &Member, is_own: bool) -> Member {
         network: MemberNetwork { routes: Vec::new(), ..member.network.clone() },
         leaving: member.leaving,
         draining: member.draining && is_own,
-        labels: if is_own { member.labels.clone() } else { Default::default() },
+        labels: labels.map(|(key, value)| (key.clone(), value.clone())).collect(),
         worker: member.worker.as_ref().map(|worker| if is_own { worker.clone() } else { Default::default() }),
         ..Member::default()
     }
