@@ -19,6 +19,7 @@ mod overloads;
 mod process;
 pub mod resolv_conf;
 mod responder;
+mod sites;
 mod zone;
 mod zone_file;
 
@@ -26,5 +27,6 @@ pub use self::{
     overloads::overloads,
     process::{Responder, SUBCOMMAND, StartError, main},
     resolv_conf::resolv_conf,
+    sites::Sites,
     zone::{Alias, Canary, JobEntry, ReadyTask, Stack, TaskEntry, Zone},
 };

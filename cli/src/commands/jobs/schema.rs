@@ -51,9 +51,8 @@ fn section(text: &mut String, title: &str, keys: &Keys) {
             Form::Table(keys) | Form::AmountOr(keys) | Form::ChoiceOr(_, keys) => {
                 below.push((key.name, keys))
             }
-            Form::List(Form::Table(keys) | Form::Named(keys) | Form::AmountOr(keys)) | Form::OneOrList(Form::Named(keys)) => {
-                below.push((key.name, *keys))
-            }
+            Form::List(Form::Table(keys) | Form::Named(keys) | Form::AmountOr(keys))
+            | Form::OneOrList(Form::Named(keys)) => below.push((key.name, *keys)),
             _ => {}
         }
     }
