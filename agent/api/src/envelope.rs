@@ -10,7 +10,7 @@ use crate::{
         change, diff, doctor, images, job, node, usage, volumes, why,
     },
     http,
-    observe::{monitoring, problems, series, sql, summary},
+    observe::{monitoring, problems, series, sql, summary, traffic},
 };
 
 /// A response as a client receives it. In JSON, all fields stand next to those of the document.
@@ -109,6 +109,7 @@ with_coverage! {
     sql::SqlAnswer => coverage,
     summary::CellSummary => coverage,
     summary::FoundJobs => coverage,
+    traffic::AccessLog => list.coverage,
     summary::JobOverview => coverage,
     summary::NodeOverview => coverage,
     usage::Top => coverage,

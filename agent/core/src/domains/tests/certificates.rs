@@ -12,7 +12,7 @@ fn with_tls(text: &str, tls: Tls) -> JobRoute {
     new
 }
 
-fn set_secret(domains: &mut Domains, key: ledger::SecretKey, index: u64) {
+fn set_secret(domains: &mut Domains, key: SecretKey, index: u64) {
     let sealed = json!({ "authority": "c", "text": "value" });
     let record =
         json!({ "version": 1, "index": index, "at_ms": START, "by": null, "bytes": 5, "sealed": sealed });
