@@ -16,7 +16,7 @@ use std::{
 use ledger::{
     Certificate, DomainRecord, DomainSettings, JobRecord, JobRoute, Ledger, Rotation, SecretKey, SecretRecord,
 };
-use model::ids::CellId;
+use model::{ids::CellId, network::Ipv4Net};
 
 use crate::services::ServiceList;
 
@@ -31,6 +31,8 @@ pub struct Domains {
     /// The existing secrets that the routes name, and those that covey needs for certificates.
     pub secrets: BTreeMap<SecretKey, Arc<SecretRecord>>,
     pub settings: DomainSettings,
+    /// The ranges in which tasks have addresses, or will get them.
+    pub task_ranges: BTreeSet<Ipv4Net>,
     /// The cell's current authority. Keys sealed under a different authority cannot be decrypted.
     pub authority: Option<CellId>,
     /// The authority rotation, if any. Two authorities are valid while it is in progress.
@@ -47,12 +49,15 @@ impl Domains {
         let routes = ledger.routes();
         let mut admins: BTreeSet<String> = routes.iter().map(|it| it.job.owner.clone()).collect();
         admins.retain(|owner| ledger.is_admin_owner(owner));
+        let mut task_ranges = ledger.ranges_in_use();
+        task_ranges.extend(&ledger.network.ranges);
         Domains {
             secrets: secrets_of(&routes, ledger),
             routes,
             admins,
             records: ledger.domains.clone(),
             settings: ledger.settings.domains.clone(),
+            task_ranges,
             authority: Some(authority),
             rotation: ledger.rotation.clone(),
             proxy: ledger.jobs.get(&proxy::key()).cloned(),

@@ -112,7 +112,8 @@ impl ReadHandler for calls::DiffJobs {
 
     fn query(self, cx: &Context<'_>) -> Query<Self::Response> {
         let question = Question::new(cx);
-        Query::computed(move |cell, _, _| question.diff(&self, cell))
+        let identity = cx.identity.clone();
+        Query::computed(move |cell, _, _| question.diff(&self, cell, &identity))
     }
 
     async fn receive(

@@ -58,7 +58,7 @@ pub(crate) async fn set(
     by_run: bool,
 ) -> Decided<SecretChanged> {
     let value = value.decode().ok_or_else(|| invalid("the value is not base64"))?;
-    crate::certificates::check_secret(&cx.ledger(), &key, &value)?;
+    crate::route_secrets::check_new_certificate(&cx.ledger(), &key, &value)?;
     admission::check_new_secret(&cx.ledger(), &key, &value)?;
     check_variables(&cx.ledger(), &key, &value)?;
     // Propose the change even if the value looks unchanged here, because this node may no longer be the

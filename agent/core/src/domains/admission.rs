@@ -1,40 +1,69 @@
 //! The checks of routes that need the values of secrets or the routes of other jobs. The placer runs them before it
 //! proposes a change.
 //!
-//! Each refusal begins with the route and names its key in backticks, from which the client finds the line.
+//! The refusal of a route begins with that route and names its key in backticks, from which the client finds the line.
 
 use std::collections::BTreeSet;
 
 use ledger::{Ledger, Sealed, SecretKey};
-use model::{error::Refusal, ids::JobKey, job::domain::Route};
+use model::{
+    error::Refusal,
+    ids::JobKey,
+    job::{document::items, domain::Route, stack::Published},
+};
 use serde_json::Value;
 
 use super::{
     passwords,
+    proxy::CERTIFICATE_PORT,
     route_map::{RedirectLoop, RouteMap},
 };
 
 /// Checks the routes of submitted jobs. `open` decrypts a secret.
 ///
 /// # Errors
-/// Fails if a route is part of a redirect loop, or its `basic_auth` names a missing or malformed secret.
+/// Fails if [`check_passwords`] or [`check_conflicts`] does.
 pub fn check_routes(
     ledger: &Ledger,
     jobs: &[(&JobKey, &Value)],
     open: impl Fn(&Sealed) -> Option<Vec<u8>>,
 ) -> Result<(), Refusal> {
-    let mut submitted = Vec::new();
     let mut checked = BTreeSet::new();
     for &(job, document) in jobs {
         for route in Route::all_in(document) {
             if let Some(name) = &route.basic_auth {
                 let key = SecretKey { owner: job.owner.clone(), name: name.clone() };
                 if checked.insert(key.clone()) {
-                    check_stored(ledger, &key, &open).map_err(|why| unusable(&route, &key, &why))?;
+                    check_passwords(ledger, &route, &key, &open)?;
                 }
             }
-            submitted.push(route);
         }
+    }
+    check_conflicts(ledger, jobs)
+}
+
+/// Checks the secret that a route names in `basic_auth`.
+///
+/// # Errors
+/// Fails if the secret is missing or malformed.
+pub fn check_passwords(
+    ledger: &Ledger,
+    route: &Route,
+    key: &SecretKey,
+    open: impl Fn(&Sealed) -> Option<Vec<u8>>,
+) -> Result<(), Refusal> {
+    check_stored(ledger, key, &open).map_err(|why| unusable(route, key, &why))
+}
+
+/// Runs the checks that need no secret.
+///
+/// # Errors
+/// Fails if a route is part of a redirect loop, or a job publishes the proxy's port for certificates.
+pub fn check_conflicts(ledger: &Ledger, jobs: &[(&JobKey, &Value)]) -> Result<(), Refusal> {
+    let mut submitted: Vec<Route> = Vec::new();
+    for &(job, document) in jobs {
+        check_published(job, document)?;
+        submitted.extend(Route::all_in(document));
     }
     // The ledger rejects too many routes, and searching them for loops could take long.
     if submitted.len() > ledger::MAX_CELL_ROUTES || submitted.iter().all(|route| route.redirect.is_none()) {
@@ -63,6 +92,18 @@ pub fn check_new_secret(ledger: &Ledger, key: &SecretKey, value: &[u8]) -> Resul
         Some(route) => passwords::parse(value).map(drop).map_err(|why| unusable(&route, key, &why)),
         None => Ok(()),
     }
+}
+
+/// A published port also receives the node's loopback connections, so the job would learn the password for all supplied keys.
+fn check_published(job: &JobKey, document: &Value) -> Result<(), Refusal> {
+    let mut ports = items(document, "publish").filter_map(|text| text.as_str()?.parse::<Published>().ok());
+    if ports.any(|it| it.port == CERTIFICATE_PORT && !it.udp) {
+        let message = format!(
+            "job {job} publishes the port {CERTIFICATE_PORT}, which is reserved for the domain proxy"
+        );
+        return Err(Refusal::conflict(message, "publish another port"));
+    }
+    Ok(())
 }
 
 fn check_stored(

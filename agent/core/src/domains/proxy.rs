@@ -8,6 +8,7 @@ mod routes;
 mod servers;
 mod supplied;
 mod tls;
+mod trusted;
 mod upstream;
 
 use std::collections::BTreeMap;
@@ -24,6 +25,13 @@ pub const MAX_ROUTE_SECRET_BYTES: u64 = 64 << 10;
 
 /// The maximum size of the configuration. It takes about 5 MiB with 1,000 certificates from Let's Encrypt.
 pub const MAX_CONFIGURATION_BYTES: usize = 32 << 20;
+
+/// The loopback port from which the proxy fetches the certificates that owners supply. It is privileged, so that no user
+/// of the node can listen there to learn the password.
+pub(super) const CERTIFICATE_PORT: u16 = 1019;
+
+/// The names of the servers that have the jobs' routes.
+const PUBLIC_SERVERS: [&str; 2] = ["http", "https"];
 
 /// What the parts of the configuration are built from.
 struct Inputs<'a> {
@@ -68,9 +76,6 @@ pub fn configuration<E>(
     });
     upstream::configure(&mut configuration, reloads::stream_close_delay(domains));
     logging::configure(&mut configuration);
-    if let Some(server) = served.certificate_server {
-        configuration["apps"]["http"]["servers"]["certificates"] = server;
-    }
     Ok(configuration)
 }
 

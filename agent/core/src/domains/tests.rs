@@ -1,6 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod certificates;
+mod servers;
 
 use std::convert::Infallible;
 
@@ -21,6 +22,8 @@ use crate::explain::doctor::{CellFacts, diagnose, list_domains};
 const MINUTE: u64 = 60_000;
 const DAY: u64 = 24 * 60 * MINUTE;
 const START: u64 = 20_000 * DAY;
+/// Only a route that forwards requests to a job has this key.
+const FORWARDS: &str = r#""service_port""#;
 
 fn route(job: &str, text: &str) -> JobRoute {
     let job = JobKey { owner: "ann".into(), name: job.into() };
@@ -249,6 +252,8 @@ fn the_largest_configuration_is_within_its_limit() {
     let mut domains = with((0..MAX_CELL_ROUTES).map(longest).collect());
     let names = domains.routes.iter().map(|it| it.route.name.clone()).collect();
     add_certificates(&mut domains, names);
+    // With a trusted proxy, both ports have all routes.
+    domains.settings.trusted_proxies = Some("192.0.2.7".into());
     let bytes = configuration(&domains).to_string().len();
     assert!((MAX_CELL_ROUTES * MAX_CHAIN_BYTES..=proxy::MAX_CONFIGURATION_BYTES).contains(&bytes), "{bytes}");
 }
@@ -300,10 +305,10 @@ fn trusted_proxies_get_the_secure_routes_on_port_80() {
     let mut domains = with(vec![route("web", "a.org")]);
     run(&mut domains, START, MINUTE, true);
     let plain = |domains: &Domains| configuration(domains)["apps"]["http"]["servers"]["http"].to_string();
-    assert!(!plain(&domains).contains("reverse_proxy"));
+    assert!(!plain(&domains).contains(FORWARDS));
 
     domains.settings.trusted_proxies = Some("192.0.2.7, 2001:db8::1/32".into());
-    assert!(plain(&domains).contains("reverse_proxy"));
+    assert!(plain(&domains).contains(FORWARDS));
     let Some(Change::Submit(document)) = proxy::change(&domains) else { panic!() };
     assert_eq!(document["task"]["env"]["TRUSTED_PROXIES"], "192.0.2.7/32,2001:db8::/32");
 }

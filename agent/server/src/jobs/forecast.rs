@@ -9,12 +9,14 @@ use std::{
 
 use agent_control::{roster::find_node, turns::COMPUTE_TIMEOUT};
 use agent_core::{
+    domains::admission,
     explain::{
         diagnosis,
         documents::{self, Seen},
     },
     place::{TaskRow, preview_jobs},
 };
+use agent_member::identity::IdentityHandle;
 use api::{
     JobDocument, JobVerb, MoreOf, WhatIfCall,
     calls::DiffJobs,
@@ -47,6 +49,7 @@ use crate::{
         context::{Context, job_key, owner_of},
         read::list,
     },
+    route_secrets,
 };
 
 /// The approximate size of a task in a `diff` response, excluding its text.
@@ -122,13 +125,26 @@ impl Question {
         diagnosis::diagnose(cell, job, rows, whys, self.stamp.principal.owner())
     }
 
-    pub(crate) fn diff(&self, call: &DiffJobs, mut cell: Forecast) -> Result<Diff, Refusal> {
+    pub(crate) fn diff(
+        &self,
+        call: &DiffJobs,
+        mut cell: Forecast,
+        identity: &IdentityHandle,
+    ) -> Result<Diff, Refusal> {
         let DiffJobs { documents, owner, .. } = call;
         let has_time = time_limit();
         let jobs = self.submissions(&mut cell, documents, owner.as_ref())?;
         // A user with read-only access may still compare the jobs with a file.
-        if jobs.iter().any(|new| cell.ledger.may_change(&self.stamp.principal, &new.job.owner)) {
-            self.submit(&cell, jobs.clone())?;
+        let may_submit = jobs.iter().any(|new| cell.ledger.may_change(&self.stamp.principal, &new.job.owner));
+        if may_submit {
+            let command = self.submit(&cell, jobs.clone())?;
+            admission::check_conflicts(&cell.ledger, &command.documents())?;
+        }
+        // This comes before the secrets, because it limits the number of routes.
+        let previews = preview_jobs(&cell, jobs)?;
+        if may_submit {
+            let owner = owner_of(&self.stamp, owner.as_ref())?;
+            route_secrets::check_preview(identity, &cell.ledger, &owner, documents)?;
         }
         let mut bytes = 0;
         let diff = |preview: Result<_, Refusal>| {
@@ -137,7 +153,7 @@ impl Question {
             bytes += diff.tasks.iter().map(|task| TASK_DIFF_BYTES + task.text.len()).sum::<usize>();
             (bytes <= MAX_FRAME_BYTES).then_some(diff).ok_or_else(too_many_tasks)
         };
-        Ok(Diff { jobs: preview_jobs(&cell, jobs)?.map(diff).collect::<Result<_, Refusal>>()? })
+        Ok(Diff { jobs: previews.map(diff).collect::<Result<_, Refusal>>()? })
     }
 
     pub(crate) fn whatif(

@@ -25,11 +25,12 @@ use super::{
     image_checks, image_volumes,
 };
 use crate::{
-    alerts, certificates,
+    alerts,
     request::{
         connection::Decided,
         context::{Context, owner_of},
     },
+    route_secrets,
 };
 
 pub(crate) fn check_count(count: u32) -> Result<(), Refusal> {
@@ -75,7 +76,7 @@ pub(crate) async fn run(cx: &Context<'_>, call: &calls::Run) -> Decided<Submitte
     alerts::check_within_budget(cx, job.alerts.to_vec()).await?;
     let key = JobKey { owner: owner_of(&cx.stamp, call.owner.as_ref())?, name: job.name.clone() };
     let mut completed = call.document.clone();
-    certificates::check_jobs(cx, &key.owner, slice::from_ref(&completed)).await?;
+    route_secrets::check_certificates(cx, &key.owner, slice::from_ref(&completed)).await?;
     let mut notes = defaults::limit_notes(cx, slice::from_ref(&completed)).await;
     let ledger = cx.ledger();
     notes.extend(defaults::add_bands(
@@ -172,7 +173,7 @@ pub(crate) async fn run_all(cx: &Context<'_>, call: &calls::RunAll, owner: Strin
     alerts::check_within_budget(cx, rules).await?;
     let images = cx.forwarded.images.clone().unwrap_or_default();
     let mut completed: Vec<JobDocument> = jobs.iter().map(|job| job.document.clone()).collect();
-    certificates::check_jobs(cx, &owner, &completed).await?;
+    route_secrets::check_certificates(cx, &owner, &completed).await?;
     let mut notes = defaults::limit_notes(cx, &completed).await;
     notes.extend(defaults::add_bands(&cx.ledger(), &cx.stamp.principal, &owner, &mut completed));
     notes.extend(defaults::quota_notes(&cx.ledger(), &owner, &completed));

@@ -72,10 +72,9 @@ impl DomainSettings {
         self.proxy_image.as_deref().unwrap_or(DEFAULT_PROXY_IMAGE)
     }
 
-    /// The networks whose `X-Forwarded-For` and `X-Forwarded-Proto` the proxy believes, in canonical form.
-    pub fn trusted_proxies(&self) -> Vec<String> {
-        let networks = self.trusted_proxies.as_deref().and_then(parse_trusted_proxies).unwrap_or_default();
-        networks.iter().map(ToString::to_string).collect()
+    /// The configured networks of trusted proxies, in canonical form.
+    pub fn trusted_proxies(&self) -> Vec<IpNet> {
+        self.trusted_proxies.as_deref().and_then(parse_trusted_proxies).unwrap_or_default()
     }
 
     pub fn change(&mut self, new: &DomainSettings) -> Result<(), Rejection> {

@@ -213,6 +213,7 @@ fn forged_headers_do_not_reach_the_task_and_a_trusted_balancer_is_not_redirected
     let site = Site::start("proxy-headers");
     let mut headers = FORGED.map(|name| format!("{name}: 6.6.6.6\r\n")).concat();
     headers += "X-Forwarded-For: 6.6.6.6, 192.0.2.1\r\nX-Forwarded-Proto: https\r\n";
+    headers += "Connection: X-Real-IP, x-forwarded-for, X-Forwarded-Proto\r\n";
     let assert_client = |response: Response, client: &str| {
         assert!(!response.body.contains("6.6.6.6"), "{response:?}");
         assert!(response.body.contains(&format!("X-Real-Ip:[{client}]")), "{response:?}");

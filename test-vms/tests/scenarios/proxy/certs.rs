@@ -45,6 +45,8 @@ fn domains_work_without_acme_and_a_bad_certificate_is_refused() {
     let shop = job(&cell, "shop", WILDCARD);
     for (value, reason) in &bad {
         set_secret(&cell, value).unwrap();
+        let previewed = cell.refused("h1", &["diff", &shop]);
+        assert!(previewed.contains(*reason), "{previewed}");
         let error = cell.refused("h1", &["run", &shop]);
         assert!(error.contains(*reason) && error.contains("shop.toml:1"), "{error}");
     }

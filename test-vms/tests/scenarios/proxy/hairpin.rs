@@ -50,6 +50,8 @@ fn tasks_reach_domains_and_published_ports_from_every_node() {
     cell.wait_alive("h1", &["h1", "h2", "h3"]);
     assert!(cell.refused("h1", &["label", "h2", "public.address=example.org"]).contains("IPv4"));
     cell.covey("h1", &["label", "h2", "public=true", &format!("public.address={NAT_ADDRESS}")]).unwrap();
+    // These networks contain the addresses of the tasks, which the proxy must still not trust.
+    cell.covey("h1", &["cell", "set", "trusted-proxies=10.0.0.0/8,172.16.0.0/12,100.64.0.0/10"]).unwrap();
     cell.submit("h1", &cell.file("wiki.toml", WIKI));
     let of_node = address(&cell, "h2", 9000).unwrap();
     let _program =
@@ -63,7 +65,7 @@ fn tasks_reach_domains_and_published_ports_from_every_node() {
     }
     let check = |client: &Task| {
         let itself = format!("client={}", client.http().ip());
-        wait_for(&cell, client, "http://wiki.internal/", &itself);
+        wait_for(&cell, client, "-H X-Forwarded-For:192.0.2.1 http://wiki.internal/", &itself);
         for node in [of_node.ip().to_string(), NAT_ADDRESS.to_owned()] {
             wait_for(&cell, client, &format!("-H Host:wiki.internal http://{node}/"), &itself);
             wait_for(&cell, client, &format!("http://{node}:8080/"), "client=");

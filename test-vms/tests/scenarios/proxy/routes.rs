@@ -106,15 +106,18 @@ fn routes_redirect_strip_and_limit_requests_and_bad_routes_leave_them_untouched(
         ("name = 'bad.org', basic_auth = 'absent'", "it does not exist"),
         ("name = 'bad.org', basic_auth = 'broken'", "line 1 is not of the form"),
     ] {
-        let output = cell
-            .exec("h1", "covey")
-            .unwrap()
-            .args(["run", &job(cell, "bad", &["name = 'good.org'", route])])
-            .output()
-            .unwrap();
-        let error = String::from_utf8_lossy(&output.stderr).split_whitespace().collect::<Vec<_>>().join(" ");
-        assert!(!output.status.success() && error.contains("bad.toml:4") && error.contains(why), "{error}");
-        assert!(!error.contains("hunter2"), "{error}");
+        let bad = job(cell, "bad", &["name = 'good.org'", route]);
+        for command in ["run --dry-run", "run"] {
+            let output =
+                cell.exec("h1", "covey").unwrap().args(command.split(' ')).arg(&bad).output().unwrap();
+            let error =
+                String::from_utf8_lossy(&output.stderr).split_whitespace().collect::<Vec<_>>().join(" ");
+            assert!(
+                !output.status.success() && error.contains("bad.toml:4") && error.contains(why),
+                "{error}"
+            );
+            assert!(!error.contains("hunter2"), "{error}");
+        }
     }
 
     for (host, path, location) in [

@@ -4,7 +4,10 @@ use ledger::ROOT;
 use model::{ids::JobKey, job::quantity::parse_bytes};
 use serde_json::{Value, json};
 
-use super::budget::{TRUSTED_PROXIES_VARIABLE, heap_limit};
+use super::{
+    budget::{TRUSTED_PROXIES_VARIABLE, heap_limit},
+    trusted,
+};
 use crate::domains::Domains;
 
 /// The name of the job.
@@ -53,7 +56,7 @@ fn with_settings(mut document: Value, domains: &Domains) -> Option<Value> {
     *document.pointer_mut("/task/image")? = domains.settings.proxy_image().into();
     let memory = &document["task"]["memory"];
     let memory_bytes = memory.as_u64().or_else(|| parse_bytes(memory.as_str()?).ok());
-    let trusted = Some(domains.settings.trusted_proxies().join(",")).filter(|list| !list.is_empty());
+    let trusted = Some(trusted::networks(domains).join(",")).filter(|list| !list.is_empty());
     let task = document.get_mut("task")?.as_object_mut()?;
     let env = task.entry("env").or_insert_with(|| json!({})).as_object_mut()?;
     for (name, value) in [("GOMEMLIMIT", memory_bytes.map(heap_limit)), (TRUSTED_PROXIES_VARIABLE, trusted)] {

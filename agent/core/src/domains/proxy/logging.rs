@@ -3,6 +3,8 @@
 use ledger::JobRoute;
 use serde_json::{Value, json};
 
+use super::PUBLIC_SERVERS;
+
 /// The fields that may hold credentials, or that the agent does not need.
 const OMITTED: [&str; 8] = [
     "request>headers",
@@ -40,7 +42,7 @@ pub(super) fn configure(configuration: &mut Value) {
     logs["access"] = json!({ "writer": { "output": "stdout" }, "encoder": encoder(), "include": ["http.log.access.route"] });
     // Caddy's error messages quote the request too.
     logs["default"] = json!({ "encoder": encoder(), "exclude": ["http.log.access"] });
-    for name in ["http", "https"] {
+    for name in PUBLIC_SERVERS {
         if let Some(server) = configuration["apps"]["http"]["servers"].get_mut(name) {
             server["logs"] = json!({});
         }

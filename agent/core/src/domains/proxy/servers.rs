@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Inputs, answer, tls::Served};
+use super::{CERTIFICATE_PORT, Inputs, answer, tls::Served, trusted};
 
 /// Go accepts another 4 KiB over HTTP/1.
 const MAX_HEADER_BYTES: u32 = 16 << 10;
@@ -33,17 +33,21 @@ const FORGEABLE_HEADERS: &[&str] = &[
 
 /// Builds Caddy's HTTP servers, by name.
 pub(super) fn servers(inputs: &Inputs<'_>, served: &Served) -> Value {
-    let trusted = inputs.domains.settings.trusted_proxies();
+    let trusted = trusted::networks(inputs.domains);
     let mut secure = vec![identify_client("https")];
     secure.extend_from_slice(&served.https);
     let mut https = server(":443", &secure, &trusted);
     https["tls_connection_policies"] = served.connection_policies.clone();
     https["strict_sni_host"] = true.into();
-    json!({
+    let mut servers = json!({
         "https": https,
         "http": server(":80", &plain_routes(served, &trusted), &trusted),
         "health": server(":{env.PORT_health}", &[json!({ "handle": [answer(200, "")] })], &[]),
-    })
+    });
+    if let Some(routes) = &served.certificate_routes {
+        servers["certificates"] = server(&format!("127.0.0.1:{CERTIFICATE_PORT}"), routes, &[]);
+    }
+    servers
 }
 
 fn server(listen: &str, routes: &[Value], trusted: &[String]) -> Value {
@@ -68,12 +72,15 @@ fn server(listen: &str, routes: &[Value], trusted: &[String]) -> Value {
 fn identify_client(scheme: &str) -> Value {
     let client = ["{http.vars.client_ip}"];
     let known = json!({ "X-Real-IP": client, "X-Forwarded-For": client, "X-Forwarded-Proto": [scheme] });
+    // Caddy does not forward the headers that `Connection` names, so a client could use it to hide its address.
+    let unlisted =
+        json!({ "Connection": [{ "search_regexp": "(?i)x-real-ip|x-forwarded", "replace": "ignored" }] });
     json!({
         "group": "client",
         // A single handler would delete the headers after setting them.
         "handle": [
             { "handler": "headers", "request": { "delete": FORGEABLE_HEADERS } },
-            { "handler": "headers", "request": { "set": known } },
+            { "handler": "headers", "request": { "set": known, "replace": unlisted } },
         ],
     })
 }

@@ -10,17 +10,14 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use ledger::{Certificate, JobRoute, Sealed};
 use serde_json::{Value, json};
 
-use super::{Inputs, answer};
+use super::{CERTIFICATE_PORT, Inputs, answer};
 use crate::domains::sources::{self, PROXY_PASSWORD};
-
-/// The port is privileged, so that no user of the node can listen there to learn the password.
-const ADDRESS: &str = "127.0.0.1:1019";
 
 /// The parts of the configuration that serve supplied certificates.
 pub(super) struct Supplied {
     pub(super) automation: Value,
     pub(super) connection_policies: Value,
-    pub(super) server: Value,
+    pub(super) routes: Vec<Value>,
 }
 
 /// The names that use one secret.
@@ -69,11 +66,12 @@ pub(super) fn configure<E>(
         return Ok(None);
     }
     routes.push(json!({ "handle": [answer(404, "")] }));
-    let getter = json!({ "via": "http", "url": format!("http://covey:{password}@{ADDRESS}/") });
+    let getter =
+        json!({ "via": "http", "url": format!("http://covey:{password}@127.0.0.1:{CERTIFICATE_PORT}/") });
     Ok(Some(Supplied {
         automation: json!({ "policies": [{ "get_certificate": [getter] }] }),
         connection_policies: policies.into(),
-        server: json!({ "listen": [ADDRESS], "routes": routes, "automatic_https": { "disable": true } }),
+        routes,
     }))
 }
 

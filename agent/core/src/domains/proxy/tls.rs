@@ -18,8 +18,8 @@ pub(super) struct Served {
     pub(super) https: Vec<Value>,
     /// Caddy's routes for port 80.
     pub(super) http: Vec<Value>,
-    /// The server from which Caddy fetches the certificates that owners supply.
-    pub(super) certificate_server: Option<Value>,
+    /// The routes from which Caddy fetches the certificates that owners supply.
+    pub(super) certificate_routes: Option<Vec<Value>>,
 }
 
 pub(super) fn served<E>(
@@ -52,12 +52,12 @@ pub(super) fn served<E>(
         connection_policies: json!([{}]),
         https: table(inputs, &secure),
         http,
-        certificate_server: None,
+        certificate_routes: None,
     };
     if let Some(supplied) = supplied::configure(inputs, &names, open)? {
         served.app["automation"] = supplied.automation;
         served.connection_policies = supplied.connection_policies;
-        served.certificate_server = Some(supplied.server);
+        served.certificate_routes = Some(supplied.routes);
     }
     Ok(served)
 }

@@ -7,7 +7,7 @@ use ledger::JobRoute;
 use model::job::domain::Protocol;
 use serde_json::{Value, json};
 
-use super::{Inputs, answer};
+use super::{Inputs, PUBLIC_SERVERS, answer};
 
 /// The names of the routes that all domains share. Separate handlers for each domain would take too much memory.
 const HTTP: &str = "to-http";
@@ -28,10 +28,10 @@ pub(super) fn handlers(inputs: &Inputs<'_>, route: &JobRoute) -> Vec<Value> {
     vec![json!({ "handler": "vars", "service": service, "service_port": port.to_string() }), invoke(shared)]
 }
 
-/// Adds the routes that [`handlers`] refers to to each server.
+/// Adds the shared routes to each server in which [`handlers`] can invoke them.
 pub(super) fn configure(configuration: &mut Value, stream_close_delay: &str) {
-    let servers = configuration.pointer_mut("/apps/http/servers").and_then(Value::as_object_mut);
-    for server in servers.into_iter().flat_map(|servers| servers.values_mut()) {
+    for name in PUBLIC_SERVERS {
+        let server = &mut configuration["apps"]["http"]["servers"][name];
         let routes = [detected_grpc(), json!({ "handle": [reverse_proxy("1.1", stream_close_delay)] })];
         server["named_routes"][HTTP] = json!({ "handle": [{ "handler": "subroute", "routes": routes }] });
         server["named_routes"][HTTP2] = json!({ "handle": [reverse_proxy("h2c", stream_close_delay)] });

@@ -29,7 +29,7 @@ fn store_if_due(domains: &mut Domains, now_ms: u64) -> bool {
     true
 }
 
-fn with_supplied(name: &str) -> Domains {
+pub(super) fn with_supplied(name: &str) -> Domains {
     let own = with_tls(name, Tls::Secret("pem".into()));
     let mut domains = with(vec![own.clone()]);
     set_secret(&mut domains, own.secret_key("pem"), 1);
@@ -83,7 +83,7 @@ fn a_wildcard_gets_no_request_for_a_name_that_has_its_own_routes() {
 fn plain_http_needs_no_certificate_unless_another_route_of_the_name_wants_https() {
     let mut domains = with(vec![with_tls("a.org", Tls::Off)]);
     let is_plain = |domains: &Domains| {
-        configuration(domains)["apps"]["http"]["servers"]["http"].to_string().contains("reverse_proxy")
+        configuration(domains)["apps"]["http"]["servers"]["http"].to_string().contains(FORWARDS)
     };
     assert!(is_plain(&domains));
     assert_eq!(orders::next(&domains, START), None);
