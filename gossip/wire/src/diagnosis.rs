@@ -164,6 +164,9 @@ pub struct ProxyOverload {
     pub limit: u32,
     /// Whether all clients were refused, and not only those who had used up their share.
     pub is_full: bool,
+    /// Whether the node has closed open connections, because the proxy was running out of memory.
+    #[serde(default)]
+    pub has_shed: bool,
 }
 
 /// A published port that a node cannot open.

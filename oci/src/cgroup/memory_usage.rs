@@ -58,7 +58,7 @@ impl MemoryUsage {
     }
 
     /// The memory that only a kill can release.
-    pub(super) fn unreclaimable(self) -> u64 {
+    pub fn unreclaimable(self) -> u64 {
         self.without(self.files)
     }
 

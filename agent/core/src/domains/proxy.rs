@@ -6,6 +6,7 @@ mod logging;
 mod reloads;
 mod routes;
 mod servers;
+pub mod shedding;
 mod supplied;
 mod tls;
 mod upstream;

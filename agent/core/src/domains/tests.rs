@@ -292,7 +292,7 @@ fn more_memory_gives_the_proxy_more_connections_and_a_larger_heap() {
     let mut domains = with(vec![route("web", "a.org")]);
     Arc::make_mut(domains.proxy.as_mut().unwrap()).document["task"]["memory"] = "1000MiB".into();
     let Some(Change::Submit(document)) = proxy::change(&domains) else { panic!() };
-    assert_eq!(document["task"]["env"]["GOMEMLIMIT"], "850MiB");
+    assert_eq!(document["task"]["env"]["GOMEMLIMIT"], "700MiB");
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use agent_core::domains::proxy::shedding::Pressure;
 use host::sync::locked;
 use oci_network::Admission;
 use tokio::sync::Notify;
@@ -34,6 +35,9 @@ pub(crate) struct History {
     full_at: Option<Instant>,
     over_share_at: Option<Instant>,
     suspended_at: Option<Instant>,
+    pub(crate) pressure: Pressure,
+    /// When the node last closed a connection to free the proxy's memory.
+    pub(crate) shed_at: Option<Instant>,
 }
 
 impl History {
@@ -72,7 +76,12 @@ impl History {
     fn overload(&self, now: Instant) -> Option<ProxyOverload> {
         let is_recent = |at: Option<Instant>| at.is_some_and(|at| now < at + OVERLOAD_LIFETIME);
         let is_full = is_recent(self.full_at);
-        (is_full || is_recent(self.over_share_at)).then_some(ProxyOverload { limit: self.limit, is_full })
+        let has_shed = is_recent(self.shed_at);
+        (is_full || has_shed || is_recent(self.over_share_at)).then_some(ProxyOverload {
+            limit: self.limit,
+            is_full,
+            has_shed,
+        })
     }
 }
 
@@ -91,7 +100,7 @@ mod tests {
         assert!(history.observe(100, refused(1), now, || 49));
         assert!(!history.observe(100, refused(1), now, || 50));
         assert!(!history.observe(100, refused(2), now, || 100));
-        assert_eq!(history.overload(now), Some(ProxyOverload { limit: 100, is_full: true }));
+        assert_eq!(history.overload(now), Some(ProxyOverload { limit: 100, is_full: true, has_shed: false }));
         assert_eq!(history.overload(now + OVERLOAD_LIFETIME), None);
     }
 }

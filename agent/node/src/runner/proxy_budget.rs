@@ -1,5 +1,9 @@
 //! Holds the proxy to as many connections as fit into its memory. The kernel enforces the limits, so they stay in
 //! force while the agent is down. The next agent reads them from the proxy's bundle.
+//!
+//! Some connections cost far more than their budget. The agent closes connections before the kernel kills the proxy.
+
+mod sockets;
 
 use std::{
     fs::{self, File},
@@ -15,9 +19,9 @@ use agent_core::{
     },
     event::StartRun,
 };
-use host::{sync::locked, ticks::tick};
-use model::resources::MEMORY;
-use oci::bundle::bundles_in;
+use host::{clock, sync::locked, ticks::tick};
+use model::{network::IpNet, resources::MEMORY};
+use oci::bundle::{Bundle, BundleConfig, bundles_in};
 use oci_network::ConnectionLimits;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
@@ -25,16 +29,24 @@ use tokio::task::spawn_blocking;
 use super::Containers;
 use crate::network::proxy_load::History;
 
-const INTERVAL: Duration = Duration::from_secs(2);
+const MEMORY_INTERVAL: Duration = Duration::from_millis(250);
+const MEMORY_CHECKS_PER_REVIEW: u32 = 8;
 const PORTS: [u16; 2] = [80, 443];
 /// The file in the proxy's bundle that holds [`Stored`].
 const FILE: &str = "budget.json";
 const WARNING: &str = "the proxy's connections are not limited";
+const SHED_WARNING: &str = "cannot close connections to free the proxy's memory";
 
 #[derive(Serialize, Deserialize)]
 struct Stored {
     budget: Budget,
     health_port: Option<u16>,
+}
+
+/// What the checks of the proxy's memory need.
+struct ProxyRun {
+    config: BundleConfig,
+    trusted: Vec<IpNet>,
 }
 
 impl Containers {
@@ -58,12 +70,66 @@ impl Containers {
     /// Records refusals, and restores rules that something has removed. Sleeps while the node has no proxy.
     pub(crate) async fn watch_proxy_budget(self: Arc<Self>) {
         loop {
-            tick(INTERVAL).await;
             let containers = self.clone();
             if let Ok(false) = spawn_blocking(move || containers.review_proxy_budget()).await {
                 self.network.proxy.started.notified().await;
             }
+            self.clone().watch_proxy_memory().await;
         }
+    }
+
+    /// Checks the proxy's memory until the next review is due.
+    async fn watch_proxy_memory(self: Arc<Self>) {
+        let containers = self.clone();
+        let found = spawn_blocking(move || containers.proxy_run()).await.ok().flatten().map(Arc::new);
+        for _ in 0..MEMORY_CHECKS_PER_REVIEW {
+            tick(MEMORY_INTERVAL).await;
+            let Some(run) = found.clone() else { continue };
+            let containers = self.clone();
+            if let Ok(result) = spawn_blocking(move || containers.shed_connections(&run)).await {
+                self.files.journal.warn_while(SHED_WARNING, result.err());
+            }
+        }
+    }
+
+    /// Closes connections if the proxy is about to run out of memory.
+    fn shed_connections(&self, run: &ProxyRun) -> io::Result<()> {
+        let Some(limit) = run.config.limits.memory_bytes else { return Ok(()) };
+        let Some(usage) = run.config.cgroup.memory_usage() else { return Ok(()) };
+        let history = &self.network.proxy.history;
+        let shed = locked(history).pressure.observe(usage.unreclaimable(), limit, clock::now().mono_ms);
+        let Some(shed) = shed else { return Ok(()) };
+        let mut result = Ok(());
+        for pid in run.config.cgroup.processes() {
+            // Two passes, because holding all sockets at once could use up the agent's descriptors.
+            let mut peers = Vec::new();
+            sockets::visit_connections(pid, &PORTS, |peer, _| peers.push(peer))?;
+            let victims = shed.victims(&peers, &run.trusted);
+            if victims.is_empty() {
+                continue;
+            }
+            sockets::visit_connections(pid, &PORTS, |peer, socket| {
+                if victims.contains(&peer) {
+                    match sockets::reset(socket) {
+                        Ok(()) => locked(history).shed_at = Some(Instant::now()),
+                        Err(error) => result = Err(error),
+                    }
+                }
+            })?;
+        }
+        result
+    }
+
+    fn proxy_run(&self) -> Option<ProxyRun> {
+        let config = self.proxy_bundle()?.config().ok()?;
+        Some(ProxyRun { config, trusted: self.proxy_limits()?.trusted })
+    }
+
+    /// Returns the bundle of the proxy's latest run.
+    fn proxy_bundle(&self) -> Option<Bundle> {
+        let written =
+            |bundle: &Bundle| fs::metadata(bundle.dir().join(FILE)).and_then(|it| it.modified()).ok();
+        bundles_in(&self.bundles).filter(|bundle| written(bundle).is_some()).max_by_key(written)
     }
 
     /// Returns whether the node has a proxy.
@@ -90,8 +156,7 @@ impl Containers {
 
     /// Reads the limits of the proxy's latest run.
     fn proxy_limits(&self) -> Option<ConnectionLimits> {
-        let files = bundles_in(&self.bundles).map(|bundle| bundle.dir().join(FILE));
-        let latest = files.max_by_key(|file| fs::metadata(file).and_then(|it| it.modified()).ok())?;
+        let latest = self.proxy_bundle()?.dir().join(FILE);
         let Stored { budget, health_port } = serde_json::from_slice(&fs::read(latest).ok()?).ok()?;
         Some(ConnectionLimits {
             ports: PORTS.to_vec(),

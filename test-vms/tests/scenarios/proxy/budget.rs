@@ -122,6 +122,28 @@ impl Site {
         })
     }
 
+    fn wait_reported(&self, words: &str) {
+        self.cell.wait("`why` reports the overload", || {
+            let output = self.cell.exec("h1", "covey").unwrap().args(["why", PROXY]).output().unwrap();
+            let text = String::from_utf8_lossy(&output.stdout).into_owned();
+            if text.contains(words) { Ok(()) } else { Err(text) }
+        });
+    }
+
+    /// Opens connections that each cost the proxy three times their budget.
+    fn hold_tiny_headers(&self) -> Vec<TcpStream> {
+        let headers: Vec<String> = (0..3900).map(|number| format!("{number:x}:\n")).collect();
+        let head = format!("GET / HTTP/1.1\r\n{}", headers.concat());
+        let send = || -> io::Result<TcpStream> {
+            let mut stream = TcpStream::connect(self.http)?;
+            stream.set_write_timeout(Some(TIMEOUT))?;
+            stream.write_all(head.as_bytes())?;
+            Ok(stream)
+        };
+        // The node may refuse or reset any of them.
+        (0..PER_CLIENT).filter_map(|_| send().ok()).collect()
+    }
+
     /// Opens 400 connections with unfinished headers of this size, and waits until the proxy has closed them.
     fn send_unfinished_headers(&self, bytes: usize) {
         let head = format!("GET / HTTP/1.1\r\nHost: a\r\nX: {}", "a".repeat(bytes));
@@ -157,6 +179,18 @@ impl Site {
     }
 }
 
+fn raise_file_limit() {
+    let (_, most_files) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+    setrlimit(Resource::RLIMIT_NOFILE, most_files, most_files).unwrap();
+}
+
+fn ordinary_client(mut stream: Stream, end: &AtomicBool) {
+    while !end.load(Ordering::Relaxed) {
+        assert_eq!(request(&mut stream, "GET /", NAME, "").unwrap().status, 200);
+        sleep(Duration::from_millis(50));
+    }
+}
+
 /// Accepts WebSockets, and keeps them open.
 fn accept_websockets(listener: TcpListener) {
     spawn(move || -> io::Result<()> {
@@ -175,16 +209,9 @@ fn accept_websockets(listener: TcpListener) {
 #[test]
 #[ignore = "slow: run by make long"]
 fn an_open_connection_loses_no_request_while_others_send_slow_headers_and_hoard_websockets() {
-    let (_, most_files) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
-    setrlimit(Resource::RLIMIT_NOFILE, most_files, most_files).unwrap();
+    raise_file_limit();
     let site = Site::start("proxy-attacks");
     let before = site.proxy();
-    let ordinary_client = |mut stream: Stream, end: &AtomicBool| {
-        while !end.load(Ordering::Relaxed) {
-            assert_eq!(request(&mut stream, "GET /", NAME, "").unwrap().status, 200);
-            sleep(Duration::from_millis(50));
-        }
-    };
     in_background([site.on(PUBLIC, || site.connect())], ordinary_client, || {
         site.send_unfinished_headers(900_000);
         site.on("h3", || site.send_unfinished_headers(15_000));
@@ -197,11 +224,32 @@ fn an_open_connection_loses_no_request_while_others_send_slow_headers_and_hoard_
         let of_balancer = site.on("h3", || site.hold_websockets());
         assert!(of_balancer.len() > PER_CLIENT, "{}", of_balancer.len());
         assert!(of_stranger.len() + of_balancer.len() <= TOTAL, "{}", of_balancer.len());
-        site.cell.wait("`why` reports the overload", || {
-            let output = site.cell.exec("h1", "covey").unwrap().args(["why", PROXY]).output().unwrap();
-            let text = String::from_utf8_lossy(&output.stdout).into_owned();
-            if text.contains("overloaded") { Ok(()) } else { Err(text) }
-        });
+        site.wait_reported("overloaded");
+    });
+    site.wait_served();
+    assert_eq!(site.proxy(), before);
+}
+
+#[test]
+#[ignore = "slow: run by make long"]
+fn clients_that_fill_the_memory_with_streams_or_tiny_headers_are_disconnected_and_others_are_not() {
+    raise_file_limit();
+    let site = Site::start("proxy-memory");
+    let before = site.proxy();
+    in_background([site.on("h3", || site.connect())], ordinary_client, || {
+        let script = include_str!("stalled_streams.py");
+        let proxy = site.https.ip().to_string();
+        let attack =
+            site.cell.exec("h1", "python3").unwrap().args(["-c", script, &proxy, NAME]).output().unwrap();
+        assert!(attack.status.success(), "{attack:?}");
+        site.wait_reported("almost run out of memory");
+
+        let held = ["h1", PUBLIC].map(|host| site.on(host, || site.hold_tiny_headers()));
+        for mut stream in held.into_iter().flatten() {
+            stream.set_read_timeout(Some(TIMEOUT * 4)).unwrap();
+            let ended = stream.read_to_end(&mut Vec::new());
+            assert!(!ended.is_err_and(|error| error.kind() == ErrorKind::WouldBlock));
+        }
     });
     site.wait_served();
     assert_eq!(site.proxy(), before);

@@ -16,8 +16,9 @@ const MAX_CONNECTIONS: u64 = 100_000;
 /// A client may have one part in this many of the connections. Thousands of tiny headers triple the size of a
 /// connection, and the memory must suffice for a client that sends them.
 const CLIENT_PARTS: u32 = 4;
-/// The rest of the memory is for Caddy's code, the sockets and the reload command.
-const HEAP_PERCENT: u64 = 85;
+/// The rest of the memory is for Caddy's code, the sockets and the reload command. Garbage alone must not reach
+/// the usage at which the node closes connections.
+const HEAP_PERCENT: u64 = 70;
 
 /// How many connections a node lets through to its proxy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

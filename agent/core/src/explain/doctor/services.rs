@@ -58,6 +58,11 @@ fn overload_finding(node: &str, overload: ProxyOverload) -> Finding {
     let limit = overload.limit;
     let nodes = vec![node.to_owned()];
     let raise = "covey set root/covey-proxy task.memory=SIZE raises the limit";
+    if overload.has_shed {
+        let text = format!("the proxy on {node} is overloaded: it has almost run out of memory");
+        let means = "the node has closed connections, starting with the clients that had the most";
+        return finding("proxy_overload", nodes, text, means, raise);
+    }
     if overload.is_full {
         let text =
             format!("the proxy on {node} is overloaded: it has reached its limit of {limit} connections");
