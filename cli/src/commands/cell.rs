@@ -52,7 +52,7 @@ pub(super) async fn cell(verb: Option<CellVerb>, session: &Session) -> Result<()
 
 /// `covey cell ca`.
 pub(super) async fn site_authority(session: &Session) -> Result<(), Failure> {
-    let Some(root) = session.read(calls::ShowCell {}).await?.site_authority else {
+    let Some(root) = session.read(calls::ShowCell {}).await?.document.site_authority else {
         let message = "no domain has a certificate from the cell's authority yet";
         let hint = "first run a job with an internal name, such as domain = \"app.localhost\"";
         return Err(Failure::new(ErrorCode::NotFound, message, Some(hint)));

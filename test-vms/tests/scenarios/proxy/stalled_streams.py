@@ -1,4 +1,4 @@
-"""Opens 80 HTTP/2 connections with 250 stalled requests each, and waits until one is closed. Arguments: IP NAME."""
+"""Opens up to 200 HTTP/2 connections with 250 stalled requests each, and waits until one is closed. Arguments: IP NAME."""
 
 import select
 import socket
@@ -30,11 +30,13 @@ for stream in range(1, 500, 2):
 held = []
 closed = select.poll()
 try:
-    for _ in range(80):
+    for _ in range(200):
         connection = context.wrap_socket(socket.create_connection((address, 443), 120), server_hostname=name)
         held.append(connection)
         closed.register(connection, select.POLLRDHUP)
         connection.sendall(attack)
+        if closed.poll(0):
+            break
 except (ConnectionError, ssl.SSLError):
     pass
 assert closed.poll(120_000), "no connection was closed"
