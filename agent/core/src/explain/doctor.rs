@@ -37,8 +37,7 @@ pub(crate) use model::text::list;
 
 pub(crate) use self::alerts::failing_receivers;
 pub(crate) use self::brake::brake_text;
-pub(crate) use self::domains::failing_domains;
-pub use self::domains::list_domains;
+pub use self::domains::{failing_domains, list_domains};
 pub use self::own::SelfCheck;
 pub(crate) use self::quota::unmet_promise;
 pub(crate) use self::reported::notes_of_cell;

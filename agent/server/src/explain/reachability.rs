@@ -1,6 +1,7 @@
 //! Explains, for `covey why`, why a job cannot be reached by its name or cannot reach others.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::SystemTime;
 
 use agent_control::doctor::{Examiner, examine};
 use agent_core::{
@@ -9,7 +10,7 @@ use agent_core::{
         refusals::{refusal_hint, refusal_text},
     },
     metrics::traffic::summary,
-    services::ServiceList,
+    services::{ServiceList, machines::is_proxy},
 };
 use agent_member::peers::REQUEST_TIMEOUT;
 use api::documents::why::{NameProblem, WhyJob};
@@ -65,14 +66,19 @@ pub(crate) async fn problems(
     Some(problems)
 }
 
-/// Finds the job's routes on which the proxy gets no responses.
+/// Finds the job's routes on which the proxy gets no responses, and reports a missing proxy.
 pub(crate) async fn route_problems(examiner: &Examiner, job: &JobKey, asker: &str) -> Vec<NameProblem> {
     let has_domain = examiner.cell.state().jobs.get(job).is_some_and(|it| !it.document["domain"].is_null());
     if !has_domain {
         return Vec::new();
     }
     let name = if job.owner == asker { job.name.clone() } else { job.to_string() };
-    summary::problems(&examiner.traffic.of_cell(&examiner.cell, job).await, &name)
+    let mut problems = summary::problems(&examiner.traffic.of_cell(&examiner.cell, job).await, &name);
+    let findings = doctor::failing_domains(&examiner.cell.state(), clock::wall_ms(SystemTime::now()));
+    // The other findings may name the domains of other owners.
+    let of_proxy = findings.into_iter().filter(|finding| finding.kind == "proxy");
+    problems.extend(of_proxy.map(|it| problem(format!("{}; {}", it.text, it.means), it.hint)));
+    problems
 }
 
 /// Returns the refused connections from and to the job that the policy would still refuse.
@@ -131,7 +137,8 @@ fn service_problems(service: &Service, name: &str) -> Vec<NameProblem> {
             "delete jobs that you no longer need, and submit it again".into(),
         ));
     }
-    if service.host_network && service.ports.values().all(Option::is_none) {
+    // Clients reach the proxy through domains, so it needs no numbered port.
+    if service.host_network && !is_proxy(service) && service.ports.values().all(Option::is_none) {
         let port = service.ports.keys().next().map_or("http", String::as_str);
         problems.push(problem(
             format!("no port of {name} has a number that others could use with its name"),
@@ -195,6 +202,17 @@ mod tests {
     use wire::service::Endpoint;
 
     use super::*;
+
+    #[test]
+    fn the_proxy_needs_no_numbered_port() {
+        let proxy = Service {
+            job: JobKey { owner: "root".into(), name: "covey-proxy".into() },
+            host_network: true,
+            ..Service::default()
+        };
+        let problems = service_problems(&proxy, "covey-proxy");
+        assert!(!problems.iter().any(|problem| problem.text.starts_with("no port")), "{problems:?}");
+    }
 
     #[test]
     fn a_job_is_not_reached_without_numbers_or_ready_tasks() {

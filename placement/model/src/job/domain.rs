@@ -110,6 +110,12 @@ impl Route {
             Err("only the whole first label can be a wildcard: \"*.example.org\"")
         } else if name.contains(':') {
             Err("write the name without `https://` and without a port")
+        } else if name == "localhost" {
+            Err("use a name below localhost, such as \"app.localhost\"")
+        } else if name.parse::<std::net::Ipv4Addr>().is_ok() {
+            Err("use a name such as \"app.internal\", or `publish` a port to serve at an IP address")
+        } else if !name.is_ascii() {
+            Err("write an international name in Punycode, such as \"xn--bcher-kva.example.org\"")
         } else if name.len() > MAX_NAME_BYTES || !has_top_level || !base.split('.').all(is_label) {
             Err("a name has letters, digits and `-` between its dots: \"app.example.org\"")
         } else if path.len() > MAX_PATH_BYTES || !path.split('/').skip(1).all(is_segment) {

@@ -19,6 +19,8 @@ const FORGEABLE_HEADERS: &[&str] = &[
     "*Real-IP",
     "CF-Pseudo-IPv4",
     "CloudFront-Viewer-Address",
+    // CGI turns this header into `HTTP_PROXY`, which redirects the application's own requests ("httpoxy").
+    "Proxy",
     "X-AppEngine-Remote-Addr",
     "X-AppEngine-User-IP",
     "X-Azure-SocketIP",

@@ -24,7 +24,7 @@ const IMAGE_HINT: &str =
 
 /// Returns the domain problems that can be detected from the ledger alone. Unready proxy tasks are reported
 /// as a problem of the proxy job instead.
-pub(crate) fn failing_domains(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
+pub fn failing_domains(ledger: &Ledger, now_ms: u64) -> Vec<Finding> {
     // The ledger does not name the current authority, but the placer always seals the proxy's configuration to it.
     let configuration = ledger.secrets.get(&sources::root_secret(proxy::CONFIGURATION));
     let first = ledger.cell.as_ref().map(|cell| cell.id.clone());
