@@ -1,7 +1,6 @@
 //! Explains, for `covey why`, why a job cannot be reached by its name or cannot reach others.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::SystemTime;
 
 use agent_control::doctor::{Examiner, examine};
 use agent_core::{
@@ -61,7 +60,7 @@ pub(crate) async fn problems(
         }
     }
     if !service.ports.is_empty() || !service.members.is_empty() {
-        problems.extend(node_problems(&nodes));
+        problems.extend(node_problems(service, &nodes));
     }
     Some(problems)
 }
@@ -74,7 +73,7 @@ pub(crate) async fn route_problems(examiner: &Examiner, job: &JobKey, asker: &st
     }
     let name = if job.owner == asker { job.name.clone() } else { job.to_string() };
     let mut problems = summary::problems(&examiner.traffic.of_cell(&examiner.cell, job).await, &name);
-    let findings = doctor::failing_domains(&examiner.cell.state(), clock::wall_ms(SystemTime::now()));
+    let findings = doctor::failing_domains(&examiner.cell.state(), clock::now().wall_ms);
     // The other findings may name the domains of other owners.
     let of_proxy = findings.into_iter().filter(|finding| finding.kind == "proxy");
     problems.extend(of_proxy.map(|it| problem(format!("{}; {}", it.text, it.means), it.hint)));
@@ -159,9 +158,12 @@ fn service_problems(service: &Service, name: &str) -> Vec<NameProblem> {
 }
 
 /// Returns the problems that prevent nodes from resolving or serving names.
-fn node_problems(nodes: &[NodeDiagnosis]) -> Vec<NameProblem> {
+fn node_problems(service: &Service, nodes: &[NodeDiagnosis]) -> Vec<NameProblem> {
     let findings = nodes.iter().flat_map(doctor::name_findings);
-    let problems = findings.filter(|finding| finding.severity == Severity::Problem);
+    // One greedy client is no problem of the cell, but whoever asks about the proxy wants to know.
+    let problems = findings.filter(|finding| {
+        finding.severity == Severity::Problem || (is_proxy(service) && finding.kind == "proxy_client")
+    });
     let item = |doctor::Finding { text, means, nodes, hint, .. }| NameProblem {
         text: format!("{text}; {means}"),
         nodes,

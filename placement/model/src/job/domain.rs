@@ -112,7 +112,7 @@ impl Route {
             Err("write the name without `https://` and without a port")
         } else if name == "localhost" {
             Err("use a name below localhost, such as \"app.localhost\"")
-        } else if name.parse::<std::net::Ipv4Addr>().is_ok() {
+        } else if name.parse::<core::net::Ipv4Addr>().is_ok() {
             Err("use a name such as \"app.internal\", or `publish` a port to serve at an IP address")
         } else if !name.is_ascii() {
             Err("write an international name in Punycode, such as \"xn--bcher-kva.example.org\"")
@@ -229,6 +229,7 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
     if !job.kind.is_service() {
         return Err(f.key_error("is for services and system jobs", "remove it, or `kind`"));
     }
+    check_stripped_routes(&f, job)?;
     let lacks_port = |route: &Route| route.redirect.is_none() && route.port_of(&job.task).is_none();
     let Some((route, item)) = job.domain.iter().zip(items(&f)?).find(|(route, _)| lacks_port(route)) else {
         return Ok(());
@@ -244,4 +245,27 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
         (None, None) => "add ports = [\"http\"] below [task]".to_string(),
     };
     Err(item.hinted(format_args!("cannot route `{route}` to any port of the task"), hint))
+}
+
+/// Rejects a route that gets around another route's protection. With `strip_prefix`, `/api/admin` arrives as `/admin`.
+fn check_stripped_routes(f: &Field<'_>, job: &Job) -> Result<(), DocumentError> {
+    for (route, item) in job.domain.iter().zip(items(f)?) {
+        if !route.strip_prefix || route.is_protected() {
+            continue;
+        }
+        let is_bypassed = |other: &&Route| {
+            other.is_protected()
+                && other.redirect.is_none()
+                && other.port_of(&job.task) == route.port_of(&job.task)
+        };
+        if let Some(other) = job.domain.iter().find(is_bypassed) {
+            return Err(item.hinted(
+                format_args!(
+                    "would open the protected `{other}`: `strip_prefix` reaches every path of the same port"
+                ),
+                "protect this route too, or serve it on another port",
+            ));
+        }
+    }
+    Ok(())
 }

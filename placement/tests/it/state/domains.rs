@@ -280,3 +280,13 @@ fn a_secret_that_a_route_uses_cannot_be_removed() {
     assert_eq!(submit(ledger, &[("ann/web", json!("a.org"))]), "");
     assert_eq!(apply(ledger, remove()), "");
 }
+
+#[test]
+fn a_stripped_prefix_must_not_get_around_a_password() {
+    let admin = json!({"name": "a.org/admin", "basic_auth": "staff"});
+    let mut api = json!({"name": "a.org/api", "strip_prefix": true});
+    let error = Job::from_submission(&document("web", json!([admin, api]))).unwrap_err();
+    assert!(error.message.starts_with("`domain[1]` would open the protected `a.org/admin`"), "{error}");
+    api["basic_auth"] = json!("staff");
+    assert!(Job::from_submission(&document("web", json!([admin, api]))).is_ok());
+}

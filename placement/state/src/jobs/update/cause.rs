@@ -32,8 +32,6 @@ pub enum UpdateCause {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         symptom: Option<Box<Symptom>>,
     },
-    /// The new version exceeded a limit on the proxy's metrics. `why` quotes the measurement.
-    ProxyGateFailed { why: String },
     /// These nodes were lost while they ran the new version for the first time.
     NodesLost { nodes: Vec<String> },
     /// The update made no progress within its deadline.
@@ -50,6 +48,8 @@ pub enum UpdateCause {
     RolledBack { by: String },
     /// A user replaced this version with the earlier version `number`.
     RolledBackTo { by: String, number: u64 },
+    /// The new version exceeded a limit on the proxy's metrics. `why` quotes the measurement.
+    ProxyGateFailed { why: String },
     /// A sentence in a snapshot of covey 1.x.
     #[serde(untagged)]
     Legacy(String),
