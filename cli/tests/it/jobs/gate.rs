@@ -2,6 +2,8 @@
 
 use std::{
     fs,
+    io::{self, Read as _, Write as _},
+    net::{SocketAddr, TcpStream},
     thread::sleep,
     time::{Duration, Instant},
 };
@@ -19,6 +21,18 @@ ports = ["http"]
 settle = "0s"
 command = ["/hello", "#;
 
+/// Makes a single attempt to send a request to the task.
+fn request_once(task: &serde_json::Value) -> io::Result<()> {
+    let host = task["address"].as_str().unwrap_or_default();
+    let address = format!("{host}:{}", task["ports"]["http"]);
+    let address = address.parse::<SocketAddr>().map_err(io::Error::other)?;
+    let patience = Duration::from_secs(2);
+    let mut stream = TcpStream::connect_timeout(&address, patience)?;
+    stream.set_read_timeout(Some(TIMEOUT / 4))?;
+    stream.write_all(b"GET / HTTP/1.1\r\nHost: hello\r\nConnection: close\r\n\r\n")?;
+    stream.read_to_end(&mut Vec::new()).map(drop)
+}
+
 /// Sends requests until the last update is over, and returns what `covey job` says then.
 fn updated(node: &Node, args: &str) -> String {
     fs::write(node.dir.path().join("job.toml"), format!("{JOB}{args}]\n")).unwrap();
@@ -32,7 +46,8 @@ fn updated(node: &Node, args: &str) -> String {
             return text;
         }
         assert!(began.elapsed() < TIMEOUT, "{text}");
-        get(&node.task("web/0"), "/");
+        // The update may replace this copy at any moment. The next round reads the address again.
+        let _ = request_once(&node.task("web/0"));
         sleep(Duration::from_millis(50));
     }
 }
