@@ -17,7 +17,7 @@ use crate::{output::printable, session::Session};
 
 const MAX_LINES: usize = 5;
 /// The timeout is short because the log is only supplementary information.
-const TIMEOUT: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Identifies the runs of a task that may belong to the version being waited for.
 #[derive(Debug, PartialEq, Eq)]
