@@ -116,7 +116,10 @@ async fn wrong_content_is_deleted_and_requested_once_more() {
     let refusal = pull(&nodes[0], &name).await.map(|pulled| pulled.digest).unwrap_err();
     let wrong =
         format!("cannot be fetched: registry {} sent content that does not match the digest", fake.host);
-    assert!(refusal.message.starts_with("layer sha256:") && refusal.message.ends_with(&wrong), "{refusal}");
+    assert!(
+        refusal.message.starts_with(&format!("a layer of {name} ")) && refusal.message.ends_with(&wrong),
+        "{refusal}"
+    );
     nodes[0].is_empty().await;
     let partial = nodes[0].dir.path().join("content/partial");
     assert_eq!(std::fs::read_dir(partial).unwrap().count(), 0);
