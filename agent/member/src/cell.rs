@@ -292,12 +292,14 @@ impl Cell {
     /// The node to which requests for the placer are forwarded, as far as this node knows. It may have failed
     /// since.
     pub fn placer(&self) -> Option<NodeId> {
-        match *self.ledger.role().borrow() {
+        let leader = match *self.ledger.role().borrow() {
             Role::Leader { .. } => return Some(self.me()),
-            Role::Follower { leader: Some(leader) } if self.peers.is_alive(leader) => return Some(leader),
-            _ => {}
-        }
-        self.acting.borrow().map(|acting| acting.node).filter(|node| *node != self.me())
+            Role::Follower { leader: Some(leader) } if self.peers.is_alive(leader) => Some(leader),
+            _ => None,
+        };
+        let acting = self.acting.borrow().map(|acting| acting.node).filter(|node| *node != self.me());
+        // A former voter hears of no further election, so its Raft core names the same leader forever.
+        if self.ledger.voters().contains(&self.me()) { leader.or(acting) } else { acting.or(leader) }
     }
 
     /// Returns a node's name from the ledger, falling back to its ID.
