@@ -44,6 +44,8 @@ mod tests {
     async fn answer(answer: Vec<u8>) -> Result<String, String> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let to = listener.local_addr().unwrap();
+        // Only the silent server is meant to reach the timeout.
+        let timeout = Duration::from_millis(if answer.is_empty() { 500 } else { 60_000 });
         tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
             let _ = stream.read(&mut [0; 512]).await;
@@ -52,7 +54,7 @@ mod tests {
                 std::future::pending::<()>().await;
             }
         });
-        let read = scrape(to, "/metrics", Duration::from_millis(500)).await;
+        let read = scrape(to, "/metrics", timeout).await;
         read.map_err(|why| why.replace(&to.to_string(), "TO"))
     }
 
