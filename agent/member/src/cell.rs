@@ -299,7 +299,8 @@ impl Cell {
         };
         let acting = self.acting.borrow().map(|acting| acting.node).filter(|node| *node != self.me());
         // A former voter hears of no further election, so its Raft core names the same leader forever.
-        if self.ledger.voters().contains(&self.me()) { leader.or(acting) } else { acting.or(leader) }
+        let votes = self.ledger.committed_voters().is_some_and(|voters| voters.contains(&self.me()));
+        if votes { leader.or(acting) } else { acting.or(leader) }
     }
 
     /// Returns a node's name from the ledger, falling back to its ID.
