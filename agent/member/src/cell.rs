@@ -298,9 +298,7 @@ impl Cell {
             _ => None,
         };
         let acting = self.acting.borrow().map(|acting| acting.node).filter(|node| *node != self.me());
-        // A former voter hears of no further election, so its Raft core names the same leader forever.
-        let votes = self.ledger.committed_voters().is_some_and(|voters| voters.contains(&self.me()));
-        if votes { leader.or(acting) } else { acting.or(leader) }
+        PlacerSources { leader, acting, voters: self.ledger.committed_voters() }.choose(self.me())
     }
 
     /// Returns a node's name from the ledger, falling back to its ID.
@@ -311,5 +309,61 @@ impl Cell {
     /// This node's name in the roster.
     pub fn own_name(&self) -> String {
         self.name(self.me())
+    }
+}
+
+/// What a node that is not the leader knows about the placer.
+struct PlacerSources {
+    /// The leader that the node's Raft core names, if that leader is alive.
+    leader: Option<NodeId>,
+    /// The placer of the node's session.
+    acting: Option<NodeId>,
+    /// The committed voters. `None` while a membership change is not applied.
+    voters: Option<BTreeSet<NodeId>>,
+}
+
+impl PlacerSources {
+    fn choose(&self, me: NodeId) -> Option<NodeId> {
+        // A former voter hears of no further election, so its Raft core names the same leader forever.
+        let votes = self.voters.as_ref().is_some_and(|voters| voters.contains(&me));
+        if votes { self.leader.or(self.acting) } else { self.acting.or(self.leader) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ME: NodeId = NodeId(1);
+    const LEADER: NodeId = NodeId(2);
+    const ACTING: NodeId = NodeId(3);
+
+    fn disagreeing(voters: &[NodeId]) -> PlacerSources {
+        let voters = Some(voters.iter().copied().collect());
+        PlacerSources { leader: Some(LEADER), acting: Some(ACTING), voters }
+    }
+
+    #[test]
+    fn a_voter_follows_its_raft_leader() {
+        assert_eq!(disagreeing(&[ME, LEADER, ACTING]).choose(ME), Some(LEADER));
+    }
+
+    #[test]
+    fn a_former_voter_follows_its_session_instead_of_its_stale_raft_leader() {
+        assert_eq!(disagreeing(&[LEADER, ACTING]).choose(ME), Some(ACTING));
+    }
+
+    #[test]
+    fn a_voter_whose_removal_is_not_applied_follows_its_session() {
+        let sources = PlacerSources { leader: Some(LEADER), acting: Some(ACTING), voters: None };
+        assert_eq!(sources.choose(ME), Some(ACTING));
+    }
+
+    #[test]
+    fn a_node_falls_back_to_the_only_placer_that_it_knows() {
+        let voter = PlacerSources { leader: None, ..disagreeing(&[ME, LEADER, ACTING]) };
+        assert_eq!(voter.choose(ME), Some(ACTING));
+        let former_voter = PlacerSources { acting: None, ..disagreeing(&[LEADER, ACTING]) };
+        assert_eq!(former_voter.choose(ME), Some(LEADER));
     }
 }
