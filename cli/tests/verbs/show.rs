@@ -53,7 +53,8 @@ fn each_verb_sends_its_request_and_prints_the_document_unchanged() {
 #[test]
 fn a_job_shows_its_domains() {
     for domain in [json!("a.org"), json!(["a.org", "b.org/api"])] {
-        let expected = if domain.is_array() { "\ndomain: a.org b.org/api\n" } else { "\ndomain: a.org\n" };
+        let expected =
+            if domain.is_array() { "\ndomain: a.org\ndomain: b.org/api\n" } else { "\ndomain: a.org\n" };
         let details = json!({"name": "web", "document": {"domain": domain}});
         let done = FakeAgent::new(move |_, _| vec![item(details.clone()), end()]).covey(&["job", "web"]);
         assert!(done.out.contains(expected), "{done:?}");

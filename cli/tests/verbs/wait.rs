@@ -336,3 +336,42 @@ fn a_run_of_several_jobs_ends_with_the_outside_url() {
     let done = fake.covey(&["run", &fake.file("shop.toml", text), "--wait", "--timeout", "60s"]);
     assert!(done.out.ends_with("db is at db:80 (in cell)\nweb is at http://10.0.0.1:8080\n"), "{done:?}");
 }
+
+/// Runs a job with a domain and a published port, in a cell that consists of `node`.
+fn run_with_domain(node: Value) -> Finished {
+    let fake = FakeAgent::new(move |_, call| match call {
+        Call::Jobs(JobsCall::ShowJob(_)) => vec![refuse(ErrorCode::NotFound, "no such job", None)],
+        Call::Jobs(JobsCall::Run(_)) => {
+            vec![item(json!({"version": 1, "was": null, "changed": true})), end()]
+        }
+        Call::Jobs(JobsCall::Watch(_)) => {
+            let details = json!({
+                "name": "web", "owner": "root", "state": "running", "count": 1, "version": 1,
+                "tasks": [task(0, "running", None, None)], "settled": {"state": "yes", "reason": null},
+                "urls": ["https://app.test", "http://10.0.0.1:8080"], "document": {"domain": "app.test"},
+            });
+            vec![item(details), end()]
+        }
+        Call::Nodes(calls::NodesCall::ListNodes(_)) => vec![item(json!({"items": [node]})), end()],
+        _ => vec![item(json!({"items": []})), end()],
+    });
+    fake.covey(&["run", &fake.file("web.toml", WEB), "--wait", "--timeout", "60s"])
+}
+
+#[test]
+fn without_a_public_node_a_note_replaces_the_url_of_a_domain() {
+    for labels in [json!({}), json!({"public": "false"})] {
+        let done = run_with_domain(json!({"version": "2.0.0", "labels": labels}));
+        assert!(done.out.ends_with("running\nweb is at http://10.0.0.1:8080\n"), "{done:?}");
+        assert!(done.err.contains("the cell has no public node"), "{done:?}");
+    }
+}
+
+#[test]
+fn the_url_of_a_domain_is_printed_if_there_may_be_a_public_node() {
+    for node in [json!({"version": "2.0.0", "labels": {"public": "true"}}), json!({"version": null})] {
+        let done = run_with_domain(node);
+        assert!(done.out.contains("web is at https://app.test\n"), "{done:?}");
+        assert!(!done.err.contains("no public node"), "{done:?}");
+    }
+}

@@ -56,7 +56,7 @@ pub(crate) async fn wait_for(
             Goal::Stopped | Goal::Gone => until_down(goal, target, timeout, session).await?,
         }
     }
-    print_urls(&settled, session)
+    print_urls(&settled, session).await
 }
 
 /// Subtracts whole seconds only, so that an error message names a round time.

@@ -74,7 +74,7 @@ pub(crate) async fn set(args: Set, session: &Session) -> Result<(), Failure> {
         let timeout = args.wait.timeout.map(|timeout| time_left(timeout, began.elapsed()));
         settled.push(wait::settle(target, timeout, session).await?);
     }
-    print_urls(&settled, session)?;
+    print_urls(&settled, session).await?;
     outcomes.finish(Goal::Ready, WaitOptions::default()).await
 }
 

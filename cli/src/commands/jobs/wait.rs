@@ -51,7 +51,7 @@ pub(crate) async fn until_settled(
         jobs.push(settle(target, timeout, session).await?);
     }
     match jobs.as_slice() {
-        _ if !session.out.is_json() => print_urls(&jobs, session),
+        _ if !session.out.is_json() => print_urls(&jobs, session).await,
         [job] => session.out.print_json(job),
         _ => session.out.print_json(&json!({"jobs": jobs})),
     }

@@ -81,9 +81,8 @@ pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
     if !job.published.is_empty() {
         text.push_str(&paragraph(&format!("published: {}", joined(&job.published, " "))));
     }
-    let routes: Vec<String> = Route::all_in(&details.document).map(|route| route_text(&route)).collect();
-    if !routes.is_empty() {
-        text.push_str(&paragraph(&format!("domain: {}", printable(&routes.join(" ")))));
+    for route in Route::all_in(&details.document) {
+        text.push_str(&paragraph(&format!("domain: {}", printable(&route_text(&route)))));
     }
     for why in job.excluded.iter().filter(|_| job.count > 0) {
         text.push_str(&paragraph(&format!("not on all nodes: {}", printable(why))));

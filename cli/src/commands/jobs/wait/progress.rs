@@ -19,6 +19,10 @@ use model::{
 use super::excerpt::Runs;
 use crate::output::{counted, describe_exit, printable};
 
+/// The ports of SQL Server, MySQL, PostgreSQL, RabbitMQ, Redis, Memcached and MongoDB. A job whose image exposes one of
+/// them nearly always opens it, whereas a web application often shares its image with workers that never listen.
+const DATABASE_PORTS: [u16; 7] = [1433, 3306, 5432, 5672, 6379, 11211, 27017];
+
 /// The version of a job that `run --wait` waits for.
 pub(crate) struct Target {
     pub(super) job: JobName,
@@ -123,14 +127,23 @@ impl Ports {
         let are_optional = details.document["stack"].is_string() && details.job.published.is_empty();
         let closed = || details.tasks.iter().filter(|task| is_closed(task));
         let mut symptoms = closed().filter_map(|task| task.symptom.as_ref());
-        if target.kind != Kind::Service || are_optional || closed().next().is_none() {
+        if target.kind != Kind::Service || closed().next().is_none() {
             Ports::Open
+        } else if are_optional {
+            // Unlike `Elsewhere`, `Closed` causes only a short wait and no failure.
+            if has_database_port(details) { Ports::Closed } else { Ports::Open }
         } else if symptoms.any(|symptom| symptom.is(FailureKind::OtherPort)) {
             Ports::Elsewhere
         } else {
             Ports::Closed
         }
     }
+}
+
+fn has_database_port(details: &JobDetails) -> bool {
+    let addresses = details.job.cell_addresses.iter();
+    let mut ports = addresses.filter_map(|address| address.rsplit(':').next()?.parse::<u16>().ok());
+    ports.any(|port| DATABASE_PORTS.contains(&port))
 }
 
 fn is_closed(task: &Task) -> bool {
@@ -290,5 +303,35 @@ impl fmt::Display for Progress {
             Some(unready) => write!(f, " | {} {}", unready.task, unready.text),
             None => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::json;
+
+    use super::*;
+
+    fn ports_of_stack_service(port: u16, ready: bool) -> Ports {
+        let details = json!({
+            "document": {"stack": "shop"},
+            "cell_addresses": [format!("db:{port}")],
+            "tasks": [{"state": "running", "ready": ready, "ports": {"main": port}, "symptom": "other_port"}],
+        });
+        let details: JobDetails = serde_json::from_value(details).unwrap();
+        let name = JobName { owner: None, name: "db".into() };
+        Ports::of(&details, &Target::without_definition(&details, name))
+    }
+
+    #[test]
+    fn an_exposed_database_port_is_awaited_but_cannot_fail_the_wait() {
+        assert_eq!(ports_of_stack_service(5432, false), Ports::Closed);
+        assert_eq!(ports_of_stack_service(5432, true), Ports::Open);
+    }
+
+    #[test]
+    fn other_exposed_ports_are_not_awaited() {
+        assert_eq!(ports_of_stack_service(8000, false), Ports::Open);
     }
 }
