@@ -24,6 +24,8 @@ pub(crate) enum User {
     ///
     /// The user's requests are rejected from now on, whichever certificate they use, and their open requests
     /// are closed. Their jobs keep running. The name cannot be reused while it has jobs, volumes or a quota.
+    ///
+    /// You can also remove a team that owns nothing any more, which frees its name for a new team.
     #[command(after_help = "Examples:\n  covey user rm ann\n  covey user rm ann --login 3f9a2c")]
     #[command(args = effect_options())]
     Rm {

@@ -13,5 +13,6 @@ pub(crate) mod principals;
 pub(crate) mod quota;
 pub(crate) mod removal;
 pub(crate) mod rights;
+pub(crate) mod teams;
 mod volume_rights;
 pub(crate) mod volume_sizes;

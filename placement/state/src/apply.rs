@@ -80,6 +80,9 @@ impl Ledger {
         };
         let node = entry.request.as_ref().and_then(|stamp| stamp.node);
         let at = Context { index, cell: cell.generation, ms: entry.at_ms, by, node, part: 0, parsed };
+        for (job, _) in entry.command.documents() {
+            self.check_room_for_team(&job.owner)?;
+        }
         let is_due = entry.at_ms / SHRINK_INTERVAL_MS > self.clock_ms / SHRINK_INTERVAL_MS;
         self.clock_ms = self.clock_ms.max(entry.at_ms);
         let jobs = entry.command.growing_jobs();
@@ -88,6 +91,7 @@ impl Ledger {
         if matches!(answer, Ok(Answer::Done { .. })) {
             self.follow_versions_with_secrets(&at, &entry.command);
             for (job, _) in entry.command.documents() {
+                self.enroll_team(&at, &job.owner);
                 self.protect_volumes_of_job(job);
             }
         }

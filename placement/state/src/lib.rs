@@ -91,6 +91,7 @@ pub use crate::{
         owner_ids::Reissue,
         principals::{Login, MAX_TOKEN_TTL_MS, PrincipalRecord, ROOT, TokenRecord},
         quota::{EarlierQuotas, NewQuota, Quota},
+        teams::Team,
     },
     addons::{
         alerts::{
@@ -237,10 +238,10 @@ pub struct Ledger {
     /// Users whose access was revoked. Their names stay reserved while they still own anything.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub removed_users: BTreeSet<Principal>,
-    /// Teams whose last job was deleted at some time. They may have jobs again.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub emptied_teams: BTreeSet<String>,
-    /// When the name of a removed user or a former team was last given to a new user.
+    /// The owners that are not users, from their first job until they are removed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub teams: Arc<BTreeMap<String, Team>>,
+    /// When the name of a removed user or a former team was last freed for a new owner.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub reissued_names: BTreeMap<String, Reissue>,
     /// Resource quotas, by owner and band.
@@ -303,7 +304,7 @@ impl Default for Ledger {
             tokens: BTreeMap::new(),
             principals: BTreeMap::new(),
             removed_users: BTreeSet::new(),
-            emptied_teams: BTreeSet::new(),
+            teams: Arc::default(),
             reissued_names: BTreeMap::new(),
             quotas: BTreeMap::new(),
             bounds: BTreeMap::new(),
@@ -704,7 +705,7 @@ impl Ledger {
                 self.join(at, *node, name, addr.as_deref(), token_hash)
             }
             Command::Login { key_hash, token_hash } => self.login(at, key_hash, token_hash),
-            Command::Grant { principal, give, take } => self.grant(principal, give, take),
+            Command::Grant { principal, give, take } => self.change_rights(at, principal, give, take),
             Command::Set { lost_after_ms, range, node_loss, domains } => {
                 self.set(*lost_after_ms, *range, *node_loss, domains)
             }
@@ -716,7 +717,7 @@ impl Ledger {
             Command::SetQuota { owner, band, quota } => self.set_quota(at, owner, *band, quota),
             Command::RemoveQuota { owner, band } => self.remove_quota(owner, *band),
             Command::SetBounds { owner, bounds } => self.set_bounds(owner, *bounds),
-            Command::RemoveUser { principal, login } => self.remove_user(principal, login.as_deref()),
+            Command::RemoveUser { principal, login } => self.remove_owner(at, principal, login.as_deref()),
             Command::RemoveToken { hash } => self.remove_token(hash),
             Command::Activate { node } => self.activate(at, *node),
             Command::Submit { job, document, images, expect, again, force } => {

@@ -17,3 +17,4 @@ pub(crate) mod rotation;
 pub(crate) mod schedules;
 pub(crate) mod scripts;
 pub(crate) mod secrets;
+mod teams;

@@ -8,6 +8,7 @@ use host::clock;
 use ledger::{Command, Ledger, PrincipalRecord};
 use model::{error::Refusal, ids::Principal};
 
+use super::tokens::check_volumes;
 use crate::request::{audit, connection::Decided, context::Context};
 
 /// The principals that have logged in, with their rights.
@@ -33,7 +34,11 @@ pub(crate) async fn grant(
     give: &BTreeSet<String>,
     take: &BTreeSet<String>,
 ) -> Decided<User> {
-    cx.ledger().check_new_teams(give)?;
+    let mut reused_names = cx.ledger().idle_owners(give);
+    reused_names.retain(|name| cx.ledger().removed_users.contains(&Principal(name.to_string())));
+    for name in reused_names {
+        check_volumes(cx.cell, cx.placer, name).await?;
+    }
     let command = Command::Grant { principal: whom.clone(), give: give.clone(), take: take.clone() };
     let given = give.iter().map(|right| format!("+{right}"));
     let signed: Vec<String> = given.chain(take.iter().map(|right| format!("-{right}"))).collect();
@@ -44,7 +49,7 @@ pub(crate) async fn grant(
     Ok(User { name: whom.0.clone(), rights, changed: Some(changed) })
 }
 
-/// Revokes a user's access, or just one of their logins.
+/// Revokes a user's access, or just one of their logins, or removes a team.
 pub(crate) async fn remove_user(
     cx: &Context<'_>,
     whom: &Principal,
@@ -56,7 +61,12 @@ pub(crate) async fn remove_user(
             "another admin can remove a user, and so can root on any node, which always stays an admin";
         return Err(Refusal::conflict(message, hint).into());
     }
-    let what = login.as_ref().map_or("the user".to_string(), |login| format!("the login {login} of"));
+    let is_team = cx.ledger().teams.contains_key(&whom.0);
+    if is_team {
+        check_volumes(cx.cell, cx.placer, &whom.0).await?;
+    }
+    let owner = if is_team { "the team" } else { "the user" };
+    let what = login.as_ref().map_or(owner.to_string(), |login| format!("the login {login} of"));
     let command = Command::RemoveUser { principal: whom.clone(), login };
     let (_, changed) = cx.propose(command).await?;
     cx.record(of_cell("user_removed", format!("{} removed {what} {}", cx.by(), whom.0)));

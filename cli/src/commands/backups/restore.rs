@@ -26,7 +26,7 @@ pub(super) async fn restore(args: Restore, session: &Session) -> Result<(), Fail
     let earlier_owners = snapshot.ledger.omit_earlier_owners(&present.ledger);
     for name in &earlier_owners {
         let name = name.escape_debug();
-        say!("covey: warning: `{name}` is now another user, so jobs and secrets of that name are left out");
+        say!("covey: warning: `{name}` was removed or reused, so jobs and secrets of that name are left out");
         say!("  hint: check whether a restored job's `allow` or a receiver's `owners` still names `{name}`");
     }
     let tables = receivers.iter().filter_map(|document| document["receiver"].as_array()).flatten();

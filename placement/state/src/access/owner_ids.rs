@@ -1,4 +1,4 @@
-//! Tells a user from an earlier user or team of the same name, so that a name carries no ownership by accident.
+//! Tells an owner from an earlier user or team of the same name, so that a name carries no ownership by accident.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -8,19 +8,13 @@ use alloc::{
     vec::Vec,
 };
 
-use model::{
-    error::Refusal,
-    ids::{JobKey, Principal, Uid},
-};
+use model::ids::{JobKey, Principal, Uid};
 use serde::{Deserialize, Serialize};
 
 use super::grants::JOBS;
 use crate::{Ledger, Role, context::Context};
 
-/// The maximum number of teams that are remembered after their last job.
-const MAX_EMPTIED_TEAMS: usize = 10_000;
-
-/// The moment at which a name passed to a new user.
+/// The moment at which a name was freed for a new owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reissue {
     /// Milliseconds since 1970.
@@ -29,22 +23,28 @@ pub struct Reissue {
     pub first_uid: Uid,
 }
 
-/// Returns the id of the user whom this entry creates. The generation and the index make it unique in the cell,
+/// Returns the id of the owner whom this entry creates. The generation and the index make it unique in the cell,
 /// and the time distinguishes cells that use the same backup store.
 pub(super) fn new_owner_id(at: &Context<'_>) -> String {
     format!("{:x}-{:x}-{:x}", at.ms, at.cell, at.index)
 }
 
 impl Ledger {
-    /// Returns the id of the user who has this name now. Root and teams have none.
+    /// Returns the id of the user or team that has this name now. Root has none.
     pub fn owner_id(&self, owner: &str) -> Option<String> {
-        self.principals.get(&Principal(owner.into()))?.id.clone()
+        match self.principals.get(&Principal(owner.into())) {
+            Some(user) => user.id.clone(),
+            None => self.teams.get(owner)?.id.clone(),
+        }
     }
 
     /// Whether a principal with access to the jobs of `owner` may use a backup that is tagged with `owner_id`.
     /// An admin may use every backup, which a new cell without a snapshot depends on.
     pub fn may_use_backup(&self, principal: &Principal, owner: &str, owner_id: Option<&str>) -> bool {
-        self.role(principal) == Some(Role::Admin) || self.owner_id(owner).as_deref() == owner_id
+        // A new team has no id before its first job, and must not match an earlier owner's untagged backups.
+        let is_ambiguous = owner_id.is_none() && self.reissued_names.contains_key(owner);
+        self.role(principal) == Some(Role::Admin)
+            || (!is_ambiguous && self.owner_id(owner).as_deref() == owner_id)
     }
 
     /// Returns, for each reissued name whose jobs `reader` may see, the time before which its events are hidden.
@@ -70,7 +70,7 @@ impl Ledger {
             }
         }
         for removed in &self.removed_users {
-            if present.is_name_of_user(&removed.0) {
+            if present.is_name_of_user(&removed.0) || present.teams.contains_key(&removed.0) {
                 names.insert(removed.0.clone());
             }
         }
@@ -88,52 +88,19 @@ impl Ledger {
     }
 
     /// Whether a user has this name, or a token to log in with it.
-    fn is_name_of_user(&self, name: &str) -> bool {
+    pub(super) fn is_name_of_user(&self, name: &str) -> bool {
         self.role(&Principal(name.into())).is_some()
             || self.tokens.values().any(|token| token.name.as_deref() == Some(name))
     }
 
     /// Whether this is the name of a removed user, or of a team whose jobs have all ended.
     pub fn is_former_owner(&self, name: &str) -> bool {
-        let had_jobs = self.emptied_teams.contains(name) || self.jobs_of(name).next().is_some();
+        let had_jobs = self.teams.contains_key(name) || self.jobs_of(name).next().is_some();
         self.removed_users.contains(&Principal(name.into()))
             || (had_jobs && !self.is_name_of_user(name) && !self.has_live_jobs(name))
     }
 
-    /// Checks that granting `rights` starts no team under the name of an owner who has neither jobs nor members any
-    /// more. A team's name is its id, so the new team would get that owner's backups, secrets and history.
-    ///
-    /// # Errors
-    /// Returns a conflict, with a hint on how to continue the earlier team on purpose.
-    pub fn check_new_teams(&self, rights: &BTreeSet<String>) -> Result<(), Refusal> {
-        for right in rights {
-            let Some(name) = right.strip_prefix(JOBS) else { continue };
-            let has_members = self.principals.values().any(|user| user.grants.contains(right));
-            let has_jobs = self.jobs_of(name).next().is_some();
-            if self.is_former_owner(name) && !has_members && !has_jobs {
-                let message = format!(
-                    "cannot grant {right}: `{name}` is the name of a former owner, whose data a new team would inherit"
-                );
-                let hint = format!(
-                    "choose another name; to hand over that data, first submit a job: covey run FILE --owner {name}"
-                );
-                return Err(Refusal::conflict(message, &hint));
-            }
-        }
-        Ok(())
-    }
-
-    /// Remembers a team whose last job was deleted, because nodes still have its events and logs.
-    pub(crate) fn note_emptied_team(&mut self, owner: &str) {
-        if self.jobs_of(owner).next().is_none()
-            && !self.is_name_of_user(owner)
-            && self.emptied_teams.len() < MAX_EMPTIED_TEAMS
-        {
-            self.emptied_teams.insert(owner.into());
-        }
-    }
-
-    /// Frees the name of a former owner for a new user.
+    /// Frees the name of a former owner for a new user or team.
     pub(super) fn reissue_name(&mut self, at: &Context<'_>, name: &str) {
         if self.is_former_owner(name) {
             let first_uid = Uid { cell: at.cell, index: at.index, part: 0 };
@@ -145,7 +112,7 @@ impl Ledger {
     /// Deletes the settings that were meant for a former owner.
     fn forget_owner(&mut self, name: &str) {
         self.removed_users.remove(&Principal(name.into()));
-        self.emptied_teams.remove(name);
+        self.forget_in_teams(&Principal(name.into()));
         self.bounds.remove(name);
         self.ceilings.remove(name);
         Arc::make_mut(&mut self.settings.alerts).rules.remove(name);

@@ -8,6 +8,7 @@ use alloc::{
     collections::BTreeSet,
     format,
     string::{String, ToString},
+    sync::Arc,
     vec::Vec,
 };
 
@@ -240,8 +241,10 @@ impl Ledger {
             return Err(AccessReason::TooManyUsers.into());
         }
         let mut changed = self.count_use(token_hash, key.into()) || is_new;
+        // A user who takes over a running team keeps access to its backups.
+        let team = Arc::make_mut(&mut self.teams).remove(&principal.0);
         let record = self.principals.entry(principal.clone()).or_insert_with(|| PrincipalRecord {
-            id: Some(new_owner_id(at)),
+            id: team.map_or_else(|| Some(new_owner_id(at)), |team| team.id),
             ..PrincipalRecord::new(role, at.ms, by)
         });
         if !record.logins.iter().any(|login| login.key == key) {

@@ -1,4 +1,4 @@
-//! Revokes users, logins and tokens.
+//! Removes users, teams, logins and tokens.
 
 use alloc::{
     format,
@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Answer, Ledger, Rejection,
     answer::{CHANGED, UNCHANGED},
+    context::Context,
     wording::excerpt,
 };
 
@@ -39,6 +40,19 @@ impl Ledger {
         }
     }
 
+    /// Removes a team, a user or one login of a user.
+    pub(crate) fn remove_owner(
+        &mut self,
+        at: &Context<'_>,
+        name: &Principal,
+        login: Option<&str>,
+    ) -> Result<Answer, Rejection> {
+        if login.is_none() && self.teams.contains_key(&name.0) && !self.is_name_of_user(&name.0) {
+            return self.remove_team(at, &name.0);
+        }
+        self.remove_user(name, login)
+    }
+
     /// Revokes a user's access, or only one login. A removed user's record is deleted, but their name stays
     /// reserved while they have jobs.
     pub(crate) fn remove_user(
@@ -51,6 +65,7 @@ impl Ledger {
         }
         self.principals.remove(principal).ok_or_else(|| no_user(principal))?;
         self.removed_users.insert(principal.clone());
+        self.forget_in_teams(principal);
         // Otherwise anyone with one of the user's tokens could log in again.
         self.tokens.retain(|_, token| token.name.as_ref() != Some(&principal.0));
         Ok(CHANGED)
@@ -65,6 +80,14 @@ impl Ledger {
         if self.has_live_jobs(name) {
             return Err(RemovalReason::JobsStillRun { name: excerpt(name) }.into());
         }
+        self.check_nothing_remains(name)?;
+        if self.teams.contains_key(name) && self.has_teammates(name) {
+            return Err(RemovalReason::TeamHasMembers { name: excerpt(name) }.into());
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_nothing_remains(&self, name: &str) -> Result<(), Rejection> {
         if let Some(remains) = self.remains(name) {
             return Err(RemovalReason::NameTaken { name: excerpt(name), remains }.into());
         }
@@ -122,7 +145,7 @@ pub(crate) enum Remains {
     Receiver(String),
 }
 
-/// Why the ledger rejects the removal of a user, a login or a token, or the name of a removed user.
+/// Why the ledger rejects the removal of an owner, a login or a token, or the name of a new owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum RemovalReason {
@@ -132,6 +155,10 @@ pub(crate) enum RemovalReason {
     NameTaken { name: String, remains: Remains },
     NoToken,
     NoUser { name: String },
+    IdleTeam { name: String },
+    TeamHasJobs { name: String },
+    TeamHasMembers { name: String },
+    TooManyTeams { limit: usize },
 }
 
 impl RemovalReason {
@@ -169,6 +196,27 @@ impl RemovalReason {
                 };
                 let message = format_args!("the former owner `{name}` still has {what}: the name is taken");
                 Refusal::conflict(message, &format!("choose another name, or first: {command}"))
+            }
+            Self::IdleTeam { name } => {
+                let message = format!(
+                    "the team `{name}` has no jobs and no members, and a new member would get its data"
+                );
+                let hint = format!(
+                    "to start a new team, first: covey user rm {name}; to continue this one: covey run FILE --owner {name}"
+                );
+                Refusal::conflict(message, &hint)
+            }
+            Self::TeamHasJobs { name } => {
+                let message = format!("cannot remove the team `{name}`: it has running jobs");
+                Refusal::conflict(message, &format!("stop them first: covey stop {name}/JOB"))
+            }
+            Self::TeamHasMembers { name } => {
+                let message = format!("the team `{name}` still has members: the name is taken");
+                Refusal::conflict(message, &format!("choose another name, or first: covey user rm {name}"))
+            }
+            Self::TooManyTeams { limit } => {
+                let message = format!("a cell can have at most {limit} teams");
+                Refusal::conflict(message, "remove an unused team: covey user rm TEAM")
             }
             Self::NoToken => Refusal::not_found(
                 "there is no such token",

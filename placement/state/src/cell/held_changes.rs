@@ -404,6 +404,7 @@ impl Ledger {
             update.progress_ms = at.ms;
         }
         job.changed_ms = at.ms;
+        self.enroll_team(at, &key.owner);
         self.jobs.insert(key, Arc::new(job));
     }
 

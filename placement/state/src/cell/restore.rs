@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Answer, Completion, Expect, Holder, Lease, Ledger, Member, MemberNetwork, NewBounds, PrincipalRecord,
-    Quota, Rejection, Role, Settings, Share, Submission, SystemNodes,
+    Quota, Rejection, Role, Settings, Share, Submission, SystemNodes, Team,
     access::bounds::check_owner,
     addons::backups::{BackupReason, BackupStore, SnapshotSchedule},
     answer::CHANGED,
@@ -65,6 +65,8 @@ pub struct RestoredCell {
     pub ceilings: BTreeMap<String, Ceilings>,
     pub users: BTreeMap<Principal, RestoredUser>,
     pub removed_users: BTreeSet<Principal>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub teams: BTreeMap<String, Team>,
     /// An upper bound for the fencing tokens issued before the snapshot, or `None` if this ledger already
     /// continues that sequence.
     pub last_fencing_token: Option<u64>,
@@ -113,6 +115,7 @@ impl Ledger {
         let Ledger { cell, applied, level, settings, freeze, fencing_offset, clock_ms, mut jobs, .. } = self;
         let Ledger { principals, removed_users, quotas, bounds, ceilings, roster, leases, .. } = self;
         let reissued_names = self.reissued_names;
+        let teams = self.teams;
         for record in jobs.values_mut().map(Arc::make_mut) {
             let nodes = &mut record.nodes.list;
             nodes.iter_mut().for_each(|(node, _)| *node = numbers.get(node).copied().unwrap_or_default());
@@ -140,6 +143,7 @@ impl Ledger {
             jobs,
             principals,
             removed_users,
+            teams,
             reissued_names,
             quotas,
             bounds,
@@ -199,8 +203,15 @@ impl Ledger {
             self.set_bounds(owner, NewBounds { ceilings, ..NewBounds::default() })?;
         }
         cell.users.iter().try_for_each(|(name, user)| self.restore_user(at, name, user))?;
-        self.removed_users
-            .extend(cell.removed_users.iter().filter(|it| !self.principals.contains_key(it)).cloned());
+        for name in &cell.removed_users {
+            if !self.principals.contains_key(name) && !self.teams.contains_key(&name.0) {
+                self.removed_users.insert(name.clone());
+            }
+        }
+        for (name, team) in &cell.teams {
+            check_owner(name)?;
+            self.restore_team(name, team);
+        }
         cell.last_fencing_token.map_or(Ok(()), |token| self.continue_tokens_above(at, token))
     }
 
@@ -232,6 +243,8 @@ impl Ledger {
         let Submission { job: key, document, images, expect, origin } = &job.submission;
         check_owner(&key.owner)?;
         self.submit(at, key, &at.document(document), images, expect, true)?;
+        // A team from a snapshot without ids must stay without one, because its backups are untagged.
+        self.restore_team(&key.owner, &Team::default());
         let Some(record) = self.job_mut(key) else { return Ok(()) };
         record.set_origin(origin.as_ref());
         if *expect != Expect::Absent {

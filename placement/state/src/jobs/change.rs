@@ -156,7 +156,6 @@ impl Ledger {
         for (run, _) in self.jobs.clone().range(key.runs()) {
             self.jobs.remove(run);
         }
-        self.note_emptied_team(&key.owner);
         Ok(answer)
     }
 

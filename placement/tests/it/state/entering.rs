@@ -5,7 +5,7 @@ use model::{ids::Generation, volume::VolumeKey};
 use serde_json::{Value, json};
 
 use super::identity::{cell, grant, lacks, may, run, user};
-use crate::world::{World, job};
+use crate::world::job;
 
 const RIGHT: &str = "kernel.host_users";
 
@@ -159,22 +159,6 @@ fn a_public_suffix_does_not_give_its_owner_the_names_below_it() {
         let said = may(&world, &user(who), &run(who, "new", site(name)));
         assert!(said.ends_with(expected), "{who}, {name}: {said}");
     }
-}
-
-#[test]
-fn a_new_team_cannot_take_the_name_of_a_team_without_jobs_and_members() {
-    let may_grant = |world: &World| world.ledger.check_new_teams(&["jobs:lab".to_string()].into()).is_ok();
-    let mut world = cell();
-    assert!(may_grant(&world));
-    grant(&mut world, "ann", &["jobs:lab"], &[]);
-    world.submit("lab", "web", json!({}));
-    world.entry(Command::Stop { job: job("lab", "web"), index: None });
-    world.entry(Command::Delete { job: job("lab", "web") });
-    assert!(may_grant(&world), "the team still has a member");
-    grant(&mut world, "ann", &[], &["jobs:lab"]);
-    assert!(!may_grant(&world));
-    world.submit("lab", "web", json!({}));
-    assert!(may_grant(&world), "an admin has continued the team");
 }
 
 #[test]

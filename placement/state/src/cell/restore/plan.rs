@@ -154,6 +154,7 @@ fn cell(saved: &Ledger, present: &Ledger) -> RestoredCell {
             })
             .collect(),
         removed_users: saved.removed_users.clone(),
+        teams: (*saved.teams).clone(),
         last_fencing_token: (!is_same_cell || last > present.last_fencing_token()).then_some(last),
     }
 }
