@@ -11,6 +11,7 @@
 //! refused with an error that says so, and unknown fields are ignored.
 
 mod bind;
+pub mod terminals;
 
 use std::{
     ffi::OsStr,

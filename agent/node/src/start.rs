@@ -58,7 +58,7 @@ pub fn start(
     supervisor.spawn("history", history_file::run(node.clone(), store.clone(), journal.clone()));
     supervisor.spawn("measurements", measure::run(containers.clone(), node.clone(), journal.clone()));
     supervisor.spawn("tenants' shares", containers.clone().watch_shares(node.clone()));
-    supervisor.spawn("incoming connections", containers.clone().watch_incoming(node.clone()));
+    supervisor.spawn("incoming connections", containers.clone().watch_incoming());
     supervisor.spawn("proxy budget", containers.clone().watch_proxy_budget());
     supervisor.spawn("devices", devices::watch(parts.devices, node.clone()));
     supervisor.spawn("containers", containers.clone().maintain());

@@ -26,7 +26,7 @@ pub struct ConnectionTable {
 }
 
 /// Destinations whose incoming connections are limited together.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct IncomingShare {
     /// Containers on this node.
     pub addresses: BTreeSet<Ipv4Addr>,

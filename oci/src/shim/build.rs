@@ -44,7 +44,7 @@ use super::{
     user,
 };
 use crate::{
-    bundle::{Bundle, BundleConfig, ExitRecord, Failure, Process, State, VERSION},
+    bundle::{Bundle, BundleConfig, ExitRecord, Failure, Process, State, VERSION, terminals},
     pidfd, rootfs,
     spec::{extra_groups, switches_users},
 };
@@ -178,6 +178,8 @@ fn prepare(start: &Start<'_>, spec: &mut Spec, shared: &Shared, binds: &Binds) -
     mount_rootfs(bundle, config)?;
     let container_root = ContainerRoot::open(Path::new(mounts::ROOTFS)).step("open the root file system")?;
     default_mounts::make(spec, &container_root, config.idmap.map_or(0, |map| map.host))?;
+    let open_terminals = || container_root.open_at(Path::new("/dev/pts"), OFlag::O_PATH | OFlag::O_DIRECTORY);
+    terminals::send(bundle, open_terminals).step("register /dev/pts with the agent")?;
     if let Some(mount) = shared_memory {
         joined::attach_shared_memory(&mount, &container_root)?;
     }

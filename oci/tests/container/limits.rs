@@ -9,6 +9,7 @@ use std::process::Command;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use oci::bundle::ExitRecord;
+use oci::bundle::terminals::{EndedTerminals, RunTerminals};
 use oci::cgroup::{Band, Limits, OutOfMemory, Placement, UNIFIED};
 use oci::container;
 
@@ -142,6 +143,32 @@ fn a_container_has_a_limit_of_pseudoterminals() {
     run.confinement.is_tenant = true;
     let (_, said) = run.finish();
     assert!(said.contains("max=32"), "{said}");
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn the_terminals_of_an_ended_run_count_until_they_are_closed() {
+    let world = World::new();
+    let mut run = world.run("kept", "sleep 1000");
+    let bundle = run.bundle();
+    let terminals = RunTerminals::request(&bundle).unwrap();
+    let running = run.start_in(bundle);
+    let init = running.state().init.pid;
+    let kept = File::open(format!("/proc/{init}/root/dev/pts/ptmx")).unwrap();
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(init), nix::sys::signal::Signal::SIGKILL).unwrap();
+    running.wait();
+
+    let mut ended = EndedTerminals::new().unwrap();
+    ended.add("ann", terminals).unwrap();
+    assert_eq!(ended.count("ann"), 1);
+    assert_eq!(ended.count("bob"), 0);
+
+    drop(kept);
+    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
+    while ended.count("ann") > 0 {
+        assert!(std::time::Instant::now() < deadline, "the closed terminal still counts");
+        std::thread::yield_now();
+    }
 }
 
 #[testing::needs(root, tools)]

@@ -111,6 +111,7 @@ impl Rules {
         });
 
         self.withhold_program_ports(local).await;
+        self.containers.clone().limit_published_ports(local).await;
         let now_ms = clock::now().mono_ms;
         let routes = self.routes.update(local, peers, now_ms);
         // A loss is reported only once, so it must not depend on the write below.

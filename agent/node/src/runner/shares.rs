@@ -29,6 +29,7 @@ use oci::{
     bundle::{Bundle, BundleConfig, bundles_in},
     cgroup::Placement,
 };
+use oci_network::IncomingShare;
 use serde::{Deserialize, Serialize};
 use tokio::{sync::Notify, task::spawn_blocking};
 
@@ -55,6 +56,9 @@ pub struct Shares {
     traffic: Mutex<traffic::Installed>,
     /// The unused addresses of tenants' ended runs, which may still have entries in the table of connections.
     departed: Mutex<BTreeSet<Ipv4Addr>>,
+    /// The ports that each tenant publishes, wherever their tasks run.
+    published: Mutex<BTreeMap<String, IncomingShare>>,
+    terminals: Mutex<terminals::Terminals>,
     admitted: Notify,
 }
 
@@ -145,8 +149,7 @@ impl Containers {
         fs::write(self.bundle(run).dir().join(TENANT), &owner).map_err(transient)?;
         self.admit_processes(run, &owner, cgroup)?;
         self.install_traffic_limits();
-        terminals::make_room();
-        Ok(())
+        self.admit_terminals(run, &owner)
     }
 
     /// Records an update in place of a run's process limit or files.
@@ -190,6 +193,7 @@ impl Containers {
     pub(super) fn release_share(&self, run: RunId) {
         let Some(share) = locked(&self.shares.runs).remove(&run) else { return };
         locked(&self.shares.departed).extend(share.address);
+        self.release_terminals(run, &share.owner);
         let limit = self.log_limit(share.ceilings);
         match self.storage.logs.limit_owner(&share.owner, limit / 2) {
             Ok(true) => self.report_log_limit(&share.owner, limit),
@@ -215,16 +219,17 @@ impl Containers {
     }
 
     /// Adapts the limits to what tenants use, and reports the limits that they reach. Sleeps while no tenant has
-    /// a run.
+    /// a run or a published port.
     pub(crate) async fn watch_shares(self: Arc<Self>, node: NodeHandle) {
         loop {
             tick(INTERVAL).await;
             let owners = self.shares.owners();
+            let has_ports = !locked(&self.shares.published).is_empty();
             let containers = self.clone();
             if let Err(error) = spawn_blocking(move || containers.review_shares()).await {
                 tracing::warn!("the check of tenants' limits was interrupted: {error}");
             }
-            if owners.is_empty() {
+            if owners.is_empty() && !has_ports {
                 self.shares.admitted.notified().await;
                 continue;
             }
@@ -246,5 +251,6 @@ impl Containers {
             self.review_processes(&owner);
         }
         self.review_traffic();
+        self.receive_terminals();
     }
 }

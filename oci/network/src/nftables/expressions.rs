@@ -338,6 +338,14 @@ pub(crate) fn opens_connection() -> Rule {
     conntrack(CT_STATUS, IPS_CONFIRMED, Operator::Equal)
 }
 
+/// Matches connections whose client has connected to this port, whatever it was translated to.
+pub(crate) fn to_original_port(port: u16) -> Rule {
+    const CT_DESTINATION_PORT: u32 = 12;
+    let attributes = vec![word(1, 1), word(2, CT_DESTINATION_PORT), DefaultNla::new(3, vec![0])];
+    let original = Expressions::Other { expression_type: "ct".into(), attributes };
+    vec![original, compare(Operator::Equal, port.to_be_bytes())]
+}
+
 /// Matches the packets of connections that have not completed their handshake.
 pub(crate) fn unassured() -> Rule {
     const IPS_ASSURED: u32 = 1 << 2;

@@ -41,7 +41,7 @@ const TCP_AND_UDP: [i32; 2] = [libc::IPPROTO_TCP, libc::IPPROTO_UDP];
 const DNS_PORT: u16 = 53;
 const LOOPBACK: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::LOCALHOST, 8);
 /// The complete name of the loopback interface.
-const LOOPBACK_LINK: &str = "lo\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
+pub(super) const LOOPBACK_LINK: &str = "lo\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
 const TO: First = First::Packet(DESTINATION);
 
 /// Cloud metadata addresses, which hand out the node's credentials to anyone who asks: the range that most

@@ -39,6 +39,8 @@ pub(crate) struct Table {
     /// `None` until this agent has written its rules.
     layout: Option<Layout>,
     elements: Elements,
+    /// The incoming rate of each share, as it was last written.
+    incoming_rates: Vec<u32>,
 }
 
 const FAMILY: NetfilterProtoFamily = NetfilterProtoFamily::IPv4;
@@ -54,8 +56,14 @@ impl Table {
         let failed = || Error::feature("access the kernel's packet rules", Feature::NFTABLES);
         let socket = Socket::open(NETLINK_NETFILTER).map_err(failed())?;
         let name = format!("{AGENTS}{node:016x}");
-        let mut table =
-            Table { socket, name: name.clone(), handle: None, layout: None, elements: Elements::default() };
+        let mut table = Table {
+            socket,
+            name: name.clone(),
+            handle: None,
+            layout: None,
+            elements: Elements::default(),
+            incoming_rates: Vec::new(),
+        };
         table.handle = table.find().map_err(failed())?;
         let mut found = Elements::default();
         for &set in Set::VARIANTS.iter().filter(|set| !Set::REFUSALS.contains(set)) {

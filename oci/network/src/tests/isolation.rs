@@ -229,7 +229,11 @@ fn a_tenant_at_their_limit_opens_no_connection_while_others_do() {
     let other = one.task(3);
     one.serve(7400);
     let limit = |connections_per_second| {
-        let share = TrafficShare { addresses: vec![tenant.address], connections_per_second };
+        let share = TrafficShare {
+            addresses: vec![tenant.address],
+            connections_per_second,
+            ..TrafficShare::default()
+        };
         one.agent(|networks| networks.limit_traffic(&[share]));
     };
     let entries = |departed: &[Ipv4Addr]| {

@@ -101,3 +101,30 @@ fn incoming_connections_are_trimmed_on_each_node_that_they_pass() {
         [IncomingShare { addresses: [task.address].into(), ceiling: 1, ..IncomingShare::default() }];
     assert_eq!(two.agent(|_| ConnectionTable::trim_incoming(&by_address)), [4]);
 }
+
+#[testing::needs(root, tools)]
+#[test]
+fn incoming_connections_beyond_the_rate_get_no_entry_on_any_node_that_they_pass() {
+    let cell = Cell::new();
+    let one = cell.node(1);
+    let two = cell.node(2);
+    let task = two.task(2);
+    one.publish(8080, task.port(80));
+    let to = at(one.uplink(), 8080);
+    let by_port = TrafficShare { udp_ports: [8080].into(), ..TrafficShare::default() };
+    let by_address = TrafficShare { addresses: vec![task.address], ..TrafficShare::default() };
+    let all = [IncomingShare { addresses: [task.address].into(), ..IncomingShare::default() }];
+    for (node, share, client_port) in [(&one, &by_port, 5001), (&two, &by_address, 5002)] {
+        // The second write keeps the rule with the rate.
+        for _ in 0..2 {
+            node.agent(|networks| networks.limit_traffic(std::slice::from_ref(share)));
+        }
+        cell.outside.udp(client_port).send_to(b"?", to).unwrap();
+        wait_until(|| node.agent(Networks::dropped_traffic)[0].incoming > 0);
+        assert_eq!(node.agent(|_| ConnectionTable::trim_incoming(&all)), [0]);
+
+        let open = TrafficShare { incoming_per_second: 100, ..share.clone() };
+        node.agent(|networks| networks.limit_traffic(&[open]));
+    }
+    assert_eq!(cell.outside.ask_udp(to), task.sees(&one));
+}

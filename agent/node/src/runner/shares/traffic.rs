@@ -8,6 +8,7 @@ use std::{
 use host::sync::locked;
 use oci_network::{ConnectionTable, Dropped, Error, QUERIES_PER_SECOND, TrafficShare};
 
+use super::incoming::incoming_rate;
 use crate::runner::Containers;
 
 /// By default, a tenant may have one part in this many of the kernel's table of connections.
@@ -15,8 +16,8 @@ pub(super) const TABLE_PARTS: u64 = 4;
 /// The rate of new connections lets a tenant reach their limit in this time. It bounds how far they overshoot
 /// between two counts.
 const SECONDS_TO_FILL: u64 = 16;
-const MIN_RATE: u64 = 100;
-const MAX_RATE: u64 = 1_000_000;
+pub(super) const MIN_RATE: u64 = 100;
+pub(super) const MAX_RATE: u64 = 1_000_000;
 
 /// The state of the packet rules.
 #[derive(Default)]
@@ -53,11 +54,18 @@ impl Containers {
     pub(super) fn install_traffic_limits(&self) {
         let mut installed = locked(&self.shares.traffic);
         let mut wanted = BTreeMap::new();
-        for (owner, tenant) in self.connected_tenants() {
+        let table_size = ConnectionTable::read().size;
+        for (owner, tenant) in self.incoming_shares() {
             let rate = (tenant.ceiling / SECONDS_TO_FILL).clamp(MIN_RATE, MAX_RATE) as u32;
             let connections_per_second = if installed.full.contains(&owner) { 0 } else { rate };
-            let addresses = tenant.addresses.into_iter().collect();
-            wanted.insert(owner, TrafficShare { addresses, connections_per_second });
+            let share = TrafficShare {
+                addresses: tenant.addresses.into_iter().collect(),
+                connections_per_second,
+                tcp_ports: tenant.tcp_ports,
+                udp_ports: tenant.udp_ports,
+                incoming_per_second: incoming_rate(tenant.ceiling, table_size),
+            };
+            wanted.insert(owner, share);
         }
         if installed.shares.as_ref() == Some(&wanted) {
             return;
@@ -116,7 +124,12 @@ impl Containers {
             installed.shares = None;
             return;
         }
-        for ((owner, now), before) in shares.keys().zip(&dropped).zip(&installed.dropped) {
+        for (((owner, share), now), before) in shares.iter().zip(&dropped).zip(&installed.dropped) {
+            if now.incoming > before.incoming {
+                let limit = format!("{} a second", share.incoming_per_second);
+                let option = Some("--node-connections N");
+                self.files.journal.tenant_limit(owner, "new incoming connections", limit, option);
+            }
             if now.queries > before.queries {
                 let limit = format!("{QUERIES_PER_SECOND} a second");
                 self.files.journal.tenant_limit(owner, "DNS queries", limit, None);

@@ -1,7 +1,11 @@
 //! The rules that limit tenants' traffic. They have a table of their own, so that a kernel without `nft_limit`
 //! still accepts all other rules, and a node without tenants does not evaluate them.
 
-use std::{collections::BTreeMap, io, net::Ipv4Addr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    net::Ipv4Addr,
+};
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP};
 use netlink_packet_netfilter::nftables::{
@@ -11,11 +15,13 @@ use netlink_packet_netfilter::nftables::{
 
 use super::{Batch, FAMILY, GET_RULES, Table, chain_of, counted_packets};
 use crate::{
+    links::ALL_LINKS,
     netlink::{Raw, add_attribute},
     nftables::expressions::{
         DESTINATION, Rule, SOURCE, Unit, accept, count, discard, faster_than, joined, jump_to, linked, local,
-        opens_connection, protocol, to_port, within,
+        opens_connection, protocol, to_original_port, to_port, translated, within,
     },
+    nftables::rules::LOOPBACK_LINK,
 };
 
 /// How many UDP queries the containers of a share may send to their node in a second. The socket of the DNS
@@ -29,6 +35,13 @@ const BASE: &str = "arriving";
 const PRIORITY: i32 = -160;
 const QUERIES: &str = "queries";
 const CONNECTIONS: &str = "connections";
+const INCOMING_BASE: &str = "translated";
+/// After the destination has been translated.
+const INCOMING_PRIORITY: i32 = -80;
+/// Finds the share of a new connection by its container.
+const INCOMING: &str = "incoming";
+/// Finds the share of a new connection from outside the cell by its published port.
+const PUBLISHED: &str = "published";
 
 /// Containers whose traffic is limited together.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -36,6 +49,12 @@ pub struct TrafficShare {
     pub addresses: Vec<Ipv4Addr>,
     /// How many connections they may open in a second. Zero drops all new connections.
     pub connections_per_second: u32,
+    /// Published TCP ports, wherever their containers run.
+    pub tcp_ports: BTreeSet<u16>,
+    /// Published UDP ports.
+    pub udp_ports: BTreeSet<u16>,
+    /// How many connections other machines may open to the addresses and ports in a second. Zero drops them all.
+    pub incoming_per_second: u32,
 }
 
 /// The packets of a share that were dropped since the rules were written.
@@ -43,30 +62,42 @@ pub struct TrafficShare {
 pub struct Dropped {
     pub queries: u64,
     pub connections: u64,
+    pub incoming: u64,
 }
 
-/// Builds the batch that replaces all rules of the table.
+/// Builds the batch that replaces the rules of the table.
 struct Writer {
     table: String,
     batch: Batch,
+    /// Leaves the rules with the incoming rates in place. A new rule allows a new burst, so a tenant could
+    /// otherwise multiply their rate by starting tasks.
+    keeps_rates: bool,
 }
 
 impl Writer {
-    fn new(table: String) -> Writer {
+    fn new(table: String, keeps_rates: bool) -> Writer {
         let named = TableMessage { attributes: vec![TableAttribute::Name(table.clone())] };
         let all_rules = RuleMessage { attributes: vec![RuleAttribute::Table(table.clone())] };
-        let batch = vec![
-            (NLM_F_CREATE, NfTablesMessage::NewTable(named)),
-            (NLM_F_ACK, NfTablesMessage::DeleteRule(all_rules)),
-        ];
-        Writer { table, batch }
+        let mut batch = vec![(NLM_F_CREATE, NfTablesMessage::NewTable(named))];
+        if !keeps_rates {
+            batch.push((NLM_F_ACK, NfTablesMessage::DeleteRule(all_rules)));
+        }
+        Writer { table, batch, keeps_rates }
     }
 
+    /// Starts an empty chain.
     fn chain(&mut self, name: &str) {
+        if self.keeps_rates {
+            let attributes =
+                vec![RuleAttribute::Table(self.table.clone()), RuleAttribute::Chain(name.into())];
+            self.batch.push((NLM_F_ACK, NfTablesMessage::DeleteRule(RuleMessage { attributes })));
+            return;
+        }
         let mut attributes =
             vec![ChainAttribute::Table(self.table.clone()), ChainAttribute::Name(name.into())];
-        if name == BASE {
-            let hook = vec![Hook::Number(InetHookNumber::PreRouting.into()), Hook::Priority(PRIORITY as u32)];
+        if name == BASE || name == INCOMING_BASE {
+            let priority = if name == BASE { PRIORITY } else { INCOMING_PRIORITY };
+            let hook = vec![Hook::Number(InetHookNumber::PreRouting.into()), Hook::Priority(priority as u32)];
             attributes.extend([ChainAttribute::Hook(hook), ChainAttribute::Type("filter".into())]);
         }
         self.batch.push((NLM_F_CREATE, NfTablesMessage::NewChain(ChainMessage { attributes })));
@@ -92,6 +123,33 @@ impl Writer {
             self.rule(parent, [within(SOURCE, address.into()), jump_to(&chain)]);
         }
     }
+
+    /// Adds the rules that limit the new connections to the share with this number.
+    fn limit_incoming(&mut self, number: usize, share: &TrafficShare) {
+        let dropping = format!("{INCOMING}_{number}");
+        self.chain(&dropping);
+        self.rule(&dropping, [count(), discard()]);
+        let rate = format!("rate_{number}");
+        if !self.keeps_rates {
+            self.chain(&rate);
+            self.rule(&rate, [beyond_rate(share.incoming_per_second), jump_to(&dropping)]);
+            // A connection that matches both a port and an address must count only once.
+            self.rule(&rate, [accept()]);
+        }
+        for &address in &share.addresses {
+            self.rule(INCOMING, [within(DESTINATION, address.into()), jump_to(&rate)]);
+        }
+        for (kind, ports) in [(libc::IPPROTO_TCP, &share.tcp_ports), (libc::IPPROTO_UDP, &share.udp_ports)] {
+            for &port in ports {
+                self.rule(PUBLISHED, [protocol(kind), to_original_port(port), jump_to(&rate)]);
+            }
+        }
+    }
+}
+
+/// Matches the packets that exceed the rate. The kernel has no rate of zero.
+fn beyond_rate(per_second: u32) -> Rule {
+    if per_second == 0 { Rule::new() } else { faster_than(per_second, Unit::Packets) }
 }
 
 impl Table {
@@ -104,25 +162,36 @@ impl Table {
         if shares.is_empty() {
             return self.remove_shares();
         }
-        let mut writer = Writer::new(self.shares_name());
-        for chain in [BASE, QUERIES, CONNECTIONS] {
+        let rates: Vec<u32> = shares.iter().map(|share| share.incoming_per_second).collect();
+        let written_rates = std::mem::take(&mut self.incoming_rates);
+        // Another program may have removed the rules.
+        let keeps_rates =
+            rates == written_rates && self.read_dropped().is_ok_and(|found| found.len() == shares.len());
+        let mut writer = Writer::new(self.shares_name(), keeps_rates);
+        for chain in [BASE, QUERIES, CONNECTIONS, INCOMING_BASE, INCOMING, PUBLISHED] {
             writer.chain(chain);
         }
         writer.rule(BASE, [linked(MetaKey::Iifname, links, Operator::NotEqual), accept()]);
         let is_query = joined([protocol(libc::IPPROTO_UDP), to_port(53, Operator::Equal)]);
         writer.rule(BASE, [is_query, local(DESTINATION, Operator::Equal), jump_to(QUERIES)]);
         writer.rule(BASE, [opens_connection(), jump_to(CONNECTIONS)]);
+        // The node's own programs are not limited, and its containers have their outgoing limits.
+        for local_links in [links, LOOPBACK_LINK] {
+            writer.rule(INCOMING_BASE, [linked(MetaKey::Iifname, local_links, Operator::Equal), accept()]);
+        }
+        writer.rule(INCOMING_BASE, [opens_connection(), jump_to(INCOMING)]);
+        writer.rule(INCOMING, [linked(MetaKey::Iifname, ALL_LINKS, Operator::NotEqual), jump_to(PUBLISHED)]);
+        writer.rule(PUBLISHED, [translated(false), accept()]);
         for (number, share) in shares.iter().enumerate() {
             let too_many = faster_than(QUERIES_PER_SECOND, Unit::Packets);
             let too_large = faster_than(QUERY_BYTES_PER_SECOND, Unit::Bytes);
             writer.limit(QUERIES, number, share, vec![too_many, too_large]);
-            let excess = match share.connections_per_second {
-                0 => Rule::new(),
-                rate => faster_than(rate, Unit::Packets),
-            };
-            writer.limit(CONNECTIONS, number, share, vec![excess]);
+            writer.limit(CONNECTIONS, number, share, vec![beyond_rate(share.connections_per_second)]);
+            writer.limit_incoming(number, share);
         }
-        self.commit(writer.batch)
+        self.commit(writer.batch)?;
+        self.incoming_rates = rates;
+        Ok(())
     }
 
     /// Returns the counters of each share, in the order in which they were written.
@@ -154,6 +223,7 @@ fn add_counter(rule: &[u8], all: &mut BTreeMap<usize, Dropped>) -> Option<()> {
     let dropped = all.entry(number.parse().ok()?).or_default();
     match parent {
         QUERIES => dropped.queries += packets,
+        INCOMING => dropped.incoming += packets,
         _ => dropped.connections += packets,
     }
     Some(())
