@@ -71,11 +71,29 @@ impl Access {
                 readable.push(save.source.clone());
                 writable.push(save.stage.clone());
                 writable.extend_from_slice(cgroups);
+                // A hidden cgroup would look like that of an ended task, and would silently not be frozen.
+                readable.extend(cgroups.iter().map(PathBuf::as_path).filter_map(hierarchy_of));
             }
             Work::Restore(restore) => writable.push(restore.into.clone()),
         }
         Access { readable, writable }
     }
+}
+
+/// The top directory of the hierarchy that contains `cgroup`.
+fn hierarchy_of(cgroup: &Path) -> Option<PathBuf> {
+    cgroup.ancestors().filter(|dir| dir.join("cgroup.procs").exists()).last().map(Path::to_path_buf)
+}
+
+/// Puts all other files of the node out of reach of `chmod` and `chown`. The agent passes only pipes as the standard
+/// streams, but it may have inherited further descriptors itself.
+fn isolate(paths: &Paths<'_>) -> Result<()> {
+    // This fails only on kernels that cannot hide paths either.
+    // SAFETY: the process has just started, and none of its objects owns a descriptor.
+    unsafe { libc::syscall(libc::SYS_close_range, 3_u32, u32::MAX, 0_u32) };
+    paths
+        .hide_all_others()
+        .map_err(|why| Error::local(format!("cannot hide the node's files from the copy process: {why}")))
 }
 
 /// What DNS and TLS read.
@@ -111,6 +129,7 @@ pub(crate) fn backup(request: &Request, cgroups: &[PathBuf]) -> Result<()> {
         Calls::Connect,
         Calls::EventLoop,
     ];
+    isolate(&paths)?;
     Sandbox { capabilities, calls, paths: Some(paths) }.enter().map_err(Error::local)
 }
 
@@ -127,6 +146,7 @@ pub(crate) fn receiver(dir: &Path) -> Result<()> {
     let capabilities = &[Chown, DacOverride, Fowner, Fsetid, Setfcap, SysAdmin];
     let calls = &[Calls::Threads, Calls::ReadFiles, Calls::WriteFiles, Calls::RestoreFiles];
     let paths = Paths { readable: &[], writable: &[dir] };
+    isolate(&paths)?;
     Sandbox { capabilities, calls, paths: Some(paths) }.enter().map_err(Error::local)
 }
 

@@ -8,7 +8,7 @@ use landlock::{
 };
 
 /// In a static binary, some crates read these devices instead of calling `getrandom`.
-const RANDOM_DEVICES: [&str; 2] = ["/dev/random", "/dev/urandom"];
+pub(crate) const RANDOM_DEVICES: [&str; 2] = ["/dev/random", "/dev/urandom"];
 
 /// The files and directory trees that a process may access. A path that cannot be opened grants nothing, and a
 /// single file is no longer accessible once it has been replaced. A kernel without Landlock enforces nothing.

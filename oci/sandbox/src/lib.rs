@@ -3,6 +3,7 @@
 //! A helper first does the setup that needs privileges, and then enters a [`Sandbox`] that lists what it still
 //! needs. `capabilities` drops all other capabilities, `files` restricts paths with Landlock, and `filter` allows
 //! only the system calls that `calls` lists. No sandbox allows executing a program, mounting, or tracing a process.
+//! A helper that may change the owners of files first hides all paths but its own, with `mounts`.
 //!
 //! A refused system call fails with `ENOSYS`, so that a C library falls back from a newer call to an older one.
 //! `strace -f -Z` shows the refused calls. This crate must not depend on any other crate of covey.
@@ -11,6 +12,7 @@ mod calls;
 mod capabilities;
 mod files;
 mod filter;
+mod mounts;
 mod processor;
 mod status;
 #[cfg(test)]

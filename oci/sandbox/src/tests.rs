@@ -114,3 +114,29 @@ fn a_listed_capability_is_kept() {
         assert_eq!(caps::read(None, caps::CapSet::Effective).unwrap(), expected);
     });
 }
+
+#[test]
+fn after_hiding_other_paths_only_writable_files_can_get_a_new_owner() {
+    in_own_process(|dir| {
+        for name in ["readable", "readable/writable", "hidden"] {
+            fs::create_dir(dir.join(name)).unwrap();
+            fs::write(dir.join(name).join("file"), "text").unwrap();
+        }
+        let link = dir.join("link");
+        std::os::unix::fs::symlink("readable/writable", &link).unwrap();
+        let hides = crate::mounts::is_supported().unwrap();
+        let readable = dir.join("readable");
+        let missing = dir.join("missing");
+        Paths { readable: &[&readable, &missing], writable: &[&link] }.hide_all_others().unwrap();
+
+        let chown = |path: &Path| std::os::unix::fs::chown(path, None, None);
+        chown(&link.join("file")).unwrap();
+        assert_eq!(fs::read_to_string(readable.join("file")).unwrap(), "text");
+        assert_eq!(chown(&readable.join("file")).is_err(), hides);
+        assert_eq!(chown(&dir.join("hidden/file")).is_err(), hides);
+        assert!(Path::new("/proc/self/fd/1").exists());
+        for path in ["/proc/self/exe", "/proc/self/fd/../exe", "/proc/self/root"] {
+            assert_eq!(Path::new(path).exists(), !hides, "{path}");
+        }
+    });
+}

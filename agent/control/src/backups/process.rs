@@ -26,7 +26,7 @@ use oci::{
 use serde::Serialize;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
-    process::{Child, ChildStdin, Command},
+    process::{Child, ChildStderr, ChildStdin, Command},
     time::timeout,
 };
 
@@ -48,6 +48,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(300);
 /// The process normally ends a pause itself. It is killed if it overruns the maximum pause by this much.
 const PAUSE_MARGIN: Duration = Duration::from_secs(2);
 const MAX_MESSAGE_BYTES: u64 = 4 << 20;
+const MAX_LOGGED_BYTES: u64 = 16 << 10;
 
 /// The maximum number of concurrent processes of one kind. One owner can use at most `MAX_OWNER_PROCESSES` of
 /// them.
@@ -84,6 +85,9 @@ pub(super) async fn run(
     let _turn = cancel.or(turns.take(&request.repository)).await?;
     let freezable = freezable_cgroups(backups, &request.work).await?;
     let mut child = spawn(command(backups, SUBCOMMAND).args(freezable))?;
+    if let Some(errors) = child.stderr.take() {
+        tokio::spawn(log_errors(errors));
+    }
     let cgroup = join_cgroup(backups, &child, &request.repository).await;
     let mut process = Process { containers: backups.containers.clone(), cgroup, frozen: Vec::new() };
     let most = if matches!(request.work, Work::List | Work::Prepare) { LIST_TIMEOUT } else { COPY_TIMEOUT };
@@ -131,6 +135,18 @@ pub(super) async fn run(
     Err(Refusal::new(code, format_args!("on {node}: {text}"), hint))
 }
 
+/// Logs the beginning of a copy process's standard error, such as the message of a panic.
+async fn log_errors(mut errors: ChildStderr) {
+    let mut text = Vec::new();
+    // A read error only shortens the text.
+    let _ = (&mut errors).take(MAX_LOGGED_BYTES).read_to_end(&mut text).await;
+    if !text.is_empty() {
+        tracing::warn!("the copy process printed {:?}", String::from_utf8_lossy(&text));
+    }
+    // Discard the rest, so that the process never blocks on the pipe.
+    let _ = tokio::io::copy(&mut errors, &mut tokio::io::sink()).await;
+}
+
 /// The cgroup directories that the sandbox of a copy process must leave writable.
 async fn freezable_cgroups(backups: &Backups, work: &Work) -> Result<Vec<PathBuf>, Refusal> {
     let Work::Save(save) = work else { return Ok(Vec::new()) };
@@ -151,6 +167,8 @@ pub(super) fn command(backups: &Backups, subcommand: &str) -> Command {
     let mut command = Command::new("/proc/self/exe");
     command.arg0(&backups.containers.exe).arg(subcommand).current_dir("/").process_group(0);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+    // With an inherited descriptor, the process could change the owner of the agent's log file or terminal.
+    command.stderr(Stdio::piped());
     command
 }
 

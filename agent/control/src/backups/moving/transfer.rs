@@ -1,6 +1,6 @@
 //! Connects the two processes of `backup::transfer` through a stream from the source to the target (PROTOCOL 350).
 
-use std::{future::pending, path::Path, process::Stdio, sync::Arc, time::Duration};
+use std::{future::pending, path::Path, sync::Arc, time::Duration};
 
 use agent_images::own_manifest;
 use agent_member::cell::Cell;
@@ -60,8 +60,7 @@ impl Copier {
         dir: &Path,
         volume_key: &VolumeKey,
     ) -> Result<(Copier, Pipes), Refusal> {
-        let mut child =
-            process::spawn(process::command(backups, subcommand).arg(dir).stderr(Stdio::piped()))?;
+        let mut child = process::spawn(process::command(backups, subcommand).arg(dir))?;
         let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) else {
             return Err(failed("the copy process has no pipes"));
         };

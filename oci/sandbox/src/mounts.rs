@@ -1,0 +1,228 @@
+//! Gives a process a root directory that contains only its own paths. Landlock does not cover the owners, modes and
+//! attributes of files, so a process that may change those must be unable to name any other file.
+//!
+//! A read-only copy of the node's mounts would not be enough: `/proc/self/exe` leads to the original mount, and the
+//! copy would keep the file systems of other owners in use after the agent has unmounted them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    env,
+    ffi::{CStr, CString},
+    fs::{self, File},
+    io,
+    os::{
+        fd::{AsRawFd as _, FromRawFd as _, OwnedFd, RawFd},
+        unix::{ffi::OsStrExt as _, fs::symlink},
+    },
+    path::{Path, PathBuf},
+    ptr,
+};
+
+use libc::{c_long, c_uint};
+
+use crate::files::{Paths, RANDOM_DEVICES};
+
+/// The only part of `/proc` that stays visible.
+const OWN_DESCRIPTORS: &str = "/proc/self/fd";
+/// The kernel follows no more links in one path.
+const MAX_LINK_DEPTH: u32 = 40;
+
+const OPEN_TREE_CLONE: c_uint = 1;
+const MOVE_MOUNT_F_EMPTY_PATH: c_uint = 4;
+const MOUNT_ATTR_RDONLY: u64 = 1;
+const AT_EMPTY_PATH: c_uint = 0x1000;
+const AT_RECURSIVE: c_uint = 0x8000;
+
+/// The kernel's `struct mount_attr`.
+#[repr(C)]
+struct MountAttributes {
+    set: u64,
+    clear: u64,
+    propagation: u64,
+    user_namespace: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Mode {
+    ReadOnly,
+    Writable,
+}
+
+/// The contents of the new root. No key has a symbolic link among its ancestors.
+#[derive(Default)]
+struct Layout {
+    directories: BTreeSet<PathBuf>,
+    files: BTreeSet<PathBuf>,
+    links: BTreeMap<PathBuf, PathBuf>,
+    mounts: BTreeMap<PathBuf, Mode>,
+}
+
+impl Layout {
+    /// Adds a path, unless it cannot be reached.
+    fn add(&mut self, path: &Path, mode: Mode) -> io::Result<()> {
+        // Looking at the path as it was given triggers an automount.
+        let Ok(real) = path.metadata().and_then(|_| path.canonicalize()) else { return Ok(()) };
+        if if_present(self.add_route(&Path::new("/").join(path), MAX_LINK_DEPTH))?.is_some() {
+            self.mounts.insert(real, mode);
+        }
+        Ok(())
+    }
+
+    /// Adds every directory and link that the kernel passes when it resolves `path`.
+    fn add_route(&mut self, path: &Path, depth: u32) -> io::Result<()> {
+        let depth = depth.checked_sub(1).ok_or_else(|| io::Error::from_raw_os_error(libc::ELOOP))?;
+        let mut reached = PathBuf::new();
+        for component in path.components() {
+            let next = reached.join(component);
+            if let Ok(target) = next.read_link() {
+                self.add_route(&reached.join(&target), depth)?;
+                self.links.insert(next.clone(), target);
+            }
+            reached = next.canonicalize()?;
+            if reached.metadata()?.is_dir() {
+                self.directories.insert(reached.clone());
+            } else {
+                self.files.insert(reached.clone());
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies the mounts. A path that an ancestor covers gets no mount, so the process sees when it is replaced.
+    fn copy_mounts(&self) -> io::Result<BTreeMap<PathBuf, OwnedFd>> {
+        let mut copies = BTreeMap::new();
+        for (path, mode) in &self.mounts {
+            let above = path.ancestors().skip(1).filter_map(|ancestor| self.mounts.get(ancestor)).max();
+            if above < Some(mode)
+                && let Some(copy) = if_present(copy_mount(path, *mode))?
+            {
+                copies.insert(path.clone(), copy);
+            }
+        }
+        Ok(copies)
+    }
+
+    /// Creates the mount points and links. The process must already be in the empty root.
+    fn create(&self) -> io::Result<()> {
+        for directory in &self.directories {
+            fs::create_dir_all(directory)?;
+        }
+        for file in &self.files {
+            File::create_new(file)?;
+        }
+        for (link, target) in &self.links {
+            symlink(target, link)?;
+        }
+        Ok(())
+    }
+}
+
+impl Paths<'_> {
+    /// Moves the calling thread into a mount namespace that has only these paths, which must be absolute. Call this
+    /// before entering a sandbox that may change the owners or modes of files. Open descriptors stay usable.
+    ///
+    /// Does nothing in a process without `CAP_SYS_ADMIN`, or before Linux 5.12.
+    ///
+    /// # Errors
+    /// Fails if the kernel refuses a step. The process may then have lost access to all files.
+    pub fn hide_all_others(&self) -> io::Result<()> {
+        if !is_supported()? {
+            return Ok(());
+        }
+        let mut layout = Layout::default();
+        layout.add(Path::new(OWN_DESCRIPTORS), Mode::ReadOnly)?;
+        for device in RANDOM_DEVICES {
+            layout.add(Path::new(device), Mode::ReadOnly)?;
+        }
+        for path in self.readable {
+            layout.add(path, Mode::ReadOnly)?;
+        }
+        for path in self.writable {
+            layout.add(path, Mode::Writable)?;
+        }
+        // A slow file system can block this step, so it runs before the process has a copy of all the node's mounts.
+        let copies = layout.copy_mounts()?;
+        enter_empty_root()?;
+        layout.create()?;
+        set_mode(libc::AT_FDCWD, c"/", Mode::ReadOnly)?;
+        for (path, copy) in &copies {
+            if_present(attach(copy, path))?;
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn is_supported() -> io::Result<bool> {
+    let held = caps::read(None, caps::CapSet::Effective).map_err(io::Error::other)?;
+    // With an invalid descriptor, the call only shows whether the kernel knows it.
+    let probe = set_mode(-1, c"", Mode::ReadOnly);
+    let is_unknown = probe.is_err_and(|error| error.raw_os_error() == Some(libc::ENOSYS));
+    Ok(held.contains(&caps::Capability::CAP_SYS_ADMIN) && !is_unknown)
+}
+
+/// A path can disappear at any step, for example the cgroup of a task that ends.
+fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+fn checked(result: impl Into<c_long>) -> io::Result<c_long> {
+    let result: c_long = result.into();
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
+}
+
+/// Returns a detached copy of the mounts at and below `path`.
+fn copy_mount(path: &Path, mode: Mode) -> io::Result<OwnedFd> {
+    let path = CString::new(path.as_os_str().as_bytes())?;
+    let flags = OPEN_TREE_CLONE | AT_RECURSIVE | libc::O_CLOEXEC as c_uint;
+    // SAFETY: the path is a C string.
+    let descriptor =
+        checked(unsafe { libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags) })?;
+    // SAFETY: the descriptor is new, so nothing else owns it.
+    let copy = unsafe { OwnedFd::from_raw_fd(descriptor as RawFd) };
+    set_mode(copy.as_raw_fd(), c"", mode)?;
+    Ok(copy)
+}
+
+/// Makes a tree of mounts private, so that no change reaches the node. `Writable` leaves read-only mounts as they are.
+fn set_mode(dir: RawFd, path: &CStr, mode: Mode) -> io::Result<()> {
+    let set = if mode == Mode::ReadOnly { MOUNT_ATTR_RDONLY } else { 0 };
+    let attributes = MountAttributes { set, clear: 0, propagation: libc::MS_PRIVATE, user_namespace: 0 };
+    let flags = AT_EMPTY_PATH | AT_RECURSIVE;
+    let size = size_of::<MountAttributes>();
+    // SAFETY: the path is a C string, and the attributes have the given size.
+    let result = unsafe {
+        libc::syscall(libc::SYS_mount_setattr, dir, path.as_ptr(), flags, &raw const attributes, size)
+    };
+    checked(result).map(drop)
+}
+
+fn attach(copy: &OwnedFd, path: &Path) -> io::Result<()> {
+    let path = CString::new(path.as_os_str().as_bytes())?;
+    let from = copy.as_raw_fd();
+    let flags = MOVE_MOUNT_F_EMPTY_PATH;
+    // SAFETY: both paths are C strings.
+    let result = unsafe {
+        libc::syscall(libc::SYS_move_mount, from, c"".as_ptr(), libc::AT_FDCWD, path.as_ptr(), flags)
+    };
+    checked(result).map(drop)
+}
+
+/// Enters a new mount namespace whose only mount is an empty tmpfs.
+fn enter_empty_root() -> io::Result<()> {
+    // SAFETY: the call takes no pointers.
+    checked(unsafe { libc::unshare(libc::CLONE_NEWNS) })?;
+    set_mode(libc::AT_FDCWD, c"/", Mode::Writable)?;
+    // Any directory would do as the temporary mount point, and every node has `/proc`.
+    // SAFETY: the arguments are C strings, and tmpfs needs no options.
+    checked(unsafe { libc::mount(c"tmpfs".as_ptr(), c"/proc".as_ptr(), c"tmpfs".as_ptr(), 0, ptr::null()) })?;
+    env::set_current_dir("/proc")?;
+    // SAFETY: both paths are C strings.
+    checked(unsafe { libc::syscall(libc::SYS_pivot_root, c".".as_ptr(), c".".as_ptr()) })?;
+    // The old root now lies on top of the new root.
+    // SAFETY: the path is a C string.
+    checked(unsafe { libc::umount2(c".".as_ptr(), libc::MNT_DETACH) })?;
+    env::set_current_dir("/")
+}
