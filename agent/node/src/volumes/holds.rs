@@ -34,7 +34,7 @@ pub struct Hold {
 #[derive(Debug, Default)]
 pub(super) struct Locks {
     by_path: Mutex<BTreeMap<PathBuf, Weak<RwLock<()>>>>,
-    /// Held while the disk's free space is divided among the pools, but never during a write to a pool.
+    /// Held while the disk's free space is divided among the pools, but never during I/O in a pool.
     pub(super) balancing: Mutex<Resizes>,
     /// The agent is ending and has unmounted everything.
     is_closed: AtomicBool,
@@ -105,6 +105,8 @@ impl Volumes {
             dir.mount()?;
             self.request_report();
         }
+        // An earlier agent may have mounted the pool.
+        self.read_ballast(dir);
         Ok(())
     }
 

@@ -118,7 +118,9 @@ impl Volumes {
         let _setup = self.locks.exclusive(&pool.image(), EXCLUSIVE_TIMEOUT)?;
         let _alone = self.locks.exclusive(pool.path(), EXCLUSIVE_TIMEOUT)?;
         end_runs(failed.dir.path(), bundles, kill)?;
-        failed.dir.repair()?;
+        let repaired = failed.dir.repair();
+        self.read_ballast(&pool);
+        repaired?;
         for volume in sized_of_owner(pool.path()) {
             if let Err(error) = check_room_for_repair(&self.root).and_then(|()| self.mount(&volume)) {
                 locked(&self.repairs.pending).insert(volume.path().to_owned(), Some(error.to_string()));

@@ -5,8 +5,9 @@
 //! A tenant can use only the rest, however fast they write, and also while no agent runs. A lowered ceiling is enforced
 //! in the same way.
 //!
-//! A write to a busy or frozen pool can take any time. So the shared lock covers only reading counters and deciding, and
-//! each ballast is resized by its own thread. Space goes to another pool only after a ballast has really taken it.
+//! Reading or writing a busy pool can take any time. So no file in a pool is looked up under the shared lock: the division
+//! uses the kernel's counters and the recorded size of each ballast. Each ballast is resized by its own thread, and space
+//! goes to another pool only after a ballast has really taken it.
 
 use std::{
     collections::BTreeMap,
@@ -54,9 +55,29 @@ const STEP_BYTES: u64 = 64 << 10;
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The resizes in progress, by the path of the pool.
+/// The resizes in progress and their results, by the path of the pool.
 #[derive(Debug, Default)]
-pub(in crate::volumes) struct Resizes(BTreeMap<PathBuf, Resize>);
+pub(in crate::volumes) struct Resizes {
+    running: BTreeMap<PathBuf, Resize>,
+    ballasts: BTreeMap<PathBuf, Ballast>,
+}
+
+impl Resizes {
+    /// Keeps the reading that began last. Each resize ends with a reading, which so replaces all that overlapped it.
+    fn record(&mut self, pool: &SizedDir, ballast: Ballast) {
+        if self.ballasts.get(pool.path()).is_none_or(|known| known.read_at <= ballast.read_at) {
+            self.ballasts.insert(pool.path().to_owned(), ballast);
+        }
+    }
+}
+
+/// A reading of a ballast's size.
+#[derive(Debug, Clone, Copy)]
+struct Ballast {
+    /// `None` if the pool has no ballast yet.
+    bytes: Option<u64>,
+    read_at: Instant,
+}
 
 /// A pool's counters disagree while its ballast changes, so this record stands in for them.
 #[derive(Debug, Clone, Copy)]
@@ -221,9 +242,9 @@ struct Measured {
 }
 
 impl Measured {
-    /// Opens no file in an image, so it also works while that file system is frozen.
+    /// Looks up no file in an image, so it never waits for that file system's device.
     fn new(owner: &str, pool: &SizedDir, resizes: &Resizes) -> io::Result<Measured> {
-        if let Some(resize) = resizes.0.get(pool.path()) {
+        if let Some(resize) = resizes.running.get(pool.path()) {
             return Ok(Measured {
                 owner: owner.to_owned(),
                 control: Control::Resizing { keeps_space: resize.is_stalled() && !resize.is_first },
@@ -233,7 +254,11 @@ impl Measured {
         }
         match pool.project() {
             Some(project) => Measured::of_project(owner, pool, project),
-            None if pool.has_image() && !pool.is_offline() => Measured::of_image(owner, pool),
+            None if pool.has_image() && !pool.is_offline() => {
+                let ballast = resizes.ballasts.get(pool.path());
+                let ballast = ballast.ok_or_else(|| io::Error::other("the ballast's size is unknown"))?;
+                Measured::of_image(owner, pool, ballast.bytes)
+            }
             None => Err(io::Error::other("the pool is not available")),
         }
     }
@@ -250,13 +275,12 @@ impl Measured {
         })
     }
 
-    fn of_image(owner: &str, pool: &SizedDir) -> io::Result<Measured> {
-        let ballast = if_found(pool.path().join(BALLAST_FILE).metadata())?;
+    fn of_image(owner: &str, pool: &SizedDir, ballast: Option<u64>) -> io::Result<Measured> {
         let control = Control::Ballast { exists: ballast.is_some() };
         let image = pool.image().metadata()?;
         let stat = statvfs(pool.path())?;
         let block = stat.fragment_size() as u64;
-        let ballast_bytes = ballast.map_or(0, |ballast| ballast.len());
+        let ballast_bytes = ballast.unwrap_or(0);
         let taken = stat.blocks().saturating_sub(stat.blocks_free()) as u64 * block;
         let usage = Usage {
             ceiling: ceiling_of(pool).unwrap_or(image.len()),
@@ -316,6 +340,25 @@ impl Measured {
 }
 
 impl Volumes {
+    /// Records the size of a pool's ballast, which can change when the pool is mounted or resized. This can wait for
+    /// the pool, so it belongs in work for that pool's owner. Does nothing for a directory that is not a pool.
+    pub(crate) fn read_ballast(&self, pool: &SizedDir) {
+        if pool.path().parent() != Some(&*self.root) || pool.is_offline() {
+            return;
+        }
+        if !pool.has_image() {
+            locked(&self.locks.balancing).ballasts.remove(pool.path());
+            return;
+        }
+        let read_at = Instant::now();
+        let Ok(file) = if_found(pool.path().join(BALLAST_FILE).metadata()) else { return };
+        // If the pool was unmounted meanwhile, the reading is that of the bare mount point.
+        if !pool.is_offline() {
+            let bytes = file.map(|file| file.len());
+            locked(&self.locks.balancing).record(pool, Ballast { bytes, read_at });
+        }
+    }
+
     /// Returns what a tenant's pool holds and may hold. Performs blocking I/O.
     pub(crate) fn pool_use(&self, owner: &str, ceilings: NodeCeilings) -> io::Result<CeilingUse> {
         private_files::create_directory(&self.root)?;
@@ -345,6 +388,7 @@ impl Volumes {
     /// disk is short of space, and then for at most `STALL_TIMEOUT`.
     pub(crate) fn balance_for(&self, pool: &SizedDir) {
         self.wait_for_resize(pool);
+        self.read_ballast(pool);
         if self.divide().is_contended {
             self.wait_for_responsive_pools();
             self.wait_for_resize(pool);
@@ -354,7 +398,7 @@ impl Volumes {
     }
 
     fn wait_for_resize(&self, pool: &SizedDir) {
-        while locked(&self.locks.balancing).0.contains_key(pool.path()) {
+        while locked(&self.locks.balancing).running.contains_key(pool.path()) {
             thread::sleep(POLL_INTERVAL);
         }
     }
@@ -364,7 +408,7 @@ impl Volumes {
         let now = Instant::now();
         let is_awaited = |resize: &Resize| resize.began <= now && !resize.is_stalled();
         let mut has_waited = false;
-        while locked(&self.locks.balancing).0.values().any(is_awaited) {
+        while locked(&self.locks.balancing).running.values().any(is_awaited) {
             has_waited = true;
             thread::sleep(POLL_INTERVAL);
         }
@@ -386,10 +430,10 @@ impl Volumes {
             if let Ok(Err(error)) = catch_unwind(AssertUnwindSafe(|| work(&own_pool))) {
                 tracing::debug!("cannot resize the ballast of {}: {error}", own_pool.path().display());
             }
-            locked(&locks.balancing).0.remove(own_pool.path());
+            locked(&locks.balancing).running.remove(own_pool.path());
         })?;
         // The caller holds the lock, so the thread cannot remove the record before this.
-        resizes.0.insert(pool.path().to_owned(), resize);
+        resizes.running.insert(pool.path().to_owned(), resize);
         Ok(())
     }
 
@@ -422,9 +466,12 @@ impl Volumes {
                 Control::Resizing { .. } => Ok(()),
                 Control::Ballast { exists: true } if target == pool.usage.ballast => Ok(()),
                 Control::Ballast { .. } => {
+                    let volumes = self.clone();
                     let work = move |dir: &SizedDir| {
                         let _guard = guard;
-                        resize_ballast(dir, target)
+                        let resized = resize_ballast(dir, target);
+                        volumes.read_ballast(dir);
+                        resized
                     };
                     self.start_resize(&mut resizes, &self.pool(&pool.owner), pool.resize_to(target), work)
                 }
@@ -515,6 +562,17 @@ mod tests {
     }
 
     #[test]
+    fn a_slow_reading_of_a_ballast_does_not_replace_a_later_reading() {
+        let dir = tempfile::tempdir().unwrap();
+        let pool = Volumes::new(dir.path().into()).pool("ann");
+        let began = Instant::now();
+        let mut resizes = Resizes::default();
+        resizes.record(&pool, Ballast { bytes: Some(90), read_at: began + POLL_INTERVAL });
+        resizes.record(&pool, Ballast { bytes: Some(50), read_at: began });
+        assert_eq!(resizes.ballasts[pool.path()].bytes, Some(90));
+    }
+
+    #[test]
     fn a_resize_that_hangs_blocks_neither_the_balancing_nor_another_owner() {
         let dir = tempfile::tempdir().unwrap();
         let volumes = Volumes::new(dir.path().into());
@@ -535,6 +593,6 @@ mod tests {
 
         thaw.send(()).unwrap();
         volumes.balance_for(&eve);
-        assert!(locked(&volumes.locks.balancing).0.is_empty());
+        assert!(locked(&volumes.locks.balancing).running.is_empty());
     }
 }
