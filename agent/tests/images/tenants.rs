@@ -123,3 +123,21 @@ async fn a_tenants_registry_gets_no_unpacked_layer_by_naming_its_diff_id() {
     assert!(refusal.message.contains(&diff_id), "{refusal}");
     assert!(!store.is_unpacked(&Digest::of(manifest.as_bytes())));
 }
+
+#[testing::needs(root)]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenants_registry_must_deliver_a_layer_that_has_not_reached_the_cell_yet() {
+    let elsewhere = cell(&["elsewhere"]).await;
+    let private = load(&elsewhere[0], "web:1", 1, &[1000]);
+    let store = elsewhere[0].images.store();
+    let layer = store.image(&private).unwrap().layers[0];
+    let fake = Fake::start().await;
+    let name = fake.publish(store, &private, "web", "1");
+    let forged = vec![0; store.blob_size(&layer).unwrap() as usize];
+    fake.put(&format!("/v2/web/blobs/{layer}"), "application/octet-stream", forged);
+
+    let nodes = cell(&["h1"]).await;
+    let eve = nodes[0].images.charged_to(Some("eve"));
+    let refusal = eve.resolve(&name).await.unwrap_err();
+    assert!(refusal.message.contains("sent other content"), "{refusal}");
+}

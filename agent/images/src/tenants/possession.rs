@@ -1,9 +1,10 @@
-//! Makes a tenant's registry prove that it has the blobs which the cell would supply in its place. Otherwise, the
-//! digest of a private layer would be enough to publish an image that contains the layer.
+//! Makes a tenant's registry prove that it has the blobs of an image. Otherwise, the digest of a private layer would be
+//! enough to publish an image that contains the layer, and the cell would supply the content. A blob that the cell
+//! lacks needs the proof too, because it may arrive before the image is fetched.
 
 use std::{collections::BTreeSet, io::Write as _};
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, future::try_join_all};
 use model::{
     error::{ErrorCode, Refusal},
     ids::Principal,
@@ -25,6 +26,11 @@ use crate::{
 const MAX_PROVEN: usize = 4_096;
 /// No runnable image has more blobs.
 const MAX_BLOBS: usize = 501;
+/// No tenant controls how these registries respond, so a successful response is proof enough.
+const TRUSTED_REGISTRIES: [&str; 5] =
+    [DOCKER_HUB, "ghcr.io", "mcr.microsoft.com", "public.ecr.aws", "registry.k8s.io"];
+/// How many blobs a trusted registry is asked for at once.
+const MAX_TRUSTED_REQUESTS: usize = 8;
 
 fn refused(error: RegistryError) -> Refusal {
     Refusal::new(error.code(), error, None)
@@ -49,7 +55,7 @@ impl Images {
         })
     }
 
-    /// Checks that the registry has each blob of these manifests that the cell has, unless the tenant can read the
+    /// Checks that the registry has each blob of these manifests, unless the tenant can read the
     /// blob anyway. Does nothing for an admin.
     pub(crate) async fn check_possession(
         &self,
@@ -66,20 +72,22 @@ impl Images {
             }
             blobs.retain(|digest, _| !readable.contains(digest));
             let digests: Vec<Digest> = blobs.keys().copied().collect();
-            let locations = self.locate_blobs(&digests).await;
-            // A node that does not respond may have any blob.
-            let is_uncertain = !locations.unanswered.is_empty() || !self.absent_nodes().is_empty();
-            for (digest, size) in blobs {
-                if is_uncertain
-                    || locations.nodes.contains_key(&digest)
-                    || self.inner.store.blob_size(&digest).is_some()
-                {
-                    let _place = self.inner.proofs.enter(owner).await;
-                    self.demand_blob(reference, digest, size).await?;
+            let at_once = if self.is_trusted_registry(reference) { MAX_TRUSTED_REQUESTS } else { 1 };
+            for batch in digests.chunks(at_once) {
+                let _place = self.inner.proofs.enter(owner).await;
+                let mut demands = Vec::new();
+                for digest in batch {
+                    demands.push(self.demand_blob(reference, *digest, blobs[digest]).boxed());
                 }
+                try_join_all(demands).await?;
             }
         }
         Ok(())
+    }
+
+    fn is_trusted_registry(&self, reference: &Reference) -> bool {
+        let host = self.inner.registries.registry_host(reference);
+        TRUSTED_REGISTRIES.into_iter().any(|trusted| host == trusted)
     }
 
     /// The blobs of the named images that `owner` may use, as far as this node has their manifests.
@@ -105,8 +113,7 @@ impl Images {
         }
         let mut download =
             self.registry_blob(reference, &digest, 0, Order::MirrorsFirst).await.map_err(refused)?;
-        // No tenant controls Docker Hub, so a successful response is proof enough.
-        if self.inner.registries.registry_host(reference) == DOCKER_HUB {
+        if self.is_trusted_registry(reference) {
             return Ok(());
         }
         if self.payer().is_some_and(|payer| size > payer.limit_bytes) {
