@@ -81,7 +81,9 @@ fn job(image: &str) -> Value {
             "image": image,
             "command": ["caddy", "run", "--config", path],
             "secrets": [{ "name": CONFIGURATION, "command": ["caddy", "reload", "--config", path] }],
-            "cpu": "500m",
+            // Near its heap limit, Go spends much of its CPU time on collecting garbage. A higher maximum would
+            // let strangers raise the proxy's request until it displaces the node's tasks.
+            "cpu": { "min": "500m", "max": 1 },
             "memory": "512MiB",
             "network": "host",
             "ports": ["health"],

@@ -75,7 +75,9 @@ fn reverse_proxy(http_version: &str, stream_close_delay: &str) -> Value {
             "source": "srv",
             // The upstream's port is empty in the first attempt, so the responder can recognize a retry.
             "name": "_{http.vars.service_port}._proxy{http.reverse_proxy.upstream.port}.{http.vars.service}",
-            "refresh": "200ms",
+            // Requests queue for one lock to refresh the records. If the records expire before a busy proxy gets to
+            // the next request, each of them makes its own query. A stale record only costs a retry.
+            "refresh": "2s",
             // Avoids an IPv6 lookup for each request.
             "dial_network": "tcp4",
         },
@@ -86,7 +88,8 @@ fn reverse_proxy(http_version: &str, stream_close_delay: &str) -> Value {
             "versions": [http_version],
             // A stopping task could close a keep-alive connection just as a request is sent.
             "keep_alive": { "enabled": false },
-            "dial_timeout": "1s",
+            // This includes the time that a busy proxy takes to notice the DNS response and the connection.
+            "dial_timeout": "3s",
         },
         "load_balancing": {
             "retries": 25,
