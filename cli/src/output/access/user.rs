@@ -39,7 +39,7 @@ fn rights(user: &User) -> String {
 }
 
 pub(crate) fn user_removed(user: &Removed) -> String {
-    format!("{} no longer has access; their jobs keep running", text(&user.name))
+    format!("{} no longer has access; no job was stopped", text(&user.name))
 }
 
 pub(crate) fn login_removed(user: &Removed) -> String {
