@@ -98,6 +98,24 @@ fn costly_alert_rules_do_not_stop_the_metrics_and_alerts_of_another_owner() {
     assert!(scrapes.windows(2).all(|pair| pair[1] - pair[0] <= 3 * METRICS_INTERVAL_MS), "{scrapes:?}");
 }
 
+#[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
+#[test]
+fn the_default_limits_keep_a_free_job_from_filling_the_disk_through_a_volume() {
+    let cell = Cell::with_lab("default-pool", 1, |config| config.limits.disk_bytes = 1 << 30);
+    prepare(&cell, "h1");
+    let eve = Tenant::log_in(&cell, "h1", "eve");
+    cell.run_script("h1", &format!("covey run {DATA}/shop.toml --wait --timeout 90s"));
+    eve.start("base");
+
+    let errors = eve.errors_of("covey exec base/0 -- sh /in-task.sh bytes");
+    assert!(errors.contains("No space left") || errors.contains("quota exceeded"), "{errors}");
+    cell.run_script(
+        "h1",
+        "covey exec root/shop/0 -- busybox dd if=/dev/zero of=/data/large bs=1M count=16 conv=fsync",
+    );
+}
+
 /// Loads the image, and labels the host on which the jobs of both tenants run.
 pub(super) fn prepare(cell: &Cell, target: &str) {
     let image = busybox_image().unwrap();

@@ -54,7 +54,8 @@ fn one_line_a_machine_makes_a_cell_and_a_refused_one_starts_nothing() {
     assert!(nodes.len() == 2 && nodes.iter().any(|node| node["labels"]["rack"] == "r2"), "{nodes:?}");
     refused("h3", &with(&foreign), "of the cell `home` already");
     refused("h3", "covey init --listen 192.0.2.1:7411", "with its earlier configuration");
-    lab.run_script("h3", "! grep listen /etc/covey/agent.toml && covey init");
+    let said = lab.run_script("h3", "! grep listen /etc/covey/agent.toml && covey init");
+    assert!(said.contains("up to 100 machines") && said.contains("within one hour"), "{said}");
 
     // What the package does before it is removed.
     lab.run("h3", &lab.web_job("web", 2));
