@@ -92,9 +92,10 @@ fn reverse_proxy(http_version: &str, stream_close_delay: &str) -> Value {
             "dial_timeout": "3s",
         },
         "load_balancing": {
-            "retries": 25,
+            "retries": 100,
             "try_duration": "15s",
-            "try_interval": "100ms",
+            // During an update, many requests first meet a stale record.
+            "try_interval": "25ms",
             "retry_match": [repeat_once()],
         },
         // How long WebSocket connections survive a reload.
