@@ -103,6 +103,8 @@ fn a_document_is_parsed_once_whatever_has_versions_and_clones_of_it() {
     let held = || ALLOCATED.get().1;
     let variables = |version: u32| json!({"task.env": Value::from_iter((0..200).map(|number| (format!("V{number}"), version.to_string())))});
     let mut ledger = ledger(10, 10);
+    // The owner's record is not part of what a job costs.
+    Arc::make_mut(&mut ledger.teams).entry("ann".into()).or_default();
     let start = held();
     let parsed = document("web", variables(0));
     let parsed_bytes = held() - start;
