@@ -20,19 +20,12 @@ import plan
 
 TIMEOUT_S = float(os.environ.get("TIMEOUT_S", 90))
 POLL_INTERVAL_S = 0.1
-used = set()
-
-
-def matching(patterns, line):
-    found = [pattern for pattern in patterns if re.search(pattern, line)]
-    used.update(found)
-    return found
 
 
 @contextlib.contextmanager
-def lab_of(page):
+def lab_of(needs):
     """Yields the name of the page's lab."""
-    if page.name not in plan.OWN_LAB:
+    if not needs.hosts:
         yield os.environ["LAB"]
         return
     # If this process is killed, the next run of the scenario removes a lab of this name.
@@ -41,9 +34,8 @@ def lab_of(page):
     def lab(*args):
         subprocess.run([os.environ["COVEY_LAB"], "--name", name, *args], check=True, stdout=subprocess.DEVNULL)
 
-    hosts, is_bare = plan.OWN_LAB[page.name]
     try:
-        lab("up", "--hosts", str(hosts), *["--bare"] * is_bare)
+        lab("up", "--hosts", str(needs.hosts), *["--bare"] * needs.bare, *needs.lab_options)
         yield name
     finally:
         lab("down")
@@ -73,7 +65,11 @@ class Shell:
         output = tempfile.TemporaryFile()
         return subprocess.Popen(args, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True), output
 
-    def run(self, prompt, command):
+    def run_line(self, line):
+        prompted = pages.PROMPT.match(line)
+        self.run(*(prompted.groups() if prompted else ("", line)))
+
+    def run(self, prompt, command, exit_code=0, prints=""):
         until = time.monotonic() + TIMEOUT_S
         while True:
             process, output = self.start(prompt, command)
@@ -81,7 +77,8 @@ class Shell:
                 process.wait(TIMEOUT_S)
             except subprocess.TimeoutExpired:
                 os.killpg(process.pid, signal.SIGKILL)
-            if process.returncode == 0:
+            output.seek(0)
+            if process.returncode == exit_code and re.search(prints, output.read().decode(errors="replace")):
                 return
             if process.returncode == 2 or time.monotonic() > until:
                 fail(command, process, output)
@@ -106,7 +103,7 @@ class Shell:
 
 def fail(command, process, output):
     output.seek(0)
-    sys.exit(f"`{command}` has failed, with the exit code {process.returncode}:\n{output.read().decode(errors='replace')}")
+    sys.exit(f"`{command}` did not have the expected result (exit code {process.returncode}):\n{output.read().decode(errors='replace')}")
 
 
 # Stops and removes all jobs.
@@ -114,42 +111,70 @@ RESET = """for job in $(covey jobs --json | jq -r '.items[] | select(.name | con
 covey stop $job && covey rm $job || exit 1; done"""
 
 
-def run_commands(page, commands, shell):
-    is_shared = page.name not in plan.OWN_LAB
-    if is_shared and not re.search(plan.WITHOUT_WEB, page.name):
-        shell.run("", "covey run web.toml --wait")
-    for prompt, command, line in commands:
-        for pattern in matching(plan.BEFORE, line):
-            for step in plan.BEFORE[pattern]:
-                shell.run(*step)
-        for pattern, old, new in plan.REPLACE:
-            command = command.replace(old, new) if matching([pattern], line) else command
-        for pattern in matching(plan.PROMPTS, line):
-            prompt = plan.PROMPTS[pattern]
-        print(line, flush=True)
-        (shell.run_on if re.search(plan.RUN_ON, line) else shell.run)(prompt, command)
-    for command in plan.AFTER.get(page.name, []):
-        shell.run("", command)
-    shell.end()
-    if is_shared:
-        shell.variables = {}
-        shell.run("", RESET)
+def load_images(shell):
+    for image in plan.IMAGES:
+        shell.run("", f"covey image load app.tar --name {image}")
+
+
+def run_command(shell, prompt, command, rules):
+    command = command.removeprefix("sudo ")
+    is_endless = re.match(plan.ENDLESS_COMMAND, command)
+    exit_code = 0
+    prints = ""
+    for rule in rules:
+        for line in rule.before:
+            shell.run_line(line)
+        for placeholder, value in rule.replace.items():
+            command = command.replace(placeholder, value)
+        prompt = rule.on or prompt
+        exit_code = rule.exit_code or exit_code
+        prints = rule.prints or prints
+    if is_endless:
+        shell.run_on(prompt, command)
+    else:
+        shell.run(prompt, command, exit_code, prints)
 
 
 def run_page(page, scratch):
     """Returns the numbers of its commands that were run, and that were not."""
-    commands = [(prompt, command, f"{page.name}: {command}") for prompt, command in pages.commands(page)]
-    wanted = [command for command in commands if not matching(plan.NOT_RUN, command[2])]
+    needs = plan.of(page)
+    commands = list(pages.commands(page))
+    wanted = []
+    for prompt, command in commands:
+        rules = [rule for rule in needs.rule if re.search(rule.match, command)]
+        if not re.match(plan.BUILD_COMMAND, command) and not any(rule.skip for rule in rules):
+            wanted.append((prompt, command, rules))
     if not wanted:
         return 0, len(commands)
-    is_bare = plan.OWN_LAB.get(page.name, (0, False))[1]
-    if not is_bare and any(re.search(r"covey (init|join|agent)\b", command) for _, command, _ in wanted):
-        sys.exit(f"{page.name} would change the files of this machine: it needs bare hosts in OWN_LAB of plan.py")
+    if not needs.bare and any(re.search(r"covey (init|join|agent)\b", command) for _, command, _ in wanted):
+        sys.exit(f"{page.name} would change the files of this machine: its plan needs bare hosts")
     begun = time.monotonic()
-    with lab_of(page) as lab:
-        run_commands(page, wanted, Shell(lab, scratch / page.stem, pages.files(page), plan.VARIABLES.get(page.name, {})))
+    with lab_of(needs) as lab:
+        shell = Shell(lab, scratch / page.stem, pages.files(page), needs.variables)
+        if needs.hosts and not needs.bare:
+            load_images(shell)
+        if needs.web:
+            shell.run("", "covey run web.toml --wait")
+        for prompt, command, rules in wanted:
+            print(f"{page.name}: {command}", flush=True)
+            run_command(shell, prompt, command, rules)
+        for line in needs.after:
+            shell.run_line(line)
+        shell.end()
+        if not needs.hosts:
+            shell.variables = {}
+            shell.run("", RESET)
     print(f"{page.name} took {time.monotonic() - begun:.1f} s", flush=True)
     return len(wanted), len(commands) - len(wanted)
+
+
+def stale_plans():
+    names = {page.stem for page in pages.in_order()}
+    yield from (f"plans/{file.name} has no page" for file in plan.PLANS.iterdir() if file.stem not in names)
+    for page in pages.in_order():
+        for rule in plan.of(page).rule:
+            if not any(re.search(rule.match, command) for _, command in pages.commands(page)):
+                yield f"{page.name}: no command matches the rule `{rule.match}`"
 
 
 def make_shared_files(shared):
@@ -163,16 +188,16 @@ def make_shared_files(shared):
 def main(scratch):
     make_shared_files(scratch / "shared")
     shell = Shell(os.environ["LAB"], scratch / "first", {}, {})
-    if wrong := [*pages.broken_links(), *pages.bad_toml(shell.directory)]:
-        sys.exit("\n".join(wrong))
-    for image in plan.IMAGES:
-        shell.run("", f"covey image load app.tar --name {image}")
+    wrong = [*pages.broken_links(), *pages.bad_toml(shell.directory), *stale_plans()]
+    print(*wrong, sep="\n", flush=True)
+    load_images(shell)
     chosen = [page for page in pages.in_order() if page.name in sys.argv[1:] or not sys.argv[1:]]
-    counts = [run_page(page, scratch) for page in sorted(chosen, key=lambda page: page.name == plan.LAST)]
+    if unknown := set(sys.argv[1:]) - {page.name for page in chosen}:
+        sys.exit(f"no such pages: {unknown}")
+    counts = [run_page(page, scratch) for page in chosen]
     print("{} commands were run, and {} were not".format(*map(sum, zip(*counts))))
-    unused = {*plan.NOT_RUN, *plan.BEFORE, *plan.PROMPTS, *(pattern for pattern, _, _ in plan.REPLACE)} - used
-    if unused and not sys.argv[1:]:
-        sys.exit(f"these patterns of plan.py match no command: {unused}")
+    if wrong:
+        sys.exit(f"{len(wrong)} links, job files or plans are wrong; they are listed above")
 
 
 if __name__ == "__main__":
