@@ -138,7 +138,7 @@ pub fn verbs() -> Vec<Verb> {
     verbs
 }
 
-/// Who may use which verbs, for `covey grant --help` and docs/security.md.
+/// Who may use which verbs, for `covey grant --help` and docs/limits.md.
 pub fn access_table() -> [(&'static str, Vec<&'static str>); 5] {
     let names = |need| verbs().iter().filter(|verb| verb.need() == need).map(|verb| verb.name()).collect();
     [

@@ -350,7 +350,7 @@ fn each_call_declares_the_verbs_that_it_uses() {
 #[testing::needs(root, tools)]
 #[test]
 fn the_documentation_has_the_table() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/security.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/limits.md");
     let text = fs::read_to_string(path).unwrap();
     let head = "| who | may use |\n|---|---|\n";
     let (before, rest) = text.split_once(head).unwrap();
