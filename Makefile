@@ -14,7 +14,7 @@ PROGRAMS   := covey covey-lab
 # Tools that test-vms/scripts/needs has installed.
 CACHE      := $(or $(COVEY_CACHE),$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/covey)
 export COVEY_CACHE := $(CACHE)
-export PATH := $(PATH):$(CACHE)/tools/bin
+export PATH := $(PATH):$(CACHE)/tools/bin:$(CACHE)/tools/mdbook/bin
 needs      := @test-vms/scripts/needs
 
 # Tests create containers and virtual machines, which needs root. For other users sudo runs the built tests, but not the compiler.
@@ -136,8 +136,11 @@ demo:
 	cargo build --locked --workspace $(PROGRAMS:%=--bin %)
 	@$(AS_ROOT) env COVEY=$(QUICK)/covey test-vms/demo/three-nodes
 
+# Takes mdBook from conda-forge if micromamba is there, because compiling it takes minutes.
 book:
-	@command -v mdbook >/dev/null || (cd / && cargo install mdbook --locked --root $(CACHE)/tools)
+	@command -v mdbook >/dev/null \
+	  || { command -v micromamba >/dev/null && micromamba create --yes --quiet --prefix $(CACHE)/tools/mdbook --channel conda-forge mdbook; } \
+	  || (cd / && cargo install mdbook --locked --root $(CACHE)/tools)
 	mdbook build
 	cp -R examples target/book
 

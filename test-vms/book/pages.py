@@ -49,7 +49,7 @@ def broken_links():
             target = (page.parent / name).resolve() if name else page
             if not target.exists() or anchor and anchor not in anchors(target):
                 yield f"{page.name}: {link} leads nowhere"
-            elif page.parent == DOCS and target.parent != DOCS and (ROOT / "examples" not in target.parents or target.suffix in ("", ".md")):
+            elif page.parent == DOCS and DOCS not in target.parents and (ROOT / "examples" not in target.parents or target.suffix in ("", ".md")):
                 yield f"{page.name}: {link} is not part of the built book"
 
 
