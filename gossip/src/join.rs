@@ -141,7 +141,7 @@ fn now_ms() -> u64 {
     u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Rejects a joining node whose clock is too far from the cell's (PROTOCOL 190).
+/// Rejects a joining node whose clock is too far from the cell's (PROTOCOL join-checks).
 fn check_clock(theirs_ms: u64, own_ms: u64) -> Result<(), Refusal> {
     let offset = Duration::from_millis(theirs_ms.abs_diff(own_ms));
     if offset <= MAX_CLOCK_OFFSET {

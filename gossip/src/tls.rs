@@ -89,7 +89,7 @@ impl Credentials {
     }
 
     /// Adds credentials from a second authority. During a rotation, a node accepts clients of both
-    /// authorities and presents the matching certificate to each (PROTOCOL 291).
+    /// authorities and presents the matching certificate to each (PROTOCOL rotation-stages).
     pub fn with_other(self, other: Credentials) -> Credentials {
         Credentials { other: Some(Box::new(other)), ..self }
     }

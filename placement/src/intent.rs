@@ -104,9 +104,9 @@ pub enum Verdict {
     Unwanted(&'static str),
     /// The task's completion is committed.
     Finished,
-    /// This placer cannot decide, because the job is newer than its ledger (PROTOCOL 18), is held after a
-    /// recovery (PROTOCOL 28), or has an unreadable document. Copies are left alone, and their name stays in
-    /// use.
+    /// This placer cannot decide, because the job is newer than its ledger (PROTOCOL unknown-jobs), is held
+    /// after a recovery (PROTOCOL held-tasks), or has an unreadable document. Copies are left alone, and
+    /// their name stays in use.
     Unmanaged(&'static str),
 }
 
@@ -189,7 +189,7 @@ impl Intent {
         self.by_uid.get(&uid).and_then(|key| self.jobs.get(key)).map(|w| &**w)
     }
 
-    /// Whether the job was lost in a recovery, and no operator has decided on it (PROTOCOL 28).
+    /// Whether the job was lost in a recovery, and no operator has decided on it (PROTOCOL held-tasks).
     pub fn is_held(&self, job: Uid) -> bool {
         job.cell != self.cell && !self.by_uid.contains_key(&job) && !self.recoveries.has_known(job)
     }
@@ -404,7 +404,7 @@ impl DesiredJob {
     }
 
     /// Returns the change that a copy of `version` needs. A version newer than any in the ledger was
-    /// acknowledged and then lost in a recovery, so its copies are left running (PROTOCOL 29).
+    /// acknowledged and then lost in a recovery, so its copies are left running (PROTOCOL held-tasks).
     pub fn change(&self, version: Version, index: u32) -> Change {
         if version == self.version(index) || version > self.newest || self.job.is_err() {
             return Change::None;

@@ -3,7 +3,7 @@
 //!
 //! A plan depends only on these two inputs, and is empty if nothing needs to change. The caller records what
 //! it has sent in the `View`, so that the next plan does not repeat it. Comments cite the rules of
-//! docs/protocol.md as PROTOCOL n.
+//! docs/protocol.md by name.
 
 mod allocs;
 mod budgets;
@@ -137,11 +137,11 @@ pub struct PlannedStop {
     pub generation: Generation,
     pub reason: String,
     /// The stop bypassed the disruption limit because the task is not ready. The node refuses it if the task
-    /// has become ready (PROTOCOL 72).
+    /// has become ready (PROTOCOL stop-if-down).
     pub if_down: bool,
 }
 
-/// Confirms that a copy is the only one and may start (PROTOCOL 23).
+/// Confirms that a copy is the only one and may start (PROTOCOL keep-before-start).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PlannedKeep {
     pub node: NodeId,

@@ -1,7 +1,8 @@
 //! The placer's view of the nodes. It is not persisted: each placer rebuilds it from reports.
 //!
 //! The view also tracks the commands that are still awaiting a response, because they limit what may be sent
-//! next. An open offer reserves its index (PROTOCOL 15), and a stop is never withdrawn (16).
+//! next. An open offer reserves its index (PROTOCOL open-offers), and a stop is never withdrawn
+//! (PROTOCOL final-stop).
 
 mod predecessor;
 
@@ -34,13 +35,13 @@ pub struct View {
     pub wall_ms: u64,
     pub nodes: BTreeMap<NodeId, NodeView>,
     /// Names of jobs that are older than this placer. Their indexes may be running on a node that has not reported yet
-    /// (PROTOCOL 11).
+    /// (PROTOCOL wait-for-reports).
     pub older_jobs: BTreeSet<JobKey>,
     /// Some live members have not reported yet. Nothing is placed until they have, since otherwise the first nodes to
     /// report would get all tasks.
     pub gathering: bool,
     /// Completions that were proposed to the ledger but not applied yet. These indexes must not start,
-    /// because a completion is committed only when no other copy exists (PROTOCOL 26).
+    /// because a completion is committed only when no other copy exists (PROTOCOL commit-last).
     pub completing: BTreeSet<TaskKey>,
     /// The tasks that were stopped to be replaced and are not running again yet, with the nodes that they
     /// left. A task returns to that node if no other can take it, as can happen when several nodes drain at
@@ -57,11 +58,11 @@ pub struct View {
     pub destinations: BTreeMap<TaskKey, NodeId>,
     /// The last step of each job's update that was proposed to the ledger.
     pub sent_steps: BTreeMap<Uid, SentStep>,
-    /// The jobs whose spread is to be restored, since a node has returned (PROTOCOL 106).
+    /// The jobs whose spread is to be restored, since a node has returned (PROTOCOL rebalance).
     pub rebalancing: BTreeSet<JobKey>,
-    /// Limits the rate of offers after many nodes were lost at once (PROTOCOL 107).
+    /// Limits the rate of offers after many nodes were lost at once (PROTOCOL replacement-brake).
     pub brake: Option<Brake>,
-    /// The copies of strict singletons whose lease may not have ended (PROTOCOL 27).
+    /// The copies of strict singletons whose lease may not have ended (PROTOCOL singleton-lease).
     pub leases: BTreeMap<IndexName, Holder>,
     /// What the proxies' metrics say about the open updates. A new placer starts without verdicts.
     pub proxy_gates: BTreeMap<Uid, ProxyVerdict>,
@@ -144,7 +145,7 @@ impl View {
         self.predecessors.remove(&key);
     }
 
-    /// Whether every member has reported to this placer or is gone (PROTOCOL 11, 26).
+    /// Whether every member has reported to this placer or is gone (PROTOCOL wait-for-reports, commit-last).
     pub fn all_reported(&self) -> bool {
         self.nodes.values().all(|n| n.status != NodeStatus::NotReported)
     }
@@ -405,7 +406,8 @@ impl NodeView {
         })
     }
 
-    /// Whether a stop was sent for this generation or a later one, which also ends this one (PROTOCOL 16).
+    /// Whether a stop was sent for this generation or a later one, which also ends this one
+    /// (PROTOCOL final-stop).
     pub fn is_stopping(&self, key: TaskKey, generation: Generation) -> bool {
         [&self.stops, &self.sent_stops_if_down]
             .iter()

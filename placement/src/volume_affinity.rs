@@ -1,4 +1,4 @@
-//! Volume affinity: a task with data starts only on the node that has the data (PROTOCOL 331).
+//! Volume affinity: a task with data starts only on the node that has the data (PROTOCOL wait-for-data).
 //!
 //! If that node is gone, the task waits for it. Only a user can decide otherwise: in advance with `on_node_loss = "empty"`, or
 //! later with `covey volume restore` or `covey volume start-empty`.

@@ -1,4 +1,4 @@
-"""Reads the pages of the book, and checks what needs no cell: links, and blocks of TOML."""
+"""Reads the pages of the book, and checks what needs no cell: links, citations, and blocks of TOML."""
 
 import json
 import os
@@ -11,6 +11,7 @@ ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
 FENCE = re.compile(r"^```(\w*)\n(.*?)^```$", re.M | re.S)
 PROMPT = re.compile(r"(\w*)\$ (.*)")
+CITATION = re.compile(r"\bPROTOCOL ([a-z\d][\w-]*(?:, [a-z\d][\w-]*)*)")
 PROGRAM = re.compile(r"(covey|covey-lab|sudo|curl|make|cargo|apt|systemctl) ")
 
 
@@ -51,6 +52,27 @@ def broken_links():
                 yield f"{page.name}: {link} leads nowhere"
             elif page.parent == DOCS and target.parent != DOCS and (ROOT / "examples" not in target.parents or target.suffix in ("", ".md")):
                 yield f"{page.name}: {link} is not part of the built book"
+    yield from broken_citations()
+
+
+def sources():
+    """The files that may cite a rule, relative to the repository."""
+    for directory, children, names in os.walk(ROOT):
+        children[:] = [child for child in children if child != "target" and not child.startswith(".")]
+        yield from (Path(directory, name).relative_to(ROOT) for name in names if name.endswith((".rs", ".txt", ".md")))
+
+
+def broken_citations():
+    """Checks that each citation names rules of protocol.md. A list of names may continue on the next line."""
+    rules = set(re.findall(r"^\*\*`([a-z-]+)`\*\*", (DOCS / "protocol.md").read_text(), re.M))
+    for path in sources():
+        text = re.sub(r"\n\s*(//[/!]?|#)? *", " ", (ROOT / path).read_text(errors="replace"))
+        for citation in CITATION.findall(text):
+            for name in citation.split(", "):
+                if name.isdigit():
+                    yield f"{path}: cite rule {name} of protocol.md by its name"
+                elif name not in rules:
+                    yield f"{path}: protocol.md has no rule named {name}"
 
 
 def bad_toml(scratch):

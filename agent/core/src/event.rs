@@ -125,13 +125,14 @@ pub enum Event {
     DiskPressure(Option<u64>),
     /// The node received signed proof that it was removed from its cell.
     NodeRemoved,
-    /// The node's operator stops these copies locally, without the placer (PROTOCOL 126). `copies` must be
-    /// sorted.
+    /// The node's operator stops these copies locally, without the placer (PROTOCOL self-stop). `copies` must
+    /// be sorted.
     StopHere {
         copies: Vec<CopyId>,
         reason: String,
     },
-    /// The machine is shutting down: all containers are stopped, and none starts until the next agent (PROTOCOL 340).
+    /// The machine is shutting down: all containers are stopped, and none starts until the next agent
+    /// (PROTOCOL shutdown).
     Shutdown,
     /// The timer from the last `SetTimer` expired.
     TimerFired,
@@ -229,8 +230,8 @@ pub struct ContainerExit {
     pub shim_lost: bool,
     /// The shim killed the container because its lease expired.
     pub lease_ended: bool,
-    /// The container ended before the machine's last boot, without an agent observing the exit (PROTOCOL
-    /// 342).
+    /// The container ended before the machine's last boot, without an agent observing the exit
+    /// (PROTOCOL interrupted-exit).
     pub before_boot: bool,
     /// Bytes of its log that were lost because the disk was full.
     pub log_bytes_lost: u64,

@@ -69,10 +69,10 @@ pub struct NodeConfig {
     pub node: NodeInfo,
     /// The cell's name, for the tasks' environment.
     pub cell: String,
-    /// Counts the starts of the agent, including this one (PROTOCOL 22).
+    /// Counts the starts of the agent, including this one (PROTOCOL restored-directory).
     pub epoch: u64,
     /// The stored activation of the newest placer that the node has accepted. Older placers are rejected. A
-    /// new node starts with the activation of the entry that admitted it (PROTOCOL 7, 8).
+    /// new node starts with the activation of the entry that admitted it (PROTOCOL agent-promise).
     pub promise: Activation,
     /// The range from which tasks on the host network get free ports: 20000–31999.
     pub ports: RangeInclusive<u16>,
@@ -80,7 +80,7 @@ pub struct NodeConfig {
     /// port that two of them test at the same moment looks free to both.
     pub first_port: u16,
     /// The data directory was restored from a backup. Its tasks, services too, start only once the placer has sent `Keep`
-    /// for them (PROTOCOL 22).
+    /// for them (PROTOCOL restored-directory).
     pub restored_from_backup: bool,
     /// This is the agent's first start since the machine was switched on.
     pub after_boot: bool,
@@ -100,7 +100,7 @@ pub struct NodeConfig {
 pub struct NodeCore {
     config: NodeConfig,
     tasks: BTreeMap<CopyId, Task>,
-    /// Runs without a record, found at the agent's start. They are being removed (PROTOCOL 21).
+    /// Runs without a record, found at the agent's start. They are being removed (PROTOCOL orphan-scan).
     orphans: BTreeSet<RunId>,
     ports: Ports,
     /// The resources that have had devices since the agent's start.
@@ -195,7 +195,7 @@ impl NodeCore {
             Event::Command(to) if self.session.as_ref().is_some_and(|s| s.id == to.session) => {
                 self.on_command(to)
             }
-            // Commands from any session but the current one are ignored (PROTOCOL 14).
+            // Commands from any session but the current one are ignored (PROTOCOL ordered-session).
             Event::Command(_) => {}
             Event::Stored { ticket, result } => self.on_stored(ticket, result),
             Event::Run { run, event: what } => self.on_run(run, what),
@@ -385,7 +385,7 @@ impl NodeCore {
         self.record_event(copy, "removed", "removed from this node".to_string());
         self.remove_copy(copy);
         if let Some(session) = self.session.as_mut() {
-            // A repeated offer of this generation must not start it again (PROTOCOL 17).
+            // A repeated offer of this generation must not start it again (PROTOCOL idempotent-orders).
             session.end_generation(copy);
         }
     }

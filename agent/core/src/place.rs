@@ -6,8 +6,8 @@
 //! - `rows`, `jobs`, `census` and `rollout_status` serve user queries. `leaderless` does so while no placer
 //!   is active.
 //! - `lease` decides when this node is the placer, which needs an applied activation and a recent quorum
-//!   (PROTOCOL 5, 6). The agent sends `Activated` and `Deposed` accordingly, and other events only between
-//!   the two.
+//!   (PROTOCOL activation, placer-lease). The agent sends `Activated` and `Deposed` accordingly, and other
+//!   events only between the two.
 //! - `node_liveness` combines the roster with membership.
 
 pub(crate) mod allocatable;
@@ -63,7 +63,7 @@ pub use preview::preview_jobs;
 /// The inputs of the placer.
 #[derive(Debug, Clone, PartialEq)]
 pub enum PlacerEvent {
-    /// This node's activation entry is applied (PROTOCOL 5).
+    /// This node's activation entry is applied (PROTOCOL activation).
     Activated {
         activation: Activation,
         ledger: Arc<Ledger>,
@@ -117,10 +117,11 @@ pub enum PlacerAction {
 /// Settings of the placer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PlacerConfig {
-    /// A member counts as gone this long after both its death verdict and its last message (W in PROTOCOL
-    /// 13).
+    /// A member counts as gone this long after both its death verdict and its last message
+    /// (PROTOCOL node-gone).
     pub lost_after_ms: u64,
-    /// A member that is alive but has not reported for this long, and for `lost_after_ms`, is gone for placement (PROTOCOL 12).
+    /// A member that is alive but has not reported for this long, and for `lost_after_ms`, is gone for
+    /// placement (PROTOCOL node-gone).
     pub silent_after_ms: u64,
     /// A new placer waits at most this long for the first reports of live members before it places new tasks. Otherwise the
     /// first node to report would get all of them.
@@ -164,7 +165,7 @@ struct Active {
     plan: Plan,
     /// The nodes that have changed, or that have a deadline or a refusal. Only these are looked at after each event.
     watched: BTreeSet<NodeId>,
-    /// Sequence number of the next generation (PROTOCOL 3).
+    /// Sequence number of the next generation (PROTOCOL generations).
     seq: u64,
     links: BTreeMap<NodeId, Link>,
     /// The last report of each wanted or finished task, and its node.
@@ -179,7 +180,7 @@ struct Active {
     timers: schedules::Timers,
     /// Completions that were proposed and are not yet applied.
     completing: BTreeMap<TaskKey, Completing>,
-    /// Stops that were sent in the open session. The next session repeats them (PROTOCOL 16).
+    /// Stops that were sent in the open session. The next session repeats them (PROTOCOL final-stop).
     sent_stops: BTreeSet<(NodeId, TaskKey)>,
     /// Why each task in `View::destinations` is moving. It is kept here because a task that stops immediately
     /// never reports the reason.
@@ -337,7 +338,7 @@ impl Active {
         Effect::Replan
     }
 
-    /// Applies a newer ledger. Only the ledger adds and removes members (PROTOCOL 10).
+    /// Applies a newer ledger. Only the ledger adds and removes members (PROTOCOL roster).
     fn apply_ledger(&mut self, ledger: Arc<Ledger>, now: Now) {
         let changed = self.intent.update(&self.ledger, &ledger);
         changed.iter().for_each(|job| self.planner.job_changed(job));
@@ -415,7 +416,8 @@ impl Active {
                 ..Link::default()
             });
             let node = self.view.nodes.entry(*id).or_insert_with(|| {
-                // A member admitted after this activation cannot have obeyed an older placer (PROTOCOL 8).
+                // A member admitted after this activation cannot have obeyed an older placer
+                // (PROTOCOL agent-promise).
                 let new = member.admitted > self.activation.index;
                 let standing = if new { NodeStatus::Disconnected } else { NodeStatus::NotReported };
                 NodeView { status: standing, ..NodeView::default() }

@@ -1,5 +1,6 @@
-//! The stored record of a task, written before the node accepts it (PROTOCOL 19). Together with the containers that are found
-//! running it is all that `NodeCore::restore` needs. Sessions, tombstones and keeps are never stored.
+//! The stored record of a task, written before the node accepts it (PROTOCOL record-first). Together with the
+//! containers that are found running it is all that `NodeCore::restore` needs. Sessions, tombstones and keeps
+//! are never stored.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,7 @@ use serde_with::skip_serializing_none;
 use crate::addresses::TaskAddress;
 
 /// One copy of a task on a node. A node can have two copies of a task: the second is the successor of the first
-/// (PROTOCOL 50).
+/// (PROTOCOL successor-trial).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CopyId {
     pub key: TaskKey,
@@ -70,7 +71,7 @@ pub struct TaskRecord {
     /// The task is to end for good. Stored, so that a stop survives a restart of the agent.
     pub stopping: Option<Stopping>,
     /// Set until the task's victims have left. The node, not the placer, keeps track of a preemption
-    /// (PROTOCOL 76).
+    /// (PROTOCOL victims-in-offer).
     pub preemption: Option<Box<Preemption>>,
     /// An update in place that has not been applied yet.
     pub pending_update: Option<Box<PendingUpdate>>,
@@ -86,7 +87,7 @@ pub struct TaskRecord {
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub watched: bool,
     /// The machine went down before any run had passed its watch, so the task restarts only after a `Keep`
-    /// (PROTOCOL 73).
+    /// (PROTOCOL crashed-machines).
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub machine_lost: bool,
     /// Wall time at which a shutdown of the machine began to stop the current run. An exit after that is not the task's own.
@@ -96,9 +97,9 @@ pub struct TaskRecord {
     pub interrupted_run: Option<u32>,
     /// For a sidecar, the id of the main task's run beside which its latest run starts.
     pub main_run: Option<String>,
-    /// Set if this copy was started as a successor beside an older copy (PROTOCOL 50).
+    /// Set if this copy was started as a successor beside an older copy (PROTOCOL successor-trial).
     pub trial: Option<Trial>,
-    /// How the last successor of this copy failed (PROTOCOL 52).
+    /// How the last successor of this copy failed (PROTOCOL successor-trial).
     pub failed_successor: Option<Box<Successor>>,
     /// On disk, the record of a task's older copy contains that of the newer one, so that both are always written together.
     pub newer: Option<Box<TaskRecord>>,
@@ -154,10 +155,11 @@ pub enum Trial {
 pub struct Stopping {
     pub reason: String,
     /// The wall-clock time of the first SIGTERM. A successful exit before this time still counts as a success
-    /// (PROTOCOL 25).
+    /// (PROTOCOL forget-after-commit).
     pub sigterm_ms: Option<u64>,
     pub preempted_by: Option<JobKey>,
-    /// The node itself initiated the stop, so the record stays until a placer has seen it (PROTOCOL 126).
+    /// The node itself initiated the stop, so the record stays until a placer has seen it
+    /// (PROTOCOL self-stop).
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub by_node: bool,
 }

@@ -1,5 +1,6 @@
 //! Plans a recovery from the responses of the surviving nodes. Only one of several concurrent recoveries
-//! wins, and it starts from the newest ledger (PROTOCOL 31, 115). This module does no I/O.
+//! wins, and it starts from the newest ledger (PROTOCOL unique-recovery, newest-ledger). This module does no
+//! I/O.
 
 use std::collections::BTreeMap;
 

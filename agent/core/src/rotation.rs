@@ -1,5 +1,6 @@
-//! Decisions about a rotation of the cell's authority (PROTOCOL 290 to 297): [`next_move`] is a node's part, [`next_step`] the placer's.
-//! Both depend only on the ledger and on what nodes have on disk, so any placer can continue a rotation. No I/O.
+//! Decisions about a rotation of the cell's authority (PROTOCOL rotation-stages, key-outside-ledger,
+//! old-credentials, reseal): [`next_move`] is a node's part, [`next_step`] the placer's. Both depend only on
+//! the ledger and on what nodes have on disk, so any placer can continue a rotation. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 

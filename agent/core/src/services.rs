@@ -252,7 +252,7 @@ pub struct Peer {
     #[serde(skip)]
     pub alive: bool,
     /// The node is alive but missed a probe. The verdict can take seconds, so new connections avoid it
-    /// meanwhile (PROTOCOL 48).
+    /// meanwhile (PROTOCOL local-routing).
     #[serde(skip)]
     pub suspected: bool,
 }

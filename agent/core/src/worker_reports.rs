@@ -1,5 +1,5 @@
 //! Sanitizes the reports and responses of workers. A worker is trusted only about the tasks that the ledger
-//! entrusts to it, and only within plausible bounds (PROTOCOL 275). This module does no I/O.
+//! entrusts to it, and only within plausible bounds (PROTOCOL entrusted-tasks). This module does no I/O.
 
 use std::sync::Arc;
 

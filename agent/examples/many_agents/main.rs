@@ -192,7 +192,7 @@ async fn steady(voters: &[Voter]) {
 }
 
 /// Kills the placer, scales a job that existed before, and submits a new one. The next placer may offer the task of the old job only when
-/// all nodes have reported and the old placer's node is gone (PROTOCOL 11).
+/// all nodes have reported and the old placer's node is gone (PROTOCOL wait-for-reports).
 async fn fail_over(voters: &mut Vec<Voter>, known: &watch::Sender<Members>, nodes: usize) {
     let old = voters.remove(voters.iter().position(Voter::is_placer).expect("there is a placer"));
     let fewest = voters.iter().map(|voter| voter.cell.peers.transport().connections()).min();

@@ -1,4 +1,4 @@
-//! Decides which node pulls a blob from the registry when several need it at once (PROTOCOL 210).
+//! Decides which node pulls a blob from the registry when several need it at once (PROTOCOL single-pull).
 //!
 //! A node first claims the blob and then queries the others' claims, so of any two nodes, at least one sees
 //! the other's claim. A claim also tracks how much has arrived, so that `serve` can relay it.

@@ -1,4 +1,5 @@
-//! Images and workers: a worker gets the blobs and the registry passwords of its own tasks' images, and no others (PROTOCOL 278).
+//! Images and workers: a worker gets the blobs and the registry passwords of its own tasks' images, and no
+//! others (PROTOCOL need-to-know).
 
 use std::collections::BTreeSet;
 

@@ -44,7 +44,7 @@ const MAX_CATCH_UP: Duration = Duration::from_secs(1);
 const MAX_ROSTER_DELAY: Duration = Duration::from_secs(5);
 
 /// The time allowed for the placer of a recovered cell to reach a returning node, and for that node to give
-/// way (PROTOCOL 117).
+/// way (PROTOCOL unheard-nodes).
 const NEWER_GENERATION_WAIT_MS: u64 = 6_000;
 
 /// The node that acts as placer, and its activation.
@@ -225,7 +225,7 @@ impl Cell {
         }
     }
 
-    /// Whether a member that does not obey this node may have recovered the cell (PROTOCOL 117).
+    /// Whether a member that does not obey this node may have recovered the cell (PROTOCOL unheard-nodes).
     pub fn may_have_recovered(&self, member: NodeId) -> bool {
         let until = self.new_until.load(Ordering::Relaxed).max(self.unsure_until.load(Ordering::Relaxed));
         clock::now().mono_ms < until || self.is_ahead_in_authority(member)

@@ -68,7 +68,7 @@ pub struct Identity {
     /// one.
     pub other: Option<OtherAuthority>,
     /// The activation that was in force when the ledger admitted this node, which is its initial promise
-    /// (PROTOCOL 8). `None` for the node that created the cell.
+    /// (PROTOCOL agent-promise). `None` for the node that created the cell.
     pub admitted: Option<Activation>,
     /// The members' addresses at the time this node joined. They are used for the first start, and whenever
     /// no newer address is known. Empty for the node that created the cell.

@@ -1,7 +1,7 @@
 //! The other nodes: which of them are alive, the last addresses of those that are not, and streams to them.
 //!
 //! This module also enforces the table of what may be sent to or by a worker, and sanitizes a worker's
-//! responses (PROTOCOL 270, 275).
+//! responses (PROTOCOL worker-allowlist, entrusted-tasks).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -109,7 +109,7 @@ impl Peers {
         self.ledger.get_or_init(|| ledger);
     }
 
-    /// Whether another node is a worker: its certificate or the ledger says so (PROTOCOL 273).
+    /// Whether another node is a worker: its certificate or the ledger says so (PROTOCOL worker-certificate).
     pub fn is_worker(&self, node: NodeId) -> bool {
         // A worker that was down may have a ledger that lists all current full nodes as workers, yet it can
         // only get a newer ledger from them. So it trusts a certificate that is newer than its ledger.
@@ -217,7 +217,7 @@ impl Peers {
     /// returns.
     ///
     /// In a large cell, no keep-alive is sent on a connection that has received a packet since the last check
-    /// (PROTOCOL 314).
+    /// (PROTOCOL voter-connections).
     pub async fn keep_connected<F: Future<Output = ()>>(
         &self,
         nodes: impl Fn() -> BTreeSet<NodeId>,

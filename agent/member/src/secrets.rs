@@ -1,5 +1,5 @@
-//! Seals and opens secrets with age (PROTOCOL 160). The cell's key is derived from the key of its certificate authority, so the
-//! same nodes have it. `cache` gets values for the tasks of a node.
+//! Seals and opens secrets with age (PROTOCOL sealed-secrets). The cell's key is derived from the key of its
+//! certificate authority, so the same nodes have it. `cache` gets values for the tasks of a node.
 #![expect(deprecated, reason = "age prefers its post-quantum keys; ledgers and `age-keygen` have X25519")]
 
 mod cache;
@@ -148,7 +148,7 @@ pub struct SecretRequest<'a> {
 }
 
 /// Handles a node's request for a secret on the placer. The secret is sealed to the node's key, and is given
-/// out only for a task on that node (PROTOCOL 161).
+/// out only for a task on that node (PROTOCOL sealed-secrets).
 pub async fn answer(
     cell: &Cell,
     who: &IdentityHandle,

@@ -1,5 +1,5 @@
-//! Both ends of the ordered stream that carries a session between the placer and an agent (PROTOCOL 14). They
-//! only convert between frames and events, and make no decisions.
+//! Both ends of the ordered stream that carries a session between the placer and an agent
+//! (PROTOCOL ordered-session). They only convert between frames and events, and make no decisions.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering::Relaxed},
@@ -24,7 +24,8 @@ use crate::standby::OwnReport;
 
 /// The heartbeat interval of a placer that has nothing else to send. Idle connections time out after 30 s.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
-/// In a large cell, the stream of a session that was replaced is kept for this long (PROTOCOL 315).
+/// In a large cell, the stream of a session that was replaced is kept for this long
+/// (PROTOCOL paced-failover).
 const REPLACED_STREAM_DELAY: Duration = Duration::from_secs(10);
 
 /// A session that could not be opened, or that failed before the end of its stream.
@@ -127,7 +128,7 @@ pub struct Opening {
     /// The node's standby report, if the placer has one.
     pub standby: Option<Box<Base>>,
     /// Whether the cell is large. In a large cell, a session that carries reports needs no heartbeats
-    /// (PROTOCOL 314).
+    /// (PROTOCOL voter-connections).
     pub is_large: bool,
 }
 

@@ -1,5 +1,5 @@
 //! Distinguishes a machine that is off or disconnected from one whose agent is merely restarting or slow
-//! (PROTOCOL 133).
+//! (PROTOCOL silent-machine).
 
 use std::{io::ErrorKind, net::SocketAddr, time::Duration};
 

@@ -1,6 +1,6 @@
-//! Standby reports (PROTOCOL 310 to 312): in a large cell, each node stores its report with the voters, so
-//! every voter has the reports of all nodes. `agent_core::cell::standby` defines their contents. Small cells do not
-//! use standby reports.
+//! Standby reports (PROTOCOL standby-reports): in a large cell, each node stores its report with the voters,
+//! so every voter has the reports of all nodes. `agent_core::cell::standby` defines their contents. Small
+//! cells do not use standby reports.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

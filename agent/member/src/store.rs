@@ -94,10 +94,10 @@ pub struct StoredState {
     pub promise: Activation,
     /// Jobs whose tasks failed repeatedly on this node.
     pub failures: Vec<FailureRecord>,
-    /// The epoch of this agent process. It increases with every start (PROTOCOL 22).
+    /// The epoch of this agent process. It increases with every start (PROTOCOL restored-directory).
     pub epoch: u64,
     /// Whether the data directory was restored from a backup, which is the case if its epoch is older than
-    /// the machine's own record (PROTOCOL 22).
+    /// the machine's own record (PROTOCOL restored-directory).
     pub restored: bool,
     /// Whether this is the first start since boot, meaning that the machine has no record of an earlier
     /// start.

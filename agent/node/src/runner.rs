@@ -234,7 +234,7 @@ impl Runner {
     }
 
     /// Kills a run that has no record. This must happen before the node reports, because the placer then
-    /// assumes that the run's lease has ended (PROTOCOL 122).
+    /// assumes that the run's lease has ended (PROTOCOL lease-end).
     pub fn kill_orphan(&self, run: RunId) {
         if let Some(init) = locked(&self.inits).get(&run) {
             tell(run, init, libc::SIGKILL);

@@ -1,5 +1,5 @@
-//! Each cell generation has a Raft log of its own (PROTOCOL 114). This module replaces the log of one generation by that of the next, and
-//! keeps the voters of different generations apart.
+//! Each cell generation has a Raft log of its own (PROTOCOL unique-recovery). This module replaces the log of
+//! one generation by that of the next, and keeps the voters of different generations apart.
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -197,7 +197,7 @@ impl LedgerHandle {
     }
 
     /// Returns the milliseconds since this leader sent the last heartbeats that a quorum acknowledged. The
-    /// placer may act only while they are recent (PROTOCOL 6).
+    /// placer may act only while they are recent (PROTOCOL placer-lease).
     ///
     /// The clock includes time spent suspended. Returns 0 for a sole voter, and `None` if this node is not
     /// the leader.
@@ -351,8 +351,8 @@ impl LedgerHandle {
         self.quorum_clock.since_call_ms()
     }
 
-    /// Starts an election immediately, skipping Raft's random timeout (PROTOCOL 134). Does nothing during the
-    /// leader's lease, because a candidate votes for itself.
+    /// Starts an election immediately, skipping Raft's random timeout (PROTOCOL silent-machine). Does nothing
+    /// during the leader's lease, because a candidate votes for itself.
     pub async fn campaign(&self) {
         let _alone = self.campaigning.lock().await;
         let core = self.core.borrow().clone();

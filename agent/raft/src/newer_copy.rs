@@ -1,6 +1,6 @@
 //! Detects that the sole voter has lost entries that another node's copy still has, because its file was
-//! corrupted or restored from a backup (PROTOCOL 143). The voter then rejects new entries until the cell is
-//! recovered from that copy.
+//! corrupted or restored from a backup (PROTOCOL lost-commit). The voter then rejects new entries until the
+//! cell is recovered from that copy.
 
 use ledger::Rejection;
 

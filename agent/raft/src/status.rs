@@ -11,7 +11,7 @@ use crate::DiskError;
 pub enum Role {
     /// This node is the leader and accepts proposals. `start` counts the starts of the Raft core in this
     /// process. A restarted core leads in the same term, but the daemon needs a new activation to keep
-    /// generations ordered (PROTOCOL 3).
+    /// generations ordered (PROTOCOL generations).
     Leader { term: u64, start: u64 },
     /// Another node is the leader, or none has been elected yet.
     Follower { leader: Option<NodeId> },

@@ -1,4 +1,4 @@
-//! Prevents two agents from running with the same identity (PROTOCOL 22).
+//! Prevents two agents from running with the same identity (PROTOCOL restored-directory).
 //!
 //! An agent with a copied data directory refuses to start while the original node is running. If it only
 //! detects the original later, it exits then.

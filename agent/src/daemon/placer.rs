@@ -106,7 +106,7 @@ const MAX_MESSAGES_PER_PLAN: usize = 4096;
 /// cell sends its first reports.
 const MAX_PLAN_PAUSE: Duration = Duration::from_millis(100);
 /// In a large cell, messages are delayed by up to this much more while sessions are waiting to be opened,
-/// because each plan then examines all jobs (PROTOCOL 313).
+/// because each plan then examines all jobs (PROTOCOL paced-failover).
 const OPENING_PAUSE: Duration = Duration::from_millis(500);
 /// Reports skip any pause shorter than this, because timers have only millisecond resolution.
 const MIN_REPORT_PAUSE: Duration = Duration::from_millis(3);
@@ -265,7 +265,7 @@ impl PlacerLoop {
     }
 
     /// Returns this node's current view of the ledger's leadership, which decides whether it may act as the
-    /// placer (PROTOCOL 3, 5, 6).
+    /// placer (PROTOCOL generations, activation, placer-lease).
     fn observe_leader(&self) -> LeaderObservation {
         let ledger = &self.cell.ledger;
         let leading_term = match *ledger.role().borrow() {

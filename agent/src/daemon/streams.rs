@@ -250,7 +250,7 @@ async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, streams: &
 }
 
 /// Rejects a pull if this node's ledger has lost entries. Such a ledger must not extend or replace a copy
-/// that still has them (PROTOCOL 143).
+/// that still has them (PROTOCOL lost-commit).
 fn check_copy(streams: &Streams, copy: Option<NewerCopy>) -> Result<(), Refusal> {
     let is_news = copy.is_some_and(|copy| streams.cell.ledger.compare_copy(copy));
     streams.cell.ledger.check_complete().map_err(Refusal::from).inspect_err(|refusal| {

@@ -1,4 +1,4 @@
-//! Keeps an agent waiting if its start has failed and would fail again (PROTOCOL 265).
+//! Keeps an agent waiting if its start has failed and would fail again (PROTOCOL damaged-files).
 //!
 //! If the agent exited, its service manager would restart it forever, and commands could not tell why.
 //! Instead, it leaves all containers alone and reports the reason on its socket.

@@ -1,6 +1,6 @@
 //! Handles a worker's claims about other members. A higher epoch permanently replaces a member's address, so
-//! a new identity reported by a worker is accepted only once that member has responded under it (PROTOCOL
-//! 274).
+//! a new identity reported by a worker is accepted only once that member has responded under it
+//! (PROTOCOL worker-allowlist).
 
 use std::time::Duration;
 

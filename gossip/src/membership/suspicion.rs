@@ -1,4 +1,4 @@
-//! Tracks suspects and how long each has to refute the suspicion (PROTOCOL 130 to 132).
+//! Tracks suspects and how long each has to refute the suspicion (PROTOCOL suspicion).
 //!
 //! The design follows Lifeguard (Dadgar, Phillips and Currey, 2018): the timeout is longer if this node or
 //! the suspect has recently been slow, or if witnesses do not confirm the suspicion.

@@ -1,5 +1,5 @@
 //! Decides whether a member is dead after a failed probe, by checking it directly and through witnesses
-//! (PROTOCOL 130 to 132). This replaces foca's fixed timeout.
+//! (PROTOCOL suspicion). This replaces foca's fixed timeout.
 
 use std::time::Duration;
 

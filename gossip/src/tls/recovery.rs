@@ -1,4 +1,4 @@
-//! Proof that a cell was recovered: a signature by the node that performed the recovery (PROTOCOL 116).
+//! Proof that a cell was recovered: a signature by the node that performed the recovery (PROTOCOL give-way).
 //!
 //! A node that was offline does not know the nodes that have joined since. Their certificates do not prove
 //! membership, because any former voter can issue one. It does know the node that recovered the cell, though,

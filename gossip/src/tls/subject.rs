@@ -144,8 +144,8 @@ impl Subject {
     }
 }
 
-/// An additional DNS name that marks a worker's certificate (PROTOCOL 273). It does not end in any cell's
-/// suffix, so it cannot be mistaken for the name of a node or a user.
+/// An additional DNS name that marks a worker's certificate (PROTOCOL worker-certificate). It does not end in
+/// any cell's suffix, so it cannot be mistaken for the name of a node or a user.
 pub(super) const WORKER_NAME: &str = "worker.role.covey";
 
 /// Whether this is the certificate of a worker.

@@ -1,4 +1,4 @@
-//! Connections during and after a rotation of the cell's authority (PROTOCOL 295, 296).
+//! Connections during and after a rotation of the cell's authority (PROTOCOL old-credentials).
 
 use std::{collections::BTreeSet, future::pending, sync::Arc, time::Duration};
 

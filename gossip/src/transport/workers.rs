@@ -1,5 +1,5 @@
-//! Recognizes workers by their certificates (PROTOCOL 273). A client never sends a request to a worker.
-//! Instead, it reads a list of full nodes from the worker and connects to one of them.
+//! Recognizes workers by their certificates (PROTOCOL worker-certificate). A client never sends a request to
+//! a worker. Instead, it reads a list of full nodes from the worker and connects to one of them.
 
 use std::{
     net::SocketAddr,

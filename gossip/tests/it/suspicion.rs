@@ -1,4 +1,4 @@
-//! Tests in virtual time that failures are detected quickly, but not prematurely (PROTOCOL 130 to 132).
+//! Tests in virtual time that failures are detected quickly, but not prematurely (PROTOCOL suspicion).
 
 use crate::{
     membership::{formed, seeds},

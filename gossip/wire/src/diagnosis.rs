@@ -239,7 +239,7 @@ pub struct Reachability {
     pub error: Option<String>,
 }
 
-/// The state of the brake, which limits how fast lost tasks are replaced (PROTOCOL 107).
+/// The state of the brake, which limits how fast lost tasks are replaced (PROTOCOL replacement-brake).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BrakeState {
     pub lost_nodes: u32,

@@ -28,7 +28,8 @@ pub struct JoinRequest {
     /// Proof that the client holds the private key: see `Key::prove`.
     pub proof: String,
     pub request: CertificateRequest,
-    /// The client's time in milliseconds since the Unix epoch, for the clock check on joining (PROTOCOL 190).
+    /// The client's time in milliseconds since the Unix epoch, for the clock check on joining
+    /// (PROTOCOL join-checks).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_ms: Option<u64>,
 }
@@ -101,8 +102,8 @@ pub struct NewNode {
     pub authority: String,
     /// The cell's name.
     pub cell: String,
-    /// The activation in force when the node was admitted. It becomes the node's initial promise (PROTOCOL
-    /// 8).
+    /// The activation in force when the node was admitted. It becomes the node's initial promise
+    /// (PROTOCOL agent-promise).
     pub promise: Activation,
     /// Addresses of some members.
     #[schemars(with = "Vec<String>")]

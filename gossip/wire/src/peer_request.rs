@@ -91,8 +91,8 @@ pub enum PeerRequest {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         changed_ms: Option<u64>,
     },
-    /// Asks a voter to keep the sender's standby report for as long as the stream is open (PROTOCOL 310).
-    /// There is no response.
+    /// Asks a voter to keep the sender's standby report for as long as the stream is open
+    /// (PROTOCOL standby-reports). There is no response.
     KeepReport(Box<crate::standby::StandbyReport>),
     Recovery(RecoveryRequest),
     /// Requests the node's own state, which is shown to users while no placer responds. The response is
@@ -157,8 +157,8 @@ pub enum PeerRequest {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         job: Option<JobKey>,
     },
-    /// Requests the value of a secret that a task on the requesting node needs (PROTOCOL 161). Only the
-    /// placer handles this, and responds with `Secret`.
+    /// Requests the value of a secret that a task on the requesting node needs (PROTOCOL sealed-secrets).
+    /// Only the placer handles this, and responds with `Secret`.
     Secret {
         task: TaskKey,
         name: String,

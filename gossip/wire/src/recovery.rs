@@ -14,7 +14,7 @@ pub enum RecoveryRequest {
     /// Requests the node's `Standing`.
     Standing,
     /// Claims a cell generation number that belongs to the receiver, so that the sender can start that
-    /// generation (PROTOCOL 31). The response is `Done`.
+    /// generation (PROTOCOL unique-recovery). The response is `Done`.
     Claim { number: u64 },
     /// Requests the whole ledger, which is sent in `LedgerPart`s.
     Ledger,

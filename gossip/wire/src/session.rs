@@ -1,4 +1,4 @@
-//! The session between the placer and an agent (PROTOCOL 14).
+//! The session between the placer and an agent (PROTOCOL ordered-session).
 
 use model::{
     ids::{Activation, Generation, NodeId, TaskKey, Version},
@@ -38,7 +38,8 @@ pub enum Welcome {
         session: SessionId,
         epoch: u64,
     },
-    /// The agent refuses the session because it has made a promise to a newer placer (PROTOCOL 7).
+    /// The agent refuses the session because it has made a promise to a newer placer
+    /// (PROTOCOL agent-promise).
     Promised(Activation),
 }
 
@@ -53,8 +54,8 @@ pub struct ToAgent {
     /// What has changed in the list of services.
     #[serde(default, skip_serializing_if = "ServiceChanges::is_empty")]
     pub services: ServiceChanges,
-    /// The node defers the command until its copy of the ledger has the entry with this index (PROTOCOL 30).
-    /// With 0, it acts immediately.
+    /// The node defers the command until its copy of the ledger has the entry with this index
+    /// (PROTOCOL forget-after-commit). With 0, it acts immediately.
     #[serde(default, skip_serializing_if = "model::is_default")]
     pub needs_entry: u64,
 }
@@ -78,18 +79,19 @@ impl ToAgent {
 pub enum PlacerCommand {
     /// Start this task.
     Offer(Box<Offer>),
-    /// Stop all generations of this task up to the given one. A stop is irrevocable (PROTOCOL 16).
+    /// Stop all generations of this task up to the given one. A stop is irrevocable (PROTOCOL final-stop).
     Stop {
         key: TaskKey,
         generation: Generation,
         reason: String,
-        /// Only stop the task if it is down, and leave a ready task running (PROTOCOL 72).
+        /// Only stop the task if it is down, and leave a ready task running (PROTOCOL stop-if-down).
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         if_down: bool,
     },
-    /// This is the only copy, so it may start or restart (PROTOCOL 23).
+    /// This is the only copy, so it may start or restart (PROTOCOL keep-before-start).
     Keep { key: TaskKey, generation: Generation },
-    /// Delete the record of an ended task: its completion is committed, or not needed (PROTOCOL 25).
+    /// Delete the record of an ended task: its completion is committed, or not needed
+    /// (PROTOCOL forget-after-commit).
     Forget { key: TaskKey },
     /// Keeps the session alive.
     Heartbeat,
@@ -98,7 +100,7 @@ pub enum PlacerCommand {
         key: TaskKey,
         generation: Generation,
         at: u64,
-        /// Only restart the task if it is down, and leave a ready task running (PROTOCOL 72).
+        /// Only restart the task if it is down, and leave a ready task running (PROTOCOL stop-if-down).
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         if_down: bool,
     },
@@ -111,7 +113,7 @@ pub enum PlacerCommand {
     /// The owner's quota now allows this copy a different automatic request. `None` means that there is no quota.
     SetQuotaShare { key: TaskKey, generation: Generation, share: Option<QuotaShare> },
     /// Grants a lease in response to `AskLease`. The lease is measured from `asked_ms`, the time of the
-    /// request (PROTOCOL 27).
+    /// request (PROTOCOL singleton-lease).
     Lease { key: TaskKey, generation: Generation, token: u64, asked_ms: u64 },
 }
 
@@ -214,8 +216,8 @@ pub enum AgentReport {
     /// Sent repeatedly while a strict singleton is waiting to start or is running. The placer responds with
     /// `Lease` or not at all.
     AskLease(LeaseRequest),
-    /// Checks that the placer is still reachable, while a task has `stop_after` (PROTOCOL 125). The response
-    /// is a `Heartbeat`.
+    /// Checks that the placer is still reachable, while a task has `stop_after` (PROTOCOL self-stop). The
+    /// response is a `Heartbeat`.
     Ping,
 }
 
@@ -281,11 +283,11 @@ pub enum OfferRefusal {
     Busy {
         generation: Generation,
     },
-    /// The alloc that the offer names is not on the node, or is ending (PROTOCOL 102).
+    /// The alloc that the offer names is not on the node, or is ending (PROTOCOL alloc-moves-whole).
     NoAlloc,
-    /// The node's machine is shutting down (PROTOCOL 340).
+    /// The node's machine is shutting down (PROTOCOL shutdown).
     ShuttingDown,
-    /// The index has already succeeded here (PROTOCOL 24).
+    /// The index has already succeeded here (PROTOCOL final-success).
     Succeeded {
         exit: Exit,
     },

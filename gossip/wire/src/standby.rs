@@ -1,5 +1,5 @@
-//! Standby reports, which the voters of a large cell keep in case one of them becomes the placer (PROTOCOL
-//! 310 to 312).
+//! Standby reports, which the voters of a large cell keep in case one of them becomes the placer
+//! (PROTOCOL standby-reports).
 
 use model::{
     node::{Allocations, NodeInfo},

@@ -119,7 +119,7 @@ pub fn base_name(name: &str) -> &str {
     name.split_once('.').filter(|(_, number)| number.parse::<u64>().is_ok()).map_or(name, |(base, _)| base)
 }
 
-/// Identifies one creation of a job (PROTOCOL 1). A later job of the same name has another uid.
+/// Identifies one creation of a job (PROTOCOL job-uid). A later job of the same name has another uid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, JsonSchema)]
 #[schemars(with = "String")]
 #[derive(SerializeDisplay, DeserializeFromStr)]
@@ -171,7 +171,8 @@ impl FromStr for TaskKey {
     }
 }
 
-/// Orders the successive placements of a task. A later placer's generations are always greater (PROTOCOL 3).
+/// Orders the successive placements of a task. A later placer's generations are always greater
+/// (PROTOCOL generations).
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, JsonSchema,
 )]
@@ -204,7 +205,8 @@ impl Generation {
     }
 }
 
-/// The ledger entry by which a placer begins to act. Orders placers (PROTOCOL 3, 5, 7).
+/// The ledger entry by which a placer begins to act. Orders placers (PROTOCOL generations, activation,
+/// agent-promise).
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, JsonSchema,
 )]
@@ -213,8 +215,8 @@ pub struct Activation {
     pub index: u64,
 }
 
-/// A job's version (PROTOCOL 4): the cell generation in which it was committed, and a number that counts from 1 within
-/// a uid.
+/// A job's version (PROTOCOL generations): the cell generation in which it was committed, and a number that
+/// counts from 1 within a uid.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, JsonSchema,
 )]

@@ -39,7 +39,7 @@ pub fn is_same_value(label: &str, a: &str, b: &str) -> bool {
 }
 
 /// The digests that an image name was resolved to, one manifest per architecture, as the ledger stores them:
-/// `DIGEST amd64=MANIFEST arm64=MANIFEST` (PROTOCOL 200).
+/// `DIGEST amd64=MANIFEST arm64=MANIFEST` (PROTOCOL image-variants).
 ///
 /// `DIGEST` identifies the image's index, or its manifest if it has no index. A bare digest is shorthand for
 /// an amd64 manifest.
@@ -113,7 +113,7 @@ impl<'a> Pinned<'a> {
     }
 }
 
-/// Whether `other` has each image of `images` under the same name (PROTOCOL 202).
+/// Whether `other` has each image of `images` under the same name (PROTOCOL image-variants).
 pub fn has_same_images(other: &BTreeMap<String, String>, images: &BTreeMap<String, String>) -> bool {
     images.iter().all(|(name, one)| other.get(name).is_some_and(|other| Pinned(one).is_same(Pinned(other))))
 }

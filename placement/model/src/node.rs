@@ -88,7 +88,7 @@ const MAX_CAPACITY: [(&str, u64); 2] = [(CPU, 65_536_000), (MEMORY, 1 << 48)];
 
 impl NodeInfo {
     /// Sanitises a report for the placer. A node that reports an impossible capacity gets zero capacity and a
-    /// finding that explains why (PROTOCOL 142). `wall_ms` is in milliseconds since 1970.
+    /// finding that explains why (PROTOCOL node-admits). `wall_ms` is in milliseconds since 1970.
     pub fn sanitized(mut self, wall_ms: u64) -> NodeInfo {
         if let Some((resource, _)) = MAX_CAPACITY.iter().find(|(name, most)| self.capacity.get(name) > *most)
         {

@@ -115,7 +115,8 @@ pub enum Infeasible {
     Gone,
     /// The node has not reported to this placer yet.
     NotReported,
-    /// The node has not reported to this placer yet, and this index may be running there (PROTOCOL 11).
+    /// The node has not reported to this placer yet, and this index may be running there
+    /// (PROTOCOL wait-for-reports).
     MayRunThere,
     /// The node has no session with the placer now.
     Disconnected,

@@ -49,7 +49,7 @@ pub enum State {
 }
 
 impl State {
-    /// Whether a copy in this state holds resources of its node (PROTOCOL 20).
+    /// Whether a copy in this state holds resources of its node (PROTOCOL held-until-gone).
     pub fn holds_resources(self) -> bool {
         matches!(self, State::Starting | State::Running | State::Stopping)
     }

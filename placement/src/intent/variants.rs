@@ -14,7 +14,8 @@ use crate::view::NodeView;
 /// The images of a version, by name.
 pub(crate) type Images = BTreeMap<String, String>;
 
-/// Returns an obstacle if the task's image has no variant for the node's architecture (PROTOCOL 201).
+/// Returns an obstacle if the task's image has no variant for the node's architecture
+/// (PROTOCOL image-variants).
 pub(crate) fn missing_variant(task: &Template, images: &Images, node: &NodeView) -> Option<Infeasible> {
     Pinned(images.get(&task.image)?).lacks(node.label(ARCH)).map(Infeasible::NoVariant)
 }

@@ -21,8 +21,8 @@ struct Waiting {
 }
 
 /// Chooses a node for each missing task, or records why there is none. The highest priority chooses first
-/// (PROTOCOL 81). Within a priority, owners take turns task by task, so that one owner's large job does not
-/// delay the others.
+/// (PROTOCOL victim-priority). Within a priority, owners take turns task by task, so that one owner's large
+/// job does not delay the others.
 pub(super) fn choose(jobs: &mut [JobProgress<'_>], nodes: &mut Nodes, plan: &mut Plan) {
     for equals in queue(jobs).chunk_by_mut(|a, b| a.order == b.order) {
         let owner = |waiting: &Waiting| &jobs[waiting.at].wanted.key.owner;

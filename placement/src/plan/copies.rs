@@ -1,5 +1,5 @@
-//! Looks up copies and open offers by job name and index, of which only one copy may run at a time (PROTOCOL
-//! 2), and then by task key.
+//! Looks up copies and open offers by job name and index, of which only one copy may run at a time
+//! (PROTOCOL one-copy), and then by task key.
 
 use alloc::vec::Vec;
 
@@ -49,12 +49,14 @@ impl Copy<'_> {
         self.node.status == NodeStatus::Live
     }
 
-    /// Whether the copy was sent a stop or is being preempted. Neither is ever withdrawn (PROTOCOL 16).
+    /// Whether the copy was sent a stop or is being preempted. Neither is ever withdrawn
+    /// (PROTOCOL final-stop).
     pub(super) fn is_stopping(&self) -> bool {
         self.node.is_leaving(self.report)
     }
 
-    /// Whether the copy must leave a draining node. A task in an alloc never moves by itself (PROTOCOL 104).
+    /// Whether the copy must leave a draining node. A task in an alloc never moves by itself
+    /// (PROTOCOL alloc-moves-whole).
     pub(super) fn is_drained(&self) -> bool {
         self.node.draining && self.report.alloc.is_none()
     }
@@ -86,7 +88,7 @@ impl<'a> Cell<'a> {
         self.directory.not_reported.is_empty()
     }
 
-    /// Whether no copy of the job can be on a node that has not reported yet (PROTOCOL 11).
+    /// Whether no copy of the job can be on a node that has not reported yet (PROTOCOL wait-for-reports).
     pub(super) fn knows_copies(self, wanted: &DesiredJob) -> bool {
         self.all_reported() || !self.view.older_jobs.contains(&wanted.key.base())
     }

@@ -19,8 +19,8 @@ use crate::view::{NodeStatus, NodeView};
 /// An inverted index of the view.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Directory {
-    /// The copies and open offers by job name, because only one copy per name and index may run (PROTOCOL 2).
-    /// Nodes that are gone are left out.
+    /// The copies and open offers by job name, because only one copy per name and index may run
+    /// (PROTOCOL one-copy). Nodes that are gone are left out.
     jobs: BTreeMap<Arc<JobKey>, Locations>,
     on_node: BTreeMap<NodeId, Vec<(TaskKey, Arc<JobKey>)>>,
     pub(super) not_reported: BTreeSet<NodeId>,

@@ -1,5 +1,5 @@
 //! The disruption limit: how many of a job's tasks covey takes down at once. Updates, restarts and drains
-//! share this budget (PROTOCOL 65).
+//! share this budget (PROTOCOL disruption-budget).
 
 use alloc::collections::BTreeMap;
 use core::ops::Range;
@@ -73,7 +73,7 @@ impl Disruptions {
             (Purpose::Update, _) => matches!(cause, DownCause::Displaced | DownCause::Failing),
             (Purpose::Preemption { counts_ill }, DownCause::Failing | DownCause::Ill) => counts_ill,
             // Otherwise one unplaced victim would shield the rest of its job from preemption forever
-            // (PROTOCOL 82).
+            // (PROTOCOL deferred-victims).
             (Purpose::Preemption { .. }, DownCause::Displaced | DownCause::Unplaced) => false,
         };
         let counted = self.down.iter().filter(|(_, (cause, _))| counts(*cause));

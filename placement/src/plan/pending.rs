@@ -12,8 +12,8 @@ use model::{
 /// Why a task has not been placed.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Pending {
-    /// Whether the task may be running on a node that has not reported yet (PROTOCOL 11). It is then shown as
-    /// `unknown` instead of `pending`.
+    /// Whether the task may be running on a node that has not reported yet (PROTOCOL wait-for-reports). It is
+    /// then shown as `unknown` instead of `pending`.
     pub unknown: bool,
     /// Shared by all tasks with the same obstacles.
     pub obstacles: Arc<Vec<Obstacle>>,

@@ -1,5 +1,5 @@
 //! Decides when preemption victims are stopped. They stop at once, unless their job sets `max_unavailable`
-//! explicitly and that budget is spent (PROTOCOL 82, 83).
+//! explicitly and that budget is spent (PROTOCOL deferred-victims).
 
 use alloc::{format, vec::Vec};
 use core::cmp::Reverse;
@@ -68,7 +68,7 @@ fn try_charge_victim(
             break;
         }
         // The victim may be ready again by the time the offer arrives. Only a stop can be made conditional on
-        // the task still being down (PROTOCOL 72).
+        // the task still being down (PROTOCOL stop-if-down).
         if waited_ms.is_none() && down.contains(key.index) {
             return false;
         }

@@ -176,7 +176,7 @@ fn end_unwanted(
 }
 
 /// Stops running copies, withdraws offers and deletes records of ended copies. Records of successes are deleted only
-/// here (PROTOCOL 25).
+/// here (PROTOCOL forget-after-commit).
 fn end(key: TaskKey, here: &KeyCopies<'_>, why: &str, plan: &mut Plan) {
     for copy in &here.copies {
         if copy.has_ended() { forget(copy, plan) } else { stop(copy, why, plan) }
@@ -222,8 +222,8 @@ fn settle_name<'a>(
     let pending = match of_name.iter().find(|(other, _)| *other == key) {
         Some((_, here)) => settle_index(now, key, here, plan),
         None => {
-            // An older job with this name still has the index, and only one copy may run at a time (PROTOCOL
-            // 2).
+            // An older job with this name still has the index, and only one copy may run at a time
+            // (PROTOCOL one-copy).
             let nodes = of_name
                 .iter()
                 .flat_map(|(_, h)| h.copies.iter().map(|c| c.node).chain(h.offers.iter().map(|o| o.node)));
@@ -253,7 +253,8 @@ fn settle_index<'a>(
 ) -> Option<Obstacle> {
     let batch = now.wanted.job.as_ref().is_ok_and(|job| job.kind == Kind::Batch);
     if batch && let Some(success) = here.copies.iter().find(|c| c.report.state == State::Succeeded) {
-        // A success is final (PROTOCOL 24). It is committed only when nothing else of this key is left (26).
+        // A success is final (PROTOCOL final-success). It is committed only when nothing else of this key is
+        // left (PROTOCOL commit-last).
         end_others(key, here, None, "it has succeeded", plan);
         complete(key, here, success, now.cell, plan);
         return None;
@@ -400,7 +401,8 @@ fn settle_staying<'a>(
     }
     let only = here.copies.iter().filter(|c| !c.has_ended()).count() + here.offers.len() == 1;
     // A service restarts without a `Keep`, unless its node's data directory was restored from a backup
-    // (PROTOCOL 22). A version that was rolled back gets no `Keep` if it may have brought the machine down.
+    // (PROTOCOL restored-directory). A version that was rolled back gets no `Keep` if it may have brought the
+    // machine down.
     let is_barred = copy.report.machine_lost && now.wanted.was_rolled_back(copy.report.version);
     let waits_for_keep = batch || copy.report.state == State::Starting && !is_barred;
     if waits_for_keep
@@ -409,8 +411,8 @@ fn settle_staying<'a>(
         && now.cell.all_reported()
         && copy.node.sent_keeps.get(&key) != Some(&newest)
     {
-        // Only the sole copy may get a `Keep` (PROTOCOL 23), and that cannot be known until all nodes have
-        // reported.
+        // Only the sole copy may get a `Keep` (PROTOCOL keep-before-start), and that cannot be known until
+        // all nodes have reported.
         plan.keeps.push(PlannedKeep { node: copy.id, key, generation: newest });
     }
     let restarting = copy.report.restart_at < restart_at
@@ -463,7 +465,8 @@ fn end_others(key: TaskKey, here: &KeyCopies<'_>, stays: Option<Generation>, why
     }
 }
 
-/// Proposes a completion when every member has reported or is gone, and nothing else of the key is left (PROTOCOL 26).
+/// Proposes a completion when every member has reported or is gone, and nothing else of the key is left
+/// (PROTOCOL commit-last).
 fn complete(key: TaskKey, here: &KeyCopies<'_>, copy: &Copy<'_>, cell: Cell<'_>, plan: &mut Plan) {
     let alone = here.offers.is_empty() && here.copies.iter().all(|c| c.has_ended());
     if alone && cell.all_reported() && !cell.view.completing.contains(&key) {

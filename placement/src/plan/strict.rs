@@ -1,5 +1,6 @@
 //! Decides when a strict singleton may be offered: not while an earlier lease may be valid, or a recovery has
-//! unheard nodes (PROTOCOL 27, 124). Whether it may start is decided when its node requests the lease.
+//! unheard nodes (PROTOCOL singleton-lease, unheard-nodes). Whether it may start is decided when its node
+//! requests the lease.
 
 use alloc::{
     string::{String, ToString},

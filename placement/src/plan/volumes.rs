@@ -38,7 +38,7 @@ fn task_affinity(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Affinity {
     let key = container.volume_key(&wanted.key, index);
     let nodes = cell.directory.volumes.get((key.job.to_string(), key.index));
     match KnownVolumes::new(&key, &cell.intent.volumes, cell.view, nodes).affinity(container) {
-        // Only one task chooses the node of shared volumes (PROTOCOL 183).
+        // Only one task chooses the node of shared volumes (PROTOCOL shared-volumes).
         Affinity::Anywhere | Affinity::StartEmpty(_)
             if key.job != wanted.key.base() || key.index != index =>
         {

@@ -50,7 +50,7 @@ fn level_below(priority: u32) -> usize {
 
 impl Column {
     /// Whether preemption frees this resource for the demand. Prod never preempts for CPU or memory, which
-    /// the node reclaims on demand (PROTOCOL 88).
+    /// the node reclaims on demand (PROTOCOL victim-priority).
     fn is_freed_for(&self, demand: &Demand) -> bool {
         demand.side == NON_PROD || !self.is_reclaimable
     }

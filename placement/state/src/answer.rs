@@ -26,7 +26,7 @@ pub enum Answer {
 #[serde(rename_all = "snake_case")]
 pub enum Access {
     /// A node joined. `admitted` is the index of the entry that admitted it. `promise` is the activation in force at
-    /// that time, with which the node's promise begins (PROTOCOL 8).
+    /// that time, with which the node's promise begins (PROTOCOL agent-promise).
     Node { admitted: u64, promise: Activation },
     /// A user or an admin logged in.
     Principal { principal: Principal, role: Role },

@@ -138,8 +138,8 @@ impl Ledger {
         let by_uid = self.update_index().by_uid.clone();
         let mut changed = false;
         for done in done {
-            // Tasks are identified by job uid (PROTOCOL 1). An unknown uid belongs to a job that was deleted
-            // or whose name was reused.
+            // Tasks are identified by job uid (PROTOCOL job-uid). An unknown uid belongs to a job that was
+            // deleted or whose name was reused.
             if let Some(job) = by_uid.get(&done.uid).and_then(|key| self.jobs.get_mut(key)).map(Arc::make_mut)
                 && job.complete(done)
             {

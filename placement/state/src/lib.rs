@@ -203,7 +203,7 @@ pub struct Ledger {
     #[serde(default, skip_serializing_if = "model::is_default")]
     pub settings: Settings,
     /// Whether a node is or was away and the jobs' spreads have not been restored yet. This lets a new placer
-    /// continue rebalancing (PROTOCOL 106).
+    /// continue rebalancing (PROTOCOL rebalance).
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub rebalancing: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]

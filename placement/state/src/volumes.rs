@@ -1,4 +1,4 @@
-//! The ledger records which node has the volumes of each task (PROTOCOL 330).
+//! The ledger records which node has the volumes of each task (PROTOCOL volume-in-ledger).
 //!
 //! A placer that was elected while a node is down has never seen that node's report. Without these records it would start the
 //! node's database elsewhere, with an empty volume.

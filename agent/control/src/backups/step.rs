@@ -157,7 +157,7 @@ pub(super) async fn hold_for_arrival(backups: &Backups, key: &VolumeKey) -> Resu
     let volumes = backups.volumes.clone();
     let bundles = backups.containers.bundles.clone();
     let owner = key.job.owner.clone();
-    // Workers reject restores and moves (PROTOCOL 270, on what a worker may receive), so this is the whole ledger.
+    // Workers reject restores and moves (PROTOCOL worker-allowlist), so this is the whole ledger.
     let ceilings = backups.cell.state().node_ceilings(&owner);
     blocking(move || volumes.provide_pool(&owner, ceilings, &bundles)).await
 }

@@ -1,5 +1,5 @@
 //! Creates a new certificate authority for a cell that has lost every node holding the old authority's key
-//! (PROTOCOL 118).
+//! (PROTOCOL spare-authority).
 
 use agent_member::{cell::Cell, identity::Identity, join};
 use api::{Secret, documents::cell::recovery::Trusted};
@@ -38,7 +38,7 @@ pub fn trust_command(recovery: &Recovery) -> String {
 /// `covey recover trust`: obtains a certificate from the node at `address`. That node must present the
 /// authority with the given fingerprint and have this node in its roster.
 ///
-/// A node that missed a rotation also needs a token, passed as `secret` (PROTOCOL 297).
+/// A node that missed a rotation also needs a token, passed as `secret` (PROTOCOL old-credentials).
 pub async fn trust(
     recovery: &Recovery,
     address: String,

@@ -1,4 +1,4 @@
-//! Recovers the cell without an operator if the `recover-after` setting is enabled (PROTOCOL 119).
+//! Recovers the cell without an operator if the `recover-after` setting is enabled (PROTOCOL newest-ledger).
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,5 +1,5 @@
 //! A node that encounters a newer cell generation gives way: it saves the changes that only it had, replaces
-//! its ledger, and reports those changes to the new placer (PROTOCOL 116).
+//! its ledger, and reports those changes to the new placer (PROTOCOL give-way).
 
 use std::{
     ops::Bound::{Excluded, Unbounded},

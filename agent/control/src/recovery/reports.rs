@@ -23,7 +23,7 @@ pub(super) async fn take_report(
 ) -> Result<(), Refusal> {
     let is_live =
         recovery.placer.read(move |core| Some(core.view()?.1.nodes.get(&from)?.status == NodeStatus::Live));
-    // Until the placer knows the node's tasks, it may start a second copy of one (PROTOCOL 117).
+    // Until the placer knows the node's tasks, it may start a second copy of one (PROTOCOL unheard-nodes).
     let is_live = is_live.await.flatten() == Some(true);
     let ledger = recovery.cell.state();
     if !is_live || ledger.cell_generation() != generation {
@@ -42,7 +42,7 @@ pub(super) async fn take_report(
     recovery.cell.commit(command, no_quorum).await.map(drop)
 }
 
-/// Returns the jobs whose tasks are held after a recovery (PROTOCOL 28). Runs on the placer.
+/// Returns the jobs whose tasks are held after a recovery (PROTOCOL held-tasks). Runs on the placer.
 pub async fn held_jobs(cell: &Cell, placer: &PlacerHandle) -> BTreeMap<JobKey, BTreeSet<Uid>> {
     let mut jobs = BTreeMap::<JobKey, BTreeSet<Uid>>::new();
     if cell.state().recoveries.is_empty() {

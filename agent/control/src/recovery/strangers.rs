@@ -1,5 +1,5 @@
 //! A node that was offline may find only nodes that joined after a recovery. It asks these strangers for
-//! proof of the recovery before it gives way (PROTOCOL 116).
+//! proof of the recovery before it gives way (PROTOCOL give-way).
 
 use std::{convert::Infallible, time::Duration};
 

@@ -1,5 +1,5 @@
 //! Startup of the installed binary, which counts the start attempts of a new binary and hands over to the
-//! chosen one (PROTOCOL 262).
+//! chosen one (PROTOCOL binary-trial).
 
 use std::{
     env, fs, io,

@@ -1,5 +1,5 @@
 //! Tracks how long this node has supported a higher ledger level, and marks the data directory so that a
-//! downgrade is rejected once the level has risen (PROTOCOL 263).
+//! downgrade is rejected once the level has risen (PROTOCOL ledger-level).
 
 use std::{
     path::{Path, PathBuf},

@@ -91,7 +91,8 @@ impl Upgrades {
         let _ = spawn_blocking(move || binaries.prune(&wanted, spare)).await;
     }
 
-    /// Begins to change the binary if the ledger says that it is this node's turn in the upgrade `id` (PROTOCOL 260).
+    /// Begins to change the binary if the ledger says that it is this node's turn in the upgrade `id`
+    /// (PROTOCOL upgrade-turn).
     pub fn switch(self: &Arc<Self>, id: u64) -> Switch {
         let ledger = self.cell.state();
         let mut progress = locked(&self.progress);

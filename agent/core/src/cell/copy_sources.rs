@@ -1,4 +1,4 @@
-//! Decides which voter a non-voting node pulls the ledger from, and how often (PROTOCOL 136).
+//! Decides which voter a non-voting node pulls the ledger from, and how often (PROTOCOL voter-connections).
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -30,8 +30,8 @@ pub fn answer_delay(members: usize, random: u64) -> Duration {
 }
 
 /// Returns how long a voter in a large cell delays its response to a pull after a placer failover, so that
-/// the sessions can open first (PROTOCOL 313). `wait` is how long the pull is willing to wait, and `waited`
-/// is the time since it arrived.
+/// the sessions can open first (PROTOCOL paced-failover). `wait` is how long the pull is willing to wait, and
+/// `waited` is the time since it arrived.
 pub fn fail_over_delay(
     members: usize,
     since_activation: Duration,

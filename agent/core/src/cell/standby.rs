@@ -1,6 +1,7 @@
-//! Standby reports (PROTOCOL 310 to 312). In a large cell each node leaves its report with the voters. When one of them becomes the
-//! placer, the node makes its full report as always, and sends only the difference. The placer restores the full report exactly, so no
-//! decision depends on how old a standby report is.
+//! Standby reports (PROTOCOL standby-reports). In a large cell each node leaves its report with the voters.
+//! When one of them becomes the placer, the node makes its full report as always, and sends only the
+//! difference. The placer restores the full report exactly, so no decision depends on how old a standby
+//! report is.
 
 use ledger::Ledger;
 use model::{fnv::fnv1a, node::NodeInfo, task::Report};

@@ -65,13 +65,14 @@ pub fn may_campaign(voters: &BTreeSet<NodeId>, alive: &BTreeSet<NodeId>, leaving
 }
 
 /// Returns whether a node may delete the certificate authority's key. It may if it is neither a voter nor a
-/// learner, and at least two other nodes vote (PROTOCOL 118). `voters` is the placer's view of the voters.
+/// learner, and at least two other nodes vote (PROTOCOL spare-authority). `voters` is the placer's view of
+/// the voters.
 pub fn may_drop_authority(me: NodeId, voters: &BTreeSet<NodeId>, is_learner: bool) -> bool {
     voters.len() >= 2 && !voters.contains(&me) && !is_learner
 }
 
 /// Chooses the non-voter that holds a spare copy of the certificate authority's key. With a single voter,
-/// this is the oldest other live full node (PROTOCOL 118).
+/// this is the oldest other live full node (PROTOCOL spare-authority).
 pub fn second_holder(ledger: &Ledger, voters: &BTreeSet<NodeId>, alive: &BTreeSet<NodeId>) -> Option<NodeId> {
     let others =
         ledger.full_nodes().filter(|(id, _)| voters.len() == 1 && alive.contains(id) && !voters.contains(id));

@@ -1,4 +1,4 @@
-//! Decides when to order, retry and renew certificates (PROTOCOL 171 to 173). All timestamps are Unix
+//! Decides when to order, retry and renew certificates (PROTOCOL certificate-orders). All timestamps are Unix
 //! milliseconds.
 
 use std::collections::{BTreeMap, BTreeSet};

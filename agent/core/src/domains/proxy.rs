@@ -1,4 +1,4 @@
-//! The proxy: a system job with Caddy on the public nodes, and its configuration (PROTOCOL 174, 175).
+//! The proxy: a system job with Caddy on the public nodes, and its configuration (PROTOCOL stable-proxy).
 
 pub mod budget;
 mod job;

@@ -1,4 +1,5 @@
-//! Chooses the tasks to evict when disk space runs out (PROTOCOL 355). This module uses no I/O and no clock.
+//! Chooses the tasks to evict when disk space runs out (PROTOCOL local-eviction). This module uses no I/O and
+//! no clock.
 //!
 //! An eviction frees only a task's writable layer and its log. If volumes or other programs fill the disk,
 //! stopping tasks does not help, and leaves their owners with no way to clean up. Tasks are therefore evicted

@@ -1,5 +1,5 @@
-//! Admission control: the node accepts or refuses each offer based on its own allocations (PROTOCOL 2, 7, 17,
-//! 19, 20, 24).
+//! Admission control: the node accepts or refuses each offer based on its own allocations (PROTOCOL one-copy,
+//! agent-promise, idempotent-orders, record-first, held-until-gone, final-success).
 
 use model::{
     ids::{Activation, Generation},
@@ -170,7 +170,7 @@ impl NodeCore {
         } else if let Some(task) = self.copies(key).next_back() {
             let mine = task.record.generation;
             return Err(match &task.record {
-                // A success is final for all generations (PROTOCOL 24).
+                // A success is final for all generations (PROTOCOL final-success).
                 TaskRecord { outcome: Some(State::Succeeded), exit, .. } => OfferRefusal::Succeeded {
                     exit: exit.clone().unwrap_or(Exit { code: Some(0), signal: None, cause: Cause::Exited }),
                 },
@@ -181,7 +181,7 @@ impl NodeCore {
         if let Some(stray) = self.orphans.iter().find(|stray| stray.key == key) {
             return Err(OfferRefusal::Busy { generation: stray.generation });
         }
-        // A task of an older job with the same name must end first (PROTOCOL 2).
+        // A task of an older job with the same name must end first (PROTOCOL one-copy).
         let namesake = self.tasks.values().find(|t| {
             let other = t.record.key.uid != key.uid && t.record.key.index == key.index;
             other && t.record.spec.job == spec.job && t.holds_resources()

@@ -1,5 +1,5 @@
 //! Stops tasks without the placer, either at the request of the node's operator or when `stop_after` expires
-//! (PROTOCOL 125, 126).
+//! (PROTOCOL self-stop).
 //!
 //! The copy remains as an ended record until a placer has seen it. Only a new offer starts the task on this
 //! node again.

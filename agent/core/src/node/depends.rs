@@ -1,5 +1,5 @@
 //! Implements `depends_on`: each start of a task waits until its dependencies have reached the required
-//! condition (PROTOCOL 182).
+//! condition (PROTOCOL dependencies).
 
 use model::{ids::JobKey, job::stack::Condition};
 

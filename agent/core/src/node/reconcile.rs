@@ -58,8 +58,9 @@ impl NodeCore {
         match (stage, task.goal) {
             (Some(Stage::Starting), goal) if goal != Goal::Run => self.abandon_start(copy),
             (Some(Stage::Starting | Stage::Running { .. } | Stage::Ended { removing: true }), _) => {}
-            // The outcome is written before the bundle that proves it is removed (PROTOCOL 19, 24), even if the record is to be
-            // deleted too: the agent may die in between. The end of a stopped run need not be written.
+            // The outcome is written before the bundle that proves it is removed (PROTOCOL record-first,
+            // final-success), even if the record is to be deleted too: the agent may die in between. The end
+            // of a stopped run need not be written.
             (Some(Stage::Ended { .. }), goal)
                 if task.unsaved && (goal != Goal::Remove || task.record.outcome.is_some()) =>
             {
@@ -218,7 +219,7 @@ impl NodeCore {
 
     /// Returns whether the task is allowed to start. A service normally is. An accepted offer or a `Keep` in
     /// the current session is required after a restore from a backup, for a batch task, and for a version
-    /// that may have crashed the machine (PROTOCOL 22, 23, 73).
+    /// that may have crashed the machine (PROTOCOL restored-directory, keep-before-start, crashed-machines).
     fn may_start(&self, task: &Task) -> bool {
         let alone = task.record.spec.kind == Kind::Service && !self.config.restored_from_backup;
         alone && !task.record.machine_lost
@@ -285,7 +286,7 @@ impl NodeCore {
         self.dirty.insert(copy.key);
     }
 
-    /// Stops a task for good. This cannot be undone (PROTOCOL 16).
+    /// Stops a task for good. This cannot be undone (PROTOCOL final-stop).
     pub(crate) fn end_for_good(&mut self, copy: CopyId, reason: String) {
         self.begin_removal(copy, Stopping { reason, ..Stopping::default() });
     }

@@ -134,7 +134,7 @@ impl NodeCore {
         &self.config.node
     }
 
-    /// Sums of limits and reservations of all tasks that still hold resources (PROTOCOL 20).
+    /// Sums of limits and reservations of all tasks that still hold resources (PROTOCOL held-until-gone).
     pub fn allocations(&self) -> Allocations {
         let mut books = Allocations::default();
         for task in self.tasks.values().filter(|t| t.is_allocated()) {

@@ -1,5 +1,5 @@
 //! Restores the node when the agent starts, by matching the stored records with the containers that actually
-//! exist (PROTOCOL 19, 21, 23). Running containers are left untouched.
+//! exist (PROTOCOL record-first, orphan-scan, keep-before-start). Running containers are left untouched.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,8 +57,8 @@ impl NodeCore {
         (core, actions)
     }
 
-    /// Kills and removes a run without a record (PROTOCOL 21). Also removes what remains of a run whose end is already
-    /// recorded, or that never started.
+    /// Kills and removes a run without a record (PROTOCOL orphan-scan). Also removes what remains of a run
+    /// whose end is already recorded, or that never started.
     fn remove_orphan(&mut self, id: RunId) {
         self.orphans.insert(id);
         let outcome = self.tasks.get(&id.copy()).map_or(RunOutcome::Failed, Task::last_outcome);

@@ -265,7 +265,7 @@ impl NodeCore {
         }
         self.dirty.insert(copy.key);
         match goal {
-            // A stop never cancels a success that happened before the signal (PROTOCOL 25).
+            // A stop never cancels a success that happened before the signal (PROTOCOL forget-after-commit).
             _ if batch && exit.success() => self.end_with(copy, State::Succeeded, None),
             Goal::Run if may_finish && exit.success() => self.finish_service(copy),
             Goal::Remove => {}

@@ -1,4 +1,5 @@
-//! The session with the placer (PROTOCOL 7, 14, 16, 17, 23): one ordered stream, a full report, then deltas.
+//! The session with the placer (PROTOCOL agent-promise, ordered-session, final-stop, idempotent-orders,
+//! keep-before-start): one ordered stream, a full report, then deltas.
 
 use std::{
     cmp::Reverse,
@@ -30,13 +31,13 @@ pub(crate) struct Session {
     /// Number of the next message; 0 was the full report.
     number: u64,
     /// The highest generation seen for each key and the response to it, including refusals and stops
-    /// (PROTOCOL 17).
+    /// (PROTOCOL idempotent-orders).
     pub(crate) seen: BTreeMap<TaskKey, (Generation, Answer)>,
     /// The highest generation among the tombstones that were pruned. For a key that is not in `seen`, offers up to this
     /// generation are refused. Offers arrive in the order of their generations, so this refuses no new one; if it did, the
-    /// placer would offer a newer generation (PROTOCOL 3).
+    /// placer would offer a newer generation (PROTOCOL generations).
     pub(crate) pruned_up_to: Generation,
-    /// Tasks that may start or restart: accepted or kept in this session (PROTOCOL 23).
+    /// Tasks that may start or restart: accepted or kept in this session (PROTOCOL keep-before-start).
     pub(crate) kept: BTreeSet<CopyId>,
 }
 
@@ -232,7 +233,7 @@ impl NodeCore {
         for copy in &copies {
             let succeeded = self.tasks.get(copy).is_some_and(|t| t.record.outcome == Some(State::Succeeded));
             if succeeded {
-                // A stop never erases a success (PROTOCOL 25): it is reported again.
+                // A stop never erases a success (PROTOCOL forget-after-commit): it is reported again.
                 self.dirty.insert(key);
             } else if copy.generation <= generation {
                 self.stop_or_preempt(*copy, reason.clone());

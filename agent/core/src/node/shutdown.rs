@@ -1,5 +1,6 @@
-//! The shutdown of the machine (PROTOCOL 340). The node stops every container with its grace period, but keeps the records. A task
-//! that the placer does not move therefore starts here again after the boot, even if the cell has no placer then.
+//! The shutdown of the machine (PROTOCOL shutdown). The node stops every container with its grace period, but
+//! keeps the records. A task that the placer does not move therefore starts here again after the boot, even
+//! if the cell has no placer then.
 
 use model::task::Cause;
 

@@ -1,5 +1,5 @@
-//! Strict singletons on their node (PROTOCOL 27, 121, 124): a copy runs once, and only under a lease. The shim enforces the lease too,
-//! so that it holds without the agent.
+//! Strict singletons on their node (PROTOCOL singleton-lease, one-run-per-token, unheard-nodes): a copy runs
+//! once, and only under a lease. The shim enforces the lease too, so that it holds without the agent.
 
 use model::{
     ids::{TaskKey, Version},
@@ -22,8 +22,7 @@ const RENEWALS_PER_LEASE: u64 = 10;
 const FAILURES_EXPIRY_MS: u64 = 600_000;
 pub(super) const LEASE_ENDED_REASON: &str = "its lease has ended: no placer has renewed it";
 
-/// Returns the safety margin between SIGKILL and the end of the lease, which is K in the lease rule (PROTOCOL
-/// 27).
+/// Returns the safety margin between SIGKILL and the end of the lease (PROTOCOL singleton-lease).
 fn kill_margin_ms(lease_ms: u64) -> u64 {
     (lease_ms / 10).clamp(200, 1_000)
 }

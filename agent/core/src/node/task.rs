@@ -368,8 +368,9 @@ impl Task {
         Some(format!("its post_start hook {} failed (`covey logs` shows why)", hook.name))
     }
 
-    /// Returns whether the task counts in the node's allocations (PROTOCOL 20). It does until its cgroup is
-    /// removed and its outcome is on disk, because a restarted agent would otherwise run it again.
+    /// Returns whether the task counts in the node's allocations (PROTOCOL held-until-gone). It does until
+    /// its cgroup is removed and its outcome is on disk, because a restarted agent would otherwise run it
+    /// again.
     pub(crate) fn holds_resources(&self) -> bool {
         self.stored != Stored::Outcome || self.run.is_some()
     }
@@ -414,7 +415,7 @@ impl Task {
                 (Goal::Run | Goal::Remove, None) => Cause::Stopped,
             }
         } else if ended.before_boot {
-            // The shutdown's SIGTERM may have caused the exit, whatever its code (PROTOCOL 342).
+            // The shutdown's SIGTERM may have caused the exit, whatever its code (PROTOCOL interrupted-exit).
             ended.oom.unwrap_or(Cause::Shutdown)
         } else {
             ended.oom.unwrap_or(Cause::Exited)

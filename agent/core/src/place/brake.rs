@@ -1,4 +1,5 @@
-//! The brake: when many nodes are lost at once, their tasks are replaced at a limited rate (PROTOCOL 107).
+//! The brake: when many nodes are lost at once, their tasks are replaced at a limited rate
+//! (PROTOCOL replacement-brake).
 
 use std::collections::BTreeMap;
 

@@ -176,7 +176,7 @@ impl Active {
         Some(TaskMove { from: name.clone(), text })
     }
 
-    /// Repeats in each new session the stops that no report has confirmed (PROTOCOL 16).
+    /// Repeats in each new session the stops that no report has confirmed (PROTOCOL final-stop).
     fn repeat_stops(&mut self) {
         let mut again = Vec::new();
         let watched = self.watched.iter().filter_map(|id| self.view.nodes.get_key_value(id));
@@ -201,7 +201,7 @@ impl Active {
     }
 
     /// Tells a node to delete a task's record. The node keeps the record of a success until its own copy of
-    /// the ledger has the completion (PROTOCOL 30).
+    /// the ledger has the completion (PROTOCOL forget-after-commit).
     fn forget(&mut self, node: NodeId, key: TaskKey) {
         let mut has_succeeded = false;
         self.update_view(node, |node| {

@@ -1,5 +1,5 @@
 //! Decides when this node acts as the placer: it must lead the ledger, its own activation must be applied,
-//! and a quorum must have responded recently (PROTOCOL 3, 5, 6).
+//! and a quorum must have responded recently (PROTOCOL generations, activation, placer-lease).
 //!
 //! This module does no I/O. The agent calls `update` and executes the returned step. It does so before
 //! passing an event to the placer's core, whenever its role or the ledger may have changed, and four times a
@@ -7,9 +7,9 @@
 
 use model::ids::{Activation, NodeId};
 
-/// The maximum age of the last heartbeats acknowledged by a quorum (E in PROTOCOL 6). Voters refuse to vote
-/// for 500 ms after a leader's message, so this shorter limit stops the old placer before a new leader can be
-/// elected.
+/// The maximum age of the last heartbeats acknowledged by a quorum (E in PROTOCOL placer-lease). Voters
+/// refuse to vote for 500 ms after a leader's message, so this shorter limit stops the old placer before a
+/// new leader can be elected.
 pub const MAX_QUORUM_AGE_MS: u64 = 400;
 
 /// A placer without a quorum for this long steps down, and users are told that there is no placer. Until then it only sends no

@@ -1,8 +1,9 @@
-//! Combines the roster (PROTOCOL 10) with membership: which members are alive, for the placer's core, and which can be voters
-//! of the ledger. No I/O.
+//! Combines the roster (PROTOCOL roster) with membership: which members are alive, for the placer's core, and
+//! which can be voters of the ledger. No I/O.
 //!
 //! A member is *dead* when it was seen since this node's start and membership has lost it. A member that was never seen may
-//! still be starting, and its containers may run: it counts as gone only by the timeout of PROTOCOL 12.
+//! still be starting, and its containers may run: it counts as gone only by the timeout of
+//! PROTOCOL node-gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 

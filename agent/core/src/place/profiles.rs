@@ -1,4 +1,4 @@
-//! Usage profiles of jobs: merges those of all nodes, and adds them to offers (PROTOCOL 40).
+//! Usage profiles of jobs: merges those of all nodes, and adds them to offers (PROTOCOL usage-profiles).
 
 use model::{ids::JobKey, time::Now};
 use wire::profile::JobProfile;

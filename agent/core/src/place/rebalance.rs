@@ -1,5 +1,5 @@
-//! Triggers rebalancing once a node that was gone or drained has been back for `rebalance-after` (PROTOCOL
-//! 106). The planner chooses the moves.
+//! Triggers rebalancing once a node that was gone or drained has been back for `rebalance-after`
+//! (PROTOCOL rebalance). The planner chooses the moves.
 
 use std::collections::{BTreeMap, BTreeSet};
 

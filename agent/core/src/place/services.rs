@@ -1,5 +1,5 @@
-//! Builds the cell's service list from the nodes' reports, and sends its changes to all nodes (PROTOCOL 46 to
-//! 48).
+//! Builds the cell's service list from the nodes' reports, and sends its changes to all nodes
+//! (PROTOCOL service-list, local-routing).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,7 +67,7 @@ impl Active {
     pub(super) fn set_earlier_services(&mut self, earlier: ServiceList) {
         if earlier.iter().next().is_some() {
             // Rebuild immediately. A list without the earlier services would remove the endpoints of nodes
-            // that have not reported yet (PROTOCOL 47).
+            // that have not reported yet (PROTOCOL service-list).
             self.services.next_ms = 0;
         }
         self.services.earlier = earlier;
@@ -85,7 +85,7 @@ impl Active {
             changes.lost_nodes = self.newly_gone();
             let items = self.last.len() + self.intent.jobs.len() + self.links.len();
             self.services.next_ms = now.mono_ms + (items / ITEMS_PER_MS) as u64;
-            // After a failover, opening the sessions takes priority (PROTOCOL 313).
+            // After a failover, opening the sessions takes priority (PROTOCOL paced-failover).
             let opens_sessions = self.view.gathering && self.links.len() >= MIN_LARGE_CELL_MEMBERS;
             if opens_sessions || !changes.is_empty() {
                 self.services.next_ms += (self.links.len() as u64 * 3).div_ceil(10);
@@ -213,7 +213,7 @@ fn dependencies(wanted: &DesiredJob) -> impl Iterator<Item = JobKey> {
 }
 
 /// Records a task's node for its stack and, if `counts` is set, its progress. Nodes use the progress to
-/// evaluate `depends_on` (PROTOCOL 182).
+/// evaluate `depends_on` (PROTOCOL dependencies).
 fn note_task(service: &mut Service, wanted: &DesiredJob, node: NodeId, report: &Report, counts: bool) {
     let Some(condition) = reached(report.kind, report.state, report.ready) else { return };
     let uses_node = wanted.template(report.key.index).is_some_and(|task| task.container.network.is_host());

@@ -1,4 +1,5 @@
-//! The placer's side of sessions (PROTOCOL 14): applies the nodes' reports in order, and handles lost sessions.
+//! The placer's side of sessions (PROTOCOL ordered-session): applies the nodes' reports in order, and handles
+//! lost sessions.
 
 use std::collections::BTreeMap;
 
@@ -233,7 +234,7 @@ pub(super) fn delta_of(report: &AgentReport) -> Option<&Delta> {
     }
 }
 
-/// The first report of a session. It is complete, so it also answers every open offer (PROTOCOL 15).
+/// The first report of a session. It is complete, so it also answers every open offer (PROTOCOL open-offers).
 fn apply_full_report(node: &mut NodeView, tasks: Vec<Report>, now: Now) {
     node.status = NodeStatus::Live;
     node.offers.clear();
@@ -329,7 +330,7 @@ fn remove_if<T>(all: &mut BTreeMap<TaskKey, T>, key: TaskKey, is_over: impl Fn(&
     if all.get(&key).is_some_and(is_over) { all.remove(&key) } else { None }
 }
 
-/// Whether a stop of that generation still has something to end (PROTOCOL 16).
+/// Whether a stop of that generation still has something to end (PROTOCOL final-stop).
 fn is_pending_stop(report: &Report, stop: Generation) -> bool {
     report.generation <= stop && !report.state.is_final()
 }

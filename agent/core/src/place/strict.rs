@@ -1,5 +1,6 @@
-//! The leases of strict singletons (PROTOCOL 27, 120 to 124). The ledger says which copy has the lease of an index; the placer renews
-//! it, decides when it has ended, and proposes the next one.
+//! The leases of strict singletons (PROTOCOL singleton-lease, lease-in-ledger, one-run-per-token, lease-end,
+//! unheard-nodes). The ledger says which copy has the lease of an index; the placer renews it, decides when
+//! it has ended, and proposes the next one.
 
 use std::collections::BTreeMap;
 
@@ -21,8 +22,8 @@ use super::{Active, PlacerAction};
 /// An entry that is not applied within this time is proposed again.
 const PROPOSAL_RETRY_INTERVAL_MS: u64 = 1_000;
 
-/// Returns how long to wait before a lease has certainly expired, allowing for 1% clock drift (W in PROTOCOL
-/// 27).
+/// Returns how long to wait before a lease has certainly expired, allowing for 1% clock drift (W in
+/// PROTOCOL singleton-lease).
 fn wait_ms(lease_ms: u64) -> u64 {
     lease_ms.saturating_mul(101).div_ceil(99)
 }
@@ -107,8 +108,8 @@ impl Active {
     }
 
     /// Drops a copy whose lease expired while it was reported as running, so that it is replaced even though
-    /// its node is not gone (PROTOCOL 123). The session is evidently broken and is closed. The next one will
-    /// report the node's real state.
+    /// its node is not gone (PROTOCOL lease-end). The session is evidently broken and is closed. The next one
+    /// will report the node's real state.
     fn drop_silent_copy(&mut self, holder: &Holder, now: Now) {
         let id = holder.node;
         let Some(node) = self.view.nodes.get_mut(&id).filter(|node| node.status != NodeStatus::Gone) else {
@@ -156,7 +157,7 @@ impl Active {
     }
 
     /// Returns the copy that is requesting a lease. Returns `None` if the request is stale or the copy
-    /// predates a recovery, which no lease outlasts (PROTOCOL 124).
+    /// predates a recovery, which no lease outlasts (PROTOCOL unheard-nodes).
     fn asking_copy(&self, id: NodeId, session: SessionId, request: &LeaseRequest) -> Option<Holder> {
         let LeaseRequest { key, generation, lease_ms, .. } = *request;
         let node = self.view.nodes.get(&id)?;
@@ -166,7 +167,8 @@ impl Active {
         (is_current && copy_of(node, &holder).is_some()).then_some(holder)
     }
 
-    /// Whether a copy must wait until the lease of another run of its schedule has left the ledger (PROTOCOL 120).
+    /// Whether a copy must wait until the lease of another run of its schedule has left the ledger
+    /// (PROTOCOL lease-in-ledger).
     ///
     /// Two proposals in flight can give leases to two runs. The run with the earlier lease then goes first.
     fn waits_for_other_run(&self, holder: &Holder) -> bool {

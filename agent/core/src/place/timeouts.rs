@@ -36,7 +36,7 @@ impl Active {
                 self.losses.add(*id, now, self.ledger.applied);
             }
             // The node may have accepted its unanswered offers. If it returns, its full report resolves them
-            // (PROTOCOL 15).
+            // (PROTOCOL open-offers).
             node.offers.clear();
             link.offered_ms = None;
         }

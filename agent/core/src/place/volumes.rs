@@ -1,5 +1,5 @@
 //! Keeps the ledger's records of volumes in line with the nodes' reports, and holds back the offer of a task with volumes until the
-//! ledger names the offer's node (PROTOCOL 330).
+//! ledger names the offer's node (PROTOCOL volume-in-ledger).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -220,7 +220,8 @@ impl Active {
         others.find(|copy| !self.is_moving(key, copy.node)).map(VolumeChange::Outdated)
     }
 
-    /// Gives the volumes of a stack's service that no longer runs to the service that mounts them now (PROTOCOL 333).
+    /// Gives the volumes of a stack's service that no longer runs to the service that mounts them now
+    /// (PROTOCOL shared-volumes).
     fn hand_over(&self, key: &VolumeKey, record: &VolumeRecord) -> Option<VolumeChange> {
         record.stack.as_ref()?;
         if key.index != 0 || self.intent.jobs.get(&key.job).is_some_and(|wanted| !wanted.record.is_ended()) {

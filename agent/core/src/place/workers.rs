@@ -1,8 +1,8 @@
 //! The placer's handling of workers.
 //!
-//! - An offer waits until the ledger entrusts its task to the worker (PROTOCOL 271).
-//! - A worker's reports count only for entrusted tasks (PROTOCOL 275).
-//! - Tasks that have ended are withdrawn (PROTOCOL 276).
+//! - An offer waits until the ledger entrusts its task to the worker (PROTOCOL entrusted-tasks).
+//! - A worker's reports count only for entrusted tasks (PROTOCOL entrusted-tasks).
+//! - Tasks that have ended are withdrawn (PROTOCOL withdrawal).
 //!
 //! In a cell without workers, this module has no state and sets no timers.
 
@@ -78,8 +78,9 @@ impl Active {
         let is_held = |action: &mut PlacerAction| matches!(action, PlacerAction::Send { node, .. } if ids.contains(node));
         for action in self.out.extract_if(.., is_held) {
             if let PlacerAction::Send { node, message } = action {
-                // Full nodes keep a success until their ledger has the completion (PROTOCOL 30). A worker
-                // need not wait, because recovery never reads its part.
+                // Full nodes keep a success until their ledger has the completion
+                // (PROTOCOL forget-after-commit). A worker need not wait, because recovery never reads its
+                // part.
                 waiting.entry(node).or_default().messages.push_back(ToAgent { needs_entry: 0, ..message });
             }
         }

@@ -1,5 +1,5 @@
-//! Redirects the late connections of a task that is stopping to another task of its job (PROTOCOL 49, on
-//! stopping without loss). They come from nodes that have not heard of the stop yet.
+//! Redirects the late connections of a task that is stopping to another task of its job
+//! (PROTOCOL redirect-before-stop). They come from nodes that have not heard of the stop yet.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

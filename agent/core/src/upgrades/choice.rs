@@ -1,5 +1,5 @@
 //! Chooses which binary a node runs: the installed one, or one delivered by `covey upgrade`. Starts of a new
-//! binary are counted, so that a broken one is rolled back (PROTOCOL 262).
+//! binary are counted, so that a broken one is rolled back (PROTOCOL binary-trial).
 
 use ledger::UnknownFields;
 use serde::{Deserialize, Serialize};

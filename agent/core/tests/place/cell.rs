@@ -187,7 +187,7 @@ impl Cell {
         }
     }
 
-    /// Another placer takes over. The previous one has stopped sending by then (PROTOCOL 6).
+    /// Another placer takes over. The previous one has stopped sending by then (PROTOCOL placer-lease).
     fn activate(&mut self) {
         self.reach("activation");
         let ids: Vec<NodeId> = self.nodes.keys().copied().collect();

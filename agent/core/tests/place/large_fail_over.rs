@@ -1,4 +1,4 @@
-//! A new placer with more members than it opens sessions with at once (PROTOCOL 137).
+//! A new placer with more members than it opens sessions with at once (PROTOCOL paced-failover).
 
 use std::sync::Arc;
 
@@ -33,7 +33,8 @@ fn activated(nodes: usize, more: Option<Command>) -> PlacerEvent {
     PlacerEvent::Activated { activation: ledger.activation, ledger: Arc::new(ledger) }
 }
 
-/// PROTOCOL 47. The list is made anew only every 0.3 ms for each node, and the first reports arrive sooner.
+/// PROTOCOL service-list. The list is made anew only every 0.3 ms for each node, and the first reports arrive
+/// sooner.
 #[test]
 fn the_first_nodes_of_a_large_cell_keep_the_endpoints_on_those_that_have_not_reported() {
     let job = JobKey { owner: "ann".into(), name: "web".into() };

@@ -1,4 +1,5 @@
-//! The placer restores a full report from a standby report and the node's difference (PROTOCOL 311).
+//! The placer restores a full report from a standby report and the node's difference
+//! (PROTOCOL standby-reports).
 
 use agent_core::cell::standby::{Base, shorten, standby_report};
 use model::{

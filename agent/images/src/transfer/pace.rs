@@ -1,4 +1,4 @@
-//! Decides whether a node that relays its pull is slow, or the registry is (PROTOCOL 211).
+//! Decides whether a node that relays its pull is slow, or the registry is (PROTOCOL single-pull).
 //!
 //! A fixed threshold would not work: behind a slow link all nodes are slow, and more pulls would make it
 //! worse. Instead, the receiver measures the node's rate and compares it with a sample from the registry.

@@ -38,8 +38,8 @@ const EFFECTS: [(&str, &str); 14] = [
     ("rotation.json", "this node may lack the cell's new authority; see docs/rotation.md"),
 ];
 
-/// Whether this binary is on trial in an upgrade. Only such a binary has an interval timer set (PROTOCOL
-/// 262).
+/// Whether this binary is on trial in an upgrade. Only such a binary has an interval timer set
+/// (PROTOCOL binary-trial).
 pub fn is_on_trial() -> bool {
     let mut timer = [libc::timeval { tv_sec: 0, tv_usec: 0 }; 2];
     // SAFETY: the kernel writes two `timeval`s: the interval, and the time that is left.
@@ -48,7 +48,7 @@ pub fn is_on_trial() -> bool {
 }
 
 /// Returns the quarantine path for a file. Fails while this binary is on trial, because the binary rather
-/// than the file may be at fault (PROTOCOL 265).
+/// than the file may be at fault (PROTOCOL damaged-files).
 fn place(data: &Path, path: &Path, why: &str) -> Result<PathBuf, DirError> {
     if is_on_trial() {
         return Err(DirError::OnTrial { path: path.to_owned(), why: why.into() });

@@ -1,4 +1,4 @@
-//! Small, irreplaceable files are stored twice, as `NAME.json` and as `NAME.copy` (PROTOCOL 264).
+//! Small, irreplaceable files are stored twice, as `NAME.json` and as `NAME.copy` (PROTOCOL damaged-files).
 //!
 //! The copy is used only if the main file is damaged. Otherwise, each read brings the copy up to date.
 

@@ -1,5 +1,5 @@
 //! The identity during a rotation, in which a node has certificates from both authorities and a voter holds
-//! both keys (PROTOCOL 291, 292).
+//! both keys (PROTOCOL rotation-stages, key-outside-ledger).
 
 use std::{path::Path, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! New certificates for users who are connected during a rotation (PROTOCOL 295).
+//! New certificates for users who are connected during a rotation (PROTOCOL old-credentials).
 
 use std::time::{Duration, UNIX_EPOCH};
 

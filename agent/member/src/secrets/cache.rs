@@ -83,7 +83,7 @@ impl SecretCache {
     }
 
     /// Returns the newest value for a starting task. The placer is queried first, because this node's ledger
-    /// may be behind (PROTOCOL 162).
+    /// may be behind (PROTOCOL fresh-secrets).
     pub async fn newest(&self, task: TaskKey, key: &SecretKey) -> Result<Value, Refusal> {
         let stored = match self.ask(task, key, Refused::AskAgain).await {
             Some(answer) => answer?,

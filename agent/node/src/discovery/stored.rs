@@ -28,7 +28,7 @@ pub fn read_services(dir: &Path) -> ServiceList {
     let text = std::fs::read(dir.join(SERVICES)).unwrap_or_default();
     let stored = serde_json::from_slice(&text).unwrap_or_else(|_| StoredServices::default());
     // Do not trust the stored `depends_on` conditions, because the machines may have been off since they were
-    // met (PROTOCOL 182).
+    // met (PROTOCOL dependencies).
     stored.services.into_iter().map(|service| Service { reached: Vec::new(), ..service }).collect()
 }
 

@@ -65,7 +65,8 @@ pub struct Containers {
     /// Assigns a number to each job owner, from which the owner's user namespace range is derived.
     pub store: Store,
     pub storage: Storage,
-    /// The agent has received SIGTERM, and leaves the exits of containers to the next agent (PROTOCOL 342).
+    /// The agent has received SIGTERM, and leaves the exits of containers to the next agent
+    /// (PROTOCOL interrupted-exit).
     pub is_agent_ending: AtomicBool,
 }
 

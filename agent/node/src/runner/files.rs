@@ -1,6 +1,6 @@
 //! The files and secrets of runs. They are written before the start, and again when their job, a secret or a
-//! node label changes (PROTOCOL 162). `render` produces their content, `directory` keeps them in memory, and
-//! `follow` updates them.
+//! node label changes (PROTOCOL fresh-secrets). `render` produces their content, `directory` keeps them in
+//! memory, and `follow` updates them.
 
 mod directory;
 mod follow;

@@ -1,4 +1,5 @@
-//! Renames volumes when the ledger says so: they were set aside, or given to another job (PROTOCOL 332).
+//! Renames volumes when the ledger says so: they were set aside, or given to another job
+//! (PROTOCOL set-aside).
 
 use std::{
     collections::BTreeSet,

@@ -238,7 +238,7 @@ pub(crate) async fn list(cx: &Context<'_>, images: &Images) -> Result<List<Image
     Ok(documents::list(clock::now().wall_ms, Coverage::without(all.unanswered), items.collect()))
 }
 
-/// Resolves each of a job's image names to the manifests that the job is pinned to (PROTOCOL 200).
+/// Resolves each of a job's image names to the manifests that the job is pinned to (PROTOCOL image-variants).
 pub(crate) async fn pin(
     cx: &Context<'_>,
     images: &Images,

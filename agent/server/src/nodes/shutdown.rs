@@ -1,4 +1,5 @@
-//! `covey node shutdown`: stops the node's containers before the machine goes down (PROTOCOL 340). The packaged unit calls it.
+//! `covey node shutdown`: stops the node's containers before the machine goes down (PROTOCOL shutdown). The
+//! packaged unit calls it.
 
 use std::time::Duration;
 

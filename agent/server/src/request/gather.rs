@@ -164,7 +164,8 @@ async fn awaits_own_report(cell: &Cell, placer: &PlacerHandle) -> bool {
     status.await.flatten() == Some(NodeStatus::NotReported)
 }
 
-/// Handles a read as the placer. The response reflects all previously acknowledged changes (PROTOCOL 140).
+/// Handles a read as the placer. The response reflects all previously acknowledged changes
+/// (PROTOCOL placer-lease).
 pub(crate) async fn serve_as_placer(surveyor: &Surveyor, read: &Read) -> Result<Encoded, ForwardError> {
     let cell = &surveyor.cell;
     let not_placer = || ForwardError::NotPlacer(cell.placer().filter(|node| *node != cell.me()));

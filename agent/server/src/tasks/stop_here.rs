@@ -1,5 +1,5 @@
 //! `covey stop --here`: an operator can stop a node's copies of a job even while the node is cut off from the
-//! cell (PROTOCOL 126).
+//! cell (PROTOCOL self-stop).
 
 use std::{collections::BTreeSet, time::Duration};
 

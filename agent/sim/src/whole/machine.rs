@@ -74,7 +74,7 @@ pub(super) struct Machine {
     /// The offset of the machine's wall clock.
     skew_ms: u64,
     /// The index of the activation that was in force when the ledger admitted this node. It is the node's
-    /// initial promise (PROTOCOL 8).
+    /// initial promise (PROTOCOL agent-promise).
     pub(super) admitted: u64,
     /// Counts the starts of its agent.
     pub(super) epoch: u64,

@@ -1,4 +1,7 @@
-//! Planted bugs that disable the rules between placer and agents (PROTOCOL 1 to 26). The cores are not
+//! Planted bugs that disable the rules between placer and agents (PROTOCOL job-uid, one-copy, generations,
+//! activation, placer-lease, agent-promise, wait-for-reports, roster, node-gone, ordered-session,
+//! open-offers, final-stop, idempotent-orders, unknown-jobs, record-first, held-until-gone, orphan-scan,
+//! restored-directory, keep-before-start, final-success, forget-after-commit, commit-last). The cores are not
 //! modified: each bug alters either a core's input or the handling of its actions.
 
 use std::{sync::Arc, time::Duration};
@@ -79,7 +82,7 @@ impl World {
     }
 
     /// Deletes the volume records of earlier placers, if the rule that the ledger records volumes
-    /// (PROTOCOL 330) is disabled.
+    /// (PROTOCOL volume-in-ledger) is disabled.
     pub(super) fn forget_volumes(&mut self, id: NodeId, ledger: &Ledger) {
         if self.disabled_rule != Some(Rule::VolumeRecords) {
             return;
@@ -105,7 +108,7 @@ impl World {
     }
 
     /// Called when a session opens on the node `id`. Fakes a `Keep` for each batch task, if the rule that
-    /// they wait for the placer's `Keep` (PROTOCOL 23) is disabled.
+    /// they wait for the placer's `Keep` (PROTOCOL keep-before-start) is disabled.
     pub(super) fn fake_keep_commands(&mut self, id: NodeId) {
         if self.disabled_rule != Some(Rule::Keep) {
             return;

@@ -1,80 +1,85 @@
 //! Rules that can be disabled, to prove that the checks notice.
 
-/// A protocol rule that can be disabled. Each variant describes the resulting bug; the numbers refer to
+/// A protocol rule that can be disabled. Each variant describes the resulting bug; the names refer to
 /// `docs/protocol.md`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Rule {
-    /// Disables rule 1: a reported task belongs to the job that has its name now.
+    /// Disables PROTOCOL job-uid: a reported task belongs to the job that has its name now.
     Uids,
-    /// Disables rule 2: the placer does not wait for copies of an older job with the same name.
+    /// Disables PROTOCOL one-copy: the placer does not wait for copies of an older job with the same name.
     Names,
-    /// Disables rule 3: a node that becomes the placer again uses its last activation.
+    /// Disables PROTOCOL generations: a node that becomes the placer again uses its last activation.
     NewActivation,
-    /// Disables rule 7: an agent accepts every placer.
+    /// Disables PROTOCOL agent-promise: an agent accepts every placer.
     Promise,
-    /// Disables rule 10: the placer knows only the members that gossip sees.
+    /// Disables PROTOCOL roster: the placer knows only the members that gossip sees.
     Roster,
-    /// Disables rule 12: the placer waits forever for a member that does not report.
+    /// Disables part of PROTOCOL node-gone: the placer waits forever for a member that does not report.
     SilentNodes,
-    /// Disables rule 14: the loss of a report is not noticed.
+    /// Disables PROTOCOL ordered-session: the loss of a report is not noticed.
     ReportNumbers,
-    /// Disables rule 15: an offer counts as refused when its session ends.
+    /// Disables PROTOCOL open-offers: an offer counts as refused when its session ends.
     OpenOffers,
-    /// Disables rule 16: each stop is sent once.
+    /// Disables PROTOCOL final-stop: each stop is sent once.
     RepeatedStops,
-    /// Disables rule 21: a new agent does not look for containers.
+    /// Disables PROTOCOL orphan-scan: a new agent does not look for containers.
     Scan,
-    /// Disables rule 23: batch tasks start again without a `Keep`.
+    /// Disables PROTOCOL keep-before-start: batch tasks start again without a `Keep`.
     Keep,
-    /// Disables rule 6: a leader acts even without a quorum.
+    /// Disables PROTOCOL placer-lease: a leader acts even without a quorum.
     QuorumCheck,
-    /// Disables rules 9 and 11: nodes that have not reported to a new placer count as empty.
+    /// Disables PROTOCOL wait-for-reports: nodes that have not reported to a new placer count as empty.
     WaitForReports,
-    /// Disables part of rule 311: a node sends the difference from its own standby report, even if the placer
-    /// has another one.
+    /// Disables part of PROTOCOL standby-reports: a node sends the difference from its own standby report,
+    /// even if the placer has another one.
     StandbyDigest,
-    /// Disables rule 19: the disk confirms writes before they are durable.
+    /// Disables PROTOCOL record-first: the disk confirms writes before they are durable.
     DurableWrites,
-    /// Disables a part of rule 53: a cancellation that arrives after the switch ends the successor.
+    /// Disables part of PROTOCOL successor-cancel: a cancellation that arrives after the switch ends the
+    /// successor.
     CancelOnTrial,
-    /// Disables a part of rule 60: the placer acts before the ledger says which indexes have the new version.
+    /// Disables part of PROTOCOL release-first: the placer acts before the ledger says which indexes have the
+    /// new version.
     ReleaseInLedger,
-    /// Disables rule 61: an update step is applied regardless of what has happened since it was computed.
+    /// Disables PROTOCOL numbered-steps: an update step is applied regardless of what has happened since it
+    /// was computed.
     StepNumbers,
-    /// Disables part of rule 62: an update rolls back to the previous version, even if that version has not
-    /// passed.
+    /// Disables part of PROTOCOL rollback-target: an update rolls back to the previous version, even if that
+    /// version has not passed.
     LastPassed,
-    /// Disables part of rule 62: an update rolls back one index at a time.
+    /// Disables part of PROTOCOL rollback-target: an update rolls back one index at a time.
     BackAtOnce,
-    /// Disables part of rule 62: copies of a rolled-back version stay, because they are newer.
+    /// Disables part of PROTOCOL rollback-target: copies of a rolled-back version stay, because they are
+    /// newer.
     NewerCopies,
-    /// Disables rule 63: a rolled-back version is deployed again when it is resubmitted.
+    /// Disables PROTOCOL no-automatic-retry: a rolled-back version is deployed again when it is resubmitted.
     TakenBack,
-    /// Disables part of rule 64: a rollback restores the count of the old version.
+    /// Disables part of PROTOCOL rollback-target: a rollback restores the count of the old version.
     CountOfJob,
-    /// Disables rule 65: any number of tasks may be down.
+    /// Disables PROTOCOL disruption-budget: any number of tasks may be down.
     DisruptionLimit,
-    /// Disables rule 66: a task counts as soon as it runs.
+    /// Disables PROTOCOL watch-on-node: a task counts as soon as it runs.
     Watch,
-    /// Disables a part of rule 67: a stage for a label updates tasks on any node.
+    /// Disables part of PROTOCOL untried-version: a stage for a label updates tasks on any node.
     LabelStage,
-    /// Disables a part of rule 67: a stage that no task belongs to waits for one.
+    /// Disables part of PROTOCOL watch-on-node: a stage that no task belongs to waits for one.
     EmptyStage,
-    /// Disables rule 68: updates have no deadline.
+    /// Disables PROTOCOL update-deadline: updates have no deadline.
     Deadline,
-    /// Disables rule 69: the placer treats a successor on trial as the newest copy.
+    /// Disables part of PROTOCOL successor-switch: the placer treats a successor on trial as the newest copy.
     OnTrial,
-    /// Disables part of rule 70: jobs that were updated together roll back independently.
+    /// Disables part of PROTOCOL joint-rollback: jobs that were updated together roll back independently.
     BackTogether,
-    /// Disables part of rule 73: an update continues no matter how many nodes were lost.
+    /// Disables part of PROTOCOL crashed-machines: an update continues no matter how many nodes were lost.
     LostNodes,
-    /// Disables rule 74: a node lowers a limit below what the program uses.
+    /// Disables part of PROTOCOL in-place-change: a node lowers a limit below what the program uses.
     LimitBelowUse,
-    /// Disables part of rule 73: a machine that crashed restarts the task that may have caused the crash.
+    /// Disables part of PROTOCOL crashed-machines: a machine that crashed restarts the task that may have
+    /// caused the crash.
     KeepAfterLoss,
-    /// Disables rule 331: a task whose node is gone starts elsewhere, with an empty volume.
+    /// Disables PROTOCOL wait-for-data: a task whose node is gone starts elsewhere, with an empty volume.
     WaitForData,
-    /// Disables rule 330: a placer knows only the volumes that nodes have reported to it.
+    /// Disables PROTOCOL volume-in-ledger: a placer knows only the volumes that nodes have reported to it.
     VolumeRecords,
 }
 

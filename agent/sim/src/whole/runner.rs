@@ -46,7 +46,8 @@ impl World {
         let record = record.and_then(|record| record.of(start.run.generation));
         let written = record.filter(|r| r.run >= start.run.run);
         let Some(record) = written else {
-            let text = format!("n{} starts {} whose record is not on disk (rule 19)", id.0, start.run);
+            let text =
+                format!("n{} starts {} whose record is not on disk (PROTOCOL record-first)", id.0, start.run);
             return self.checks.fail("flushed", text);
         };
         let run = start.run;
@@ -143,7 +144,8 @@ impl World {
         let record = self.machines[&id].store.records.get(&run.key).and_then(|r| r.of(run.generation));
         let written = record.and_then(|r| r.pending_update.as_ref());
         if written.is_none_or(|next| next.version != version) {
-            let text = format!("n{} changes {run}, whose record is not on disk (rule 19)", id.0);
+            let text =
+                format!("n{} changes {run}, whose record is not on disk (PROTOCOL record-first)", id.0);
             return self.checks.fail("flushed", text);
         }
         let kills = to.request.get(MEMORY) < MEMORY_USE;

@@ -1,5 +1,5 @@
-//! Strict singletons: the simulated shim, the check that two copies never run at once (PROTOCOL 27), and
-//! faults that target a singleton.
+//! Strict singletons: the simulated shim, the check that two copies never run at once
+//! (PROTOCOL singleton-lease), and faults that target a singleton.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

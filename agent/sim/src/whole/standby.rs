@@ -1,6 +1,6 @@
-//! Standby reports (PROTOCOL 310, 311) in cells of four or more members. Faults can leave a report stale,
-//! missing, or from an earlier agent. This module uses no random numbers, so a run is the same with and
-//! without it.
+//! Standby reports (PROTOCOL standby-reports) in cells of four or more members. Faults can leave a report
+//! stale, missing, or from an earlier agent. This module uses no random numbers, so a run is the same with
+//! and without it.
 
 use std::collections::BTreeMap;
 

@@ -24,17 +24,18 @@ use crate::runtime::random_in;
 impl World {
     /// Checks the disruption limit if the command that the placer `id` sends to `node` stops a ready task.
     pub(super) fn check_disruption(&mut self, id: NodeId, node: NodeId, command: &PlacerCommand) {
-        // Only unconditional stops matter: the node refuses an `if_down` stop of a ready task (PROTOCOL 72).
+        // Only unconditional stops matter: the node refuses an `if_down` stop of a ready task
+        // (PROTOCOL stop-if-down).
         let PlacerCommand::Stop { key, generation, if_down: false, .. } = command else { return };
         let key = *key;
         let generation = *generation;
-        // Stops are irrevocable, and repeated until they arrive (PROTOCOL 16).
+        // Stops are irrevocable, and repeated until they arrive (PROTOCOL final-stop).
         if !self.sent_stops.insert((node, key, generation)) {
             return;
         }
         let placer = &self.agents[&id].placer;
         let Some(((intent, view), plan)) = placer.core.view().zip(placer.core.plan()) else { return };
-        // Preemption victims have a separate limit (PROTOCOL 82), which
+        // Preemption victims have a separate limit (PROTOCOL deferred-victims), which
         // `agent/core/tests/place/cell/contention.rs` checks.
         let mut awaited =
             view.nodes.values().flat_map(|seen| seen.tasks.values()).flat_map(|copy| &copy.waits_for);
@@ -83,7 +84,7 @@ impl World {
                 |reason: &Infeasible| matches!(reason, Infeasible::Offered | Infeasible::StoppingCopy { .. });
             pending.is_none_or(|obstacles| obstacles.iter().any(|obstacle| moves(&obstacle.reason)))
         };
-        // A ready copy that will be replaced again need not settle first (PROTOCOL 65).
+        // A ready copy that will be replaced again need not settle first (PROTOCOL disruption-budget).
         let serves_until_replaced = |key: TaskKey| {
             let version = intent.by_uid(key.uid).map(|job| job.version(key.index));
             view.nodes.values().any(|seen| {
@@ -207,8 +208,8 @@ impl World {
         }
     }
 
-    /// Delays a cancellation and lets it stop a successor that has already taken over, which PROTOCOL 53
-    /// forbids.
+    /// Delays a cancellation and lets it stop a successor that has already taken over, which
+    /// PROTOCOL successor-cancel forbids.
     pub(super) fn cancel_late(&mut self, id: NodeId, mut order: ToAgent) {
         let PlacerCommand::CancelSuccessor { key, generation } = order.command else { return };
         let group = self.agents[&id].group;
@@ -225,7 +226,8 @@ impl World {
         });
     }
 
-    /// Makes a step apply to whichever update is open, if the step number check (PROTOCOL 61) is disabled.
+    /// Makes a step apply to whichever update is open, if the step number check (PROTOCOL numbered-steps) is
+    /// disabled.
     pub(super) fn renumber_step(&self, command: &mut Command) {
         if let Command::StepUpdate { uid, update, seq, .. } = command
             && self.disabled_rule == Some(Rule::StepNumbers)

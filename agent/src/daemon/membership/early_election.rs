@@ -1,5 +1,5 @@
-//! Starts an election as soon as the leader's lease expires if its node does not respond at all (PROTOCOL
-//! 134). A leader that is merely slow gets Raft's full timeout.
+//! Starts an election as soon as the leader's lease expires if its node does not respond at all
+//! (PROTOCOL silent-machine). A leader that is merely slow gets Raft's full timeout.
 
 use std::time::Duration;
 

@@ -54,8 +54,9 @@ enum PullError {
 
 /// Pulls entries until the ledger is shut down, except while this node is the leader and so has all entries.
 ///
-/// Also keeps a connection to each voter, so that the next placer needs no handshakes (PROTOCOL 135), and in
-/// a large cell leaves a standby report with the voters (PROTOCOL 310).
+/// Also keeps a connection to each voter, so that the next placer needs no handshakes
+/// (PROTOCOL voter-connections), and in a large cell leaves a standby report with the voters
+/// (PROTOCOL standby-reports).
 pub(crate) async fn sync_copy(cell: Cell, copy: LedgerCopy, node: NodeHandle, journal: Journal) {
     let sources = watch::Sender::new(CopySources::default());
     let voters = || sources.borrow().voters() | &cell.ledger.voters();

@@ -1,4 +1,4 @@
-//! Handles the promotion or demotion of this node (PROTOCOL 277).
+//! Handles the promotion or demotion of this node (PROTOCOL worker-certificate).
 //!
 //! The node obtains a certificate for its new role, and the agent re-executes itself so that nothing remains
 //! in memory. On startup, it deletes the files that belong to its previous role.

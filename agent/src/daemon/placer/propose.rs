@@ -43,8 +43,8 @@ impl PlacerLoop {
         });
     }
 
-    /// Whether the cell may have been recovered without this node (PROTOCOL 117). A member that has a session
-    /// with this placer cannot have recovered it.
+    /// Whether the cell may have been recovered without this node (PROTOCOL unheard-nodes). A member that has
+    /// a session with this placer cannot have recovered it.
     fn may_be_outdated(&self) -> bool {
         self.roster.keys().any(|node| !self.obeys(node) && self.cell.may_have_recovered(*node))
     }

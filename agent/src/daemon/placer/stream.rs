@@ -29,8 +29,8 @@ const DEAD_NODE_RETRY_INTERVAL_MS: u64 = 1_000;
 /// Buffer size of the stream to this node's own agent, in bytes.
 const PIPE_BYTES: usize = 64 << 10;
 /// A session holds one of the limited opening slots until its first report arrives, but at most this long
-/// (PROTOCOL 137). The timeout is generous because an overloaded placer is slow, and must not open even more
-/// sessions.
+/// (PROTOCOL paced-failover). The timeout is generous because an overloaded placer is slow, and must not open
+/// even more sessions.
 const MAX_OPENING_TIME: Duration = Duration::from_secs(2);
 
 /// The pauses between the attempts to open a session with one node.

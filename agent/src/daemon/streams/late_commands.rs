@@ -1,4 +1,5 @@
-//! Holds back a command until this node's copy of the ledger has the entry that the command needs (PROTOCOL 30).
+//! Holds back a command until this node's copy of the ledger has the entry that the command needs
+//! (PROTOCOL forget-after-commit).
 
 use std::{mem::replace, time::Duration};
 

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 const PRIORITY: i32 = 1;
 
 /// A stream that is reset when it is dropped: QUIC would otherwise still deliver what was written to it. What
-/// a session has not delivered when it ends must never arrive (PROTOCOL 14).
+/// a session has not delivered when it ends must never arrive (PROTOCOL ordered-session).
 pub(crate) struct SessionStream {
     stream: Stream,
     /// The outgoing side is finished. Its data may still be in transit.

@@ -1,5 +1,6 @@
 //! The principal of a task with an identity, written `OWNER/JOB/INDEX#UID#RIGHTS`. No user can have such a
-//! name, so code that is unaware of tasks treats it as an unknown user and never as the owner (PROTOCOL 300).
+//! name, so code that is unaware of tasks treats it as an unknown user and never as the owner
+//! (PROTOCOL task-principal).
 
 use alloc::{format, string::String};
 
@@ -52,7 +53,7 @@ impl Principal {
     }
 
     /// Returns the account that limits are charged to. All of an owner's tasks share one account, which is
-    /// separate from the owner's own (PROTOCOL 304).
+    /// separate from the owner's own (PROTOCOL task-principal).
     pub fn account(&self) -> Principal {
         if self.is_task() { Principal(format!("{}/*", self.owner())) } else { self.clone() }
     }

@@ -1,7 +1,7 @@
 //! Restores the spread of the jobs in `View::rebalancing`.
 //!
-//! A task moves only if the spread gets strictly better (PROTOCOL 106): the target must be less crowded than
-//! the task's own node would be without it. Rebalancing therefore always terminates.
+//! A task moves only if the spread gets strictly better (PROTOCOL rebalance): the target must be less crowded
+//! than the task's own node would be without it. Rebalancing therefore always terminates.
 
 use alloc::{format, vec::Vec};
 use core::cmp::Reverse;

@@ -1,4 +1,4 @@
-//! Moves tasks off a node whose machine is shutting down (PROTOCOL 341).
+//! Moves tasks off a node whose machine is shutting down (PROTOCOL shutdown).
 //!
 //! The node stops all its containers by itself, and keeps their records. The placer takes away only the tasks that can run
 //! elsewhere. All others start again on the same node after the boot.

@@ -19,7 +19,8 @@ pub(crate) fn update_in_place(jobs: &mut [JobProgress<'_>], table: &mut Table, p
     // A node's remaining capacity is handed out by priority, then by job and index.
     let mut queue = Vec::new();
     for (at, now) in jobs.iter_mut().enumerate() {
-        // PROTOCOL 11: the reported copy may have been replaced by one on a node that has not reported yet.
+        // PROTOCOL wait-for-reports: the reported copy may have been replaced by one on a node that has not
+        // reported yet.
         let may = now.cell.knows_copies(now.wanted);
         let priority = now.wanted.job.as_ref().map_or(0, |job| job.priority);
         let copies = core::mem::take(&mut now.update).into_iter().filter(|copy| may && copy.is_connected());

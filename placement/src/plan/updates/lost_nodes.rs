@@ -1,4 +1,4 @@
-//! The nodes whose loss counts against an update (PROTOCOL 73).
+//! The nodes whose loss counts against an update (PROTOCOL crashed-machines).
 
 use alloc::collections::{BTreeMap, BTreeSet};
 

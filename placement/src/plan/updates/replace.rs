@@ -27,8 +27,8 @@ use crate::{
 };
 
 pub(crate) fn replace(budgets: &mut Budgets<'_, '_>, nodes: &mut Nodes, plan: &mut Plan) {
-    // The highest priority chooses first (PROTOCOL 81). Otherwise a task could be stopped for a place that it
-    // then loses.
+    // The highest priority chooses first (PROTOCOL victim-priority). Otherwise a task could be stopped for a
+    // place that it then loses.
     let mut order: Vec<usize> = (0..budgets.open.len()).collect();
     order.sort_by_cached_key(|at| {
         Reverse(budgets.open[*at].wanted.job.as_deref().map_or(0, |job| job.priority))
@@ -47,7 +47,8 @@ pub(crate) fn replace(budgets: &mut Budgets<'_, '_>, nodes: &mut Nodes, plan: &m
     for at in &order {
         let now = &mut budgets.open[*at];
         shutdown::evacuate(now, nodes, plan);
-        // A replacement is a new generation, so it must wait until every node has reported (PROTOCOL 11).
+        // A replacement is a new generation, so it must wait until every node has reported
+        // (PROTOCOL wait-for-reports).
         let may_start = now.cell.knows_copies(now.wanted);
         let may_leave = |copy: &&Copy<'_>| may_start && copy.is_connected();
         let mut outdated = core::mem::take(&mut now.outdated);
@@ -81,7 +82,7 @@ pub(crate) fn replace(budgets: &mut Budgets<'_, '_>, nodes: &mut Nodes, plan: &m
 }
 
 /// If the job at position `at` is an alloc set, replaces the outdated allocs whose tasks may all be disrupted
-/// (PROTOCOL 104).
+/// (PROTOCOL alloc-moves-whole).
 fn replace_allocs(budgets: &mut Budgets<'_, '_>, at: usize, nodes: &mut Nodes, plan: &mut Plan) {
     let now = &mut budgets.open[at];
     if now.outdated.first().is_none_or(|copy| copy.report.kind != Kind::Alloc)

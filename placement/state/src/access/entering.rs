@@ -1,5 +1,5 @@
-//! The rule for all ways into a job: whoever enters a job needs the rights that the job uses (PROTOCOL 302
-//! and 303). It applies to everyone but admins, so also to the job's owner.
+//! The rule for all ways into a job: whoever enters a job needs the rights that the job uses
+//! (PROTOCOL no-escalation). It applies to everyone but admins, so also to the job's owner.
 //!
 //! To enter a job is to reach its containers, or to decide what they run or read. Commands of the ledger are
 //! checked by `authorize_entered_jobs`, and other calls by [`Ledger::authorize_entry`].

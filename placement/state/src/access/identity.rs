@@ -1,4 +1,4 @@
-//! The rights of tasks with an identity (PROTOCOL 301).
+//! The rights of tasks with an identity (PROTOCOL task-principal).
 
 use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
 

@@ -1,4 +1,4 @@
-//! Domain ownership, ACME orders and certificates (PROTOCOL 170 to 174).
+//! Domain ownership, ACME orders and certificates (PROTOCOL domain-owner, certificate-orders, stable-proxy).
 //!
 //! The jobs alone determine who owns a domain. Certificates belong to the cell, and owners never see their
 //! keys.

@@ -1,4 +1,5 @@
-//! A rollback restores the secrets that `covey run` has changed together with the job (PROTOCOL 354).
+//! A rollback restores the secrets that `covey run` has changed together with the job
+//! (PROTOCOL joint-rollback).
 //!
 //! `covey run` sets the secrets of a Compose file first, and submits its jobs afterwards. The first entry keeps the replaced value, and the
 //! second one records which versions of jobs have come with the new value.

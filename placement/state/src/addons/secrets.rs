@@ -1,4 +1,4 @@
-//! Secrets. The ledger stores only their ciphertext (PROTOCOL 160).
+//! Secrets. The ledger stores only their ciphertext (PROTOCOL sealed-secrets).
 
 use alloc::{
     collections::BTreeMap,
@@ -166,7 +166,7 @@ impl JobRecord {
         names
     }
 
-    /// The indexes that a new value of the secret restarts (PROTOCOL 163).
+    /// The indexes that a new value of the secret restarts (PROTOCOL fresh-secrets).
     fn restarted_by(&self, secret: &str) -> Vec<u32> {
         let job = (!self.is_batch() && has_files(&self.document)).then(|| self.job().ok()).flatten();
         let Some(job) = job else { return Vec::new() };

@@ -1,5 +1,5 @@
-//! The freeze, during which the placer does only what users explicitly request (docs/freeze.md, PROTOCOL
-//! 240).
+//! The freeze, during which the placer does only what users explicitly request (docs/freeze.md,
+//! PROTOCOL freeze).
 //!
 //! The ledger records these requests in each job, so that any placer can tell a new task from a lost one.
 

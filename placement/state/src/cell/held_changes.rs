@@ -1,6 +1,6 @@
 //! Held changes: changes that a node's ledger had, but the copy from which the cell was recovered did not.
-//! The node reports them when it gives way (PROTOCOL 116), and they have no effect until an operator adopts
-//! them.
+//! The node reports them when it gives way (PROTOCOL give-way), and they have no effect until an operator
+//! adopts them.
 //!
 //! The node finds them by a three-way comparison of its own state, the recovered state, and the digests of
 //! their common ancestor.
@@ -73,7 +73,7 @@ pub enum Item {
 #[serde(default)]
 pub struct Surplus {
     pub held: Vec<Arc<Held>>,
-    /// Successes of batch tasks. They are final (PROTOCOL 24), so they need no decision.
+    /// Successes of batch tasks. They are final (PROTOCOL final-success), so they need no decision.
     pub succeeded: Vec<Completion>,
 }
 
@@ -179,8 +179,9 @@ impl Ledger {
         fork.map(|fork| self.surplus_since(fork, node, recovered)).unwrap_or_default()
     }
 
-    /// Like `surplus`, for a ledger that lost committed entries up to `lost_ms` (PROTOCOL 143) and continued
-    /// without them. Its index is meaningless, and missing or outdated items do not count as changes.
+    /// Like `surplus`, for a ledger that lost committed entries up to `lost_ms` (PROTOCOL lost-commit) and
+    /// continued without them. Its index is meaningless, and missing or outdated items do not count as
+    /// changes.
     pub fn surplus_after_loss(&self, node: NodeId, recovered: &Ledger, lost_ms: u64) -> Surplus {
         let Some(fork) = self.recoveries.fork(&recovered.recoveries) else { return Surplus::default() };
         let mut surplus = self.surplus_since(fork, node, recovered);
@@ -391,7 +392,7 @@ impl Ledger {
         };
         if let Some(present) = present.filter(|present| present.uid == job.uid) {
             // Merge the versions, because the placer keeps copies whose version is newer than the ledger's
-            // (PROTOCOL 29).
+            // (PROTOCOL held-tasks).
             job.versions.extend(present.versions.iter().cloned());
             job.versions.sort_by_key(|known| known.version);
             job.versions.dedup_by_key(|known| known.version);
@@ -409,7 +410,7 @@ impl Ledger {
     }
 
     /// Creates a new version from the current document. Copies of the dropped version would otherwise be
-    /// kept, because they are newer than the ledger's version (PROTOCOL 29).
+    /// kept, because they are newer than the ledger's version (PROTOCOL held-tasks).
     fn supersede(&mut self, at: &Context<'_>, key: &JobKey, dropped: &JobRecord) {
         let is_behind = |job: &&Arc<JobRecord>| {
             job.uid == dropped.uid

@@ -1,5 +1,6 @@
 //! Recovery, in which a surviving node continues the ledger from its own copy under a new cell generation
-//! (PROTOCOL 28 to 31, 114 to 119). The `held` module handles changes that the copy lacked.
+//! (PROTOCOL held-tasks, forget-after-commit, unique-recovery, newest-ledger, give-way, unheard-nodes,
+//! spare-authority). The `held` module handles changes that the copy lacked.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -18,16 +19,16 @@ use serde::{Deserialize, Serialize};
 use crate::{Answer, Held, Ledger, Rejection, context::Context};
 
 /// How many ledger indexes a recovery skips per generation number. Nodes remember the indexes of lost
-/// entries, even from a rival generation. For example, a restart is identified by its ledger index (PROTOCOL
-/// 33).
+/// entries, even from a rival generation. For example, a restart is identified by its ledger index
+/// (PROTOCOL idempotent-orders).
 const SKIPPED_INDEXES: u64 = 1_000_000;
 /// How many recent recoveries keep their digests. If a node predates them, all its differences are held.
 const MAX_WITH_DIGESTS: usize = 4;
 /// Maximum number of remembered decisions. A change can be held again once its decision is forgotten.
 const MAX_DECISIONS: usize = 10_000;
 
-/// Identifies a cell generation, so that one of two concurrent recoveries wins (PROTOCOL 31). Each generation
-/// has its own Raft log.
+/// Identifies a cell generation, so that one of two concurrent recoveries wins (PROTOCOL unique-recovery).
+/// Each generation has its own Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CellGeneration {
     pub number: u64,
@@ -50,7 +51,7 @@ impl Default for CellGeneration {
 }
 
 /// A node's signature over the number of the cell generation that it began, to which other nodes give way
-/// (PROTOCOL 116). The key and signature are in hex.
+/// (PROTOCOL give-way). The key and signature are in hex.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RecoveryProof {
     pub number: u64,
@@ -137,7 +138,7 @@ impl Ledger {
     }
 
     /// The nodes that have not returned since the last recovery, and are neither declared off nor removed. They may still form a
-    /// majority of an earlier generation (PROTOCOL 117).
+    /// majority of an earlier generation (PROTOCOL unheard-nodes).
     pub fn unheard(&self) -> BTreeSet<NodeId> {
         self.recoveries.unheard.difference(&self.removed).copied().collect()
     }

@@ -97,7 +97,8 @@ pub struct RestoredJob {
     pub runs: u64,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stopped_indexes: Vec<u32>,
-    /// The indexes that had succeeded. They do not run again, because a success is final (PROTOCOL 24).
+    /// The indexes that had succeeded. They do not run again, because a success is final
+    /// (PROTOCOL final-success).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub succeeded: Vec<u32>,
     /// The published ports that the cell had chosen. The job gets them again if they are free.
@@ -107,7 +108,7 @@ pub struct RestoredJob {
 
 impl Ledger {
     /// Reduces the ledger to what users have requested, because a snapshot must not identify members
-    /// (PROTOCOL 267). Users keep their logins.
+    /// (PROTOCOL anonymous-snapshot). Users keep their logins.
     ///
     /// The members in `numbers` are kept for `covey whatif`, under their new numbers and with the fields that
     /// planning needs.

@@ -24,7 +24,8 @@ const MAX_PROOF_BYTES: usize = 144;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Member {
     pub name: String,
-    /// The index of the entry that admitted the node, which determines its initial promise (PROTOCOL 8).
+    /// The index of the entry that admitted the node, which determines its initial promise
+    /// (PROTOCOL agent-promise).
     pub admitted: u64,
     /// The hash of the token with which the node joined.
     pub token: Option<String>,
@@ -60,7 +61,7 @@ impl Ledger {
     }
 
     /// Admits a node. A member that returns with another name is renamed, but keeps the `admitted` index on
-    /// which its promise is based (PROTOCOL 8). Returns that index, and whether anything changed.
+    /// which its promise is based (PROTOCOL agent-promise). Returns that index, and whether anything changed.
     pub(crate) fn add_member(
         &mut self,
         at: &Context<'_>,

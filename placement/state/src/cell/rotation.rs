@@ -1,5 +1,5 @@
-//! Rotation replaces the cell's certificate authority while the cell runs (PROTOCOL 290 to 297). The ledger
-//! never contains either authority's private key.
+//! Rotation replaces the cell's certificate authority while the cell runs (PROTOCOL rotation-stages,
+//! key-outside-ledger, old-credentials, reseal). The ledger never contains either authority's private key.
 
 use alloc::{
     collections::BTreeSet,

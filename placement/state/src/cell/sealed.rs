@@ -1,4 +1,5 @@
-//! Finds and replaces every `Sealed` value in the ledger, so that a rotation can reseal them (PROTOCOL 294).
+//! Finds and replaces every `Sealed` value in the ledger, so that a rotation can reseal them
+//! (PROTOCOL reseal).
 
 use alloc::{collections::BTreeMap, string::String, sync::Arc, vec::Vec};
 

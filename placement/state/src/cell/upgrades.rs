@@ -1,6 +1,6 @@
 //! Upgrades of the cell's agents (docs/upgrades.md). The ledger records which binary an admin chose and whose
 //! turn it is. This lets a new placer continue an upgrade, and ensures that no node runs a binary merely
-//! because another node asks it to (PROTOCOL 260).
+//! because another node asks it to (PROTOCOL upgrade-turn).
 
 use alloc::{collections::BTreeSet, string::String, sync::Arc, vec::Vec};
 use core::fmt;

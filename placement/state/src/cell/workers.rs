@@ -1,5 +1,5 @@
 //! Workers: members that are trusted less (docs/workers.md). The ledger records which tasks are entrusted to each of them. That decides
-//! what a worker may read (`part`), and which of its reports count (PROTOCOL 271).
+//! what a worker may read (`part`), and which of its reports count (PROTOCOL entrusted-tasks).
 
 mod part;
 

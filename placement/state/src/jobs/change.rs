@@ -159,8 +159,9 @@ impl Ledger {
         Ok(answer)
     }
 
-    /// Restarts one index or all of them, including stopped and failed ones. A success is final (PROTOCOL
-    /// 24), so a successful index is skipped, and a request for only that index is rejected.
+    /// Restarts one index or all of them, including stopped and failed ones. A success is final
+    /// (PROTOCOL final-success), so a successful index is skipped, and a request for only that index is
+    /// rejected.
     pub fn restart(
         &mut self,
         at: &Context<'_>,
@@ -313,7 +314,7 @@ impl JobRecord {
         self.update = completed.map(|update| Update { group: 0, retried: BTreeMap::new(), ..update });
     }
 
-    /// Adds a new version, identified by the cell generation and the next number (PROTOCOL 4).
+    /// Adds a new version, identified by the cell generation and the next number (PROTOCOL generations).
     pub fn change(&mut self, at: &Context<'_>, document: CurrentDocument, images: BTreeMap<String, String>) {
         // After a rollback, the current version is not the newest.
         let newest = self.versions.last().map_or(0, |newest| newest.version.number);

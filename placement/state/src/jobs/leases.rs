@@ -1,5 +1,5 @@
-//! The leases of strict singletons: which copy of an index may run, and with which fencing token (PROTOCOL
-//! 27, 120).
+//! The leases of strict singletons: which copy of an index may run, and with which fencing token
+//! (PROTOCOL singleton-lease, lease-in-ledger).
 //!
 //! Expiry times are not stored, because only the placer's clock determines them.
 
@@ -24,7 +24,7 @@ const TOKEN_LIMIT: u64 = 1 << 53;
 const SKIPPED_GENERATIONS: u64 = 10;
 
 /// Identifies a task by job name and index. A lease outlives its job, so that only one copy runs at a time
-/// even if a later job reuses the name (PROTOCOL 2).
+/// even if a later job reuses the name (PROTOCOL one-copy).
 pub type IndexName = (JobKey, u32);
 
 /// The copy that may run an index.

@@ -1,4 +1,4 @@
-//! Routing to ports whose number changes between two versions of a job (PROTOCOL 181, on published ports).
+//! Routing to ports whose number changes between two versions of a job (PROTOCOL published-ports).
 //!
 //! `publish` and `domain` belong to the job, whereas ports belong to a version. During an update and after a
 //! rollback, they can therefore target a port that the old tasks do not have.

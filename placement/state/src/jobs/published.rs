@@ -1,4 +1,5 @@
-//! A published port belongs to one job of the cell (PROTOCOL 181). If a job names no port, the ledger chooses one.
+//! A published port belongs to one job of the cell (PROTOCOL published-ports). If a job names no port, the
+//! ledger chooses one.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},

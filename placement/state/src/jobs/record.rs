@@ -208,7 +208,7 @@ impl JobRecord {
     }
 
     /// Whether the job is stopped or finished. Submitting its name again then creates a job with a new uid
-    /// (PROTOCOL 1).
+    /// (PROTOCOL job-uid).
     pub fn is_ended(&self) -> bool {
         self.stopped || self.is_finished()
     }
@@ -248,7 +248,7 @@ impl JobRecord {
         }
     }
 
-    /// Whether an index has succeeded, which is final (PROTOCOL 24).
+    /// Whether an index has succeeded, which is final (PROTOCOL final-success).
     pub fn has_succeeded(&self, index: u32) -> bool {
         self.finished.get(&index).is_some_and(|done| done.success)
     }

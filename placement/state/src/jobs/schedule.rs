@@ -1,6 +1,6 @@
-//! Schedules and deadlines of batch jobs (PROTOCOL 110 to 113). Only the placer reads the clock and the time
-//! zone database (`placement::timed`). Each of its steps names the state from which it was computed, so it takes
-//! effect at most once.
+//! Schedules and deadlines of batch jobs (PROTOCOL scheduled-runs). Only the placer reads the clock and the
+//! time zone database (`placement::timed`). Each of its steps names the state from which it was computed, so
+//! it takes effect at most once.
 
 use alloc::{collections::BTreeSet, format, string::String, sync::Arc, vec::Vec};
 use core::cmp::Reverse;

@@ -1,5 +1,5 @@
 //! Submits several jobs atomically. They start in the order that `after` defines, and jobs that `after`
-//! connects roll back together (docs/protocol.md, 70).
+//! connects roll back together (PROTOCOL joint-rollback).
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},

@@ -29,7 +29,7 @@ fn an_old_name_waits_for_every_member_and_a_new_one_does_not() {
 
 #[test]
 fn nothing_is_offered_while_an_older_job_of_that_name_is_there() {
-    // PROTOCOL 2.
+    // PROTOCOL one-copy.
     let mut world = three();
     world.submit("me", "web", json!({}));
     world.run(2, "me", "web", 0);
@@ -46,7 +46,7 @@ fn nothing_is_offered_while_an_older_job_of_that_name_is_there() {
 
 #[test]
 fn an_unanswered_offer_holds_its_index() {
-    // PROTOCOL 15.
+    // PROTOCOL open-offers.
     let mut world = three();
     world.submit("me", "web", json!({}));
     world.offer(2, "me", "web", 0);
@@ -72,7 +72,7 @@ fn a_superseded_copy_is_stopped_and_the_newest_stays() {
 
 #[test]
 fn a_stop_under_way_is_never_taken_back() {
-    // PROTOCOL 16: the stop stays, although the task should run again.
+    // PROTOCOL final-stop: the stop stays, although the task should run again.
     let mut world = three();
     world.submit("me", "web", json!({}));
     world.run(1, "me", "web", 0);
@@ -171,7 +171,7 @@ fn what_runs_the_same_is_left_alone() {
 
 #[test]
 fn a_version_that_the_ledger_lost_is_not_rolled_back() {
-    // PROTOCOL 29.
+    // PROTOCOL held-tasks.
     let mut world = three();
     world.submit("me", "web", json!({}));
     world.run(1, "me", "web", 0);
@@ -199,7 +199,8 @@ fn what_the_ledger_cannot_know_is_left_alone() {
         let key = model::ids::TaskKey { uid: Uid { cell, index, part: 0 }, index: 0 };
         report(world, key, &job("me", "web"), 1, State::Running)
     };
-    // PROTOCOL 18 and 28: jobs of a later ledger entry and of a cell before its recovery; and a deleted one.
+    // PROTOCOL unknown-jobs, held-tasks: jobs of a later ledger entry and of a cell before its recovery; and
+    // a deleted one.
     for (node, cell, index) in [(1, 1, 1_000), (2, 0, 3), (3, 1, 2)] {
         let report = stranger(&world, cell, index);
         world.put(node, report);
@@ -238,7 +239,7 @@ fn a_success_is_committed_and_then_forgotten() {
 
 #[test]
 fn a_success_waits_for_members_and_other_copies() {
-    // PROTOCOL 26.
+    // PROTOCOL commit-last.
     let mut world = three();
     etl(&mut world, 1, State::Succeeded, 0);
     let mut unheard = world.clone();
@@ -268,7 +269,7 @@ fn a_failure_for_good_is_recorded_unless_people_asked_for_more() {
 
 #[test]
 fn a_batch_copy_is_kept_once_it_is_known_to_be_the_only_one() {
-    // PROTOCOL 23.
+    // PROTOCOL keep-before-start.
     let mut world = three();
     world.submit("me", "etl", json!({"kind": "batch"}));
     world.run(1, "me", "etl", 0);
@@ -293,7 +294,7 @@ fn tasks_that_have_not_settled_yet_are_replaced_one_at_a_time_too() {
 
 #[test]
 fn a_service_that_does_not_run_yet_is_kept_too() {
-    // PROTOCOL 22: on a node with a restored data directory it waits for the `Keep`.
+    // PROTOCOL restored-directory: on a node with a restored data directory it waits for the `Keep`.
     let mut world = three();
     world.submit("me", "web", json!({}));
     world.run(1, "me", "web", 0);

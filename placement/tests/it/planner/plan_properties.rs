@@ -256,10 +256,10 @@ fn check(world: &World, plan: &Plan) -> Result<(), TestCaseError> {
         let node = &world.view.nodes[&offer.node];
         prop_assert!(offered.insert(offer.key), "{} is offered twice", offer.key);
         prop_assert_eq!(node.status, NodeStatus::Live);
-        // PROTOCOL 2, 15, 16: there are no other copies or offers of that name.
+        // PROTOCOL one-copy, open-offers, final-stop: there are no other copies or offers of that name.
         let name = format!("{}/{}", offer.spec.job, offer.key.index);
         prop_assert!(present.iter().all(|(_, other, _)| *other != name), "{} is still somewhere", name);
-        // PROTOCOL 11.
+        // PROTOCOL wait-for-reports.
         prop_assert!(world.view.all_reported() || !world.view.older_jobs.contains(&offer.spec.job));
     }
     // Every index that should run is running, is offered, is being completed, or has an obstacle.
@@ -304,7 +304,7 @@ fn check(world: &World, plan: &Plan) -> Result<(), TestCaseError> {
         );
     }
     for done in &plan.complete {
-        // PROTOCOL 26.
+        // PROTOCOL commit-last.
         let key = TaskKey { uid: done.uid, index: done.index };
         prop_assert!(world.view.all_reported());
         prop_assert!(present.iter().all(|(k, _, holds)| *k != key || !holds), "{key} may still run");

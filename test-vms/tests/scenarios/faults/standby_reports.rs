@@ -5,8 +5,8 @@ use crate::scenarios::fixture::Cell;
 /// Makes the agents treat four nodes as a large cell, and log how they handle standby reports.
 const ENVIRONMENT: &str = "COVEY_TEST_LARGE_CELL=4\nCOVEY_LOG=info,openraft=off,agent_member::standby=debug,agent_member::session=debug\n";
 
-/// The next placer restores full reports from standby reports (PROTOCOL 310, 311). It leaves the tasks where they are, also those that
-/// are newer than a standby report.
+/// The next placer restores full reports from standby reports (PROTOCOL standby-reports). It leaves the tasks
+/// where they are, also those that are newer than a standby report.
 #[testing::needs(root, tools)]
 #[test]
 fn a_new_placer_gets_only_the_differences_to_standby_reports() {

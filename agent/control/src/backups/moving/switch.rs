@@ -1,4 +1,4 @@
-//! The part of a move during which the tasks are down (PROTOCOL 351 to 353).
+//! The part of a move during which the tasks are down (PROTOCOL volume-move).
 //!
 //! The source records each phase on its disk before it acts. [`Switch::conclude`] needs only that record, so a move ends in the same
 //! way after success, after a failure, and after a restart of the agent.
@@ -294,7 +294,7 @@ impl Switch {
         Ok(ending)
     }
 
-    /// Whether this node's copy was set aside, so that it no longer has the task's name (PROTOCOL 332).
+    /// Whether this node's copy was set aside, so that it no longer has the task's name (PROTOCOL set-aside).
     async fn is_set_aside(&self, backups: &Backups) -> Result<bool, Refusal> {
         holders(backups, &self.key()).await?;
         backups.cell.catch_up().await;

@@ -1,4 +1,5 @@
-//! Connects the two processes of `backup::transfer` through a stream from the source to the target (PROTOCOL 350).
+//! Connects the two processes of `backup::transfer` through a stream from the source to the target
+//! (PROTOCOL volume-move).
 
 use std::{future::pending, path::Path, sync::Arc, time::Duration};
 

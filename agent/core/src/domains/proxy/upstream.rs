@@ -1,4 +1,4 @@
-//! How the proxy passes a request on to a task (PROTOCOL 175).
+//! How the proxy passes a request on to a task (PROTOCOL stable-proxy).
 //!
 //! The proxy learns the ready tasks from SRV records of the node's DNS responder. It dials a task by a name such as
 //! `10-61-2-7-8080.v3.web.ann.ZONE.`, which has the task's address, port and version.

@@ -1,4 +1,5 @@
-//! Allocs: tasks without a process, which hold resources for the tasks in them (PROTOCOL 100 to 103).
+//! Allocs: tasks without a process, which hold resources for the tasks in them (PROTOCOL alloc-is-task,
+//! alloc-moves-whole).
 
 use std::collections::{BTreeMap, BTreeSet};
 

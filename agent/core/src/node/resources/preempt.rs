@@ -1,4 +1,5 @@
-//! Preemption: an offered task takes the place of tasks of lower priority (PROTOCOL 75 to 88).
+//! Preemption: an offered task takes the place of tasks of lower priority (PROTOCOL victims-in-offer,
+//! victim-priority, deferred-victims, wait-for-victims).
 //!
 //! The task is accepted with its victims in its record, and counts in the allocations from then on. Once the record is on
 //! disk the victims end, deferred ones only when the placer stops them. The task starts when none is left.

@@ -1,5 +1,5 @@
-//! Exchange of usage profiles with the placer (PROTOCOL 40): the node reports what it has measured of a job, and each offer has
-//! what all nodes have measured.
+//! Exchange of usage profiles with the placer (PROTOCOL usage-profiles): the node reports what it has
+//! measured of a job, and each offer has what all nodes have measured.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
 //! Successors: a new version of a task starts beside the old copy, and takes over once it is ready. If it fails, it ends, and
-//! the old copy continues (PROTOCOL 50 to 53).
+//! the old copy continues (PROTOCOL successor-trial, successor-switch, successor-cancel).
 
 use std::ops::RangeInclusive;
 
@@ -244,7 +244,7 @@ impl NodeCore {
     }
 
     /// The placer does not want the successor any more. If it has taken over already, it is the only copy and stays
-    /// (PROTOCOL 53).
+    /// (PROTOCOL successor-cancel).
     pub(crate) fn on_cancel(&mut self, copy: CopyId) {
         if self.tasks.get(&copy).is_some_and(Task::is_on_trial) {
             return self.end_for_good(copy, "its start beside the older version was cancelled".to_string());
@@ -255,7 +255,7 @@ impl NodeCore {
 
     /// Resolves open trials when the agent starts. If neither copy is running, the machine probably went
     /// down. The successor may have caused that, so it counts as failed and only the older copy restarts
-    /// (PROTOCOL 52).
+    /// (PROTOCOL successor-trial).
     pub(crate) fn restore_trials(&mut self) {
         let is_down = |task: &Task| task.goal == Goal::Run && !task.has_processes();
         let are_down = |task: &Task| is_down(task) && self.other(task.record.copy_id()).is_some_and(is_down);

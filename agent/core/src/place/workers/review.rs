@@ -1,5 +1,5 @@
 //! Keeps the ledger's records of workers up to date: pins their capacity, and withdraws tasks that have ended
-//! (PROTOCOL 276).
+//! (PROTOCOL withdrawal).
 
 use ledger::{Command, Entrusted, EntrustedTask, Worker, WorkerStep};
 use model::{

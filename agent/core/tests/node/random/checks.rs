@@ -55,7 +55,7 @@ impl Checks {
         self.kept.insert((key, generation));
     }
 
-    /// Records a success from an exit record. Such a success is final (PROTOCOL 24).
+    /// Records a success from an exit record. Such a success is final (PROTOCOL final-success).
     pub(crate) fn success(&mut self, key: TaskKey) {
         self.succeeded.insert(key);
     }
@@ -71,19 +71,19 @@ impl Checks {
         assert_eq!(
             on_disk,
             Some((run.generation, run.run)),
-            "{run} starts before its record is on disk (19)"
+            "{run} starts before its record is on disk (PROTOCOL record-first)"
         );
-        assert!(!self.succeeded.contains(&run.key), "{run} starts after a success (24)");
-        assert!(living.is_empty(), "{run} starts beside {living:?} (2)");
+        assert!(!self.succeeded.contains(&run.key), "{run} starts after a success (PROTOCOL final-success)");
+        assert!(living.is_empty(), "{run} starts beside {living:?} (PROTOCOL one-copy)");
         assert!(
             !batch || self.kept.contains(&(run.key, run.generation)),
-            "{run} starts without a keep of this session (23)"
+            "{run} starts without a keep of this session (PROTOCOL keep-before-start)"
         );
     }
 
     pub(crate) fn sent(&mut self, message: &FromAgent, stored: impl Fn(TaskKey, Generation) -> bool) {
-        assert_eq!(Some(message.session), self.session, "sent on another session (14)");
-        assert_eq!(message.number, self.number, "a gap in the numbers (14)");
+        assert_eq!(Some(message.session), self.session, "sent on another session (PROTOCOL ordered-session)");
+        assert_eq!(message.number, self.number, "a gap in the numbers (PROTOCOL ordered-session)");
         self.number += 1;
         let delta = match &message.report {
             AgentReport::Full { tasks, .. } => {
@@ -95,8 +95,14 @@ impl Checks {
             | AgentReport::StillReady { delta, .. }
             | AgentReport::UpdateRefused { delta, .. } => delta,
             AgentReport::Accepted { key, generation, delta } => {
-                assert!(stored(*key, *generation), "{key} is accepted before its record is on disk (19)");
-                assert!(!self.refused.contains(&(*key, *generation)), "{key} {generation} was refused (17)");
+                assert!(
+                    stored(*key, *generation),
+                    "{key} is accepted before its record is on disk (PROTOCOL record-first)"
+                );
+                assert!(
+                    !self.refused.contains(&(*key, *generation)),
+                    "{key} {generation} was refused (PROTOCOL idempotent-orders)"
+                );
                 self.unanswered.remove(&(*key, *generation));
                 delta
             }
@@ -126,10 +132,15 @@ impl Checks {
 
     fn books(&self, core: &NodeCore, node: &NodeInfo) {
         let limits = core.allocations().limits();
-        assert_eq!(node.capacity.first_shortage(&limits), None, "the books are above the capacity (20)");
+        assert_eq!(
+            node.capacity.first_shortage(&limits),
+            None,
+            "the books are above the capacity (PROTOCOL held-until-gone)"
+        );
     }
 
-    /// The node has at most two copies of a task, and never ends the last ready one for a successor (50, 51).
+    /// The node has at most two copies of a task, and never ends the last ready one for a successor
+    /// (PROTOCOL successor-trial, successor-switch).
     fn copies(&mut self, core: &NodeCore, reports: &BTreeMap<TaskKey, Report>) {
         let mut copies: BTreeMap<TaskKey, u32> = BTreeMap::new();
         core.live_copies().into_iter().for_each(|copy| *copies.entry(copy.key).or_default() += 1);

@@ -176,7 +176,7 @@ impl World {
     }
 
     /// The runs that may still have processes and must not when this one starts: those of its index, over all jobs of the same
-    /// name, without the one beside which it may run (PROTOCOL 50).
+    /// name, without the one beside which it may run (PROTOCOL successor-trial).
     pub(crate) fn living(&self, job: &JobKey, starts: RunId) -> Vec<RunId> {
         let mine = self
             .runs
@@ -188,7 +188,7 @@ impl World {
             };
             id.copy() != starts.copy() && self.disk.get(&id.key).is_some_and(both)
         };
-        // Runs without a record are being removed (PROTOCOL 21). Their job's name is unknown.
+        // Runs without a record are being removed (PROTOCOL orphan-scan). Their job's name is unknown.
         mine.map(|(id, _)| *id).filter(|id| self.disk.contains_key(&id.key) && !beside(id)).collect()
     }
 }

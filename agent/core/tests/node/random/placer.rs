@@ -27,7 +27,7 @@ pub(crate) struct Placer {
     /// The newest uid of each job name.
     uids: [u64; JOBS.len()],
     next_index: u64,
-    /// The copies that were stopped. A stop is irrevocable (PROTOCOL 16).
+    /// The copies that were stopped. A stop is irrevocable (PROTOCOL final-stop).
     pub(crate) stopped: BTreeMap<TaskKey, Generation>,
     /// Tasks that were forgotten or whose record was lost. They are never offered again.
     pub(crate) over: BTreeSet<TaskKey>,

@@ -163,7 +163,7 @@ impl World {
                 self.placer.session = Some(session);
                 assert!(
                     self.config.promise.index >= self.placer.activation,
-                    "welcome before the promise (7)"
+                    "welcome before the promise (PROTOCOL agent-promise)"
                 );
             }
             Action::Welcome(Welcome::Promised(promise)) => assert!(promise.index > 0),
@@ -302,7 +302,7 @@ impl World {
                     && !has(record.as_ref(), id.generation)
             };
             let empty = !self.runs.iter().any(|(id, run)| dropped(id) && run.lives());
-            assert!(empty, "{key} is dropped before its cgroup is empty (19)");
+            assert!(empty, "{key} is dropped before its cgroup is empty (PROTOCOL record-first)");
             match record {
                 Some(record) => drop(self.disk.insert(key, record)),
                 None => drop(self.disk.remove(&key)),

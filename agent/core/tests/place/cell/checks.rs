@@ -25,7 +25,7 @@ pub(crate) struct Checks {
 impl Checks {
     pub(crate) fn told(&mut self, order: &PlacerCommand, ledger: &Ledger) {
         if let PlacerCommand::Offer(offer) = order {
-            assert!(offer.generation > self.newest, "generations never go back (3)");
+            assert!(offer.generation > self.newest, "generations never go back (PROTOCOL generations)");
             assert!(self.offered.insert(offer.generation), "{} is offered twice", offer.generation);
             self.newest = offer.generation;
             let (_, record) = ledger.job_by_uid(offer.key.uid).expect("only known jobs are offered");
@@ -37,11 +37,15 @@ impl Checks {
         self.excused.insert(node, self.newest);
     }
 
-    /// PROTOCOL 23 to 26: no start of an index after its success is committed.
+    /// PROTOCOL keep-before-start, final-success, forget-after-commit, commit-last: no start of an index
+    /// after its success is committed.
     pub(crate) fn starts(&self, node: NodeId, run: RunId, batch: bool, ledger: &Ledger) {
         let record = ledger.job_by_uid(run.key.uid).map(|(_, record)| record);
         let done = record.is_some_and(|r| r.has_succeeded(run.key.index));
-        assert!(!batch || !done, "{run} starts on {node} after its success was committed (26)");
+        assert!(
+            !batch || !done,
+            "{run} starts on {node} after its success was committed (PROTOCOL commit-last)"
+        );
     }
 
     pub(crate) fn now(&self, nodes: &BTreeMap<NodeId, Node>) {
@@ -66,7 +70,7 @@ impl Checks {
     }
 }
 
-/// Checks that each task has at most one open offer (PROTOCOL 15).
+/// Checks that each task has at most one open offer (PROTOCOL open-offers).
 pub(crate) fn one_offer_each(view: &View) {
     let mut open: BTreeSet<TaskKey> = BTreeSet::new();
     for key in view.nodes.values().flat_map(|n| n.offers.keys()) {

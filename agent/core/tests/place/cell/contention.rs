@@ -1,5 +1,6 @@
-//! The random cell with more tasks than fit, of different priorities: the rules of preemption (PROTOCOL 75 to 88) under late
-//! messages, changing placers and crashing agents.
+//! The random cell with more tasks than fit, of different priorities: the rules of preemption
+//! (PROTOCOL victims-in-offer, victim-priority, deferred-victims, wait-for-victims) under late messages,
+//! changing placers and crashing agents.
 
 mod checks;
 mod rules;

@@ -1,4 +1,5 @@
-//! The credential of one run: a random secret that only this node knows, and that is replaced before it expires (PROTOCOL 305).
+//! The credential of one run: a random secret that only this node knows, and that is replaced before it
+//! expires (PROTOCOL task-credential).
 
 use std::{
     fs::{self, Permissions},

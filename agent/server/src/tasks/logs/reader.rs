@@ -100,7 +100,8 @@ pub(crate) async fn stream(
 pub(crate) struct TaskRuns {
     /// All runs, oldest first, except those of a successor that may still take over.
     pub(crate) all: Vec<RunId>,
-    /// The newest run of the copy that users see. A successor that has failed can be newer (PROTOCOL 51).
+    /// The newest run of the copy that users see. A successor that has failed can be newer
+    /// (PROTOCOL successor-switch).
     pub(crate) newest: Option<RunId>,
 }
 

@@ -34,7 +34,7 @@ impl Acked {
         Ok(())
     }
 
-    /// Checks the ledger of a new placer, or the final one: it must have all requests (PROTOCOL 5).
+    /// Checks the ledger of a new placer, or the final one: it must have all requests (PROTOCOL activation).
     pub(in super::super) fn all_in(&self, ledger: &Ledger) -> CheckResult {
         let mut kept =
             self.answers.iter().map(|(stamp, answer)| (stamp, answer, ledger.previous_answer(stamp)));

@@ -1,5 +1,5 @@
-//! No node exceeds its capacity (PROTOCOL 20). Prod tasks and the others are counted separately, by their
-//! limits: prod may displace the others, and there is no measured usage here.
+//! No node exceeds its capacity (PROTOCOL held-until-gone). Prod tasks and the others are counted separately,
+//! by their limits: prod may displace the others, and there is no measured usage here.
 
 use model::{ids::NodeId, resources::Resources};
 

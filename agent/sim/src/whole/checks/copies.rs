@@ -1,5 +1,6 @@
 //! No index runs twice, neither on one node nor on two. The exceptions are a node that the placer considered
-//! lost: its copy may run beside the replacement; and a successor, which starts beside its copy (PROTOCOL 50).
+//! lost: its copy may run beside the replacement; and a successor, which starts beside its copy
+//! (PROTOCOL successor-trial).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,8 +9,8 @@ use model::ids::{Activation, Generation, JobKey, NodeId};
 
 use super::{super::machine::Machine, CheckResult};
 
-/// Identifies an index by its job's name (PROTOCOL 2), so a later job with the same name counts as the same
-/// job.
+/// Identifies an index by its job's name (PROTOCOL one-copy), so a later job with the same name counts as the
+/// same job.
 pub(in super::super) type IndexName = (JobKey, u32);
 
 #[derive(Default)]

@@ -1,5 +1,5 @@
 //! The placer never stops a ready task of a service while its earlier commands have already used up the job's
-//! disruption limit (PROTOCOL 65).
+//! disruption limit (PROTOCOL disruption-budget).
 
 use std::collections::BTreeMap;
 

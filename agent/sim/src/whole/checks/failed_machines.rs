@@ -1,5 +1,5 @@
 //! After a program has crashed its machine, the machine does not restart that program until the placer agrees
-//! (PROTOCOL 73).
+//! (PROTOCOL crashed-machines).
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! A batch index whose success is committed never starts again (PROTOCOL 23 to 26).
+//! A batch index whose success is committed never starts again (PROTOCOL keep-before-start, final-success,
+//! forget-after-commit, commit-last).
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,6 @@
 //! Until one task of a new version has passed its watch period, at most one index of the job runs that
-//! version anywhere in the cell (PROTOCOL 60, 61, 66, 67). Promoting the first stage lifts this limit.
+//! version anywhere in the cell (PROTOCOL release-first, numbered-steps, watch-on-node, untried-version).
+//! Promoting the first stage lifts this limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 

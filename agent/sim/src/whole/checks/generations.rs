@@ -25,8 +25,8 @@ impl Generations {
         let key = offer.key;
         let generation = offer.generation;
         let is_overtaken = |newest: &Generation| generation <= *newest;
-        // An offer waits until its volumes are recorded (PROTOCOL 330), so the same placer's offers for other
-        // tasks may overtake it.
+        // An offer waits until its volumes are recorded (PROTOCOL volume-in-ledger), so the same placer's
+        // offers for other tasks may overtake it.
         let may_have_waited = |newest: &Generation| {
             offer.spec.container.kept_volumes().next().is_some()
                 && (newest.cell, newest.activation) == (generation.cell, generation.activation)

@@ -1,5 +1,5 @@
 //! A job that was rolled back runs its old version everywhere, and a crashing successor never replaces a
-//! ready copy (PROTOCOL 51, 62).
+//! ready copy (PROTOCOL successor-switch, rollback-target).
 
 use std::collections::BTreeMap;
 

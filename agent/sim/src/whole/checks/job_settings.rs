@@ -1,5 +1,5 @@
 //! A job's settings, such as its count, keep the values that users last submitted. No update changes them
-//! (PROTOCOL 64).
+//! (PROTOCOL rollback-target).
 
 use ledger::{Command, Entry, Ledger};
 

@@ -1,5 +1,5 @@
-//! Lowering a resource limit never kills more tasks at once than the job's disruption limit allows (PROTOCOL
-//! 74).
+//! Lowering a resource limit never kills more tasks at once than the job's disruption limit allows
+//! (PROTOCOL in-place-change).
 
 use std::collections::BTreeMap;
 

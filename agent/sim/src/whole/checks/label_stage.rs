@@ -1,5 +1,5 @@
-//! While an update is in its label stages, the new version runs only on nodes with those labels (PROTOCOL
-//! 67).
+//! While an update is in its label stages, the new version runs only on nodes with those labels
+//! (PROTOCOL untried-version).
 
 use std::collections::BTreeSet;
 

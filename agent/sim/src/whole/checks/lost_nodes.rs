@@ -1,5 +1,5 @@
 //! Once two nodes have been lost soon after starting a new version, that version starts on no further node
-//! (PROTOCOL 73).
+//! (PROTOCOL crashed-machines).
 
 use std::collections::BTreeMap;
 

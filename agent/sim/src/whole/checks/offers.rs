@@ -1,4 +1,4 @@
-//! No index has two open offers (PROTOCOL 15).
+//! No index has two open offers (PROTOCOL open-offers).
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Only the newest placer sends commands (PROTOCOL 3, 6).
+//! Only the newest placer sends commands (PROTOCOL generations, placer-lease).
 
 use model::ids::{Activation, NodeId};
 

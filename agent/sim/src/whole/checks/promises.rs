@@ -1,4 +1,5 @@
-//! A node never opens a session with a placer that is older than one it has already accepted (PROTOCOL 7).
+//! A node never opens a session with a placer that is older than one it has already accepted
+//! (PROTOCOL agent-promise).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! A document that was rolled back is not tried again until a user explicitly requests it (PROTOCOL 63).
+//! A document that was rolled back is not tried again until a user explicitly requests it
+//! (PROTOCOL no-automatic-retry).
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Jobs that were updated together are rolled back together if one of them starts `after` the other (PROTOCOL
-//! 70).
+//! Jobs that were updated together are rolled back together if one of them starts `after` the other
+//! (PROTOCOL joint-rollback).
 
 use ledger::{JobRecord, Ledger, Update, UpdateState};
 use model::ids::JobKey;

@@ -1,5 +1,5 @@
 //! No update lasts forever: some time after the last fault, it is complete, rolled back, or waiting for a
-//! user (PROTOCOL 68).
+//! user (PROTOCOL update-deadline).
 
 use ledger::UpdateState;
 use model::job::update::Stage;

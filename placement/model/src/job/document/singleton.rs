@@ -65,7 +65,8 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
 }
 
 /// Rejects `start_first` for a strict singleton. This only applies on submission, because a rollback keeps
-/// the job's settings and can combine a strict version with another version's `[update]` (PROTOCOL 64).
+/// the job's settings and can combine a strict version with another version's `[update]`
+/// (PROTOCOL rollback-target).
 pub(super) fn check_update(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
     let conflict =
         table.get("update").filter(|_| job.lease_ms.is_some() && job.update.start_first == Some(true));

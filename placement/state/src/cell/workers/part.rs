@@ -1,5 +1,5 @@
-//! The part of the ledger that a worker gets (PROTOCOL 272). It is built from an allowlist, so new ledger
-//! fields are excluded by default.
+//! The part of the ledger that a worker gets (PROTOCOL need-to-know). It is built from an allowlist, so new
+//! ledger fields are excluded by default.
 
 use alloc::{collections::BTreeSet, string::String, sync::Arc, vec::Vec};
 

@@ -163,8 +163,8 @@ impl Checks {
         self.never(Accident::WrongVictim, !self.yields(&victim.job, priority), format_args!("{what}"));
         self.reach("for production", priority >= 200);
 
-        // A stop is never revoked, even if capacity becomes free while it is in flight (PROTOCOL 16). A stop
-        // for another reason ends the task anyway.
+        // A stop is never revoked, even if capacity becomes free while it is in flight (PROTOCOL final-stop).
+        // A stop for another reason ends the task anyway.
         let is_late = self
             .sent_stops
             .get(&victim.generation)

@@ -17,35 +17,36 @@ use super::{
     checks::{Accident, PREEMPTED_BY},
 };
 
-/// A rule that can be disabled. Each variant gives its number in `docs/protocol.md`, and what happens without
+/// A rule that can be disabled. Each variant gives the rule that it belongs to, and what happens without
 /// it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Rule {
-    /// 75: the victims are stopped, and nobody holds their room.
+    /// PROTOCOL victims-in-offer: the victims are stopped, and nobody holds their room.
     OneOrder,
-    /// 76: a new session knows of no task that waits for room.
+    /// PROTOCOL victims-in-offer: a new session knows of no task that waits for room.
     NodeKeepsPromise,
-    /// 77: victims count against a budget only once they are reported as ending.
+    /// PROTOCOL victims-in-offer: victims count against a budget only once they are reported as ending.
     OpenOffersCount,
-    /// 78: equal priorities preempt each other.
+    /// PROTOCOL victim-priority: equal priorities preempt each other.
     StrictlyLower,
-    /// 79: production is a band like others.
+    /// PROTOCOL victim-priority: production is a band like others.
     NeverProd,
-    /// 80: only priorities that are 25 lower are preempted.
+    /// PROTOCOL victim-priority: only priorities that are 25 lower are preempted.
     AnyLower,
-    /// 82: `max_unavailable` never delays a preemption.
+    /// PROTOCOL deferred-victims: `max_unavailable` never delays a preemption.
     Budget,
-    /// 82: unplaced tasks count against `max_unavailable`.
+    /// PROTOCOL deferred-victims: unplaced tasks count against `max_unavailable`.
     UnplacedAreFree,
-    /// 83: victims that do not end with the offer never do.
+    /// PROTOCOL deferred-victims: victims that do not end with the offer never do.
     Stages,
-    /// 84: a task starts while its victims end.
+    /// PROTOCOL wait-for-victims: a task starts while its victims end.
     WaitForVictims,
-    /// 85: all named victims end.
+    /// PROTOCOL deferred-victims: all named victims end.
     Spare,
-    /// 86: a waiting task does not receive its stop.
+    /// PROTOCOL wait-for-victims: a waiting task does not receive its stop.
     StopWhileWaiting,
-    /// 86: the capacity promised to a waiting task is not released when the task is stopped.
+    /// PROTOCOL wait-for-victims: the capacity promised to a waiting task is not released when the task is
+    /// stopped.
     PromiseEnds,
 }
 
