@@ -1,4 +1,4 @@
-# A Django application with a database, a cache, a migration and a worker. docs/tutorial.md walks you through it.
+# A Django application with a database, a cache, a migration and a worker. docs/tutorial-application.md walks you through it.
 name: notes
 
 x-app: &app

@@ -1,6 +1,6 @@
 """Builds images that start like the official ones, by installing Debian's packages in the minimal Debian at $DEBIAN_ROOT.
 
-`images/NAME.sh` is the entry point of the recipe NAME, if it has one.
+`images/NAME.sh` is the entry point of the recipe NAME, if it has one. `images.py NAME FILE` saves the image of a recipe.
 """
 
 import fcntl
@@ -9,6 +9,7 @@ import io
 import json
 import os
 import subprocess
+import sys
 import tarfile
 import tempfile
 from dataclasses import dataclass, field
@@ -118,6 +119,7 @@ RECIPES = {
             ln -sf /dev/stdout /var/log/nginx/access.log
             ln -sf /dev/stderr /var/log/nginx/error.log
         """,
+        copy={"etc/nginx/conf.d/default.conf": HERE / "images/nginx.conf"},
         config={"Cmd": ["nginx", "-g", "daemon off;"], "ExposedPorts": {"80/tcp": {}}, "StopSignal": "SIGQUIT"},
     ),
     "prometheus": Recipe(
@@ -225,3 +227,7 @@ def save(name, target):
         architecture = {"aarch64": "arm64"}.get(os.uname().machine, "amd64")
         add_json(image, "config.json", {"architecture": architecture, "os": "linux", "config": config, "rootfs": rootfs})
         add_json(image, "manifest.json", [{"Config": "config.json", "RepoTags": [recipe.tag], "Layers": [path.name for path in layers]}])
+
+
+if __name__ == "__main__":
+    save(*sys.argv[1:])

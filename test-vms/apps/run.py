@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -40,7 +41,9 @@ def shell(command, host="h1"):
 
 def step(command):
     print(f"$ {command}", flush=True)
-    print(shell(command), flush=True)
+    output = shell(command)
+    print(output, flush=True)
+    return output
 
 
 def curl(url, *options, **form):
@@ -100,13 +103,24 @@ def start(stack):
     step(f"covey run {stack}/compose.yaml --wait --timeout 10m")
 
 
-def follow_tutorial(title):
-    """Runs the commands in one section of the tutorial."""
-    sections = (ROOT / "docs/tutorial.md").read_text().split("\n## ")
+def follow_tutorial(title, prints=""):
+    """Saves the files in one section of the tutorial, and runs its commands, whose output must contain `prints`.
+
+    Commands whose prompt names a node set up the machines. The lab does not need them.
+    """
+    sections = (ROOT / "docs/tutorial-application.md").read_text().split("\n## ")
     [section] = [section for section in sections if section.startswith(f"{title}\n")]
-    for line in section.splitlines():
-        if line.startswith("$ "):
-            step(line.removeprefix("$ "))
+    for name, content in re.findall(r"```yaml\n# (\S+)\n(.*?)```", section, re.S):
+        Path(name).write_text(content)
+    output = ""
+    for command in re.findall(r"^\$ (.*)", section, re.M):
+        command = command.replace(" n1 ", " h1 ").replace("/mnt/backups", "$PWD/backups")
+        # The proxy and its certificate appear in the time that a reader takes to type the next command.
+        if "covey-proxy" in command or "ca.crt" in command:
+            output += wait_for("", command)
+        else:
+            output += step(command)
+    assert prints in output, f"the section {title!r} did not print {prints!r}, but:\n{output}"
 
 
 def notes():
@@ -116,15 +130,15 @@ def notes():
     load("postgres", "redis", "notes")
     # The Dockerfile needs Docker Hub, so it is not copied. covey then uses the loaded image.
     shutil.copy(ROOT / "examples/notes/compose.yaml", ".")
-    follow_tutorial("Start it")
+    follow_tutorial("Start the application", prints="notes-migrate is settled: 1 task succeeded")
     separate("notes-db", "notes-worker")
     assert "Applying notes.0001_initial... OK" in shell("covey logs notes-migrate")
     wait_everywhere('"notes": []', curl(url))
-    follow_tutorial("Use it")
+    follow_tutorial("Write a note", prints='{"id": 1}')
     wait_everywhere(first_note, curl(url))
 
     database_pid = tasks("notes-db")[0]["pid"]
-    follow_tutorial("Scale and update it")
+    follow_tutorial("Scale and update")
     wait_everywhere('"title": "Ideas"', curl(url))
     assert len(tasks("notes-web")) == 3
     assert tasks("notes-db")[0]["pid"] == database_pid
@@ -132,6 +146,12 @@ def notes():
     migration = "covey tasks notes-migrate --json | jq '.items[] | [.state, .generation, .restarts]'"
     migrated = wait_for("succeeded", migration)
     visits = json.loads(wait_for("visits", curl(url)))["visits"]
+
+    step(f"covey image load {os.environ['CADDY_IMAGE']} --name caddy:2 && covey cell set proxy-image=caddy:2")
+    follow_tutorial("Add a domain", prints=first_note)
+    os.mkdir("backups")
+    follow_tutorial("Back up the database", prints="backed up the volume db of notes-db/0")
+    follow_tutorial("Restore the database", prints=first_note)
 
     follow_tutorial("Reboot the database's machine")
     reboot_host_of("notes-db")

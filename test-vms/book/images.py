@@ -7,6 +7,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 import tarfile
 from pathlib import Path
 
@@ -36,20 +37,39 @@ def curl_layer():
     return tar({"bin/curl": Path(curl).read_bytes(), **{path[1:]: Path(path).read_bytes() for path in libraries}})
 
 
-def config(layer):
+def config(layer, program="echo"):
     document = {
         "architecture": {"aarch64": "arm64"}.get(os.uname().machine, "amd64"),
         "os": "linux",
-        "config": {"Env": ["PATH=/bin"], "Cmd": ["echo"]},
+        "config": {"Env": ["PATH=/bin"], "Cmd": [program]},
         "rootfs": {"type": "layers", "diff_ids": ["sha256:" + hashlib.sha256(layer).hexdigest()]},
     }
     return json.dumps(document).encode()
 
 
-def saved(name, layer):
+def saved(name, layer, program="echo"):
     """As `docker save` writes it."""
     manifest = [{"Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"]}]
-    return tar({"manifest.json": json.dumps(manifest).encode(), "config.json": config(layer), "layer.tar": layer})
+    return tar({"manifest.json": json.dumps(manifest).encode(), "config.json": config(layer, program), "layer.tar": layer})
+
+
+def nginx_stand_in():
+    """A small image that serves the title of nginx's welcome page on port 80."""
+    files = {
+        "bin/busybox": Path(shutil.which("busybox")).read_bytes(),
+        "bin/sh": "busybox",
+        "bin/nginx": b"#!/bin/sh\ntrap 'exit 0' TERM\nbusybox httpd -f -vv &\nwait\n",
+        "index.html": b"<title>Welcome to nginx!</title>\n",
+    }
+    return saved("nginx:1.27", tar(files), "nginx")
+
+
+def save_real(name, target):
+    """Needs $CADDY_IMAGE and $DEBIAN_ROOT, which the scenario for the whole book sets."""
+    if name == "caddy":
+        target.symlink_to(os.environ["CADDY_IMAGE"])
+    else:
+        subprocess.run([sys.executable, "-B", Path(__file__).resolve().parents[1] / "apps/images.py", name, target], check=True)
 
 
 def publish(storage, repository, tag, layer):

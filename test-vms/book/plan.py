@@ -1,5 +1,6 @@
 """What the commands of the book need. The needs of `docs/NAME.md` are in `plans/NAME.toml`, whose keys are the fields of `Plan`."""
 
+import re
 import tomllib
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -47,7 +48,7 @@ IMAGES = ["app:1", "app:2", "alpine:3", "web:1"]
 # Commands that build and test covey are never run.
 BUILD_COMMAND = r"(make|cargo|git|export|UPDATE=1) "
 # Commands that do not end by themselves. They must print something, and must not have failed at the end of their page.
-ENDLESS_COMMAND = r"covey (agent .*|dev|top|ui|ui --key|(task )?port-forward .*|.* -f)$"
+ENDLESS_COMMAND = r"while sleep |covey (agent .*|dev|top|ui|ui --key|(task )?port-forward .*|.* -f)$"
 
 
 @dataclass
@@ -55,6 +56,8 @@ class Rule:
     """Special treatment for the commands that contain the regular expression `match`. A rule that matches nothing is an error."""
 
     match: str
+    # If set, the rule applies only to this one of the matching commands, counted from 1.
+    nth: int = 0
     # If set, the command is not run, for this reason.
     skip: str = ""
     # The node that runs the command, if the book names none and it is not n1.
@@ -68,6 +71,11 @@ class Rule:
     # A regular expression that the output must contain.
     prints: str = ""
 
+    def positions(self, commands):
+        """The indexes of the page's commands to which the rule applies."""
+        matching = [index for index, (_, command) in enumerate(commands) if re.search(self.match, command)]
+        return matching[self.nth - 1 : self.nth] if self.nth else matching
+
 
 @dataclass
 class Plan:
@@ -78,6 +86,8 @@ class Plan:
     bare: bool = False
     # Whether the job `web` runs at the start of the page.
     web: bool = False
+    # Images of real programs: `caddy`, or a recipe of ../apps/images.py. A rule can load each from `NAME.image`.
+    real_images: list[str] = field(default_factory=list)
     variables: dict[str, str] = field(default_factory=dict)
     # Commands that run after the page: to check its result, or so that the next page finds the shared cell as it was.
     after: list[str] = field(default_factory=list)

@@ -140,8 +140,8 @@ def run_page(page, scratch):
     needs = plan.of(page)
     commands = list(pages.commands(page))
     wanted = []
-    for prompt, command in commands:
-        rules = [rule for rule in needs.rule if re.search(rule.match, command)]
+    for index, (prompt, command) in enumerate(commands):
+        rules = [rule for rule in needs.rule if index in rule.positions(commands)]
         if not re.match(plan.BUILD_COMMAND, command) and not any(rule.skip for rule in rules):
             wanted.append((prompt, command, rules))
     if not wanted:
@@ -151,6 +151,8 @@ def run_page(page, scratch):
     begun = time.monotonic()
     with lab_of(needs) as lab:
         shell = Shell(lab, scratch / page.stem, pages.files(page), needs.variables)
+        for name in needs.real_images:
+            images.save_real(name, shell.directory / f"{name}.image")
         if needs.hosts and not needs.bare:
             load_images(shell)
         if needs.web:
@@ -173,7 +175,7 @@ def stale_plans():
     yield from (f"plans/{file.name} has no page" for file in plan.PLANS.iterdir() if file.stem not in names)
     for page in pages.in_order():
         for rule in plan.of(page).rule:
-            if not any(re.search(rule.match, command) for _, command in pages.commands(page)):
+            if not rule.positions(pages.commands(page)):
                 yield f"{page.name}: no command matches the rule `{rule.match}`"
 
 
@@ -181,6 +183,7 @@ def make_shared_files(shared):
     shared.mkdir()
     (shared / "app.tar").write_bytes(images.saved("app:1", images.busybox_layer()))
     (shared / "curl.tar").write_bytes(images.saved("curl:1", images.curl_layer()))
+    (shared / "nginx-stand-in.tar").write_bytes(images.nginx_stand_in())
     images.publish(shared / "registry", "library/nginx", "1.27", images.busybox_layer())
     subprocess.run(plan.CERTIFICATE, shell=True, cwd=shared, check=True, capture_output=True)
 

@@ -15,7 +15,16 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 LAB = [os.path.join(os.path.dirname(os.environ["COVEY"]), "covey-lab"), "--name", f"record-{os.getpid()}"]
-JOB = re.search(r"```toml\n# web.toml\n(.*?)```", (ROOT / "docs/quick-start.md").read_text(), re.S)[1]
+JOB = """name  = "web"
+count = 2
+
+[task]
+image   = "hello:1"
+command = ["/hello", "--listen", ":${PORT_http}"]
+memory  = "64MiB"
+ports   = ["http"]
+health  = { http = "/healthz", port = "http" }
+"""
 
 COLUMNS, ROWS = 100, 24
 CHARACTER_PX, ROW_PX, MARGIN_PX = 8.43, 19, 12

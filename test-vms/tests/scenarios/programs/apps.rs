@@ -29,9 +29,11 @@ fn prometheus_keeps_its_samples_and_sends_alerts_after_a_reboot() {
 
 fn check_application(name: &str) {
     let debian = test_vms::debian::bookworm().unwrap();
+    let caddy = test_vms::programs::domains::caddy_image().unwrap();
     let cell = Cell::with_namespaces(name, 3);
     let mut run = Command::new("python3");
     run.arg("-B").arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("apps/run.py")).arg(name);
     run.env("LAB", cell.name()).env("COVEY_LAB", env!("CARGO_BIN_EXE_covey-lab"));
+    run.env("CADDY_IMAGE", caddy.path());
     assert!(run.env("DEBIAN_ROOT", debian).status().unwrap().success());
 }
