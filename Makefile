@@ -124,7 +124,7 @@ week: build $(if $(filter vms,$(HOSTS)),deb)
 	  COVEY_PACKAGE=$(if $(filter vms,$(HOSTS)),$(CURDIR)/target/debian/covey_amd64.deb) \
 	  cargo test --locked --workspace --test week -- $(PART)
 
-# See docs/architectures.md.
+# See docs/install.md.
 test-arm:
 	$(MAKE) deb ARCH=arm64
 	test-vms/scripts/cross test-vms/arm/boot target/dist/covey-arm64

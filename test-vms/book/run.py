@@ -183,6 +183,7 @@ def make_shared_files(shared):
     shared.mkdir()
     (shared / "app.tar").write_bytes(images.saved("app:1", images.busybox_layer()))
     (shared / "curl.tar").write_bytes(images.saved("curl:1", images.curl_layer()))
+    shutil.copy(pages.ROOT / "examples/notes/compose.yaml", shared / "notes.yaml")
     (shared / "nginx-stand-in.tar").write_bytes(images.nginx_stand_in())
     images.publish(shared / "registry", "library/nginx", "1.27", images.busybox_layer())
     subprocess.run(plan.CERTIFICATE, shell=True, cwd=shared, check=True, capture_output=True)

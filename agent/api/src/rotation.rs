@@ -1,4 +1,4 @@
-//! The messages of a rotation of the cell's authority (docs/rotation.md).
+//! The messages of a rotation of the cell's authority (docs/recovery.md).
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

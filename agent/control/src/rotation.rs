@@ -1,4 +1,4 @@
-//! Rotation of the cell's certificate authority (`docs/rotation.md`). This file contains what every node
+//! Rotation of the cell's certificate authority (`docs/recovery.md`). This file contains what every node
 //! does, and `lead` what the placer does. The decisions are made in `agent_core::rotation`.
 
 pub mod lead;

@@ -1,5 +1,5 @@
 //! Decides when alerts fire and resolve, and which notifications each receiver is still owed
-//! (docs/alerts.md). [`observe`] evaluates the rules against the cell, and [`messages`] formats alerts for
+//! (docs/monitoring.md). [`observe`] evaluates the rules against the cell, and [`messages`] formats alerts for
 //! users and receivers.
 
 pub mod messages;

@@ -1,4 +1,4 @@
-//! A device on a node: one unit of a countable resource, allocated exclusively to one task (docs/devices.md).
+//! A device on a node: one unit of a countable resource, allocated exclusively to one task (docs/placement.md).
 
 use std::collections::BTreeMap;
 

@@ -5,7 +5,7 @@
 //! or about cgroups. Each agent feeds an [`Estimator`]. [`replay()`] runs a trace through the same code and
 //! through policies from the literature, to compare them.
 //!
-//! - `need` defines the estimate, `Need`. `docs/overcommit.md` explains it for operators.
+//! - `need` defines the estimate, `Need`. `docs/resources.md` explains it for operators.
 //! - `profile` defines `JobProfile`, the past usage of a job's tasks. It seeds the estimate of new tasks on
 //!   any node, and [`advice`] uses it to recommend limits.
 //! - [`request`] recommends the request of a task whose job file has no limits.

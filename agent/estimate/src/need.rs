@@ -1,6 +1,6 @@
 //! The formula for how much of a resource a task, or all tasks of a node, will need within the horizon.
 //!
-//! `docs/overcommit.md` explains the formula and names its sources. A task's age is how long the task and the earlier
+//! `docs/resources.md` explains the formula and names its sources. A task's age is how long the task and the earlier
 //! tasks of its job have been measured.
 
 use super::policy::Preset;

@@ -1,4 +1,4 @@
-//! Finds the devices of the node, and notices when they come and go (docs/devices.md).
+//! Finds the devices of the node, and notices when they come and go (docs/placement.md).
 
 mod cdi;
 #[cfg(test)]

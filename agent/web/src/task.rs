@@ -1,4 +1,4 @@
-//! Requests on the socket of a task with an identity (docs/identity.md).
+//! Requests on the socket of a task with an identity (docs/automation.md).
 
 use std::sync::Arc;
 

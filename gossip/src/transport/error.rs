@@ -90,7 +90,7 @@ pub enum JoinError {
     Connect(#[from] ConnectError),
     #[error(
         "{0} is a worker, and none of its known full nodes responds. Start one; if all are lost, restore a snapshot in a new cell \
-         (docs/workers.md)"
+         (docs/nodes.md)"
     )]
     Worker(SocketAddr),
 }

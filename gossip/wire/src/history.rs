@@ -1,4 +1,4 @@
-//! History messages between nodes: replicated rows, queries, and partial results. See docs/history.md.
+//! History messages between nodes: replicated rows, queries, and partial results. See docs/monitoring.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! How a job pins an image, and which architectures the image runs on (docs/architectures.md).
+//! How a job pins an image, and which architectures the image runs on (docs/install.md).
 
 use alloc::{
     collections::BTreeMap,

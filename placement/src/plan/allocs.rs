@@ -1,4 +1,4 @@
-//! Places tasks in allocs (docs/allocs.md). Index i of a job runs in index i of its alloc set, so there is no
+//! Places tasks in allocs (docs/placement.md). Index i of a job runs in index i of its alloc set, so there is no
 //! search: either the alloc can take the task or the task waits. The alloc itself is placed like any other
 //! task.
 

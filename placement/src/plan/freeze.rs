@@ -1,5 +1,5 @@
 //! While the cell is frozen, a plan defers everything that no user has requested since the freeze began
-//! (docs/freeze.md).
+//! (docs/nodes.md).
 
 use alloc::vec::Vec;
 

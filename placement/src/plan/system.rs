@@ -1,4 +1,4 @@
-//! Decides on which nodes system jobs run (docs/system-jobs.md). A change is a step for the ledger; once that is applied, the tasks
+//! Decides on which nodes system jobs run (docs/jobs.md). A change is a step for the ledger; once that is applied, the tasks
 //! are planned like those of a service.
 
 use alloc::{

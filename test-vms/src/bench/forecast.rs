@@ -1,4 +1,4 @@
-//! The quality of a node's forecast on real traces. Runs `covey simulate overcommit`; `docs/overcommit.md` explains the results.
+//! The quality of a node's forecast on real traces. Runs `covey simulate overcommit`; `docs/resources.md` explains the results.
 
 use std::path::Path;
 use std::process::Command;

@@ -8,7 +8,7 @@ use crate::scenarios::fixture::Cell;
 #[testing::needs(root, tools)]
 #[test]
 fn links_and_job_files_are_valid_and_the_commands_of_the_first_pages_work() {
-    check_book(&["README.md", "quick-start.md", "compose.md", "jobs.md"], &[]);
+    check_book(&["quick-start.md", "compose.md", "jobs.md"], &[]);
 }
 
 #[test]

@@ -13,7 +13,7 @@ use std::env;
 
 use team::{LARGE, Team};
 
-/// The file of the README.
+/// A first application that needs no registry.
 const COMPOSE: &str = "name: shop\nservices:\n  web: { image: 'hello:1', ports: ['8080:8080'] }\n";
 
 fn main() {

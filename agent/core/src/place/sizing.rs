@@ -1,4 +1,4 @@
-//! Keeps the measured size of each job in the ledger, and tells nodes how far quotas let requests grow (docs/sizing.md).
+//! Keeps the measured size of each job in the ledger, and tells nodes how far quotas let requests grow (docs/resources.md).
 //!
 //! Nodes recommend requests, and the ledger decides how much of them a quota covers. Two nodes can therefore never both
 //! spend the last of a quota.

@@ -1,4 +1,4 @@
-//! Turns the network policy into the entries of a node's packet rules (docs/network-policy.md).
+//! Turns the network policy into the entries of a node's packet rules (docs/networking.md).
 //!
 //! A node decides where its own tasks may connect to. It can do that before they start, whereas the receiving node
 //! would hear of a new client only later. Workers are not trusted to do so, so a node also decides which of its

@@ -1,4 +1,4 @@
-//! The plot in `docs/overcommit.md`: the first day of a generated node. `UPDATE=1` writes it.
+//! The plot in `docs/resources.md`: the first day of a generated node. `UPDATE=1` writes it.
 
 use std::{collections::BTreeMap, fmt::Write, fs};
 

@@ -35,7 +35,7 @@ const EFFECTS: [(&str, &str); 14] = [
         "the other voters send theirs; if this node was the only one, run `covey recover` on another",
     ),
     ("registries.json", "repeat `covey image login` if pulls are refused"),
-    ("rotation.json", "this node may lack the cell's new authority; see docs/rotation.md"),
+    ("rotation.json", "this node may lack the cell's new authority; see docs/recovery.md"),
 ];
 
 /// Whether this binary is on trial in an upgrade. Only such a binary has an interval timer set

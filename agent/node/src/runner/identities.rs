@@ -1,4 +1,4 @@
-//! The sockets and credentials of runs with an identity (`docs/identity.md`). They live in the run's
+//! The sockets and credentials of runs with an identity (`docs/automation.md`). They live in the run's
 //! in-memory directory:
 //!
 //! - `RUN/principal` tells the next agent whom the run acts as.

@@ -51,7 +51,7 @@ const FIRST_UID: u32 = 0x7000_0000;
 /// Number of user IDs per owner.
 const UIDS_PER_OWNER: u32 = 0x1_0000;
 /// The user IDs of all tasks with an NFS share, after the ranges of owners. NFS has no ID-mapped mounts, so the server
-/// stores these IDs, and they must be the same on every node and in every release (docs/nfs.md).
+/// stores these IDs, and they must be the same on every node and in every release (docs/volumes.md).
 const NFS_IDS: IdMap = IdMap { host: 0x7fff_0000, size: UIDS_PER_OWNER };
 /// Default maximum size of each log stream of a run, in bytes.
 const DEFAULT_MAX_LOG_BYTES: u64 = 64 << 20;

@@ -1,5 +1,5 @@
 //! Holds each tenant to their share of the node's processes, log space, connections and memory for files
-//! (docs/tenants.md). The limits stay in force while the agent is down. The next agent reads the shares from
+//! (docs/limits.md). The limits stay in force while the agent is down. The next agent reads the shares from
 //! the bundles.
 
 mod incoming;

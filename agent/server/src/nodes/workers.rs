@@ -1,4 +1,4 @@
-//! Support for workers (docs/workers.md): access checks on all traffic to and from a worker, handlers for
+//! Support for workers (docs/nodes.md): access checks on all traffic to and from a worker, handlers for
 //! workers' own requests, and the commands that change a node's role.
 //! `request::on_worker` serves a worker's clients.
 

@@ -1,4 +1,4 @@
-//! The routes of the page's editor, which works with text instead of documents (docs/page.md).
+//! The routes of the page's editor, which works with text instead of documents (docs/monitoring.md).
 
 mod parser;
 mod prepare;

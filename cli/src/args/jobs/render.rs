@@ -9,7 +9,7 @@ use crate::jobfile::DocumentOverride;
 /// Print the job files that a configuration describes, or run its tests
 ///
 /// A configuration is a file in Starlark, a small dialect of Python, that calls job() for each job. `covey
-/// run` and `covey diff` accept it in place of a job file. See docs/configurations.md.
+/// run` and `covey diff` accept it in place of a job file. See docs/automation.md.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey job render shop.star --set env=prod\n  covey job render --test shop_test.star\n  covey run shop.star --set \

@@ -1,5 +1,5 @@
 //! Worker-specific requests, and the table of which requests a worker may send and receive
-//! (PROTOCOL worker-allowlist). See docs/workers.md.
+//! (PROTOCOL worker-allowlist). See docs/nodes.md.
 
 use ledger::CellGeneration;
 use schemars::JsonSchema;

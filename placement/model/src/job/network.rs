@@ -1,4 +1,4 @@
-//! Which tasks may connect to which jobs (docs/network-policy.md).
+//! Which tasks may connect to which jobs (docs/networking.md).
 //!
 //! A task reaches a job if the two share a network, or if the job allows the task's owner or stack.
 

@@ -1,4 +1,4 @@
-//! Moves tasks off a node whose production requests have outgrown it, within their jobs' disruption limits (docs/sizing.md).
+//! Moves tasks off a node whose production requests have outgrown it, within their jobs' disruption limits (docs/resources.md).
 //!
 //! Lower bands need no move: production's requests ignore them, and the node evicts them when it needs their memory.
 

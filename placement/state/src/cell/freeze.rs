@@ -1,4 +1,4 @@
-//! The freeze, during which the placer does only what users explicitly request (docs/freeze.md,
+//! The freeze, during which the placer does only what users explicitly request (docs/nodes.md,
 //! PROTOCOL freeze).
 //!
 //! The ledger records these requests in each job, so that any placer can tell a new task from a lost one.

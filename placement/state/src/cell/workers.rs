@@ -1,4 +1,4 @@
-//! Workers: members that are trusted less (docs/workers.md). The ledger records which tasks are entrusted to each of them. That decides
+//! Workers: members that are trusted less (docs/nodes.md). The ledger records which tasks are entrusted to each of them. That decides
 //! what a worker may read (`part`), and which of its reports count (PROTOCOL entrusted-tasks).
 
 mod part;

@@ -6,7 +6,7 @@ use super::{Finding, Severity, finding, list};
 
 /// The hint shown on a worker when no full node is available.
 pub const WITHOUT_FULL_NODE: &str = "start a full node. If all are lost, a worker cannot recover the cell: it has neither the ledger nor the \
-authority. Start a new cell, run `covey snapshot restore FILE` there, and join this machine to it (docs/workers.md)";
+authority. Start a new cell, run `covey snapshot restore FILE` there, and join this machine to it (docs/nodes.md)";
 
 /// Returns the finding that `covey doctor` shows on a worker. `hint` is used if no full node is alive.
 pub fn on_worker(name: &str, has_full_node: bool, hint: &str) -> Finding {

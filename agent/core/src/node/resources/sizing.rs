@@ -1,4 +1,4 @@
-//! Automatic requests and limits (docs/sizing.md).
+//! Automatic requests and limits (docs/resources.md).
 //!
 //! After each measurement, the node updates each task's recommendation, and then grants as much of it as its room and the
 //! owner's quota allow. The memory limit stays fixed for the run: runtimes such as the JVM size their heap from it at their

@@ -1,4 +1,4 @@
-//! Reads the key `identity` (docs/identity.md).
+//! Reads the key `identity` (docs/automation.md).
 
 use alloc::{
     collections::BTreeSet,

@@ -1,4 +1,4 @@
-//! Parses a volume that is an NFS share (docs/nfs.md).
+//! Parses a volume that is an NFS share (docs/volumes.md).
 
 use alloc::{
     format,

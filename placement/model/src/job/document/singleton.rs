@@ -1,5 +1,5 @@
 //! Parses `singleton` and `lease`, which decide what happens to tasks on a partitioned node
-//! (docs/singletons.md).
+//! (docs/jobs.md).
 
 use super::{duration, timing::has_variable};
 use crate::job::{
