@@ -1,4 +1,4 @@
-//! Finds the best node for a task without examining every node (docs/placement.md).
+//! Finds the best node for a task without examining every node.
 //!
 //! Tasks with the same shape form a class, which caches the best row of each block (equivalence classes and
 //! score caching: Verma et al., EuroSys 2015, 3.4). The search is a branch and bound over blocks. Caching

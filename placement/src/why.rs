@@ -1,7 +1,7 @@
 //! Explains why a task is not running, and finds the cheapest changes that would make it run.
 //!
 //! A fix is a command that needs no file. A fix for pending tasks is suggested only if a forecast shows that
-//! all of them would then run. docs/troubleshooting.md lists the costs.
+//! all of them would then run. `Remedy::cost` defines the cost of each change.
 
 mod cuts;
 mod fit;

@@ -43,7 +43,7 @@ def generate(nodes, rows):
 
 
 def write(path, schema, node, minutes, events):
-    """The rows of one node, as a history file (docs/monitoring.md)."""
+    """The rows of one node, as a history file."""
     minutes, events = ([row for row in rows if row.task.node == node] for rows in (minutes, events))
     ids = {task: number for number, task in enumerate(dict.fromkeys(row.task for row in minutes), 10)}
     times = sorted({row.time_s for row in minutes})

@@ -1,7 +1,9 @@
 //! The formula for how much of a resource a task, or all tasks of a node, will need within the horizon.
 //!
-//! `docs/resources.md` explains the formula and names its sources. A task's age is how long the task and the earlier
-//! tasks of its job have been measured.
+//! The estimate is the sum of the highest recent usage, a margin of several standard deviations times
+//! `ln(1 + horizon / age)`, and the share `hold / age` of a young task's unused limit.
+//!
+//! A task's age is how long the task and the earlier tasks of its job have been measured.
 
 use super::policy::Preset;
 

@@ -1,5 +1,5 @@
 //! Stores a node's history in SQLite: a week of events and task usage, plus copies of other nodes' histories.
-//! docs/monitoring.md describes the tables and the limits.
+//! docs/sql.md describes the tables that users can query.
 //!
 //! `History` is the async handle that the agent uses, and `Directory` is the blocking store behind it. This
 //! crate must not know about the network or containers.

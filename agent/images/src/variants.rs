@@ -1,4 +1,4 @@
-//! Multi-architecture images (`docs/install.md`). A job pins the manifests of all architectures (see
+//! Multi-architecture images. A job pins the manifests of all architectures (see
 //! `Pinned`), and each node picks its own, so fetches and the store only deal with manifests.
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Keeps a large configuration of the proxy out of the ledger (docs/domains.md).
+//! Keeps a large configuration of the proxy out of the ledger.
 //!
 //! The placer builds the configuration from the ledger, so any later placer can build it again. The secret stores
 //! only a manifest with the digests of the configuration's parts. Nodes fetch the parts from the placer's memory.

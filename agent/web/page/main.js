@@ -1,4 +1,4 @@
-// Opens the session, and draws the view that the address names. docs/monitoring.md describes the directories.
+// Opens the session, and draws the view that the address names.
 import { SUMMARY, codeInAddress, openSession, session } from './data/api.js';
 import { live, receive } from './data/store.js';
 import { joinStream } from './data/stream.js';

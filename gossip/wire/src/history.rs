@@ -1,4 +1,4 @@
-//! History messages between nodes: replicated rows, queries, and partial results. See docs/monitoring.md.
+//! History messages between nodes: replicated rows, queries, and partial results.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! How a job pins an image, and which architectures the image runs on (docs/install.md).
+//! How a job pins an image, and which architectures the image runs on.
 
 use alloc::{
     collections::BTreeMap,

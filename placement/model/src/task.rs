@@ -59,7 +59,7 @@ impl State {
         matches!(self, State::Succeeded | State::Failed | State::Lost)
     }
 
-    /// Whether the transition is allowed (docs/design.md, Failures; Borg's figure 2).
+    /// Whether the transition is allowed (docs/lifecycle.md; Borg's figure 2).
     pub fn may_become(self, next: State) -> bool {
         use State::*;
         match self {

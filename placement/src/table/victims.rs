@@ -1,4 +1,4 @@
-//! Chooses which tasks on a node are preempted for another task (docs/placement.md, Preemption).
+//! Chooses which tasks on a node are preempted for another task.
 
 use alloc::{collections::BTreeSet, vec::Vec};
 use core::cmp::Reverse;

@@ -1,5 +1,5 @@
 //! Remedies are the individual changes that make up a fix for waiting tasks. This module has their costs and
-//! commands (docs/troubleshooting.md).
+//! commands.
 
 use alloc::{
     format,

@@ -1,5 +1,4 @@
-//! Speed and packing of the planner. Runs the example `planner` and `covey simulate placement`; `docs/placement.md` describes the
-//! workloads.
+//! Speed and packing of the planner. Runs the example `planner` and `covey simulate placement`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! The agent's own metrics, in Prometheus' text format (docs/monitoring.md). Units are base units, and the label of a job is `job_name`,
+//! The agent's own metrics, in Prometheus' text format (docs/api.md). Units are base units, and the label of a job is `job_name`,
 //! since Prometheus sets `job` itself.
 
 use std::{collections::BTreeMap, fmt::Write as _};

@@ -1,4 +1,4 @@
-//! The routes of the page's editor, which works with text instead of documents (docs/monitoring.md).
+//! The routes of the page's editor, which works with text instead of documents.
 
 mod parser;
 mod prepare;

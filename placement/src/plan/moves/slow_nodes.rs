@@ -1,4 +1,4 @@
-//! Moves latency-sensitive tasks off slow nodes, within their job's disruption limit (docs/placement.md).
+//! Moves latency-sensitive tasks off slow nodes, within their job's disruption limit.
 
 use model::job::{Job, Kind};
 

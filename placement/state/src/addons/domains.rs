@@ -40,8 +40,9 @@ const MAX_FAILURE_BYTES: usize = 400;
 const MAX_TRUSTED_PROXIES: usize = 256;
 
 const DEFAULT_ACME: &str = "https://acme-v02.api.letsencrypt.org/directory";
-/// Pinned to the digest of the official image's index. docs/domains.md explains where the digest comes from
-/// and what a replacement image must provide.
+/// Pinned to the digest of the official image's index. The digest comes from unrelated public projects that
+/// pin the same tag, and was not verified against the registry.
+/// docs/domains.md says what a replacement image must provide.
 const DEFAULT_PROXY_IMAGE: &str =
     "caddy:2.11.4-alpine@sha256:5f5c8640aae01df9654968d946d8f1a56c497f1dd5c5cda4cf95ab7c14d58648";
 

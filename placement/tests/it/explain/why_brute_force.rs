@@ -1,6 +1,6 @@
 //! The fixes of `why` against a search over all single and paired changes, on random cells.
 //!
-//! Nothing of `why` or of its forecast is used here: the costs are those of docs/troubleshooting.md, and commands are read as text and
+//! Nothing of `why` or of its forecast is used here: the costs mirror `Remedy::cost`, and commands are read as text and
 //! carried out by the tests' own nodes. `WHY_CELLS` and `WHY_SEED` select other cells.
 
 use ledger::{Answer, Command, Entry, Expect};

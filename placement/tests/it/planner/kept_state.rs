@@ -108,7 +108,8 @@ fn change(cell: &mut Cell, random: &mut Random) {
     }
 }
 
-/// What is stranded on a node, by the definition in docs/placement.md.
+/// What is stranded on a node: its free resources in excess of the scarcest one, each as a share of the
+/// cell's capacity.
 fn stranded(free: &FreeCapacity, band: Band, all: &Resources) -> f64 {
     let [cpu, memory] = [CPU, MEMORY].map(|name| free.available(band, name) as f64 / all.get(name) as f64);
     cpu + memory - 2.0 * cpu.min(memory)

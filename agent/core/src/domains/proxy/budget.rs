@@ -1,4 +1,4 @@
-//! Divides the proxy's memory between its configuration and its connections. docs/domains.md has the measurements.
+//! Divides the proxy's memory between its configuration and its connections.
 
 use model::network::IpNet;
 use serde::{Deserialize, Serialize};
@@ -8,7 +8,7 @@ pub const TRUSTED_PROXIES_VARIABLE: &str = "TRUSTED_PROXIES";
 
 /// Caddy's code, and a configuration with 1,000 certificates during a reload.
 const RESERVED_BYTES: u64 = 160 << 20;
-/// A WebSocket over TLS whose buffers have all been used.
+/// A WebSocket over TLS whose buffers have all been used. Measured: about 100 KiB idle, 175 KiB busy.
 const CONNECTION_BYTES: u64 = 192 << 10;
 const MIN_CONNECTIONS: u64 = 64;
 /// The kernel keeps the counted connections in a list.

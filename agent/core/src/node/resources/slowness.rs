@@ -1,4 +1,4 @@
-//! Whether a node has become slow, judged by how long its latency-sensitive tasks wait (docs/placement.md). Pure.
+//! Whether a node has become slow, judged by how long its latency-sensitive tasks wait. Pure.
 
 use std::collections::BTreeMap;
 
