@@ -143,8 +143,8 @@ def notes():
     assert len(tasks("notes-web")) == 3
     assert tasks("notes-db")[0]["pid"] == database_pid
     wait_for("No migrations to apply", "covey logs notes-migrate")
-    migration = "covey tasks notes-migrate --json | jq '.items[] | [.state, .generation, .restarts]'"
-    migrated = wait_for("succeeded", migration)
+    migration_starts = "covey report events notes-migrate | grep 'started with pid'"
+    starts_before = shell(migration_starts)
     visits = json.loads(wait_for("visits", curl(url)))["visits"]
 
     step(f"covey image load {os.environ['CADDY_IMAGE']} --name caddy:2 && covey cell set proxy-image=caddy:2")
@@ -159,7 +159,8 @@ def notes():
     wait_for('"id"', curl(url, text="after the reboot"))
     page = wait_for('{"text": "after the reboot", "words": 3}', curl(url))
     assert json.loads(page)["visits"] > visits
-    assert wait_for("succeeded", migration) == migrated, "the migration ran again"
+    assert tasks("notes-migrate")[0]["state"] == "succeeded"
+    assert shell(migration_starts) == starts_before, "the migration ran again"
     follow_tutorial("Clean up")
 
 

@@ -62,6 +62,8 @@ def bad_toml(scratch):
     agent_keys = set(re.findall(r"^\| `(\w+)`", (DOCS / "agent-file.md").read_text().split("## `")[0], re.M))
     job_keys = set(json.loads(covey("schema").stdout)["properties"])
     for page in in_order():
+        for name, text in files(page).items():
+            (scratch / name).write_text(text)
         for block in (block for language, block in FENCE.findall(page.read_text()) if language == "toml"):
             document = tomllib.loads(block)
             if document.keys() <= agent_keys:
