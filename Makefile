@@ -30,7 +30,7 @@ SKIPPED := cargo nextest list --locked --workspace --tests --cargo-quiet --messa
 
 help:
 	@printf '%s\n' \
-	  'make demo                       run a cell of three hosts on this machine through failures and overcommit' \
+	  'make demo [KEEP=1]              watch an application on three simulated machines; KEEP lets you explore afterwards' \
 	  'make test                       install missing packages, and run the tests' \
 	  'make build                      build the optimised target/release/covey and covey-lab' \
 	  'make deb [ARCH=amd64|arm64]     build a small and reproducible binary, and its package in target/debian' \
@@ -134,7 +134,7 @@ demo:
 	$(needs) demo
 	$(needs) build
 	cargo build --locked --workspace $(PROGRAMS:%=--bin %)
-	@$(AS_ROOT) env COVEY=$(QUICK)/covey test-vms/demo/three-nodes
+	@$(AS_ROOT) env COVEY=$(QUICK)/covey test-vms/demo/three-nodes $(if $(filter 1,$(KEEP)),--keep)
 
 book:
 	@command -v mdbook >/dev/null || (cd / && cargo install mdbook --locked --root $(CACHE)/tools)

@@ -47,7 +47,7 @@ IMAGES = ["app:1", "app:2", "alpine:3", "web:1"]
 # Commands that build and test covey are never run.
 BUILD_COMMAND = r"(make|cargo|git|export|UPDATE=1) "
 # Commands that do not end by themselves. They must print something, and must not have failed at the end of their page.
-ENDLESS_COMMAND = r"covey (agent .*|dev|top|ui|ui --key|(task )?port-forward .*|.* -f)$"
+ENDLESS_COMMAND = r"covey ((node )?agent .*|dev|top|ui|ui --key|(task )?port-forward .*|.* -f)$"
 
 
 @dataclass

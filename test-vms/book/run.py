@@ -146,7 +146,7 @@ def run_page(page, scratch):
             wanted.append((prompt, command, rules))
     if not wanted:
         return 0, len(commands)
-    if not needs.bare and any(re.search(r"covey (init|join|agent)\b", command) for _, command, _ in wanted):
+    if not needs.bare and any(re.search(r"covey (node )?(init|join|agent)\b", command) for _, command, _ in wanted):
         sys.exit(f"{page.name} would change the files of this machine: its plan needs bare hosts")
     begun = time.monotonic()
     with lab_of(needs) as lab:

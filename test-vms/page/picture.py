@@ -1,34 +1,49 @@
-"""picture.py FILE LAB: takes the README's picture of the page. `make picture` lets the demo call this halfway.
+"""picture.py FILE LAB: takes the README's picture of the page. `make picture` lets the demo call this once its shop runs.
 
-It gives the demo's cell some load, a job that fails and an update that waits, and lets the graphs fill."""
+It adds some jobs with a varying load, lets the graphs fill, and checks that the cell is healthy."""
 
 import os
+import re
 import sys
 import time
 
 from harness import Lab, chromium, expect, new_context
 
 FILL_SECONDS = int(os.environ.get("FILL_SECONDS", 600))
+# The name, kind and count of each job, and the cores and MiB that each of its tasks requests.
+JOBS = [
+    ("api", "service", 3, 0.15, 96),
+    ("search", "service", 2, 0.2, 256),
+    ("mailer", "service", 1, 0.05, 64),
+    ("reports", "batch", 4, 0.1, 96),
+    ("thumbnails", "batch", 2, 0.05, 64),
+]
+
+
+def add_job(lab, name, kind, count, cores, mib):
+    task = {"image": "hello:1", "command": ["/hello", "--listen", ":80"], "cpu": cores, "memory": f"{mib}MiB", "ports": ["http=80"]}
+    lab.run({"name": name, "kind": kind, "count": count, "task": task})
+    while sum(task["state"] == "running" for task in lab.covey("tasks", name)["items"]) < count:
+        time.sleep(1)
+    for task in lab.covey("tasks", name)["items"]:
+        wave = f"wave?low={cores / 8}&high={cores / 2}&period={140 + 25 * task['index']}&seconds=3600"
+        urls = [f"http://{task['address']}/{path}" for path in (wave, f"alloc?mib={mib // 2}")]
+        lab.control("exec", "h1", "--", "curl", "-fsS", "--retry", "5", "--retry-connrefused", *urls)
 
 
 def main(file, name):
     lab = Lab(name)
-    fails = ["/busybox", "sh", "-c", "echo 'cannot open /etc/mailer.conf' >&2; exit 2"]
-    task = {"image": "file:///bin/busybox", "command": fails, "cpu": "50m", "memory": "16MiB"}
-    lab.run({"name": "mailer", "band": "production", "task": task})
-    lab.covey("set", "web", 'update.stages=[2,"approve"]', "task.env.THEME=autumn")
+    for job in JOBS:
+        add_job(lab, *job)
+    print(f"waiting {FILL_SECONDS} s for the graphs to fill", flush=True)
+    time.sleep(FILL_SECONDS)
     with chromium() as browser, lab.ui("h1") as link:
-        page = new_context(browser, 1360, 700, device_scale_factor=1.5).new_page()
+        page = new_context(browser, 1360, 540, device_scale_factor=1.5).new_page()
         page.goto(link)
-        expect(page.locator(".problems")).to_contain_text("covey promote")
-        for job, cores, mib in [("web", 0.06, 30), ("shop", 0.25, 320)]:
-            for task in lab.covey("tasks", job)["items"]:
-                url = f"http://{task['address']}:{task['ports']['http']}"
-                wave = f"wave?low={cores / 4}&high={cores}&period={140 + 25 * task['index']}&seconds=3600"
-                lab.control("exec", "h1", "--", "curl", "-fsS", f"{url}/{wave}", f"{url}/alloc?mib={mib}")
-        print(f"waiting {FILL_SECONDS} s for the graphs to fill", flush=True)
         page.get_by_role("button", name="10 min").click()
-        time.sleep(FILL_SECONDS)
+        page.wait_for_timeout(5000)
+        # On a busy machine, covey reports the nodes as slow.
+        expect(page.locator("h1")).not_to_contain_text(re.compile("broken|waiting"))
         page.screenshot(path=file)
     print(f"wrote {file}")
 
