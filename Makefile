@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help build deb test-deb test test-programs test-slow test-cgroup-v2 test-vm test-arm week demo book picture recording bench sim soak fuzz fresh long fmt lint
+.PHONY: help build deb test-deb test test-programs test-slow test-cgroup-v2 test-vm test-arm week demo book picture plot recording bench sim soak fuzz fresh long fmt lint
 
 TRIPLE     := $(shell uname -m)-unknown-linux-gnu
 TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
@@ -51,7 +51,7 @@ help:
 	  '' \
 	  'make test-arm                   run containers with the arm64 binary on an emulated machine' \
 	  'make fuzz [SECONDS=60]          run each fuzz target for that long' \
-	  'make picture, make recording    take the picture of the page and the recording for the README'
+	  'make picture, plot, recording   make the README'\''s picture and plot, and the recording in the book'
 
 BENCHES := submit idle many logs history render cell-submit cell-crash cell-placer compose sizing names mesh pull backup beside hog reclaimed forecast placement packing submissions agents
 
@@ -148,6 +148,11 @@ picture: build
 	$(needs) demo
 	$(needs) picture
 	@$(AS_ROOT) env COVEY=$(COVEY) test-vms/demo/three-nodes $(CACHE)/tools/python/bin/python -B test-vms/page/picture.py docs/page.png
+
+plot: build
+	$(needs) demo
+	$(needs) picture
+	@$(AS_ROOT) env COVEY=$(COVEY) python3 -B test-vms/demo/plot.py docs/reclaimed.svg
 
 recording: build
 	$(needs) demo
