@@ -279,6 +279,12 @@ impl Transport {
         Some(self.shared.links.get(&from)?.stats().udp_rx.datagrams)
     }
 
+    /// The recent round-trip time of the network path to a node, or `None` if it has not been measured. A pause of
+    /// either agent does not raise it, and it is still known after the connection has ended. Cheap to call.
+    pub fn round_trip(&self, node: NodeId) -> Option<Duration> {
+        Some(self.shared.links.last(node)?.rtt())
+    }
+
     /// Opens a stream to a member.
     pub async fn open(&self, to: Peer, kind: StreamKind) -> Result<Stream, ConnectError> {
         let open =

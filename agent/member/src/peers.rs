@@ -153,6 +153,11 @@ impl Peers {
         self.me
     }
 
+    /// See [`Transport::round_trip`]. Returns zero for this node, and for a node that has not been measured.
+    pub fn round_trip(&self, node: NodeId) -> Duration {
+        self.transport.round_trip(node).unwrap_or_default()
+    }
+
     pub fn transport(&self) -> &Transport {
         &self.transport
     }

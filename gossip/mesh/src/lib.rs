@@ -25,7 +25,7 @@ pub use crate::{
     device::MTU,
     keys::{PrivateKey, PublicKey},
     parent::{SUBCOMMAND, main},
-    peers::{Peer, Peers},
+    peers::{Peer, Peers, Reach},
     port::{needed_mtu, path_mtu},
-    status::{Rejected, Status},
+    status::{PathStatus, Rejected, Status},
 };

@@ -34,6 +34,26 @@ pub struct Peer {
     pub epoch: u64,
     /// The addresses that are routed to the node, and from which it may send.
     pub blocks: Vec<Ipv4Net>,
+    /// Workers are never chosen as relays.
+    #[serde(default)]
+    pub is_worker: bool,
+    /// What the node last published about itself. It may be outdated.
+    #[serde(default)]
+    pub reach: Reach,
+}
+
+/// How other nodes can reach a node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Reach {
+    /// Whether the node is known to be behind a router or firewall that drops unsolicited packets.
+    pub is_closed: bool,
+    /// The addresses from which the node's relays receive its packets. At most two.
+    pub outer_addresses: Vec<SocketAddr>,
+    /// The open nodes that forward packets to this node. At most two.
+    pub relays: Vec<PublicKey>,
+    /// Whether the node's router is known to choose a new port for each destination.
+    pub has_random_ports: bool,
 }
 
 impl Peers {

@@ -1,12 +1,18 @@
 //! What a worker tells the agent and the next worker. The status is kept in an anonymous file in memory, so that
 //! a slow or full disk never delays a packet.
 
-use std::{collections::BTreeSet, fs::File, io, os::unix::fs::FileExt as _, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::File,
+    io,
+    os::unix::fs::FileExt as _,
+    time::Duration,
+};
 
 use nix::sys::memfd::{MemFdCreateFlag, memfd_create};
 use serde::{Deserialize, Serialize};
 
-use crate::keys::PublicKey;
+use crate::{keys::PublicKey, peers::Reach};
 
 /// How long rejected packets and saturation are reported after they last occurred.
 pub(crate) const REPORT_TIME: Duration = Duration::from_secs(600);
@@ -26,6 +32,19 @@ pub struct Status {
     pub dropped_percent: Option<u64>,
     /// Why the last worker ended, unless a new one is running.
     pub failure: Option<String>,
+    /// What this node should publish about itself, or `None` while the worker is still finding that out.
+    pub reach: Option<Reach>,
+    /// The working paths to the active peers.
+    pub paths: BTreeMap<PublicKey, PathStatus>,
+}
+
+/// The path on which packets are sent to a peer.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PathStatus {
+    /// `None` for a direct path.
+    pub relay: Option<PublicKey>,
+    pub round_trip_us: Option<u64>,
 }
 
 /// The numbers of rejected packets. They return to zero after ten minutes without a rejection.
