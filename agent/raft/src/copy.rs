@@ -187,7 +187,7 @@ impl LedgerCopy {
             }
             entries.len()? > MAX_ENTRIES.max(self.view.ledger().jobs.len() as u64)
         };
-        write.commit()?;
+        self.view.flush_times.measure(|| write.commit())?;
         Ok(many)
     }
 }

@@ -22,6 +22,8 @@ pub enum MetaKey {
     Purged,
     /// The cell generation of the log, if it is not the first.
     Generation,
+    /// Whether this node may have promised a leader not to vote for longer than usual (PROTOCOL lease-renewal).
+    ExtendsPromises,
 }
 
 /// One change of the stored data. Records are JSON, see `record`.

@@ -27,6 +27,7 @@ use crate::{
     Disk, DiskChange, DiskError, MetaKey,
     commit_count::CommitCount,
     disk::STALL_TIMEOUT,
+    flush_times::FlushTimes,
     record::{FORMAT, FileHeader, written_by},
 };
 
@@ -70,6 +71,7 @@ struct Inner {
     /// failed.
     failure: Mutex<Option<DiskError>>,
     commits: CommitCount,
+    flush_times: Arc<FlushTimes>,
     /// Whether a write has been waiting for [`STALL_TIMEOUT`].
     stalled: watch::Sender<bool>,
 }
@@ -93,6 +95,7 @@ impl LedgerFile {
             era: AtomicU64::new(0),
             failure: Mutex::new(None),
             commits: CommitCount::open(path).map_err(failed)?,
+            flush_times: Arc::default(),
             stalled: watch::Sender::new(false),
         });
         inner.open()?;
@@ -120,6 +123,10 @@ impl LedgerFile {
 
     pub(crate) fn path(&self) -> &Path {
         &self.inner.path
+    }
+
+    pub(crate) fn flush_times(&self) -> &Arc<FlushTimes> {
+        &self.inner.flush_times
     }
 
     /// Watches whether the disk is stalled.
@@ -192,7 +199,7 @@ fn write_all(inner: &Inner, jobs: &mpsc::Receiver<Job>) {
             std::iter::once(first).chain(jobs.try_iter()).partition(|job| job.era == era);
         // The callers get `DiskError::Closed`.
         drop(late);
-        let result = inner.commit(jobs.iter().flat_map(|job| &job.changes));
+        let result = inner.flush_times.watch(|| inner.commit(jobs.iter().flat_map(|job| &job.changes)));
         // Clear the flag here too, because the caller that noticed the stall may have stopped waiting.
         inner.stalled.send_if_modified(std::mem::take);
         for job in jobs {
@@ -229,7 +236,7 @@ impl Inner {
         self.guard("the file", || {
             let write = database.begin_write()?;
             write.open_table(META)?.insert(HEAD, head.as_slice())?;
-            Ok(write.commit()?)
+            Ok(self.flush_times.measure(|| write.commit())?)
         })?
         .map_err(|e: redb::Error| self.cannot_write(e))?;
         *self.failure.lock() = None;

@@ -8,12 +8,12 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use host::{clock, reserved_file::ReserveState, supervision};
 use ledger::{Answer, CellGeneration, Entry, Ledger};
 use model::{ids::NodeId, job::Job};
-use openraft::Raft;
 use placement::voters::{Unresponsive, VoterSet, VoterStep};
 use serde_json::Value;
 use tokio::{
@@ -23,15 +23,14 @@ use tokio::{
 
 use crate::{
     Batch, CopyError, Halted, LedgerCopy, LedgerFile, LedgerUpdate, LedgerView, RaftCallError, SendRpc,
-    TokioTypeConfig, VoterChangeError, VoterUnreachable, change_voters,
-    core_call::call_core,
-    generation, handle_rpc, no_transport,
-    quorum_clock::QuorumClock,
-    raft_config,
+    VoterChangeError, generation,
+    leadership::Leadership,
+    no_transport, raft_config,
     responses::{ResponseTracker, track_responses},
-    rpc::is_empty,
+    rpc::{decode, is_empty},
     status::{MAX_ENTRY_BYTES, ProposeError, Role},
     supervisor::{Halt, RaftSupervisor, Request, Setup},
+    voter_change::change_voters_from,
     voter_set,
 };
 
@@ -48,16 +47,12 @@ pub struct LedgerHandle {
     generation: watch::Receiver<CellGeneration>,
     pub(crate) view: Arc<LedgerView>,
     role: watch::Receiver<Role>,
-    quorum_clock: Arc<QuorumClock>,
     responses: ResponseTracker,
-    pub(crate) core: watch::Receiver<Option<Raft<TokioTypeConfig>>>,
+    core: watch::Receiver<Option<Arc<Leadership>>>,
     /// A leader has admitted this node while its ledger was empty.
     admitted: Arc<AtomicBool>,
     /// Held during a change of voters.
     changing_voters: Arc<Semaphore>,
-    /// Serializes recording an incoming RPC with `campaign`, which holds it from checking for silence until
-    /// the election is triggered.
-    campaigning: Arc<tokio::sync::Mutex<()>>,
     stop: watch::Sender<bool>,
 }
 
@@ -94,12 +89,13 @@ impl LedgerHandle {
         config: openraft::Config,
         ask: SendRpc,
     ) -> Result<LedgerHandle, ProposeError> {
+        // `Leadership` starts the elections.
+        let config = openraft::Config { enable_elect: false, ..config };
         let config = config.validate().map_err(ProposeError::core)?;
         let path = path.to_owned();
         let opened = spawn_blocking(move || LedgerFile::open(&path, node)).await;
         let file = opened.map_err(|_| ProposeError::Closed)??;
         let (requests, queue) = mpsc::channel(MAX_QUEUED_REQUESTS);
-        let quorum_clock = Arc::<QuorumClock>::default();
         let (stop, stopped) = watch::channel(false);
         let responses = ResponseTracker::default();
         let tracked = track_responses(ask, responses.clone(), || clock::now().mono_ms);
@@ -107,10 +103,9 @@ impl LedgerHandle {
             file: file.clone(),
             node,
             config: Arc::new(config),
-            view: Arc::default(),
-            quorum_clock: quorum_clock.clone(),
+            view: Arc::new(LedgerView::new(file.flush_times().clone())),
             role: watch::Sender::new(Role::Follower { leader: None }),
-            send: unless_isolated(tracked, quorum_clock.clone()),
+            send: tracked,
             core: watch::Sender::default(),
             generation: watch::Sender::default(),
         };
@@ -122,12 +117,10 @@ impl LedgerHandle {
             generation: setup.generation.subscribe(),
             view: setup.view.clone(),
             role: setup.role.subscribe(),
-            quorum_clock,
             responses,
             core: setup.core.subscribe(),
             admitted: Arc::default(),
             changing_voters: Arc::new(Semaphore::new(1)),
-            campaigning: Arc::default(),
             stop,
         };
         let supervisor = RaftSupervisor::start(setup).await?;
@@ -197,18 +190,36 @@ impl LedgerHandle {
     }
 
     /// Returns the milliseconds since this leader sent the last heartbeats that a quorum acknowledged. The
-    /// placer may act only while they are recent (PROTOCOL placer-lease).
+    /// placer may act only while they are recent (PROTOCOL placer-lease). If distant voters have extended the
+    /// lease, the extension is subtracted, so the same limits apply at any distance.
     ///
     /// The clock includes time spent suspended. Returns 0 for a sole voter, and `None` if this node is not
     /// the leader.
     pub fn millis_since_quorum_ack(&self) -> Option<u64> {
-        self.role.borrow().is_leader().then(|| self.quorum_clock.age_ms())
+        let is_leader = self.role.borrow().is_leader();
+        self.core().filter(|_| is_leader)?.lease_age_ms()
+    }
+
+    /// Returns the median duration of this node's last few durable writes to the log or to the ledger's copy.
+    pub fn flush_time(&self) -> Duration {
+        Duration::from_millis(self.file.flush_times().typical_ms())
+    }
+
+    /// Returns how long the leader is expected to take to commit an entry. Voters learn this from the leader.
+    /// Other nodes can only judge by their own disk.
+    pub fn commit_time(&self) -> Duration {
+        Duration::from_millis(self.core().map_or(0, |core| core.commit_ms()))
+    }
+
+    /// Returns the current Raft core, or `None` while it is stopped.
+    pub(crate) fn core(&self) -> Option<Arc<Leadership>> {
+        self.core.borrow().clone()
     }
 
     /// Returns whether this node is the leader, has heard from a quorum within the last second, and has
     /// applied all entries of earlier leaders.
     pub fn is_up_to_date(&self) -> bool {
-        let Some(metrics) = self.core.borrow().as_ref().map(Raft::metrics) else { return false };
+        let Some(metrics) = self.core().map(|core| core.raft.metrics()) else { return false };
         let metrics = metrics.borrow();
         metrics.last_applied.is_some_and(|last| last.leader_id.term == metrics.current_term)
             && self.millis_since_quorum_ack().is_some_and(|millis| millis < 1_000)
@@ -222,7 +233,7 @@ impl LedgerHandle {
 
     /// Returns the voters if the last membership change in this node's log is complete and applied.
     pub fn committed_voters(&self) -> Option<BTreeSet<NodeId>> {
-        let newest = self.core.borrow().as_ref()?.metrics().borrow().membership_config.clone();
+        let newest = self.core()?.raft.metrics().borrow().membership_config.clone();
         let is_applied = self.view.members().log_id() == newest.log_id();
         let is_broken = *self.role.borrow() == Role::Broken;
         match newest.membership().get_joint_config().as_slice() {
@@ -239,7 +250,7 @@ impl LedgerHandle {
     /// Returns the voters and learners, for [`placement::voters::next_step`]. Returns `None` unless this node
     /// is the leader, has just heard from a quorum, and has no change in progress.
     pub fn voter_set(&self) -> Option<VoterSet> {
-        voter_set(&self.core.borrow().as_ref()?.metrics().borrow())
+        voter_set(&self.core()?.metrics())
     }
 
     /// Returns details if the node has not responded to this leader's RPCs for too long.
@@ -277,16 +288,15 @@ impl LedgerHandle {
         if let VoterStep::AddLearner(node) = step {
             self.responses.forget(node);
         }
-        let core = self.core.borrow().clone();
-        change_voters(&core.ok_or(VoterChangeError::Closed)?, step).await
+        let core = self.core().ok_or(VoterChangeError::Closed)?;
+        change_voters_from(&core.raft, &core.metrics(), step, self.commit_time()).await
     }
 
     /// While `on`, this node gives up leadership and does not call elections. So another voter is elected, if
     /// there is one.
     pub fn suspend_leadership(&self, on: bool) {
-        if let Some(core) = self.core.borrow().as_ref() {
-            core.runtime_config().elect(!on);
-            core.runtime_config().heartbeat(!on);
+        if let Some(core) = self.core() {
+            core.suspend(on);
         }
     }
 
@@ -297,26 +307,23 @@ impl LedgerHandle {
             // Reject the RPC, because a stalled core would queue them without bound.
             return Err(RaftCallError::Core { why: stall.to_string() });
         }
-        let core = self.core.borrow().clone();
-        let core = core.ok_or(RaftCallError::Closed)?;
+        let core = self.core().ok_or(RaftCallError::Closed)?;
         // Read the generation after the core. If it changed in between, that core has already stopped.
         let call = generation::strip_generation(call, self.generation())?;
-        let campaigning = self.campaigning.lock().await;
-        self.quorum_clock.record_call();
-        drop(campaigning);
-        if !is_empty(&core) {
+        let (call, chunk) = decode(call)?;
+        if !is_empty(&core.raft) {
             // Should the ledger get lost from now on, the node has to be admitted again.
             self.admitted.store(false, Ordering::Release);
         }
-        let answer = call_core(&core, handle_rpc(&core, self.admitted.load(Ordering::Acquire), call)).await;
-        answer.map_err(|fatal| RaftCallError::Core { why: fatal.to_string() })?
+        let reply = core.respond(self.admitted.load(Ordering::Acquire), call, chunk).await?;
+        Ok(serde_json::to_vec(&reply)?)
     }
 
     /// Sets whether this node may start elections. A voter that cannot reach a quorum could not win, and
     /// would only disrupt the others.
     pub fn allow_candidacy(&self, on: bool) {
-        if let Some(core) = self.core.borrow().as_ref() {
-            core.runtime_config().elect(on);
+        if let Some(core) = self.core() {
+            core.allow_candidacy(on);
         }
     }
 
@@ -328,8 +335,7 @@ impl LedgerHandle {
     /// Returns the voter sets that each need a majority (two during a change), and the index of the log entry
     /// that defines them.
     pub fn quorums(&self) -> (Vec<BTreeSet<NodeId>>, u64) {
-        let members =
-            self.core.borrow().as_ref().map(|core| core.metrics().borrow().membership_config.clone());
+        let members = self.core().map(|core| core.raft.metrics().borrow().membership_config.clone());
         let members = members.unwrap_or_default();
         (members.membership().get_joint_config().clone(), members.log_id().map_or(0, |at| at.index))
     }
@@ -345,22 +351,17 @@ impl LedgerHandle {
         halted.await.map_err(|_| ProposeError::Closed)?
     }
 
-    /// Returns the milliseconds since the last RPC from another voter, or `None` if there has been none since
-    /// startup.
-    pub fn millis_since_call(&self) -> Option<u64> {
-        self.quorum_clock.since_call_ms()
+    /// Returns the milliseconds since a leader's last message or this node's start, less any extension of the
+    /// lease. Returns `None` if this node has never followed a leader.
+    pub fn leader_silence_ms(&self) -> Option<u64> {
+        self.core()?.leader_silence_ms()
     }
 
     /// Starts an election immediately, skipping Raft's random timeout (PROTOCOL silent-machine). Does nothing
     /// during the leader's lease, because a candidate votes for itself.
     pub async fn campaign(&self) {
-        let _alone = self.campaigning.lock().await;
-        let core = self.core.borrow().clone();
-        if let Some(core) = core
-            && self.millis_since_call().is_some_and(|silent| silent > core.config().election_timeout_max)
-        {
-            // It fails only if the core has stopped.
-            let _ = core.trigger().elect().await;
+        if let Some(core) = self.core() {
+            core.campaign().await;
         }
     }
 
@@ -369,17 +370,6 @@ impl LedgerHandle {
         self.stop.send_replace(true);
         self.requests.closed().await;
     }
-}
-
-/// Drops all calls of a leader that receives nothing. See `QuorumClock::is_isolated`.
-fn unless_isolated(ask: SendRpc, quorum_clock: Arc<QuorumClock>) -> SendRpc {
-    Arc::new(move |node, call| {
-        if quorum_clock.is_isolated() {
-            let why = "this node cannot reach a majority, and lets the others elect another leader".into();
-            return Box::pin(std::future::ready(Err(VoterUnreachable { node, why })));
-        }
-        ask(node, call)
-    })
 }
 
 fn encode(entry: &Entry) -> Result<Batch, ProposeError> {

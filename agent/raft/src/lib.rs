@@ -7,6 +7,8 @@
 //! - `handle` is the daemon's interface, and `supervisor` runs the Raft core behind it.
 //! - `log` and `state` implement openraft's storage on a `disk`, which is either `file` (redb) or a simulated
 //!   one.
+//! - `leadership` renews the leader's lease and starts elections. Its timeouts follow the round trips and the
+//!   `flush_times`, and `runtime` lifts those of openraft.
 //! - `log_limit` limits the size of the log.
 //! - `record` defines the disk format, and `rpc` the messages between voters, which `network` sends.
 //! - `voter_change` changes the voters, and `responses` tracks which of them respond.
@@ -21,17 +23,19 @@ mod copy;
 mod core_call;
 mod disk;
 mod file;
+mod flush_times;
 mod generation;
 mod handle;
+mod leadership;
 mod log;
 mod log_limit;
 mod network;
 mod newer_copy;
 mod parsed_jobs;
-mod quorum_clock;
 pub mod record;
 mod responses;
 mod rpc;
+mod runtime;
 mod state;
 mod status;
 mod supervisor;
@@ -56,6 +60,7 @@ pub use crate::log::RaftLog;
 pub use crate::network::{RaftTransport, RpcFuture, SendRpc, VoterUnreachable};
 pub use crate::responses::{ResponseTracker, track_responses};
 pub use crate::rpc::{MAX_RPC_BYTES, RaftCall, RaftCallError, RaftReply, handle_rpc};
+pub use crate::runtime::PatientRuntime;
 pub use crate::state::NewerCopy;
 pub use crate::state::{LedgerUpdate, LedgerView, MAX_UPDATE_ENTRIES, StateMachine};
 pub use crate::voter_change::{VoterChangeError, change_voters, voter_set};
@@ -89,7 +94,7 @@ openraft::declare_raft_types!(
         Entry = openraft::Entry<TokioTypeConfig>,
         SnapshotData = Cursor<Vec<u8>>,
         Responder = OneshotResponder<TokioTypeConfig>,
-        AsyncRuntime = openraft::TokioRuntime,
+        AsyncRuntime = PatientRuntime,
 );
 
 impl LedgerTypeConfig for TokioTypeConfig {}
@@ -102,13 +107,14 @@ const MAX_ENTRIES_BEHIND_SNAPSHOT: u64 = 1_000;
 
 /// Timing for a LAN. A voter rejects candidates for 500 ms after the leader's last message, then waits 300 to
 /// 500 ms more. So a new leader is elected 0.8 to 1.2 s after the old one stopped, unless a voter calls
-/// [`LedgerHandle::campaign`]. A sole voter needs no election timeout.
+/// [`LedgerHandle::campaign`]. A sole voter needs no election timeout. A `LedgerHandle` lengthens these
+/// times for distant voters and slow disks.
 pub fn raft_config() -> openraft::Config {
     openraft::Config {
         cluster_name: "covey".into(),
         heartbeat_interval: 100,
         election_timeout_min: 300,
-        election_timeout_max: 500,
+        election_timeout_max: leadership::PROMISE_MS,
         snapshot_max_chunk_size: 1 << 20,
         install_snapshot_timeout: 10_000,
         replication_lag_threshold: SNAPSHOT_INTERVAL_ENTRIES + MAX_ENTRIES_BEHIND_SNAPSHOT,

@@ -5,7 +5,7 @@ use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use model::ids::NodeId;
 use openraft::{
-    AsyncRuntime, EmptyNode, EntryPayload, LogId, RaftNetwork, RaftNetworkFactory,
+    AsyncRuntime, EmptyNode, EntryPayload, RaftNetwork, RaftNetworkFactory,
     error::{
         InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, SnapshotMismatch, Unreachable,
     },
@@ -15,21 +15,14 @@ use openraft::{
         VoteRequest, VoteResponse,
     },
 };
-use parking_lot::Mutex;
 
 use crate::{
     LedgerTypeConfig,
     rpc::{RaftCall, RaftCallError, RaftReply, decode_reply},
 };
 
-/// The maximum size of the entries in one message, although at least one entry is always sent. openraft
-/// retries a message after one heartbeat interval, so with larger messages a new leader might never get a
-/// response.
+/// The maximum size of the entries in one message, although at least one entry is always sent.
 pub(crate) const MAX_APPEND_BYTES: usize = 128 << 10;
-/// How long one call of openraft waits for the reply to a larger entry: half of the time that openraft gives it.
-const LARGE_ENTRY_WAIT: Duration = Duration::from_millis(50);
-/// After this many waits (about 5 s), a large entry is considered lost and is sent again.
-const MAX_LARGE_ENTRY_WAITS: u32 = 100;
 /// Time between two attempts to reach a node.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Time until a leader checks again whether the entry that takes a node's vote away is committed.
@@ -38,7 +31,7 @@ const HOLD_INTERVAL: Duration = Duration::from_millis(10);
 /// The pending reply to an RPC between voters.
 pub type RpcFuture = Pin<Box<dyn Future<Output = Result<Vec<u8>, VoterUnreachable>> + Send>>;
 /// Sends a voter's call to a node, which passes it to `LedgerHandle::handle_rpc`, and returns the reply. It
-/// needs no timeout: openraft has one.
+/// needs no timeout: the caller has one.
 pub type SendRpc = Arc<dyn Fn(NodeId, Vec<u8>) -> RpcFuture + Send + Sync>;
 
 /// The call or its reply was lost.
@@ -65,15 +58,6 @@ pub struct RaftTransport(pub SendRpc);
 pub struct VoterConnection {
     send: SendRpc,
     to: NodeId,
-    large: Option<LargeEntry>,
-}
-
-/// An entry of more than [`MAX_APPEND_BYTES`] that is on its way to the voter.
-struct LargeEntry {
-    id: Option<LogId<NodeId>>,
-    /// The pending reply. The mutex only serves to make the future `Sync`.
-    reply: Mutex<RpcFuture>,
-    waits: u32,
 }
 
 type RpcError<E = openraft::error::Infallible> = RPCError<NodeId, EmptyNode, RaftError<NodeId, E>>;
@@ -86,37 +70,6 @@ impl VoterConnection {
     ) -> Result<RaftReply, RpcError<E>> {
         let call = call.encode(chunk).map_err(malformed)?;
         self.reply((self.send)(self.to, call).await)
-    }
-
-    /// Sends a heartbeat followed by a large entry. A slow link or disk can exceed openraft's timeout, so the
-    /// next call keeps waiting for the same reply. Returns `None` if only the heartbeat has been acknowledged
-    /// so far.
-    async fn append_large<C: LedgerTypeConfig>(
-        &mut self,
-        request: AppendEntriesRequest<C>,
-    ) -> Result<Option<RaftReply>, RpcError> {
-        let AppendEntriesRequest { vote, prev_log_id, leader_commit, .. } = request;
-        let heartbeat = AppendEntriesRequest::<C> { vote, prev_log_id, leader_commit, entries: Vec::new() };
-        // The leader treats any reply as proof that the voter was alive when this call began, so a fresh
-        // heartbeat is needed.
-        match self.call(&RaftCall::append(heartbeat), &[]).await? {
-            RaftReply::Appended => {}
-            other => return Ok(Some(other)),
-        }
-        let id = request.entries.last().map(|entry| entry.log_id);
-        let large = match self.large.take().filter(|sent| sent.id == id && sent.waits < MAX_LARGE_ENTRY_WAITS)
-        {
-            Some(sent) => sent,
-            None => {
-                let call = RaftCall::append(request).encode(&[]).map_err(malformed)?;
-                LargeEntry { id, reply: Mutex::new((self.send)(self.to, call)), waits: 0 }
-            }
-        };
-        let large = self.large.insert(LargeEntry { waits: large.waits + 1, ..large });
-        let reply = large.reply.get_mut();
-        let Ok(answer) = C::AsyncRuntime::timeout(LARGE_ENTRY_WAIT, reply).await else { return Ok(None) };
-        self.large = None;
-        self.reply(answer).map(Some)
     }
 
     #[allow(clippy::result_large_err, reason = "the error type is openraft's")]
@@ -148,7 +101,7 @@ impl<C: LedgerTypeConfig> RaftNetworkFactory<C> for RaftTransport {
     type Network = VoterConnection;
 
     async fn new_client(&mut self, target: NodeId, _: &EmptyNode) -> VoterConnection {
-        VoterConnection { send: self.0.clone(), to: target, large: None }
+        VoterConnection { send: self.0.clone(), to: target }
     }
 }
 
@@ -205,14 +158,7 @@ impl<C: LedgerTypeConfig> RaftNetwork<C> for VoterConnection {
             // openraft sends the rest as soon as this call returns.
             C::AsyncRuntime::sleep(HOLD_INTERVAL).await;
         }
-        let prev = request.prev_log_id;
-        let reply = if request.entries.iter().any(|entry| size(entry) > MAX_APPEND_BYTES) {
-            self.append_large(request).await?
-        } else {
-            Some(self.call(&RaftCall::append(request), &[]).await?)
-        };
-        let Some(reply) = reply else { return Ok(AppendEntriesResponse::PartialSuccess(prev)) };
-        match reply {
+        match self.call(&RaftCall::append(request), &[]).await? {
             RaftReply::Appended if partial => Ok(AppendEntriesResponse::PartialSuccess(last)),
             RaftReply::Appended => Ok(AppendEntriesResponse::Success),
             RaftReply::Conflict => Ok(AppendEntriesResponse::Conflict),

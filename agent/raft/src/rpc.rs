@@ -44,6 +44,11 @@ pub enum RaftCall {
         offset: u64,
         done: bool,
     },
+    /// The leader asks for a promise not to vote, which lasts `extension_ms` longer than after an append. It also
+    /// reports its round trip to the node, and how long it expects a commit to take.
+    Renew { vote: VoteRecord, extension_ms: u64, round_trip_ms: u64, commit_ms: u64 },
+    /// A voter asks whether it would get a vote. It expects its election to take `election_ms`.
+    PreVote { last: Option<LogPosition>, election_ms: u64 },
 }
 
 /// A voter's response to a `RaftCall`.
@@ -73,6 +78,17 @@ pub enum RaftReply {
     OffsetMismatch {
         expected: SnapshotOffset,
         got: SnapshotOffset,
+    },
+    Renewed {
+        /// The extension that the node grants, or `None` if it promises nothing.
+        extension_ms: Option<u64>,
+        /// How long the node's writes typically take.
+        flush_ms: u64,
+        /// How long its current write has taken so far.
+        pending_flush_ms: u64,
+    },
+    PreVoted {
+        granted: bool,
     },
 }
 
@@ -104,6 +120,8 @@ pub enum RaftCallError {
     Malformed { why: String },
     #[error("the voter belongs to another cell generation")]
     OtherGeneration,
+    #[error("a write to the voter's disk is overdue")]
+    DiskHangs,
     #[error("the ledger stopped: {why}; it is restarting")]
     Core { why: String },
     #[error("the ledger is shut down")]
@@ -162,7 +180,7 @@ impl RaftCall {
 }
 
 /// Splits a message into its call and its snapshot chunk at the first newline. The JSON never contains one.
-fn decode(bytes: &[u8]) -> Result<(RaftCall, &[u8]), RaftCallError> {
+pub(crate) fn decode(bytes: &[u8]) -> Result<(RaftCall, &[u8]), RaftCallError> {
     check_size(bytes)?;
     let (call, chunk) = match bytes.iter().position(|byte| *byte == b'\n') {
         Some(end) => (&bytes[..end], &bytes[end + 1..]),
@@ -179,6 +197,11 @@ pub(crate) fn decode_reply(bytes: &[u8]) -> Result<RaftReply, RaftCallError> {
 fn check_size(bytes: &[u8]) -> Result<(), RaftCallError> {
     let size = bytes.len();
     if size > MAX_RPC_BYTES { Err(RaftCallError::TooLarge { size }) } else { Ok(()) }
+}
+
+/// Whether an encoded call is a [`RaftCall::Append`].
+pub(crate) fn is_append(call: &[u8]) -> bool {
+    call.starts_with(br#"{"append":"#)
 }
 
 /// Whether the reply is [`RaftReply::NotAdmitted`].
@@ -205,7 +228,19 @@ pub async fn handle_rpc<C: LedgerTypeConfig>(
     if !admitted && is_empty(raft) {
         return Ok(serde_json::to_vec(&RaftReply::NotAdmitted)?);
     }
+    let reply = pass_to_core(raft, call, chunk).await?;
+    Ok(serde_json::to_vec(&reply)?)
+}
+
+pub(crate) async fn pass_to_core<C: LedgerTypeConfig>(
+    raft: &Raft<C>,
+    call: RaftCall,
+    chunk: &[u8],
+) -> Result<RaftReply, RaftCallError> {
     let reply = match call {
+        RaftCall::Renew { .. } | RaftCall::PreVote { .. } => {
+            return Err(RaftCallError::Malformed { why: "the call is not meant for the Raft core".into() });
+        }
         RaftCall::Append { vote, prev, entries, committed } => {
             let request = AppendEntriesRequest {
                 vote: vote.into(),
@@ -246,7 +281,7 @@ pub async fn handle_rpc<C: LedgerTypeConfig>(
             }
         }
     };
-    Ok(serde_json::to_vec(&reply)?)
+    Ok(reply)
 }
 
 fn stopped(e: RaftError<model::ids::NodeId>) -> RaftCallError {

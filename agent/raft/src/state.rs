@@ -18,6 +18,7 @@ use tokio::sync::watch;
 
 use crate::{
     Batch, Disk, DiskChange, DiskError, LedgerTypeConfig,
+    flush_times::FlushTimes,
     log::{RaftLog, decode, failed},
     log_limit::LogBytes,
     parsed_jobs::ParsedJobs,
@@ -40,6 +41,7 @@ pub struct LedgerView {
     members: RwLock<StoredMembership<NodeId, EmptyNode>>,
     applied: watch::Sender<u64>,
     recent: Mutex<Recent>,
+    pub(crate) flush_times: Arc<FlushTimes>,
     pub(crate) parsed_jobs: ParsedJobs,
     pub(crate) log_bytes: Arc<LogBytes>,
     /// Held while the copy grows, and while it is replaced by one of another cell generation.
@@ -65,6 +67,10 @@ pub enum LedgerUpdate {
 }
 
 impl LedgerView {
+    pub(crate) fn new(flush_times: Arc<FlushTimes>) -> LedgerView {
+        LedgerView { flush_times, ..LedgerView::default() }
+    }
+
     /// The applied ledger or the copy, whichever is newer.
     pub fn ledger(&self) -> Arc<Ledger> {
         // Read the copy first, because it is dropped once the applied ledger has caught up.

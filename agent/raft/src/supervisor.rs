@@ -22,9 +22,9 @@ use crate::{
     Batch, LedgerFile, LedgerView, ProposeError, Role, SendRpc, StateMachine, TokioTypeConfig,
     core_call::{call_core, core_stopped},
     generation,
+    leadership::{Leadership, Timing, extends_promises, timed},
     log_limit::limit_log,
     network::RaftTransport,
-    quorum_clock::QuorumClock,
 };
 
 pub(crate) use self::halt::Halt;
@@ -54,11 +54,10 @@ pub(crate) struct Setup {
     pub node: NodeId,
     pub config: Arc<Config>,
     pub view: Arc<LedgerView>,
-    pub quorum_clock: Arc<QuorumClock>,
     pub role: watch::Sender<Role>,
     pub send: SendRpc,
     /// The current core; `None` while it is broken.
-    pub core: watch::Sender<Option<Raft<TokioTypeConfig>>>,
+    pub core: watch::Sender<Option<Arc<Leadership>>>,
     /// The cell generation of the log. It changes only while there is no core.
     pub generation: watch::Sender<CellGeneration>,
 }
@@ -81,8 +80,9 @@ enum End {
 
 impl RaftSupervisor {
     pub(crate) async fn start(setup: Setup) -> Result<RaftSupervisor, ProposeError> {
-        let raft = start_core(&setup).await?;
-        let role_task = publish_role(&raft, &setup, 1);
+        let leadership = start_core(&setup).await?;
+        let raft = leadership.raft.clone();
+        let role_task = publish_role(leadership, &setup, 1);
         Ok(RaftSupervisor { setup, raft, starts: 1, started: Instant::now(), role_task })
     }
 
@@ -244,10 +244,11 @@ impl RaftSupervisor {
 
     async fn restart(&mut self) -> Result<(), ProposeError> {
         self.reopen().await?;
-        self.raft = start_core(&self.setup).await?;
+        let leadership = start_core(&self.setup).await?;
+        self.raft = leadership.raft.clone();
         self.starts += 1;
         self.started = Instant::now();
-        self.role_task = publish_role(&self.raft, &self.setup, self.starts);
+        self.role_task = publish_role(leadership, &self.setup, self.starts);
         Ok(())
     }
 
@@ -256,20 +257,19 @@ impl RaftSupervisor {
     }
 }
 
-/// Updates role and quorum clock from the core's metrics, until the core ends. A core that waits for its disk does not notice
+/// Updates the role and the lease from the core's metrics, until the core ends. A core that waits for its disk does not notice
 /// that another leader was elected, so it has no role meanwhile.
-fn publish_role(raft: &Raft<TokioTypeConfig>, setup: &Setup, start: u64) -> JoinHandle<()> {
+fn publish_role(leadership: Arc<Leadership>, setup: &Setup, start: u64) -> JoinHandle<()> {
+    let raft = leadership.raft.clone();
     let mut metrics = raft.metrics();
     let mut stalled = setup.file.stalled();
     let role = setup.role.clone();
-    let quorum_clock = setup.quorum_clock.clone();
     let shown = role.clone();
     let core = raft.clone();
-    let raft = raft.clone();
     let publish = move |metrics: &Metrics, stalled: bool| {
         let leads = metrics.state == ServerState::Leader;
-        let is_sole_voter = metrics.membership_config.voter_ids().count() == 1;
-        quorum_clock.update(metrics.millis_since_quorum_ack, is_sole_voter, leads);
+        leadership.observe(metrics);
+        elect_if_sole_voter(&core, metrics);
         // A leader without other voters or learners needs neither heartbeats nor elections.
         let is_alone = metrics.membership_config.nodes().all(|(node, _)| *node == metrics.id);
         core.runtime_config().tick(stalled || !leads || !is_alone);
@@ -303,7 +303,12 @@ fn publish_role(raft: &Raft<TokioTypeConfig>, setup: &Setup, start: u64) -> Join
     })
 }
 
-async fn start_core(setup: &Setup) -> Result<Raft<TokioTypeConfig>, ProposeError> {
+/// openraft's election timer knows nothing of promises and pre-votes, so only a sole voter uses it.
+fn elect_if_sole_voter(raft: &Raft<TokioTypeConfig>, metrics: &Metrics) {
+    raft.runtime_config().elect(metrics.membership_config.voter_ids().eq([metrics.id]));
+}
+
+async fn start_core(setup: &Setup) -> Result<Arc<Leadership>, ProposeError> {
     let Setup { file, node, config, view, .. } = setup;
     let disk = file.clone();
     let shown = view.clone();
@@ -314,7 +319,10 @@ async fn start_core(setup: &Setup) -> Result<Raft<TokioTypeConfig>, ProposeError
         StateMachine::open(disk, shown).map(|machine| (machine, generation))
     };
     let (machine, generation) = spawn_blocking(open).await.map_err(ProposeError::core)??;
-    let transport = RaftTransport(generation::marked(setup.send.clone(), generation));
+    let may_extend = extends_promises(file)?;
+    let timing = Timing::shared(*node);
+    let send = timed(generation::marked(setup.send.clone(), generation), timing.clone());
+    let transport = RaftTransport(send.clone());
     let raft = Raft::new(*node, config.clone(), transport, machine.log(), machine).await;
     let raft = raft.map_err(|e| reason(file, &e))?;
     wait_until_caught_up(&raft, *node).await.map_err(|e| reason(file, &e))?;
@@ -323,8 +331,9 @@ async fn start_core(setup: &Setup) -> Result<Raft<TokioTypeConfig>, ProposeError
         tokio::spawn(limit_log(raft.clone(), view.log_bytes.clone()));
     }
     setup.generation.send_replace(generation);
-    setup.core.send_replace(Some(raft.clone()));
-    Ok(raft)
+    let leadership = Leadership::start(raft, file.clone(), send, timing, may_extend);
+    setup.core.send_replace(Some(leadership.clone()));
+    Ok(leadership)
 }
 
 /// If this node is the sole voter, waits until it is the leader and has applied its log. That needs no other
@@ -334,6 +343,7 @@ async fn wait_until_caught_up(raft: &Raft<TokioTypeConfig>, node: NodeId) -> Res
     call_core(raft, raft.is_initialized()).await??;
     let mut metrics = raft.metrics();
     let ready = |metrics: &Metrics| {
+        elect_if_sole_voter(raft, metrics);
         let alone = metrics.membership_config.membership().voter_ids().eq([node]);
         let applied = metrics.last_applied.index() == metrics.last_log_index;
         metrics.running_state.is_err() || !alone || (metrics.state == ServerState::Leader && applied)

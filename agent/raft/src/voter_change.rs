@@ -20,7 +20,7 @@ use crate::LedgerTypeConfig;
 const MAX_LEARNER_LAG: u64 = 32;
 /// The leader is healthy if a quorum responded within this many milliseconds, which is a few heartbeats.
 const MAX_QUORUM_AGE_MS: u64 = 300;
-/// How long a step may take. After it, the change may still be committed.
+/// How long a step may take on a LAN. After it, the change may still be committed.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a step was refused, or not confirmed.
@@ -35,8 +35,8 @@ pub enum VoterChangeError {
     #[error("cannot {step}: {why}")]
     Impossible { step: VoterStep, why: String },
     /// The change may still be committed.
-    #[error("{step}: not done within {} s", CHANGE_TIMEOUT.as_secs())]
-    Timeout { step: VoterStep },
+    #[error("{step}: not done within {} s", limit.as_secs())]
+    Timeout { step: VoterStep, limit: Duration },
     /// The change may still be committed.
     #[error("the ledger stopped: {why}; it is restarting")]
     Core { why: String },
@@ -73,14 +73,21 @@ pub async fn change_voters<C: LedgerTypeConfig>(
     raft: &Raft<C>,
     step: VoterStep,
 ) -> Result<(), VoterChangeError> {
-    let now = {
-        let metrics = raft.metrics();
-        let metrics = metrics.borrow();
-        if metrics.state != ServerState::Leader {
-            return Err(VoterChangeError::NotLeader { leader: metrics.current_leader });
-        }
-        voter_set(&metrics).ok_or(VoterChangeError::NotReady { step })?
-    };
+    let metrics = raft.metrics().borrow().clone();
+    change_voters_from(raft, &metrics, step, Duration::ZERO).await
+}
+
+/// Like [`change_voters`], but judges the leader by `metrics`, and allows for commits that take `commit_time`.
+pub(crate) async fn change_voters_from<C: LedgerTypeConfig>(
+    raft: &Raft<C>,
+    metrics: &RaftMetrics<NodeId, EmptyNode>,
+    step: VoterStep,
+    commit_time: Duration,
+) -> Result<(), VoterChangeError> {
+    if metrics.state != ServerState::Leader {
+        return Err(VoterChangeError::NotLeader { leader: metrics.current_leader });
+    }
+    let now = voter_set(metrics).ok_or(VoterChangeError::NotReady { step })?;
     let change = change(&now, step)?;
     // Removed voters remain learners, so that they learn of their removal and do not start elections.
     let change = async {
@@ -89,8 +96,11 @@ pub async fn change_voters<C: LedgerTypeConfig>(
         let shown = raft.metrics().wait_for(|now| includes(now, changed.log_id)).await.map(drop);
         shown.map_err(|_| RaftError::Fatal(Fatal::Stopped))
     };
-    let changed = C::AsyncRuntime::timeout(CHANGE_TIMEOUT, change).await;
-    match changed.map_err(|_| VoterChangeError::Timeout { step })? {
+    // A step needs two commits, and each may have to wait for another entry.
+    let limit = CHANGE_TIMEOUT + commit_time * 4;
+    let begun: <C::AsyncRuntime as AsyncRuntime>::Instant = openraft::Instant::now();
+    let changed = C::AsyncRuntime::timeout_at(begun + limit, change).await;
+    match changed.map_err(|_| VoterChangeError::Timeout { step, limit })? {
         Ok(()) => Ok(()),
         Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
             Err(VoterChangeError::NotLeader { leader: to.leader_id })

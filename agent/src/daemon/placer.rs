@@ -159,6 +159,8 @@ impl PlacerLoop {
                 if self.cell.is_single_node() { SINGLE_NODE_CHECK_INTERVAL } else { QUORUM_CHECK_INTERVAL };
             let next = match self.lease.activation() {
                 Some(_) => self.wake.unwrap_or(now + IDLE_TIMEOUT).min(next_tick(interval)),
+                // No event announces that a leader has regained its quorum.
+                None if role.borrow().is_leader() => self.patience.unwrap_or(now + RETRY_INTERVAL),
                 None => self.patience.unwrap_or(now + IDLE_TIMEOUT),
             };
             let mut messages = Vec::new();

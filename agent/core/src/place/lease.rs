@@ -22,7 +22,8 @@ pub struct LeaderObservation {
     /// The term that this node leads, and the number of the Raft core's start. A restarted core may lead the same term again,
     /// but needs a new activation.
     pub leading_term: Option<(u64, u64)>,
-    /// The time since the newest heartbeats acknowledged by a quorum were sent.
+    /// The time since the newest heartbeats acknowledged by a quorum were sent, less any extension that the
+    /// voters have granted (PROTOCOL lease-renewal).
     pub quorum_age_ms: Option<u64>,
     /// The activation in the ledger as applied on this node, and the node that it names.
     pub activation: Activation,

@@ -133,7 +133,7 @@ async fn an_entry_of_a_newer_version_stops_the_ledger_by_name() {
 async fn a_call_that_a_stopping_core_never_answers_ends_with_an_error() {
     let (_dir, path) = place();
     let ledger = LedgerHandle::open(&path, NODE).await.unwrap();
-    let core = ledger.core.borrow().clone().unwrap();
+    let core = ledger.core().unwrap().raft.clone();
     let (lost, ()) = tokio::join!(call_core(&core, std::future::pending::<()>()), ledger.shutdown());
     assert_eq!(lost, Err(Fatal::Stopped));
     assert_eq!(call_core(&core, async { 1 }).await, Ok(1), "an answer that has arrived counts");
@@ -311,7 +311,7 @@ async fn the_log_is_limited_in_bytes_however_few_entries_it_has() {
     for _ in 0..2 * interval + 2 {
         ledger.propose(&large).await.unwrap();
     }
-    let mut metrics = ledger.core.borrow().as_ref().unwrap().metrics();
+    let mut metrics = ledger.core().unwrap().raft.metrics();
     let is_purged = metrics.wait_for(|now| now.purged.is_some_and(|last| last.index >= interval as u64));
     tokio::time::timeout(std::time::Duration::from_secs(60), is_purged).await.unwrap().unwrap();
     ledger.shutdown().await;

@@ -17,7 +17,7 @@ use tempfile::TempDir;
 pub(crate) struct Nodes(Arc<Mutex<BTreeMap<NodeId, LedgerHandle>>>);
 
 impl Nodes {
-    fn ask(&self) -> SendRpc {
+    pub(crate) fn ask(&self) -> SendRpc {
         let nodes = self.clone();
         Arc::new(move |node, call| {
             let ledger = nodes.0.lock().unwrap().get(&node).cloned();
@@ -30,8 +30,12 @@ impl Nodes {
     }
 
     pub(crate) async fn start(&self, dir: &TempDir, id: u64) -> LedgerHandle {
+        self.start_with(dir, id, self.ask()).await
+    }
+
+    pub(crate) async fn start_with(&self, dir: &TempDir, id: u64, send: SendRpc) -> LedgerHandle {
         let path = dir.path().join(format!("{id}.redb"));
-        let ledger = LedgerHandle::open_with_peers(&path, NodeId(id), self.ask()).await.unwrap();
+        let ledger = LedgerHandle::open_with_peers(&path, NodeId(id), send).await.unwrap();
         // As the daemon does when a leader sends it the cell's authority.
         ledger.admit();
         self.0.lock().unwrap().insert(NodeId(id), ledger.clone());
@@ -57,7 +61,7 @@ fn set(ids: impl IntoIterator<Item = u64>) -> BTreeSet<NodeId> {
 
 /// Follows `next_step` until this many members vote. Returns the leader at that time; on a busy machine it may
 /// change.
-async fn follow(ledgers: &BTreeMap<u64, LedgerHandle>, members: &[u64], wanted: usize) -> u64 {
+pub(crate) async fn follow(ledgers: &BTreeMap<u64, LedgerHandle>, members: &[u64], wanted: usize) -> u64 {
     let node = |id| {
         let alive = ledgers.contains_key(id);
         Candidate {
@@ -85,7 +89,7 @@ async fn follow(ledgers: &BTreeMap<u64, LedgerHandle>, members: &[u64], wanted: 
 }
 
 /// Proposes the entry through the current leader.
-async fn insist(ledgers: &BTreeMap<u64, LedgerHandle>, entry: &Entry) {
+pub(crate) async fn insist(ledgers: &BTreeMap<u64, LedgerHandle>, entry: &Entry) {
     loop {
         for ledger in ledgers.values() {
             if ledger.propose(entry).await.is_ok() {

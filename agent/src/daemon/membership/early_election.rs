@@ -15,6 +15,8 @@ const PROBE_AFTER_MS: u64 = 300;
 const LEASE_MARGIN_MS: u64 = 30;
 /// Time between the candidacies of two voters. An election takes a round trip and two writes to disk.
 const TURN_MS: u64 = 100;
+/// Only voters within this round trip of the leader campaign early, so that its successor is nearby too.
+const NEAR: Duration = Duration::from_millis(100);
 
 /// Runs until the ledger is shut down.
 pub(crate) async fn run(cell: Cell) {
@@ -26,7 +28,7 @@ pub(crate) async fn run(cell: Cell) {
         else {
             return;
         };
-        let silent_ms = cell.ledger.millis_since_call().unwrap_or(0);
+        let silent_ms = cell.ledger.leader_silence_ms().unwrap_or(0);
         if silent_ms < PROBE_AFTER_MS {
             sleep(Duration::from_millis(PROBE_AFTER_MS - silent_ms)).await;
             continue;
@@ -60,6 +62,8 @@ fn turn(cell: &Cell, leader: NodeId) -> Option<u64> {
     let mut alive = cell.peers.alive();
     alive.remove(&leader);
     let leaving = cell.state().roster.get(&cell.me()).is_some_and(|member| member.leaving);
-    let position = voters.intersection(&alive).position(|voter| *voter == cell.me())?;
-    may_campaign(&voters, &alive, leaving).then_some(position as u64)
+    let is_near = |node: NodeId| cell.peers.round_trip(node) <= NEAR;
+    let position =
+        voters.intersection(&alive).filter(|voter| is_near(**voter)).position(|voter| *voter == cell.me())?;
+    (is_near(leader) && may_campaign(&voters, &alive, leaving)).then_some(position as u64)
 }
