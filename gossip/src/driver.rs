@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use crate::{
-    membership::{Input, InvalidMessage, MemberState, Membership, Output},
+    membership::{Distance, Input, InvalidMessage, MemberState, Membership, Output},
     peer::Peer,
     tls::Credentials,
     transport::{BindError, Event, Stream, StreamKind, Transport},
@@ -287,7 +287,12 @@ impl MembershipLoop {
 
     fn output(&mut self, output: Output) {
         let changes = match output {
-            Output::Datagram { to, bytes } => return self.transport.datagram(to, Bytes::from(bytes)),
+            Output::Datagram { to, bytes } => {
+                let round_trip = self.transport.round_trip(to.id);
+                let may_reroute = self.transport.may_reroute(to);
+                self.membership.set_distance(to.id, Distance { round_trip, may_reroute });
+                return self.transport.datagram(to, Bytes::from(bytes));
+            }
             Output::Preconnect(peer) => return self.transport.preconnect(peer),
             Output::SyncState { with } => {
                 let sync =

@@ -10,7 +10,9 @@
 //! - Updates are gossiped as soon as they occur.
 //! - A node that was paused does not blame the others for missed probes.
 //! - Verdicts take the health of both sides into account (`verdict`, `suspicion`).
+//! - Timeouts follow each member's round trip (`distance`).
 
+mod distance;
 mod hearsay;
 mod packet;
 mod reunion;
@@ -30,11 +32,16 @@ use rand_chacha::{
     rand_core::{Rng, SeedableRng},
 };
 
-use self::{packet::Packet, suspicion::Suspicions};
+use self::{
+    distance::{ProbeTimeout, Probes},
+    packet::Packet,
+    suspicion::Suspicions,
+};
 use crate::peer::Peer;
 
+pub use distance::Distance;
 pub use seen::{Health, MemberState, StateSync};
-pub use timing::MIN_SUSPICION;
+pub use timing::{MIN_SUSPICION, REROUTE_TIME};
 
 /// Time since an arbitrary fixed moment, on a monotonic clock.
 pub type Now = Duration;
@@ -98,6 +105,7 @@ enum Due {
     Foca(Timer<Peer>),
     Tick,
     Gossip,
+    Probe(ProbeTimeout),
     /// The next round of the check that began at `since`.
     Check {
         suspect: NodeId,
@@ -124,6 +132,9 @@ pub struct Membership {
     sync_at: Duration,
     configured_for: usize,
     suspicions: Suspicions,
+    /// The distances to the live members to which this node has sent something.
+    distances: BTreeMap<NodeId, Distance>,
+    probes: Probes,
     /// The identity and incarnation in which this node was last suspected.
     refuted: Option<(Peer, u16)>,
     /// The earliest time for the next round of gossip, or `None` if one is already scheduled.
@@ -153,6 +164,8 @@ impl Membership {
             sync_at: now,
             configured_for: 1,
             suspicions: Suspicions::default(),
+            distances: BTreeMap::new(),
+            probes: Probes::default(),
             refuted: None,
             gossip_at: Some(now),
             out: Vec::new(),
@@ -238,6 +251,7 @@ impl Membership {
         {
             match first.remove() {
                 Due::Tick => self.tick(now),
+                Due::Probe(probe) => self.probe_timed_out(probe, now),
                 Due::Foca(timer) => self.timer(timer, now),
                 Due::Check { suspect, since } => self.check_round(suspect, since, now),
                 Due::Gossip => {
@@ -323,16 +337,20 @@ impl Membership {
     }
 
     fn timer(&mut self, timer: Timer<Peer>, now: Duration) {
+        if matches!(timer, Timer::SendIndirectProbe { .. }) {
+            self.take_over_far_probe(now);
+        }
         let probes = matches!(timer, Timer::ProbeRandomMember(_));
         let sent = self.out.len();
         // An error means that the timer is obsolete or that a probe was cut short. In that case foca has
         // already started the next probe.
         let _ = self.call_foca(now, |foca, effects| foca.handle_timer(timer, effects));
         if probes
-            && let Some(Output::Datagram { to, .. }) = self.out.get(sent..).unwrap_or_default().last()
-            && let Some(next) = self.probed_after(to.id)
+            && let Some(Output::Datagram { to, bytes }) = self.out.get(sent..).unwrap_or_default().last()
         {
-            self.out.push(Output::Preconnect(next));
+            self.probes.note_start(*to, bytes);
+            let next = self.probed_after(to.id);
+            self.out.extend(next.map(Output::Preconnect));
         }
     }
 
@@ -416,6 +434,7 @@ impl Membership {
                 }
             }
             OwnedNotification::MemberDown(peer) => {
+                self.distances.remove(&peer.id);
                 if let Some(known) = self.alive.remove(&peer.id) {
                     self.out.push(Output::Down(known));
                 }
@@ -428,6 +447,7 @@ impl Membership {
                 self.active = false;
                 // The fault was probably this node's.
                 self.suspicions.open.clear();
+                self.probes = Probes::default();
             }
         }
     }

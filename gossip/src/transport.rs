@@ -13,6 +13,7 @@ mod error;
 mod handshakes;
 mod links;
 mod removed;
+mod round_trips;
 mod silence;
 mod sole_member;
 mod stream;
@@ -53,6 +54,7 @@ use authorities::Trusted;
 use conflicts::Conflicts;
 use connection_limit::ConnectionLimit;
 use links::Links;
+use round_trips::RoundTrips;
 
 pub use authorities::{OnRenewal, Renewals};
 pub use error::{BindError, ConnectError, JoinError, Refused};
@@ -178,6 +180,7 @@ struct Shared {
     /// Limits the connections of principals.
     open: ConnectionLimit,
     conflicts: Conflicts,
+    round_trips: RoundTrips,
     began_as_worker: bool,
 }
 
@@ -223,6 +226,7 @@ impl Transport {
             revoked: watch::Sender::default(),
             open: ConnectionLimit::default(),
             conflicts: Conflicts::default(),
+            round_trips: RoundTrips::default(),
             began_as_worker: me.is_of_worker(),
         };
         let transport = Transport { shared: Arc::new(shared) };
@@ -277,12 +281,6 @@ impl Transport {
     /// open.
     pub fn received_packets(&self, from: Peer) -> Option<u64> {
         Some(self.shared.links.get(&from)?.stats().udp_rx.datagrams)
-    }
-
-    /// The recent round-trip time of the network path to a node, or `None` if it has not been measured. A pause of
-    /// either agent does not raise it, and it is still known after the connection has ended. Cheap to call.
-    pub fn round_trip(&self, node: NodeId) -> Option<Duration> {
-        Some(self.shared.links.last(node)?.rtt())
     }
 
     /// Opens a stream to a member.

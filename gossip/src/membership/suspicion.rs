@@ -76,9 +76,10 @@ impl Suspicions {
     }
 
     /// Returns whether to accept another member's verdict that `member` is dead. This node must have seen the
-    /// suspicion for long enough that the suspect could have refuted it.
-    pub(super) fn believes_dead(&self, member: NodeId, now: Duration) -> bool {
-        self.open.get(&member).is_some_and(|one| now >= one.since + MIN_SUSPICION / 2)
+    /// suspicion for long enough that the suspect could have refuted it. `allowance` is the additional time for
+    /// the suspect's distance.
+    pub(super) fn believes_dead(&self, member: NodeId, allowance: Duration, now: Duration) -> bool {
+        self.open.get(&member).is_some_and(|one| now >= one.since + (MIN_SUSPICION + allowance) / 2)
     }
 
     /// Returns the current timeout for the check of a suspect.

@@ -18,10 +18,10 @@ use foca::{Config, PeriodicParams};
 pub(crate) const MAX_PACKET: usize = 1150;
 
 /// Each member sends one probe per interval.
-const PROBE_INTERVAL: Duration = Duration::from_millis(300);
+pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(300);
 /// How long to wait for the response to a direct probe. This takes a millisecond on a LAN, and somewhat
 /// longer on a busy machine. The rest of `PROBE_INTERVAL` is for indirect probes.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(120);
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(120);
 /// The minimum interval between rounds of gossip. Nothing is sent unless there are updates.
 pub(crate) const GOSSIP_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -46,6 +46,14 @@ pub(crate) const SLOWNESS_LIFETIME: Duration = Duration::from_secs(10);
 pub(crate) const OVERDUE_AFTER: Duration = MIN_SUSPICION.saturating_mul(2 * MAX_SUSPICION_FACTOR);
 /// The maximum number of concurrent checks triggered by other members' claims.
 pub(crate) const MAX_CHECKS: usize = 16;
+
+/// The timeouts above suffice up to this round trip. A member beyond it is far.
+pub(crate) const NEAR_ROUND_TRIP: Duration = Duration::from_millis(50);
+/// A check of a far member lasts this many round trips longer: one to connect, and two through a witness.
+pub(crate) const CHECK_ROUND_TRIPS: u32 = 3;
+/// How long a member may be silent while its path changes. The mesh needs up to two seconds, and the sender's
+/// retransmissions have backed off by then.
+pub const REROUTE_TIME: Duration = Duration::from_secs(3);
 
 /// Interval of announcements to dead members. They reunite a cell after a network partition.
 const ANNOUNCE_TO_DOWN_INTERVAL: Duration = Duration::from_secs(3);

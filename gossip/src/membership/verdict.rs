@@ -22,14 +22,19 @@ impl Membership {
         if self.suspicions.open.get(&suspect).is_none_or(|one| one.check.is_some()) {
             return;
         }
-        let mut others: Vec<Peer> = self.alive.values().filter(|peer| peer.id != suspect).copied().collect();
-        let witnesses = (0..timing::WITNESSES.min(others.len()))
-            .map(|_| (others.swap_remove(self.below(others.len())), None))
-            .collect();
+        let witnesses = self.choose_witnesses(suspect).into_iter().map(|peer| (peer, None)).collect();
         if let Some(suspicion) = self.suspicions.open.get_mut(&suspect) {
             suspicion.check = Some(Check { since: now, witnesses });
         }
         self.schedule(now, Due::Check { suspect, since: now });
+    }
+
+    /// Chooses random members that probe `target` on behalf of this node.
+    pub(super) fn choose_witnesses(&mut self, target: NodeId) -> Vec<Peer> {
+        let mut others: Vec<Peer> = self.alive.values().filter(|peer| peer.id != target).copied().collect();
+        (0..timing::WITNESSES.min(others.len()))
+            .map(|_| others.swap_remove(self.below(others.len())))
+            .collect()
     }
 
     /// Runs one round of the check that began at `since`. It either declares the suspect dead or sends more
@@ -40,7 +45,7 @@ impl Membership {
         let me = self.me();
         let suspect = suspicion.peer;
         let incarnation = suspicion.incarnation;
-        if now >= since + self.suspicions.timeout(me.id, id, check, now) {
+        if now >= since + self.suspicions.timeout(me.id, id, check, now) + self.allowance(id) {
             return self.declare(Member::new(suspect, incarnation, State::Down), now);
         }
         // Each message names the suspicion, so that the suspect need not wait for gossip to refute it.
@@ -61,6 +66,7 @@ impl Membership {
 
     /// Records what a packet from a live member implies for this node and its checks.
     pub(super) fn note_packet(&mut self, packet: &Packet, now: Duration) {
+        self.probes.note_packet(packet);
         self.suspicions.note_message(packet.header.src.id, now);
         if let Message::ForwardedAck { origin, .. } = packet.header.message
             && let Some(suspicion) = self.suspicions.open.get_mut(&origin.id)
@@ -84,7 +90,7 @@ impl Membership {
         let peer = update.id();
         update.state() == State::Down
             && self.alive.get(&peer.id) == Some(peer)
-            && !self.suspicions.believes_dead(peer.id, now)
+            && !self.suspicions.believes_dead(peer.id, self.allowance(peer.id), now)
     }
 
     /// Suspects and checks the members that another member reports as dead. Any beyond `MAX_CHECKS` are left
@@ -94,11 +100,16 @@ impl Membership {
             if self.suspicions.checks() >= timing::MAX_CHECKS {
                 return;
             }
-            let known = self.foca.iter_members().find(|member| member.id() == peer);
-            if let Some(incarnation) = known.map(Member::incarnation) {
-                self.declare(Member::new(*peer, incarnation, State::Suspect), now);
-                self.check(peer.id, now);
-            }
+            self.suspect(*peer, now);
+        }
+    }
+
+    /// Suspects and checks a member, unless it has died or restarted.
+    pub(super) fn suspect(&mut self, peer: Peer, now: Duration) {
+        let known = self.foca.iter_members().find(|member| *member.id() == peer);
+        if let Some(incarnation) = known.map(Member::incarnation) {
+            self.declare(Member::new(peer, incarnation, State::Suspect), now);
+            self.check(peer.id, now);
         }
     }
 

@@ -161,6 +161,7 @@ pub(super) async fn serve_member(transport: Transport, node: NodeId, issuer: Cel
 }
 
 async fn serve(transport: &Transport, node: NodeId, connection: &Connection) {
+    transport.measure_handshake(node, connection);
     let mut revoked = transport.shared.revoked.subscribe();
     let removed = async { drop(revoked.wait_for(|nodes| nodes.contains_key(&node)).await) };
     tokio::pin!(removed);
@@ -171,6 +172,7 @@ async fn serve(transport: &Transport, node: NodeId, connection: &Connection) {
             datagram = connection.read_datagram() => match datagram {
                 // An empty datagram is a probe or a keep-alive, which QUIC has already acknowledged.
                 Ok(bytes) if bytes.is_empty() => {}
+                Ok(bytes) if transport.handle_echo(node, connection, &bytes) => {}
                 Ok(bytes) => transport.send_event(Event::Datagram { from: node, bytes }).await,
                 Err(_) => return,
             },

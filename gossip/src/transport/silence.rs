@@ -13,11 +13,21 @@ use crate::peer::Peer;
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Transport {
+    /// Whether the path to a member leads through the mesh or through the member's router. Such a path is silent
+    /// for a while when it changes (PROTOCOL far-members).
+    pub(crate) fn may_reroute(&self, peer: Peer) -> bool {
+        let detours = self.shared.links.detours(&peer);
+        let Some(connected) = self.connected_address(peer.id) else { return detours.is_closed };
+        let is_in_mesh = detours.mesh.is_some_and(|mesh| mesh.ip() == connected.ip());
+        is_in_mesh || (detours.is_closed && connected.ip() != peer.addr.ip().to_canonical())
+    }
+
     /// Sends empty datagrams for `how_long`. Returns `true` if no packet arrives from the member in that
     /// time, or if there is no connection to it. Returns `false` if this node itself stalled during the
-    /// check.
+    /// check. The check lasts at least two round trips, so that a far member can respond.
     pub async fn is_silent(&self, peer: Peer, how_long: Duration) -> bool {
         let Some(connection) = self.shared.links.get(&peer) else { return true };
+        let how_long = how_long.max(self.round_trip(peer.id).unwrap_or_default() * 2);
         let probes = self.shared.runtime.spawn(async move {
             let end = Instant::now() + how_long;
             let received = connection.stats().udp_rx.datagrams;

@@ -7,6 +7,7 @@ mod backup_wire;
 mod cell;
 mod client_wire;
 mod corpus;
+mod distance;
 mod driver;
 #[path = "../golden/mod.rs"]
 mod golden;

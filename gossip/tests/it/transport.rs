@@ -373,6 +373,18 @@ async fn streams_that_nobody_reads_do_not_stop_the_others() {
 }
 
 #[tokio::test]
+async fn the_round_trip_is_still_known_after_the_connection_has_ended() {
+    let cell = Cell::new("covey");
+    let a = Node::new(&cell.node("n1"));
+    let mut b = Node::new(&cell.node("n2"));
+    assert_eq!(b.transport.round_trip(a.id), None);
+    let _stream = a.transport.open(b.peer(), StreamKind::PeerRequest).await.unwrap();
+    b.stream().await;
+    b.transport.disconnect(a.id);
+    assert!(b.transport.round_trip(a.id).is_some());
+}
+
+#[tokio::test]
 async fn a_connection_that_a_node_keeps_open_serves_the_other_side_and_causes_no_event() {
     let cell = Cell::new("covey");
     let mut node = Node::new(&cell.node("n1"));

@@ -7,7 +7,7 @@ use std::{
 };
 
 use gossip::{
-    membership::{Input, MemberState, Membership, Output},
+    membership::{Distance, Input, MemberState, Membership, Output},
     peer::Peer,
 };
 use model::ids::NodeId;
@@ -31,6 +31,21 @@ pub(crate) struct Net {
 }
 
 pub(crate) const LAN: Net = Net { lost: 0, twice: 0, delay: Duration::from_millis(1) };
+
+/// How long the transport takes to notice that a path has become longer.
+const MEASURING_TIME: Duration = Duration::from_secs(2);
+
+/// One direction between two nodes.
+#[derive(Clone, Copy, Default)]
+struct Path {
+    /// Half of this is added to the latency of `Net`.
+    round_trip: Duration,
+    /// Until this time, the sender believes that the receiver is near.
+    measured_at: Duration,
+    /// The duration of the handshake that the next datagram starts.
+    handshake: Option<Duration>,
+    connected_at: Duration,
+}
 
 enum Event {
     Wake {
@@ -74,6 +89,10 @@ pub(crate) struct Sim {
     pub(crate) bytes: u64,
     /// Which member declared which other one dead, and when.
     pub(crate) downs: Vec<(Duration, usize, NodeId)>,
+    /// The nodes whose connections all lead through the mesh.
+    pub(crate) rerouting: BTreeSet<usize>,
+    /// The delayed paths, by sender and receiver.
+    paths: BTreeMap<(usize, usize), Path>,
     nodes: Vec<Node>,
     by_addr: BTreeMap<SocketAddr, usize>,
     /// (from, to): datagrams in this direction are lost.
@@ -92,6 +111,8 @@ impl Sim {
             hash: 0xcbf2_9ce4_8422_2325,
             bytes: 0,
             downs: Vec::new(),
+            rerouting: BTreeSet::new(),
+            paths: BTreeMap::new(),
             nodes: Vec::new(),
             by_addr: BTreeMap::new(),
             cuts: BTreeSet::new(),
@@ -185,6 +206,24 @@ impl Sim {
     pub(crate) fn pause(&mut self, node: usize, how_long: Duration) {
         let until = &mut self.nodes[node].asleep_until;
         *until = (self.now + how_long).max(*until);
+    }
+
+    /// Sets the round trip between a node and all others.
+    pub(crate) fn move_away(&mut self, node: usize, round_trip: Duration) {
+        let path = Path { round_trip, measured_at: self.now + MEASURING_TIME, ..Path::default() };
+        for other in 0..self.nodes.len() {
+            self.paths.insert((node, other), path);
+            self.paths.insert((other, node), path);
+        }
+    }
+
+    /// Closes the connections on all delayed paths.
+    pub(crate) fn reconnect(&mut self, handshake: Duration) {
+        self.paths.values_mut().for_each(|path| path.handshake = Some(handshake));
+    }
+
+    pub(crate) fn has_suspects(&self) -> bool {
+        self.nodes.iter().filter_map(|n| n.membership.as_ref()).any(|it| it.suspects().next().is_some())
     }
 
     pub(crate) fn cut(&mut self, from: usize, to: usize) {
@@ -361,10 +400,31 @@ impl Sim {
         }
     }
 
+    /// Tells the sender its distance to `to`, as the driver does. Returns the delay that the path adds.
+    fn use_path(&mut self, node: usize, to: Peer) -> Duration {
+        let Some(there) = (to.id.0 as usize).checked_sub(1) else { return Duration::ZERO };
+        if let Some(handshake) = self.paths.get(&(node, there)).and_then(|path| path.handshake) {
+            for direction in [(node, there), (there, node)] {
+                let path = self.paths.entry(direction).or_default();
+                path.handshake = None;
+                path.connected_at = self.now + handshake;
+            }
+        }
+        let path = self.paths.get(&(node, there)).copied().unwrap_or_default();
+        let measured = if self.now >= path.measured_at { path.round_trip } else { Duration::ZERO };
+        let may_reroute = self.rerouting.contains(&node) || self.rerouting.contains(&there);
+        let distance = Distance { round_trip: Some(measured), may_reroute };
+        if let Some(membership) = &mut self.nodes[node].membership {
+            membership.set_distance(to.id, distance);
+        }
+        path.connected_at.saturating_sub(self.now) + path.round_trip / 2
+    }
+
     fn send(&mut self, node: usize, to: Peer, bytes: Vec<u8>) {
         assert!(bytes.len() <= 1150, "a packet of {} bytes", bytes.len());
         self.bytes += bytes.len() as u64;
         let cut = self.by_addr.get(&to.addr).is_some_and(|there| self.cuts.contains(&(node, *there)));
+        let path_delay = self.use_path(node, to);
         let copies = 1 + usize::from(self.below(1000) < self.net.twice as usize);
         for _ in 0..copies {
             if cut || self.below(1000) < self.net.lost as usize {
@@ -374,7 +434,7 @@ impl Sim {
             let id = to.known_id();
             let from = Sim::id(node);
             let bytes = bytes.clone();
-            self.push(delay, Event::Datagram { to: to.addr, id, from, bytes });
+            self.push(path_delay + delay, Event::Datagram { to: to.addr, id, from, bytes });
         }
     }
 }
