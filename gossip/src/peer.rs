@@ -38,6 +38,11 @@ impl Peer {
         Peer::new(UNKNOWN_ID, addr, 0)
     }
 
+    /// Returns the sender of a membership datagram, which is the first field of its header.
+    pub(crate) fn sender_of(datagram: &[u8]) -> Option<Peer> {
+        postcard::take_from_bytes::<Peer>(datagram).ok().map(|(sender, _)| sender)
+    }
+
     /// Returns the node's id, or `None` for a placeholder created by `unknown_at`.
     pub fn known_id(&self) -> Option<NodeId> {
         (self.id != UNKNOWN_ID).then_some(self.id)

@@ -8,10 +8,12 @@ mod attempt_limit;
 mod authorities;
 mod conflicts;
 mod connection_limit;
+mod dial;
 mod duplicate_node;
 mod error;
 mod handshakes;
 mod links;
+mod mesh_routes;
 mod removed;
 mod silence;
 mod sole_member;
@@ -29,6 +31,7 @@ use std::{
 use api::rotation::RenewedLogin;
 use bytes::Bytes;
 use model::ids::{CellId, NodeId, Principal};
+use parking_lot::Mutex;
 use quinn::{
     ClientConfig, Connection, ConnectionError, ConnectionId, ConnectionIdGenerator, Endpoint, EndpointConfig,
     IdleTimeout, ServerConfig, TransportConfig, VarInt,
@@ -47,7 +50,7 @@ use wire::PublicKey;
 
 use crate::{
     peer::Peer,
-    tls::{self, Binding, Credentials, Subject},
+    tls::{Binding, Credentials},
 };
 use authorities::Trusted;
 use conflicts::Conflicts;
@@ -56,6 +59,7 @@ use links::Links;
 
 pub use authorities::{OnRenewal, Renewals};
 pub use error::{BindError, ConnectError, JoinError, Refused};
+pub use mesh_routes::MeshRoutes;
 pub use sole_member::{duplicate_at, join, request};
 pub use stream::{Stream, StreamKind};
 
@@ -163,6 +167,7 @@ pub struct Transport {
 
 struct Shared {
     endpoint: Endpoint,
+    mesh_listener: Mutex<mesh_routes::MeshListener>,
     /// The runtime that serves all connections, no matter who opened them, so that a busy agent does not
     /// appear dead.
     runtime: Handle,
@@ -210,10 +215,13 @@ impl Transport {
         config.cid_generator(|| Box::new(RandomIds));
         // Peers must always set QUIC's fixed bit, which tells their packets from those of the mesh on the same port.
         config.grease_quic_bit(false);
-        let endpoint = Endpoint::new(config, Some(server(me)?), socket, runtime).map_err(port)?;
+        let server_config = server(me)?;
+        let mesh_listener = mesh_routes::MeshListener::new(config.clone(), server_config.clone());
+        let endpoint = Endpoint::new(config, Some(server_config), socket, runtime).map_err(port)?;
         let (teller, receiver) = mpsc::channel(1024);
         let shared = Shared {
             endpoint,
+            mesh_listener: Mutex::new(mesh_listener),
             runtime: Handle::current(),
             trusted: watch::Sender::new(Trusted::of(me)?),
             links: Links::new(me.subject.node),
@@ -243,6 +251,7 @@ impl Transport {
     /// Sends a datagram, after connecting if necessary. It may be lost. Never blocks.
     pub fn datagram(&self, to: Peer, bytes: Bytes) {
         if let Some(connection) = self.shared.links.get(&to) {
+            self.repair(to);
             // Datagrams are unreliable, and SWIM tolerates their loss.
             let _ = connection.send_datagram(bytes);
             return;
@@ -290,7 +299,10 @@ impl Transport {
         let open =
             to.known_id().filter(|node| !self.is_revoked(*node)).and_then(|_| self.shared.links.get(&to));
         let connection = match open {
-            Some(connection) => connection,
+            Some(connection) => {
+                self.repair(to);
+                connection
+            }
             None => {
                 let transport = self.clone();
                 let connection = self.shared.runtime.spawn(async move { transport.connection(to).await });
@@ -312,14 +324,26 @@ impl Transport {
 
     /// The number of open connections, in both directions.
     pub fn connections(&self) -> usize {
-        self.shared.endpoint.open_connections()
+        self.endpoints().iter().map(Endpoint::open_connections).sum()
+    }
+
+    fn endpoints(&self) -> Vec<Endpoint> {
+        self.mesh_endpoint().into_iter().chain([self.shared.endpoint.clone()]).collect()
     }
 
     /// Closes all connections and waits until the other nodes have been told. Does not wait for unreachable ones.
     pub async fn close(&self) {
-        self.shared.endpoint.close(VarInt::from_u32(CloseCode::Done as u32), b"the agent stops");
+        let endpoints = self.endpoints();
+        for endpoint in &endpoints {
+            endpoint.close(VarInt::from_u32(CloseCode::Done as u32), b"the agent stops");
+        }
+        let idle = async {
+            for endpoint in &endpoints {
+                endpoint.wait_idle().await;
+            }
+        };
         // Unreachable peers never acknowledge the close, so a timeout is expected.
-        let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.shared.endpoint.wait_idle()).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, idle).await;
     }
 
     /// Returns the open connection, or opens one. Concurrent callers share one attempt. Must run within the runtime.
@@ -335,30 +359,7 @@ impl Transport {
         }
         let dialled = self.dial(to).await;
         self.shared.links.attempted(&to);
-        let (node, issuer, connection) = dialled?;
-        self.shared.links.add(node, connection.clone(), true);
-        tokio::spawn(accept::serve_member(self.clone(), node, issuer, connection.clone()));
-        Ok(connection)
-    }
-
-    async fn dial(&self, to: Peer) -> Result<(NodeId, CellId, Connection), ConnectError> {
-        let (cell, config) = self.shared.trusted.borrow().dialling();
-        let name = match to.known_id() {
-            Some(node) => Subject::server_name(node, &cell),
-            None => tls::any_server_name(&cell),
-        };
-        let connected = connect(&self.shared.endpoint, config, to.addr, &name, to).await;
-        if let (Err(ConnectError::Lost { source, .. }), Some(node)) = (&connected, to.known_id()) {
-            self.shared.conflicts.note(node, Some(source));
-        }
-        let connection = connected?;
-        let node = accept::server_node(&connection, &cell)
-            .map_err(|source| ConnectError::Subject { to: to.to_string(), source })?;
-        if self.is_revoked(node) {
-            self.turn_away(node, &connection);
-            return Err(ConnectError::Removed { to: to.to_string() });
-        }
-        Ok((node, cell, connection))
+        dialled
     }
 }
 

@@ -154,6 +154,21 @@ impl Cell {
         alive
     }
 
+    /// Whether a request to a live node is likely to arrive. Without a connection, a closed node can only be
+    /// reached through the mesh, which needs an up-to-date ledger on both sides.
+    pub fn is_in_reach(&self, node: NodeId) -> bool {
+        self.state().roster.get(&node).is_some_and(|member| !member.network.reach.is_closed)
+            || self.peers.is_connected(node)
+    }
+
+    /// Returns the other live full nodes that are in reach, or all of them if none is.
+    pub fn full_nodes_in_reach(&self) -> BTreeSet<NodeId> {
+        let mut all = self.full_nodes_alive();
+        all.remove(&self.me());
+        let in_reach: BTreeSet<NodeId> = all.iter().copied().filter(|node| self.is_in_reach(*node)).collect();
+        if in_reach.is_empty() { all } else { in_reach }
+    }
+
     /// Returns the time since this method first saw the ledger's current activation, or since the agent
     /// started if the activation has not changed.
     pub fn activation_age(&self) -> Duration {

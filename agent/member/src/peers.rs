@@ -193,6 +193,17 @@ impl Peers {
         self.transport.has_clock_conflict(node)
     }
 
+    /// Whether another node is alive, and a connection to it is open.
+    pub fn is_connected(&self, node: NodeId) -> bool {
+        let peer = self.members.borrow().get(&node).copied();
+        peer.is_some_and(|peer| self.transport.received_packets(peer).is_some())
+    }
+
+    /// See [`Transport::observed_address`].
+    pub fn observed_address(&self, node: NodeId) -> Option<SocketAddr> {
+        self.transport.observed_address(Peer::new(node, self.address(node)?, 0))
+    }
+
     /// Stores the address of a node, for when it is not alive.
     pub fn remember(&self, node: NodeId, addr: SocketAddr) {
         locked(&self.last).insert(node, addr);

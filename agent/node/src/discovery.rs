@@ -84,7 +84,8 @@ pub struct Discovery {
     dns: Dns,
     /// The DNS responder or the reason why it does not run. `None` if it has to be started.
     resolver: Option<Result<Resolver, String>>,
-    /// Set once the cell has had a job. Until then, the machine's network is left alone.
+    /// Set once the cell has had a job, or its agents need the mesh. Until then, the machine's network is left
+    /// alone.
     is_needed: bool,
     retry: Option<Instant>,
     /// The pauses for `retry`. The findings `names` and `task_network` report those failures.
@@ -156,6 +157,7 @@ impl Discovery {
         mut withdrawals: UnboundedReceiver<Withdrawal>,
     ) {
         let mut withdrawn: Vec<Withdrawal> = Vec::new();
+        let mut applied = self.containers.cell.ledger.applied_index();
         loop {
             // A withdrawal is sent after its service change, so the update below covers every withdrawal
             // collected here.
@@ -180,6 +182,7 @@ impl Discovery {
                     None => return,
                 },
                 change = peers.changed() => if change.is_err() { return },
+                Ok(()) = applied.changed(), if !self.is_needed => {}
                 change = self.dns.changed() => match change {
                     DnsChange::Ended => {
                         self.stable_at = None;
@@ -194,6 +197,7 @@ impl Discovery {
 
     async fn update(&mut self, services: &LocalServices, peers: &Arc<Peers>) {
         self.is_needed |= !services.tasks.is_empty() || services.list.iter().next().is_some();
+        self.is_needed = self.is_needed || self.containers.cell.state().needs_relays();
         if self.retry.take_if(|at| *at <= Instant::now()).is_some() {
             self.resolver.take_if(|resolver| resolver.is_err());
         }

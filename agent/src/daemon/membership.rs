@@ -6,5 +6,6 @@ pub(crate) mod early_election;
 pub mod ledger_copy;
 pub(crate) mod member_events;
 pub mod raft_transport;
+pub(crate) mod reach;
 pub(crate) mod role;
 pub(crate) mod voters;

@@ -22,7 +22,7 @@ use super::{
     Ready,
     assemble::Agent,
     end::{End, Running},
-    membership::{blocks, early_election, ledger_copy, member_events, role, voters},
+    membership::{blocks, early_election, ledger_copy, member_events, reach, role, voters},
     open::Opened,
     streams::{self, Streams},
 };
@@ -80,6 +80,9 @@ impl Agent {
         let routed = containers.clone();
         let restore_routes = move || routed.networks.restore();
         supervisor.spawn("mesh", containers.mesh.clone().maintain(cell.clone(), restore_routes));
+        supervisor.spawn("mesh routes", reach::follow_routes(cell.clone()));
+        supervisor.spawn("relay connections", reach::keep_connections(cell.clone()));
+        supervisor.spawn("own reach", reach::publish(cell.clone(), node.clone(), containers.mesh.clone()));
 
         let (news, arrived) = driver.take_receivers();
         supervisor.spawn(
@@ -124,6 +127,7 @@ impl Agent {
             backups,
             recovery,
             workers: Workers::new(&handles, storage.images.clone()),
+            reach_reports: reach::ReachReports::default(),
             server: server.clone(),
         };
         supervisor.spawn("streams", streams::serve(arrived, Arc::new(streams)));

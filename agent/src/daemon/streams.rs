@@ -43,7 +43,7 @@ use wire::{
 };
 
 use self::session_stream::SessionStream;
-use super::membership::{ledger_copy, member_events, raft_transport};
+use super::membership::{ledger_copy, member_events, raft_transport, reach::ReachReports};
 
 /// The components that handle incoming streams.
 pub(super) struct Streams {
@@ -58,6 +58,7 @@ pub(super) struct Streams {
     pub(super) backups: Arc<Backups>,
     pub(super) recovery: Arc<Recovery>,
     pub(super) workers: Workers,
+    pub(super) reach_reports: ReachReports,
     pub(super) server: Arc<Server>,
 }
 
@@ -232,6 +233,7 @@ async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, streams: &
             let request = SecretRequest { node: from, task, name, recipient: &recipient, have, part };
             agent_member::secrets::answer(cell, identity, &streams.placer, request).await
         }
+        PeerRequest::PublishReach(report) => streams.reach_reports.answer(cell, from, *report).await,
         PeerRequest::StoreDailySums(sums) => recording::daily_sums::store(history, cell, from, sums).await,
         PeerRequest::StoreHistory(batch) => recording::store(history, cell, from, *batch).await,
         request => {

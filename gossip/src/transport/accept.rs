@@ -5,9 +5,10 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
+use bytes::Bytes;
 use model::ids::{CellId, NodeId, Principal};
 use parking_lot::Mutex;
-use quinn::{Connection, Incoming, RecvStream, SendStream, VarInt, crypto::rustls::HandshakeData};
+use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream, VarInt, crypto::rustls::HandshakeData};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::{sync::mpsc, time::timeout};
 
@@ -17,9 +18,13 @@ use super::{
     authorities::{self, Login},
     binding, connection_limit, duplicate_node,
     handshakes::{Admission, Handshakes, Permit},
+    links::Origin,
     removed,
 };
-use crate::tls::{ALPN, ALPN_JOIN, BadSubject, CertificateIdentity, Subject, Verify, key_of, validity};
+use crate::{
+    peer::Peer,
+    tls::{ALPN, ALPN_JOIN, BadSubject, CertificateIdentity, Subject, Verify, key_of, validity},
+};
 
 /// Maximum number of concurrent requests on a principal's connection.
 const MAX_REQUESTS: u32 = 64;
@@ -33,10 +38,16 @@ const STRANGER_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Accepts connections until the endpoint is closed. Dropping `_events` at that point notifies the receiver.
 pub(super) async fn accept_connections(transport: Transport, _events: mpsc::Sender<Event>) {
+    let endpoint = transport.shared.endpoint.clone();
+    accept_on(transport, endpoint).await;
+}
+
+/// Accepts connections on one endpoint until it is closed.
+pub(super) async fn accept_on(transport: Transport, endpoint: Endpoint) {
     let begun = Instant::now();
     let handshakes = Arc::new(Mutex::new(Handshakes::default()));
     let limit = Arc::new(Mutex::new(AttemptLimit::default()));
-    while let Some(incoming) = transport.shared.endpoint.accept().await {
+    while let Some(incoming) = endpoint.accept().await {
         let from = incoming.remote_address().ip().to_canonical();
         let admission = handshakes.lock().admit(from, incoming.remote_address_validated(), begun.elapsed());
         let permit = match admission {
@@ -69,11 +80,14 @@ pub(super) async fn accept_connections(transport: Transport, _events: mpsc::Send
                     if transport.is_revoked(node) {
                         transport.turn_away(node, &connection);
                         transport.send_event(Event::Refused { from, why: Refused::Removed(node) }).await;
+                    } else if node == transport.shared.links.me && is_from_own_socket(&transport, &connection)
+                    {
+                        CloseCode::Done.close(&connection, "this node has dialled itself");
                     } else if node == transport.shared.links.me {
                         duplicate_node::turn_away(&connection, transport.uptime());
                         transport.send_event(Event::Refused { from, why: Refused::DuplicateNode }).await;
                     } else {
-                        transport.shared.links.add(node, connection.clone(), false);
+                        transport.adopt(node, &connection, Origin::Accepted);
                         serve_member(transport, node, issuer, connection).await;
                     }
                 }
@@ -88,6 +102,13 @@ pub(super) async fn accept_connections(transport: Transport, _events: mpsc::Send
             }
         });
     }
+}
+
+/// Whether this agent has dialled itself, because a member in another private network has one of its addresses.
+fn is_from_own_socket(transport: &Transport, connection: &Connection) -> bool {
+    let from = connection.remote_address();
+    connection.local_ip().is_some_and(|own| own.to_canonical() == from.ip().to_canonical())
+        && transport.local_addr().is_ok_and(|own| own.port() == from.port())
 }
 
 /// Completes the handshake and identifies the client. Returns the issuing authority and the identity for a
@@ -168,7 +189,7 @@ async fn serve(transport: &Transport, node: NodeId, connection: &Connection) {
         tokio::select! {
             biased;
             () = &mut removed => return transport.turn_away(node, connection),
-            datagram = connection.read_datagram() => match datagram {
+            datagram = read_datagram(transport, node, connection) => match datagram {
                 // An empty datagram is a probe or a keep-alive, which QUIC has already acknowledged.
                 Ok(bytes) if bytes.is_empty() => {}
                 Ok(bytes) => transport.send_event(Event::Datagram { from: node, bytes }).await,
@@ -190,6 +211,19 @@ async fn serve(transport: &Transport, node: NodeId, connection: &Connection) {
             },
         }
     }
+}
+
+/// Receives a datagram, and records which address its sender advertises. Cancel-safe.
+async fn read_datagram(
+    transport: &Transport,
+    node: NodeId,
+    connection: &Connection,
+) -> Result<Bytes, quinn::ConnectionError> {
+    let bytes = connection.read_datagram().await?;
+    if let Some(sender) = Peer::sender_of(&bytes).filter(|sender| sender.id == node) {
+        transport.shared.links.note_sender(sender, connection);
+    }
+    Ok(bytes)
 }
 
 /// Serves a principal's connection until its certificate expires. Only requests are allowed.

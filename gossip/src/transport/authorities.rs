@@ -57,6 +57,7 @@ impl Transport {
     pub fn trust(&self, me: &Credentials, members: BTreeSet<NodeId>) -> Result<(), BindError> {
         let server = super::server(me)?;
         self.shared.trusted.send_replace(Trusted { members, ..Trusted::of(me)? });
+        self.shared.mesh_listener.lock().set_server_config(server.clone());
         self.shared.endpoint.set_server_config(Some(server));
         Ok(())
     }

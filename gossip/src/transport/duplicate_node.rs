@@ -54,6 +54,12 @@ impl Transport {
         let name = Subject::server_name(self.shared.links.me, &cell);
         let connection = connect(&self.shared.endpoint, config, addr, &name, addr).await.ok()?;
         let is_me = accept::server_node(&connection, &self.cell()) == Ok(self.shared.links.me);
-        if is_me { Some(age(&connection).await) } else { None }
+        if !is_me {
+            return None;
+        }
+        let age = age(&connection).await;
+        // An agent that finds that it has dialled itself closes the connection with this code.
+        let is_gone = connection.close_reason().is_some_and(|ended| CloseCode::Done.reason(&ended).is_some());
+        (!is_gone).then_some(age)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -11,7 +11,7 @@ use model::ids::NodeId;
 use parking_lot::Mutex;
 use quinn::Connection;
 
-use super::CloseCode;
+use super::{CloseCode, MeshRoutes};
 use crate::peer::Peer;
 
 /// Two connections between the same nodes that are younger than this were opened by both sides at the same time.
@@ -20,11 +20,52 @@ const SIMULTANEOUS_DIAL_WINDOW: Duration = Duration::from_secs(3);
 const SWEEPS_PER_TABLE: usize = 16;
 /// Maximum length of `Link::others`. Any further connections are left to their idle timeout.
 const MAX_OTHER_CONNECTIONS: usize = 8;
+/// How often the direct path is tried while a connection uses the mesh.
+const DIRECT_RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// The pause before a connection that stays silent is repaired again.
+const REPAIR_PAUSE: Duration = Duration::from_secs(1);
+
+/// Which side has opened a connection.
+#[derive(Clone, Copy)]
+pub(super) enum Origin {
+    Dialled(Peer),
+    Accepted,
+}
+
+/// Why a member should be dialled although a connection to it is open.
+pub(super) enum Repair {
+    Silent(Connection),
+    LeaveMesh,
+}
+
+/// How a member can be reached other than at its own address.
+pub(super) struct Detours {
+    pub(super) observed: Option<SocketAddr>,
+    pub(super) mesh: Option<SocketAddr>,
+    pub(super) is_closed: bool,
+}
+
+/// The two addresses of a member whose packets pass through NAT.
+struct Translation {
+    advertised: SocketAddr,
+    observed: SocketAddr,
+}
+
+/// The first use of a connection since it last received a packet.
+struct FirstUse {
+    at: Instant,
+    received: u64,
+}
 
 struct Link {
     connection: Connection,
     dialled: bool,
     since: Instant,
+    /// The address that the agent at the other end advertises, once that is known.
+    advertised: Option<SocketAddr>,
+    is_in_mesh: bool,
+    direct_tried_at: Instant,
+    first_use: Option<FirstUse>,
     /// Connections to the same node that get no new streams, but may still carry some, such as the placer's session.
     others: Vec<Connection>,
 }
@@ -53,6 +94,28 @@ struct Table {
     /// The nodes that last presented a worker certificate. Entries outlive the connection, because its
     /// streams may still be read.
     workers: BTreeSet<NodeId>,
+    /// Entries outlive the connection, so that the observed address can be dialled.
+    translations: BTreeMap<NodeId, Translation>,
+    routes: MeshRoutes,
+    /// Set once this node can use the mesh.
+    own_mesh_address: Option<Ipv4Addr>,
+}
+
+impl Table {
+    fn mesh_address(&self, node: NodeId) -> Option<IpAddr> {
+        self.routes.addresses.get(&node).copied().map(IpAddr::V4)
+    }
+
+    fn is_in_mesh(&self, node: NodeId, connection: &Connection) -> bool {
+        let own = self.own_mesh_address.map(IpAddr::V4);
+        self.mesh_address(node) == Some(connection.remote_address().ip().to_canonical())
+            || connection.local_ip().is_some_and(|local| Some(local.to_canonical()) == own)
+    }
+
+    /// Whether a new connection might work where an old one does not.
+    fn has_several_paths(&self) -> bool {
+        self.own_mesh_address.is_some() || !self.routes.closed.is_empty()
+    }
 }
 
 impl Links {
@@ -60,18 +123,106 @@ impl Links {
         Links { me, table: Mutex::default() }
     }
 
-    /// The open connection to `to`, if it has the same address. A connection to another address belongs to an earlier
-    /// epoch.
+    /// The open connection to `to`. A connection to an agent that advertises another address belongs to an earlier
+    /// epoch, or to a duplicate of the node.
     pub(super) fn get(&self, to: &Peer) -> Option<Connection> {
         let table = self.table.lock();
-        let open = |link: &&Link| {
-            is_open(&link.connection) && is_same_address(link.connection.remote_address(), to.addr)
+        let is_direct = |link: &Link| is_same_address(link.connection.remote_address(), to.addr);
+        let is_indirect = |link: &Link| match link.advertised {
+            Some(advertised) => is_same_address(advertised, to.addr),
+            None => link.is_in_mesh || table.routes.closed.contains(&to.id),
         };
         let link = match to.known_id() {
-            Some(node) => table.links.get(&node).filter(open),
-            None => table.links.values().find(open),
+            Some(node) => table
+                .links
+                .get(&node)
+                .filter(|link| is_open(&link.connection) && (is_direct(link) || is_indirect(link))),
+            None => table.links.values().find(|link| is_open(&link.connection) && is_direct(link)),
         };
         link.map(|link| link.connection.clone())
+    }
+
+    pub(super) fn set_routes(&self, routes: MeshRoutes) {
+        self.table.lock().routes = routes;
+    }
+
+    pub(super) fn own_mesh_address(&self) -> Option<Ipv4Addr> {
+        self.table.lock().own_mesh_address
+    }
+
+    pub(super) fn set_own_mesh_address(&self, own: Ipv4Addr) {
+        self.table.lock().own_mesh_address = Some(own);
+    }
+
+    pub(super) fn detours(&self, to: &Peer) -> Detours {
+        let table = self.table.lock();
+        let translation = table.translations.get(&to.id).filter(|it| it.advertised == to.addr);
+        let mesh = table.own_mesh_address.and(table.mesh_address(to.id));
+        Detours {
+            // A connection through the mesh can arrive before the routes that identify it.
+            observed: translation
+                .map(|it| it.observed)
+                .filter(|it| Some(it.ip()) != table.mesh_address(to.id)),
+            mesh: mesh.map(|address| SocketAddr::new(address, to.addr.port())),
+            is_closed: table.routes.closed.contains(&to.id),
+        }
+    }
+
+    /// Records how the agent at the other end of `connection` describes itself.
+    pub(super) fn note_sender(&self, sender: Peer, connection: &Connection) {
+        let mut table = self.table.lock();
+        let link = table.links.get_mut(&sender.id);
+        let Some(link) = link.filter(|link| link.connection.stable_id() == connection.stable_id()) else {
+            return;
+        };
+        link.advertised = Some(sender.addr);
+        let was_in_mesh = link.is_in_mesh;
+        let remote = connection.remote_address();
+        if is_same_address(remote, sender.addr) {
+            table.translations.remove(&sender.id);
+        } else if !was_in_mesh && !table.is_in_mesh(sender.id, connection) {
+            let observed = SocketAddr::new(remote.ip().to_canonical(), remote.port());
+            table.translations.insert(sender.id, Translation { advertised: sender.addr, observed });
+        }
+    }
+
+    /// Records that a packet is about to be sent to `to`. The connection counts as silent if nothing has arrived
+    /// since a use that is more than `silence` ago.
+    pub(super) fn note_use(&self, to: &Peer, silence: Duration) -> Option<Repair> {
+        let mut table = self.table.lock();
+        if !table.has_several_paths() {
+            return None;
+        }
+        let link = table.links.get_mut(&to.id)?;
+        let now = Instant::now();
+        let received = received(&link.connection);
+        if let Some(first) = link.first_use.as_mut().filter(|first| first.received == received) {
+            if now < first.at + silence {
+                return None;
+            }
+            first.at = now + REPAIR_PAUSE;
+            return Some(Repair::Silent(link.connection.clone()));
+        }
+        link.first_use = Some(FirstUse { at: now, received });
+        if link.is_in_mesh && now >= link.direct_tried_at + DIRECT_RETRY_INTERVAL {
+            link.direct_tried_at = now;
+            return Some(Repair::LeaveMesh);
+        }
+        None
+    }
+
+    /// The open connections to a node that may take another path than `new`. For a closed node, that is all of
+    /// them, because it does not see its router's address change.
+    pub(super) fn on_other_paths(&self, node: NodeId, new: &Connection) -> Vec<Connection> {
+        let table = self.table.lock();
+        let Some(link) = table.links.get(&node).filter(|_| table.has_several_paths()) else {
+            return Vec::new();
+        };
+        let is_closed = table.routes.closed.contains(&self.me);
+        let open = link.others.iter().chain([&link.connection]).filter(|old| is_open(old));
+        open.filter(|old| is_closed || !is_same_address(old.remote_address(), new.remote_address()))
+            .cloned()
+            .collect()
     }
 
     pub(super) fn address(&self, node: NodeId) -> Option<SocketAddr> {
@@ -81,7 +232,8 @@ impl Links {
 
     /// Uses `connection` from now on. If both sides have just connected to each other, both keep the connection that
     /// the smaller id opened. The other one ends by its idle timeout or by `forget`, since it may be in use.
-    pub(super) fn add(&self, node: NodeId, connection: Connection, dialled: bool) {
+    /// A direct connection is preferred to one that was opened through the mesh at the same time.
+    pub(super) fn add(&self, node: NodeId, connection: Connection, origin: Origin) {
         let is_worker = super::workers::peer_is_worker(&connection);
         let mut table = self.table.lock();
         match is_worker {
@@ -97,22 +249,33 @@ impl Links {
                 is_open(&link.connection) || !link.others.is_empty()
             });
         }
+        let new = Link {
+            dialled: matches!(origin, Origin::Dialled(_)),
+            since: Instant::now(),
+            advertised: match origin {
+                Origin::Dialled(to) => to.known_id().map(|_| to.addr),
+                Origin::Accepted => None,
+            },
+            is_in_mesh: table.is_in_mesh(node, &connection),
+            direct_tried_at: Instant::now(),
+            first_use: None,
+            others: Vec::new(),
+            connection,
+        };
         let Some(link) = table.links.get_mut(&node) else {
-            table.links.insert(node, Link { connection, dialled, since: Instant::now(), others: Vec::new() });
+            table.links.insert(node, new);
             return;
         };
-        if is_open(&link.connection)
-            && link.since.elapsed() < SIMULTANEOUS_DIAL_WINDOW
-            && link.dialled != dialled
-            && is_same_address(link.connection.remote_address(), connection.remote_address())
-            && link.dialled == (self.me < node)
-        {
-            return link.add_other(connection);
+        let is_recent = is_open(&link.connection) && link.since.elapsed() < SIMULTANEOUS_DIAL_WINDOW;
+        let wins_tie = link.dialled != new.dialled
+            && is_same_address(link.connection.remote_address(), new.connection.remote_address())
+            && link.dialled == (self.me < node);
+        if is_recent && (wins_tie || (new.is_in_mesh && !link.is_in_mesh)) {
+            return link.add_other(new.connection);
         }
-        link.dialled = dialled;
-        link.since = Instant::now();
-        let replaced = std::mem::replace(&mut link.connection, connection);
-        link.add_other(replaced);
+        let replaced = std::mem::replace(link, new);
+        link.others = replaced.others;
+        link.add_other(replaced.connection);
     }
 
     /// The last connection to a node, which may be closed.
@@ -141,6 +304,11 @@ impl Links {
     pub(super) fn attempted(&self, to: &Peer) {
         self.table.lock().attempts.remove(&(to.known_id(), to.addr));
     }
+}
+
+/// The number of packets that a connection has received.
+pub(super) fn received(connection: &Connection) -> u64 {
+    connection.stats().udp_rx.datagrams
 }
 
 fn is_open(connection: &Connection) -> bool {

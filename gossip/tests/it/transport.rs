@@ -1,7 +1,7 @@
 //! Endpoints on loopback: which connections and messages are accepted.
 
 use std::{
-    net::SocketAddr,
+    net::{Ipv4Addr, SocketAddr},
     time::{Duration, SystemTime},
 };
 
@@ -10,7 +10,7 @@ use gossip::{
     frame::FrameError,
     peer::Peer,
     tls::{Credentials, Key},
-    transport::{self, ConnectError, Event, Refused, Stream, StreamKind, Transport},
+    transport::{self, ConnectError, Event, MeshRoutes, Refused, Stream, StreamKind, Transport},
 };
 use model::ids::NodeId;
 use tokio::sync::mpsc::Receiver;
@@ -96,6 +96,40 @@ async fn many_at_once_share_a_connection_and_both_sides_may_begin() {
     let mut stream = a.transport.open(to_b, StreamKind::Request).await.unwrap();
     stream.write(&1).await.unwrap();
     b.stream().await;
+}
+
+#[tokio::test]
+async fn a_node_behind_nat_is_reached_on_the_connection_that_it_has_opened() {
+    let cell = Cell::new("covey");
+    let mut open = Node::new(&cell.node("n1"));
+    let mut home = Node::new(&cell.node("n2"));
+    // In the open node's network, the private address is that of the open node itself.
+    let advertised = Peer { addr: open.peer().addr, ..home.peer() };
+    home.transport.datagram(open.peer(), postcard::to_allocvec(&advertised).unwrap().into());
+    assert!(matches!(open.next().await, Event::Datagram { .. }));
+    let _session = open.transport.open(advertised, StreamKind::Session).await.unwrap();
+    assert_eq!(home.stream().await.0, open.id);
+    assert_eq!(open.transport.connections(), 1);
+    assert_eq!(open.transport.observed_address(advertised), Some(home.peer().addr));
+}
+
+#[tokio::test]
+async fn a_node_behind_nat_is_reached_through_the_mesh_although_a_stranger_has_its_address() {
+    let cell = Cell::new("covey");
+    let one = Node::new(&cell.node("n1"));
+    let mut other = Node::new(&cell.node("n2"));
+    let private = SocketAddr::from(([127, 74, 0, 1], other.peer().addr.port()));
+    let _stranger = Node::on(&Cell::new("covey").node("n3"), private);
+    let in_mesh = Ipv4Addr::new(127, 74, 2, 1);
+    one.transport.listen_in_mesh(Ipv4Addr::new(127, 74, 1, 1)).unwrap();
+    other.transport.listen_in_mesh(in_mesh).unwrap();
+    one.transport
+        .set_mesh_routes(MeshRoutes { addresses: [(other.id, in_mesh)].into(), closed: [other.id].into() });
+    let advertised = Peer { addr: private, ..other.peer() };
+    let _raft = one.transport.open(advertised, StreamKind::Raft).await.unwrap();
+    assert_eq!(other.stream().await.0, one.id);
+    assert!(one.transport.received_packets(advertised).is_some(), "the connection is reused");
+    assert!(!one.transport.has_met_other_cell(other.id));
 }
 
 #[tokio::test]

@@ -15,6 +15,7 @@ use model::{
     error::Refusal,
     ids::{Activation, CellId, JobKey, NodeId, Principal, TaskKey, Uid},
     job::Band,
+    network::{NodeNetwork, Reach},
     node::{Allocations, NodeInfo},
     resources::Resources,
     task::{Report, ResourcePressure},
@@ -204,6 +205,19 @@ pub enum PeerRequest {
         others: Vec<NodeId>,
         copy: Option<FileId>,
     },
+    /// Asks the placer to record how a node can be reached. Any other full node forwards the sender's own report.
+    /// The response is `Done`.
+    PublishReach(Box<ReachReport>),
+}
+
+/// What other nodes must know before they can reach a node through the mesh (PROTOCOL published-reach).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ReachReport {
+    pub node: NodeId,
+    /// Set while the ledger lacks the node's mesh key.
+    pub network: Option<NodeNetwork>,
+    /// Set if it differs from what the ledger has.
+    pub reach: Option<Reach>,
 }
 
 /// Some volumes of an index.

@@ -4,11 +4,13 @@
 //! each block to a node, which allocates its addresses to tasks without asking anybody.
 
 use alloc::{string::String, vec::Vec};
-use core::net::Ipv4Addr;
+use core::net::{Ipv4Addr, SocketAddr};
 
 pub use ipnet::{IpNet, Ipv4Net};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::ids::NodeId;
 
 /// The prefix length of a range.
 pub const RANGE_PREFIX: u8 = 16;
@@ -22,6 +24,8 @@ pub const MAX_BLOCKS: usize = 16;
 pub const MAX_ROUTES: usize = 64;
 /// The maximum number of its machine's addresses that a node reports.
 pub const MAX_MACHINE_ADDRESSES: usize = 64;
+/// The maximum number of relays of a node, and of the outer addresses that they observe.
+pub const MAX_RELAYS: usize = 2;
 
 /// Returns the block that contains `address`.
 pub fn block_of(address: Ipv4Addr) -> Ipv4Net {
@@ -96,6 +100,37 @@ pub struct NodeNetwork {
     /// Why tasks with a private network cannot run on the node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<NetworkProblem>,
+}
+
+/// How other nodes can reach a node. The default describes an open node, which needs no help.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Reach {
+    /// Whether the node is known to be behind a router or firewall that drops unsolicited packets.
+    pub is_closed: bool,
+    /// The addresses from which the node's relays receive its packets.
+    #[schemars(with = "Vec<String>")]
+    pub outer_addresses: Vec<SocketAddr>,
+    /// The open nodes that forward packets to this node.
+    pub relays: Vec<NodeId>,
+    /// Whether the node's router is known to choose a new port for each destination.
+    pub has_random_ports: bool,
+}
+
+impl Reach {
+    /// Whether there is nothing to publish.
+    pub fn is_default(&self) -> bool {
+        *self == Reach::default()
+    }
+
+    /// Returns a copy whose lists have at most [`MAX_RELAYS`] items.
+    pub fn bounded(&self) -> Reach {
+        Reach {
+            outer_addresses: self.outer_addresses.iter().copied().take(MAX_RELAYS).collect(),
+            relays: self.relays.iter().copied().take(MAX_RELAYS).collect(),
+            ..*self
+        }
+    }
 }
 
 /// Why a node cannot take part in the cell's network.

@@ -39,7 +39,7 @@ use model::{
     error::Refusal,
     ids::{Activation, CellId, JobKey, NodeId, Principal, RequestId, Uid},
     job::{Band, keys::JOB},
-    network::{Ipv4Net, NodeNetwork},
+    network::{Ipv4Net, NodeNetwork, Reach},
     shared_map::SharedMap,
 };
 use schemars::JsonSchema;
@@ -387,6 +387,11 @@ pub enum Command {
         node: NodeId,
         report: NodeNetwork,
     },
+    /// Records how other nodes can reach a node.
+    Reach {
+        node: NodeId,
+        reach: Reach,
+    },
     /// Changes the role of a node, or what is entrusted to a worker.
     Worker(NodeId, WorkerStep),
     /// Creates a token. `hash` is the SHA-256 of its secret. It expires `ttl_ms` after the entry's `at_ms`.
@@ -693,6 +698,7 @@ impl Ledger {
             Command::Label { node, labels } => self.label(*node, labels),
             Command::Address { node, addr, key_hash } => self.address(*node, addr, key_hash.as_deref()),
             Command::Network { node, report } => self.record_network(*node, report),
+            Command::Reach { node, reach } => self.record_reach(*node, reach),
             Command::Worker(node, step) => self.step_worker(*node, step),
             Command::Token { hash, role, name, uses, ttl_ms } => {
                 let role = *role;

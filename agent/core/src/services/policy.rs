@@ -68,7 +68,7 @@ pub struct PolicyChanges {
 pub struct Policy {
     /// The range of service addresses.
     services: Ipv4Net,
-    /// The TCP port at which other nodes probe whether this machine is up.
+    /// The agent's port. Other nodes connect to it by UDP, and probe by TCP whether this machine is up.
     probe_port: u16,
     local: LocalServices,
     peers: Arc<Peers>,
@@ -104,7 +104,7 @@ pub fn service_address(range: Ipv4Net, number: u16) -> Ipv4Addr {
 
 impl Policy {
     /// Creates a policy without entries. `services` is the range of service addresses. Every worker may connect
-    /// to `probe_port` of this node, to find out whether its machine is up.
+    /// to `probe_port` of this node, to reach its agent and to find out whether its machine is up.
     pub fn new(services: Ipv4Net, probe_port: u16) -> Policy {
         Policy { services, probe_port, ..Policy::default() }
     }

@@ -205,15 +205,13 @@ async fn propose(ledger: &LedgerHandle, command: Command) -> Result<Access, Refu
     }
 }
 
-/// Addresses of some full nodes that are alive.
+/// Addresses of some full nodes that are alive. Open nodes come first, because anybody can reach them.
 pub(super) fn members(cell: &Cell) -> Vec<SocketAddr> {
-    cell.peers
-        .members()
-        .values()
-        .filter(|peer| !cell.peers.is_worker(peer.id))
-        .map(|peer| peer.addr)
-        .take(MAX_MEMBER_ADDRESSES)
-        .collect()
+    let ledger = cell.state();
+    let mut full: Vec<_> =
+        cell.peers.members().into_values().filter(|peer| !cell.peers.is_worker(peer.id)).collect();
+    full.sort_by_key(|peer| ledger.is_closed(peer.id));
+    full.iter().map(|peer| peer.addr).take(MAX_MEMBER_ADDRESSES).collect()
 }
 
 pub(super) fn temporary_refusal(why: impl std::fmt::Display) -> Refusal {

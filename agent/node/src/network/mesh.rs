@@ -13,8 +13,9 @@ use std::{
 
 use agent_member::{cell::Cell, identity::Identity};
 use host::{sync::locked, ticks::tick};
+use ledger::Ledger;
 use mesh::{Mesh, Peer, Peers, PrivateKey, Problem, PublicKey, Settings};
-use model::ids::NodeId;
+use model::{ids::NodeId, network::Reach};
 use tokio::{
     io::{Interest, unix::AsyncFd},
     task::spawn_blocking,
@@ -109,6 +110,22 @@ impl MeshHandle {
         locked(&self.shared.problem).clone()
     }
 
+    /// What the mesh has found out about how this node can be reached, or `None` if it does not know yet. Blocks.
+    pub fn reach(&self, ledger: &Ledger) -> Option<Reach> {
+        let found = locked(&self.shared.state).as_ref()?.mesh.status().reach?;
+        let node_of = |key: &PublicKey| {
+            let key = key.to_string();
+            ledger.roster.iter().find(|(_, member)| member.network.mesh_key == key).map(|(node, _)| *node)
+        };
+        let reach = Reach {
+            is_closed: found.is_closed,
+            outer_addresses: found.outer_addresses,
+            relays: found.relays.iter().filter_map(node_of).collect(),
+            has_random_ports: found.has_random_ports,
+        };
+        Some(reach.bounded())
+    }
+
     /// Ends the mesh for good, and removes its device and directory. Blocks.
     pub fn stop(&self) {
         *locked(&self.shared.state) = None;
@@ -195,10 +212,17 @@ impl MeshHandle {
             let address = address.or_else(|| cell.peers.address(*node));
             let Some(address) = address.or_else(|| member.addr.as_ref()?.parse().ok()) else { continue };
             let epoch = live.map(|peer| peer.epoch).or(known.map(|peer| peer.epoch)).unwrap_or(0);
+            let mut reach = with_mesh_keys(&member.network.reach, &ledger);
+            if reach.outer_addresses.is_empty() {
+                // The node may be a newcomer behind a router, or a cloud machine that does not know its public address.
+                reach.outer_addresses.extend(cell.peers.observed_address(*node));
+            }
             peers.entry(key).or_insert(Peer {
                 address,
                 epoch,
                 blocks: member.network.blocks.all().collect(),
+                is_worker: member.worker.is_some(),
+                reach,
             });
         }
         Some(Peers { private_key: self.shared.private_key.clone(), blocks, peers })
@@ -252,6 +276,17 @@ impl State {
     fn ensure_running(&mut self) -> Result<(), Problem> {
         self.lacks_routes |= self.mesh.ensure_device()?;
         self.mesh.ensure_process()
+    }
+}
+
+/// Converts what a node has published to the mesh's form, which names relays by their keys.
+fn with_mesh_keys(reach: &Reach, ledger: &Ledger) -> mesh::Reach {
+    let key_of = |node: &NodeId| ledger.roster.get(node)?.network.mesh_key.parse::<PublicKey>().ok();
+    mesh::Reach {
+        is_closed: reach.is_closed,
+        outer_addresses: reach.outer_addresses.clone(),
+        relays: reach.relays.iter().filter_map(key_of).collect(),
+        has_random_ports: reach.has_random_ports,
     }
 }
 

@@ -25,9 +25,12 @@ use super::{encoded::Encoded, gather, read::Read};
 const PLACER_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The addresses of the full nodes that are alive.
+/// The addresses of the full nodes that are alive. Open nodes come first, because any client can reach them.
 fn full_nodes(cell: &Cell) -> Vec<SocketAddr> {
-    cell.full_nodes_alive().into_iter().filter_map(|node| cell.peers.address(node)).collect()
+    let ledger = cell.state();
+    let mut nodes = Vec::from_iter(cell.full_nodes_alive());
+    nodes.sort_by_key(|node| ledger.is_closed(*node));
+    nodes.into_iter().filter_map(|node| cell.peers.address(node)).collect()
 }
 
 fn refusal(cell: &Cell, identity: &IdentityHandle) -> Refusal {

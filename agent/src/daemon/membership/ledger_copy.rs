@@ -141,10 +141,12 @@ fn choose_source(cell: &Cell, sources: &watch::Sender<CopySources>) -> Option<(N
     let turn = host::clock::now().mono_ms as usize / 1000;
     let follower = sources
         .borrow()
-        .next(me, cell.placer(), |node| cell.peers.is_alive(node) && !cell.peers.is_worker(node))
+        .next(me, cell.placer(), |node| {
+            cell.peers.is_alive(node) && !cell.peers.is_worker(node) && cell.is_in_reach(node)
+        })
         .filter(|_| !voter);
     follower
-        .or_else(|| copy_source(me, cell.placer(), &cell.full_nodes_alive(), turn))
+        .or_else(|| copy_source(me, cell.placer(), &cell.full_nodes_in_reach(), turn))
         .map(|node| (node, wait))
 }
 

@@ -44,6 +44,7 @@ const FORBIDDEN: &str = r#"
 {"history": {}}
 {"tenant_use": {"owner": "ann", "ceilings": {}}}
 "end_orphans"
+{"publish_reach": {"node": "00000000000000a1", "reach": {"is_closed": true}}}
 {"confirm_applied": {"index": 0, "jobs": []}}
 {"upgrade": {"switch": {"id": 1}}}
 {"upgrade": "known_level"}

@@ -78,6 +78,7 @@ impl PeerRequest {
             | PeerRequest::Renew { .. }
             | PeerRequest::Secret { .. }
             | PeerRequest::KeepReport(_)
+            | PeerRequest::PublishReach(_)
             | PeerRequest::StoreHistory(_)
             | PeerRequest::StoreDailySums(_) => FromWorker,
             PeerRequest::Snapshot

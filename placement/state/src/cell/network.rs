@@ -9,7 +9,7 @@ use model::{
     ids::NodeId,
     network::{
         BLOCK_PREFIX, Blocks, Ipv4Net, MAX_BLOCKS, MAX_MACHINE_ADDRESSES, MAX_ROUTES, NodeNetwork,
-        RANGE_PREFIX, overlaps, range_of,
+        RANGE_PREFIX, Reach, overlaps, range_of,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -46,9 +46,33 @@ pub struct MemberNetwork {
     /// The machine's own addresses, at which the network policy restricts tasks.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<Ipv4Addr>,
+    /// What the node last published about how it can be reached.
+    #[serde(skip_serializing_if = "Reach::is_default")]
+    pub reach: Reach,
 }
 
 impl Ledger {
+    /// Whether a member is known to be behind a router or firewall that drops unsolicited packets.
+    pub fn is_closed(&self, node: NodeId) -> bool {
+        self.roster.get(&node).is_some_and(|member| member.network.reach.is_closed)
+    }
+
+    /// Whether some members may be unable to reach each other directly: one is closed, or they use different
+    /// versions of IP.
+    pub fn needs_relays(&self) -> bool {
+        let addresses = || self.roster.values().filter_map(|member| member.addr.as_deref());
+        let is_ipv6 = |address: &str| address.starts_with('[');
+        self.roster.values().any(|member| member.network.reach.is_closed)
+            || (addresses().any(is_ipv6) && !addresses().all(is_ipv6))
+    }
+
+    /// Records how a node can be reached.
+    pub(crate) fn record_reach(&mut self, node: NodeId, reach: &Reach) -> Result<Answer, Rejection> {
+        let own = &mut self.roster.get_mut(&node).ok_or_else(|| no_node(node))?.network;
+        let before = core::mem::replace(&mut own.reach, reach.bounded());
+        Ok(Answer::done(before != own.reach))
+    }
+
     /// The ranges in which tasks may have addresses, including those that an admin has replaced.
     pub fn ranges_in_use(&self) -> BTreeSet<Ipv4Net> {
         let blocks = self.roster.values().flat_map(|member| member.network.blocks.all());

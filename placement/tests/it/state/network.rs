@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ledger::{Command, MemberNetwork};
 use model::{
     ids::NodeId,
-    network::{Blocks, Ipv4Net, MAX_BLOCKS, NodeNetwork, range_of},
+    network::{Blocks, Ipv4Net, MAX_BLOCKS, NodeNetwork, Reach, range_of},
 };
 
 use crate::world::{World, three};
@@ -88,4 +88,15 @@ fn a_snapshot_has_neither_keys_nor_blocks() {
     let saved = world.ledger.without_members(&[(NodeId(1), NodeId(7))].into());
     assert_eq!(saved.roster[&NodeId(7)].network, MemberNetwork::default());
     assert!(saved.network.ranges.is_empty());
+}
+
+#[test]
+fn a_published_reach_is_bounded_and_outlasts_other_reports() {
+    let mut world = three();
+    assert!(!world.ledger.needs_relays());
+    let reach = Reach { is_closed: true, relays: (2..100).map(NodeId).collect(), ..Reach::default() };
+    world.entry(Command::Reach { node: NodeId(1), reach });
+    report(&mut world, 1, with_key(1));
+    assert_eq!(world.ledger.roster[&NodeId(1)].network.reach.relays, [NodeId(2), NodeId(3)]);
+    assert!(world.ledger.is_closed(NodeId(1)) && world.ledger.needs_relays());
 }

@@ -23,13 +23,17 @@ impl Active {
     }
 
     /// Returns the address of a live node. Any full node will do, because each one forwards all published ports.
+    /// An open node is preferred, because the address of a closed one only works in its own network.
     fn live_address(&self) -> Option<Ipv4Addr> {
-        self.view
-            .nodes
-            .iter()
-            .filter(|(id, node)| node.status == NodeStatus::Live && !self.ledger.is_worker(**id))
-            .find_map(|(_, node)| node.info.as_ref()?.addr.parse::<SocketAddrV4>().ok())
-            .map(|address| *address.ip())
+        let find = |is_closed: bool| {
+            self.view
+                .nodes
+                .iter()
+                .filter(|(id, node)| node.status == NodeStatus::Live && !self.ledger.is_worker(**id))
+                .filter(|(id, _)| self.ledger.is_closed(**id) == is_closed)
+                .find_map(|(_, node)| node.info.as_ref()?.addr.parse::<SocketAddrV4>().ok())
+        };
+        find(false).or_else(|| find(true)).map(|address| *address.ip())
     }
 }
 
