@@ -200,7 +200,7 @@ impl ReachReports {
     ) -> Result<PeerResponse, Refusal> {
         let is_forwarded = report.node != from;
         if is_forwarded && cell.peers.is_worker(from) {
-            return Err(Refusal::new(ErrorCode::Denied, "a worker may only report about itself", None));
+            return Err(Refusal::new(ErrorCode::Worker, "a worker may only report about itself", None));
         }
         if !self.admit(report.node, Instant::now()) {
             return Err(Refusal::new(ErrorCode::Conflict, "a node may report only once a second", None));

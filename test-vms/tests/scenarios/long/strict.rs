@@ -143,7 +143,11 @@ fn faults(cell: &Cell, observed: &Mutex<Observed>, count: usize) -> Result<()> {
         println!("{fault:?} of {host}");
         begin(cell, fault, host, &placer)?;
         // Half of the faults last until the singleton runs elsewhere. The others end at any moment before.
-        if *host == writer.host && random.below(2) == 0 {
+        let is_long = *host == writer.host && random.below(2) == 0;
+        if is_long && fault == Fault::CutFromPlacer {
+            // A relay may restore the session before the lease ends, and then the singleton stays.
+            sleep(LEASE + MAX_EXTRA);
+        } else if is_long {
             cell.wait(&format!("db/{index} starts again after {fault:?} of {host}"), || {
                 let is_new = lock(observed).writers.get(&index).is_some_and(|new| new.pid != writer.pid);
                 if is_new { Ok(()) } else { Err(format!("{writer:?}")) }
