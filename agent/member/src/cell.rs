@@ -154,10 +154,10 @@ impl Cell {
         alive
     }
 
-    /// Whether a request to a live node is likely to arrive. Without a connection, a closed node can only be
-    /// reached through the mesh, which needs an up-to-date ledger on both sides.
+    /// Whether a request to a live node is likely to arrive. Without a connection, a node behind a router can
+    /// only be reached through the mesh, which needs an up-to-date ledger on both sides.
     pub fn is_in_reach(&self, node: NodeId) -> bool {
-        self.state().roster.get(&node).is_some_and(|member| !member.network.reach.is_closed)
+        self.state().roster.get(&node).is_some_and(|member| !member.network.reach.is_behind_router())
             || self.peers.is_connected(node)
     }
 

@@ -16,7 +16,7 @@ use super::{CloseCode, Transport, accept};
 pub struct MeshRoutes {
     /// The mesh addresses of the members that may be dialled there.
     pub addresses: BTreeMap<NodeId, Ipv4Addr>,
-    /// The members behind a router or firewall that drops unsolicited packets. May include this node.
+    /// The members behind a router or firewall, whose own addresses may not work. May include this node.
     pub closed: BTreeSet<NodeId>,
 }
 

@@ -123,6 +123,11 @@ impl Reach {
         *self == Reach::default()
     }
 
+    /// Whether the node's own address may be useless to others. That includes an open node behind NAT.
+    pub fn is_behind_router(&self) -> bool {
+        self.is_closed || !self.outer_addresses.is_empty()
+    }
+
     /// Returns a copy whose lists have at most [`MAX_RELAYS`] items.
     pub fn bounded(&self) -> Reach {
         Reach {

@@ -74,7 +74,7 @@ async fn wait_for_other_machines(cell: &Cell) {
 fn routes(cell: &Cell, needs_relays: bool) -> MeshRoutes {
     let mut routes = MeshRoutes::default();
     for (node, member) in cell.state().roster.iter() {
-        if member.network.reach.is_closed {
+        if member.network.reach.is_behind_router() {
             routes.closed.insert(*node);
         }
         // Where all nodes can reach each other directly, the mesh need not search for the dead ones.
@@ -85,14 +85,14 @@ fn routes(cell: &Cell, needs_relays: bool) -> MeshRoutes {
     routes
 }
 
-/// While this node is closed, keeps its connections to its relays and the placer open. They cannot open one
+/// Behind a router, keeps this node's connections to its relays and the placer open. They cannot open one
 /// themselves, and only a packet from this node tells them that its router has a new address. Never returns.
 pub(crate) async fn keep_connections(cell: Cell) {
     let reach =
         || cell.state().roster.get(&cell.me()).map(|own| own.network.reach.clone()).unwrap_or_default();
     let members = cell.peers.watch();
     loop {
-        cell.wait_until(|| reach().is_closed).await;
+        cell.wait_until(|| reach().is_behind_router()).await;
         for node in reach().relays.into_iter().chain(cell.placer()) {
             let peer = members.borrow().get(&node).copied();
             if let Some(peer) = peer {

@@ -57,12 +57,12 @@ impl Ledger {
         self.roster.get(&node).is_some_and(|member| member.network.reach.is_closed)
     }
 
-    /// Whether some members may be unable to reach each other directly: one is closed, or they use different
-    /// versions of IP.
+    /// Whether some members may be unable to reach each other directly: one is behind a router, or they use
+    /// different versions of IP.
     pub fn needs_relays(&self) -> bool {
         let addresses = || self.roster.values().filter_map(|member| member.addr.as_deref());
         let is_ipv6 = |address: &str| address.starts_with('[');
-        self.roster.values().any(|member| member.network.reach.is_closed)
+        self.roster.values().any(|member| member.network.reach.is_behind_router())
             || (addresses().any(is_ipv6) && !addresses().all(is_ipv6))
     }
 
