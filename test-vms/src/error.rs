@@ -90,6 +90,12 @@ pub enum Error {
         /// The last observed state.
         seen: String,
     },
+    /// The operation needs a host behind a router.
+    #[error("host `{0}` has no router: `covey-lab add HOST --nat` adds a host that has one")]
+    NoRouter(String),
+    /// The lab can do this only for hosts that are namespaces.
+    #[error("a virtual machine cannot have {0}: use a host that was created without --vm")]
+    NotForVm(&'static str),
     /// Invalid packet loss.
     #[error("invalid packet loss {0}: use a percentage from 0 (no loss) to 100")]
     BadPercent(f64),

@@ -9,6 +9,7 @@ mod agent;
 mod bare;
 mod config;
 mod cpu_priority;
+mod delay;
 mod emulator;
 mod faults;
 mod formation;
@@ -16,8 +17,11 @@ mod host;
 mod namespaces;
 mod network;
 mod power;
+mod router;
+mod slow_disk;
 mod state;
 mod supervisor;
+mod uplink;
 
 use std::{
     fs,
@@ -33,9 +37,11 @@ use network::Network;
 use state::{Files, Lock};
 
 pub use config::{LabConfig, find_covey};
+pub use delay::run_delay_line;
 pub use emulator::MODULES;
 pub use formation::{FormationTimes, voters_of};
 pub use state::{Cut, Host, Limits, State};
+pub use uplink::{Nat, Router, Uplink};
 
 /// The combined CPU weight of all labs, as a multiple of one busy process. A lab stands in for several
 /// machines, and if other processes slowed it down, its nodes would consider each other dead.
@@ -78,16 +84,19 @@ impl Lab {
             covey_lab: config.covey_lab.clone(),
             config: config.agent_config.clone(),
             vms: config.vms,
+            uplink: config.uplink,
             racks: config.racks.max(1) as usize,
             limits: config.limits,
             hosts: Default::default(),
             cuts: Vec::new(),
             loss: Default::default(),
             rate: Default::default(),
+            delay: Default::default(),
+            slow_disk: Default::default(),
         };
         self.files.save(&state)?;
         let hosts: Vec<String> = (1..=config.hosts).map(|number| format!("h{number}")).collect();
-        hosts.iter().try_for_each(|host| self.assign_address(&mut state, host, None, config.vms))?;
+        hosts.iter().try_for_each(|host| state.add_host(host, config.vms, config.uplink))?;
         self.boot_hosts(&mut state, &cgroups, &network, &hosts)
     }
 

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::Limits;
+use super::{Limits, Uplink};
 use crate::{Error, Result};
 
 /// The configuration of a new lab.
@@ -22,6 +22,8 @@ pub struct LabConfig {
     pub agent_config: Option<PathBuf>,
     /// Whether the hosts are virtual machines.
     pub vms: bool,
+    /// How the hosts are connected.
+    pub uplink: Uplink,
     /// The covey-lab binary, which every virtual machine runs as its first process.
     pub covey_lab: PathBuf,
     /// Receives progress messages.
@@ -41,6 +43,7 @@ impl LabConfig {
             binary,
             agent_config: None,
             vms: false,
+            uplink: Uplink::Ipv4,
             covey_lab,
             progress: |_| {},
         }

@@ -1,7 +1,9 @@
 //! Faults of disks and of the network. The rules for nft(8) and tc(8) apply to the ports of the lab's bridge, so they drop
 //! packets between hosts whatever the protocol.
 
-use super::{Cut, Error, Lab, Result, State};
+use std::slice;
+
+use super::{Cut, Error, Lab, Result, State, Uplink, delay};
 use crate::error::output_of;
 
 impl Lab {
@@ -109,6 +111,12 @@ pub(super) fn nft_rules(state: &State) -> String {
     let mut rules = String::from(
         "flush ruleset\ntable bridge faults {\n  chain forward {\n    type filter hook forward priority 0; policy accept;\n",
     );
+    for (name, host) in &state.hosts {
+        if matches!(host.uplink, Uplink::Nat(_)) {
+            // This stands in for the provider's router: a packet with TTL 2 passes the home's router and then expires.
+            rules.push_str(&format!("    iifname {} ip ttl 1 drop\n", nft_set(slice::from_ref(name))));
+        }
+    }
     for cut in &state.cuts {
         rules.push_str(&format!("    iifname {} oifname {} drop\n", nft_set(&cut.from), nft_set(&cut.to)));
     }
@@ -118,15 +126,17 @@ pub(super) fn nft_rules(state: &State) -> String {
         let chance =
             if share < 10_000 { format!("numgen random mod 10000 < {share} ") } else { String::new() };
         for way in ["iifname", "oifname"] {
-            rules.push_str(&format!("    {way} \"{host}\" {chance}drop\n"));
+            rules.push_str(&format!("    {way} {} {chance}drop\n", nft_set(slice::from_ref(host))));
         }
     }
     rules.push_str("  }\n}\n");
     rules
 }
 
+/// The bridge ports of hosts, with or without a delay line.
 fn nft_set(hosts: &[String]) -> String {
-    let quoted: Vec<String> = hosts.iter().map(|host| format!("\"{host}\"")).collect();
+    let quoted: Vec<String> =
+        hosts.iter().map(|host| format!("\"{host}\", \"{}\"", delay::port_name(host))).collect();
     format!("{{ {} }}", quoted.join(", "))
 }
 

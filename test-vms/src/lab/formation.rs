@@ -1,10 +1,11 @@
 //! Forms one cell of all hosts: starts the agents, joins them, and waits until the cell is complete.
 
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::{Error, Lab, LabConfig, Result, no_json};
+use super::{Error, Lab, LabConfig, Result, Uplink, no_json};
 use crate::wait;
 
 /// The UDP port of all agents.
@@ -79,7 +80,8 @@ impl Lab {
     /// # Errors
     /// Fails if the host cannot be created or does not join.
     pub fn add(&self, host: &str) -> Result<()> {
-        self.add_node(host, self.state()?.vms)
+        let state = self.state()?;
+        self.add_node(host, state.vms, state.uplink)
     }
 
     /// Adds a virtual machine as a node of the cell, whatever the kind of the other hosts.
@@ -87,12 +89,37 @@ impl Lab {
     /// # Errors
     /// Fails for the same reasons as [`Lab::add`].
     pub fn add_vm(&self, host: &str) -> Result<()> {
-        self.add_node(host, true)
+        self.add_node(host, true, Uplink::Ipv4)
     }
 
-    fn add_node(&self, host: &str, is_vm: bool) -> Result<()> {
-        let through = self.host_with_agent()?;
-        self.create_host(host, is_vm)?;
+    /// Adds a node that is connected in the given way, such as behind a router.
+    ///
+    /// # Errors
+    /// Fails for the same reasons as [`Lab::add`], and if the host could not reach any agent.
+    pub fn add_with(&self, host: &str, uplink: Uplink) -> Result<()> {
+        self.add_node(host, false, uplink)
+    }
+
+    /// The first host with a running agent that a new host with this uplink can connect to.
+    fn host_to_join(&self, uplink: Uplink) -> Result<String> {
+        self.host_with_agent()?;
+        let state = self.state()?;
+        for host in self.hosts()? {
+            let is_reachable = self.host_state(&state, &host)?.address_for(uplink).is_some();
+            if is_reachable && matches!(self.agent_pid(&host), Ok(Some(_))) {
+                return Ok(host);
+            }
+        }
+        let hint = match uplink {
+            Uplink::Ipv6Only => "create the lab with `up --ipv6`",
+            _ => "start the agent of a host that has IPv4 and no router",
+        };
+        Err(Error::Missing(format!("the new host could not reach any agent: {hint}")))
+    }
+
+    fn add_node(&self, host: &str, is_vm: bool, uplink: Uplink) -> Result<()> {
+        let through = self.host_to_join(uplink)?;
+        self.create_host_with(host, is_vm, uplink)?;
         let token = self.create_token(&through, 1)?;
         self.start_and_join(host, &through, &token)?;
         self.wait_for_nodes(host, format!("host `{host}` joins"), |nodes| {
@@ -112,7 +139,10 @@ impl Lab {
         // Like a systemd unit, this passes addresses of other nodes: with them a node finds its cell again even if all
         // addresses have changed.
         let others = state.hosts.iter().filter(|(name, _)| *name != host);
-        let others: Vec<String> = others.map(|(_, other)| format!("{}:{PORT}", other.addr)).collect();
+        let uplink = self.host_state(&state, host)?.uplink;
+        let addresses = others.filter_map(|(_, other)| other.address_for(uplink));
+        let others: Vec<String> =
+            addresses.map(|address| SocketAddr::new(address, PORT).to_string()).collect();
         if machine.has_cell() && !others.is_empty() {
             self.start_agent_with(host, &["--join", &others.join(",")])?;
         } else {
@@ -166,7 +196,9 @@ impl Lab {
     /// Fails if the agent cannot be started.
     pub fn start_and_join(&self, host: &str, through: &str, token: &str) -> Result<()> {
         let state = self.state()?;
-        let peer = format!("{}:{PORT}", self.host_state(&state, through)?.addr);
+        let member = self.host_state(&state, through)?;
+        let address = member.address_for(self.host_state(&state, host)?.uplink);
+        let peer = SocketAddr::new(address.unwrap_or(member.addr.into()), PORT).to_string();
         self.start_agent_with(host, &["--join", &peer, "--token", token])
     }
 
@@ -271,7 +303,13 @@ impl Lab {
     fn start_agent_with(&self, host: &str, more: &[&str]) -> Result<()> {
         let state = self.state()?;
         let here = self.host_state(&state, host)?;
-        let mut args = vec!["--listen".to_owned(), format!("{}:{PORT}", here.addr)];
+        let own = SocketAddr::new(here.own_address(), PORT).to_string();
+        let mut args = match here.uplink {
+            Uplink::DualStack => {
+                vec!["--listen".to_owned(), format!("[::]:{PORT}"), "--advertise".to_owned(), own]
+            }
+            _ => vec!["--listen".to_owned(), own],
+        };
         args.extend(["--cell", self.name(), "--label"].map(str::to_owned));
         args.push(format!("rack={}", here.rack));
         if let Some(config) = state.config.as_ref().filter(|_| !here.vm) {

@@ -3,14 +3,13 @@
 
 use std::{
     io::Write,
-    net::Ipv4Addr,
     process::{Command, Stdio},
 };
 
 use super::{
-    Error, Result, faults,
+    Error, Result, Uplink, faults,
     namespaces::{Kind, Namespaces},
-    state::{State, host_number},
+    state::{Host, State, host_number},
 };
 use crate::{
     cgroups::Cgroups,
@@ -32,39 +31,55 @@ pub(super) fn mac(a: u8, b: u8) -> String {
 }
 
 /// The network namespace that contains the bridge.
-pub(super) struct Network(Namespaces);
+pub(super) struct Network {
+    pub(super) hub: Namespaces,
+    cgroups: Cgroups,
+}
 
 impl Network {
     pub(super) fn create(lab: &Cgroups) -> Result<Self> {
         let made = || -> Result<Self> {
-            let hub = Self(Namespaces::create(Kind::Network, lab.child(HUB_CGROUP)?, HUB_CGROUP)?);
-            hub.ip("link set lo up\nlink add br0 type bridge mcast_snooping 0\nlink set br0 addrgenmode none up\n")?;
-            Ok(hub)
+            let cgroups = lab.child(HUB_CGROUP)?;
+            let network =
+                Self { hub: Namespaces::create(Kind::Network, cgroups.clone(), HUB_CGROUP)?, cgroups };
+            network.ip("link set lo up\nlink add br0 type bridge mcast_snooping 0\nlink set br0 addrgenmode none up\n")?;
+            Ok(network)
         };
         made().map_err(Error::context("create the lab's network"))
     }
 
     pub(super) fn existing(lab: &Cgroups) -> Self {
-        Self(Namespaces::existing(Kind::Network, lab.existing_child(HUB_CGROUP)))
+        let cgroups = lab.existing_child(HUB_CGROUP);
+        Self { hub: Namespaces::existing(Kind::Network, cgroups.clone()), cgroups }
+    }
+
+    /// The cgroup of a host's router and delay line. They do not count against the host's limits.
+    pub(super) fn equipment(&self, host: &str) -> Result<Cgroups> {
+        self.cgroups.child(host)
     }
 
     /// The PID of the process that keeps the namespace alive.
     pub(super) fn holder(&self) -> Option<i32> {
-        self.0.holder()
+        self.hub.holder()
     }
 
     /// Connects a host: a veth pair from a port of the bridge to the host's `eth0`. For a virtual machine a second
     /// bridge connects `eth0` to the emulator's tap device.
-    pub(super) fn connect(&self, name: &str, addr: Ipv4Addr, host: &Namespaces, is_vm: bool) -> Result<()> {
-        let pid = host.holder().unwrap_or_default();
+    pub(super) fn connect(&self, name: &str, host: &Host, space: &Namespaces) -> Result<()> {
+        let what = || Error::context(format!("connect host `{name}` to the lab's network"));
+        let on_bridge = match host.uplink {
+            Uplink::Nat(router) => self.create_router(name, router, space).map_err(what())?,
+            _ => space.clone(),
+        };
+        let pid = on_bridge.holder().unwrap_or_default();
         // A host keeps its hardware address across power losses, because others have it in their neighbour tables.
         let [.., a, b] = host_number(name)?.to_be_bytes();
-        let mac = if is_vm { format!("02:c0:7e:01:{a:02x}:{b:02x}") } else { mac(a, b) };
+        let mac = if host.vm { format!("02:c0:7e:01:{a:02x}:{b:02x}") } else { mac(a, b) };
         let port = format!(
             "link add {name} type veth peer name eth0 address {mac} netns {pid}\n\
              link set {name} master br0 addrgenmode none up\n"
         );
-        let card = if is_vm {
+        let card = if host.vm {
             format!(
                 "link set lo up\nlink add br0 type bridge mcast_snooping 0\nlink set br0 addrgenmode none up\n\
                  link set eth0 master br0 addrgenmode none up\n\
@@ -74,11 +89,10 @@ impl Network {
                 GUEST_ADDR.ip()
             )
         } else {
-            format!("link set lo up\naddr add {addr}/16 brd + dev eth0\nlink set eth0 addrgenmode none up\n")
+            card_commands(host)
         };
-        let what = || Error::context(format!("connect host `{name}` to the lab's network"));
         self.ip(&port).map_err(what())?;
-        run_ip_batch(host.command("ip", None).map_err(what())?, &card).map_err(what())
+        run_ip_batch(on_bridge.command("ip", None).map_err(what())?, &card).map_err(what())
     }
 
     /// Sets the host's port down: from now on no packet passes.
@@ -87,27 +101,30 @@ impl Network {
             .map_err(Error::context(format!("unplug host `{name}`")))
     }
 
-    /// Removes the host's port.
+    /// Removes the host's port, router and delay line.
     pub(super) fn remove_port(&self, name: &str) -> Result<()> {
         self.change_port(name, &format!("link del {name}\n"))
-            .map_err(Error::context(format!("remove the port of host `{name}`")))
+            .map_err(Error::context(format!("remove the port of host `{name}`")))?;
+        self.cgroups.existing_child(name).kill_and_remove()
     }
 
     /// Runs a command on a port. A port that is missing is not an error: the kernel removes it some time after the
     /// host's end of the veth pair.
     fn change_port(&self, name: &str, command: &str) -> Result<()> {
-        self.ip(command).or_else(|why| {
-            let hub = self.0.holder().unwrap_or_default();
-            let devices = std::fs::read_to_string(format!("/proc/{hub}/net/dev")).unwrap_or_default();
-            let there = devices.lines().any(|line| line.trim_start().starts_with(&format!("{name}:")));
-            if there { Err(why) } else { Ok(()) }
-        })
+        self.ip(command).or_else(|why| if self.has_device(name) { Err(why) } else { Ok(()) })
+    }
+
+    /// Whether the hub has a network device of that name.
+    pub(super) fn has_device(&self, name: &str) -> bool {
+        let hub = self.hub.holder().unwrap_or_default();
+        let devices = std::fs::read_to_string(format!("/proc/{hub}/net/dev")).unwrap_or_default();
+        devices.lines().any(|line| line.trim_start().starts_with(&format!("{name}:")))
     }
 
     /// Replaces all faults of the network by those in `state`, in one transaction.
     pub(super) fn apply_faults(&self, state: &State) -> Result<()> {
         let apply = || -> Result<()> {
-            let mut nft = self.0.command("nft", None)?;
+            let mut nft = self.hub.command("nft", None)?;
             run_with_input(nft.args(["-f", "-"]), &faults::nft_rules(state))
         };
         apply().map_err(Error::context("set the faults of the lab's network"))
@@ -115,7 +132,7 @@ impl Network {
 
     /// Limits what a host sends and what it receives to `mbit` Mbit/s each; `None` removes the limit.
     pub(super) fn limit_bandwidth(&self, name: &str, host: &Namespaces, mbit: Option<u32>) -> Result<()> {
-        for (space, device) in [(&self.0, name), (host, "eth0")] {
+        for (space, device) in [(&self.hub, name), (host, "eth0")] {
             let pace = || {
                 let mut tc = space.command("tc", None)?;
                 tc.args(["qdisc", "replace", "dev", device, "root"]).args(faults::qdisc_args(mbit));
@@ -126,17 +143,33 @@ impl Network {
         Ok(())
     }
 
-    fn ip(&self, commands: &str) -> Result<()> {
-        run_ip_batch(self.0.command("ip", None)?, commands)
+    pub(super) fn ip(&self, commands: &str) -> Result<()> {
+        run_ip_batch(self.hub.command("ip", None)?, commands)
     }
 }
 
-fn run_ip_batch(mut ip: Command, commands: &str) -> Result<()> {
+/// The commands for ip(8) that set up the network card of a host, or the outer card of its router.
+fn card_commands(host: &Host) -> String {
+    let mut commands = String::from("link set lo up\n");
+    if host.uplink != Uplink::Ipv6Only {
+        commands.push_str(&format!("addr add {}/16 brd + dev eth0\n", host.addr));
+    }
+    commands.push_str("link set eth0 addrgenmode none up\n");
+    if let Some(address) = host.ipv6() {
+        // Without a link-local address, the kernel cannot confirm that a neighbour is still there.
+        let [.., last] = address.segments();
+        commands.push_str(&format!("addr add fe80::{last:x}/64 dev eth0 nodad\n"));
+        commands.push_str(&format!("addr add {address}/64 dev eth0 nodad\n"));
+    }
+    commands
+}
+
+pub(super) fn run_ip_batch(mut ip: Command, commands: &str) -> Result<()> {
     run_with_input(ip.args(["-batch", "-"]), commands)
 }
 
 /// Runs a command with `text` as its stdin.
-fn run_with_input(command: &mut Command, text: &str) -> Result<()> {
+pub(super) fn run_with_input(command: &mut Command, text: &str) -> Result<()> {
     let program = command.get_program().to_string_lossy().into_owned();
     let failed = |why| Error::Missing(format!("cannot run {program}: {why}{INSTALL_HINT}"));
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());

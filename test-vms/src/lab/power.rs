@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Error, Host, Lab, Result, State, emulator, host::RunningHost, network::Network, state};
+use super::{Error, Lab, Result, State, Uplink, emulator, host::RunningHost, network::Network};
 use crate::{cgroups::Cgroups, error::output_of, threads::in_parallel};
 
 impl Lab {
@@ -79,8 +79,10 @@ impl Lab {
         if self.host_state(&state, host)?.power {
             return Err(Error::PoweredOn(host.to_owned()));
         }
-        let is_vm = self.host_state(&state, host)?.vm;
-        self.assign_address(&mut state, host, addr, is_vm)?;
+        if let Some(addr) = addr {
+            state.check_address(host, addr)?;
+            state.hosts.entry(host.to_owned()).and_modify(|known| known.addr = addr);
+        }
         self.boot_hosts(&mut state, &self.cgroups()?, &self.network()?, &[host.to_owned()])
     }
 
@@ -108,32 +110,20 @@ impl Lab {
     /// # Errors
     /// Fails if the host exists or cannot be created.
     pub fn create_host(&self, host: &str, is_vm: bool) -> Result<()> {
+        self.create_host_with(host, is_vm, self.state()?.uplink)
+    }
+
+    /// Like [`Lab::create_host`], for a host that is connected in the given way.
+    ///
+    /// # Errors
+    /// Fails if the host exists or cannot be created.
+    pub fn create_host_with(&self, host: &str, is_vm: bool, uplink: Uplink) -> Result<()> {
         let (_lock, mut state) = self.lock_state()?;
         if state.hosts.contains_key(host) {
             return Err(Error::Missing(format!("lab `{}` already has a host `{host}`", self.name)));
         }
-        self.assign_address(&mut state, host, None, is_vm)?;
+        state.add_host(host, is_vm, uplink)?;
         self.boot_hosts(&mut state, &self.cgroups()?, &self.network()?, &[host.to_owned()])
-    }
-
-    /// Adds a host to the state, or updates it: assigns its address and rack.
-    pub(super) fn assign_address(
-        &self,
-        state: &mut State,
-        name: &str,
-        addr: Option<Ipv4Addr>,
-        vm: bool,
-    ) -> Result<()> {
-        let number = state::host_number(name)?;
-        let before = state.hosts.get(name);
-        let addr = addr.or(before.map(|host| host.addr)).unwrap_or_else(|| state::default_addr(number));
-        let taken = state.hosts.iter().any(|(other, host)| other != name && host.addr == addr);
-        if taken || !state::is_valid_host_address(addr) {
-            return Err(Error::BadAddress(addr.to_string()));
-        }
-        let rack = format!("r{}", (number as usize - 1) % state.racks + 1);
-        state.hosts.insert(name.to_owned(), Host { addr, rack, power: false, vm });
-        Ok(())
     }
 
     /// Boots hosts that are in the state, in parallel.
@@ -158,7 +148,15 @@ impl Lab {
             let host = self.host_state(seen, name)?;
             let machine = RunningHost::boot(cgroups, &self.files, name, seen.limits, host.vm)?;
             machine.install_covey(&seen.binary)?;
-            network.connect(name, host.addr, &machine.namespaces, host.vm)?;
+            network.connect(name, host, &machine.namespaces)?;
+            if matches!(host.uplink, Uplink::Nat(_)) {
+                // The bridge has a rule for each router.
+                network.apply_faults(seen)?;
+            }
+            if seen.delay.contains_key(name) {
+                self.apply_delay(seen, name)?;
+            }
+            self.apply_slow_disk(seen, &machine)?;
             if let Some(mbit) = seen.rate.get(name) {
                 network.limit_bandwidth(name, &machine.namespaces, Some(*mbit))?;
             }
@@ -173,6 +171,8 @@ impl Lab {
             if booted.is_err() {
                 // Remove an incomplete host. The first error is the one to report.
                 let _ = RunningHost::find(cgroups, &self.files, name, false).power_off();
+                // The same goes for its port and its router.
+                let _ = network.remove_port(name);
             }
             if let Some(host) = state.hosts.get_mut(name) {
                 host.power = booted.is_ok();

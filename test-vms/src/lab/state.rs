@@ -3,14 +3,14 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 
-use super::{Error, Result};
+use super::{Error, Result, Uplink};
 
 /// The directory of all labs' disks and logs. `/run` is a tmpfs and may be too small for disks.
 pub(super) const LABS_DIR: &str = "/var/lib/covey-lab";
@@ -29,7 +29,7 @@ pub struct Limits {
 /// One host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Host {
-    /// The address in the lab's network.
+    /// The address in the lab's network. Behind a router, this is the router's outer address.
     pub addr: Ipv4Addr,
     /// The value of the label `rack`.
     pub rack: String,
@@ -38,6 +38,38 @@ pub struct Host {
     /// Whether the host is a virtual machine.
     #[serde(default)]
     pub vm: bool,
+    /// How the host is connected.
+    #[serde(default)]
+    pub uplink: Uplink,
+}
+
+impl Host {
+    /// The IPv6 address, if the host has one. It ends in the same 16 bits as `addr`.
+    pub fn ipv6(&self) -> Option<Ipv6Addr> {
+        let [.., high, low] = self.addr.octets();
+        let last = u16::from_be_bytes([high, low]);
+        self.uplink.has_ipv6().then_some(Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, last))
+    }
+
+    /// The main address of the host's own network card.
+    pub fn own_address(&self) -> IpAddr {
+        match (self.uplink, self.ipv6()) {
+            (Uplink::Nat(router), _) => router.host_address().into(),
+            (Uplink::Ipv6Only, Some(address)) => address.into(),
+            _ => self.addr.into(),
+        }
+    }
+
+    /// The address at which a host with the uplink `from` can connect to this host, if there is one.
+    pub fn address_for(&self, from: Uplink) -> Option<IpAddr> {
+        match (from, self.uplink) {
+            (_, Uplink::Nat(_)) => None,
+            (Uplink::Ipv6Only, _) | (_, Uplink::Ipv6Only) => {
+                self.ipv6().filter(|_| from.has_ipv6()).map(IpAddr::V6)
+            }
+            _ => Some(self.addr.into()),
+        }
+    }
 }
 
 /// A network fault: all packets from one set of hosts to another are dropped.
@@ -65,6 +97,9 @@ pub struct State {
     /// Whether new hosts are virtual machines by default.
     #[serde(default)]
     pub vms: bool,
+    /// How new hosts are connected by default.
+    #[serde(default)]
+    pub uplink: Uplink,
     /// The number of racks.
     pub racks: usize,
     /// The limits of each host.
@@ -77,6 +112,36 @@ pub struct State {
     pub loss: BTreeMap<String, f64>,
     /// The bandwidth limit in each direction in Mbit/s, by host.
     pub rate: BTreeMap<String, u32>,
+    /// The delay of packets in each direction in milliseconds, by host.
+    #[serde(default)]
+    pub delay: BTreeMap<String, u32>,
+    /// The delay of each flush in milliseconds, by host.
+    #[serde(default)]
+    pub slow_disk: BTreeMap<String, u32>,
+}
+
+impl State {
+    /// Adds a host that is powered off, and assigns its address and rack.
+    pub(super) fn add_host(&mut self, name: &str, vm: bool, uplink: Uplink) -> Result<()> {
+        if vm && uplink != Uplink::Ipv4 {
+            return Err(Error::NotForVm("a router or an IPv6 address"));
+        }
+        let number = host_number(name)?;
+        let addr = default_addr(number);
+        self.check_address(name, addr)?;
+        let rack = format!("r{}", (number as usize - 1) % self.racks + 1);
+        self.hosts.insert(name.to_owned(), Host { addr, rack, power: false, vm, uplink });
+        Ok(())
+    }
+
+    /// Checks that an address is valid, and that no host other than `name` has it.
+    pub(super) fn check_address(&self, name: &str, addr: Ipv4Addr) -> Result<()> {
+        let is_taken = self.hosts.iter().any(|(other, host)| other != name && host.addr == addr);
+        if is_taken || !is_valid_host_address(addr) {
+            return Err(Error::BadAddress(addr.to_string()));
+        }
+        Ok(())
+    }
 }
 
 /// The paths of a lab's files.
@@ -166,7 +231,7 @@ impl Files {
     fn save_hosts_file(&self, state: &State) -> Result<()> {
         let mut text = String::from("127.0.0.1 localhost\n");
         for (name, host) in &state.hosts {
-            text.push_str(&format!("{} {name}\n", host.addr));
+            text.push_str(&format!("{} {name}\n", host.own_address()));
         }
         let path = self.hosts_file();
         fs::write(&path, text).map_err(Error::file("write", &path))

@@ -112,7 +112,32 @@ impl Cell {
         Self::create(LabConfig::with_vms, story, hosts, VM_TIMEOUT)
     }
 
+    /// Creates hosts that are `round_trip` apart from each other, and then forms a cell.
+    pub(crate) fn with_round_trip(story: &str, hosts: u32, round_trip: Duration) -> Self {
+        let cell = Self::without_agents(LabConfig::new, story, hosts, TIMEOUT);
+        cell.set_round_trip(round_trip);
+        cell.formed()
+    }
+
+    /// Sets the round trip between any two hosts.
+    pub(crate) fn set_round_trip(&self, round_trip: Duration) {
+        // A request and its response each pass the delays of both hosts.
+        let millis = u32::try_from(round_trip.as_millis() / 4).unwrap();
+        for host in self.hosts().unwrap() {
+            self.set_delay(&host, millis).unwrap();
+        }
+    }
+
     fn create(
+        kind: impl Fn(&str, u32, PathBuf) -> LabConfig,
+        story: &str,
+        hosts: u32,
+        timeout: Duration,
+    ) -> Self {
+        Self::without_agents(kind, story, hosts, timeout).formed()
+    }
+
+    fn without_agents(
         kind: impl Fn(&str, u32, PathBuf) -> LabConfig,
         story: &str,
         hosts: u32,
@@ -124,10 +149,13 @@ impl Cell {
         config.racks = 3;
         config.covey_lab = env!("CARGO_BIN_EXE_covey-lab").into();
         config.progress = |what| println!("{what}");
-        let cell = Self { lab: Lab::create(&config).unwrap(), timeout };
-        let times = cell.form_cell().unwrap();
+        Self { lab: Lab::create(&config).unwrap(), timeout }
+    }
+
+    fn formed(self) -> Self {
+        let times = self.form_cell().unwrap();
         println!("formed: {times:?}");
-        cell
+        self
     }
 
     /// All hosts except those in `but`.

@@ -37,13 +37,13 @@ use crate::scenarios::fixture::Cell;
 const MIN_RATE_SHARE: f64 = 0.9;
 
 /// The number in an environment variable, if that is set and not empty.
-fn setting<T: FromStr>(name: &str) -> Option<T> {
+pub(super) fn setting<T: FromStr>(name: &str) -> Option<T> {
     let text = std::env::var(name).ok().filter(|text| !text.is_empty())?;
     Some(text.parse().unwrap_or_else(|_| panic!("{name} must be a number, but is `{text}`")))
 }
 
 /// How often a scenario repeats its action.
-fn rounds(default: usize) -> usize {
+pub(super) fn rounds(default: usize) -> usize {
     setting("ROUNDS").unwrap_or(default)
 }
 
@@ -56,7 +56,7 @@ fn agent_config(text: &str) -> NamedTempFile {
 
 /// Asserts that clients have lost no request, and have kept their intended rate.
 #[track_caller]
-fn assert_nothing_lost(load: &Outcome, per_second: u32) {
+pub(super) fn assert_nothing_lost(load: &Outcome, per_second: u32) {
     assert!(
         load.failed.is_empty(),
         "{} of {} lost {}",
@@ -126,7 +126,7 @@ impl Cell {
     }
 
     /// Submits a version of a job of web servers, and waits until it has replaced all tasks. `keys` are further lines of the job.
-    fn release(&self, job: &str, keys: &str, version: usize) {
+    pub(super) fn release(&self, job: &str, keys: &str, version: usize) {
         // The servers have enough CPU: a throttled program would respond late, and the clients would lose their rate.
         let text = format!(
             "name = '{job}'\nband = 'batch'\n{keys}\n[task]\nimage = 'hello:1'\ncpu = '1'\nmemory = '64MiB'\nports = ['http']\n\
@@ -137,12 +137,12 @@ impl Cell {
     }
 
     /// The address at which clients reach the port `http` of a job.
-    fn http_address(&self, job: &str) -> SocketAddr {
+    pub(super) fn http_address(&self, job: &str) -> SocketAddr {
         SocketAddr::new(self.service_address("h1", job), 80)
     }
 
     /// Starts clients on a host.
-    fn clients(
+    pub(super) fn clients(
         &self,
         host: &str,
         to: &[SocketAddr],

@@ -10,6 +10,7 @@ pub(crate) mod resources;
 
 mod backups;
 mod book;
+mod distant;
 mod image;
 mod long;
 mod page;

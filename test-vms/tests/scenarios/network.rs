@@ -5,5 +5,5 @@ mod bad_input;
 pub(crate) mod domains;
 pub(crate) mod names;
 mod policy;
-mod probe;
+pub(crate) mod probe;
 pub(crate) mod remote_access;

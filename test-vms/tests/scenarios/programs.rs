@@ -3,7 +3,7 @@
 
 mod apps;
 mod dask;
-mod etcd;
+pub(super) mod etcd;
 mod postgres;
 mod redis;
 

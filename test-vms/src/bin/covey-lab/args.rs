@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
+use test_vms::lab::Nat;
 
 use crate::units;
 
@@ -19,6 +20,8 @@ Examples:
   covey-lab boot h3                        power on: same disk, empty /run
   covey-lab reboot h3 --down 10            shut down in order, and boot 10 seconds later
   covey-lab cut h1,h2 h3,h4,h5             split the network, until covey-lab heal
+  covey-lab delay h4 100                   add 200 ms to each round trip to h4
+  covey-lab add h6 --nat                   add a host behind a home router
   covey-lab down                           remove everything
   covey-lab up --vm --hosts 3              the same with virtual machines; takes about a minute
 
@@ -51,15 +54,7 @@ pub(crate) enum Verb {
         #[arg(long)]
         json: bool,
     },
-    /// Add a host and join its agent to the cell
-    #[command(after_help = "Example: covey-lab add h6")]
-    Add {
-        /// Name of the new host: h1, h2 …
-        host: String,
-        /// Create a virtual machine, whatever the kind of the other hosts
-        #[arg(long)]
-        vm: bool,
-    },
+    Add(Add),
     /// Remove the lab and everything that belongs to it, also after a crash or an interrupted `up`
     Down,
     /// Run a command on a host, in the directory /
@@ -146,6 +141,52 @@ pub(crate) enum Verb {
         /// Limit in Mbit/s; 0 removes the limit
         mbit: u32,
     },
+    /// Delay a host's packets in each direction
+    ///
+    /// A round trip to the host takes twice the delay longer. If both hosts have a delay, the delays add up.
+    #[command(after_help = "Example: covey-lab delay h3 100 --loss 1")]
+    Delay {
+        /// Name of the host: h1, h2 …
+        host: String,
+        /// Delay in milliseconds; 0 removes the delay
+        ms: u32,
+        /// Also drop this percentage of the packets, until `covey-lab loss HOST 0`
+        #[arg(long, value_name = "PERCENT")]
+        loss: Option<f64>,
+    },
+    /// Delay each disk flush of a host's agent
+    ///
+    /// This uses strace, which also slows down the agent's other system calls a little. Tasks are not affected.
+    #[command(after_help = "Example: covey-lab slow-disk h3 500")]
+    SlowDisk {
+        /// Name of the host: h1, h2 …
+        host: String,
+        /// Delay in milliseconds; 0 removes the delay
+        ms: u32,
+    },
+    /// Give a host's router a new outer address
+    #[command(after_help = "Example: covey-lab readdress h6 10.77.1.6")]
+    Readdress {
+        /// Name of a host that was added with --nat
+        host: String,
+        /// New address, from 10.77.0.0/16
+        #[arg(value_name = "IP")]
+        addr: Ipv4Addr,
+    },
+    /// Copy frames between the TAP devices on stdin and stdout, with a delay
+    #[command(hide = true)]
+    DelayLine {
+        /// The file that contains the delay
+        setting: PathBuf,
+    },
+    /// Delay the flushes of each agent that runs on a host
+    #[command(hide = true)]
+    DelayFlushes {
+        /// Name of the host: h1, h2 …
+        host: String,
+        /// Delay in milliseconds
+        ms: u32,
+    },
     /// The first process of a virtual machine
     #[command(hide = true)]
     Guest {
@@ -173,6 +214,29 @@ pub(crate) enum Verb {
         /// Directory of an OCI layout, or an archive
         file: PathBuf,
     },
+}
+
+/// Add a host and join its agent to the cell
+#[derive(Debug, Args)]
+#[command(after_help = "Example: covey-lab add h6 --nat random")]
+pub(crate) struct Add {
+    /// Name of the new host: h1, h2 …
+    pub(crate) host: String,
+    /// Create a virtual machine, whatever the kind of the other hosts
+    #[arg(long, conflicts_with_all = ["nat", "ipv6_only", "bare"])]
+    pub(crate) vm: bool,
+    /// Put the host behind its own masquerading router [default kind: ordinary]
+    #[arg(long, value_name = "KIND", value_enum, num_args = 0..=1, default_missing_value = "ordinary")]
+    pub(crate) nat: Option<Nat>,
+    /// Give the host the private address 192.168.N.2, which other hosts may have too [default: the host's number]
+    #[arg(long, value_name = "N", requires = "nat")]
+    pub(crate) subnet: Option<u8>,
+    /// Give the host only an IPv6 address; the lab must have been created with `up --ipv6`
+    #[arg(long, conflicts_with = "nat")]
+    pub(crate) ipv6_only: bool,
+    /// Create only the host, for `covey init` and `covey join`
+    #[arg(long)]
+    pub(crate) bare: bool,
 }
 
 /// Create hosts h1 to hN with an agent on each, and form one cell
@@ -212,6 +276,9 @@ pub(crate) struct Up {
     /// --vm. Needs busybox-static. Downloads the emulator and the kernel from Debian once, into ~/.cache/covey.
     #[arg(long)]
     pub(crate) vm: bool,
+    /// Give each host an IPv6 address from fd77::/64 as well
+    #[arg(long, conflicts_with = "vm")]
+    pub(crate) ipv6: bool,
     /// Create only the hosts, for `covey init` and `covey join`: each has its own /etc, /usr and /var until it is powered off
     #[arg(long)]
     pub(crate) bare: bool,

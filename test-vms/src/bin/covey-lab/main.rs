@@ -15,6 +15,7 @@ fn print_progress(what: &str) {
     eprintln!("{what}");
 }
 
+mod add;
 mod args;
 mod exec;
 mod image;
@@ -26,7 +27,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
-use test_vms::lab::{Lab, find_covey};
+use test_vms::lab::{Lab, find_covey, run_delay_line};
 use test_vms::{Result, guest};
 
 use args::{Cli, Verb};
@@ -44,11 +45,7 @@ fn run(name: &str, verb: Verb) -> Result<ExitCode> {
     match verb {
         Verb::Up(up) => up::up(name, up)?,
         Verb::Status { json } => status::status(&lab()?, json)?,
-        Verb::Add { host, vm } => {
-            let add = if vm { Lab::add_vm } else { Lab::add };
-            add(&lab()?, &host)?;
-            say!("{host} has joined the cell of lab {name}");
-        }
+        Verb::Add(add) => add::add(&lab()?, &add)?,
         Verb::Down => {
             if !Lab::down(name)? {
                 say!("there is no lab `{name}`");
@@ -83,6 +80,16 @@ fn run(name: &str, verb: Verb) -> Result<ExitCode> {
         Verb::Heal => lab()?.heal()?,
         Verb::Loss { host, percent } => lab()?.set_packet_loss(&host, percent)?,
         Verb::Rate { host, mbit } => lab()?.set_bandwidth(&host, mbit)?,
+        Verb::Delay { host, ms, loss } => {
+            if let Some(percent) = loss {
+                lab()?.set_packet_loss(&host, percent)?;
+            }
+            lab()?.set_delay(&host, ms)?;
+        }
+        Verb::SlowDisk { host, ms } => lab()?.set_slow_disk(&host, ms)?,
+        Verb::Readdress { host, addr } => lab()?.set_outer_address(&host, addr)?,
+        Verb::DelayLine { setting } => run_delay_line(&setting)?,
+        Verb::DelayFlushes { host, ms } => lab()?.delay_flushes(&host, ms)?,
         Verb::Supervise { host, args } => lab()?.supervise(&host, &args)?,
         Verb::Guest { dir } => return Ok(guest::init(&dir)),
         Verb::PassOn { command } => return Ok(guest::exec(command)),

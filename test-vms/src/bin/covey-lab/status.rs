@@ -1,6 +1,6 @@
 use serde_json::json;
 use test_vms::Result;
-use test_vms::lab::Lab;
+use test_vms::lab::{Lab, Uplink};
 
 pub(crate) fn status(lab: &Lab, json: bool) -> Result<()> {
     let state = lab.state()?;
@@ -17,6 +17,8 @@ pub(crate) fn status(lab: &Lab, json: bool) -> Result<()> {
                 json!({
                     "name": name, "addr": host.addr, "rack": host.rack, "power": host.power, "agent": agent,
                     "dir": lab.dir(name), "loss": state.loss.get(name), "rate": state.rate.get(name),
+                    "delay": state.delay.get(name), "slow_disk": state.slow_disk.get(name),
+                    "uplink": host.uplink, "ipv6": host.ipv6(),
                 })
             })
             .collect();
@@ -30,7 +32,18 @@ pub(crate) fn status(lab: &Lab, json: bool) -> Result<()> {
     for (name, host, agent) in hosts {
         let power = if host.power { "on" } else { "off" };
         let agent = agent.map_or("-".to_owned(), |pid| format!("pid {pid}"));
-        say!("{name:<6} {:<14} {:<5} {power:<6} {agent}", host.addr.to_string(), host.rack);
+        say!("{name:<6} {:<14} {:<5} {power:<6} {agent}", host.own_address().to_string(), host.rack);
+    }
+    for (name, host) in &state.hosts {
+        if matches!(host.uplink, Uplink::Nat(_)) {
+            say!("nat: {name} is behind a router with the outer address {}", host.addr);
+        }
+    }
+    for (host, millis) in &state.delay {
+        say!("delay: the packets of {host} take {millis} ms longer in each direction");
+    }
+    for (host, millis) in &state.slow_disk {
+        say!("slow disk: each flush of the agent on {host} takes {millis} ms longer");
     }
     for cut in &state.cuts {
         say!("cut: all packets from {} to {} are dropped", cut.from.join(","), cut.to.join(","));

@@ -1,6 +1,6 @@
 use std::time::{Duration, Instant};
 
-use test_vms::lab::{self, Lab, LabConfig, Limits};
+use test_vms::lab::{self, Lab, LabConfig, Limits, Uplink};
 use test_vms::{Error, Result};
 
 use crate::args::Up;
@@ -15,8 +15,15 @@ pub(crate) fn up(name: &str, up: Up) -> Result<()> {
     };
     let agent_config =
         up.config.map(|path| path.canonicalize().map_err(Error::file("find", &path))).transpose()?;
-    let config =
-        LabConfig { racks: up.racks, limits, agent_config, progress: crate::print_progress, ..config };
+    let uplink = if up.ipv6 { Uplink::DualStack } else { Uplink::Ipv4 };
+    let config = LabConfig {
+        racks: up.racks,
+        limits,
+        agent_config,
+        uplink,
+        progress: crate::print_progress,
+        ..config
+    };
     let begun = Instant::now();
     let lab = Lab::create(&config)?;
     let hosts = begun.elapsed();

@@ -7,6 +7,7 @@ mod client;
 mod model;
 
 use std::thread;
+use std::time::Duration;
 
 use test_vms::random::Random;
 
@@ -31,14 +32,25 @@ enum Fault {
 #[testing::needs(root, tools)]
 #[test]
 fn requests_take_effect_once_and_in_order_while_hosts_fail() {
-    let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let seed = number("SEED").unwrap_or(u64::from(std::process::id()));
-    println!("SEED={seed}");
     let vms = std::env::var_os("COVEY_LAB_VM").is_some();
     // The fourth host has no vote, and replaces a voter that stays away.
     let cell = Cell::new("linearizable", if vms { 3 } else { 4 });
+    check_under_faults(&cell, vms);
+}
+
+#[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
+#[test]
+fn requests_take_effect_once_and_in_order_between_distant_hosts() {
+    check_under_faults(&Cell::with_round_trip("linearizable-far", 4, Duration::from_millis(200)), false);
+}
+
+fn check_under_faults(cell: &Cell, vms: bool) {
+    let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
+    let seed = number("SEED").unwrap_or(u64::from(std::process::id()));
+    println!("SEED={seed}");
     let all = cell.hosts().unwrap();
-    let clients = Clients::new(&cell, vms);
+    let clients = Clients::new(cell, vms);
     thread::scope(|scope| {
         let _running = clients.start(scope, seed);
         let mut random = Random(seed);
@@ -49,11 +61,11 @@ fn requests_take_effect_once_and_in_order_while_hosts_fail() {
             }
             while !faults.is_empty() {
                 let fault = faults.swap_remove(random.below(faults.len() as u64) as usize);
-                wait_for_changes(&cell, &clients);
+                wait_for_changes(cell, &clients);
                 let host = random.pick(&all).clone();
                 // Only a placer can answer from a state that is not the newest.
                 let hits_placer = matches!(fault, Fault::Cut) || random.below(3) > 0;
-                inflict(&cell, &clients, fault, &if hits_placer { cell.placer(&host) } else { host });
+                inflict(cell, &clients, fault, &if hits_placer { cell.placer(&host) } else { host });
             }
         }
         cell.wait_settled("h1", &all);

@@ -1,3 +1,5 @@
+use std::time::Duration;
+
 use crate::scenarios::fixture::{Cell, Task, names};
 
 fn token(task: &Task) -> u64 {
@@ -14,7 +16,17 @@ fn token(task: &Task) -> u64 {
 #[testing::needs(root, tools)]
 #[test]
 fn a_strict_singleton_ends_without_its_agent_before_it_starts_elsewhere() {
-    let cell = Cell::new("strict", 3);
+    lose_the_agent(&Cell::new("strict", 3));
+}
+
+#[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
+#[test]
+fn a_strict_singleton_ends_before_it_starts_on_a_distant_node() {
+    lose_the_agent(&Cell::with_round_trip("strict-far", 3, Duration::from_millis(200)));
+}
+
+fn lose_the_agent(cell: &Cell) {
     // The placer is lost too, which is the harder case.
     let host = cell.placer("h1");
     let others = cell.others(&[&host]);

@@ -100,7 +100,20 @@ fn sample(cell: &Cell, observed: &Mutex<Observed>) {
 #[test]
 #[ignore = "slow: run by make long"]
 fn a_strict_singleton_never_runs_twice_under_random_faults() {
-    let cell = Cell::new("long-strict", 5);
+    let longest = check_under_faults(&Cell::new("long-strict", 5), rounds(30));
+    assert!(longest <= LEASE + MAX_EXTRA, "no copy ran for {longest:?}");
+}
+
+#[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
+#[test]
+fn a_strict_singleton_never_runs_twice_on_distant_nodes() {
+    let cell = Cell::with_round_trip("long-strict-far", 5, Duration::from_millis(200));
+    println!("the longest time without a copy: {:.1?}", check_under_faults(&cell, rounds(10)));
+}
+
+/// Asserts that no singleton runs twice during `count` faults. Returns the longest time in which one had no copy.
+fn check_under_faults(cell: &Cell, count: usize) -> Duration {
     let job = format!(
         "name = \"db\"\nband = \"batch\"\ncount = {SINGLETONS}\nsingleton = \"strict\"\nlease = \"{}s\"\n[task]\nimage = \"hello:1\"\n\
          ports = [\"http\"]\ncommand = [\"/hello\", \"--listen\", \":${{PORT_http}}\"]\n",
@@ -114,11 +127,11 @@ fn a_strict_singleton_never_runs_twice_under_random_faults() {
             sleep(SAMPLE_INTERVAL);
         }
     };
-    in_background([&cell], watch, || faults(&cell, &observed, rounds(30))).1.unwrap();
+    in_background([cell], watch, || faults(cell, &observed, count)).1.unwrap();
     let observed = lock(&observed);
     assert!(observed.twice.is_empty(), "two copies ran at once: {:#?}", observed.twice);
     assert!(observed.old_tokens.is_empty(), "a token did not increase: {:#?}", observed.old_tokens);
-    assert!(observed.longest <= LEASE + MAX_EXTRA, "no copy ran for {:?}", observed.longest);
+    observed.longest
 }
 
 /// Causes `count` faults, one after the other.

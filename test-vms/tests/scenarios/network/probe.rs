@@ -16,7 +16,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Writes a job file for one web server on port 80. `keys` are further lines, with `task.` before a task's keys.
-pub(super) fn server_job(cell: &Cell, name: &str, requirement: &str, keys: &str) -> String {
+pub(crate) fn server_job(cell: &Cell, name: &str, requirement: &str, keys: &str) -> String {
     let text = format!(
         r#"name = "{name}"
 require = ["{requirement}"]
@@ -33,7 +33,7 @@ task.ready = {{ tcp = "http" }}
 }
 
 /// Waits until the only task of a job is running.
-pub(super) fn task_of(cell: &Cell, job: &str) -> Task {
+pub(crate) fn task_of(cell: &Cell, job: &str) -> Task {
     cell.wait_running("h1", job, 1, &cell.hosts().unwrap()).remove(&0).unwrap()
 }
 
@@ -50,7 +50,7 @@ pub(super) fn connect(from: i32, to: SocketAddr) -> io::Result<TcpStream> {
 }
 
 /// Retries until there is a connection, because nodes hear of a new task at different times.
-pub(super) fn wait_connected(cell: &Cell, from: i32, to: SocketAddr) -> TcpStream {
+pub(crate) fn wait_connected(cell: &Cell, from: i32, to: SocketAddr) -> TcpStream {
     cell.wait(&format!("process {from} connects to {to}"), || {
         connect(from, to).map_err(|why| why.to_string())
     })

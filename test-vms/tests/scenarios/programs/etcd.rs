@@ -133,6 +133,25 @@ fn etcd_as_one_job_keeps_its_quorum_and_its_writes_through_an_update_and_a_reboo
     }
 }
 
+/// Runs a member on each of the three nodes that meet `requirement`, and asserts that all members see each other's writes.
+pub(crate) fn assert_replicates(cell: &Cell, requirement: &str) {
+    load(cell, &image());
+    cell.run("h1", &cell.file("etcd.toml", &format!("require = ['{requirement}']\n{JOB}")));
+    let members = wait_healthy(cell);
+    let nodes: BTreeSet<String> =
+        cell.tasks("h1", "etcd").unwrap().into_iter().map(|task| task.node).collect();
+    assert_eq!(nodes.len(), 3, "the members run on {nodes:?}");
+    for member in &members {
+        let key = format!("key/{member}");
+        cell.wait("a key is written", || etcdctl_on_host(cell, "h1", *member, &["put", &key, "yes"]));
+    }
+    for member in &members {
+        let list = ["get", "--prefix", "--keys-only", "key/"];
+        let keys = cell.wait("the keys are read", || etcdctl_on_host(cell, "h1", *member, &list));
+        assert_eq!(keys.split_whitespace().count(), 3, "{member} has {keys}");
+    }
+}
+
 /// Runs `etcdctl` outside the tasks, where it takes no CPU time from a member.
 fn etcdctl_on_host(cell: &Cell, host: &str, server: IpAddr, args: &[&str]) -> Result<String, String> {
     let program = client_layer().join("usr/bin/etcdctl").display().to_string();
