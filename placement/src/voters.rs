@@ -1,7 +1,8 @@
 //! Decides which nodes should vote on the ledger, and the next step towards that set.
 //!
 //! A cell of 1 or 2 nodes has 1 voter, a cell of 3 or 4 has 3, and a larger cell has 5, spread over as many
-//! racks as possible. Draining nodes vote only if there are too few others. A dead node in a cell of three
+//! zones and racks as possible. Within that spread, nodes that are close to the leader and have fast disks are preferred.
+//! Draining nodes vote only if there are too few others. A dead node in a cell of three
 //! keeps its vote. If a second node is then lost, the cell resumes as soon as either one returns, instead of
 //! needing one particular node.
 //!
@@ -28,6 +29,10 @@ use serde::{Deserialize, Serialize};
 pub struct Candidate {
     /// The node's failure domain. Nodes without the label share one domain.
     pub rack: String,
+    /// The failure domain that contains the rack. Nodes without the label share one zone.
+    pub zone: String,
+    /// How much the node's distance and disk would delay commits, as a coarse class. Zero is best.
+    pub handicap: u8,
     pub alive: bool,
     /// Whether the node is draining and may soon be switched off. It then votes only if there are too few
     /// others.
@@ -240,14 +245,24 @@ pub fn target_voters(
     }
     let size = target_size(present.len());
     let mut wanted = BTreeSet::from([roles.leader]);
-    let mut in_rack: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut chosen: Vec<&Candidate> = Vec::new();
     if let Some(leader) = present.remove(&roles.leader) {
-        in_rack.insert(&leader.rack, 1);
+        chosen.push(leader);
     }
     while wanted.len() < size {
         let rank = |id: &NodeId, node: &Candidate| {
-            let in_same_rack = in_rack.get(node.rack.as_str()).copied().unwrap_or(0);
-            (node.drained, in_same_rack, !roles.voters.contains(id), !roles.learners.contains_key(id), *id)
+            let neighbours = chosen.iter().filter(|other| other.zone == node.zone);
+            let in_same_zone = neighbours.clone().count();
+            let in_same_rack = neighbours.filter(|other| other.rack == node.rack).count();
+            (
+                node.drained,
+                in_same_zone,
+                in_same_rack,
+                node.handicap,
+                !roles.voters.contains(id),
+                !roles.learners.contains_key(id),
+                *id,
+            )
         };
         let Some((id, node)) =
             present.iter().map(|(id, node)| (*id, *node)).min_by_key(|(id, node)| rank(id, node))
@@ -255,7 +270,7 @@ pub fn target_voters(
             break;
         };
         present.remove(&id);
-        *in_rack.entry(&node.rack).or_default() += 1;
+        chosen.push(node);
         wanted.insert(id);
     }
     wanted

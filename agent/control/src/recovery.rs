@@ -192,10 +192,13 @@ async fn follow_first(recovery: &Recovery, source: NodeId, survey: &Survey) -> R
     let generation = survey.get(&source).map(|node| node.generation).unwrap_or_default();
     recovery.saw(cell, source, generation);
     let follows = cell.wait_until(|| cell.state().cell_generation().number >= generation.number);
-    timeout(FOLLOW_TIMEOUT, follows).await.map_err(|_| {
-        let message = format_args!("this node is still fetching the newer ledger of {}", cell.name(source));
-        Refusal::conflict(message, "repeat the command")
-    })
+    timeout(FOLLOW_TIMEOUT + cell.peers.allowance(source) + cell.commit_allowance(), follows).await.map_err(
+        |_| {
+            let message =
+                format_args!("this node is still fetching the newer ledger of {}", cell.name(source));
+            Refusal::conflict(message, "repeat the command")
+        },
+    )
 }
 
 /// Resolves the nodes that the operator declared off. Fails if any of them responded to the survey.
@@ -221,7 +224,8 @@ pub fn not_off(name: &str) -> Refusal {
 async fn await_followers(cell: &Cell, nodes: BTreeSet<NodeId>) -> Arc<Ledger> {
     let is_whole = |ledger: Arc<Ledger>| ledger.placer.is_some() && ledger.unheard().is_disjoint(&nodes);
     // A timeout is not an error: the caller reports the nodes that are still unheard.
-    let _ = timeout(FOLLOW_TIMEOUT, cell.wait_until(|| is_whole(cell.state()))).await;
+    let _ =
+        timeout(FOLLOW_TIMEOUT + cell.commit_allowance(), cell.wait_until(|| is_whole(cell.state()))).await;
     cell.state()
 }
 

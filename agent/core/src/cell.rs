@@ -1,5 +1,7 @@
 //! Decisions about the cell itself: which nodes vote, and how the other nodes keep up with them.
 
+pub mod allowance;
 pub mod copy_sources;
 pub mod standby;
+pub mod voter_speed;
 pub mod voters;

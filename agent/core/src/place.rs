@@ -218,6 +218,11 @@ impl PlacerCore {
         PlacerCore { config, active: None }
     }
 
+    /// Sets [`PlacerConfig::gather_timeout_ms`] for the following activations.
+    pub fn set_gather_timeout(&mut self, timeout_ms: u64) {
+        self.config.gather_timeout_ms = timeout_ms;
+    }
+
     /// Returns the current activation, or `None` if this node is not the placer.
     pub fn activation(&self) -> Option<Activation> {
         self.active.as_ref().map(|a| a.activation)

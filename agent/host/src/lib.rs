@@ -3,6 +3,7 @@
 //! `supervision::Supervisor` runs the agent's components, and reports when one of them ends. This crate must
 //! not know about cells.
 
+pub mod blocking;
 pub mod budget;
 pub mod clock;
 pub mod compact;

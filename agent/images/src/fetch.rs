@@ -1,5 +1,9 @@
 //! Fetches all blobs of an image.
 
+use agent_core::cell::allowance::is_distant;
+use futures_util::future::join_all;
+use host::sync::locked;
+use model::ids::NodeId;
 use oci_image::{
     content::{ImageBlob, Lease},
     digest::Digest,
@@ -9,6 +13,7 @@ use tokio::{
     task::{JoinSet, spawn_blocking},
     time::sleep,
 };
+use wire::images::ImageName;
 
 use crate::{
     Fetched, Images,
@@ -20,6 +25,14 @@ use crate::{
 
 /// The maximum delay between two attempts, as a multiple of `Timing::retry_interval`.
 const MAX_RETRY_FACTOR: u32 = 32;
+/// A holder is needed only until the request that found it has read the image's config.
+const MAX_DISTANT_HOLDERS: usize = 64;
+
+/// A distant node that has an image's manifest and config.
+pub(crate) struct DistantHolder {
+    node: NodeId,
+    config: Digest,
+}
 
 impl Images {
     /// Retries until the image is complete or the error is permanent. `leases` protects the completed blobs,
@@ -74,7 +87,7 @@ impl Images {
         }
         let images = self.free_if_shared(name, digest).await;
         let phase = watch::Sender::new(FetchPhase::Locating);
-        let mut leases = Vec::new();
+        let mut leases = images.fetch_from_distant_holder(name, digest, &phase).await;
         // Fetch the manifest and then the config, which is listed before the layers.
         for _ in 0..2 {
             if self.inner.store.image(&digest).is_ok() {
@@ -95,6 +108,42 @@ impl Images {
             digest,
             why: error.to_string(),
         })
+    }
+
+    /// Remembers the nearest of the nodes that have reported an image name, unless that node is close.
+    pub(crate) fn note_distant_holder(&self, names: &[(NodeId, ImageName)]) {
+        let peers = &self.inner.cell.peers;
+        let holders = names.iter().filter_map(|(node, name)| {
+            let manifest: Digest = name.digest.parse().ok()?;
+            let config: Digest = name.config.as_ref()?.parse().ok()?;
+            Some((manifest, DistantHolder { node: *node, config }))
+        });
+        if let Some((manifest, holder)) = holders.min_by_key(|(_, holder)| peers.round_trip(holder.node))
+            && is_distant(peers.round_trip(holder.node))
+        {
+            let mut known = locked(&self.inner.distant_holders);
+            if known.len() >= MAX_DISTANT_HOLDERS {
+                known.clear();
+            }
+            known.insert(manifest, holder);
+        }
+    }
+
+    /// Fetches a manifest and its config in one round trip instead of four, if a holder is known. Errors are
+    /// ignored, because the caller then locates whatever is still missing.
+    async fn fetch_from_distant_holder(
+        &self,
+        name: &str,
+        manifest: Digest,
+        phase: &watch::Sender<FetchPhase>,
+    ) -> Vec<Lease> {
+        let holder = locked(&self.inner.distant_holders).remove(&manifest);
+        let Some(DistantHolder { node, config }) = holder else { return Vec::new() };
+        let mut transfers = Vec::new();
+        for (what, digest) in [("manifest", manifest), ("image config", config)] {
+            transfers.push(self.transfer(name, ImageBlob { what, digest, size: None }, vec![node], phase));
+        }
+        join_all(transfers).await.into_iter().flatten().collect()
     }
 
     async fn fetch_once(

@@ -141,6 +141,8 @@ struct Inner {
     proven: Mutex<BTreeSet<(String, Digest)>>,
     /// Lets each tenant download one such proof at a time.
     proofs: Lanes<1>,
+    /// The distant nodes on which image names were found recently, by the digest of the manifest.
+    distant_holders: Mutex<BTreeMap<Digest, fetch::DistantHolder>>,
     /// Images that were fetched since the agent's start.
     fetched: Mutex<BTreeSet<Digest>>,
     /// Changes each time that an image may have become available, on any node.
@@ -174,6 +176,7 @@ impl Images {
             proxies: Mutex::default(),
             proven: Mutex::default(),
             proofs: Lanes::new(),
+            distant_holders: Mutex::default(),
             fetched: Mutex::default(),
             changed: watch::Sender::new(0),
         };

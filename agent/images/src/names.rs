@@ -211,6 +211,7 @@ impl Images {
             return Ok(named.clone());
         }
         let (names, asked) = self.remote_names(Some(reference.to_string())).await;
+        self.note_distant_holder(&names);
         let theirs = names.iter().filter_map(|(_, name)| Some((name.set_ms, checked(name.pinned())?)));
         let order = |(set_ms, image): &(u64, String)| (*set_ms, Pinned(image).is_index(), image.clone());
         theirs.chain(here).max_by_key(order).ok_or_else(|| {
@@ -415,6 +416,7 @@ fn image_name(store: &oci_image::content::Store, named: NamedImage) -> ImageName
         loaded: named.loaded,
         size_bytes: image.as_ref().map(|image| image.size),
         layers: image.as_ref().map(|image| image.layers.len()),
+        config: image.as_ref().and_then(|_| store.blobs_of(&named.digest).first().map(ToString::to_string)),
     }
 }
 

@@ -165,18 +165,38 @@ impl Cell {
         seen.1.elapsed()
     }
 
-    /// Waits for at most one second until the local ledger has caught up with the placer's.
+    /// The time to add to the timeout of a read from the placer (PROTOCOL request-allowance).
+    pub fn read_allowance(&self) -> Duration {
+        self.placer().map_or(Duration::ZERO, |placer| self.peers.allowance(placer))
+    }
+
+    /// The time to add to a timeout that covers a commit, or the arrival of an entry on this node.
+    pub fn commit_allowance(&self) -> Duration {
+        let round_trip = self.placer().map_or(Duration::ZERO, |placer| self.peers.round_trip(placer));
+        agent_core::cell::allowance::for_write(
+            round_trip,
+            self.ledger.commit_time().max(self.ledger.flush_time()),
+        )
+    }
+
+    /// Waits briefly until the local ledger has caught up with the placer's.
     pub async fn catch_up(&self) {
+        // A worker receives only the changes that concern it.
+        if self.peers.is_worker_here() {
+            return;
+        }
         let Some(placer) = self.placer().filter(|placer| *placer != self.me()) else { return };
         let mut applied = self.ledger.applied_index();
         let caught_up = async {
-            if let Ok(PeerResponse::Diagnosis(there)) = self.peers.ask(placer, &PeerRequest::Diagnose).await {
+            if let Ok(PeerResponse::Pong { applied: Some(there), .. }) =
+                self.peers.ask(placer, &PeerRequest::Ping).await
+            {
                 // If the ledger has shut down, there is nothing left to wait for.
-                let _ = applied.wait_for(|here| *here >= there.applied).await;
+                let _ = applied.wait_for(|here| *here >= there).await;
             }
         };
         // Catching up is best effort: after a timeout, the caller uses the ledger as it is.
-        let _ = timeout(MAX_CATCH_UP, caught_up).await;
+        let _ = timeout(MAX_CATCH_UP + self.commit_allowance(), caught_up).await;
     }
 
     /// Sends a request to all other live members. Also returns the names of the members that are not alive.

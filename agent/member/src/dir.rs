@@ -277,7 +277,7 @@ pub fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<(), DirError> 
         fs::rename(&temp, path)?;
         File::open(path.parent().unwrap_or(Path::new("/")))?.sync_all()
     };
-    write().map_err(io_error("write", path))
+    host::blocking::without_stalling(write).map_err(io_error("write", path))
 }
 
 #[cfg(test)]

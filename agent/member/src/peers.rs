@@ -10,7 +10,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use agent_core::worker_reports::Belief;
+use agent_core::{cell::allowance, worker_reports::Belief};
 use gossip::{
     frame::FrameError,
     peer::Peer,
@@ -38,6 +38,8 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_LEDGER_BYTES: usize = 4 << 30;
 /// The keep-alive interval, which is a third of the idle timeout of a connection.
 const KEEP_OPEN_INTERVAL: Duration = Duration::from_secs(10);
+/// The number of members that [`Peers::longest_round_trip`] looks at. Node ids are random, so this is a fair sample.
+const MAX_SAMPLED_MEMBERS: usize = 256;
 
 const NOT_FOR_WORKERS: &str = "the node is a worker, and is not trusted with this";
 const NO_BACKUPS: &str = "volumes are not copied to or from a worker: a backup needs the password of the store, and a move the right to stop tasks";
@@ -158,6 +160,28 @@ impl Peers {
         self.transport.round_trip(node).unwrap_or_default()
     }
 
+    /// The round trip to the most distant live member.
+    pub fn longest_round_trip(&self) -> Duration {
+        let nodes: Vec<NodeId> = self.members.borrow().keys().copied().take(MAX_SAMPLED_MEMBERS).collect();
+        nodes.into_iter().map(|node| self.round_trip(node)).max().unwrap_or_default()
+    }
+
+    /// The time to add to the timeout of a request to `node`. It is zero on a LAN (PROTOCOL request-allowance).
+    pub fn allowance(&self, node: NodeId) -> Duration {
+        allowance::for_round_trip(self.round_trip(node))
+    }
+
+    /// Waits for `base` and then for the node's allowance, and returns the total. The allowance is read late,
+    /// because the handshake of the pending request may be the first measurement of this node.
+    async fn wait_until_overdue(&self, node: NodeId, base: Duration) -> Duration {
+        sleep(base).await;
+        let extra = self.allowance(node);
+        if !extra.is_zero() {
+            sleep(extra).await;
+        }
+        base + extra
+    }
+
     pub fn transport(&self) -> &Transport {
         &self.transport
     }
@@ -253,7 +277,7 @@ impl Peers {
         self.ask_within(node, question, REQUEST_TIMEOUT).await
     }
 
-    /// Sends a request that gets a single response, with the timeout `after`.
+    /// Sends a request that gets a single response. The timeout is `after` plus the node's allowance.
     pub async fn ask_within(
         &self,
         node: NodeId,
@@ -261,14 +285,18 @@ impl Peers {
         after: Duration,
     ) -> Result<PeerResponse, AskError> {
         let asked = async { self.begin(node, question).await?.next().await };
-        let mut answer = timeout(after, asked).await.map_err(|_| AskError::Silent { node, after })??;
+        let mut answer = tokio::select! {
+            biased;
+            answer = asked => answer?,
+            waited = self.wait_until_overdue(node, after) => return Err(AskError::Silent { node, after: waited }),
+        };
         if let Some(view) = self.ledger.get().filter(|_| self.is_worker(node)) {
             Belief::new(&view.ledger(), node).answer(&mut answer, host::clock::now().wall_ms);
         }
         Ok(answer)
     }
 
-    /// Sends the same request to all these nodes concurrently, with the timeout `after`.
+    /// Sends the same request to all these nodes concurrently, with timeouts as in [`Peers::ask_within`].
     pub fn ask_each(
         &self,
         nodes: impl IntoIterator<Item = NodeId>,
@@ -298,7 +326,7 @@ impl Peers {
         let why = if matches!(question, PeerRequest::Backup(_)) { NO_BACKUPS } else { NOT_FOR_WORKERS };
         self.check_passage(node, question.passage(), why)?;
         stream.write(question).await.map_err(|source| AskError::Frame { node, source })?;
-        Ok(Answers { node, stream })
+        Ok(Answers { node, allowance: self.allowance(node), stream })
     }
 }
 
@@ -320,6 +348,7 @@ impl Asked {
 /// A response that arrives in parts.
 pub struct Answers {
     node: NodeId,
+    allowance: Duration,
     pub stream: Stream,
 }
 
@@ -343,9 +372,10 @@ impl Answers {
         }
     }
 
-    /// Like `next`, but joins all parts of a ledger into one. `patience` is the timeout for each part.
+    /// Like `next`, but joins all parts of a ledger into one. `patience` is the timeout for each part on a LAN.
     pub async fn next_joined(&mut self, patience: Duration) -> Result<PeerResponse, AskError> {
         let node = self.node;
+        let patience = patience + self.allowance;
         let mut whole = String::new();
         while whole.len() <= MAX_LEDGER_BYTES {
             let next = timeout(patience, self.next()).await;

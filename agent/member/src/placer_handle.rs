@@ -33,6 +33,7 @@ pub enum PlacerMsg {
 #[derive(Debug, Clone)]
 pub struct AboutNode {
     pub rack: Option<String>,
+    pub zone: Option<String>,
     /// The highest ledger level that the agent supports.
     pub ledger_level: u32,
 }
@@ -68,7 +69,8 @@ impl PlacerHandle {
             let about = |(id, node): (&NodeId, &NodeView)| {
                 let info = node.info.as_ref()?;
                 let rack = info.labels.get("rack").cloned();
-                Some((*id, AboutNode { rack, ledger_level: info.ledger_level }))
+                let zone = info.labels.get("zone").cloned();
+                Some((*id, AboutNode { rack, zone, ledger_level: info.ledger_level }))
             };
             nodes.into_iter().flatten().filter_map(about).collect()
         });

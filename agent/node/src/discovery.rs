@@ -24,6 +24,7 @@ use std::{
 
 use agent_core::{
     backoff::Backoff,
+    cell::allowance,
     event::{Event, RunEvent, RunId},
     services::{LocalServices, Peer, Peers, Phase},
 };
@@ -33,7 +34,7 @@ use model::{network::Ipv4Net, node::PUBLIC_ADDRESS_LABEL};
 use oci_network::{Monitor, Resolver};
 use tokio::{
     sync::{mpsc::UnboundedReceiver, watch},
-    time::{Instant, sleep_until},
+    time::{Instant, sleep, sleep_until},
 };
 
 pub use self::dns::stop_responder;
@@ -165,7 +166,12 @@ impl Discovery {
             self.update(&newest, &members).await;
             for (run, queue) in withdrawn.drain(..) {
                 let node = self.node.clone();
+                let in_flight = allowance::for_round_trip(self.containers.cell.peers.longest_round_trip());
                 tokio::spawn(async move {
+                    // A distant client's connection enters the queue a round trip after its first packet.
+                    if !in_flight.is_zero() {
+                        sleep(in_flight).await;
+                    }
                     queue.drained().await;
                     node.tell(Event::Run { run, event: RunEvent::Withdrawn });
                 });

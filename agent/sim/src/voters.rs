@@ -81,6 +81,8 @@ async fn manage_voters(
                 drained: false,
                 leaving: false,
                 lost_ledger: false,
+                zone: String::new(),
+                handicap: 0,
                 since_ms: now_ms,
             });
             let mismatch_count = mismatches.entry(node).or_default();

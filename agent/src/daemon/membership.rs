@@ -7,4 +7,5 @@ pub mod ledger_copy;
 pub(crate) mod member_events;
 pub mod raft_transport;
 pub(crate) mod role;
+pub(crate) mod voter_speed;
 pub(crate) mod voters;

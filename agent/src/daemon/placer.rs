@@ -294,6 +294,7 @@ impl PlacerLoop {
                 self.journal.node("placer", "acts as the placer from now on".to_string());
                 let ledger = self.cell.state();
                 self.unreached.extend(ledger.roster.keys());
+                self.core.set_gather_timeout(gather_timeout_ms(&self.cell));
                 self.event(PlacerEvent::Activated { activation, ledger }).await;
                 if let Some(known) = self.own.read(|core| core.local_services()).await {
                     self.event(PlacerEvent::EarlierServices((*known.list).clone())).await;
@@ -452,6 +453,13 @@ impl PlacerLoop {
             }
         }
     }
+}
+
+/// How long a new placer waits for first reports. Each takes a round trip, and a flush of the node's promise.
+fn gather_timeout_ms(cell: &Cell) -> u64 {
+    let allowance =
+        agent_core::cell::allowance::for_write(cell.peers.longest_round_trip(), cell.ledger.flush_time());
+    PlacerConfig::default().gather_timeout_ms + allowance.as_millis() as u64
 }
 
 /// The pause after a plan that began at this time and has just ended.

@@ -22,7 +22,7 @@ use super::{
     Ready,
     assemble::Agent,
     end::{End, Running},
-    membership::{blocks, early_election, ledger_copy, member_events, role, voters},
+    membership::{blocks, early_election, ledger_copy, member_events, role, voter_speed, voters},
     open::Opened,
     streams::{self, Streams},
 };
@@ -163,7 +163,10 @@ fn start_membership(
     let cell = || cell.clone();
     let identity = || identity.clone();
     let survey = level::Survey::new(upgrades.known_since.clone());
-    supervisor.spawn("voters", voters::run(cell(), placer.clone(), identity(), journal.clone(), survey));
+    let speeds = voter_speed::SharedSpeeds::default();
+    supervisor.spawn("voter speeds", voter_speed::run(cell(), speeds.clone(), journal.clone()));
+    supervisor
+        .spawn("voters", voters::run(cell(), placer.clone(), identity(), journal.clone(), survey, speeds));
     supervisor.spawn("address blocks", blocks::assign(cell(), placer.clone()));
     supervisor.spawn("elections", voters::manage_candidacy(cell()));
     supervisor.spawn("early elections", early_election::run(cell()));

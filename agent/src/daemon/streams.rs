@@ -43,7 +43,7 @@ use wire::{
 };
 
 use self::session_stream::SessionStream;
-use super::membership::{ledger_copy, member_events, raft_transport};
+use super::membership::{ledger_copy, member_events, raft_transport, voter_speed};
 
 /// The components that handle incoming streams.
 pub(super) struct Streams {
@@ -223,6 +223,7 @@ async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, streams: &
         PeerRequest::Backup(request) => return backups::serve(&streams.backups, from, request, stream).await,
         // The remaining requests get a single response message.
         PeerRequest::Worker(request) => workers::answer(&streams.workers, from, request).await,
+        PeerRequest::Latency => Ok(PeerResponse::Latency(voter_speed::own_latency(cell))),
         PeerRequest::Recovery(request) => recovery::answer(&streams.recovery, from, request).await,
         PeerRequest::Upgrade(UpgradeRequest::Switch { id }) => Ok(PeerResponse::Switch(upgrades.switch(id))),
         PeerRequest::Upgrade(UpgradeRequest::KnownLevel) => {

@@ -100,6 +100,7 @@ fn questions() -> Vec<PeerRequest> {
         }),
         PeerRequest::Secret { task: TASK, name: "pw".into(), recipient: "age1".into(), have: 7, part: None },
         PeerRequest::EndOrphans,
+        PeerRequest::Latency,
         PeerRequest::ConfirmApplied { index: 7, jobs: Vec::new() },
         PeerRequest::Worker(wire::peer_request::worker::WorkerRequest::PullPart {
             after: 7,

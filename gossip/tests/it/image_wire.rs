@@ -13,6 +13,7 @@ use crate::golden::{frozen, lines};
 
 fn name() -> ImageName {
     ImageName {
+        config: None,
         reference: "web:1".into(),
         digest: format!("sha256:{}", "0a".repeat(32)),
         variants: None,

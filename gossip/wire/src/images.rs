@@ -163,6 +163,9 @@ pub struct ImageName {
     pub loaded: bool,
     pub size_bytes: Option<u64>,
     pub layers: Option<usize>,
+    /// The digest of the image's config, if the node has both the manifest and the config.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub config: Option<String>,
 }
 
 impl ImageName {

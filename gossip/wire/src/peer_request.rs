@@ -100,6 +100,8 @@ pub enum PeerRequest {
     Snapshot,
     /// The node responds immediately with `Pong`.
     Ping,
+    /// Requests the measurements from which the leader chooses voters. The response is `Latency`.
+    Latency,
     /// Asks the node to diagnose itself and its connections to other nodes, for `covey doctor`. The response
     /// is `Diagnosis`.
     Diagnose,
@@ -247,6 +249,7 @@ pub enum PeerResponse {
         applied: Option<u64>,
         wall_ms: u64,
     },
+    Latency(Latency),
     Diagnosis(Box<NodeDiagnosis>),
     Readiness(Readiness),
     Joined(Box<JoinResponse>),
@@ -308,6 +311,16 @@ pub enum PeerResponse {
     Page(Page),
     /// The request failed or was refused.
     Refused(Refusal),
+}
+
+/// How quickly a node could commit ledger entries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Latency {
+    /// The typical duration of a flush of the node's disk.
+    pub flush_ms: u64,
+    /// The round trip within which the node reaches a quorum, if it is a voter and has measured enough others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quorum_round_trip_ms: Option<u64>,
 }
 
 /// The present state of one node.

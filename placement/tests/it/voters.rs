@@ -99,7 +99,16 @@ fn world() -> impl Strategy<Value = World> {
                 let rack = ["", "r1", "r2", "r3"][rack].into();
                 nodes.insert(
                     id,
-                    Candidate { rack, alive, drained, leaving: false, lost_ledger: false, since_ms },
+                    Candidate {
+                        rack,
+                        alive,
+                        drained,
+                        leaving: false,
+                        lost_ledger: false,
+                        zone: String::new(),
+                        handicap: 0,
+                        since_ms,
+                    },
                 );
             }
             match part {
@@ -196,6 +205,8 @@ fn fresh(count: u64) -> World {
         drained: false,
         leaving: false,
         lost_ledger: false,
+        zone: String::new(),
+        handicap: 0,
         since_ms: 0,
     };
     World {

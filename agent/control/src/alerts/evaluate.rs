@@ -146,7 +146,7 @@ impl Evaluator<'_> {
         // Commit the alerts before sending them, so that the next placer can resolve them.
         if let Some(step) = activation.and_then(|_| tracker.step(&ledger.alerts)) {
             // Alerts must be sent even without a quorum. The next round retries the commit.
-            let _ = timeout(TIMEOUT, cell.propose(Command::Monitoring(step))).await;
+            let _ = timeout(TIMEOUT + cell.commit_allowance(), cell.propose(Command::Monitoring(step))).await;
         }
         self.deliveries.start(tracker, &ledger, &alerts.identity);
     }

@@ -64,7 +64,11 @@ pub async fn readiness(cell: &Cell, identity: &IdentityHandle, request: &Readine
 
 async fn catch_up(cell: &Cell, applied: u64) {
     // After a timeout the caller goes on with the entries that this node has.
-    let _ = timeout(CATCH_UP_TIMEOUT, cell.wait_until(|| cell.state().applied >= applied)).await;
+    let _ = timeout(
+        CATCH_UP_TIMEOUT + cell.commit_allowance(),
+        cell.wait_until(|| cell.state().applied >= applied),
+    )
+    .await;
 }
 
 async fn ask(
@@ -77,7 +81,7 @@ async fn ask(
         return Some(readiness(cell, identity, request).await);
     }
     let request = PeerRequest::Readiness(request.clone());
-    match cell.peers.ask_within(node, &request, RESPONSE_TIMEOUT).await {
+    match cell.peers.ask_within(node, &request, RESPONSE_TIMEOUT + cell.commit_allowance()).await {
         Ok(PeerResponse::Readiness(report)) => Some(report),
         // The result names this node as not responding, and `covey doctor` finds the reason.
         Ok(_) | Err(_) => None,

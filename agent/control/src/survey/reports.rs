@@ -83,7 +83,7 @@ pub async fn newest_ledger(
         }
     };
     // If the newer ledger cannot be read, this node's copy is used.
-    timeout(within, pulled).await.ok().flatten().unwrap_or(ledger)
+    timeout(within + cell.peers.allowance(newest.node.id), pulled).await.ok().flatten().unwrap_or(ledger)
 }
 
 /// Applies more entries to a copy of the ledger. `first` is the index of the first entry.

@@ -157,6 +157,8 @@ mod tests {
                     drained: false,
                     leaving: false,
                     lost_ledger: false,
+                    zone: String::new(),
+                    handicap: 0,
                     since_ms: 0,
                 },
             )
@@ -191,6 +193,19 @@ mod tests {
         assert_eq!(dies(&[2, 2, 2, 1]), None);
         let add = Some(VoterChange::Step(VoterStep::AddLearner(IDS[3])));
         assert_eq!(dies(&[2, 2, 2, 2]), add);
+    }
+
+    #[test]
+    fn a_slow_voter_is_replaced_unless_the_spread_needs_it() {
+        let step = |change: fn(&mut Candidate)| {
+            let mut nodes = candidates(&IDS);
+            nodes.values_mut().for_each(|node| node.rack.clear());
+            nodes.entry(IDS[2]).and_modify(|node| node.handicap = 1).and_modify(change);
+            next_step(&three(), &nodes, ReplaceTimeouts::default(), 1_000_000)
+        };
+        assert_eq!(step(|_| {}), Some(VoterStep::AddLearner(IDS[3])));
+        assert_eq!(step(|node| node.rack = "other".into()), None);
+        assert_eq!(step(|node| node.zone = "other".into()), None);
     }
 
     #[test]

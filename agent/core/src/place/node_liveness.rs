@@ -74,7 +74,16 @@ impl NodeLiveness {
             let rack = rack(*id);
             let drained = drained(*id);
             let leaving = leaving(*id);
-            let seen = Candidate { rack, alive, drained, leaving, lost_ledger: false, since_ms };
+            let seen = Candidate {
+                rack,
+                alive,
+                drained,
+                leaving,
+                lost_ledger: false,
+                zone: String::new(),
+                handicap: 0,
+                since_ms,
+            };
             (*id, seen.with_unresponsive(silent(*id)))
         };
         self.seen.iter().map(candidate).collect()
@@ -115,6 +124,8 @@ mod tests {
             drained: false,
             leaving: false,
             lost_ledger: false,
+            zone: String::new(),
+            handicap: 0,
             since_ms: 30,
         };
         assert_eq!((candidates[&ONE].since_ms, &candidates[&TWO]), (10, &two));

@@ -8,7 +8,7 @@ use std::{
 };
 
 use gossip::tls::{Authority, Credentials, Key};
-use host::sync::locked;
+use host::{blocking::without_stalling, sync::locked};
 use model::ids::CellId;
 use tokio::sync::RwLock;
 use wire::AuthorityKey;
@@ -44,7 +44,8 @@ impl IdentityHandle {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        locked(&self.state)
+        // A change holds the lock during several flushes.
+        self.state.try_lock().ok().unwrap_or_else(|| without_stalling(|| locked(&self.state)))
     }
 
     /// Returns the current identity.
@@ -107,7 +108,12 @@ impl IdentityHandle {
         if *authority.cell() != state.identity.cell {
             return Err(IdentityError::OtherAuthority);
         }
-        twice::write(&self.dir.join(AUTHORITY), key)?;
+        // The leader sends the key repeatedly, and four more flushes could make each attempt time out.
+        let path = self.dir.join(AUTHORITY);
+        let stored = read_json::<AuthorityKey>(&path, "an authority").ok().flatten();
+        if state.authority.is_none() || stored.as_ref() != Some(key) {
+            twice::write(&path, key)?;
+        }
         state.authority = Some(Arc::new(authority));
         Ok(())
     }

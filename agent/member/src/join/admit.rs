@@ -193,7 +193,8 @@ async fn propose(ledger: &LedgerHandle, command: Command) -> Result<Access, Refu
         return Err(Refusal::new(ErrorCode::Denied, "the cell does not know this token", Some(&hint)));
     }
     let entry = Entry::new(None, clock::now().wall_ms, command);
-    match timeout(COMMIT_TIMEOUT, ledger.propose(&entry)).await {
+    let allowance = agent_core::cell::allowance::for_write(Duration::ZERO, ledger.commit_time());
+    match timeout(COMMIT_TIMEOUT + allowance, ledger.propose(&entry)).await {
         Err(_) => Err(temporary_refusal("no majority of its voters answers")),
         Ok(Err(error @ (ProposeError::TooLarge { .. } | ProposeError::Encode(_)))) => {
             Err(Refusal::new(ErrorCode::Invalid, error, None))

@@ -242,10 +242,12 @@ impl SecretCache {
                 pause *= 2;
             }
         };
-        Some(timeout(ASK_TIMEOUT, asked).await.ok()??.and_then(|(index, sealed)| {
-            let new = sealed.map(|text| decrypt(&self.key, &text)).transpose()?;
-            Ok(self.insert_newer(task, key, generation, index, new.map_or(old, Value::from)))
-        }))
+        Some(timeout(ASK_TIMEOUT + self.cell.read_allowance(), asked).await.ok()??.and_then(
+            |(index, sealed)| {
+                let new = sealed.map(|text| decrypt(&self.key, &text)).transpose()?;
+                Ok(self.insert_newer(task, key, generation, index, new.map_or(old, Value::from)))
+            },
+        ))
     }
 
     /// Caches the value unless a newer one is already cached, and returns the newer of the two. Responses may

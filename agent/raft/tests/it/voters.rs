@@ -66,6 +66,8 @@ async fn follow(ledgers: &BTreeMap<u64, LedgerHandle>, members: &[u64], wanted: 
             drained: false,
             leaving: false,
             lost_ledger: false,
+            zone: String::new(),
+            handicap: 0,
             since_ms: 0,
         }
     };

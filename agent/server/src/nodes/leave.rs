@@ -31,6 +31,8 @@ const COUNT_INTERVAL: Duration = Duration::from_millis(100);
 const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for other nodes to take over this node's vote and leadership.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(20);
+/// A handover may need an election, a new learner, a promotion and a demotion.
+const HANDOVER_STEPS: u32 = 4;
 
 pub(crate) async fn leave(
     cx: &Context<'_>,
@@ -155,7 +157,7 @@ pub(crate) async fn hand_over(cell: &Cell, node: NodeId) -> Result<(), Refusal> 
                 Silent(ledger)
             });
         }
-        if begun.elapsed() >= HANDOVER_TIMEOUT {
+        if begun.elapsed() >= HANDOVER_TIMEOUT + cell.commit_allowance() * HANDOVER_STEPS {
             let message = "no other node has taken over this node's role in the ledger";
             let hint = "`covey doctor` shows the cause; the node is drained, and `covey undrain` lets it accept tasks again";
             return Err(Refusal::new(ErrorCode::NoQuorum, message, Some(hint)));

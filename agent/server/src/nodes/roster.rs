@@ -189,7 +189,9 @@ async fn take_vote(cx: &Context<'_>, node: NodeId) -> Result<(), ForwardError> {
         check_leave(&cell.state(), node, &alive)?;
         give_up_vote(cx, node, leave).await
     } else if voters.contains(&node) && alive.contains(&node) {
-        tokio::time::timeout(DEMOTION_TIMEOUT, give_up_vote(cx, node, leave)).await.unwrap_or(Ok(()))
+        tokio::time::timeout(DEMOTION_TIMEOUT + cell.commit_allowance(), give_up_vote(cx, node, leave))
+            .await
+            .unwrap_or(Ok(()))
     } else {
         Ok(())
     }

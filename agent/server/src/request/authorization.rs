@@ -68,7 +68,7 @@ impl<'a> Access<'a> {
         };
         let delay = if principal.is_task() { MAX_JOB_DELAY } else { MAX_LEDGER_DELAY };
         // After a timeout, the checks below reject the unknown client.
-        let _ = timeout(delay, cell.wait_until(is_known)).await;
+        let _ = timeout(delay + cell.commit_allowance(), cell.wait_until(is_known)).await;
         self.check_now().and_then(|()| self.check_entry())
     }
 

@@ -101,6 +101,6 @@ async fn check_is_leader(cell: &Cell) -> Result<(), ForwardError> {
     let mut acting = cell.acting();
     let acts = acting.wait_for(|acting| acting.is_some_and(|acting| acting.node == me));
     // After a timeout, the ledger proposal reports the reason.
-    let _ = timeout(PLACER_START_TIMEOUT, async { drop(acts.await) }).await;
+    let _ = timeout(PLACER_START_TIMEOUT + cell.commit_allowance(), async { drop(acts.await) }).await;
     Ok(())
 }

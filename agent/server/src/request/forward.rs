@@ -94,7 +94,7 @@ pub(crate) async fn forward_with_retry<F: Future<Output = Result<Encoded, Forwar
     forwarded: &ForwardedRequest,
     here: impl Fn() -> F,
 ) -> Result<Encoded, Refusal> {
-    forward_with_retry_for(CHANGE_TIMEOUT, cell, forwarded, here).await
+    forward_with_retry_for(CHANGE_TIMEOUT + cell.commit_allowance(), cell, forwarded, here).await
 }
 
 async fn forward_with_retry_for<F: Future<Output = Result<Encoded, ForwardError>>>(

@@ -70,14 +70,18 @@ async fn gather(cx: &Context<'_>, read: &Read) -> Result<Encoded, Refusal> {
 /// Completes when the placer's response is overdue. A computation gets its full time if the placer responds
 /// promptly to a simple read.
 async fn wait_until_overdue(cx: &Context<'_>, read: &Read) {
+    let allowance = cx.cell.read_allowance();
     match read.query {
         Query::Computed(_) => {}
         // Most surveys finish within this time, and need no probe.
-        Query::Survey(_) => sleep(PLACER_TIMEOUT).await,
-        _ => return sleep(PLACER_TIMEOUT).await,
+        Query::Survey(_) => sleep(PLACER_TIMEOUT + allowance).await,
+        _ => return sleep(PLACER_TIMEOUT + allowance).await,
     }
     let probe = cx.with_call(Call::from(calls::ShowCell {}));
-    if timeout(PROBE_TIMEOUT, from_placer(&probe, &Read::new(cx, calls::ShowCell {}))).await.is_ok() {
+    if timeout(PROBE_TIMEOUT + allowance, from_placer(&probe, &Read::new(cx, calls::ShowCell {})))
+        .await
+        .is_ok()
+    {
         sleep(2 * COMPUTE_TIMEOUT).await;
     }
 }

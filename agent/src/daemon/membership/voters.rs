@@ -16,12 +16,14 @@ use agent_member::{
     placer_handle::{AboutNode, PlacerHandle},
 };
 use gossip::tls::{Key, Verify};
-use host::{clock, ticks::tick};
+use host::{clock, sync::locked, ticks::tick};
 use ledger::{Answer, Command, Ledger};
 use model::ids::NodeId;
 use placement::voters::VoterStep;
 use tokio::time::{Instant, sleep};
 use wire::PublicKey;
+
+use super::voter_speed::SharedSpeeds;
 
 /// Interval between checks, much shorter than the timeouts in `placement::voters`.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -32,6 +34,8 @@ const SINGLE_NODE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const ENTRUST_INTERVAL: Duration = Duration::from_secs(600);
 /// The label that names a node's failure domain.
 const RACK: &str = "rack";
+/// The label that names a group of racks.
+const ZONE: &str = "zone";
 
 /// Adjusts the voters whenever this node is the leader. Runs until the ledger is shut down.
 pub(crate) async fn run(
@@ -40,6 +44,7 @@ pub(crate) async fn run(
     who: IdentityHandle,
     journal: Journal,
     mut survey: Survey,
+    speeds: SharedSpeeds,
 ) {
     let own_key = Key::from_pem(&who.identity().key).ok().map(|key| key.public().clone());
     let mut company = NodeLiveness::default();
@@ -63,7 +68,12 @@ pub(crate) async fn run(
         let rack = |node| rack(&ledger, &about, node);
         let silent = |node| cell.ledger.unresponsive(node);
         let mut nodes = company.voter_candidates(rack, drained, leaving, silent);
-        nodes.iter_mut().for_each(|(id, node)| node.lost_ledger = cell.ledger.has_lost_ledger(*id));
+        let group = &cell.ledger.voters() | &cell.ledger.learners();
+        for (id, node) in &mut nodes {
+            node.lost_ledger = cell.ledger.has_lost_ledger(*id);
+            node.zone = zone(&ledger, &about, *id);
+            node.handicap = locked(&speeds).handicap(*id, &group);
+        }
         let levels = about.iter().map(|(id, node)| (*id, node.ledger_level)).collect();
         let alone = cell.is_single_node();
         let pause = if alone { SINGLE_NODE_CHECK_INTERVAL } else { CHECK_INTERVAL };
@@ -195,6 +205,12 @@ async fn apply_step(cell: &Cell, who: &IdentityHandle, journal: &Journal, step: 
         // The next check chooses a step again.
         Err(error) => tracing::debug!("cannot change the voters: {error}"),
     }
+}
+
+/// The zone of a node, with the same precedence as in [`rack`].
+fn zone(ledger: &Ledger, about: &BTreeMap<NodeId, AboutNode>, node: NodeId) -> String {
+    let set = ledger.roster.get(&node).and_then(|member| member.labels.get(ZONE));
+    set.cloned().or_else(|| about.get(&node)?.zone.clone()).unwrap_or_default()
 }
 
 /// The rack of a node. A label that an operator set overrides the one with which the agent was started.

@@ -33,6 +33,7 @@ const FORBIDDEN: &str = r#"
 {"recovery": {"report": {"generation": {"number": 1}, "part": {"succeeded": []}}}}
 "snapshot"
 "diagnose"
+"latency"
 "authorities"
 {"readiness": {"applied": 0, "peers": []}}
 {"renew_login": {"principal": "root", "public_key": KEY}}

@@ -96,6 +96,7 @@ impl PeerRequest {
             PeerRequest::ReadHistory { .. }
             | PeerRequest::ReadPage(_)
             | PeerRequest::PullLedger { .. }
+            | PeerRequest::Latency
             | PeerRequest::Readiness(_)
             | PeerRequest::Join(_)
             | PeerRequest::StoreAuthority(_)
