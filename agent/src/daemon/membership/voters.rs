@@ -19,7 +19,7 @@ use gossip::tls::{Key, Verify};
 use host::{clock, sync::locked, ticks::tick};
 use ledger::{Answer, Command, Ledger};
 use model::ids::NodeId;
-use placement::voters::VoterStep;
+use placement::voters::{Unresponsive, VoterStep};
 use tokio::time::{Instant, sleep};
 use wire::PublicKey;
 
@@ -66,7 +66,7 @@ pub(crate) async fn run(
         let drained = |id| ledger.roster.get(&id).is_some_and(|member| member.draining);
         let leaving = |id| ledger.roster.get(&id).is_some_and(|member| member.leaving);
         let rack = |node| rack(&ledger, &about, node);
-        let silent = |node| cell.ledger.unresponsive(node);
+        let silent = |node| unresponsive(&cell, node, now);
         let mut nodes = company.voter_candidates(rack, drained, leaving, silent);
         let group = &cell.ledger.voters() | &cell.ledger.learners();
         for (id, node) in &mut nodes {
@@ -103,6 +103,13 @@ pub(crate) async fn run(
             changed = applied.changed(), if alone => if changed.is_err() { return },
         }
     }
+}
+
+/// Returns details if a node has ignored the leader for longer than distance and slow disks can explain.
+fn unresponsive(cell: &Cell, node: NodeId, now_ms: u64) -> Option<Unresponsive> {
+    let silence = cell.ledger.unresponsive(node)?;
+    let allowance = cell.peers.allowance(node) + cell.commit_allowance();
+    (Duration::from_millis(now_ms.saturating_sub(silence.since_ms)) >= allowance).then_some(silence)
 }
 
 /// Allows this node to campaign only while it sees a majority of the voters. Otherwise, a node that can send
