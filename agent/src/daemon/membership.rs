@@ -8,4 +8,5 @@ pub(crate) mod member_events;
 pub mod raft_transport;
 pub(crate) mod reach;
 pub(crate) mod role;
+pub(crate) mod voter_speed;
 pub(crate) mod voters;

@@ -70,6 +70,8 @@ pub(crate) async fn follow(ledgers: &BTreeMap<u64, LedgerHandle>, members: &[u64
             drained: false,
             leaving: false,
             lost_ledger: false,
+            zone: String::new(),
+            handicap: 0,
             since_ms: 0,
         }
     };

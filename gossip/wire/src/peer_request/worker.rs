@@ -97,6 +97,7 @@ impl PeerRequest {
             PeerRequest::ReadHistory { .. }
             | PeerRequest::ReadPage(_)
             | PeerRequest::PullLedger { .. }
+            | PeerRequest::Latency
             | PeerRequest::Readiness(_)
             | PeerRequest::Join(_)
             | PeerRequest::StoreAuthority(_)
