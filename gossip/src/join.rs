@@ -20,7 +20,7 @@ use wire::join::{
 use crate::{
     frame::FrameError,
     tls::{Binding, Key, TlsError, Verify},
-    transport::{self, JoinError, Stream},
+    transport::{self, Invitation, JoinError, Stream},
 };
 
 /// How long the member waits for the client to send its request, and to receive the response.
@@ -58,7 +58,18 @@ pub async fn request_join(
     key: &Key,
     whom: JoinCredentials,
 ) -> Result<JoinResponse, RequestJoinError> {
-    let (mut stream, binding) = transport::join(to, cell).await?;
+    request_join_from(None, to, cell, key, whom).await
+}
+
+/// Like [`request_join`], but from the port on which `invitation` arrived, if there is one.
+pub async fn request_join_from(
+    invitation: Option<&Invitation>,
+    to: SocketAddr,
+    cell: &CellId,
+    key: &Key,
+    whom: JoinCredentials,
+) -> Result<JoinResponse, RequestJoinError> {
+    let (mut stream, binding) = transport::join_from(invitation, to, cell).await?;
     let join = JoinRequest {
         protocol: PROTOCOL.into(),
         version: VERSION.into(),

@@ -11,6 +11,7 @@ mod connection_limit;
 mod duplicate_node;
 mod error;
 mod handshakes;
+mod invitation;
 mod links;
 mod removed;
 mod silence;
@@ -56,7 +57,8 @@ use links::Links;
 
 pub use authorities::{OnRenewal, Renewals};
 pub use error::{BindError, ConnectError, JoinError, Refused};
-pub use sole_member::{duplicate_at, join, request};
+pub use invitation::{IgnoredInvitation, Invitation};
+pub use sole_member::{duplicate_at, join, join_from, request};
 pub use stream::{Stream, StreamKind};
 
 /// How long to wait for peers to acknowledge that their connections are closed.
@@ -163,6 +165,8 @@ pub struct Transport {
 
 struct Shared {
     endpoint: Endpoint,
+    /// The endpoint's socket, for sending invitations.
+    invitations: UdpSocket,
     /// The runtime that serves all connections, no matter who opened them, so that a busy agent does not
     /// appear dead.
     runtime: Handle,
@@ -202,6 +206,7 @@ impl Transport {
         // retransmissions.
         let _ = UdpSocketState::new((&socket).into())
             .and_then(|state| state.set_recv_buffer_size((&socket).into(), SOCKET_BUFFER_BYTES));
+        let invitations = socket.try_clone().map_err(port)?;
         let runtime = quinn::default_runtime().ok_or_else(|| port(io::Error::other("no tokio runtime")))?;
         // The reset key is stable across restarts. Packets for connections from before a restart therefore
         // get a stateless reset, and peers need not wait for a timeout.
@@ -214,6 +219,7 @@ impl Transport {
         let (teller, receiver) = mpsc::channel(1024);
         let shared = Shared {
             endpoint,
+            invitations,
             runtime: Handle::current(),
             trusted: watch::Sender::new(Trusted::of(me)?),
             links: Links::new(me.subject.node),

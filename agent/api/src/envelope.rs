@@ -137,6 +137,7 @@ impl Response for images::ImageRemoved {}
 impl Response for images::RegistryLogin {}
 impl Response for monitoring::TaskMetrics {}
 impl Response for node::Left {}
+impl Response for node::Invited {}
 impl Response for node::Pruned {}
 impl Response for node::ShutDown {}
 impl Response for propagation::Propagation {}

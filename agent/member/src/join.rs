@@ -6,15 +6,16 @@ pub mod logins;
 mod requests;
 
 use std::{
-    net::SocketAddr,
+    io,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
     time::{Duration, Instant},
 };
 
 use gossip::{
-    join::{RequestJoinError, SET_CLOCK, request_join},
+    join::{RequestJoinError, SET_CLOCK, request_join_from},
     tls::Key,
     token::Token,
-    transport::{ConnectError, JoinError as NoWay},
+    transport::{ConnectError, Invitation, JoinError as NoWay},
 };
 use host::clock;
 use model::{
@@ -50,11 +51,14 @@ pub enum JoinError {
     Refused(Refusal),
     #[error("{0}. Take the token and the address from the same cell (`covey token` on one of its nodes)")]
     OtherCell(String),
-    #[error(
-        "no node has admitted this one within {after} s: {why}. Is it the address of an agent (UDP, port 7411 unless its --listen says otherwise), \
-         does that agent run, and do firewalls let it through?"
-    )]
+    #[error("no node has admitted this one within {after} s: {why}")]
     NoAnswer { why: String, after: u64 },
+    #[error(
+        "{0}: open it there, or use join --wait. One of the two machines needs an open port, so if both are behind routers, \
+         forward the port on one router. If the port is open, check that the agent runs there, and that both networks allow \
+         UDP in both directions"
+    )]
+    Silent(String),
     #[error(
         "the clock of this machine says {now}, and the certificate of {to} is not valid at that time: {SET_CLOCK}. If this \
          clock is right, that of the other machine is wrong"
@@ -83,12 +87,36 @@ pub async fn join(
     cell: Option<&str>,
     setback: impl FnMut(&str),
 ) -> Result<Identity, JoinError> {
+    join_from(None, dir, addresses, token, name, cell, setback).await
+}
+
+/// Like [`join`], through the member that has sent `invitation`.
+pub async fn join_invited(
+    dir: &DataDir,
+    invitation: &Invitation,
+    token: &Token,
+    name: Option<&str>,
+    cell: Option<&str>,
+    setback: impl FnMut(&str),
+) -> Result<Identity, JoinError> {
+    join_from(Some(invitation), dir, &[invitation.from.to_string()], token, name, cell, setback).await
+}
+
+async fn join_from(
+    invitation: Option<&Invitation>,
+    dir: &DataDir,
+    addresses: &[String],
+    token: &Token,
+    name: Option<&str>,
+    cell: Option<&str>,
+    setback: impl FnMut(&str),
+) -> Result<Identity, JoinError> {
     let name = name.map_or_else(|| Ok(host_name()), valid_name)?;
     let key = Identity::joining_key(dir)?;
     let secret = token.secret().to_string();
     let wanted = cell.map(Into::into);
     let whom = JoinCredentials::Node { secret, name: name.clone(), cell: wanted };
-    match enter(addresses, &token.cell, &key, &whom, setback).await? {
+    match enter(invitation, addresses, &token.cell, &key, &whom, setback).await? {
         (asked, JoinResponse::Node(new)) => {
             let mut members = vec![asked];
             members.extend(new.members.iter().filter(|member| **member != asked));
@@ -105,7 +133,7 @@ pub async fn come_back(
     addresses: &[String],
 ) -> Result<(String, Option<String>), JoinError> {
     let key = Key::from_pem(&identity.key).map_err(IdentityError::Make)?;
-    match enter(addresses, &identity.cell, &key, &JoinCredentials::Returning, |_| {}).await? {
+    match enter(None, addresses, &identity.cell, &key, &JoinCredentials::Returning, |_| {}).await? {
         (_, JoinResponse::Renewed { certificate, authority }) => Ok((certificate, authority)),
         (_, JoinResponse::Removed { proof }) => Err(JoinError::Removed { proof }),
         (asked, _) => Err(JoinError::Confused(asked)),
@@ -116,7 +144,8 @@ pub async fn come_back(
 /// from a new token.
 pub async fn rejoin(identity: &Identity, addresses: &[String], secret: String) -> Result<NewNode, JoinError> {
     let key = Key::from_pem(&identity.key).map_err(IdentityError::Make)?;
-    match enter(addresses, &identity.cell, &key, &JoinCredentials::Rejoining { secret }, |_| {}).await? {
+    match enter(None, addresses, &identity.cell, &key, &JoinCredentials::Rejoining { secret }, |_| {}).await?
+    {
         (_, JoinResponse::Node(new)) => Ok(*new),
         (asked, _) => Err(JoinError::Confused(asked)),
     }
@@ -124,6 +153,7 @@ pub async fn rejoin(identity: &Identity, addresses: &[String], secret: String) -
 
 /// Sends the request to each address in turn until a member decides, or until the timeout.
 async fn enter(
+    invitation: Option<&Invitation>,
     addresses: &[String],
     cell: &CellId,
     key: &Key,
@@ -132,12 +162,14 @@ async fn enter(
 ) -> Result<(SocketAddr, JoinResponse), JoinError> {
     let begun = Instant::now();
     let mut told = String::new();
+    let could_be_invited = invitation.is_none() && matches!(whom, JoinCredentials::Node { .. });
     loop {
         let mut why = Vec::new();
         let mut hopeless = !addresses.is_empty();
         let mut other_clock = None;
+        let mut silent = 0;
         for address in addresses {
-            match try_address(address, cell, key, whom).await {
+            match try_address(invitation, address, cell, key, whom).await {
                 Ok((_, JoinResponse::Refused(refusal))) if refusal.code == ErrorCode::NoQuorum => {
                     hopeless = false;
                     why.push(format!("{address}: {}", with_hint(&refusal)));
@@ -148,6 +180,11 @@ async fn enter(
                 Err(Failed::Clock(to)) => {
                     other_clock = Some(to);
                     why.push(format!("the certificate of {to} is not valid by this machine's clock"));
+                }
+                Err(Failed::Silent(to)) => {
+                    hopeless = false;
+                    silent += 1;
+                    why.push(format!("no answer from {} on UDP {}", to.ip(), to.port()));
                 }
                 Err(Failed::Now(text)) => {
                     hopeless = false;
@@ -162,6 +199,9 @@ async fn enter(
         match (addresses.is_empty(), hopeless, begun.elapsed() + RETRY_INTERVAL > JOIN_TIMEOUT) {
             (true, ..) => return Err(JoinError::NoAddress),
             (_, true, _) => return Err(JoinError::OtherCell(why)),
+            (_, _, true) if could_be_invited && silent == addresses.len() => {
+                return Err(JoinError::Silent(why));
+            }
             (_, _, true) => return Err(JoinError::NoAnswer { why, after: JOIN_TIMEOUT.as_secs() }),
             _ => {}
         }
@@ -186,10 +226,31 @@ enum Failed {
     OtherCell(String),
     /// The member's certificate is expired, or not valid yet.
     Clock(SocketAddr),
+    Silent(SocketAddr),
     Now(String),
 }
 
+/// Whether the kernel has no route to this address. Sends no packet.
+fn lacks_route(to: SocketAddr) -> bool {
+    let socket = match to {
+        SocketAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)),
+        SocketAddr::V6(_) => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)),
+    };
+    socket
+        .and_then(|socket| socket.connect(to))
+        .is_err_and(|error| error.kind() == io::ErrorKind::NetworkUnreachable)
+}
+
+fn no_route(to: SocketAddr) -> String {
+    let other = if to.is_ipv4() { "IPv6" } else { "IPv4" };
+    format!(
+        "this machine has no route to {} (if it has only {other}, use the node's {other} address)",
+        to.ip()
+    )
+}
+
 async fn try_address(
+    invitation: Option<&Invitation>,
     address: &str,
     cell: &CellId,
     key: &Key,
@@ -197,10 +258,18 @@ async fn try_address(
 ) -> Result<(SocketAddr, JoinResponse), Failed> {
     let resolved = tokio::net::lookup_host(address).await;
     let resolved = resolved.map_err(|e| Failed::Now(format!("cannot resolve {address} (HOST:PORT): {e}")))?;
-    let mut failed = Failed::Now(format!("{address} does not resolve to an IP address"));
+    let mut resolved: Vec<SocketAddr> = resolved.collect();
+    let mut failed = Failed::Now(match resolved.first() {
+        Some(to) => no_route(*to),
+        None => format!("{address} does not resolve to an IP address"),
+    });
+    resolved.retain(|to| !lacks_route(*to));
     for to in resolved {
-        match request_join(to, cell, key, whom.clone()).await {
+        match request_join_from(invitation, to, cell, key, whom.clone()).await {
             Ok(joined) => return Ok((to, joined)),
+            Err(RequestJoinError::Connect(NoWay::Connect(ConnectError::Silent { .. }))) => {
+                failed = Failed::Silent(to)
+            }
             Err(RequestJoinError::Connect(NoWay::Connect(error))) if error.is_clock_conflict() => {
                 failed = Failed::Clock(to);
             }

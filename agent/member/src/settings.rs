@@ -1,7 +1,8 @@
 //! Settings and defaults that several parts of the agent share.
 
 use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    fs,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
     path::PathBuf,
     time::Duration,
 };
@@ -15,8 +16,16 @@ pub const PORT: u16 = 7411;
 /// Host ports that a node allocates to tasks.
 pub const TASK_PORTS: std::ops::RangeInclusive<u16> = 20_000..=31_999;
 
-/// The default listen address: all addresses of the machine.
-pub const LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), PORT);
+/// The default listen address: all addresses of the machine, including IPv6 if one socket can serve both families.
+pub fn default_listen() -> SocketAddr {
+    let is_dual_stack =
+        fs::read_to_string("/proc/sys/net/ipv6/bindv6only").is_ok_and(|flag| flag.trim() == "0");
+    if is_dual_stack && UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok() {
+        SocketAddr::from((Ipv6Addr::UNSPECIFIED, PORT))
+    } else {
+        SocketAddr::from((Ipv4Addr::UNSPECIFIED, PORT))
+    }
+}
 
 /// Timeout for a change, including all retries with other placers.
 pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,5 +1,6 @@
 //! Requests about nodes: labels, drains, roles, removal and shutdown.
 
+mod invite;
 mod leave;
 pub(crate) mod orphans;
 pub(crate) mod roster;
@@ -69,6 +70,14 @@ impl ReadHandler for calls::SummarizeNode {
             let unknown = || no_quorum(format!("the placer does not know the node {name} yet"));
             view.survey.node(view.core, view.seen, node, view.may_read).ok_or_else(unknown)
         })
+    }
+}
+
+impl DirectHandler for calls::Invite {
+    type State = Nodes;
+
+    async fn respond(self, _: &Context<'_>, nodes: &Nodes, client: Client<'_>) -> Responded<Self> {
+        invite::invite(&nodes.cell, &self.address, client.out).await
     }
 }
 

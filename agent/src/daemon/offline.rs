@@ -1,13 +1,18 @@
 //! Operations that `covey init`, `covey join` and the package perform on a data directory while its agent is
 //! not running.
 
-use std::{net::UdpSocket, path::Path};
+use std::{
+    net::{SocketAddr, UdpSocket},
+    path::Path,
+};
 
 use agent_member::{
     dir::{DataDir, IDENTITY, read_json},
     identity::Identity,
+    join,
 };
 use agent_node::{network::mesh, orphans, runner::TaskFiles};
+use gossip::{token::Token, transport::Invitation};
 use oci::{
     bundle::{Bundle, bundles_in},
     cgroup::OtherNode,
@@ -38,6 +43,28 @@ pub async fn enter_cell(config: &Config, dir: &DataDir) -> Result<Identity, Agen
     let identity = open::enter(config, dir).await?;
     duplicate_node::refuse(dir, &identity).await?;
     Ok(identity)
+}
+
+/// Joins the cell through the member that has sent `invitation`, and frees the port for the agent.
+///
+/// # Errors
+/// The cell refuses the node, or the member no longer responds.
+pub async fn accept_invitation(
+    config: &Config,
+    dir: &DataDir,
+    invitation: Invitation,
+    token: &Token,
+) -> Result<Identity, AgentError> {
+    let name = config.name.as_deref();
+    let cell = config.cell.as_deref();
+    let joined = join::join_invited(dir, &invitation, token, name, cell, open::warn_of_retry).await;
+    invitation.release_port().await;
+    Ok(joined?)
+}
+
+/// The address that a new node's agent advertises unless one is configured.
+pub fn detected_address(config: &Config, identity: &Identity) -> SocketAddr {
+    open::reachable(config.listen, &identity.members)
 }
 
 /// Returns the bundles of all running containers.

@@ -3,7 +3,7 @@
 
 use std::{
     fs,
-    net::{Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket},
+    net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket},
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
 };
@@ -250,8 +250,11 @@ pub(super) async fn enter(config: &Config, dir: &DataDir) -> Result<Identity, Ag
         return Ok(Identity::open(dir, name, cell)?);
     }
     let token: Token = config.token.as_deref().ok_or(AgentError::NoToken)?.parse()?;
-    let setback = |why: &str| tracing::warn!("not in the cell yet, trying again: {why}");
-    Ok(join::join(dir, &config.join, &token, name, cell, setback).await?)
+    Ok(join::join(dir, &config.join, &token, name, cell, warn_of_retry).await?)
+}
+
+pub(super) fn warn_of_retry(why: &str) {
+    tracing::warn!("not in the cell yet, trying again: {why}");
 }
 
 /// Returns the last known addresses of other nodes. Loopback addresses come last, because they were reported
@@ -294,7 +297,7 @@ fn addresses(names: &[String]) -> Vec<SocketAddr> {
 }
 
 /// The address at which other nodes reach this agent. If it listens on all addresses, that is the source
-/// address of the route to the other nodes.
+/// address of the route to the other nodes. IPv4 is preferred, because more machines have it.
 pub(super) fn reachable(listen: SocketAddr, others: &[SocketAddr]) -> SocketAddr {
     if !listen.ip().is_unspecified() {
         return listen;
@@ -303,24 +306,39 @@ pub(super) fn reachable(listen: SocketAddr, others: &[SocketAddr]) -> SocketAddr
     let way = |to: &SocketAddr| {
         let socket = UdpSocket::bind((listen.ip(), 0)).ok()?;
         socket.connect(to).ok()?;
-        Some(socket.local_addr().ok()?.ip())
+        Some(socket.local_addr().ok()?.ip().to_canonical()).filter(|ip| !is_link_local_v6(*ip))
     };
-    let anywhere: SocketAddr = ([192, 0, 2, 1], 9).into();
-    let ip = others.iter().chain([&anywhere]).find_map(way);
-    SocketAddr::new(ip.unwrap_or_else(|| first_address().into()), listen.port())
+    let mut targets = others.to_vec();
+    targets.sort_by_key(|to| (to.ip().is_loopback(), to.is_ipv6()));
+    // These addresses are reserved for documentation, so they select the default routes.
+    targets.push(SocketAddr::from(([192, 0, 2, 1], 9)));
+    targets.push(SocketAddr::from(([0x2001, 0xdb8, 0, 0, 0, 0, 0, 1], 9)));
+    let ip = targets.iter().find_map(way);
+    SocketAddr::new(ip.unwrap_or_else(|| first_address(listen)), listen.port())
 }
 
 /// The fallback for a machine without a default route: the address of its first running interface, or else
 /// the loopback address.
-fn first_address() -> Ipv4Addr {
+fn first_address(listen: SocketAddr) -> IpAddr {
     let works = |flags: InterfaceFlags| {
         flags.contains(InterfaceFlags::IFF_RUNNING) && !flags.contains(InterfaceFlags::IFF_LOOPBACK)
     };
-    let mut all = getifaddrs()
+    let all = getifaddrs()
         .into_iter()
         .flatten()
         .filter(|interface| works(interface.flags) && !interface.interface_name.starts_with(CONTAINER_LINKS));
-    all.find_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip())).unwrap_or(Ipv4Addr::LOCALHOST)
+    let addresses = all.filter_map(|interface| {
+        let address = interface.address?;
+        let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
+        let v6 = address.as_sockaddr_in6().map(|v6| IpAddr::V6(v6.ip()));
+        v4.or(v6.filter(|ip| listen.is_ipv6() && !is_link_local_v6(*ip)))
+    });
+    addresses.min_by_key(IpAddr::is_ipv6).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
+}
+
+/// Other nodes cannot use such an address, because it needs the name of one of their interfaces.
+fn is_link_local_v6(ip: IpAddr) -> bool {
+    matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
 }
 
 /// Opens the content store, and creates `hello:1` from this binary if it does not exist.
@@ -376,6 +394,13 @@ async fn create_cell(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_that_listens_on_both_families_advertises_a_plain_ipv4_address() {
+        let v4 = SocketAddr::from((Ipv4Addr::LOCALHOST, 7411));
+        let v6 = SocketAddr::from((std::net::Ipv6Addr::LOCALHOST, 7411));
+        assert_eq!(reachable(agent_member::settings::default_listen(), &[v6, v4]), v4);
+    }
 
     #[test]
     fn a_clock_in_the_past_is_named_at_the_start() {

@@ -26,10 +26,15 @@ pub(super) async fn changed(config: &Config, own: IpAddr, seeds: Vec<SocketAddr>
     }
     loop {
         tick(CHECK_INTERVAL).await;
-        if !own.to_canonical().is_loopback() && UdpSocket::bind((own, 0)).is_ok() {
+        let is_usable = !own.to_canonical().is_loopback() && UdpSocket::bind((own, 0)).is_ok();
+        if is_usable && own.is_ipv4() {
             continue;
         }
         let now = reachable(config.listen, &seeds).ip();
+        // A booting machine may get its IPv6 address before its IPv4 address, which is the preferred one.
+        if is_usable && now.is_ipv6() {
+            continue;
+        }
         if now != own && !now.to_canonical().is_loopback() {
             return now;
         }

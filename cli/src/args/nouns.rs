@@ -9,6 +9,7 @@ use super::{
     Agent, Endpoints, Events, Render, Tasks, Upgrade, Wide, access, backups,
     cell::{self, freeze, recovery},
     jobs::{select::Rm, show::Ps, stack, update, wait::Proceed},
+    nodes::install::Invite,
     observe::{alerts, sql, usage, whatif},
     simulate,
     tasks::attach,
@@ -116,6 +117,8 @@ pub(crate) enum Node {
         #[arg(value_name = "NODE")]
         name: String,
     },
+    #[command(args = effect_options())]
+    Invite(Invite),
     #[command(flatten)]
     Manage(cell::Node),
     #[command(args = effect_options())]

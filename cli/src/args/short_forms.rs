@@ -25,6 +25,7 @@ pub(crate) const SHORT_FORMS: &[(&str, &str)] = &[
     ("freeze", "cell freeze"),
     ("grant", "user grant"),
     ("history", "job history"),
+    ("invite", "node invite"),
     ("jobs", "ps"),
     ("label", "node label"),
     ("leave", "node leave"),

@@ -146,6 +146,7 @@ const CALLS: &str = r#"
 {"backups": {"schedule_snapshots": {}}}
 {"backups": {"restore_snapshot": {"part": {}}}}
 {"tasks": {"stop_here": {JOB}}}
+{"nodes": {"invite": {"address": "none"}}}
 {"nodes": {"prune_node": {"node": "none"}}}
 {"cell": {"show_upgrade": {}}}
 {"cell": {"show_propagation": {}}}

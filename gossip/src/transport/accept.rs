@@ -317,7 +317,12 @@ async fn read_stream_kind(
 
 impl Transport {
     /// Delivers an event to the receiver returned by `bind`.
-    pub(super) async fn send_event(&self, event: Event) {
+    pub(super) async fn send_event(&self, mut event: Event) {
+        if let Event::Joining { from, .. } | Event::Refused { from, .. } = &mut event {
+            // A dual-stack socket reports IPv4 addresses as IPv6.
+            let ip = from.ip().to_canonical();
+            from.set_ip(ip);
+        }
         if let Some(events) = self.shared.events.upgrade() {
             // The receiver is only gone when the node is stopping.
             let _ = events.send(event).await;

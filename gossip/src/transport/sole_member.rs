@@ -7,8 +7,8 @@ use quinn::{Connection, Endpoint};
 use tokio::time::timeout;
 
 use super::{
-    BindError, ConnectError, IDLE_TIMEOUT, JoinError, OnRenewal, Renewals, Stream, StreamKind, binding,
-    client, connect, duplicate_node, settings, workers,
+    BindError, ConnectError, IDLE_TIMEOUT, Invitation, JoinError, OnRenewal, Renewals, Stream, StreamKind,
+    binding, client, connect, duplicate_node, settings, workers,
 };
 use crate::tls::{self, Binding, ClientCredentials, Credentials, Servers, Subject};
 
@@ -18,9 +18,21 @@ const DUPLICATE_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Opens a stream for joining, for a client with a token and no certificate. Nothing is sent unless the server belongs
 /// to `cell`.
 pub async fn join(to: SocketAddr, cell: &CellId) -> Result<(Stream, Binding), JoinError> {
+    join_from(None, to, cell).await
+}
+
+/// Like [`join`], but from the port on which `invitation` arrived, if there is one.
+pub async fn join_from(
+    invitation: Option<&Invitation>,
+    to: SocketAddr,
+    cell: &CellId,
+) -> Result<(Stream, Binding), JoinError> {
     let pinned = Arc::new(Servers::pinned(cell.clone()));
-    let connection =
-        connect_to_full_node(to, tls::client_config(pinned.clone(), None)?, cell, StreamKind::Join).await;
+    let tls = tls::client_config(pinned.clone(), None)?;
+    let connection = match invitation {
+        Some(invitation) => connect_to_inviter(invitation, tls, cell).await,
+        None => connect_to_full_node(to, tls, cell, StreamKind::Join).await,
+    };
     let connection = connection.map_err(|error| match (error, pinned.other()) {
         (JoinError::Connect(ConnectError::Lost { to, .. }), Some(other)) => {
             ConnectError::Subject { to, source: other.clone() }.into()
@@ -30,6 +42,26 @@ pub async fn join(to: SocketAddr, cell: &CellId) -> Result<(Stream, Binding), Jo
     let broken = || ConnectError::Stream { to: to.to_string() };
     let binding = binding(&connection).ok_or_else(broken)?;
     Ok((Stream::open(&connection, to, StreamKind::Join).await?, binding))
+}
+
+/// Checks that the sender of an invitation is a full node of `cell`.
+pub(super) async fn verify_member(invitation: &Invitation, cell: &CellId) -> Result<(), JoinError> {
+    let pinned = Arc::new(Servers::pinned(cell.clone()));
+    let tls = tls::client_config(pinned, None)?;
+    connect_to_inviter(invitation, tls, cell).await.map(drop)
+}
+
+async fn connect_to_inviter(
+    invitation: &Invitation,
+    tls: rustls::ClientConfig,
+    cell: &CellId,
+) -> Result<Connection, JoinError> {
+    let connection = connect_from(&invitation.endpoint, invitation.from, tls, cell).await?;
+    // A worker must never see a token, with which it could join as a full node.
+    if workers::peer_is_worker(&connection) {
+        return Err(JoinError::Worker(invitation.from));
+    }
+    Ok(connection)
 }
 
 /// Opens a stream for one request by a principal. During a rotation, `take` is called with the principal's
@@ -71,12 +103,21 @@ async fn connect_standalone(
     cell: &CellId,
 ) -> Result<Connection, JoinError> {
     let endpoint = endpoint_for(to)?;
+    connect_from(&endpoint, to, tls, cell).await
+}
+
+async fn connect_from(
+    endpoint: &Endpoint,
+    to: SocketAddr,
+    tls: rustls::ClientConfig,
+    cell: &CellId,
+) -> Result<Connection, JoinError> {
     let mut config = client(tls)?;
     let mut settings = settings();
     // With `--follow` there may be long pauses between replies.
     settings.keep_alive_interval(Some(IDLE_TIMEOUT / 3));
     config.transport_config(Arc::new(settings));
-    Ok(connect(&endpoint, config, to, &tls::any_server_name(cell), to).await?)
+    Ok(connect(endpoint, config, to, &tls::any_server_name(cell), to).await?)
 }
 
 fn endpoint_for(to: SocketAddr) -> Result<Endpoint, BindError> {

@@ -274,6 +274,7 @@ fn about_the_cell() -> Vec<Call> {
             all: false,
         }),
         Call::from(calls::ShutDownNode {}),
+        Call::from(calls::Invite { address: "203.0.113.7:7411".into() }),
         Call::from(calls::StopHere { job: name(), index: Some(2) }),
     ]
 }

@@ -1,13 +1,13 @@
 //! A new client and a member on loopback: which requests are forwarded, and which are refused directly.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 
 use api::PROTOCOL;
 use gossip::{
     frame::FrameError,
     join::{self, RequestJoinError},
     tls::{Binding, Key},
-    transport::{self, ConnectError, Event, JoinError, Stream, Transport},
+    transport::{self, ConnectError, Event, IgnoredInvitation, Invitation, JoinError, Stream, Transport},
 };
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -20,7 +20,7 @@ struct Member {
     addr: SocketAddr,
     asked: mpsc::UnboundedReceiver<CertificateRequest>,
     ended: mpsc::UnboundedReceiver<Result<(), FrameError>>,
-    _transport: Transport,
+    transport: Transport,
 }
 
 impl Member {
@@ -43,7 +43,7 @@ impl Member {
                 });
             }
         });
-        Member { addr: transport.local_addr().unwrap(), asked, ended, _transport: transport }
+        Member { addr: transport.local_addr().unwrap(), asked, ended, transport }
     }
 
     /// Asserts that no request was forwarded.
@@ -82,6 +82,43 @@ async fn a_cell_that_the_token_is_not_of_learns_nothing() {
     let text = error.to_string();
     assert!(text.contains(&member.addr.to_string()) && text.contains("belongs to another cell"), "{text}");
     member.kept_it();
+}
+
+#[tokio::test]
+async fn a_waiting_machine_ignores_another_cell_and_joins_through_the_member_that_invites_it() {
+    let cell = Cell::new("covey");
+    let id = cell.id();
+    let mut member = Member::new(&cell);
+    let mut stranger = Member::new(&Cell::new("covey"));
+    // No other test uses this address, and the kernel never allocates this port.
+    let [_, a, b, c] = std::process::id().to_be_bytes();
+    let listen = SocketAddr::from(([127, 128 + a, b, c], 17_474));
+    let has_ignored = std::cell::Cell::new(false);
+    let report = |ignored: IgnoredInvitation| {
+        if matches!(ignored, IgnoredInvitation::OtherCell { .. }) {
+            has_ignored.set(true);
+        }
+    };
+    let invite = async {
+        loop {
+            let sender = if has_ignored.get() { &member } else { &stranger };
+            sender.transport.invite(listen).unwrap();
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let invitation = tokio::select! {
+        received = Invitation::receive(listen, &id, report) => received.unwrap(),
+        _ = invite => unreachable!(),
+    };
+    assert_eq!(invitation.from, member.addr);
+    assert_eq!(invitation.to, listen);
+
+    let key = Key::generate().unwrap();
+    join::request_join_from(Some(&invitation), invitation.from, &id, &key, secret()).await.unwrap();
+    assert_eq!(member.asked.recv().await.unwrap().credentials, secret());
+    stranger.kept_it();
+    invitation.release_port().await;
+    std::net::UdpSocket::bind(listen).unwrap();
 }
 
 #[tokio::test]

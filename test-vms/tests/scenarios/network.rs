@@ -7,3 +7,4 @@ pub(crate) mod names;
 mod policy;
 mod probe;
 pub(crate) mod remote_access;
+mod remote_join;

@@ -14,10 +14,10 @@ use super::{
 use crate::{
     WhatIfCall,
     access::{Audited, Need, Verb},
-    bounds::{Bounded, Checked, LABELS, MAX_NAME},
+    bounds::{Bounded, Checked, LABELS, MAX_NAME, MAX_REGISTRY},
     documents::{
         List,
-        node::{Drained, Labelled, Left, Node, Pruned, Removed, RoleChanged, ShutDown},
+        node::{Drained, Invited, Labelled, Left, Node, Pruned, Removed, RoleChanged, ShutDown},
     },
     observe::summary::NodeOverview,
 };
@@ -44,6 +44,16 @@ calls! {
     } -> NodeOverview {
         route: Read,
         verb: ListNodes::VERB,
+    }
+
+    /// Contacts a machine that runs `covey join --wait`. The response comes when its agent has connected.
+    pub struct Invite {
+        /// `HOST:PORT`.
+        address: String [MAX_REGISTRY],
+    } -> Invited {
+        route: Direct,
+        verb: Verb::new("node invite", Need::Admin, Audited::AtStart),
+        action: |call, action| action.with(&call.address),
     }
 
     /// Sets labels of a node. A label without a value is removed.

@@ -210,6 +210,16 @@ pub struct ShutDown {
     pub stopped: usize,
 }
 
+/// The output of `covey node invite`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Invited {
+    pub id: NodeId,
+    pub name: String,
+    /// The address that was invited.
+    pub addr: String,
+}
+
 /// The output of `covey node prune`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

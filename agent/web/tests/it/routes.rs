@@ -7,9 +7,9 @@ use serde_json::{Map, Value, json};
 use crate::support::{FULL, Site};
 
 /// Streams of bytes in both directions; and a key must not make or end other keys, or change which authority a node trusts. Only
-/// the machine's service manager announces a shutdown.
+/// the machine's service manager announces a shutdown. An invitation needs a command that waits on the new machine.
 /// The last three are steps of commands: of `volume rm`, of `drain`, and of `snapshot save` with a key.
-const WITHOUT_ROUTE: [&str; 13] = [
+const WITHOUT_ROUTE: [&str; 14] = [
     "Exec",
     "CopyIn",
     "CopyOut",
@@ -19,6 +19,7 @@ const WITHOUT_ROUTE: [&str; 13] = [
     "CreateHttpKey",
     "EndHttpKeys",
     "Trust",
+    "Invite",
     "ShutDownNode",
     "ForgetVolumes",
     "EvacuateVolumes",

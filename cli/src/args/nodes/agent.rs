@@ -38,7 +38,7 @@ pub(crate) struct Agent {
     /// Cell name; must match that of an existing data directory
     #[arg(long, value_name = "NAME")]
     pub(crate) cell: Option<String>,
-    /// UDP address to listen on; port 0: any free one [default: 0.0.0.0:7411]
+    /// UDP address to listen on; port 0: any free one [default: port 7411 on all addresses]
     #[arg(long, value_name = "IP:PORT", value_parser = parse_listen)]
     pub(crate) listen: Option<SocketAddr>,
     /// Address for other nodes, if it differs from --listen

@@ -1,12 +1,15 @@
-//! `covey init` and `covey join`.
+//! `covey init`, `covey join` and `covey node invite`.
 
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 
 use clap::Args;
 
 use crate::{
     args::nodes::node_values::Label,
-    values::address::{HostPort, parse_advertise, parse_listen},
+    values::{
+        address::{HostPort, parse_advertise, parse_listen},
+        times::DurationArg,
+    },
 };
 
 /// Make this machine the first node of a new cell
@@ -35,32 +38,53 @@ pub(crate) struct Init {
 /// `covey init` prints the whole command, `covey cell token` a new token. The token is not stored. The command can be repeated.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  covey join n1 --token @token\n  covey join n1,n2 --token @token --name n3 --label rack=r2"
+    after_help = "Examples:\n  covey join n1 --token @token\n  covey join n1,n2 --token @token --name n3 --label rack=r2\n  covey join --wait --token @token"
 )]
 pub(crate) struct Join {
     /// Nodes of the cell (default port 7411); one that answers is enough
-    #[arg(value_name = "HOST[:PORT]", required = true, value_delimiter = ',', value_parser = host)]
+    #[arg(value_name = "HOST[:PORT]", required_unless_present = "wait", value_delimiter = ',', value_parser = host)]
     pub(crate) hosts: Vec<HostPort>,
     /// Join token, or @FILE [default: $COVEY_TOKEN]
     #[arg(long, value_name = "TOKEN")]
     pub(crate) token: Option<String>,
+    /// Wait for `covey node invite`, because this machine cannot reach any node
+    #[arg(long, conflicts_with = "hosts")]
+    pub(crate) wait: bool,
+    /// Maximum time to wait for the invitation, for example 10m [default: no limit]
+    #[arg(long, value_name = "DURATION", requires = "wait", conflicts_with = "hosts")]
+    pub(crate) timeout: Option<DurationArg>,
     #[command(flatten)]
     pub(crate) machine: Machine,
 }
 
+/// Add a machine that cannot reach the cell, because all nodes are behind NAT
+///
+/// First run `covey join --wait --token TOKEN` on the new machine, which must have UDP port 7411 open. This command
+/// contacts that machine for up to a minute, and returns when its agent has connected.
+#[derive(Debug, Args)]
+#[command(after_help = "Example: covey node invite 203.0.113.7")]
+pub(crate) struct Invite {
+    /// Public address of the new machine (default port 7411)
+    #[arg(value_name = "HOST[:PORT]", value_parser = host)]
+    pub(crate) address: HostPort,
+}
+
 fn host(text: &str) -> Result<HostPort, String> {
+    if let Ok(address) = text.parse::<Ipv6Addr>() {
+        return host(&format!("[{address}]"));
+    }
     crate::args::endpoint(text)?.parse()
 }
 
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub(crate) struct Machine {
     /// Node name [default: the host name]
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,
-    /// UDP address to listen on [default: 0.0.0.0:7411]
+    /// UDP address to listen on [default: port 7411 on all addresses]
     #[arg(long, value_name = "IP:PORT", value_parser = parse_listen)]
     pub(crate) listen: Option<SocketAddr>,
-    /// Address for other nodes, such as a VPN address [default: detected]
+    /// Address for other nodes, such as a public address [default: detected]
     #[arg(long, value_name = "IP:PORT", value_parser = parse_advertise)]
     pub(crate) advertise: Option<SocketAddr>,
     /// Node label, for `require`, `prefer` and `spread`; may be repeated

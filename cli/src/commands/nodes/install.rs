@@ -5,6 +5,7 @@
 //! data directory that already belongs to a node.
 
 mod config_file;
+mod invitation;
 mod manuals;
 mod network;
 pub(crate) mod package;
@@ -42,7 +43,7 @@ use model::{
 use serde_json::json;
 use tokio::time::sleep;
 
-use self::{config_file::CONFIG, service::Service};
+use self::{config_file::CONFIG, invitation::Waiting, service::Service};
 use super::agent;
 use crate::{
     args::{
@@ -73,7 +74,7 @@ const READY_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) async fn init(args: Init, out: &Output) -> Result<(), Failure> {
     let options = args::Agent { cell: args.cell, ..options(&args.machine) };
-    let (identity, node, session) = set_up(options, &args.machine, None).await?;
+    let (identity, node, session) = set_up(options, &args.machine, None, None).await?;
     let call = |hash| calls::CreateToken {
         hash,
         role: Role::Node,
@@ -98,7 +99,7 @@ pub(crate) async fn init(args: Init, out: &Output) -> Result<(), Failure> {
     }
     out.print_text(&format!(
         "{}\n\nTo add up to {TOKEN_USES} machines, copy the package to each and run this line there, within one hour:\n\n  {line}\n\n\
-         Nodes must reach each other on UDP port {PORT}; no other port has to be open.\n\
+         They must reach this machine on UDP port {PORT}. If they cannot, see `covey invite --help`.\n\
          If a machine runs a firewall, `covey doctor` prints the rules that its tasks need.\n\
          `covey nodes` lists them; `covey token` creates a new token.",
         greeting(&identity, &addr)
@@ -109,8 +110,12 @@ pub(crate) async fn join(args: Join, out: &Output) -> Result<(), Failure> {
     let from = if args.token.is_some() { "--token" } else { TOKEN_VARIABLE };
     let given = args.token.or_else(crate::token::from_env).ok_or_else(|| Box::new(ConfigError::NoToken))?;
     let token = crate::token::read(&given, from)?;
-    let options = args::Agent { join: args.hosts, token: Some(token.to_string()), ..options(&args.machine) };
-    let (identity, node, session) = set_up(options, &args.machine, Some(&token.cell)).await?;
+    let waiting = args.wait.then_some(Waiting { token: &token, timeout: args.timeout });
+    let options = match waiting {
+        Some(_) => options(&args.machine),
+        None => args::Agent { join: args.hosts, token: Some(token.to_string()), ..options(&args.machine) },
+    };
+    let (identity, node, session) = set_up(options, &args.machine, Some(&token.cell), waiting).await?;
     let tolerance = tolerance::wait_until_settled(&session).await;
     let problem = network::check(&node, &session).await;
     let mut text = greeting(&identity, node.addr.as_deref().unwrap_or_default());
@@ -140,6 +145,7 @@ async fn set_up(
     mut options: args::Agent,
     machine: &Machine,
     cell: Option<&CellId>,
+    waiting: Option<Waiting<'_>>,
 ) -> Result<(Identity, Node, Session), Failure> {
     if !nix::unistd::geteuid().is_root() {
         return Err(Failure::new(
@@ -150,7 +156,7 @@ async fn set_up(
     }
     let mut service = Service::find()?;
     let file = config_file::read()?;
-    let changed = config_file::changed(file.as_deref(), machine)?;
+    let mut changed = config_file::changed(file.as_deref(), machine)?;
     options.config = file.is_some().then(|| CONFIG.into());
     let config = agent::configure(options, None)?;
     let found = offline::node_in(&config.data).map_err(Box::new)?;
@@ -169,8 +175,29 @@ async fn set_up(
         let message = format_args!("{CONFIG} names a cell to join");
         return Err(conflict(message, "remove its key `join`, or use `covey join`"));
     }
-    let identity = match found {
-        Some(node) if runs => node,
+    let mut advertised = machine.advertise.or(config.advertise);
+    let identity = match (found, waiting) {
+        (Some(node), _) if runs => node,
+        (None, Some(waiting)) => {
+            if is_marked {
+                service.stop()?;
+            }
+            let invitation = invitation::wait(config.listen, &waiting).await?;
+            let invited_at = invitation.to;
+            let dir = open_data(&config, is_marked)?;
+            let joined = offline::accept_invitation(&config, &dir, invitation, waiting.token).await;
+            let identity = joined.map_err(Box::new)?;
+            mark(&dir)?;
+            // In many clouds, a machine's public address is not on any of its interfaces.
+            if advertised.is_none() && invited_at != offline::detected_address(&config, &identity) {
+                advertised = Some(invited_at);
+                changed = config_file::changed(
+                    file.as_deref(),
+                    &Machine { advertise: advertised, ..machine.clone() },
+                )?;
+            }
+            identity
+        }
         _ => {
             // Stop the service first, because an agent in a crash loop keeps taking the directory's lock.
             if is_marked {
@@ -185,8 +212,7 @@ async fn set_up(
     if !runs || changed.is_some() {
         service.start()?;
     }
-    let node =
-        wait_until_ready(&mut service, &session, &identity, machine.advertise.or(config.advertise)).await;
+    let node = wait_until_ready(&mut service, &session, &identity, advertised).await;
     if node.is_err() && runs && file.is_some() && changed.is_some() && (service.has_failed() || waits().await)
     {
         config_file::restore()?;
@@ -219,7 +245,7 @@ fn check_same(node: &Identity, config: &Config, cell: Option<&CellId>) -> Result
     Err(conflict(message, hint))
 }
 
-async fn enter(config: &Config, is_marked: bool) -> Result<Identity, Failure> {
+fn open_data(config: &Config, is_marked: bool) -> Result<DataDir, Failure> {
     agent::log_to_stderr("warn");
     let dir = DataDir::open(&config.data).map_err(|why| Box::new(AgentError::from(why)))?;
     if !is_marked && !offline::live_runs(&dir).is_empty() {
@@ -227,6 +253,11 @@ async fn enter(config: &Config, is_marked: bool) -> Result<Identity, Failure> {
         let message = format_args!("containers of an agent that was set up by hand still run in {DATA}");
         return Err(conflict(message, service::TAKE_OVER));
     }
+    Ok(dir)
+}
+
+async fn enter(config: &Config, is_marked: bool) -> Result<Identity, Failure> {
+    let dir = open_data(config, is_marked)?;
     let identity = offline::enter_cell(config, &dir).await.map_err(|why| match why {
         AgentError::DuplicateNode { addr, .. } => {
             let message =
@@ -235,11 +266,14 @@ async fn enter(config: &Config, is_marked: bool) -> Result<Identity, Failure> {
         }
         why => Box::new(why).into(),
     })?;
-    // Write the marker only after success. After a refusal, the directory may still be used by a manually
-    // configured agent.
-    let text = "`covey init` or `covey join` has set up this directory. `apt purge covey` deletes it.\n";
-    fs::write(dir.join(MARK), text).map_err(|source| io_error("write", &dir.join(MARK), source))?;
+    mark(&dir)?;
     Ok(identity)
+}
+
+/// Call this only after success. After a refusal, the directory may still be used by a manually configured agent.
+fn mark(dir: &DataDir) -> Result<(), Failure> {
+    let text = "`covey init` or `covey join` has set up this directory. `apt purge covey` deletes it.\n";
+    fs::write(dir.join(MARK), text).map_err(|source| io_error("write", &dir.join(MARK), source))
 }
 
 async fn wait_until_ready(

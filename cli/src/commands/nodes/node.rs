@@ -2,15 +2,32 @@
 
 use api::{
     calls::{self, WorkerChange},
-    documents::node::{Labelled, Left, Orphan, Pruned, Removed, RoleChanged, ShutDown},
+    documents::node::{Invited, Labelled, Left, Orphan, Pruned, Removed, RoleChanged, ShutDown},
 };
 
 use crate::{
-    args::cell::{self, Node},
+    args::{
+        cell::{self, Node},
+        nodes::install::Invite,
+    },
     failure::Failure,
     output::{amounts, counted, pairs, printable},
     session::Session,
 };
+
+pub(crate) async fn invite(args: Invite, session: &Session) -> Result<(), Failure> {
+    let mut is_quiet = session.out.is_json();
+    let progress = |_: &str, _: u64, total: u64| {
+        if !std::mem::replace(&mut is_quiet, true) {
+            say!("covey: waiting up to {total} s for `covey join --wait` at {}", args.address);
+        }
+    };
+    let done =
+        session.ask_with_progress(calls::Invite { address: args.address.to_string() }, progress).await?;
+    session.out.print(&done, |done: &Invited| {
+        format!("{} is a node of the cell, at {}", printable(&done.name), printable(&done.addr))
+    })
+}
 
 pub(crate) async fn label(args: cell::Label, session: &Session) -> Result<(), Failure> {
     let labels = args.labels.into_iter().map(|change| (change.0, change.1)).collect();

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fs, net::SocketAddr, path::PathBuf, time::Durat
 
 use agent::config::{Config, PrivateNetwork};
 use agent_images::{GcPolicy, registry::Settings};
-use agent_member::settings::{Http, LISTEN, SOCKET};
+use agent_member::settings::{Http, SOCKET, default_listen};
 use estimate::{Preset, Settings as Estimates};
 use model::{network::Ipv4Net, resources::Resources};
 use serde::Deserialize;
@@ -34,7 +34,7 @@ struct ConfigFile {
     name: Option<String>,
     /// The cell's name. It must match that of an existing data directory.
     cell: Option<String>,
-    /// The UDP address for other nodes and for users. Default `0.0.0.0:7411`.
+    /// The UDP address for other nodes and for users. Default: port 7411 on all IPv4 and IPv6 addresses.
     listen: Option<String>,
     /// The address at which other nodes reach this one, if it differs from `listen`.
     advertise: Option<String>,
@@ -164,7 +164,7 @@ pub(super) fn config(
         socket: socket.or(file.socket).unwrap_or_else(|| PathBuf::from(SOCKET)),
         name: args.name.or(file.name),
         cell: args.cell.or(file.cell),
-        listen: args.listen.or(listen).unwrap_or(LISTEN),
+        listen: args.listen.or(listen).unwrap_or_else(default_listen),
         advertise: args.advertise.or(advertise),
         join: join.iter().map(HostPort::to_string).collect(),
         token: None,

@@ -150,7 +150,7 @@ fn token() -> String {
 #[test]
 fn join_options_come_from_the_command_line_or_the_file() {
     let alone = parsed(&["--data", "/d"]).unwrap();
-    assert_eq!((alone.listen, alone.advertise, alone.join.len()), (LISTEN, None, 0));
+    assert_eq!((alone.listen, alone.advertise, alone.join.len()), (default_listen(), None, 0));
     let config = parsed(&[
         "--data",
         "/d",
