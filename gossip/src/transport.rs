@@ -12,6 +12,7 @@ mod dial;
 mod duplicate_node;
 mod error;
 mod handshakes;
+mod invitation;
 mod links;
 mod mesh_routes;
 mod removed;
@@ -62,7 +63,8 @@ use round_trips::RoundTrips;
 pub use authorities::{OnRenewal, Renewals};
 pub use error::{BindError, ConnectError, JoinError, Refused};
 pub use mesh_routes::MeshRoutes;
-pub use sole_member::{duplicate_at, join, request};
+pub use invitation::{IgnoredInvitation, Invitation};
+pub use sole_member::{duplicate_at, join, join_from, request};
 pub use stream::{Stream, StreamKind};
 
 /// How long to wait for peers to acknowledge that their connections are closed.
@@ -170,6 +172,8 @@ pub struct Transport {
 struct Shared {
     endpoint: Endpoint,
     mesh_listener: Mutex<mesh_routes::MeshListener>,
+    /// The endpoint's socket, for sending invitations.
+    invitations: UdpSocket,
     /// The runtime that serves all connections, no matter who opened them, so that a busy agent does not
     /// appear dead.
     runtime: Handle,
@@ -210,6 +214,7 @@ impl Transport {
         // retransmissions.
         let _ = UdpSocketState::new((&socket).into())
             .and_then(|state| state.set_recv_buffer_size((&socket).into(), SOCKET_BUFFER_BYTES));
+        let invitations = socket.try_clone().map_err(port)?;
         let runtime = quinn::default_runtime().ok_or_else(|| port(io::Error::other("no tokio runtime")))?;
         // The reset key is stable across restarts. Packets for connections from before a restart therefore
         // get a stateless reset, and peers need not wait for a timeout.
@@ -225,6 +230,7 @@ impl Transport {
         let shared = Shared {
             endpoint,
             mesh_listener: Mutex::new(mesh_listener),
+            invitations,
             runtime: Handle::current(),
             trusted: watch::Sender::new(Trusted::of(me)?),
             links: Links::new(me.subject.node),
