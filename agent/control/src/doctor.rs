@@ -29,7 +29,7 @@ use agent_node::{
 };
 use api::documents::{
     Coverage,
-    doctor::{self as document, Connection, Doctor, ExaminedNode, Finding, Warning},
+    doctor::{self as document, Connection, Doctor, ExaminedNode, Finding, PathKind, Warning},
 };
 use host::clock;
 use model::ids::NodeId;
@@ -210,7 +210,6 @@ pub(crate) async fn examine_with(
     let cell = &examiner.cell;
     let me = cell.me();
     let ledger = cell.state();
-    let mesh = examine_mesh(examiner, peers.clone()).await;
     let mut reaching: JoinSet<_> =
         peers.into_iter().map(|node| measure_reachability(cell.peers.clone(), node)).collect();
     let alive = cell.peers.alive();
@@ -234,6 +233,11 @@ pub(crate) async fn examine_with(
         peers.extend(reached.ok());
     }
     peers.sort_by_key(|reach| reach.node);
+    for reach in &mut peers {
+        reach.network_rtt_us = cell.notable_round_trip_us(reach.node);
+    }
+    // This comes after the pings, which may have opened paths.
+    let mesh = examine_mesh(examiner, peers.iter().map(|reach| reach.node).collect()).await;
     let oom_killed = examiner.node.read(|core| core.oom_killed()).await.unwrap_or_default();
     let mut warnings = examiner.journal.warnings();
     warnings.extend(examiner.node.read(|core| core.busy_ports_warning()).await.flatten());
@@ -261,6 +265,7 @@ pub(crate) async fn examine_with(
         newer_copy: cell.ledger.newer_copy().map(|copy| copy.node),
         duplicate: cell.has_duplicate_node(),
         disk: disk(examiner),
+        flush_ms: u64::try_from(cell.ledger.flush_time().as_millis()).ok(),
         min_free_disk,
         slow,
         certificate_begins_ms: certificate.map(|(from, _)| from),
@@ -303,7 +308,7 @@ async fn measure_reachability(peers: Peers, node: NodeId) -> Reachability {
                 rtt_us: u64::try_from(took.as_micros()).ok(),
                 clock_offset_ms: i64::try_from(ahead).ok(),
                 applied,
-                error: None,
+                ..Reachability::default()
             }
         }
         Ok(_) => unreached("it sent an unexpected response".to_owned()),
@@ -332,11 +337,20 @@ fn certificate_validity(data: &Path) -> Option<(u64, u64)> {
 fn document(facts: &CellFacts) -> Doctor {
     let findings: Vec<Finding> = diagnose(facts).into_iter().map(finding).collect();
     let name = |node: &NodeId| facts.roster.get(node).cloned().unwrap_or_else(|| node.to_string());
-    let pair = |from: &NodeDiagnosis, reach: &Reachability| Connection {
-        from: from.name.clone(),
-        to: name(&reach.node),
-        rtt_us: reach.rtt_us,
-        why: reach.error.clone(),
+    let pair = |from: &NodeDiagnosis, reach: &Reachability| {
+        let relayed = from.relayed_paths().iter().find(|path| path.node == reach.node);
+        let path = match relayed {
+            Some(_) => Some(PathKind::Relayed),
+            None => reach.rtt_us.map(|_| PathKind::Direct),
+        };
+        Connection {
+            from: from.name.clone(),
+            to: name(&reach.node),
+            rtt_us: reach.rtt_us,
+            why: reach.error.clone(),
+            path: path.map(Into::into),
+            relay: relayed.map(|path| name(&path.relay)),
+        }
     };
     let examined = facts.examined.values();
     let pairs = examined.flat_map(|from| from.peers.iter().map(move |reach| pair(from, reach)));

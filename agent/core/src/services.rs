@@ -4,6 +4,7 @@
 //! the placer sends only the parts that differ: after a change of placer that is almost nothing.
 
 pub mod backends;
+pub mod distance;
 #[cfg(test)]
 mod fixtures;
 pub mod machines;
@@ -255,6 +256,9 @@ pub struct Peer {
     /// meanwhile (PROTOCOL local-routing).
     #[serde(skip)]
     pub suspected: bool,
+    /// The settled round trip to the node or its zone. `None` if it is unknown, or if no member is far away.
+    #[serde(skip)]
+    pub distance_ms: Option<u64>,
 }
 
 /// The members of the cell.
@@ -268,6 +272,8 @@ struct Listener<'a> {
     has_own_address: bool,
     version: Version,
     ports: &'a BTreeMap<String, u16>,
+    /// See [`Peer::distance_ms`]. Zero for a task on this node.
+    distance_ms: Option<u64>,
 }
 
 impl<'a> Listener<'a> {
@@ -282,11 +288,14 @@ impl<'a> Listener<'a> {
             has_own_address: own.is_some(),
             version,
             ports,
+            distance_ms: Some(0),
         })
     }
 
     fn of_endpoint(endpoint: &'a Endpoint, peers: &Peers) -> Option<Listener<'a>> {
-        Listener::new(endpoint.address, &peers.get(&endpoint.node)?.blocks, &endpoint.ports, endpoint.version)
+        let peer = peers.get(&endpoint.node)?;
+        let listener = Listener::new(endpoint.address, &peer.blocks, &endpoint.ports, endpoint.version)?;
+        Some(Listener { distance_ms: peer.distance_ms, ..listener })
     }
 
     /// Everything that belongs to the task: its whole address, or its ports on the node.

@@ -5,7 +5,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -76,6 +76,8 @@ pub struct Cell {
     /// Notified when another node rejects a request because it considers this node a worker. This node may
     /// have been demoted.
     pub called_worker: Arc<Notify>,
+    /// Whether the round trip to some member is consistently longer than on a LAN.
+    pub has_far_nodes: Arc<AtomicBool>,
     /// The addresses of other nodes that this agent has written to its disk.
     pub stored_addresses: Arc<Mutex<BTreeSet<SocketAddr>>>,
 }
@@ -98,6 +100,7 @@ impl Cell {
             new_until,
             unsure_until: Arc::default(),
             called_worker: Arc::default(),
+            has_far_nodes: Arc::default(),
             stored_addresses: Arc::default(),
         }
     }
@@ -304,6 +307,20 @@ impl Cell {
     /// Returns a node's name from the ledger, falling back to its ID.
     pub fn name(&self, node: NodeId) -> String {
         self.state().member_name(node)
+    }
+
+    /// The round trip to a node in microseconds, for display. Returns `None` while all members are close, because
+    /// the measurements of a LAN mostly show its load.
+    pub fn notable_round_trip_us(&self, node: NodeId) -> Option<u64> {
+        if !self.has_far_nodes.load(Ordering::Relaxed) {
+            return None;
+        }
+        self.round_trip_us(node)
+    }
+
+    /// The round trip to a node in microseconds, if it has been measured.
+    pub fn round_trip_us(&self, node: NodeId) -> Option<u64> {
+        u64::try_from(self.peers.transport().round_trip(node)?.as_micros()).ok()
     }
 
     /// This node's name in the roster.

@@ -40,7 +40,7 @@ impl Backend {
 /// Returns the backends for a port of the job's service address. `random` decides which tasks are left out or
 /// repeated.
 pub(crate) fn backends(job: &JobEntry, port: u16, random: usize) -> Vec<Backend> {
-    let all = job.ready.iter().filter_map(|task| {
+    let all = job.ready.iter().filter(|task| !task.is_far).filter_map(|task| {
         let socket = SocketAddrV4::new(task.address, *task.ports.get(&port)?);
         Some(Backend { socket, version: task.version })
     });

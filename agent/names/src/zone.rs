@@ -71,7 +71,7 @@ pub struct JobEntry {
     pub address: Ipv4Addr,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<TaskEntry>,
-    /// The tasks to which the node routes the service address.
+    /// The ready tasks on live nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ready: Vec<ReadyTask>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -87,6 +87,9 @@ pub struct ReadyTask {
     /// The ports on which the task listens, by the port of the service address.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub ports: BTreeMap<u16, u16>,
+    /// Whether the proxy passes the task over, because others are much closer.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_far: bool,
 }
 
 /// The share of the proxy's requests that one version gets.

@@ -6,6 +6,7 @@
 
 pub mod blocks;
 mod connections;
+mod distances;
 mod dns;
 pub mod health;
 mod incidents;
@@ -15,6 +16,7 @@ mod rules;
 pub mod stored;
 
 use std::{
+    collections::BTreeMap,
     net::{Ipv4Addr, SocketAddr},
     path::PathBuf,
     sync::Arc,
@@ -29,7 +31,7 @@ use agent_core::{
 };
 use agent_member::{cell::Cell, journal::Journal, node_handle::NodeHandle, retry::Retry};
 use host::{clock, sync::send_if_changed};
-use model::{network::Ipv4Net, node::PUBLIC_ADDRESS_LABEL};
+use model::{ids::NodeId, network::Ipv4Net, node::PUBLIC_ADDRESS_LABEL};
 use oci_network::{Monitor, Resolver};
 use tokio::{
     sync::{mpsc::UnboundedReceiver, watch},
@@ -130,7 +132,10 @@ impl Discovery {
         let containers = self.containers.clone();
         let journal = self.journal.clone();
         thread::spawn(move || restore_rules(&containers, &journal));
-        let peers = watch::Sender::new(peers(&self.containers.cell, || stored::read_peers(&self.dir)));
+        let distances = watch::Sender::new(BTreeMap::new());
+        let peers = watch::Sender::new(peers(&self.containers.cell, &BTreeMap::new(), || {
+            stored::read_peers(&self.dir)
+        }));
         let incidents = incidents::Reporter {
             containers: self.containers.clone(),
             node: self.node.clone(),
@@ -144,7 +149,8 @@ impl Discovery {
             () = stored::save_addresses(self.dir.clone(), self.node.clone(), services.clone()) => {}
             () = stored::save_peers(self.dir.clone(), peers.subscribe()) => {}
             () = incidents.run() => {}
-            () = follow_peers(self.containers.cell.clone(), &peers) => {}
+            () = distances::follow(self.containers.cell.clone(), &distances) => {}
+            () = follow_peers(self.containers.cell.clone(), distances.subscribe(), &peers) => {}
             () = self.follow(services, peers.subscribe(), withdrawals) => {}
         }
     }
@@ -256,17 +262,22 @@ impl Discovery {
     }
 }
 
-/// Publishes the blocks and the liveness of all members whenever they change.
-async fn follow_peers(cell: Cell, out: &watch::Sender<Arc<Peers>>) {
+/// Publishes the blocks, the liveness and the distance of all members whenever they change.
+async fn follow_peers(
+    cell: Cell,
+    mut distances: watch::Receiver<BTreeMap<NodeId, u64>>,
+    out: &watch::Sender<Arc<Peers>>,
+) {
     let mut members = cell.peers.watch();
     let mut suspects = cell.peers.suspects();
     let mut applied = cell.ledger.applied_index();
     loop {
-        let newest = peers(&cell, || Peers::clone(&out.borrow()));
+        let newest = peers(&cell, &distances.borrow_and_update(), || Peers::clone(&out.borrow()));
         send_if_changed(out, newest);
         tokio::select! {
             change = members.changed() => if change.is_err() { return },
             Ok(()) = suspects.changed() => {}
+            Ok(()) = distances.changed() => {}
             Ok(()) = applied.changed() => {}
         }
     }
@@ -274,13 +285,18 @@ async fn follow_peers(cell: Cell, out: &watch::Sender<Arc<Peers>>) {
 
 /// Returns the members and their liveness. A ledger without this node is being fetched again, and does not mean
 /// that all others were removed, so the members are then those of `last_known`.
-fn peers(cell: &Cell, last_known: impl FnOnce() -> Peers) -> Arc<Peers> {
+fn peers(
+    cell: &Cell,
+    distances_ms: &BTreeMap<NodeId, u64>,
+    last_known: impl FnOnce() -> Peers,
+) -> Arc<Peers> {
     let alive = cell.peers.members();
     let suspects = cell.peers.suspects().borrow().clone();
     let mut all = Some(roster(cell)).filter(|all| all.contains_key(&cell.me())).unwrap_or_else(last_known);
     for (node, peer) in &mut all {
         peer.alive = *node == cell.me() || alive.contains_key(node);
         peer.suspected = suspects.contains(node);
+        peer.distance_ms = distances_ms.get(node).copied();
     }
     Arc::new(all)
 }

@@ -14,7 +14,7 @@ use ledger::Role;
 
 use super::{
     full_name, joined,
-    nodes::{disk_pressure, drain_notes, network_problem, role},
+    nodes::{disk_pressure, drain_notes, network_problem, paths, role},
     notes, optional, pairs, text,
     units::{RESOURCES, age, amount, bytes, known},
     volumes::status,
@@ -34,6 +34,7 @@ pub(crate) fn node(node: &Node) -> String {
     lines += &fact("state", format!("{}, {}", text(&node.state), text(&node.admin)));
     lines += &fact("role", role(node.placer, node.voter, node.worker));
     lines += &fact("address", optional(node.addr.as_ref()));
+    lines.extend(node.paths.as_ref().map(|known| fact("paths", paths::summary(known))));
     lines += &fact("version", optional(node.version.as_ref()));
     lines += &fact("labels", pairs(&node.labels, " "));
     // The last report of a node that is gone is stale.
@@ -49,6 +50,7 @@ pub(crate) fn node(node: &Node) -> String {
     let tasks = node.volumes.iter().map(|of| full_name(&of.owner, &of.job, Some(of.index)));
     lines += &fact("volumes", joined(tasks, ", "));
     lines.extend(network_problem(node));
+    lines += &paths::relay_notes(slice::from_ref(node));
     lines.extend(node.drain.as_ref().map(|drain| drain_notes(&node.name, drain)));
     lines + &disk_pressure(slice::from_ref(node))
 }

@@ -1,5 +1,7 @@
 //! Nodes (`covey nodes`).
 
+pub(super) mod paths;
+
 use api::documents::{
     List,
     node::{AdminState, Drain, Node, NodeState},
@@ -46,6 +48,8 @@ pub(crate) fn nodes(list: &List<Node>, wide: bool) -> String {
         draining.filter_map(|node| Some(drain_notes(&node.name, node.drain.as_ref()?))).collect();
     let problems: String = list.items.iter().filter_map(network_problem).collect();
     table.render("no nodes")
+        + &paths::table(&list.items, wide)
+        + &paths::relay_notes(&list.items)
         + &problems
         + &drains
         + &kept

@@ -42,6 +42,8 @@ pub struct NodeDiagnosis {
     pub duplicate: bool,
     /// The file system that holds the node's data directory.
     pub disk: Option<DiskState>,
+    /// How long a flush of the node's disk has recently taken.
+    pub flush_ms: Option<u64>,
     /// The number of bytes that must stay free. Only set under disk pressure, when the node refuses and
     /// evicts batch and free tasks.
     pub min_free_disk: Option<u64>,
@@ -83,8 +85,20 @@ pub struct NodeDiagnosis {
     /// The state of service discovery. `None` if the diagnosis was derived from the node's report to the
     /// placer instead of a direct query.
     pub services: Option<ServiceDiagnosis>,
-    /// What is wrong with the traffic between the node's tasks and those of other nodes, if anything.
+    /// What is notable about the traffic between the node's tasks and those of other nodes, if anything.
     pub mesh: Option<MeshDiagnosis>,
+}
+
+impl NodeDiagnosis {
+    /// The node's paths that go through a relay.
+    pub fn relayed_paths(&self) -> &[RelayedPath] {
+        self.mesh.as_ref().map(|mesh| mesh.relayed_paths.as_slice()).unwrap_or_default()
+    }
+
+    /// The result of the node's ping to `node`, if it has sent one.
+    pub fn ping_to(&self, node: NodeId) -> Option<&Reachability> {
+        self.peers.iter().find(|ping| ping.node == node)
+    }
 }
 
 /// A limit that a tenant has reached on a node.
@@ -109,6 +123,9 @@ pub struct MeshDiagnosis {
     pub unanswered: Vec<NodeId>,
     /// The first few paths on which large packets are fragmented.
     pub narrow_paths: Vec<NarrowPath>,
+    /// The first paths that go through a relay, starting with those to the pinged nodes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub relayed_paths: Vec<RelayedPath>,
     /// If the mesh has recently used a whole core and dropped packets, their share in percent.
     pub dropped_percent: Option<u64>,
     /// Packets that were malformed or failed authentication.
@@ -120,6 +137,14 @@ pub struct MeshDiagnosis {
     pub wrong_address: u64,
     /// Handshakes beyond the rate limit.
     pub rate_limited: u64,
+}
+
+/// A path to another node on which a third node forwards the packets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RelayedPath {
+    pub node: NodeId,
+    pub relay: NodeId,
+    pub rtt_us: Option<u64>,
 }
 
 /// A path to another node whose MTU is too small for the mesh's largest packets.
@@ -232,6 +257,8 @@ pub struct DiskState {
 pub struct Reachability {
     pub node: NodeId,
     pub rtt_us: Option<u64>,
+    /// The round trip of the network alone, without the time that the agents take. Absent on a LAN.
+    pub network_rtt_us: Option<u64>,
     /// How far the other node's wall clock is ahead, in milliseconds. Accurate to half the round-trip time.
     pub clock_offset_ms: Option<i64>,
     /// Index of the last ledger entry that the other node has applied.

@@ -4,6 +4,7 @@ mod addresses;
 mod bad_input;
 pub(crate) mod domains;
 pub(crate) mod names;
+mod near_tasks;
 mod policy;
 mod probe;
 pub(crate) mod remote_access;

@@ -117,4 +117,17 @@ pub struct Connection {
     pub rtt_us: Option<u64>,
     /// Why the target is unreachable.
     pub why: Option<String>,
+    /// How packets travel to the target. Null if there is no working path.
+    pub path: Option<OpenEnum<PathKind>>,
+    /// The name of the node that forwards the packets of a relayed path.
+    pub relay: Option<String>,
+}
+
+/// How packets travel from one node to another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum PathKind {
+    Direct,
+    /// A third node forwards the encrypted packets.
+    Relayed,
 }

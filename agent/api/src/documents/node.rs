@@ -62,9 +62,35 @@ pub struct Node {
     /// Why the node gets no new tasks with a private network. Absent if it does.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub network_problem: Option<NetworkProblem>,
+    /// How the node is connected to the others. Absent on a LAN, and for a node that is gone.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub paths: Option<NodePaths>,
     /// The state of the drain. Absent unless the node is being drained.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain: Option<Drain>,
+}
+
+/// How a node is connected to the other nodes.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct NodePaths {
+    /// Whether a router or firewall drops unsolicited packets for the node.
+    pub closed: bool,
+    /// The round-trip time from the placer in microseconds. Null if it is unknown, and for the placer itself.
+    pub rtt_us: Option<u64>,
+    /// The first few nodes that this node reached through a relay at its last self-check.
+    pub relayed: Vec<RelayedPeer>,
+}
+
+/// A node that is reached through a relay.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct RelayedPeer {
+    pub name: String,
+    /// The relay, the round-trip time and the cause.
+    pub text: String,
+    /// What would make the path direct.
+    pub hint: String,
 }
 
 /// The state of a drain.

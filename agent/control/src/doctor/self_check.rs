@@ -49,6 +49,7 @@ pub(crate) async fn run(examiner: Arc<Examiner>) {
         let conflicts =
             others.into_iter().filter(|node| diagnosis.is_placer && cell.peers.has_clock_conflict(*node));
         let conflicts: BTreeMap<_, _> = conflicts.map(with_name).collect();
+        check.note_paths(&diagnosis, &cell.state());
         if let Some(findings) = check.judge(diagnosis, alive, &conflicts, clock::now().wall_ms) {
             examiner.node.tell(Event::FindingsChanged(findings));
         }

@@ -21,7 +21,14 @@ pub const SNAPSHOT_TIMEOUT: Duration = Duration::from_millis(400);
 /// Describes the cell as this node sees it. `stale` means that the data does not come from the placer.
 pub fn cell_view(cell: &Cell, ledger: Arc<Ledger>, stale: bool) -> Seen {
     let address = |id: &NodeId| cell.peers.address(*id).map(|addr| (*id, addr.to_string()));
+    let has_closed_nodes = ledger.roster.values().any(|member| member.network.reach.is_closed);
+    let round_trip = |id: &NodeId| {
+        let measured =
+            if has_closed_nodes { cell.round_trip_us(*id) } else { cell.notable_round_trip_us(*id) };
+        Some((*id, measured?))
+    };
     Seen {
+        round_trips_us: ledger.roster.keys().filter(|_| !stale).filter_map(round_trip).collect(),
         addresses: ledger.roster.keys().filter_map(address).collect(),
         ledger,
         stale,

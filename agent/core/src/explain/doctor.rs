@@ -38,6 +38,7 @@ pub(crate) use model::text::list;
 pub(crate) use self::alerts::failing_receivers;
 pub(crate) use self::brake::brake_text;
 pub use self::domains::{failing_domains, list_domains};
+pub(crate) use self::network::paths::RELAYED;
 pub use self::own::SelfCheck;
 pub(crate) use self::quota::unmet_promise;
 pub(crate) use self::reported::notes_of_cell;
@@ -135,11 +136,14 @@ pub fn diagnose(facts: &CellFacts) -> Vec<Finding> {
         found.extend(upgrade::failed(facts.upgrade.as_deref()));
         network::broken_connections(facts, &mut found);
         network::clocks(facts, &mut found);
+        found.extend(network::paths::too_few_relays(facts));
+        found.extend(voters::delays::findings(facts));
     }
     facts.examined.values().for_each(|node| node::node_findings(facts, node, &mut found));
     found.extend(facts.examined.values().flat_map(name_findings));
     found.extend(node::versions(facts.examined.values().map(|node| (&*node.name, &*node.version))));
     found.extend(facts.examined.values().flat_map(|node| mesh::mesh_findings(facts, node)));
+    found.extend(network::paths::relayed_pairs(facts));
     node::warnings(facts, &mut found);
     found.extend(facts.examined.values().flat_map(tenants::reached_limits));
     brake::brake(facts, &mut found);

@@ -13,7 +13,7 @@ use api::{
         job::{
             HistoryItem, JobDetails, JobSummary, JobUpdate, JobVersion, Settled, SettledState, VersionState,
         },
-        node::{AdminState, Node, NodeState, NodeVolumes},
+        node::{AdminState, Node, NodePaths, NodeState, NodeVolumes, RelayedPeer},
         task::Task,
         why,
     },
@@ -32,7 +32,10 @@ use model::{
 use placement::{view::NodeStatus, why::Why};
 
 use crate::{
-    explain::usage_summary::{allocatable, automatic_names},
+    explain::{
+        doctor::RELAYED,
+        usage_summary::{allocatable, automatic_names},
+    },
     place::{NodeRow, RolloutStatus, TaskRow},
     text::rfc3339,
 };
@@ -62,6 +65,8 @@ pub struct Seen {
     /// The nodes that are alive according to the membership protocol. `addresses` has their addresses.
     pub alive: BTreeSet<NodeId>,
     pub addresses: BTreeMap<NodeId, String>,
+    /// The round trips from the placer in microseconds. Empty on a LAN, and without a placer.
+    pub round_trips_us: BTreeMap<NodeId, u64>,
     pub now: Now,
 }
 
@@ -120,7 +125,27 @@ pub fn node(row: &NodeRow, seen: &Seen) -> Node {
         volumes: info.map(|i| volumes(&i.volumes)).unwrap_or_default(),
         blocks: seen.ledger.roster.get(&row.id).into_iter().flat_map(|it| it.network.blocks.all()).collect(),
         network_problem: info.and_then(|i| i.network.problem.clone()),
+        paths: paths(row, seen).filter(|_| state != NodeState::Gone),
     }
+}
+
+/// Describes how a node is connected. Returns `None` on a LAN.
+fn paths(row: &NodeRow, seen: &Seen) -> Option<NodePaths> {
+    let findings = row.info.iter().flat_map(|info| &info.findings).filter(|found| found.kind == RELAYED);
+    let relayed = findings.filter_map(|found| {
+        let peer = found.peer.filter(|peer| seen.alive.contains(peer))?;
+        Some(RelayedPeer {
+            name: seen.ledger.member_name(peer),
+            text: found.text.clone(),
+            hint: found.hint.clone(),
+        })
+    });
+    let paths = NodePaths {
+        closed: seen.ledger.roster.get(&row.id).is_some_and(|member| member.network.reach.is_closed),
+        rtt_us: seen.round_trips_us.get(&row.id).copied(),
+        relayed: relayed.collect(),
+    };
+    (paths != NodePaths::default() || !seen.round_trips_us.is_empty()).then_some(paths)
 }
 
 /// One row for each task index.

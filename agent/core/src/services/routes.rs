@@ -15,6 +15,7 @@ use wire::service::Service;
 
 use super::{
     ALL_PORTS, GROWTH_INTERVAL_MS, LocalServices, MANY_ENDPOINTS, Peers,
+    distance::Radius,
     machines::{domain_ports, is_proxy},
 };
 
@@ -29,7 +30,7 @@ const OWN_GROWTH_DELAY_MS: u64 = 2 * GROWTH_INTERVAL_MS;
 pub struct ServiceRoutes {
     /// The offset of the address within the cell's service range.
     pub address: u16,
-    /// The ready tasks, this node's own first, by the port that clients use. [`ALL_PORTS`] has the tasks for all
+    /// The near ready tasks, this node's own first, by the port that clients use. [`ALL_PORTS`] has the tasks for all
     /// other ports. Ports without a task are left out.
     pub ports: BTreeMap<u16, Vec<SocketAddrV4>>,
     /// There is no endpoint yet, but one is expected, so connections wait instead of being refused.
@@ -191,7 +192,9 @@ impl Routes {
         let Some(address) = service.address else { return };
         let before = self.known.remove(&service.job);
         let same = before.as_ref().is_some_and(|before| Arc::ptr_eq(&before.service, service));
-        let ready = self.local.ready(service, &self.peers);
+        let mut ready = self.local.ready(service, &self.peers);
+        let radius = Radius::of(&ready);
+        ready.retain(|task| !radius.excludes(task));
         // The placer may not know yet that the last task has left.
         let expected = service.starting || !service.endpoints.is_empty();
         let until = match (ready.is_empty() && expected, &before) {

@@ -330,7 +330,12 @@ proptest! {
 fn with_versions(versions: &[u64]) -> JobEntry {
     let mut web = job("ann", "web", 1, versions.len() as u32);
     for (task, &version) in web.tasks.iter().zip(versions) {
-        web.ready.push(ReadyTask { address: task.address, version, ports: [(80, 20_000)].into() });
+        web.ready.push(ReadyTask {
+            address: task.address,
+            version,
+            ports: [(80, 20_000)].into(),
+            is_far: false,
+        });
     }
     web
 }
@@ -381,4 +386,12 @@ fn a_canary_has_its_share_of_the_records_however_many_tasks_it_has() {
     assert_eq!(records(&[1, 2], 0), [100, 0]);
     assert_eq!(records(&[2, 2], 0), [0, 2]);
     assert_eq!(records(&[1; 200], 100), [100, 0]);
+}
+
+#[test]
+fn a_far_task_keeps_its_names_but_is_not_offered_to_the_proxy() {
+    let mut web = with_versions(&[3, 3]);
+    web.ready[1].is_far = true;
+    assert_eq!(ask_below(&web, "_80._proxy", Rtype::SRV), "SRV 0 1 20000 10-77-0-1-20000.v3.web");
+    assert_eq!(ask_below(&web, "10-77-0-2-20000.v3", Rtype::A), "A 10.77.0.2");
 }

@@ -275,6 +275,7 @@ impl Dns {
             let ready = services.backends(service, &self.peers).into_iter().map(|task| ReadyTask {
                 address: task.address,
                 version: task.version.number,
+                is_far: task.is_far,
                 ports: if needs_ports { task.ports } else { BTreeMap::new() },
             });
             Some(JobEntry {

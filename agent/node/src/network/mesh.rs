@@ -20,7 +20,7 @@ use tokio::{
     task::spawn_blocking,
     time::sleep,
 };
-use wire::diagnosis::{MeshDiagnosis, NarrowPath};
+use wire::diagnosis::{MeshDiagnosis, NarrowPath, RelayedPath};
 
 /// The mesh's directory in the node's data directory.
 const DIRECTORY: &str = "mesh";
@@ -32,6 +32,8 @@ const MIN_PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_PER_MEMBER: Duration = Duration::from_micros(50);
 /// The maximum number of peers in each list of a diagnosis.
 const MAX_NAMED_PEERS: usize = 8;
+/// The maximum number of relayed paths in a diagnosis. It covers all pinged nodes.
+const MAX_RELAYED_PATHS: usize = 64;
 
 /// The node's mesh. Clones share the same state.
 #[derive(Clone)]
@@ -218,11 +220,25 @@ impl MeshHandle {
             ..MeshDiagnosis::default()
         };
         let ledger = cell.state();
+        let mut nodes_by_key: BTreeMap<PublicKey, NodeId> = BTreeMap::new();
+        if status.paths.values().any(|path| path.relay.is_some()) {
+            // Workers never relay, and could claim the key of a node that does.
+            for (node, member) in ledger.roster.iter().filter(|(_, member)| member.worker.is_none()) {
+                nodes_by_key
+                    .extend(member.network.mesh_key.parse::<PublicKey>().ok().map(|key| (key, *node)));
+            }
+        }
         for (node, peer) in cell.peers.members() {
             let Some(member) = ledger.roster.get(&node) else { continue };
             let Ok(key) = member.network.mesh_key.parse::<PublicKey>() else { continue };
             if status.unanswered.contains(&key) {
                 diagnosis.unanswered.push(node);
+            }
+            if let Some(path) = status.paths.get(&key)
+                && let Some(&relay) = path.relay.as_ref().and_then(|relay| nodes_by_key.get(relay))
+            {
+                diagnosis.relayed_paths.push(RelayedPath { node, relay, rtt_us: path.round_trip_us });
+                continue;
             }
             let needed_mtu = mesh::needed_mtu(peer.addr);
             if (pinged.contains(&node) || status.active.contains(&key))
@@ -232,6 +248,8 @@ impl MeshHandle {
                 diagnosis.narrow_paths.push(NarrowPath { node, mtu, needed_mtu });
             }
         }
+        diagnosis.relayed_paths.sort_by_key(|path| !pinged.contains(&path.node));
+        diagnosis.relayed_paths.truncate(MAX_RELAYED_PATHS);
         diagnosis.unanswered.truncate(MAX_NAMED_PEERS);
         diagnosis.narrow_paths.truncate(MAX_NAMED_PEERS);
         (diagnosis != MeshDiagnosis::default()).then_some(diagnosis)

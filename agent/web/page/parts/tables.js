@@ -124,10 +124,17 @@ export const shortNodeTable = nodes => html`<table class="nodes"><tbody>
 export const rolesOf = node => [node.placer && 'placer', node.voter && 'voter', node.worker && 'worker'].filter(Boolean);
 export const placeOf = ({ labels }) => ['zone', 'rack'].filter(key => labels[key]).map(key => `${key} ${labels[key]}`);
 
+/** How a node is connected, and its round trip to the placer. A cell on a LAN has no `paths`. */
+function pathOf({ paths }) {
+  if (!paths) return [];
+  const kind = paths.relayed.length > 0 ? 'relayed' : 'direct';
+  return paths.rtt_us == null ? [kind] : [kind, `${Math.ceil(paths.rtt_us / 1000)} ms`];
+}
+
 export function nodeTable(nodes) {
   const free = (node, { key }) => (node.state === 'alive' ? node.available.non_prod[key] ?? 0 : null);
   const cells = node => html`<td class="soft">${[nodeState(node), ...rolesOf(node)].join(', ')}</td>
-    <td class="soft">${placeOf(node).join(', ')}</td>
+    <td class="soft">${[...placeOf(node), ...pathOf(node)].join(', ')}</td>
     ${RESOURCES.map(resource => html`
       ${gauge(nodeMeter(resource, node), percent(node.usage[resource.key] ?? 0, node.capacity?.[resource.key]))}
       <td class="num soft opt2">${shortAmount(resource, free(node, resource))}</td>`)}

@@ -29,10 +29,12 @@ const lead = ({ node, last_seen: lastSeen }) => [
   node.version && `, covey ${node.version}`,
 ];
 
-function connections(doctor, name) {
+function connections(doctor, { name, paths }) {
   const pairs = doctor.pairs.filter(pair => pair.from === name).sort((a, b) => (b.rtt_us == null) - (a.rtt_us == null));
-  return pairs.length > 0 && pairs.slice(0, MAX_LISTED_NODES).map(({ to, rtt_us: rtt, why }) => html`${nodeLink(to)}
-    ${rtt == null ? html`<span class="bad" title="${why}">no</span>` : `${(rtt / 1000).toFixed(1)} ms`}&ensp;`);
+  const direct = paths ? ' direct' : '';
+  const path = ({ rtt_us: rtt, relay }) => `${(rtt / 1000).toFixed(1)} ms${relay ? ` relayed by ${relay}` : direct}`;
+  return pairs.length > 0 && pairs.slice(0, MAX_LISTED_NODES).map(pair => html`${nodeLink(pair.to)}
+    ${pair.rtt_us == null ? html`<span class="bad" title="${pair.why}">no</span>` : path(pair)}&ensp;`);
 }
 
 /** `covey doctor` asks every node, so in a large cell it runs only on request. */
@@ -45,10 +47,11 @@ function factSections(node, query) {
     ['address', node.addr && html`<code>${node.addr}</code>`],
     ['task addresses', node.blocks && html`<code>${node.blocks.join(' ')}</code>`],
     ['network', node.network_problem && `${node.network_problem.text}; ${node.network_problem.hint}`],
+    ['UDP port', node.paths && (node.paths.closed ? 'closed' : 'open')],
     ['disk free', exam.disk && [amount(MEMORY, exam.disk.free_bytes), ' of ', amount(MEMORY, exam.disk.size_bytes)]],
     ['certificate', exam.certificate_ends && html`${until(exam.certificate_ends)} left`],
     ['clock', exam.clock_ahead_ms != null && `${Math.abs(exam.clock_ahead_ms)} ms off`],
-    ['reaches', doctor && connections(doctor, node.name)],
+    ['reaches', doctor && connections(doctor, node)],
     ['labels', tags(Object.entries(node.labels).map(pair => pair.join('=')))],
   ]);
   return [

@@ -5,7 +5,7 @@ use api::documents::doctor::{Doctor, ExaminedNode, Finding, Severity};
 use crate::output::{
     nodes::role,
     optional,
-    table::{RowStyle, Table},
+    table::{RowStyle, Table, WIDTH},
     text, tolerance,
     units::{bytes, known},
 };
@@ -70,12 +70,20 @@ fn connections(document: &Doctor) -> String {
     if nodes.len() < 2 {
         return String::new();
     }
+    let relayed = pairs.iter().filter(|pair| pair.relay.is_some()).count();
+    let cut = pairs.iter().filter(|pair| pair.rtt_us.is_none()).count();
+    let and_relayed = if relayed > 0 { format!(", {relayed} use a relay") } else { String::new() };
+    let counts =
+        format!("{} connections between nodes were tested, {cut} of them fail{and_relayed}\n\n", pairs.len());
     if nodes.len() > MAX_MATRIX_NODES {
-        let cut = pairs.iter().filter(|pair| pair.rtt_us.is_none()).count();
-        return format!("{} connections between nodes were tested, {cut} of them fail\n\n", pairs.len());
+        return counts;
     }
     let names = || nodes.iter().map(|node| node.name.as_str());
     let rtt_us = |from, to| Some(pairs.iter().find(|pair| pair.from == from && pair.to == to)?.rtt_us);
+    let mark = |from: &str, to: &str| {
+        let is_relayed = pairs.iter().any(|pair| pair.from == from && pair.to == to && pair.relay.is_some());
+        if is_relayed { "*" } else { "" }
+    };
     let is_cut = |from| names().any(|to| from != to && rtt_us(from, to) == Some(None));
     let mut table = Table::new(names())
         .style(|from| if is_cut(from) { RowStyle::Error } else { RowStyle::Plain })
@@ -83,10 +91,14 @@ fn connections(document: &Doctor) -> String {
     for to in names() {
         table = table.column(&format!(">{}", text(to)), |from| match rtt_us(from, to) {
             _ if from == to => "-".to_owned(),
-            Some(Some(us)) => format!("{}.{}", us / 1000, us % 1000 / 100),
+            Some(Some(us)) => format!("{}{}.{}", mark(from, to), us / 1000, us % 1000 / 100),
             Some(None) => "fails".to_owned(),
             None => "?".to_owned(),
         });
     }
-    table.render("") + "\n"
+    match relayed {
+        0 => table.render("") + "\n",
+        _ if table.width() > WIDTH => counts,
+        _ => table.render("") + "* relayed; the other paths are direct\n\n",
+    }
 }

@@ -1,5 +1,7 @@
 //! Findings about the network: unresponsive nodes, broken connections and clock skew.
 
+pub(super) mod paths;
+
 use model::ids::NodeId;
 use wire::diagnosis::Reachability;
 
@@ -84,7 +86,12 @@ pub(super) fn broken_connections(facts: &CellFacts, found: &mut Vec<Finding>) {
     for from in facts.examined.values() {
         for Reachability { node, error: why, .. } in &from.peers {
             let Some(why) = why.as_ref().filter(|_| facts.examined.contains_key(node)) else { continue };
-            found.push(no_connection(facts, from.node, *node, why));
+            let mut broken = no_connection(facts, from.node, *node, why);
+            let back = facts.examined.get(node).and_then(|other| other.ping_to(from.node));
+            if back.is_some_and(|ping| ping.rtt_us.is_some()) {
+                broken.text += "; the link works only in the other direction";
+            }
+            found.push(broken);
         }
     }
 }

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ledger::Ledger;
 use model::{ids::NodeId, node::NodeFinding, text::truncate};
 use wire::diagnosis::NodeDiagnosis;
 
@@ -10,9 +11,11 @@ use super::{CellFacts, Finding, backups, memory, network, node, services, tenant
 use crate::fair;
 
 const MAX_FINDINGS: usize = 16;
+/// The maximum number of findings about relayed paths.
+const MAX_RELAYED_PATHS: usize = 4;
 const MAX_TEXT_BYTES: usize = 400;
 const CHECK_INTERVAL_MS: u64 = 60_000;
-/// The shorter check interval used after the agent starts and while there is a problem.
+/// The shorter check interval used after the agent starts, while there is a problem, and behind a router.
 const RECHECK_INTERVAL_MS: u64 = 15_000;
 /// The number of peers pinged in each check. Two other clocks are enough to tell whether the local one is
 /// wrong.
@@ -27,13 +30,21 @@ pub struct SelfCheck {
     /// lagged far behind it.
     seen_index: u64,
     was_behind: bool,
+    /// The findings about relayed paths, by the node at the other end.
+    relayed: BTreeMap<NodeId, Finding>,
+    /// Whether the node is behind a router or uses a relay, so that its paths are likely to change.
+    needs_relays: bool,
 }
 
 impl SelfCheck {
     /// The time until the next check.
     pub fn pause_ms(&self) -> u64 {
         let is_wrong = self.findings.iter().any(|finding| finding.severity.is_problem());
-        if self.checks == 0 || is_wrong || self.was_behind { RECHECK_INTERVAL_MS } else { CHECK_INTERVAL_MS }
+        if self.checks == 0 || is_wrong || self.was_behind || self.needs_relays {
+            RECHECK_INTERVAL_MS
+        } else {
+            CHECK_INTERVAL_MS
+        }
     }
 
     /// Chooses the peers for the next check: two of `neighbours`, round-robin, plus any that the last check
@@ -42,6 +53,14 @@ impl SelfCheck {
         let first = (self.checks * PINGED_NODES).checked_rem(neighbours.len()).unwrap_or(0);
         let next = neighbours.iter().cycle().skip(first).take(PINGED_NODES).copied();
         next.chain(self.findings.iter().filter_map(|finding| finding.peer)).collect()
+    }
+
+    /// Records the node's relayed paths. [`SelfCheck::judge`] reports them, so that `covey node ls` can show them.
+    pub fn note_paths(&mut self, own: &NodeDiagnosis, ledger: &Ledger) {
+        let paths = own.relayed_paths().iter().take(MAX_RELAYED_PATHS);
+        self.relayed =
+            paths.map(|path| (path.node, network::paths::relayed(ledger, own.node, path))).collect();
+        self.needs_relays = !self.relayed.is_empty() || network::paths::is_closed(ledger, own.node);
     }
 
     /// Evaluates a diagnosis, and returns the findings if they changed. Existing findings keep their start
@@ -75,6 +94,7 @@ impl SelfCheck {
             clock_conflicts.iter().map(|(id, name)| (network::clock_conflict(name, ""), Some(*id)));
         let mut all: Vec<_> = own_findings(&facts, &own).map(|found| (found, None)).collect();
         all.extend(unreached.chain(conflicts));
+        all.extend(self.relayed.iter().map(|(peer, found)| (found.clone(), Some(*peer))));
         all.sort_by_key(|(finding, _)| finding.severity);
         let report = |(Finding { severity, kind, text, hint, .. }, peer)| {
             let before = self.findings.iter().find(|old| old.kind == kind && old.peer == peer);

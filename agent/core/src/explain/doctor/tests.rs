@@ -1,5 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
+mod paths;
+
 use model::{
     ids::{CellId, JobKey},
     task::{Cause, OomKills},
@@ -204,7 +206,10 @@ fn a_cut_is_named_by_its_ends() {
     reach.error = Some("it does not answer".into());
     let found = diagnose(&facts);
     assert_eq!(found.len(), 1);
-    assert_eq!(found[0].text, "n2 does not reach n3: it does not answer");
+    assert_eq!(
+        found[0].text,
+        "n2 does not reach n3: it does not answer; the link works only in the other direction"
+    );
 
     // A node that is unreachable only from the querying node.
     let mut facts = well();

@@ -1,5 +1,7 @@
 //! Findings about voters and the placer.
 
+pub(super) mod delays;
+
 use std::collections::BTreeSet;
 
 use model::ids::NodeId;
@@ -35,8 +37,9 @@ pub(super) fn quorum(facts: &CellFacts, found: &mut Vec<Finding>) {
         let text = "no node acts as the placer".to_owned();
         let means =
             "the cell accepts no changes and places no tasks; after a failure this lasts a second or two";
-        let hint = "check again in a moment; if it persists, check the voters' logs";
-        found.push(finding("no_placer", Vec::new(), text, means, hint));
+        let hint = delays::election_hint(facts)
+            .unwrap_or_else(|| "check again in a moment; if it persists, check the voters' logs".to_owned());
+        found.push(finding("no_placer", Vec::new(), text, means, &hint));
     } else if !away.is_empty() {
         let does = if away.len() == 1 { "does" } else { "do" };
         let text = format!("{} of {} voters {does} not answer: {missing}", away.len(), voters.len());
@@ -74,7 +77,11 @@ pub(super) fn placer(facts: &CellFacts, found: &mut Vec<Finding>) {
             let name = facts.name(*node);
             let text = format!("{name} is up but does not report to the placer {}", placer.name);
             let means = "after a while it counts as gone, and its tasks are also started on other nodes";
-            let hint = "if the agent has just started, check again in a moment; otherwise check its log and whether the placer can reach it, then restart it";
+            let hint = if placer.ping_to(*node).is_some_and(|ping| ping.error.is_some()) {
+                "the placer cannot reach it: allow UDP 7411 between them in both directions"
+            } else {
+                "if the agent has just started, check again in a moment; otherwise check its log and whether the placer can reach it, then restart it"
+            };
             found.push(finding("not_reporting", vec![name.clone()], text, means, hint));
         }
     }

@@ -21,6 +21,8 @@ pub(super) fn reported_findings(view: &View, seen: &Seen) -> Vec<Found> {
         for finding in node.info.iter().flat_map(|info| &info.findings) {
             let about = match finding.peer {
                 None => *id,
+                // A relayed path works, and both of its ends report it. The list of nodes shows it instead.
+                Some(_) if finding.kind == doctor::RELAYED => continue,
                 Some(peer) if finding.kind == "clock" && is_live(&peer) == Some(false) => peer,
                 Some(peer) if finding.kind != "clock" && is_live(&peer) == Some(true) => *id,
                 Some(_) => continue,

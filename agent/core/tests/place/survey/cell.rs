@@ -148,6 +148,7 @@ impl Cell {
             voters: (0..3).map(NodeId).collect(),
             alive: self.alive.clone(),
             addresses: Default::default(),
+            round_trips_us: Default::default(),
             now: self.now(),
         }
     }
