@@ -15,6 +15,15 @@ pub struct PrivateKey(#[serde(with = "hex")] [u8; 32]);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PublicKey(#[serde(with = "hex")] pub(crate) [u8; 32]);
 
+/// The beginning of a public key, which names a node in probes and relayed packets.
+pub(crate) type KeyId = [u8; 8];
+
+impl PublicKey {
+    pub(crate) fn id(&self) -> KeyId {
+        std::array::from_fn(|index| self.0[index])
+    }
+}
+
 impl PrivateKey {
     /// Derives the key from the node's own private key, about which it reveals nothing.
     #[expect(clippy::expect_used, reason = "only the constant length of the output can make HKDF fail")]

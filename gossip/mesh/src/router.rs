@@ -3,13 +3,16 @@
 
 mod directory;
 mod gate;
-mod path;
+mod paths;
+#[cfg(test)]
+mod simulation;
 #[cfg(test)]
 mod tests;
 mod tunnel;
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
+    hash::{BuildHasher as _, RandomState},
     mem,
     net::{Ipv4Addr, SocketAddr},
     time::{Duration, Instant},
@@ -23,8 +26,8 @@ use gotatun::{
 use self::{
     directory::Directory,
     gate::Gate,
-    path::Path,
-    tunnel::{Local, Tunnel},
+    paths::{Context, Paths, Received, Relayed, Route},
+    tunnel::{Local, Transmit, Tunnel},
 };
 use crate::{
     keys::PublicKey,
@@ -41,6 +44,10 @@ const IPV4_HEADER_BYTES: usize = 20;
 pub(crate) trait Output {
     /// Sends a datagram to another machine.
     fn transmit(&mut self, to: SocketAddr, datagram: &[u8]);
+    /// Sends a datagram with a TTL that takes it just beyond this node's own router.
+    fn transmit_short(&mut self, to: SocketAddr, datagram: &[u8]);
+    /// Sends a datagram from a port to which no node has ever sent anything.
+    fn knock(&mut self, to: SocketAddr, datagram: &[u8]);
     /// Passes a decrypted packet to this machine's kernel.
     fn deliver(&mut self, packet: &[u8]);
 }
@@ -52,6 +59,7 @@ enum Rejection {
     UnknownSender,
     WrongAddress,
     RateLimited,
+    NotRelayed,
 }
 
 impl From<WireGuardError> for Rejection {
@@ -70,6 +78,7 @@ pub(crate) struct Router {
     directory: Directory,
     local: Local,
     gate: Gate,
+    paths: Paths,
     /// Only peers with recent traffic have a tunnel, because each takes about 20 KiB.
     tunnels: BTreeMap<PublicKey, Box<Tunnel>>,
     has_new_tunnel: bool,
@@ -81,10 +90,14 @@ pub(crate) struct Router {
 impl Router {
     pub(crate) fn new(peers: Peers, now: Instant) -> Router {
         let gate = Gate::new(&peers.private_key, now);
+        let key = peers.private_key.clone();
+        let directory = Directory::new(peers);
+        let seed = RandomState::new().hash_one(now);
         Router {
-            local: Local::new(peers.private_key.clone(), gate.limiter()),
+            local: Local::new(key.clone(), gate.limiter()),
             gate,
-            directory: Directory::new(peers),
+            paths: Paths::new(key, seed, &directory, now),
+            directory,
             tunnels: BTreeMap::new(),
             has_new_tunnel: false,
             next_tick: now,
@@ -100,26 +113,39 @@ impl Router {
             return;
         }
         let before = mem::replace(&mut self.directory, Directory::new(peers));
+        self.paths.set_peers(&self.directory, now);
+        let mut context = Context { directory: &self.directory, now, output };
         self.tunnels.retain(|key, tunnel| {
             let Some(peer) = self.directory.peer(key) else { return false };
-            tunnel.path = Path::to(peer);
             if before.peer(key).is_some_and(|old| old.epoch < peer.epoch) {
-                tunnel.peer_restarted(&mut self.local, now, output);
+                tunnel.peer_restarted(&mut self.local, now, &mut |message| {
+                    self.paths.transmit(*key, message, &mut context)
+                });
             }
             true
         });
     }
 
+    /// Takes over from the last worker, with whose keys the active peers still send.
+    pub(crate) fn resume(&mut self, last: &Status, now: Instant, output: &mut impl Output) {
+        self.paths.resume(last, &mut Context { directory: &self.directory, now, output });
+        for peer in &last.active {
+            self.greet(*peer, now, output);
+        }
+    }
+
     /// Begins a handshake with a peer that may be using a session that this router does not have.
-    pub(crate) fn greet(&mut self, peer: PublicKey, now: Instant, output: &mut impl Output) {
-        self.with_tunnel(peer, now, |tunnel, local| tunnel.greet(local, now, output));
+    fn greet(&mut self, peer: PublicKey, now: Instant, output: &mut impl Output) {
+        self.with_tunnel(peer, now, output, |tunnel, local, output| tunnel.greet(local, now, output));
     }
 
     /// Handles a packet from the device. It is dropped unless a peer has its destination.
     pub(crate) fn send(&mut self, packet: &[u8], now: Instant, output: &mut impl Output) {
         if let Some(peer) = Header::parse(packet).and_then(|header| self.directory.owner(header.destination))
         {
-            self.with_tunnel(peer, now, |tunnel, local| tunnel.send(packet, local, now, output));
+            self.with_tunnel(peer, now, output, |tunnel, local, output| {
+                tunnel.send(packet, local, now, output)
+            });
         }
     }
 
@@ -138,6 +164,7 @@ impl Router {
             Rejection::UnknownSender => &mut self.rejected.unknown_sender,
             Rejection::WrongAddress => &mut self.rejected.wrong_address,
             Rejection::RateLimited => &mut self.rejected.rate_limited,
+            Rejection::NotRelayed => &mut self.rejected.not_relayed,
         };
         *counter += 1;
         self.last_rejection = Some(now);
@@ -150,15 +177,45 @@ impl Router {
         now: Instant,
         output: &mut impl Output,
     ) -> Result<(), Rejection> {
-        match datagram {
-            [1..=4, 0, 0, 0, ..] => {}
-            // These types are reserved for probes and relays, which a newer version may send.
-            [5..=15, 0, 0, 0, ..] => return Ok(()),
-            _ => return Err(Rejection::Forged),
+        let mut context = Context { directory: &self.directory, now, output };
+        match self.paths.receive(from, datagram, &mut context)? {
+            Received::WireGuard { message, relayed } => {
+                self.accept_message(from, relayed, message, now, output)?
+            }
+            Received::NewRoute(peer) if self.tunnels.contains_key(&peer) => {
+                self.with_tunnel(peer, now, output, |tunnel, local, output| {
+                    tunnel.route_changed(local, now, output)
+                });
+            }
+            Received::NewRoute(_) | Received::Nothing => {}
         }
+        Ok(())
+    }
+
+    /// The peer that probably sends from `address`.
+    fn peer_at(&self, address: SocketAddr) -> Option<PublicKey> {
+        self.paths.peer_at(address).or_else(|| self.directory.peer_at(address))
+    }
+
+    /// Handles one of WireGuard's messages.
+    fn accept_message(
+        &mut self,
+        from: SocketAddr,
+        relayed: Option<Relayed>,
+        datagram: &[u8],
+        now: Instant,
+        output: &mut impl Output,
+    ) -> Result<(), Rejection> {
         let message = Packet::copy_from(datagram).try_into_wg().map_err(|_| Rejection::Forged)?;
         if let WgKind::HandshakeInit(_) | WgKind::HandshakeResp(_) = message {
-            self.gate.admit(from, self.directory.peer_at(from), datagram, now, output)?;
+            let peer = self.peer_at(from);
+            let mut context = Context { directory: &self.directory, now, output };
+            self.gate.admit(from, peer, datagram, now, |cookie| match relayed {
+                Some(Relayed { relay, sender }) => {
+                    self.paths.transmit_on(Route::Relay(relay), sender, cookie, &mut context)
+                }
+                None => context.output.transmit(from, cookie),
+            })?;
         }
         let sender = match &message {
             WgKind::HandshakeInit(initiation) => Some(self.local.initiator(initiation)?),
@@ -168,12 +225,14 @@ impl Router {
         };
         let Some(sender) = sender else {
             // The peer would need seconds to notice that this node has lost the session, for example in a reboot.
-            let peer = self.directory.peer_at(from).ok_or(Rejection::UnknownSender)?;
+            let peer = relayed.map(|relayed| relayed.sender).or_else(|| self.peer_at(from));
+            let peer = peer.ok_or(Rejection::UnknownSender)?;
             self.greet(peer, now, output);
             return Ok(());
         };
-        let received =
-            self.with_tunnel(sender, now, |tunnel, local| tunnel.receive(message, local, now, output));
+        let received = self.with_tunnel(sender, now, output, |tunnel, local, output| {
+            tunnel.receive(message, local, now, output)
+        });
         if let Some(packet) = received.ok_or(Rejection::UnknownSender)?? {
             let header = Header::parse(&packet).ok_or(Rejection::Forged)?;
             if self.directory.owner(header.source) != Some(sender)
@@ -191,39 +250,47 @@ impl Router {
         &mut self,
         peer: PublicKey,
         now: Instant,
-        act: impl FnOnce(&mut Tunnel, &mut Local) -> T,
+        output: &mut impl Output,
+        act: impl FnOnce(&mut Tunnel, &mut Local, &mut Transmit) -> T,
     ) -> Option<T> {
         let tunnel = match self.tunnels.entry(peer) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
-                let path = Path::to(self.directory.peer(&peer)?);
+                self.directory.peer(&peer)?;
                 self.has_new_tunnel = true;
-                entry.insert(Box::new(Tunnel::new(peer, path, &self.local, now)))
+                entry.insert(Box::new(Tunnel::new(peer, &self.local, now)))
             }
         };
-        let result = act(tunnel, &mut self.local);
+        let mut context = Context { directory: &self.directory, now, output };
+        let result =
+            act(tunnel, &mut self.local, &mut |message| self.paths.transmit(peer, message, &mut context));
         if tunnel.is_waiting() {
             self.next_tick = self.next_tick.min(now + HANDSHAKE_TICK);
         }
         Some(result)
     }
 
-    /// When [`Router::tick`] must be called next. An idle router needs no timer.
+    /// When [`Router::tick`] must be called next. An idle router in a LAN needs no timer.
     pub(crate) fn next_tick(&self) -> Option<Instant> {
-        match self.tunnels.is_empty() {
+        let own = match self.tunnels.is_empty() {
             true => self.last_rejection.map(|last| self.next_tick.max(last + REPORT_TIME)),
             false => Some(self.next_tick),
-        }
+        };
+        own.into_iter().chain(self.paths.next_tick()).min()
     }
 
-    /// Runs the timers if they are due, and returns whether they were.
+    /// Runs the timers if they are due, and returns whether those of the tunnels were.
     pub(crate) fn tick(&mut self, now: Instant, output: &mut impl Output) -> bool {
+        let mut context = Context { directory: &self.directory, now, output };
+        self.paths.tick(&mut context);
         if now < self.next_tick {
             return false;
         }
         self.tunnels.retain(|_, tunnel| !tunnel.is_idle(now));
-        for tunnel in self.tunnels.values_mut() {
-            tunnel.tick(&mut self.local, now, output);
+        for (key, tunnel) in &mut self.tunnels {
+            tunnel.round_trip = self.paths.round_trip(key).unwrap_or_default();
+            tunnel
+                .tick(&mut self.local, now, &mut |message| self.paths.transmit(*key, message, &mut context));
         }
         self.local.forget_ended_sessions();
         if self.last_rejection.take_if(|last| now >= *last + REPORT_TIME).is_some() {
@@ -245,6 +312,9 @@ impl Router {
             active: self.tunnels.keys().copied().collect(),
             unanswered: unanswered.map(|(key, _)| *key).collect(),
             rejected: self.rejected,
+            reach: self.paths.reach(),
+            paths: self.tunnels.keys().filter_map(|key| Some((*key, self.paths.status(key, now)?))).collect(),
+            learned_addresses: self.paths.learned_addresses(),
             ..Status::default()
         }
     }

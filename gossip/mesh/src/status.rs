@@ -5,6 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs::File,
     io,
+    net::SocketAddr,
     os::unix::fs::FileExt as _,
     time::Duration,
 };
@@ -36,6 +37,8 @@ pub struct Status {
     pub reach: Option<Reach>,
     /// The working paths to the active peers.
     pub paths: BTreeMap<PublicKey, PathStatus>,
+    /// Where peers have recently responded to probes. The next worker continues with these addresses.
+    pub learned_addresses: BTreeMap<PublicKey, SocketAddr>,
 }
 
 /// The path on which packets are sent to a peer.
@@ -60,6 +63,8 @@ pub struct Rejected {
     pub wrong_address: u64,
     /// Handshakes beyond the rate limit.
     pub rate_limited: u64,
+    /// Requests to relay a packet from or to somebody who is not known to be a member.
+    pub not_relayed: u64,
 }
 
 impl Status {

@@ -2,6 +2,7 @@
 
 mod batches;
 mod load;
+mod probes;
 
 use std::{
     convert::Infallible,
@@ -122,10 +123,7 @@ impl<'a> Worker<'a> {
             segments: vec![0; MAX_SEGMENTS * usize::from(MTU)],
             segment_sizes: vec![0; MAX_SEGMENTS],
         };
-        // These peers still send with the keys of the last worker.
-        for peer in Status::read(&descriptors.status).active {
-            worker.router.greet(peer, now, &mut worker.batches);
-        }
+        worker.router.resume(&Status::read(&descriptors.status), now, &mut worker.batches);
         worker.publish_status(now);
         Ok(worker)
     }

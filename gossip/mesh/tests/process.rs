@@ -12,10 +12,10 @@ use std::{
     },
     process::{self, Command},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
-use mesh::{Mesh, Peer, Peers, PrivateKey, Problem, Settings};
+use mesh::{Mesh, Peer, Peers, PrivateKey, Problem, Reach, Settings};
 use nix::{
     mount::{MsFlags, mount},
     poll::{PollFd, PollFlags, poll},
@@ -116,7 +116,8 @@ fn pair(listen: &str, outer: &str, mtu: u16) -> [Node; 2] {
         ip(&format!("address add 10.20.{own}.1/16 dev cvm0"));
         let other = 3 - own;
         let address = outer.replace('N', &other.to_string()).parse().unwrap();
-        let peer = Peer { address, epoch: 1, blocks: blocks(other) };
+        let peer =
+            Peer { address, epoch: 1, blocks: blocks(other), is_worker: false, reach: Reach::default() };
         let peers = [(PrivateKey::derive(&[other]).public(), peer)].into();
         node.mesh
             .set_peers(&Peers { private_key: PrivateKey::derive(&[own]), blocks: blocks(own), peers })
@@ -257,6 +258,17 @@ fn the_port_opens_without_a_tun_device_and_the_mesh_starts_once_there_is_one() {
     assert!(matches!(node.mesh.ensure_device(), Err(Problem::NoTun)));
     nix::mount::umount("/dev/net").unwrap();
     assert!(node.ensure());
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn nodes_on_one_link_find_that_they_are_open() {
+    let nodes = pair("[::]:7411", "192.0.2.N:7411", 1500);
+    let deadline = Instant::now() + TIMEOUT;
+    while nodes.iter().any(|node| node.mesh.status().reach != Some(Reach::default())) {
+        assert!(Instant::now() < deadline, "{:?}", nodes.each_ref().map(|node| node.mesh.status()));
+        thread::sleep(Duration::from_millis(20));
+    }
 }
 
 #[testing::needs(root, tools)]

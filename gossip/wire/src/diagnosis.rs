@@ -120,6 +120,8 @@ pub struct MeshDiagnosis {
     pub wrong_address: u64,
     /// Handshakes beyond the rate limit.
     pub rate_limited: u64,
+    /// Refused requests to relay a packet.
+    pub not_relayed: u64,
 }
 
 /// A path to another node whose MTU is too small for the mesh's largest packets.

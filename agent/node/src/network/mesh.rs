@@ -215,6 +215,7 @@ impl MeshHandle {
             unknown_sender: status.rejected.unknown_sender,
             wrong_address: status.rejected.wrong_address,
             rate_limited: status.rejected.rate_limited,
+            not_relayed: status.rejected.not_relayed,
             ..MeshDiagnosis::default()
         };
         let ledger = cell.state();

@@ -12,7 +12,7 @@ use gotatun::{
     packet::Packet,
 };
 
-use super::{Output, Rejection};
+use super::Rejection;
 use crate::keys::{PrivateKey, PublicKey};
 
 const WINDOW: Duration = Duration::from_secs(1);
@@ -45,7 +45,7 @@ impl Gate {
         peer: Option<PublicKey>,
         datagram: &[u8],
         now: Instant,
-        output: &mut impl Output,
+        reply: impl FnOnce(&[u8]),
     ) -> Result<(), Rejection> {
         self.limiter.try_reset_count();
         if now >= self.window_start + WINDOW {
@@ -62,7 +62,7 @@ impl Gate {
                 Ok(())
             }
             Err(TunnResult::WriteToNetwork(cookie)) => {
-                output.transmit(from, &Packet::from(cookie));
+                reply(&Packet::from(cookie));
                 Err(Rejection::RateLimited)
             }
             Err(_) => Err(Rejection::Forged),

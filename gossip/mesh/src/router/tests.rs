@@ -8,9 +8,12 @@ use super::{
     tunnel::{IDLE_TIMEOUT, MAX_QUEUED, RETRY_INTERVAL, UNANSWERED_TIME},
     *,
 };
-use crate::{keys::PrivateKey, peers::Peer};
+use crate::{
+    keys::PrivateKey,
+    peers::{Peer, Reach},
+};
 
-const TEXT: &[u8] = b"plain text";
+pub(super) const TEXT: &[u8] = b"plain text";
 
 #[derive(Default)]
 struct Recorded {
@@ -21,6 +24,12 @@ struct Recorded {
 impl Output for Recorded {
     fn transmit(&mut self, _: SocketAddr, datagram: &[u8]) {
         self.sent.push(datagram.to_vec());
+    }
+
+    fn transmit_short(&mut self, _: SocketAddr, _: &[u8]) {}
+
+    fn knock(&mut self, to: SocketAddr, datagram: &[u8]) {
+        self.transmit(to, datagram);
     }
 
     fn deliver(&mut self, packet: &[u8]) {
@@ -35,7 +44,7 @@ struct Node {
     now: Instant,
 }
 
-fn key(node: u8) -> PublicKey {
+pub(super) fn key(node: u8) -> PublicKey {
     PrivateKey::derive(&[node]).public()
 }
 
@@ -43,9 +52,20 @@ fn address(node: u8) -> SocketAddr {
     ([192, 0, 2, node], 7411).into()
 }
 
-fn peers(node: u8, others: &[u8], epoch: u64) -> Peers {
+pub(super) fn peers(node: u8, others: &[u8], epoch: u64) -> Peers {
     let blocks = |node| vec![Ipv4Net::new_assert([10, 20, node, 0].into(), 24)];
-    let peer = |&other: &u8| (key(other), Peer { address: address(other), epoch, blocks: blocks(other) });
+    let peer = |&other: &u8| {
+        (
+            key(other),
+            Peer {
+                address: address(other),
+                epoch,
+                blocks: blocks(other),
+                is_worker: false,
+                reach: Reach::default(),
+            },
+        )
+    };
     Peers {
         private_key: PrivateKey::derive(&[node]),
         blocks: blocks(node),
@@ -53,7 +73,7 @@ fn peers(node: u8, others: &[u8], epoch: u64) -> Peers {
     }
 }
 
-fn packet(from: u8, to: u8) -> Vec<u8> {
+pub(super) fn packet(from: u8, to: u8) -> Vec<u8> {
     let start = [0x45, 0, 0, (IPV4_HEADER_BYTES + TEXT.len()) as u8, 0, 0, 0, 0, 64, 17, 0, 0];
     [&start[..], &[10, 20, from, 2], &[10, 20, to, 2], TEXT].concat()
 }
@@ -217,7 +237,7 @@ fn a_bounded_queue_waits_until_the_peer_knows_our_key() {
     let mut one = Node::new(1, &[2]);
     let mut two = Node::new(2, &[3]);
     (0..2 * MAX_QUEUED).for_each(|_| one.send(&packet(1, 2)));
-    assert_eq!(one.output.sent.len(), 1);
+    assert_eq!(one.output.sent.len(), 2, "one probe and one handshake");
     assert!(exchange(&mut one, &mut two).is_empty());
     two.set_peers(peers(2, &[1], 1));
     one.wait(RETRY_INTERVAL);
@@ -248,6 +268,9 @@ fn a_flood_of_handshakes_is_limited_and_does_not_lock_out_peers() {
 #[test]
 fn an_idle_router_has_no_tunnel_and_no_timer() {
     let [mut one, mut two] = connected();
+    // The node finds out that it is open.
+    one.wait(Duration::ZERO);
+    exchange(&mut one, &mut two);
     one.wait(IDLE_TIMEOUT);
     assert!(one.router.tunnels.is_empty() && one.router.next_tick().is_none());
     one.send(&packet(1, 2));

@@ -15,7 +15,6 @@ use gotatun::{
     packet::{Packet, WgHandshakeInit, WgKind},
 };
 
-use super::{Output, path::Path};
 use crate::keys::{PrivateKey, PublicKey};
 
 /// A tunnel without traffic is dropped after this time, which is the lifetime of a session.
@@ -32,6 +31,9 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const MAX_QUEUED: usize = 128;
 /// Older packets are not sent any more, because their senders have repeated them or given up.
 const MAX_QUEUE_TIME: Duration = Duration::from_secs(3);
+
+/// Sends a message to the tunnel's peer.
+pub(super) type Transmit<'a> = dyn FnMut(&[u8]) + 'a;
 
 /// This node's end of all tunnels.
 pub(super) struct Local {
@@ -94,7 +96,8 @@ struct Queued {
 
 pub(super) struct Tunnel {
     peer: PublicKey,
-    pub(super) path: Path,
+    /// The round-trip time of the path, or zero if it is unknown.
+    pub(super) round_trip: Duration,
     protocol: Tunn,
     /// Whether the peer has proved that it has a session. An initiation proves nothing: it may be a replay.
     is_confirmed: bool,
@@ -108,10 +111,10 @@ pub(super) struct Tunnel {
 }
 
 impl Tunnel {
-    pub(super) fn new(peer: PublicKey, path: Path, local: &Local, now: Instant) -> Tunnel {
+    pub(super) fn new(peer: PublicKey, local: &Local, now: Instant) -> Tunnel {
         Tunnel {
             peer,
-            path,
+            round_trip: Duration::ZERO,
             protocol: local.protocol_with(peer),
             is_confirmed: false,
             may_rewind_clock: false,
@@ -135,28 +138,38 @@ impl Tunnel {
     }
 
     /// Begins a handshake, unless one has just begun. Existing sessions remain usable.
-    pub(super) fn greet(&mut self, local: &mut Local, now: Instant, output: &mut impl Output) {
-        if self.last_initiation.is_none_or(|last| now >= last + RETRY_INTERVAL)
+    pub(super) fn greet(&mut self, local: &mut Local, now: Instant, output: &mut Transmit) {
+        if self
+            .last_initiation
+            .is_none_or(|last| now >= last + RETRY_INTERVAL.max(2 * self.round_trip).min(SILENCE_TIMEOUT))
             && let Some(initiation) = self.protocol.format_handshake_initiation(true)
         {
             self.transmit(initiation.into(), local, now, output);
         }
     }
 
+    /// Repeats a pending handshake at once, because it was probably lost on the old route.
+    pub(super) fn route_changed(&mut self, local: &mut Local, now: Instant, output: &mut Transmit) {
+        if self.is_waiting() {
+            self.last_initiation = None;
+            self.greet(local, now, output);
+        }
+    }
+
     /// Handles a new epoch of the peer. The sessions are kept, because usually only its agent has restarted.
-    pub(super) fn peer_restarted(&mut self, local: &mut Local, now: Instant, output: &mut impl Output) {
+    pub(super) fn peer_restarted(&mut self, local: &mut Local, now: Instant, output: &mut Transmit) {
         self.may_rewind_clock = true;
         self.waiting_since = Some(now);
         self.greet(local, now, output);
     }
 
     /// Encrypts and sends a packet, or queues it until there is a session.
-    pub(super) fn send(&mut self, packet: &[u8], local: &mut Local, now: Instant, output: &mut impl Output) {
+    pub(super) fn send(&mut self, packet: &[u8], local: &mut Local, now: Instant, output: &mut Transmit) {
         self.last_traffic = now;
         let mut packet = Packet::copy_from(packet);
         if self.is_confirmed {
             match self.protocol.encapsulate_with_session(packet) {
-                Ok(data) => return self.path.transmit(&data.into_bytes(), output),
+                Ok(data) => return output(&data.into_bytes()),
                 Err(unsent) => packet = unsent,
             }
         }
@@ -175,7 +188,7 @@ impl Tunnel {
         message: WgKind,
         local: &mut Local,
         now: Instant,
-        output: &mut impl Output,
+        output: &mut Transmit,
     ) -> Result<Option<Packet>, WireGuardError> {
         let proves_session = matches!(message, WgKind::HandshakeResp(_) | WgKind::Data(_));
         let result = match message {
@@ -215,7 +228,7 @@ impl Tunnel {
         self.protocol.handle_incoming_packet(initiation.into())
     }
 
-    pub(super) fn tick(&mut self, local: &mut Local, now: Instant, output: &mut impl Output) {
+    pub(super) fn tick(&mut self, local: &mut Local, now: Instant, output: &mut Transmit) {
         self.queue.retain(|queued| now < queued.since + MAX_QUEUE_TIME);
         // An error means that the sessions have expired. The next handshake creates a new one.
         if let Ok(Some(message)) = self.protocol.update_timers() {
@@ -226,7 +239,7 @@ impl Tunnel {
         }
     }
 
-    fn transmit(&mut self, message: WgKind, local: &mut Local, now: Instant, output: &mut impl Output) {
+    fn transmit(&mut self, message: WgKind, local: &mut Local, now: Instant, output: &mut Transmit) {
         match &message {
             WgKind::HandshakeInit(initiation) => {
                 local.peers.insert(initiation.sender_idx.get(), self.peer);
@@ -238,6 +251,6 @@ impl Tunnel {
             }
             WgKind::CookieReply(_) | WgKind::Data(_) => {}
         }
-        self.path.transmit(&Packet::from(message), output);
+        output(&Packet::from(message));
     }
 }

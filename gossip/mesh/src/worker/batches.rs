@@ -9,6 +9,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use quinn_udp::{Transmit, UdpSocketState};
 use tun_rs::{GROTable, SyncDevice, VIRTIO_NET_HDR_LEN};
 
+use super::probes;
 use crate::{port::set_option, router::Output};
 
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
@@ -19,6 +20,7 @@ const MAX_PACKETS: usize = 64;
 
 pub(super) struct Batches<'a> {
     socket: &'a UdpSocket,
+    knock_socket: UdpSocket,
     pub(super) udp: UdpSocketState,
     /// The limit at the start. quinn-udp lowers its own for good when a single path refuses a batch.
     max_datagrams: usize,
@@ -44,6 +46,7 @@ impl<'a> Batches<'a> {
             .or_else(|_| setsockopt(socket, sockopt::SndBuf, &SOCKET_BUFFER_BYTES))?;
         Ok(Batches {
             socket,
+            knock_socket: probes::knock_socket(socket.local_addr()?)?,
             max_datagrams: udp.max_gso_segments(),
             udp,
             datagrams: Vec::new(),
@@ -112,6 +115,15 @@ impl Output for Batches<'_> {
             self.datagram_bytes = datagram.len();
         }
         self.datagrams.extend_from_slice(datagram);
+    }
+
+    fn transmit_short(&mut self, to: SocketAddr, datagram: &[u8]) {
+        // Like a lost probe, one that cannot be sent is repeated later.
+        let _ = probes::send_short(self.socket, to, datagram);
+    }
+
+    fn knock(&mut self, to: SocketAddr, datagram: &[u8]) {
+        let _ = self.knock_socket.send_to(datagram, to);
     }
 
     fn deliver(&mut self, packet: &[u8]) {

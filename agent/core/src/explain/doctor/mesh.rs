@@ -62,6 +62,7 @@ fn rejected(name: &str, mesh: &MeshDiagnosis) -> Option<Finding> {
         (mesh.unknown_sender, "from unknown or removed nodes"),
         (mesh.wrong_address, "with a forbidden address"),
         (mesh.rate_limited, "over the rate limit for handshakes"),
+        (mesh.not_relayed, "that it was asked to relay for a stranger"),
     ];
     let total = counts.iter().map(|(count, _)| *count).fold(0, u64::saturating_add);
     if total < MIN_REJECTED_PACKETS {
