@@ -62,8 +62,8 @@ use round_trips::RoundTrips;
 
 pub use authorities::{OnRenewal, Renewals};
 pub use error::{BindError, ConnectError, JoinError, Refused};
-pub use mesh_routes::MeshRoutes;
 pub use invitation::{IgnoredInvitation, Invitation};
+pub use mesh_routes::MeshRoutes;
 pub use sole_member::{duplicate_at, join, join_from, request};
 pub use stream::{Stream, StreamKind};
 

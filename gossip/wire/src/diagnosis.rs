@@ -137,6 +137,8 @@ pub struct MeshDiagnosis {
     pub wrong_address: u64,
     /// Handshakes beyond the rate limit.
     pub rate_limited: u64,
+    /// Refused requests to relay a packet.
+    pub not_relayed: u64,
 }
 
 /// A path to another node on which a third node forwards the packets.
