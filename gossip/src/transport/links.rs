@@ -171,12 +171,17 @@ impl Links {
     /// Records how the agent at the other end of `connection` describes itself.
     pub(super) fn note_sender(&self, sender: Peer, connection: &Connection) {
         let mut table = self.table.lock();
-        let link = table.links.get_mut(&sender.id);
-        let Some(link) = link.filter(|link| link.connection.stable_id() == connection.stable_id()) else {
+        let has_translation = table.translations.contains_key(&sender.id);
+        let Some(link) = table.links.get_mut(&sender.id) else { return };
+        // The two sides may prefer different connections. A newcomer behind a router would never get a response
+        // if only this side's choice could reveal its outer address.
+        let is_current = link.connection.stable_id() == connection.stable_id();
+        if is_current {
+            link.advertised = Some(sender.addr);
+        } else if has_translation {
             return;
-        };
-        link.advertised = Some(sender.addr);
-        let was_in_mesh = link.is_in_mesh;
+        }
+        let was_in_mesh = is_current && link.is_in_mesh;
         let remote = connection.remote_address();
         if is_same_address(remote, sender.addr) {
             table.translations.remove(&sender.id);

@@ -99,6 +99,8 @@ impl Paths {
                 *link = Link::new(peer, Route::Direct(listed), now);
             }
             link.listed = listed;
+            // The link may be older than the peer's report, whose outer addresses must not be probed early.
+            link.is_closed |= peer.reach.is_closed;
             link.route.relay().is_none_or(|relay| directory.peer(&relay).is_some())
         });
         self.survey.set_peers(self.me, directory, now);
