@@ -122,10 +122,16 @@ pub async fn examine_cell(examiner: &Examiner) -> Doctor {
     // Other nodes do not respond to a removed node or to a worker.
     let removed = examiner.identity.identity().removed.is_some();
     let is_alone = removed || cell.peers.is_worker_here();
+    // Even a close node responds only after its pings to distant nodes have ended.
+    let ping_allowance = agent_core::cell::allowance::for_round_trip(cell.peers.longest_round_trip());
     for node in ledger.roster.keys().copied().filter(|node| *node != cell.me() && !is_alone) {
         let peers = cell.peers.clone();
         asked.spawn(async move {
-            let patience = if peers.is_alive(node) { DIAGNOSIS_TIMEOUT } else { DEAD_NODE_PING_TIMEOUT };
+            let patience = if peers.is_alive(node) {
+                DIAGNOSIS_TIMEOUT + ping_allowance
+            } else {
+                DEAD_NODE_PING_TIMEOUT
+            };
             (node, peers.ask_within(node, &PeerRequest::Diagnose, patience).await)
         });
     }

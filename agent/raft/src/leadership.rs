@@ -246,6 +246,8 @@ impl Leadership {
         let _ = self.raft.trigger().elect().await;
         drop(campaigning);
         self.close_ballot().await;
+        // After a restart, the vote was the first write, so the disk's speed is known only now.
+        self.await_winner();
     }
 
     async fn wins_pre_vote(self: &Arc<Self>) -> bool {

@@ -75,7 +75,8 @@ impl Leadership {
         }
         let has_all_entries = self.last_log_id() <= last.map(LogId::<NodeId>::from);
         let mut timing = self.timing.lock();
-        let granted = has_all_entries && timing.may_vote(now_ms());
+        // While this node flushes a vote, a new term would only void the election that is in progress.
+        let granted = has_all_entries && !timing.voter.is_deciding() && timing.may_vote(now_ms());
         if granted {
             timing.voter.give_way(election_ms, now_ms());
         }

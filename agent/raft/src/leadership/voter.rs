@@ -106,6 +106,11 @@ impl Voter {
         self.open_ballots += 1;
     }
 
+    /// Returns whether the core is still deciding on a vote, or writing it to disk.
+    pub(super) fn is_deciding(&self) -> bool {
+        self.open_ballots > 0
+    }
+
     /// `vote` is the core's vote after it has decided.
     pub(super) fn close_ballot(&mut self, vote: Vote<NodeId>, now_ms: u64) {
         self.observe(vote, now_ms);

@@ -36,11 +36,12 @@ pub(crate) async fn shut_down(nodes: &Nodes, out: &mut Out) -> Result<ShutDown, 
         sleep(CHECK_INTERVAL).await;
     }
     wait_until(nodes, RECORD_TIMEOUT, |progress| progress.is_recorded).await?;
-    wait_until(nodes, PLACER_TIMEOUT, |progress| !progress.awaits_placer).await?;
+    let allowance = nodes.cell.commit_allowance();
+    wait_until(nodes, PLACER_TIMEOUT + allowance, |progress| !progress.awaits_placer).await?;
     // Copy the history now, or nobody could see why the tasks ended until this node is back.
     let copied = recording::copy_now(nodes.journal.history(), &nodes.cell);
     // Copying is best effort and must not delay the shutdown. The events remain in the local history.
-    let _ = tokio::time::timeout(HISTORY_TIMEOUT, copied).await;
+    let _ = tokio::time::timeout(HISTORY_TIMEOUT + allowance, copied).await;
     Ok(ShutDown { name: nodes.cell.own_name(), stopped: total })
 }
 
