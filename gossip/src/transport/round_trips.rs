@@ -50,6 +50,9 @@ struct Estimate {
     /// When the last echo was sent, unless it has returned.
     sent: Option<Duration>,
     rise: Option<Rise>,
+    /// Whether no measurement has finished yet. Agents are busiest when they first connect, so a long first value
+    /// needs as much evidence as a rise.
+    is_provisional: bool,
     next_measurement: Duration,
 }
 
@@ -86,7 +89,8 @@ impl Estimate {
         let sample = now.saturating_sub(self.sent.take()?).min(MAX_ROUND_TRIP);
         self.next_measurement = now + MEMBER_INTERVAL;
         self.value = self.value.min(sample);
-        if self.agrees_with(sample) {
+        self.is_provisional &= self.value >= 2 * NOISE;
+        if self.agrees_with(sample) && !self.is_provisional {
             return None;
         }
         let rise = self.rise.get_or_insert(Rise { since: now, echoes: 0, fastest: sample });
@@ -96,6 +100,7 @@ impl Estimate {
             return Some(self.next_echo(now));
         }
         self.value = rise.fastest;
+        self.is_provisional = false;
         None
     }
 }
@@ -106,7 +111,7 @@ impl Table {
         if self.estimates.len() >= MAX_MEMBERS && !self.estimates.contains_key(&node) {
             self.estimates.pop_first();
         }
-        let first = Estimate { value: MAX_ROUND_TRIP, ..Estimate::default() };
+        let first = Estimate { value: MAX_ROUND_TRIP, is_provisional: true, ..Estimate::default() };
         let estimate = self.estimates.entry(node).or_insert(first);
         estimate.value = estimate.value.min(sample);
         // A slow handshake may have been waiting for a processor.
@@ -194,6 +199,16 @@ mod tests {
     fn pauses_and_bursts_of_load_do_not_raise_the_round_trip() {
         assert_eq!(measured(1, &[5_000, 900, 2]), ms(1));
         assert_eq!(measured(1, &[40, 60, 30, 80, 50, 2]), ms(1));
+    }
+
+    #[test]
+    fn one_slow_echo_does_not_confirm_a_slow_handshake() {
+        let mut table = Table::default();
+        assert_eq!(table.note_handshake(NodeId(1), ms(60), ms(0)), Some(1));
+        let estimate = table.estimates.get_mut(&NodeId(1)).unwrap();
+        assert_eq!(estimate.note_response(1, ms(55)), Some(2));
+        assert_eq!(estimate.note_response(2, ms(57)), None);
+        assert_eq!(estimate.value, ms(2));
     }
 
     #[test]

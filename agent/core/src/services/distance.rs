@@ -12,6 +12,8 @@ const MIN_DISTANCE_MS: u64 = 10;
 const FAR_MARGIN_MS: u64 = 20;
 /// How many consecutive samples must differ from a node's distance before the distance changes.
 const CONFIRMATIONS: u32 = 4;
+/// The number of samples for a node that was on this node's LAN. It is more likely to be overloaded than to have moved.
+const LAN_CONFIRMATIONS: u32 = 15;
 
 /// The round trips to other nodes, without their jitter and spikes.
 #[derive(Debug, Default)]
@@ -28,19 +30,19 @@ struct Distance {
 
 impl Distance {
     fn sample(&mut self, round_trip_ms: u64) {
-        let is_usual = match self.settled_ms {
-            None | Some(0) => round_trip_ms < MIN_DISTANCE_MS,
-            Some(settled_ms) => settled_ms.abs_diff(round_trip_ms) <= settled_ms / 3,
-        };
-        if is_usual {
-            self.settled_ms.get_or_insert(0);
+        if round_trip_ms < MIN_DISTANCE_MS {
+            *self = Distance { settled_ms: Some(0), ..Distance::default() };
+            return;
+        }
+        if self.settled_ms.is_some_and(|settled_ms| settled_ms.abs_diff(round_trip_ms) <= settled_ms / 3) {
             self.deviations = 0;
             return;
         }
         self.lowest_ms = if self.deviations == 0 { round_trip_ms } else { self.lowest_ms.min(round_trip_ms) };
         self.deviations += 1;
-        if self.deviations == CONFIRMATIONS {
-            self.settled_ms = Some(if self.lowest_ms < MIN_DISTANCE_MS { 0 } else { self.lowest_ms });
+        let needed = if self.settled_ms == Some(0) { LAN_CONFIRMATIONS } else { CONFIRMATIONS };
+        if self.deviations == needed {
+            self.settled_ms = Some(self.lowest_ms);
             self.deviations = 0;
         }
     }
@@ -138,14 +140,17 @@ mod tests {
     #[test]
     fn the_spikes_of_a_busy_lan_are_no_distance() {
         assert_eq!(settled_after(&[300, 300, 300]), None);
-        assert_eq!(settled_after(&[300, 2, 80, 90, 400, 9, 70, 70, 70]), Some(0));
+        assert_eq!(settled_after(&[300, 2, 80, 90, 400, 9, 70, 70, 70, 70, 70, 70]), Some(0));
     }
 
     #[test]
     fn a_distance_follows_a_lasting_change_but_not_jitter() {
-        assert_eq!(settled_after(&[0, 120, 100, 500, 110]), Some(100));
+        let mut moved = vec![0];
+        moved.extend([100; LAN_CONFIRMATIONS as usize]);
+        assert_eq!(settled_after(&moved), Some(100));
+        assert_eq!(settled_after(&[30, 30, 30, 30, 120, 100, 500, 110]), Some(100));
         assert_eq!(settled_after(&[21, 21, 21, 21, 17, 18, 17, 19, 25]), Some(21));
-        assert_eq!(settled_after(&[90, 90, 90, 90, 1, 1, 1, 1]), Some(0));
+        assert_eq!(settled_after(&[90, 90, 90, 90, 1]), Some(0));
     }
 
     #[test]
