@@ -99,7 +99,7 @@ pub(crate) async fn init(args: Init, out: &Output) -> Result<(), Failure> {
     }
     out.print_text(&format!(
         "{}\n\nTo add up to {TOKEN_USES} machines, copy the package to each and run this line there, within one hour:\n\n  {line}\n\n\
-         They must reach this machine on UDP port {PORT}. If they cannot, see `covey invite --help`.\n\
+         They must reach this machine on UDP port {PORT}. If they cannot, see `covey node invite --help`.\n\
          If a machine runs a firewall, `covey doctor` prints the rules that its tasks need.\n\
          `covey nodes` lists them; `covey token` creates a new token.",
         greeting(&identity, &addr)

@@ -24,9 +24,7 @@ pub(super) struct Waiting<'a> {
 
 pub(super) async fn wait(listen: SocketAddr, waiting: &Waiting<'_>) -> Result<Invitation, Failure> {
     let port = listen.port();
-    say!(
-        "covey: waiting on UDP {port}. On a node of the cell, run `covey invite ADDRESS` with this machine's address"
-    );
+    say!("covey: waiting on UDP {port}. In the cell, run `covey node invite` with this machine's address");
     let mut shown = BTreeSet::new();
     let warn = |ignored: IgnoredInvitation| {
         let text = warning(&ignored, port);
@@ -46,7 +44,7 @@ pub(super) async fn wait(listen: SocketAddr, waiting: &Waiting<'_>) -> Result<In
 
 fn timed_out(port: u16) -> Failure {
     let hint = format!(
-        "open UDP {port} on this machine, and run `covey invite ADDRESS` in the cell while this command waits"
+        "open UDP {port} on this machine, and run `covey node invite ADDRESS` in the cell while this command waits"
     );
     Failure::new(ErrorCode::Timeout, "no usable invitation arrived in time", Some(&hint))
 }

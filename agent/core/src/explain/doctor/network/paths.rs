@@ -51,7 +51,7 @@ pub(crate) fn relayed(ledger: &Ledger, from: NodeId, path: &RelayedPath) -> Find
         None => "no direct path through their routers has been found".to_owned(),
     };
     let hint = match are_closed {
-        true => "forward UDP 7411 to either",
+        true => "forward UDP 7411 on the router of either node",
         false => "allow UDP 7411 between them in both directions",
     };
     let round_trip = path.rtt_us.map(|us| format!(" ({} ms)", us.div_ceil(1000))).unwrap_or_default();
@@ -81,7 +81,7 @@ pub(crate) fn too_few_relays(facts: &CellFacts) -> Option<Finding> {
         }
         [only] => {
             let relay = facts.name(only);
-            let text = format!("if {relay} fails, {} lose each other", list(&names));
+            let text = format!("if {relay} fails, {} may lose contact with each other", list(&names));
             let means = "nodes behind different routers or firewalls need an open node to find each other";
             Some(note("one_relay", vec![relay], text, means, "open UDP 7411 on a second node"))
         }

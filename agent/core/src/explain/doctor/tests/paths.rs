@@ -25,7 +25,7 @@ fn a_relayed_pair_and_a_single_relay_are_notes() {
     let found = diagnose(&relayed_cell(&[2, 3]));
     let texts: Vec<&str> = found.iter().map(|found| found.text.as_str()).collect();
     let relayed = "n2 and n3 talk through n1 (24 ms): n3's router changes ports";
-    assert_eq!(texts, ["if n1 fails, n2 and n3 lose each other", relayed]);
+    assert_eq!(texts, ["if n1 fails, n2 and n3 may lose contact with each other", relayed]);
     assert!(found.iter().all(|found| found.severity == Severity::Note));
 }
 
@@ -75,7 +75,7 @@ fn a_missing_placer_is_explained_by_a_slow_disk_or_a_one_way_link() {
     facts.node(1).is_placer = false;
     facts.node(2).flush_ms = Some(500);
     assert_eq!(facts.kinds(), [of("no_placer", &[]), of("slow_voter_disk", &["n2"])]);
-    assert!(diagnose(&facts)[0].hint.contains("n2 takes 500 ms for a flush"));
+    assert!(diagnose(&facts)[0].hint.contains("n2 takes 500 ms to flush"));
     facts.node(2).peers[1] =
         Reachability { node: NodeId(3), error: Some("silent".into()), ..Reachability::default() };
     let found = diagnose(&facts);

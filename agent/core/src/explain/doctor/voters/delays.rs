@@ -30,7 +30,7 @@ fn voters(facts: &CellFacts) -> impl Iterator<Item = &NodeDiagnosis> {
 
 fn slow_disk(voter: &NodeDiagnosis) -> Option<Finding> {
     let flush_ms = voter.flush_ms.filter(|ms| *ms >= SLOW_FLUSH_MS)?;
-    let text = format!("the voter {} takes {flush_ms} ms for a flush to its disk", voter.name);
+    let text = format!("the voter {} takes {flush_ms} ms to flush its disk", voter.name);
     let means = "each change waits for the disks of a majority of the voters";
     let hint = "move its data directory to a faster disk";
     Some(finding("slow_voter_disk", vec![voter.name.clone()], text, means, hint))
