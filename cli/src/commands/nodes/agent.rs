@@ -94,8 +94,8 @@ pub(crate) fn exe() -> Result<PathBuf, Failure> {
 /// Logs to stderr. `COVEY_LOG` overrides `level`: a level, or filters in the syntax of `tracing`.
 pub(crate) fn log_to_stderr(level: &str) {
     let filter = EnvFilter::try_from_env("COVEY_LOG")
-        // openraft logs every step at `info`.
-        .unwrap_or_else(|_| EnvFilter::new(format!("{level},openraft=off")));
+        // openraft logs every step at `info`, and quinn_udp warns about each address that it cannot send to.
+        .unwrap_or_else(|_| EnvFilter::new(format!("{level},openraft=off,quinn_udp=error")));
     let colour = anstream::AutoStream::choice(&io::stderr()) != anstream::ColorChoice::Never;
     tracing_subscriber::fmt()
         .with_env_filter(filter)

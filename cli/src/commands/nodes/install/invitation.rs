@@ -44,7 +44,7 @@ pub(super) async fn wait(listen: SocketAddr, waiting: &Waiting<'_>) -> Result<In
 
 fn timed_out(port: u16) -> Failure {
     let hint = format!(
-        "open UDP {port} on this machine, and run `covey node invite ADDRESS` in the cell while this command waits"
+        "allow UDP {port} in both directions, and run `covey node invite ADDRESS` in the cell while this command waits"
     );
     Failure::new(ErrorCode::Timeout, "no usable invitation arrived in time", Some(&hint))
 }
