@@ -176,6 +176,7 @@ fn send_echo(connection: &Connection, prefix: &[u8], number: Option<u8>) {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use super::*;
 
     fn ms(millis: u64) -> Duration {

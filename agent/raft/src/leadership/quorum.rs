@@ -176,6 +176,7 @@ fn renewal_due_ms(link: &Link, acked_ms: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use super::*;
 
     fn vote(term: u64) -> Vote<NodeId> {

@@ -147,6 +147,7 @@ impl Voter {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use super::*;
 
     fn leader(term: u64) -> Vote<NodeId> {
