@@ -97,7 +97,7 @@ pub(crate) async fn set(
     check_owner(&cx.ledger(), owner)?;
     let seen = cx.placer.read(|core| core.view().map(|(_, view)| view.capacity())).await;
     let Some(capacity) = seen.flatten() else {
-        return Err(ForwardError::Broken("no active placer knows the cell's capacity".into()));
+        return Err(ForwardError::NotReady("no active placer knows the cell's capacity".into()));
     };
     let text = format!("{} set the {band} quota of {owner} to {}", cx.by(), json!(limits));
     let quota = NewQuota { limits, until_ms, force, capacity };

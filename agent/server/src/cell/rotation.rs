@@ -29,7 +29,7 @@ pub(crate) async fn change(cx: &Context<'_>, call: RotateCall) -> Decided<Rotati
             let has = cx.identity.authorities();
             let last = ledger.rotation.as_ref().filter(|last| !last.is_running());
             if last.is_some_and(|last| next_move(last, &has).is_some()) {
-                return Err(ForwardError::Broken("it has not completed the last rotation yet".into()));
+                return Err(ForwardError::NotReady("it has not completed the last rotation yet".into()));
             }
             RotationStep::Start { old: has.present, grace_ms }
         }

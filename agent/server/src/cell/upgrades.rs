@@ -42,7 +42,7 @@ pub(crate) async fn decide(cx: &Context<'_>, call: &UpgradeCall) -> Decided<Upgr
     let is_running = cx.ledger().running_upgrade().is_some();
     let nodes = nodes.filter(|nodes| is_running || nodes.iter().all(Node::is_live_or_gone));
     let nodes =
-        nodes.ok_or_else(|| ForwardError::Broken("it does not know yet which nodes are alive".into()))?;
+        nodes.ok_or_else(|| ForwardError::NotReady("it does not know yet which nodes are alive".into()))?;
     let ledger = cx.ledger();
     let (command, kind, text) = match call {
         // Repeating the command attaches to the running upgrade.

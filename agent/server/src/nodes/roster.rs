@@ -137,7 +137,7 @@ pub(crate) async fn remove(cx: &Context<'_>, node: &str, leaves: bool, force: bo
     // There is no row if this node is not the placer. The proposal then returns that error.
     let row = rows.iter().find(|row| row.id == id);
     if row.is_none() && cx.cell.ledger.role().borrow().is_leader() {
-        return Err(ForwardError::Broken(
+        return Err(ForwardError::NotReady(
             "it has just become the placer, and does not know yet which nodes are alive".into(),
         ));
     }

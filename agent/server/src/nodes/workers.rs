@@ -201,7 +201,7 @@ async fn demotion_step(cell: &Cell, placer: &PlacerHandle, node: NodeId) -> Resu
     match placer.read(move |core| core.demotion(node)).await.flatten() {
         Some(step) => Ok(step?),
         None if cell.peers.is_alive(node) => {
-            Err(ForwardError::Broken(format!("{name} has not reported its tasks yet")))
+            Err(ForwardError::NotReady(format!("{name} has not reported its tasks yet")))
         }
         None => {
             let hint =

@@ -124,7 +124,7 @@ impl From<ForwardError> for Stopped {
         match failed {
             ForwardError::Refused(refusal) => Stopped::Refused(refusal),
             ForwardError::NotPlacer(placer) => Stopped::NotPlacer(placer),
-            ForwardError::Broken(why) => Stopped::Refused(no_quorum(why)),
+            ForwardError::NotReady(why) | ForwardError::Broken(why) => Stopped::Refused(no_quorum(why)),
         }
     }
 }

@@ -29,6 +29,9 @@ pub(crate) enum ForwardError {
     Refused(#[from] Refusal),
     #[error("is not the placer")]
     NotPlacer(Option<NodeId>),
+    /// The placer cannot decide yet, for example because it is waiting for reports. The request is retried.
+    #[error("{0}")]
+    NotReady(String),
     /// The request failed; it is unknown whether the node has executed it.
     #[error("{0}")]
     Broken(String),
