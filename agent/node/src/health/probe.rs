@@ -363,8 +363,9 @@ mod tests {
 
     #[tokio::test]
     async fn what_was_good_is_checked_no_faster_and_its_first_success_is_no_news() {
-        let to = server(vec![OK, "", ""]).await;
-        let patient = Health { interval_ms: 200, timeout_ms: 50, ..health() };
+        let no = "HTTP/1.1 503 No\r\n\r\n";
+        let to = server(vec![OK, no, no]).await;
+        let patient = Health { interval_ms: 200, timeout_ms: 60_000, ..health() };
         let mut seen = Vec::new();
         let begun = Instant::now();
         watch(Check::Live, patient, Target::Port(to), true, |Attempt { ok, .. }| {
