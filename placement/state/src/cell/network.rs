@@ -19,6 +19,8 @@ use crate::{Answer, Ledger, Rejection, answer::UNCHANGED};
 
 const BLOCKS_PER_RANGE: usize = 1 << (BLOCK_PREFIX - RANGE_PREFIX);
 const KEY_DIGITS: usize = 64;
+/// Probes and relayed packets name a node by this many leading digits of its key.
+const KEY_ID_DIGITS: usize = 16;
 /// The shared address space of RFC 6598, which is as good as a private network.
 const SHARED_SPACE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(100, 64, 0, 0), 10);
 
@@ -90,12 +92,14 @@ impl Ledger {
         is_new && self.is_usable_key(node, &report.mesh_key)
     }
 
-    /// Whether `key` is well-formed and belongs to no other node. A node that claimed the key of another could
-    /// cut that node off.
+    /// Whether `key` is well-formed, and no other node's key begins in the same way. A node that claimed the
+    /// key of another, or only its beginning, could cut that node off.
     fn is_usable_key(&self, node: NodeId, key: &str) -> bool {
         key.len() == KEY_DIGITS
             && key.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
-            && self.roster.iter().all(|(id, member)| *id == node || member.network.mesh_key != key)
+            && self.roster.iter().all(|(id, member)| {
+                *id == node || member.network.mesh_key.get(..KEY_ID_DIGITS) != key.get(..KEY_ID_DIGITS)
+            })
     }
 
     /// Records a node's key, routes and addresses, and assigns the blocks that it needs.

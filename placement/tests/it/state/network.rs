@@ -15,7 +15,7 @@ fn net(text: &str) -> Ipv4Net {
 }
 
 fn with_key(key: u64) -> NodeNetwork {
-    NodeNetwork { mesh_key: format!("{key:064x}"), ..NodeNetwork::default() }
+    NodeNetwork { mesh_key: format!("{key:016x}").repeat(4), ..NodeNetwork::default() }
 }
 
 /// Records a node's report, and returns its blocks.
@@ -52,6 +52,9 @@ fn a_node_cannot_claim_the_key_of_another() {
     let mut world = three();
     report(&mut world, 1, with_key(1));
     assert_eq!(report(&mut world, 2, with_key(1)), Blocks::default());
+    let mut same_beginning = with_key(1);
+    same_beginning.mesh_key.replace_range(63.., "f");
+    assert_eq!(report(&mut world, 2, same_beginning), Blocks::default());
 }
 
 #[test]
