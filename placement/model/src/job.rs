@@ -16,6 +16,7 @@ pub mod monitoring;
 pub mod name;
 pub mod network;
 pub mod quantity;
+pub mod scaling;
 pub mod selector;
 pub mod signal;
 pub mod stack;
@@ -193,8 +194,14 @@ pub struct Job {
     pub band: Band,
     pub priority: u32,
     /// The number of tasks. For a system job, this is 0 in the document and the number of active nodes in a
-    /// `DesiredJob`.
+    /// `DesiredJob`. For an autoscaled service, it is the current count in a `DesiredJob`, and at least 1.
     pub count: u32,
+    /// Set if the count of a service follows its load.
+    pub scaling: Option<scaling::Scaling>,
+    /// Whether the tasks of a batch job start, fail and are retried together.
+    pub gang: bool,
+    /// The maximum number of a batch job's tasks that run at once.
+    pub parallelism: Option<u32>,
     /// For batch jobs, how many times a task is restarted after a failure before it counts as failed.
     pub retries: u32,
     pub timing: timing::Timing,
@@ -312,6 +319,8 @@ impl Job {
     pub fn with_settings_of(&self, now: &Job) -> Job {
         Job {
             count: now.count,
+            scaling: now.scaling.clone(),
+            parallelism: now.parallelism,
             labels: now.labels.clone(),
             max_unavailable: now.max_unavailable,
             update: now.update.clone(),
