@@ -12,7 +12,7 @@ use ledger::{CellGeneration, Ledger};
 use redb::{Database, DatabaseError, ReadableTable, ReadableTableMetadata, StorageError, TableDefinition};
 use serde_json::Value;
 
-use crate::{LedgerView, file::guarded, log_limit::MIN_SNAPSHOT_INTERVAL_BYTES, read_entry};
+use crate::{LedgerView, file::guarded, read_entry, state::log_limit::MIN_SNAPSHOT_INTERVAL_BYTES};
 
 /// The whole ledger as JSON, under `ledger`.
 const FULL: TableDefinition<&str, &[u8]> = TableDefinition::new("whole");

@@ -1,10 +1,13 @@
 //! The storage that the log and the state machine need, and its errors.
 
+pub(crate) mod commit_count;
+pub(crate) mod flush_times;
+
 use std::{future::Future, ops::Range, path::PathBuf, sync::Arc, time::Duration};
 
 use model::ids::NodeId;
 
-use crate::commit_count::CommitCount;
+use crate::disk::commit_count::CommitCount;
 
 /// What to do with a file that cannot be used.
 const REPLACE: &str = "move it away and start the agent again: the other voters then send their ledger. If the other nodes have no \

@@ -25,9 +25,9 @@ use tokio::{
 
 use crate::{
     Disk, DiskChange, DiskError, MetaKey,
-    commit_count::CommitCount,
     disk::STALL_TIMEOUT,
-    flush_times::FlushTimes,
+    disk::commit_count::CommitCount,
+    disk::flush_times::FlushTimes,
     record::{FORMAT, FileHeader, written_by},
 };
 

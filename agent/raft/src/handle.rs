@@ -1,5 +1,8 @@
 //! The daemon's interface to the ledger.
 
+mod newer_copy;
+pub(crate) mod voter_change;
+
 use std::{
     collections::BTreeSet,
     fmt,
@@ -24,13 +27,13 @@ use tokio::{
 use crate::{
     Batch, CopyError, Halted, LedgerCopy, LedgerFile, LedgerUpdate, LedgerView, RaftCallError, SendRpc,
     VoterChangeError, generation,
+    handle::voter_change::change_voters_from,
     leadership::Leadership,
     no_transport, raft_config,
     responses::{ResponseTracker, track_responses},
     rpc::{decode, is_empty},
     status::{MAX_ENTRY_BYTES, ProposeError, Role},
     supervisor::{Halt, RaftSupervisor, Request, Setup},
-    voter_change::change_voters_from,
     voter_set,
 };
 

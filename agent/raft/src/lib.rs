@@ -8,30 +8,25 @@
 //! - `log` and `state` implement openraft's storage on a `disk`, which is either `file` (redb) or a simulated
 //!   one.
 //! - `leadership` renews the leader's lease and starts elections. Its timeouts follow the round trips and the
-//!   `flush_times`, and `runtime` lifts those of openraft.
-//! - `log_limit` limits the size of the log.
+//!   `disk::flush_times`, and `runtime` lifts those of openraft.
+//! - `state::log_limit` limits the size of the log.
 //! - `record` defines the disk format, and `rpc` the messages between voters, which `network` sends.
-//! - `voter_change` changes the voters, and `responses` tracks which of them respond.
+//! - `handle::voter_change` changes the voters, and `responses` tracks which of them respond.
 //! - `copy` stores the ledger on a node that does not vote.
-//! - `parsed_jobs` keeps the jobs that were parsed for requests until their entries are applied.
-//! - `newer_copy` stops a sole voter that has lost entries.
+//! - `state::parsed_jobs` keeps the jobs that were parsed for requests until their entries are applied.
+//! - `handle::newer_copy` stops a sole voter that has lost entries.
 //! - `generation` replaces the log when the cell is recovered.
 
 mod batch;
-mod commit_count;
 mod copy;
 mod core_call;
 mod disk;
 mod file;
-mod flush_times;
 mod generation;
 mod handle;
 mod leadership;
 mod log;
-mod log_limit;
 mod network;
-mod newer_copy;
-mod parsed_jobs;
 pub mod record;
 mod responses;
 mod rpc;
@@ -41,7 +36,6 @@ mod status;
 mod supervisor;
 #[cfg(test)]
 mod tests;
-mod voter_change;
 
 use std::io::Cursor;
 
@@ -56,6 +50,7 @@ pub use crate::copy::{CopyError, LedgerCopy};
 pub use crate::disk::{Disk, DiskChange, DiskError, MetaKey};
 pub use crate::file::LedgerFile;
 pub use crate::generation::Halted;
+pub use crate::handle::voter_change::{VoterChangeError, change_voters, voter_set};
 pub use crate::log::RaftLog;
 pub use crate::network::{RaftTransport, RpcFuture, SendRpc, VoterUnreachable};
 pub use crate::responses::{ResponseTracker, track_responses};
@@ -63,7 +58,6 @@ pub use crate::rpc::{MAX_RPC_BYTES, RaftCall, RaftCallError, RaftReply, handle_r
 pub use crate::runtime::PatientRuntime;
 pub use crate::state::NewerCopy;
 pub use crate::state::{LedgerUpdate, LedgerView, MAX_UPDATE_ENTRIES, StateMachine};
-pub use crate::voter_change::{VoterChangeError, change_voters, voter_set};
 pub use crate::{
     handle::LedgerHandle,
     status::{ProposeError, Role},

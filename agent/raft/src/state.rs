@@ -1,5 +1,8 @@
 //! Raft's state machine: the applied ledger, its snapshots, and the view for all readers.
 
+pub(crate) mod log_limit;
+mod parsed_jobs;
+
 use std::{
     collections::VecDeque,
     io::Cursor,
@@ -18,11 +21,11 @@ use tokio::sync::watch;
 
 use crate::{
     Batch, Disk, DiskChange, DiskError, LedgerTypeConfig,
-    flush_times::FlushTimes,
+    disk::flush_times::FlushTimes,
     log::{RaftLog, decode, failed},
-    log_limit::LogBytes,
-    parsed_jobs::ParsedJobs,
     record::{FORMAT, Snapshot, written_by},
+    state::log_limit::LogBytes,
+    state::parsed_jobs::ParsedJobs,
 };
 
 /// Limits for the recent entries that are kept in memory for copies on other nodes: their number, and their

@@ -23,8 +23,8 @@ use crate::{
     core_call::{call_core, core_stopped},
     generation,
     leadership::{Leadership, Timing, extends_promises, timed},
-    log_limit::limit_log,
     network::RaftTransport,
+    state::log_limit::limit_log,
 };
 
 pub(crate) use self::halt::Halt;

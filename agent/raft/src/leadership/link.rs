@@ -1,6 +1,6 @@
 //! What this node has measured of another voter or learner. This module does no I/O.
 
-use crate::flush_times::MAX_FLUSH_MS;
+use crate::disk::flush_times::MAX_FLUSH_MS;
 
 /// The round trip is the fastest call in the last two periods of this length. So neither a pause of an agent nor
 /// a call that waited for a disk raises it.

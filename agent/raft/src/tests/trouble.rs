@@ -16,8 +16,8 @@ use tempfile::TempDir;
 
 use super::{NODE, first, submit};
 use crate::{
-    Disk, DiskChange, DiskError, LedgerFile, LedgerHandle, ProposeError, Role, commit_count::CommitCount,
-    core_call::call_core, no_transport,
+    Disk, DiskChange, DiskError, LedgerFile, LedgerHandle, ProposeError, Role, core_call::call_core,
+    disk::commit_count::CommitCount, no_transport,
 };
 
 fn place() -> (TempDir, PathBuf) {
@@ -307,7 +307,7 @@ async fn the_log_is_limited_in_bytes_however_few_entries_it_has() {
     ledger.initialize(first()).await.unwrap();
     // The job is rejected, so the ledger stays small. There are far fewer entries than openraft waits for.
     let large = submit("large", 1 << 20);
-    let interval = crate::log_limit::MIN_SNAPSHOT_INTERVAL_BYTES >> 20;
+    let interval = crate::state::log_limit::MIN_SNAPSHOT_INTERVAL_BYTES >> 20;
     for _ in 0..2 * interval + 2 {
         ledger.propose(&large).await.unwrap();
     }
