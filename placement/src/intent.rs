@@ -259,7 +259,22 @@ impl DesiredJob {
             passed: record.version_record(record.version).is_some_and(|known| known.passed),
             ..self
         };
-        DesiredJob { next_run_ms: new.next_run(), ..new }.with_node_count()
+        DesiredJob { next_run_ms: new.next_run(), ..new }.with_node_count().with_current_count()
+    }
+
+    /// Gives a service with a range its current count. A pinned service loses its range, so it neither scales nor sleeps.
+    fn with_current_count(mut self) -> DesiredJob {
+        let Some(current) = self.record.current_count else { return self };
+        let jobs = self.settled.iter_mut().map(|settled| &mut settled.job).chain([&mut self.job]).flatten();
+        for job in jobs {
+            if job.count != current.count {
+                Arc::make_mut(job).count = current.count;
+            }
+            if current.pinned && job.scaling.is_some() {
+                Arc::make_mut(job).scaling = None;
+            }
+        }
+        self
     }
 
     pub fn uid(&self) -> Uid {

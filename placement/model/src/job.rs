@@ -196,7 +196,7 @@ pub struct Job {
     /// The number of tasks. For a system job, this is 0 in the document and the number of active nodes in a
     /// `DesiredJob`. For an autoscaled service, it is the current count in a `DesiredJob`, and at least 1.
     pub count: u32,
-    /// Set if the count of a service follows its load.
+    /// Set if the count of a service follows its load. A `DesiredJob` does not have it while the count is pinned.
     pub scaling: Option<scaling::Scaling>,
     /// Whether the tasks of a batch job start, fail and are retried together.
     pub gang: bool,
@@ -339,6 +339,19 @@ impl Job {
     /// Returns how many of the job's tasks covey may take down at once, for any reason.
     pub fn disruption_limit(&self) -> u32 {
         self.max_unavailable.unwrap_or(DEFAULT_MAX_UNAVAILABLE).of(self.count)
+    }
+
+    /// Returns the highest count that the job can have without a user's command.
+    pub fn max_count(&self) -> u32 {
+        self.scaling.as_ref().map_or(self.count, |scaling| scaling.max)
+    }
+
+    /// Returns the name of a volume that each task has for itself, and whose data scaling down would hide. Caches do
+    /// not count.
+    pub fn volume_with_data(&self) -> Option<&str> {
+        let containers = self.templates().map(|task| &task.container);
+        let mut own = containers.filter(|container| container.volumes_of.is_none());
+        own.find_map(|container| container.kept_volumes().find(|name| !container.is_cache(name)))
     }
 
     /// The template of an index.

@@ -1,6 +1,7 @@
 //! The jobs in the ledger, and the commands that submit, update and end them.
 
 pub(crate) mod allocs;
+pub(crate) mod autoscale;
 pub(crate) mod change;
 pub(crate) mod current_document;
 pub(crate) mod index;

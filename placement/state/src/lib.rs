@@ -123,6 +123,7 @@ pub use crate::{
         workers::{Entrusted, EntrustedTask, MAX_WORKER_RESOURCES, Worker, WorkerStep},
     },
     jobs::{
+        autoscale::{Autoscale, CountChange, CurrentCount},
         change::Expect,
         current_document::CurrentDocument,
         index::JobIndex,
@@ -549,11 +550,20 @@ pub enum Command {
         job: JobKey,
         index: Option<u32>,
     },
-    /// Changes the count in the job's document.
+    /// Changes the count in the job's document. If that is a range, pins the count instead.
     Scale {
         job: JobKey,
         count: u32,
         expect: Expect,
+    },
+    /// Lets a pinned count follow the load again.
+    Unpin {
+        job: JobKey,
+        expect: Expect,
+    },
+    /// The placer changes the counts of autoscaled services.
+    Autoscale {
+        jobs: Vec<Autoscale>,
     },
     /// Creates a secret or a new version of it. `bytes` is the size of the value.
     SetSecret {
@@ -631,6 +641,7 @@ impl Command {
             Command::ControlUpdate { job, .. }
             | Command::Trigger { job, .. }
             | Command::Restart { job, .. }
+            | Command::Unpin { job, .. }
             | Command::Scale { job, .. } => Right::OperateJob(job),
             Command::Stop { job, .. } | Command::Prune { job } | Command::Delete { job } => {
                 Right::EndJob(job)
@@ -649,7 +660,7 @@ impl Command {
     /// Returns the jobs whose resource requests this command can increase. Rollbacks are checked separately.
     pub(crate) fn growing_jobs(&self) -> Vec<&JobKey> {
         match self {
-            Command::Submit { job, .. } | Command::Scale { job, .. } | Command::Restart { job, .. } => {
+            Command::Submit { job, .. } | Command::Scale { job, .. } | Command::Unpin { job, .. } | Command::Restart { job, .. } => {
                 Vec::from([job])
             }
             Command::SubmitAll { jobs, .. } => jobs.iter().map(|new| &new.job).collect(),
@@ -757,6 +768,8 @@ impl Ledger {
             Command::Delete { job } => self.delete(job),
             Command::Restart { job, index } => self.restart(at, job, *index),
             Command::Scale { job, count, expect } => self.scale(at, job, *count, expect),
+            Command::Unpin { job, expect } => self.unpin(at, job, expect),
+            Command::Autoscale { jobs } => Ok(self.autoscale(at, jobs)),
             Command::Rebalancing(open) => Ok(store(&mut self.rebalancing, *open)),
             Command::SetSecret { secret, sealed, bytes, by_run } => {
                 self.set_secret(at, secret, sealed, *bytes, *by_run)
@@ -780,6 +793,7 @@ impl Ledger {
     ) -> Result<(), Refusal> {
         match command {
             Command::Scale { job, count, .. } => self.authorize_growth(principal, job, *count),
+            Command::Unpin { job, .. } => self.authorize_growth(principal, job, u32::MAX),
             Command::Trigger { job, .. } | Command::ControlUpdate { job, verb: UpdateVerb::Resume }
                 if self.jobs.get(job).is_some_and(|record| record.schedule.is_some()) =>
             {

@@ -269,7 +269,7 @@ impl Ledger {
                 continue;
             }
             for job in record.versions_in_use() {
-                let count = if record.is_system() { u32::MAX } else { job.count };
+                let count = if record.is_system() { u32::MAX } else { job.count.max(record.count()) };
                 let own = (key.index < count).then(|| job.template(key.index));
                 let borrowing = job.templates().filter(|task| task.container.volumes_of.is_some());
                 for task in own.into_iter().chain(borrowing) {
@@ -480,7 +480,7 @@ impl Ledger {
     pub(crate) fn await_restored_volumes(&mut self, at: &Context<'_>, name: &JobKey) {
         let Some(record) = self.jobs.get(name).filter(|record| !record.is_system()).cloned() else { return };
         let Ok(job) = record.job() else { return };
-        for index in (0..job.count).take(MAX_AWAITED_INDEXES) {
+        for index in (0..record.count()).take(MAX_AWAITED_INDEXES) {
             let container = &job.template(index).container;
             let key = container.volume_key(name, index);
             let needed =

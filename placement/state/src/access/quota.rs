@@ -270,7 +270,7 @@ impl Ledger {
 
     /// Rejects demand that grows beyond the quota. For a rollback, `back_to_ms` is when the target version
     /// was submitted.
-    fn check_quota(
+    pub(crate) fn check_quota(
         &self,
         owner: &str,
         before: &BTreeMap<Band, Resources>,

@@ -54,7 +54,7 @@ impl Ledger {
                 continue;
             };
             self.authorize_job(principal, &key.owner, &job)?;
-            self.authorize_growth(principal, key, job.count)?;
+            self.authorize_growth(principal, key, job.max_count())?;
             self.check_borrowed_rights(principal, key, &job)?;
         }
         if role != Role::Admin {

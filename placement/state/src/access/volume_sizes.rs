@@ -59,7 +59,7 @@ impl Ledger {
             // The submission itself rejects an invalid document.
             let Ok(new) = submitted.job() else { continue };
             let special = old.overrides.keys().chain(new.overrides.keys());
-            let special = special.filter(|index| **index < old.count.min(new.count));
+            let special = special.filter(|index| **index < old.max_count().min(new.max_count()));
             let special = special.map(|index| (old.template(*index), new.template(*index)));
             for (before, after) in special.chain([(&old.task, &new.task)]) {
                 let sizes = volume_sizes(after);

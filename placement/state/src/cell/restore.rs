@@ -19,7 +19,7 @@ use model::{
     ceilings::Ceilings,
     error::Refusal,
     ids::{JobKey, NodeId, Principal},
-    job::{Band, backup::MAX_KEPT_BACKUPS, stack::Published},
+    job::{Band, document::MAX_COUNT, backup::MAX_KEPT_BACKUPS, stack::Published},
     task::{Cause, Exit},
 };
 use schemars::JsonSchema;
@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Answer, Completion, Expect, Holder, Lease, Ledger, Member, MemberNetwork, NewBounds, PrincipalRecord,
-    Quota, Rejection, Role, Settings, Share, Submission, SystemNodes, Team,
+    CurrentCount, Quota, Rejection, Role, Settings, Share, Submission, SystemNodes, Team,
     access::bounds::check_owner,
     addons::backups::{BackupReason, BackupStore, SnapshotSchedule},
     answer::CHANGED,
@@ -104,6 +104,9 @@ pub struct RestoredJob {
     /// The published ports that the cell had chosen. The job gets them again if they are free.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub chosen_ports: Vec<Published>,
+    /// The count that a service with a range had.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub current_count: Option<CurrentCount>,
 }
 
 impl Ledger {
@@ -250,6 +253,10 @@ impl Ledger {
         record.set_origin(origin.as_ref());
         if *expect != Expect::Absent {
             return Ok(());
+        }
+        if let Some(saved) = job.current_count.filter(|saved| saved.count <= MAX_COUNT) {
+            record.current_count = Some(saved);
+            record.keep_count(saved.count);
         }
         let uid = record.uid;
         let count = record.count();

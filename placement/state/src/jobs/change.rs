@@ -25,7 +25,7 @@ use super::{
     update::{Update, UpdateState},
 };
 use crate::{
-    Answer, CurrentDocument, JobRecord, Ledger, Rejection, StoredDocument, UnknownFields, VersionRecord,
+    Answer, CurrentCount, CurrentDocument, JobRecord, Ledger, Rejection, StoredDocument, UnknownFields, VersionRecord,
     context::Context,
     wording::{excerpt, format_version},
 };
@@ -197,7 +197,8 @@ impl Ledger {
         Ok(record.answer(!indexes.is_empty()))
     }
 
-    /// Changes the count in the job's document. A completed batch job may grow, and keeps its successes.
+    /// Changes the count in the job's document, or pins it if the document has a range. A completed batch job may
+    /// grow, and keeps its successes.
     pub(crate) fn scale(
         &mut self,
         at: &Context<'_>,
@@ -218,16 +219,39 @@ impl Ledger {
             return Err(JobReason::ScaleOfStopped { key: key.clone() }.into());
         }
         record.check_complete(key)?;
-        if record.count() == count {
+        let has_range = record.count_range().is_some();
+        if record.count() == count && (!has_range || record.is_pinned()) {
             return Ok(record.answer(false));
         }
         if count > record.count() && (record.is_finished() || record.count() == 0) {
             record.begin(at);
         }
         // Scaling does not create a new version.
-        set_count(&mut record.document, count);
+        if has_range {
+            record.current_count = Some(CurrentCount { count, pinned: true, change: None });
+        } else {
+            set_count(&mut record.document, count);
+        }
         record.changed(at.ms);
         record.forget_indexes_beyond_count();
+        Ok(record.answer(true))
+    }
+
+    /// Lets a pinned count follow the load again, starting from the nearest count in the range.
+    pub(crate) fn unpin(&mut self, at: &Context<'_>, key: &JobKey, expect: &Expect) -> Result<Answer, Rejection> {
+        check_expected(expect, key, self.jobs.get(key).map(|record| &**record))?;
+        let record = self.job_mut(key).ok_or_else(|| Rejection::no_job(key))?;
+        if record.stopped {
+            return Err(JobReason::ScaleOfStopped { key: key.clone() }.into());
+        }
+        if record.count_range().is_none() {
+            return Err(JobReason::NoRange { key: key.clone() }.into());
+        }
+        let Some(pinned) = record.current_count.take_if(|current| current.pinned) else {
+            return Ok(record.answer(false));
+        };
+        record.keep_count(pinned.count);
+        record.changed(at.ms);
         Ok(record.answer(true))
     }
 }
@@ -305,9 +329,10 @@ impl JobRecord {
         record
     }
 
-    /// Takes over the versions of the stopped job that this record starts again.
+    /// Takes over the versions and the pinned count of the stopped job that this record starts again.
     fn continue_history(&mut self, stopped: &JobRecord) {
         self.version = stopped.version;
+        self.current_count = stopped.current_count.filter(|current| current.pinned);
         self.versions.clone_from(&stopped.versions);
         // A completed update names the target of a rollback. Any other update describes tasks that no longer exist.
         let completed = stopped.update.clone().filter(|update| update.state == UpdateState::Done);
@@ -392,6 +417,7 @@ pub(crate) enum JobReason {
     BadCount { count: u32 },
     ScaleOfSystemJob { key: JobKey },
     ScaleOfStopped { key: JobKey },
+    NoRange { key: JobKey },
     OtherName { found: String, expected: String },
     UnresolvedImage { image: String },
     Exists { key: JobKey, version: u64 },
@@ -440,6 +466,10 @@ impl JobReason {
             Self::ScaleOfStopped { key } => {
                 let hint = format!("`covey start {key}` starts it again");
                 Refusal::conflict(format_args!("job {key} is stopped"), &hint)
+            }
+            Self::NoRange { key } => {
+                let message = format_args!("job {key} cannot scale automatically: its count is not a range");
+                Refusal::invalid(message).with_hint("give the service a range in its file: count = { min = 1, max = 10 }")
             }
             Self::OtherName { found, expected } => {
                 let message = format_args!("the document is for the job `{}`, not for `{}`", found, expected);

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    BatchFailure, CurrentDocument, Ledger, Origin, ScheduleState, ScheduledRun, StoredDocument, Summary,
+    BatchFailure, CurrentCount, CurrentDocument, Ledger, Origin, ScheduleState, ScheduledRun, StoredDocument, Summary,
     SystemNodes, UnknownFields, Update, UpdateCause,
 };
 
@@ -39,6 +39,8 @@ pub struct JobRecord {
     /// Incremented by every change that a user makes.
     #[serde(default, skip_serializing_if = "model::is_default")]
     pub revision: u64,
+    /// The count, if the document has a range. A new job has none, and starts at the low end of its range.
+    pub current_count: Option<CurrentCount>,
     /// The update that is open, or the last one.
     pub update: Option<Update>,
     /// Whether the job is new and is waiting for the jobs in its `after`.
@@ -189,6 +191,9 @@ impl JobRecord {
     pub fn count(&self) -> u32 {
         if self.is_system() {
             return self.nodes.list.len() as u32;
+        }
+        if let Some(range) = self.count_range() {
+            return self.current_count.map_or(*range.start(), |current| current.count);
         }
         let count = self.document.get("count").map_or(Some(1), Value::as_u64);
         count.and_then(|count| u32::try_from(count).ok()).unwrap_or(0).min(MAX_COUNT)

@@ -355,8 +355,9 @@ impl JobRecord {
         images: BTreeMap<String, String>,
         again: bool,
     ) -> Result<Answer, Rejection> {
+        let count = self.count();
         let keeps_count = !self.is_system() && document.get("count").is_none();
-        let settings = if keeps_count { document.with_count(self.count()) } else { document.clone() };
+        let settings = if keeps_count { document.with_count(count) } else { document.clone() };
         let same = |other: &CurrentDocument, theirs: &BTreeMap<String, String>| {
             theirs.len() == images.len()
                 && has_same_images(theirs, &images)
@@ -367,7 +368,7 @@ impl JobRecord {
             if changed {
                 self.document = settings;
                 self.changed(at.ms);
-                self.forget_indexes_beyond_count();
+                self.keep_count(count);
             }
             return Ok(self.answer(changed));
         }
@@ -378,6 +379,7 @@ impl JobRecord {
         {
             self.roll_back_update(at.ms, &UpdateCause::Resubmitted { by: by.into() });
             self.document = with_job_settings(&self.document, &settings).into();
+            self.keep_count(count);
             self.changed(at.ms);
             return Ok(self.answer(true));
         }
@@ -398,7 +400,7 @@ impl JobRecord {
         given_up.retain(|version| Some(*version) != from);
         self.change(at, document.clone(), images);
         self.document = settings;
-        self.forget_indexes_beyond_count();
+        self.keep_count(count);
         self.changed(at.ms);
         self.update = from.filter(|_| !self.is_batch()).map(|from| {
             let state = first_state(&self.document);

@@ -117,7 +117,7 @@ fn of_template(job: &Job, task: &Template, known: &Known) -> BTreeSet<ImageVolum
     let mut volumes = BTreeSet::<ImageVolume>::new();
     for path in paths.into_iter().filter(|path| !is_transient(path)) {
         let own = container.volumes.iter().find(|volume| normalize(&volume.path).as_ref() == Some(&path));
-        let has_several_tasks = job.count > 1 || job.kind == Kind::System;
+        let has_several_tasks = job.max_count() > 1 || job.kind == Kind::System;
         let storage = match own.map(|volume| &volume.source) {
             Some(Source::Name(name)) if !container.is_cache(name) => Storage::Named(name.clone()),
             Some(_) => Storage::Elsewhere,

@@ -131,6 +131,7 @@ fn restored(saved: &Ledger, key: &JobKey, record: &JobRecord) -> RestoredJob {
         released: !record.queued && after(key, record).iter().any(|other| !is_live(saved, other)),
         paused: record.schedule.as_ref().is_some_and(|schedule| schedule.paused),
         runs: record.schedule.as_ref().map_or(0, |schedule| schedule.runs),
+        current_count: record.current_count,
         chosen_ports: record.chosen_ports.clone(),
         stopped_indexes: record.stopped_indexes.iter().copied().collect(),
         succeeded: record.finished.values().filter(|done| done.success).map(|done| done.index).collect(),
