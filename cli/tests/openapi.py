@@ -173,6 +173,7 @@ def changes():
     assert call("POST", JOB + "/scale", {"count": 3}, {"dry_run": ""})["jobs"][0]["tasks"]
     assert call("GET", JOB)["count"] == 1
     assert sum("repeated" in event["text"] for event in call("GET", "/events")["items"]) == 1
+    call("POST", JOB + "/autoscale", status=400)
     list(events(JOB + "/watch", ""))
     call("POST", JOB + "/set", {"patch": {"task": {"env": {"A": "1"}}, "update": {"watch": "4m", "stages": [1, "approve", 2, "approve"]}}})
     call("POST", JOB + "/limits", {"cpu": 0.25})

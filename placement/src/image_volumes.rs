@@ -173,6 +173,11 @@ impl SubmittedJob<'_> {
                     "remove `alloc`; if you do not need the data, mount a `shared` volume or a tmpfs at that path",
                 ),
             )),
+            Storage::ImpossibleWhenAutoscaled => Err(Refusal::new(
+                ErrorCode::Invalid,
+                format_args!("{declares}, whose data would be hidden when the service scales down"),
+                Some("write a fixed count; if you do not need the data, mount a tmpfs at that path"),
+            )),
             Storage::ImpossibleWhenShared => Err(Refusal::new(
                 ErrorCode::Invalid,
                 format_args!("{declares}, but its tasks share their volumes and cannot each have their own"),

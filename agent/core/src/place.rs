@@ -55,6 +55,7 @@ use link::Link;
 
 pub use self::status::rollout_status::RolloutStatus;
 pub use self::status::rows::{NodeRow, TaskRow};
+pub use self::status::scaling_status::last_count_change;
 pub(crate) use self::status::update_status::needs_approval;
 pub use leaderless::self_report;
 pub use link::{MAX_OPENING_SESSIONS, MIN_SUSPICION_MS};

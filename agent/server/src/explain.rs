@@ -42,7 +42,12 @@ impl ReadHandler for calls::ExplainJob {
         Query::from_state(move |core| {
             let rows = core.job_tasks(&job);
             let cell = read::forecast(core);
-            Box::new(move |seen, coverage| question.why_job(&job, &cell?, &rows, seen, coverage))
+            let scaling = core.scaling_status(&job);
+            Box::new(move |seen, coverage| {
+                let why = question.why_job(&job, &cell?, &rows, seen, coverage)?;
+                let may_read = seen.ledger.may_read(&question.stamp.principal, &job.owner);
+                Ok(WhyJob { scaling: scaling.filter(|_| may_read), ..why })
+            })
         })
         .in_own_thread()
     }

@@ -283,6 +283,14 @@ impl ChangeHandler for calls::Scale {
     }
 }
 
+impl ChangeHandler for calls::Unpin {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        lifecycle::unpin(cx, cx.key(&self.job), self.read).await
+    }
+}
+
 impl ChangeHandler for calls::DeleteJob {
     type State = ();
 

@@ -260,9 +260,12 @@ impl<'a> Service<'a> {
         [self.node, project.top].into_iter().find_map(|node| node.get("x-covey")?.get(key)?.as_text())
     }
 
-    /// Returns the service's task count.
+    /// Returns the service's task count, or the highest count of its range.
     pub(crate) fn count(&self, project: &Project<'_>) -> u64 {
-        let overridden = self.overridden("count", project).and_then(|count| count.parse().ok());
+        let overridden = [self.node, project.top].into_iter().find_map(|node| {
+            let count = node.get("x-covey")?.get("count")?;
+            count.get("max").unwrap_or(count).as_text()?.parse::<u64>().ok()
+        });
         overridden.or(self.job.document["count"].as_u64()).unwrap_or(1)
     }
 

@@ -81,6 +81,11 @@ impl DocumentOverride {
                 let limit = here.take();
                 *here = json!({"max": limit});
             }
+            if depth == 1 && self.steps[0] == "count" && here.is_number() {
+                // A fixed count becomes a range. The bound that is not set keeps the old number.
+                let count = here.take();
+                *here = json!({"min": count, "max": count});
+            }
             here = match here {
                 Value::Object(table) => table.entry(step).or_insert_with(|| Value::Object(Map::new())),
                 Value::Array(items) => {

@@ -91,6 +91,7 @@ fn overrides_are_toml_values_or_strings() {
     assert_eq!(with(&["task.env.DAY=2026-05-04", "task.env.N=7"])["task"]["env"]["DAY"], "2026-05-04");
     assert_eq!(with(&["task.env.N=7"])["task"]["env"]["N"], "7");
     assert_eq!(with(&["task.env.EMPTY="])["task"]["env"]["EMPTY"], "");
+    assert_eq!(with(&["count=3", "count.max=5"])["count"], serde_json::json!({"min": 3, "max": 5}));
     assert_eq!(with(&["count=3", "count=4"])["count"], 4);
 }
 

@@ -346,12 +346,25 @@ impl Job {
         self.scaling.as_ref().map_or(self.count, |scaling| scaling.max)
     }
 
-    /// Returns the name of a volume that each task has for itself, and whose data scaling down would hide. Caches do
-    /// not count.
-    pub fn volume_with_data(&self) -> Option<&str> {
-        let containers = self.templates().map(|task| &task.container);
-        let mut own = containers.filter(|container| container.volumes_of.is_none());
-        own.find_map(|container| container.kept_volumes().find(|name| !container.is_cache(name)))
+    /// Whether the tasks keep data in named volumes, or each in a path of its own node. Caches do not count.
+    pub fn keeps_data(&self) -> bool {
+        self.templates().map(|task| &task.container).any(|own| {
+            own.volumes.iter().any(|volume| match &volume.source {
+                container::Source::Name(name) => !own.is_cache(name),
+                _ => volume.stay && own.volumes_of.is_none(),
+            })
+        })
+    }
+
+    /// Whether the job names a port on which its first task accepts connections. A port that is published only for UDP
+    /// does not count.
+    pub fn has_tcp_port(&self) -> bool {
+        let task = self.template(0);
+        let is_udp = |name: &String| {
+            self.publish.iter().any(|port| port.udp && task.service_ports.get(name) == Some(&port.target))
+        };
+        let is_reached = !self.domain.is_empty() || self.publish.iter().any(|port| !port.udp);
+        task.container.network != container::Network::None && (is_reached || !task.ports.iter().all(is_udp))
     }
 
     /// The template of an index.

@@ -250,8 +250,9 @@ impl Question<'_> {
     fn scale_down(&self, index: u32) -> Option<Fix> {
         let is_pending = |plan: &Plan, index: u32| plan.pending.contains_key(&self.wanted.task(index));
         let job = self.wanted.job.as_ref().ok().filter(|_| self.whole && is_pending(self.rest, index))?;
-        // The tasks of a batch job take turns, and scaling it down would drop work.
-        if self.wanted.record.is_batch() {
+        // The tasks of a batch job take turns, and scaling it down would drop work. Scaling an autoscaled service would
+        // pin its count.
+        if self.wanted.record.is_batch() || job.scaling.is_some() {
             return None;
         }
         let waiting = |plan: &Plan| (0..job.count).filter(|index| is_pending(plan, *index)).count() as u32;

@@ -243,6 +243,20 @@ fn assert_formats(cases: impl IntoIterator<Item = (Command, Value)>) {
 }
 
 #[test]
+fn commands_about_the_current_count() {
+    let uid = Uid { cell: 1, index: 7, part: 0 };
+    let reason = model::job::scaling::ScaleReason::HighLoad { load_milli: 2500 };
+    let proposal = json!({"uid": uid, "from": 2, "count": 4, "reason": {"high_load": {"load_milli": 2500}}});
+    assert_formats([
+        (
+            Command::Autoscale { jobs: vec![ledger::Autoscale { uid, from: 2, count: 4, reason }] },
+            json!({"autoscale": {"jobs": [proposal]}}),
+        ),
+        (Command::Unpin { job: key(), expect: Expect::Any }, json!({"unpin": {"job": key(), "expect": "any"}})),
+    ]);
+}
+
+#[test]
 fn commands_about_the_cell() {
     let labels = BTreeMap::from([("rack".to_string(), Some("r1".to_string())), ("disk".to_string(), None)]);
     let node = NodeId(0xA1);

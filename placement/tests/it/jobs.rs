@@ -3,6 +3,7 @@
 pub(crate) mod change;
 pub(crate) mod check_host;
 pub(crate) mod constraints;
+pub(crate) mod count;
 pub(crate) mod cron;
 pub(crate) mod document;
 pub(crate) mod gate;

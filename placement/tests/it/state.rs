@@ -1,6 +1,7 @@
 //! Tests of the ledger's state machine.
 
 pub(crate) mod bounds;
+pub(crate) mod current_count;
 pub(crate) mod default_band;
 pub(crate) mod domains;
 pub(crate) mod entering;

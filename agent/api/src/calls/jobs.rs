@@ -220,7 +220,7 @@ calls! {
         dry_run: |call| WhatIfCall::Job { job: call.job.clone(), verb: JobVerb::Restart { index: call.index } },
     }
 
-    /// Changes the number of a job's tasks.
+    /// Changes the number of a job's tasks. This pins the count of an autoscaled service.
     pub struct Scale {
         job: JobName,
         count: u32,
@@ -230,6 +230,18 @@ calls! {
         route: Change,
         verb: Verb::new("scale", Need::Change, Audited::AtEnd),
         action: |call, action| action.on(&call.job, None).with(call.count),
+        events: ["scaled"],
+    }
+
+    /// Lets the pinned count of an autoscaled service follow its load again.
+    pub struct Unpin {
+        job: JobName,
+        /// Rejects the call if the job has changed since this version.
+        read: Option<ReadVersion>,
+    } -> Changed {
+        route: Change,
+        verb: Verb::new("scale", Need::Change, Audited::AtEnd),
+        action: |call, action| action.on(&call.job, None).with("auto"),
         events: ["scaled"],
     }
 

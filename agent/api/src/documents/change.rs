@@ -51,6 +51,9 @@ pub struct Changed {
     /// The job has volumes, and they are kept. Only for `stop` and `rm`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub keeps_volumes: bool,
+    /// Whether `covey scale` has pinned the count of an autoscaled service.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub pinned: bool,
     /// False if the job was already in the requested state.
     pub changed: bool,
 }

@@ -6,7 +6,7 @@ use ledger::{Origin, UpdateState};
 use model::{
     error::{ErrorCode, Refusal},
     ids::{Principal, Uid},
-    job::{Band, Kind},
+    job::{Band, Kind, scaling::Hold},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -173,6 +173,29 @@ pub struct JobDetails {
     /// The summary that replaces the document and versions of a job that has ended.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub summary: Option<ledger::Summary>,
+    /// Why an autoscaled service has its count. Only present for users who may read the job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scaling: Option<ScalingStatus>,
+}
+
+/// The range and the load of an autoscaled service.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ScalingStatus {
+    pub min: u32,
+    pub max: u32,
+    /// The load that each task should carry, in thousandths of a core, of the metric, or of a request per second.
+    pub target_milli: u64,
+    /// The load of all tasks, in the unit of the target.
+    pub load_milli: Option<u64>,
+    /// The count that this load needs, regardless of the range and the quota.
+    pub needed: Option<u32>,
+    /// What keeps the count from following the load.
+    pub hold: Option<OpenEnum<Hold>>,
+    /// The highest count that the owner's quota and bounds allow, if that is below `max`.
+    pub quota_allows: Option<u32>,
+    /// The same information as lines of text. The first line has the count, the range and the target.
+    pub explanation: Vec<String>,
 }
 
 /// The part of `JobDetails` needed to wait for a job. It leaves out the tasks, of which there may be

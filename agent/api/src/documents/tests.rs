@@ -76,6 +76,7 @@ fn the_public_view_of_a_job_hides_every_field_that_is_not_listed() {
         succeeded: Some(1),
         schedule: Some(Default::default()),
         summary: Some(ledger::Summary { hash: "ab".into(), count: 1, succeeded: 1, failed: 0 }),
+        scaling: Some(Default::default()),
     };
     let empty = json!(JobDetails::default());
     let view = json!(full.public_view());

@@ -25,6 +25,9 @@ pub struct WhyJob {
     /// Why tasks fail, with one item for each cause. Only present for users who may read the job.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub diagnoses: Vec<Diagnosis>,
+    /// Why an autoscaled service has its count. Only present for users who may read the job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scaling: Option<super::job::ScalingStatus>,
 }
 
 /// The cause of a failure, and what would help.

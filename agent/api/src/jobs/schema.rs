@@ -55,6 +55,7 @@ fn value(form: Form, constraint: Option<Constraint>) -> Value {
         Form::Time => json!({"type": "string", "minLength": 2, "pattern": TIME_PATTERN}),
         Form::Flag => json!({"type": "boolean"}),
         Form::Whole => constrained(json!({"type": "integer", "minimum": 0}), constraint),
+        Form::WholeOr(keys) => json!({"anyOf": [value(Form::Whole, constraint), table(keys, None)]}),
         Form::Amount => constrained(json!({"type": ["number", "string"]}), constraint),
         Form::Choice(values) => json!({"enum": values}),
         Form::List(item) => json!({"type": "array", "items": value(*item, constraint)}),

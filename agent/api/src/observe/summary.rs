@@ -305,6 +305,9 @@ pub struct JobOverview {
     pub versions: Vec<VersionLine>,
     /// The names of the environment variables, without their values. Only for users who may read the job.
     pub env: Vec<String>,
+    /// Why an autoscaled service has its count. Only present for users who may read the job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scaling: Option<crate::documents::job::ScalingStatus>,
 }
 
 /// A version of a job, without its job file.

@@ -249,6 +249,7 @@ pub fn whole_job(
         // Only part of a summarized job's document remains. Hide it, so that it cannot be resubmitted.
         document: if record.summary.is_none() { record.document.value() } else { Default::default() },
         summary: record.summary.clone(),
+        scaling: None,
         versions: record.versions.iter().map(version).collect(),
         tasks: tasks.iter().map(task).collect(),
         settled: settled_document(settled),

@@ -244,6 +244,7 @@ impl Survey {
             schedule.runs.drain(..schedule.runs.len().saturating_sub(MAX_TASKS));
         }
         if may_read(&job.owner) {
+            overview.scaling = core.scaling_status(job);
             overview.versions = jobs::versions(record, ledger);
             let task = census.wanted.template(index.unwrap_or(0));
             overview.env = task.iter().flat_map(|task| task.env.keys().cloned()).collect();

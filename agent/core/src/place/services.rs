@@ -272,7 +272,7 @@ fn without_tasks(wanted: &DesiredJob, is_awaited: bool) -> Service {
         let stack = job.task.container.stack.clone()?;
         let aliases = job.aliases.clone();
         // The packet rules cannot change the port on the way to a task that is not ready.
-        let is_single = job.count == 1 && wanted.templates().all(keeps_ports);
+        let is_single = job.count == 1 && job.scaling.is_none() && wanted.templates().all(keeps_ports);
         Some(Box::new(StackMember { stack, aliases, is_single, node: None }))
     });
     let has_succeeded = is_awaited && record.is_finished() && record.all_succeeded();

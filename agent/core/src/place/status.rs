@@ -7,4 +7,5 @@ pub(crate) mod drain_status;
 pub(crate) mod last_reports;
 pub(crate) mod rollout_status;
 pub(crate) mod rows;
+pub(crate) mod scaling_status;
 pub(crate) mod update_status;

@@ -55,7 +55,7 @@ pub(crate) async fn commit_change(
     let scheduled = has_schedule(cx.cell, &key);
     let keeps_volumes =
         ends_job && cx.ledger().volumes.of_job(&key).any(|(_, record)| !record.copy.names.is_empty());
-    Ok(Changed { name: key.name, owner: key.owner, version, scheduled, keeps_volumes, changed })
+    Ok(Changed { name: key.name, owner: key.owner, version, scheduled, keeps_volumes, pinned: false, changed })
 }
 
 pub(crate) async fn scale(
@@ -66,7 +66,15 @@ pub(crate) async fn scale(
 ) -> Decided<Changed> {
     check_count(count)?;
     let command = Command::Scale { job: job.clone(), count, expect: read.map_or(Expect::Any, as_read) };
-    commit_change(cx, command, job, "scaled", &format!("scaled it to {count}")).await
+    let pinned = cx.ledger().jobs.get(&job).is_some_and(|record| record.count_range().is_some());
+    let text = if pinned { format!("pinned its count at {count}") } else { format!("scaled it to {count}") };
+    let done = commit_change(cx, command, job, "scaled", &text).await?;
+    Ok(Changed { pinned, ..done })
+}
+
+pub(crate) async fn unpin(cx: &Context<'_>, job: JobKey, read: Option<ReadVersion>) -> Decided<Changed> {
+    let command = Command::Unpin { job: job.clone(), expect: read.map_or(Expect::Any, as_read) };
+    commit_change(cx, command, job, "scaled", "let its count follow the load again").await
 }
 
 fn has_schedule(cell: &Cell, job: &JobKey) -> bool {

@@ -145,7 +145,7 @@ fn record_submission(cx: &Context<'_>, key: &JobKey, document: &JobDocument, tex
         let detail = [
             ("version", json!(record.version.number)),
             ("kind", json!(job.kind)),
-            ("count", json!(job.count)),
+            ("count", json!(if job.scaling.is_some() { record.count() } else { job.count })),
             ("band", json!(job.band)),
             ("priority", json!(job.priority)),
             ("image", json!(job.task.image)),

@@ -170,6 +170,7 @@ pub(crate) fn whole_job(core: &PlacerCore, job: JobKey) -> Show<JobDetails> {
     let row = core.job(&job);
     let tasks = core.job_tasks(&job);
     let schedule = core.schedule(&job);
+    let scaling = core.scaling_status(&job);
     let settled = core.rollout_status(&job);
     let update = core.update_status(&job);
     Box::new(move |seen, coverage| {
@@ -185,7 +186,7 @@ pub(crate) fn whole_job(core: &PlacerCore, job: JobKey) -> Show<JobDetails> {
             update.as_ref(),
             coverage,
         );
-        Ok(JobDetails { schedule, ..details })
+        Ok(JobDetails { schedule, scaling, ..details })
     })
 }
 

@@ -1,9 +1,10 @@
 //! The entries that the placer's core proposes.
 
+use agent_core::place::last_count_change;
 use agent_member::journal::{of_cell, of_job};
 use api::EventRecord;
 use host::{clock, sync::locked};
-use ledger::{Answer, Command, Entry, UpdateStep};
+use ledger::{Answer, Command, Entry, Ledger, UpdateStep};
 use model::ids::NodeId;
 
 use super::PlacerLoop;
@@ -30,6 +31,9 @@ impl PlacerLoop {
         tokio::spawn(async move {
             match (ledger.propose(&entry).await, event) {
                 (Ok(Answer::Done { changed: true, .. }), Some(event)) => journal.add(event),
+                (Ok(Answer::Done { changed: true, .. }), None) => {
+                    count_changes(&ledger.state(), &entry).into_iter().for_each(|event| journal.add(event));
+                }
                 (Ok(_), _) => {}
                 (Err(error), _) => {
                     let mut commits = locked(&commits);
@@ -65,4 +69,16 @@ impl PlacerLoop {
         let version = job.record.open_update()?.to.number;
         Some(of_job(kind, &job.key, format!("the update to version {version} {what}: {reason}")))
     }
+}
+
+/// Returns an event for each count that an applied entry has changed. The ledger may have granted less than was proposed.
+fn count_changes(ledger: &Ledger, entry: &Entry) -> Vec<EventRecord> {
+    let Command::Autoscale { jobs } = &entry.command else { return Vec::new() };
+    let events = jobs.iter().filter_map(|proposal| {
+        let (key, record) = ledger.job_by_uid(proposal.uid)?;
+        let change = record.current_count?.change?;
+        let text = last_count_change(record)?;
+        (change.at_ms == entry.at_ms).then(|| of_job("autoscaled", key, text))
+    });
+    events.collect()
 }

@@ -53,7 +53,12 @@ function rollbackEffect({ update, versions, version }, { body }) {
  * `input` the label of its arguments. `effect(overview, command)` says what the dry run does not show.
  */
 export const VERBS = {
-  scale: { body: number('count'), input: 'Number of tasks', checksVersion: true },
+  scale: {
+    body: number('count'),
+    input: 'Number of tasks',
+    checksVersion: true,
+    effect: ({ scaling }) => scaling && 'This pins the count. The job keeps its range, but stops following its load.',
+  },
   set: {
     route: 'limits',
     body: args => pairs(args, /^task\.(cpu|memory)=(.+)$/),
@@ -100,11 +105,20 @@ export const VERBS = {
   },
 };
 
+/** `covey scale JOB auto`, which has a route of its own. */
+const UNPIN = {
+  ...VERBS.scale,
+  route: 'autoscale',
+  body: () => ({}),
+  lacksDryRun: true,
+  effect: () => 'The count will follow the load again.',
+};
+
 /** The request for a command. Null: the page cannot do it. `body` is null if the arguments are not valid. */
 export function parseCommand(text) {
   const [program, name, target, ...args] = wordsOf(text);
   if (program !== 'covey' || !Object.hasOwn(VERBS, name) || !target) return null;
-  const verb = VERBS[name];
+  const verb = name === 'scale' && args.join(' ') === 'auto' ? UNPIN : VERBS[name];
   const route = verb.route ?? name;
   const command = { text: covey(name, target, ...args), name, verb, target, args, body: (verb.body ?? nothing)(args) };
   if (verb.of === 'node') {

@@ -19,6 +19,7 @@ export function jobFacts(job) {
   const schedule = scheduleOf(job);
   return html`<section class="about" data-key="about" aria-label="About">${facts([
     ['image', image && imageName(image)],
+    ['count', job.scaling?.explanation.map(line => html`<div>${line}</div>`)],
     ['reachable at', addressList(job.urls)],
     ['in the cell', addressList(job.cell_addresses)],
     ['stack', stack && html`<code>${stack}</code>`],

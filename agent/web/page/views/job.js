@@ -29,6 +29,7 @@ function buttons(job) {
   return job.state !== 'succeeded' && html`<div class="buttons">
     ${job.schedule && [button('Run now', covey('trigger', name)), button(toggle, covey(toggle.toLowerCase(), name))]}
     ${!isRun && job.kind !== 'system' && button('Scale', covey('scale', name, job.count + 1))}
+    ${job.scaling?.hold === 'pinned' && button('Autoscale', covey('scale', name, 'auto'))}
     ${!isRun && button('Limits', covey('set', name))}
     ${!job.schedule && job.kind !== 'alloc' && button('Restart', covey('restart', name))}
     ${job.versions.length > 1 && button('Roll back', covey('rollback', name))}

@@ -89,6 +89,9 @@ pub(super) fn routes() -> Vec<Route> {
         })
         .dry_run::<Diff>()
         .for_page(),
+        route!(POST "/v1/jobs/{owner}/{name}/autoscale", "Lets a pinned count follow the load again",
+            (read: Option<ReadVersion>) -> Changed, |c| calls::Unpin { job: c.job()?, read })
+        .for_page(),
     ]
 }
 

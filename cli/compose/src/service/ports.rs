@@ -267,8 +267,8 @@ impl Service<'_> {
     /// for either.
     pub(super) fn names(&mut self) {
         let document = &self.job.document;
-        let is_alone =
-            document["count"].as_u64().is_none_or(|count| count <= 1) && document["kind"] != "system";
+        let highest_count = document["count"].get("max").unwrap_or(&document["count"]);
+        let is_alone = highest_count.as_u64().is_none_or(|count| count <= 1) && document["kind"] != "system";
         let is_private = document["task"]["network"] == "private";
         for (alias, at) in std::mem::take(&mut self.aliases) {
             if is_alone && is_private && self.job.document["task"]["hosts"][&alias].is_null() {

@@ -115,12 +115,15 @@ impl Start {
 ///
 /// This sets `count` in the job's document. A later `covey run` of a file that has a `count` sets it again.
 ///
+/// If the job's count is a range, this pins the count instead. The service then neither scales nor sleeps until you run
+/// `covey scale JOB auto`.
+///
 /// With a stack or -l, jobs that keep data in a volume are skipped. Scale such a job by its own name.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  covey scale web 5\n  covey scale -l tier=front 2")]
-#[command(override_usage = "covey scale [OPTIONS] [NAME]... <N>")]
+#[command(after_help = "Examples:\n  covey scale web 5\n  covey scale web auto\n  covey scale -l tier=front 2")]
+#[command(override_usage = "covey scale [OPTIONS] [NAME]... <N|auto>")]
 pub(crate) struct Scale {
-    /// Jobs, stacks or files, followed by the number of tasks
+    /// Jobs, stacks or files, followed by the number of tasks or `auto`
     #[arg(value_name = "NAME", required = true, allow_negative_numbers = true)]
     words: Vec<String>,
     /// Select jobs by label: team=shop,tier!=db. Add owner=NAME for another owner's jobs
@@ -131,12 +134,15 @@ pub(crate) struct Scale {
 }
 
 impl Scale {
-    /// Returns the targets and the count.
-    pub(crate) fn split(&self) -> Result<(Targets, u32), String> {
+    /// Returns the targets and the count, which is `None` for `auto`.
+    pub(crate) fn split(&self) -> Result<(Targets, Option<u32>), String> {
         let (count, names) = self.words.split_last().ok_or("the number of tasks is missing")?;
+        if count == "auto" {
+            return Ok((Targets::of_jobs(names, self.selector.as_ref())?, None));
+        }
         let count: u32 = number(count)
             .map_err(|why| format!("the last argument, `{count}`, {why} (example: covey scale web 3)"))?;
-        Ok((Targets::of_jobs(names, self.selector.as_ref())?, count))
+        Ok((Targets::of_jobs(names, self.selector.as_ref())?, Some(count)))
     }
 
     /// Completes "cannot …" in error messages.

@@ -129,14 +129,42 @@ pub(crate) async fn scale(args: Scale, session: &Session) -> Result<(), Failure>
         Source::Stack(_) => is_kind(item, Kind::Service),
         _ => !is_kind(item, Kind::System),
     })?;
+    let Some(count) = count else { return unpin(resolved, args, session).await };
     skip_jobs_with_data(&mut resolved, count, session).await?;
     let tasks = counted(count, "task");
     let mut outcomes = Outcomes::new(&resolved, session);
     for target in resolved.targets() {
         let response = session.ask(calls::Scale { job: target.job.clone(), count, read: None }).await;
         outcomes.add(target, response, |done: &Changed| match done.changed {
+            _ if done.pinned => {
+                format!("{target} is pinned at {tasks}; `covey scale {target} auto` resumes autoscaling")
+            }
             true => format!("{target} is scaled to {tasks}"),
             false => format!("{target} already has {tasks}"),
+        })?;
+    }
+    outcomes.finish(Goal::Ready, args.wait).await
+}
+
+/// Runs `covey scale … auto`. A job with a fixed count is an error only if the user has named it.
+async fn unpin(mut resolved: Resolved, args: Scale, session: &Session) -> Result<(), Failure> {
+    let mut fixed = Vec::new();
+    for item in &resolved.items {
+        if matches!(item.source, Source::Name) {
+            continue;
+        }
+        let details = session.read(calls::ShowJob { job: item.target.job.clone() }).await?;
+        if !details.document["count"].is_object() {
+            fixed.push(item.target.clone());
+        }
+    }
+    resolved.narrow("can scale automatically", |item| !fixed.contains(&item.target))?;
+    let mut outcomes = Outcomes::new(&resolved, session);
+    for target in resolved.targets() {
+        let response = session.ask(calls::Unpin { job: target.job.clone(), read: None }).await;
+        outcomes.add(target, response, |done: &Changed| match done.changed {
+            true => format!("{target} scales with its load again"),
+            false => format!("{target} already scales with its load"),
         })?;
     }
     outcomes.finish(Goal::Ready, args.wait).await

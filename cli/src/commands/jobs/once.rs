@@ -116,7 +116,7 @@ fn define(args: &args::Run, session: &Session) -> Result<JobFile, Failure> {
     let mut sets = args.set.clone();
     sets.extend(args.count.map(DocumentOverride::count));
     let file = jobfile::from_document(definition::document(args, image, &around)?, image, &sets)?;
-    if file.job.count != 1 && !args.detach {
+    if (file.job.count != 1 || file.job.scaling.is_some()) && !args.detach {
         return Err(Failure::Arguments("an image runs as one task; write a job file for more".into()));
     }
     Ok(file)

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use api::documents::{
     List,
-    job::{JobDetails, JobState, JobSummary, StackSummary},
+    job::{JobDetails, ScalingStatus, JobState, JobSummary, StackSummary},
 };
 use ledger::{Origin, UpdateState};
 use model::job::domain::Route;
@@ -72,6 +72,7 @@ pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
     if !job.image.is_empty() {
         text.push_str(&format!("image: {}\n", printable(&job.image)));
     }
+    text.push_str(&count_explanation(details.scaling.as_ref()));
     for address in super::list::addresses(job) {
         text.push_str(&format!("address: {address}\n"));
     }
@@ -116,6 +117,17 @@ pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
         text.push_str(&format!("\n{} versions: `covey history {name}`\n", details.versions.len()));
     }
     text
+}
+
+/// Explains the count of an autoscaled service. The result is empty for other jobs.
+pub(crate) fn count_explanation(status: Option<&ScalingStatus>) -> String {
+    let lines = status.into_iter().flat_map(|status| &status.explanation);
+    let mut shown = String::new();
+    for line in lines {
+        let lead = if shown.is_empty() { "count: " } else { "  " };
+        shown.push_str(&format!("{lead}{}\n", printable(line)));
+    }
+    shown
 }
 
 /// The variables of a job's tasks, with their values.

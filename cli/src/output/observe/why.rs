@@ -15,7 +15,7 @@ use model::{
 use placement::why::exact_amount;
 
 use crate::output::{
-    full_name, joined, notes, pairs, printable,
+    full_name, jobs::job::count_explanation, joined, notes, pairs, printable,
     table::{Table, paragraph},
     tasks::task::condition_word,
     text,
@@ -70,10 +70,11 @@ pub(crate) fn diagnosis(found: &Diagnosis, task: &str, log: Option<&str>) -> Str
 
 /// Explains a job's tasks that have no diagnosis, and any problems with reaching the job by name.
 pub(crate) fn why_job(job: &WhyJob) -> String {
-    let WhyJob { list, names, excluded, diagnoses } = job;
+    let WhyJob { list, names, excluded, diagnoses, scaling } = job;
     let names = names.as_deref().unwrap_or_default();
     let mut text = why_tasks(list, diagnoses, names.is_empty());
     text.extend(excluded.iter().flatten().map(|why| format!("not on all nodes: {}\n", printable(why))));
+    text.push_str(&count_explanation(scaling.as_ref()));
     for problem in names {
         text.push_str(&format!("{}\n    {}\n", crate::output::text(&problem.text), printable(&problem.hint)));
     }
@@ -127,6 +128,9 @@ pub(crate) fn why_no_tasks(details: &JobDetails) -> String {
         }
         false if !job.excluded.is_empty() => {
             format!("{name} has no tasks, since no node fits:\n  {}\n", joined(&job.excluded, "\n  "))
+        }
+        false if details.scaling.is_some() => {
+            format!("{name} has no tasks\n{}", count_explanation(details.scaling.as_ref()))
         }
         false => format!("{name} has no tasks: its count is {}\n", job.count),
     }

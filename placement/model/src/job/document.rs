@@ -9,6 +9,7 @@ mod backup;
 mod consistency;
 mod container;
 mod cost;
+mod count;
 pub mod difference;
 mod files;
 mod health;
@@ -86,7 +87,7 @@ impl Job {
     pub fn from_submission(document: &Value) -> Result<Job, DocumentError> {
         let root = Field::root(document);
         // Check the count first, so that the error reports `MAX_JOB_TASKS` rather than `MAX_COUNT`.
-        if let Some(count) = root.table(&JOB).ok().and_then(|table| table.get("count")) {
+        if let Some(count) = root.table(&JOB).ok().and_then(|table| table.get("count")) && !count.value.is_object() {
             count.integer_u32(0..=MAX_JOB_TASKS)?;
         }
         cost::check_document(&root)?;
@@ -96,6 +97,7 @@ impl Job {
         let table = root.table(&JOB)?;
         backup::check(&table, &job)?;
         labels::check_system(&table, job.kind)?;
+        count::check(&table, &job)?;
         update::check_domain(&table, &job)?;
         update::check_gate(&table, &job)?;
         monitoring::check(&table, &job, document)?;
@@ -125,7 +127,7 @@ impl Job {
             ..Job::new(name, band, Default::default())
         };
         table.read("priority", &mut job.priority, |f| priority(f, band))?;
-        table.read("count", &mut job.count, |f| f.integer_u32(0..=MAX_COUNT))?;
+        count::read(&table, &mut job)?;
         table.read("retries", &mut job.retries, |f| retries(f, kind))?;
         table.read("require", &mut job.require, labels::require)?;
         table.read("prefer", &mut job.prefer, labels::prefer)?;
@@ -136,6 +138,7 @@ impl Job {
         table.read("after", &mut job.after, |f| after(f, &job.name))?;
         let task = table.required("task", "say what to run: [task] with image = \"hello:1\"")?;
         job.task = template(&task.table(&TASK)?, allocs::base(kind).as_ref())?;
+        count::read_range(&table, &mut job)?;
         stack::read_job_keys(&table, &job.name, &mut job.task.container)?;
         network::read_group(&table, &mut job.task.container)?;
         job.task.container.identity = identity::read(&table)?;

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 pub(super) use self::domain::{ROUTE, TLS};
 pub(super) use self::files::{FILE, SECRET, SIGNALS};
-pub(super) use self::job::BACKUP;
+pub(super) use self::job::{BACKUP, COUNT_RANGE};
 pub use self::job::JOB;
 pub(super) use self::monitoring::{ALERT_FILE, METRICS, RECEIVER, RULE};
 
@@ -60,6 +60,8 @@ pub enum Form {
     Flag,
     /// A non-negative integer.
     Whole,
+    /// A non-negative integer, or a table.
+    WholeOr(&'static Keys),
     /// A number, or a string with a unit or `%`.
     Amount,
     /// An amount, or a table.
@@ -124,7 +126,7 @@ impl Keys {
 impl Form {
     fn level_of(self, value: &Value) -> u32 {
         let highest = match (self, value) {
-            (Form::Table(keys) | Form::Named(keys) | Form::AmountOr(keys) | Form::ChoiceOr(_, keys), _) => {
+            (Form::Table(keys) | Form::Named(keys) | Form::WholeOr(keys) | Form::AmountOr(keys) | Form::ChoiceOr(_, keys), _) => {
                 Some(keys.level_of(value))
             }
             (Form::List(form) | Form::OneOrList(form), Value::Array(items)) => {

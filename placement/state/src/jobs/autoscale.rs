@@ -31,7 +31,7 @@ pub struct CurrentCount {
     /// Whether `covey scale` has fixed the count. It may then be outside the range.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub pinned: bool,
-    /// Set if the placer has chosen this count.
+    /// Set if the placer has chosen this count since the job was last submitted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<CountChange>,
 }
@@ -62,15 +62,16 @@ impl JobRecord {
     /// Whether a version that tasks may have now keeps data in named volumes. A submission cannot combine them with a
     /// range, but an update or a rollback can.
     pub fn keeps_data(&self) -> bool {
-        self.versions_in_use().any(|job| job.volume_with_data().is_some())
+        self.versions_in_use().any(|job| job.keeps_data())
     }
 
     /// Carries `before`, the job's previous count, over to a new document as far as its range allows.
     pub(crate) fn keep_count(&mut self, before: u32) {
         self.current_count = self.count_range().map(|range| {
             let count = before.clamp(*range.start(), *range.end());
-            let unchanged = self.current_count.filter(|current| current.pinned || current.count == count);
-            unchanged.unwrap_or(CurrentCount { count, pinned: false, change: None })
+            // The last change is dropped, because the new document may measure the load in another unit.
+            let pinned = self.current_count.filter(|current| current.pinned);
+            pinned.unwrap_or(CurrentCount { count, pinned: false, change: None })
         });
         self.forget_indexes_beyond_count();
     }

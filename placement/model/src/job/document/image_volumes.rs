@@ -51,6 +51,8 @@ pub enum Storage {
     ImpossibleInAlloc,
     /// Nowhere: all tasks of the job use the same named volumes, so they would overwrite each other's files.
     ImpossibleWhenShared,
+    /// Nowhere: the job is autoscaled, and scaling down would hide the data.
+    ImpossibleWhenAutoscaled,
 }
 
 /// What decides which volumes a job gets.
@@ -124,6 +126,7 @@ fn of_template(job: &Job, task: &Template, known: &Known) -> BTreeSet<ImageVolum
             None if job.kind == Kind::Batch => Storage::Temporary,
             None if job.alloc.is_some() => Storage::ImpossibleInAlloc,
             None if container.volumes_of.is_some() && has_several_tasks => Storage::ImpossibleWhenShared,
+            None if job.scaling.is_some() && has_several_tasks => Storage::ImpossibleWhenAutoscaled,
             None => Storage::Added,
         };
         let is_taken = |name: &String| {
@@ -231,6 +234,7 @@ mod tests {
     fn some_jobs_get_no_volume() {
         for (patch, expected) in [
             (json!({"kind": "batch"}), Storage::Temporary),
+            (json!({"count": {"max": 2}}), Storage::ImpossibleWhenAutoscaled),
             (json!({"alloc": "pod"}), Storage::ImpossibleInAlloc),
             (json!({"count": 2, "task": {"volumes_of": "other"}}), Storage::ImpossibleWhenShared),
         ] {

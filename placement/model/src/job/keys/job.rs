@@ -1,4 +1,4 @@
-//! The top-level keys of a job file, and the keys of `[backup]`.
+//! The top-level keys of a job file, and the keys of `[count]` and `[backup]`.
 
 use super::{Constraint, Form, Keys, OVERRIDE, ROUTE, RULE, TASK, TEXTS, UPDATE, job_setting, key, required};
 
@@ -26,8 +26,23 @@ pub static JOB: Keys = Keys {
             "Within the band: free 0 to 99, batch 100 to 199, production 200 to 299, monitoring 300 to 399. Without `band`, the priority selects the band. Default: the middle of the band.",
         )
         .within(0, 399),
-        job_setting("count", Form::Whole, "Number of tasks. Default 1, or what `covey scale` has set.")
-            .within(0, 10_000),
+        job_setting(
+            "count",
+            Form::WholeOr(&COUNT_RANGE),
+            "Number of tasks. With a range such as `{ min = 1, max = 10 }`, a service scales with its load. Default 1, or the job's current count.",
+        )
+        .within(0, 10_000),
+        job_setting(
+            "parallelism",
+            Form::Whole,
+            "For batch jobs. How many tasks may run at once. Default: all of them.",
+        )
+        .within(1, 10_000),
+        key(
+            "gang",
+            Form::Flag,
+            "For batch jobs. `true`: all tasks start together or not at all, and they fail and are retried together. Default `false`.",
+        ),
         key(
             "retries",
             Form::Whole,
@@ -198,6 +213,37 @@ pub static JOB: Keys = Keys {
         ),
     ],
     elsewhere: (&TASK, "it belongs below [task]"),
+};
+
+pub(crate) static COUNT_RANGE: Keys = Keys {
+    known: &[
+        key(
+            "min",
+            Form::Whole,
+            "The lowest count. With 0, an idle service sleeps until its next connection. Default 1.",
+        )
+        .within(0, 10_000),
+        required("max", Form::Whole, "The highest count.").within(1, 10_000),
+        key(
+            "cpu",
+            Form::Amount,
+            "Scales by CPU use: the cores that each task should use. Default: 70% of the CPU limit, or 0.7 without a limit.",
+        )
+        .holding(Constraint::Cores),
+        key("metric", Form::Text, "Scales by this metric from `task.metrics`, summed over all tasks."),
+        key("per_task", Form::Amount, "How much of `metric` each task should handle."),
+        key(
+            "requests",
+            Form::Amount,
+            "Scales by the requests for the job's `domain`: how many each task should handle per second.",
+        ),
+        key(
+            "idle",
+            Form::Time,
+            "With `min = 0`, how long the last task must be idle before it sleeps. At least `10s`. Default `10m`.",
+        ),
+    ],
+    elsewhere: (&JOB, "it belongs above the first [table]"),
 };
 
 pub(crate) static BACKUP: Keys = Keys {
