@@ -283,7 +283,7 @@ impl ChangeHandler for calls::Scale {
     }
 }
 
-impl ChangeHandler for calls::Unpin {
+impl ChangeHandler for calls::UnpinCount {
     type State = ();
 
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {

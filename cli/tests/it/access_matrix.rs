@@ -63,7 +63,7 @@ const CALLS: &str = r#"
 {"jobs": {"delete_job": {JOB}}}
 {"jobs": {"restart": {JOB}}}
 {"jobs": {"scale": {JOB, "count": 1}}}
-{"jobs": {"unpin": {JOB}}}
+{"jobs": {"unpin_count": {JOB}}}
 {"secrets": {"list_secrets": {}}}
 {"alerts": {"list_alerts": {}}}
 {"observe": {"show_metrics": {JOB, "index": 0}}}
@@ -302,7 +302,7 @@ const ENTER_DIRECTLY: &str =
     BackUpVolumes RestoreVolumes";
 /// Calls that propose a command, for which the ledger checks the job's rights.
 const ENTER_BY_COMMAND: &str =
-    "Run RunAll Stop Restart Scale Unpin DeleteJob Trigger ControlUpdate SetSecret RemoveSecret
+    "Run RunAll Stop Restart Scale UnpinCount DeleteJob Trigger ControlUpdate SetSecret RemoveSecret
     ForgetVolumes StartEmpty RenameVolumes Start StartAll";
 /// Calls that are no way into a job. An image name is private to its user, and a job keeps the digest that it was
 /// submitted with.

@@ -126,7 +126,7 @@ fn about_tasks() -> Vec<Call> {
         Call::from(calls::Start { job: name(), index: None }),
         Call::from(calls::StartAll { names: vec!["web".into()], owner: None }),
         Call::from(calls::Scale { job: name(), count: 3, read: None }),
-        Call::from(calls::Unpin { job: name(), read: None }),
+        Call::from(calls::UnpinCount { job: name(), read: None }),
         Call::from(calls::Watch { job: name() }),
         Call::from(calls::ListEndpoints { job: Some(name()), follow: true }),
         Call::from(calls::Logs {

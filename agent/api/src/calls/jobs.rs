@@ -234,7 +234,7 @@ calls! {
     }
 
     /// Lets the pinned count of an autoscaled service follow its load again.
-    pub struct Unpin {
+    pub struct UnpinCount {
         job: JobName,
         /// Rejects the call if the job has changed since this version.
         read: Option<ReadVersion>,

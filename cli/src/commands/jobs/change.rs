@@ -161,7 +161,7 @@ async fn unpin(mut resolved: Resolved, args: Scale, session: &Session) -> Result
     resolved.narrow("can scale automatically", |item| !fixed.contains(&item.target))?;
     let mut outcomes = Outcomes::new(&resolved, session);
     for target in resolved.targets() {
-        let response = session.ask(calls::Unpin { job: target.job.clone(), read: None }).await;
+        let response = session.ask(calls::UnpinCount { job: target.job.clone(), read: None }).await;
         outcomes.add(target, response, |done: &Changed| match done.changed {
             true => format!("{target} scales with its load again"),
             false => format!("{target} already scales with its load"),
