@@ -126,6 +126,8 @@ pub struct PlacerConfig {
     /// A new placer waits at most this long for the first reports of live members before it places new tasks. Otherwise the
     /// first node to report would get all of them.
     pub gather_timeout_ms: u64,
+    /// An autoscaled service keeps the highest count that it has needed within this time (PROTOCOL scale-down).
+    pub scale_window_ms: u64,
     /// For tests: panics if a plan differs from the one made from scratch.
     pub checks_plans: bool,
 }
@@ -136,6 +138,7 @@ impl Default for PlacerConfig {
             lost_after_ms: 1_000,
             silent_after_ms: 10_000,
             gather_timeout_ms: 200,
+            scale_window_ms: 900_000,
             checks_plans: false,
         }
     }

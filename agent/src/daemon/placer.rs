@@ -110,6 +110,8 @@ const MAX_PLAN_PAUSE: Duration = Duration::from_millis(100);
 const OPENING_PAUSE: Duration = Duration::from_millis(500);
 /// Reports skip any pause shorter than this, because timers have only millisecond resolution.
 const MIN_REPORT_PAUSE: Duration = Duration::from_millis(3);
+/// The environment variable with which tests shorten the 15 minutes before a service scales down.
+const TEST_SCALE_WINDOW: &str = "COVEY_TEST_SCALE_WINDOW_MS";
 
 impl PlacerLoop {
     /// Creates the loop, and a handle through which other components reach it.
@@ -119,7 +121,7 @@ impl PlacerLoop {
         let handle = PlacerHandle { inbox: tell.clone(), changed: seen };
         let commits = Retry::urgent(&journal, "cannot commit the placer's entries", RETRY_INTERVAL);
         let placer = PlacerLoop {
-            core: PlacerCore::new(PlacerConfig::default()),
+            core: PlacerCore::new(placer_config()),
             lease: PlacerLease::new(cell.me()),
             liveness: NodeLiveness::default(),
             cell,
@@ -455,6 +457,12 @@ impl PlacerLoop {
             }
         }
     }
+}
+
+fn placer_config() -> PlacerConfig {
+    let usual = PlacerConfig::default();
+    let window_ms = std::env::var(TEST_SCALE_WINDOW).ok().and_then(|text| text.parse::<u64>().ok());
+    PlacerConfig { scale_window_ms: window_ms.unwrap_or(usual.scale_window_ms), ..usual }
 }
 
 /// How long a new placer waits for first reports. Each takes a round trip, and a flush of the node's promise.
