@@ -53,7 +53,7 @@ help:
 	  'make fuzz [SECONDS=60]          run each fuzz target for that long' \
 	  'make picture, plot, recording   make the README'\''s picture and plot, and the recording in the book'
 
-BENCHES := submit idle many logs history render cell-submit cell-crash cell-placer compose sizing names mesh pull backup beside hog reclaimed forecast placement packing submissions agents
+BENCHES := submit idle many logs history render cell-submit cell-crash cell-placer compose sizing names mesh pull backup beside hog reclaimed forecast scaling placement packing submissions agents
 
 build:
 	$(needs) build
@@ -162,7 +162,7 @@ recording: build
 # BINARY=target/dist/covey-amd64 measures the binary of the package. The table of docs/performance.md is saved in target/bench.md.
 bench: build
 	$(needs) bench
-	@cargo build --release --locked --workspace --bin covey-bench --example planner --example many_agents --example history_week
+	@cargo build --release --locked --workspace --bin covey-bench --example planner --example many_agents --example history_week --example scaling_day
 	@$(AS_ROOT) env COVEY=$(or $(abspath $(BINARY)),$(COVEY)) $(BUILT)/covey-bench --output target/bench.md $(NAME) $(if $(COUNT),--count $(COUNT))
 
 # All tests of the pure cores and the simulations, optimised and with many seeds. Some property tests are also larger when they are

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use agent_member::{
     cell::Cell, handles::Handles, identity::IdentityHandle, journal::Journal, placer_handle::PlacerHandle,
 };
-use agent_node::metrics::task_metrics::Scraper;
+use agent_node::metrics::{load::LoadSampler, task_metrics::Scraper};
 use model::error::Refusal;
 use wire::monitoring::{MonitoringRequest, MonitoringResponse};
 
@@ -27,11 +27,17 @@ pub struct Alerts {
     placer: PlacerHandle,
     surveyor: Arc<Surveyor>,
     scraper: Arc<Scraper>,
+    loads: Arc<LoadSampler>,
     hand_over: HandOver,
 }
 
 impl Alerts {
-    pub(crate) fn new(handles: &Handles, surveyor: Arc<Surveyor>, scraper: Arc<Scraper>) -> Self {
+    pub(crate) fn new(
+        handles: &Handles,
+        surveyor: Arc<Surveyor>,
+        scraper: Arc<Scraper>,
+        loads: Arc<LoadSampler>,
+    ) -> Self {
         Alerts {
             cell: handles.cell.clone(),
             journal: handles.journal.clone(),
@@ -40,6 +46,7 @@ impl Alerts {
             hand_over: Default::default(),
             surveyor,
             scraper,
+            loads,
         }
     }
 }
@@ -51,6 +58,7 @@ pub async fn answer(alerts: &Alerts, request: MonitoringRequest) -> Result<Monit
             MonitoringResponse::Metrics(Box::new(alerts.scraper.of_task(task, select).await))
         }
         MonitoringRequest::Figures => MonitoringResponse::Figures(alerts.scraper.figures()),
+        MonitoringRequest::Load(query) => MonitoringResponse::Load(alerts.loads.measure(query).await),
         MonitoringRequest::TakeAlerts(firing) => {
             alerts.hand_over.take(firing)?;
             MonitoringResponse::Taken

@@ -16,6 +16,7 @@ pub mod errors;
 pub mod recovery;
 pub mod roster;
 pub mod rotation;
+mod scaling;
 pub mod start;
 pub mod survey;
 pub mod turns;

@@ -4,7 +4,10 @@ use std::{net::SocketAddr, path::Path, sync::Arc};
 
 use agent_core::services::LocalServices;
 use agent_member::{dir::SURPLUS, handles::Handles};
-use agent_node::{metrics::task_metrics::Scraper, runner::Containers};
+use agent_node::{
+    metrics::{load::LoadSampler, task_metrics::Scraper},
+    runner::Containers,
+};
 use host::supervision::Supervisor;
 use tokio::sync::watch;
 
@@ -14,7 +17,7 @@ use crate::{
     doctor::{Examiner, self_check},
     domains::Keeper,
     recovery::{Recovery, automatic, give_way},
-    rotation,
+    rotation, scaling,
     survey::Surveyor,
     upgrades::{Upgrades, level, roll},
 };
@@ -41,6 +44,7 @@ pub struct Control {
     pub recovery: Arc<Recovery>,
     pub upgrades: Arc<Upgrades>,
     domains: Keeper,
+    loads: Arc<LoadSampler>,
 }
 
 impl Control {
@@ -55,7 +59,8 @@ impl Control {
             services: local_services.clone(),
         };
         let traffic = scraper.proxy.clone();
-        let alerts = Arc::new(Alerts::new(handles, surveyor.clone(), scraper));
+        let loads = Arc::new(LoadSampler::new(handles.node.clone(), containers.clone(), scraper.clone()));
+        let alerts = Arc::new(Alerts::new(handles, surveyor.clone(), scraper, loads.clone()));
         let backups = Arc::new(Backups::new(handles, containers.clone(), surveyor, calls));
         let recovery = Arc::new(Recovery::new(handles, addr));
         let examiner = Arc::new(Examiner::new(
@@ -66,14 +71,14 @@ impl Control {
             backups.clone(),
             recovery.clone(),
         ));
-        Control { alerts, backups, examiner, recovery, upgrades, domains }
+        Control { alerts, backups, examiner, recovery, upgrades, domains, loads }
     }
 }
 
 /// Starts all loops of this crate. `dir` is the data directory.
 pub fn start(supervisor: &Supervisor, handles: &Handles, control: Control, dir: &Path) {
     let Handles { cell, journal, identity, placer, .. } = handles;
-    let Control { alerts, backups, examiner, recovery, upgrades, domains } = control;
+    let Control { alerts, backups, examiner, recovery, upgrades, domains, loads } = control;
     supervisor.spawn("rotation", rotation::follow(cell.clone(), identity.clone(), journal.clone()));
     supervisor.spawn("rotation steps", rotation::lead::run(cell.clone(), identity.clone(), journal.clone()));
     supervisor.spawn("missed rotation", rotation::warn_if_missed(cell.clone()));
@@ -90,6 +95,7 @@ pub fn start(supervisor: &Supervisor, handles: &Handles, control: Control, dir: 
     supervisor.spawn("domain certificates", domains.renew_certificates());
     supervisor.spawn("backups", schedule::run(backups));
     supervisor.spawn("proxy gates", alerts::proxy_limits::run_gates(alerts.clone()));
+    supervisor.spawn("autoscaling", scaling::run(cell.clone(), placer.clone(), loads));
     supervisor.spawn("alerts", alerts::run(alerts));
     supervisor.spawn("self-check", self_check::run(examiner));
 }

@@ -10,6 +10,7 @@
 
 pub mod exposition;
 pub mod gate;
+pub mod load;
 pub mod proxy_limits;
 pub mod scraped;
 pub mod traffic;

@@ -22,6 +22,7 @@ pub mod node_liveness;
 mod preview;
 mod profiles;
 mod rebalance;
+mod scaling;
 mod schedules;
 mod services;
 mod session;
@@ -47,7 +48,7 @@ use placement::{
     plan::{Plan, Planner},
     view::{NodeStatus, NodeView, ProxyVerdict, View},
 };
-use wire::{FromAgent, SessionId, ToAgent};
+use wire::{FromAgent, SessionId, ToAgent, load::NodeLoad};
 
 use self::status::last_reports;
 use crate::services::ServiceList;
@@ -56,6 +57,7 @@ use link::Link;
 pub use self::status::rollout_status::RolloutStatus;
 pub use self::status::rows::{NodeRow, TaskRow};
 pub(crate) use self::status::update_status::needs_approval;
+pub use estimate::count::INTERVAL_MS as LOAD_INTERVAL_MS;
 pub use leaderless::self_report;
 pub use link::{MAX_OPENING_SESSIONS, MIN_SUSPICION_MS};
 pub use preview::preview_jobs;
@@ -93,6 +95,8 @@ pub enum PlacerEvent {
     MachineSilent(NodeId),
     /// The verdicts of all gates on the proxy's metrics. They replace the earlier verdicts.
     ProxyGates(BTreeMap<Uid, ProxyVerdict>),
+    /// The responses to one round of load queries.
+    Loads(BTreeMap<NodeId, NodeLoad>),
     /// This node is no longer the placer: there is another one, or it has lost its quorum.
     Deposed,
     /// The timer from the last `SetTimer` expired.
@@ -138,7 +142,7 @@ impl Default for PlacerConfig {
             lost_after_ms: 1_000,
             silent_after_ms: 10_000,
             gather_timeout_ms: 200,
-            scale_window_ms: 900_000,
+            scale_window_ms: estimate::count::WINDOW_MS,
             checks_plans: false,
         }
     }
@@ -179,6 +183,8 @@ struct Active {
     /// The usage profiles of jobs, merged from the nodes' reports. They are kept only in memory.
     profiles: BTreeMap<JobKey, profiles::MergedProfile>,
     sizes: sizing::SizeReviews,
+    /// The services whose count follows their load.
+    autoscaled: BTreeMap<JobKey, scaling::Autoscaled>,
     services: services::Sharing,
     timers: schedules::Timers,
     /// Completions that were proposed and are not yet applied.
@@ -330,6 +336,7 @@ impl Active {
                 return Effect::Nothing;
             }
             PlacerEvent::ProxyGates(verdicts) => self.view.proxy_gates = verdicts,
+            PlacerEvent::Loads(loads) => return self.on_loads(&loads),
             PlacerEvent::MemberAlive(node) => self.set_member_dead(node, None),
             PlacerEvent::MemberDead(node) => self.set_member_dead(node, Some(now.mono_ms)),
             PlacerEvent::MachineSilent(node) => {
@@ -396,6 +403,7 @@ impl Active {
             }
         }
         self.forget_profiles(&changed);
+        self.note_autoscaled(&changed);
         self.note_quotas(&ledger, &changed);
         self.timers.wake_ms = Some(0);
         self.ledger = ledger;

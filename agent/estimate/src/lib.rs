@@ -9,9 +9,11 @@
 //! - `profile` defines `JobProfile`, the past usage of a job's tasks. It seeds the estimate of new tasks on
 //!   any node, and [`advice`] uses it to recommend limits.
 //! - [`request`] recommends the request of a task whose job file has no limits.
+//! - [`count`] decides how many tasks an autoscaled service needs.
 
 pub mod advice;
 mod baseline;
+pub mod count;
 mod departed;
 mod estimator;
 mod histogram;

@@ -7,6 +7,7 @@ use agent_core::place::PlacerCore;
 use model::ids::{NodeId, Uid};
 use placement::view::{NodeView, ProxyVerdict};
 use tokio::sync::{mpsc::UnboundedSender, oneshot, watch};
+use wire::load::NodeLoad;
 
 use crate::session::PlacerEnd;
 
@@ -22,6 +23,8 @@ pub enum PlacerMsg {
     MachineSilent(NodeId),
     /// The verdicts of all gates on the proxy's metrics.
     ProxyGates(BTreeMap<Uid, ProxyVerdict>),
+    /// The responses to one round of load queries.
+    Loads(BTreeMap<NodeId, NodeLoad>),
     /// The result of this node's activation.
     Proposed {
         done: bool,

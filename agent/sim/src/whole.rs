@@ -17,6 +17,7 @@ mod planted;
 mod planted_seeds;
 mod rules;
 mod runner;
+mod scaling;
 mod sessions;
 mod simulation;
 mod singletons;

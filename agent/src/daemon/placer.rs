@@ -241,6 +241,7 @@ impl PlacerLoop {
                 PlacerMsg::Read(read) => reads.push(read),
                 PlacerMsg::Session(end) => events.extend(self.session(end)),
                 PlacerMsg::ProxyGates(verdicts) => events.push(PlacerEvent::ProxyGates(verdicts)),
+                PlacerMsg::Loads(loads) => events.push(PlacerEvent::Loads(loads)),
                 PlacerMsg::MachineSilent(node) => events.push(PlacerEvent::MachineSilent(node)),
                 PlacerMsg::Over { node, attempt } => {
                     if self.sessions.get(&node).is_some_and(|link| link.attempt == attempt) {

@@ -15,6 +15,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use wire::{
     diagnosis::Orphan,
+    load::{LoadQuery, MetricLoad, NodeLoad, ProxiedLoad, TaskLoad, TaskQuery},
     monitoring::{MonitoringRequest, MonitoringResponse, RuleFigures},
     peer_request::{
         ForwardTarget, ForwardedRequest, NodeSnapshot, PeerRequest, PeerResponse, VolumeList, VolumeSelector,
@@ -92,6 +93,14 @@ fn questions() -> Vec<PeerRequest> {
         PeerRequest::LastLine { task: TASK },
         PeerRequest::Monitoring(MonitoringRequest::Metrics { task: TASK, select: Some("up".into()) }),
         PeerRequest::Monitoring(MonitoringRequest::Figures),
+        PeerRequest::Monitoring(MonitoringRequest::Load(LoadQuery {
+            tasks: vec![TaskQuery {
+                key: TASK,
+                generation: Default::default(),
+                metric: Some("queue".into()),
+            }],
+            proxied: vec![Default::default()],
+        })),
         PeerRequest::Monitoring(MonitoringRequest::TakeAlerts(Default::default())),
         PeerRequest::Monitoring(MonitoringRequest::Traffic { job: Default::default() }),
         PeerRequest::Monitoring(MonitoringRequest::AccessLog {
@@ -191,6 +200,10 @@ fn told() -> Vec<PeerResponse> {
             text: "web/0: p99 is 300, above 200".into(),
         }])),
         PeerResponse::Monitoring(MonitoringResponse::Taken),
+        PeerResponse::Monitoring(MonitoringResponse::Load(NodeLoad {
+            tasks: vec![TaskLoad { key: TASK, cpu_milli: Some(700), metric: Some(MetricLoad::Gauge(2_500)) }],
+            proxied: vec![ProxiedLoad { job: Default::default(), per_second_milli: 1_500 }],
+        })),
         PeerResponse::Monitoring(MonitoringResponse::Traffic(Default::default())),
         PeerResponse::Monitoring(MonitoringResponse::AccessLog(Default::default())),
         PeerResponse::LastLine { text: "no database".into() },

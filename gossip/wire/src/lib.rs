@@ -13,6 +13,7 @@ pub mod history;
 pub mod images;
 pub mod join;
 mod keys;
+pub mod load;
 pub mod monitoring;
 pub mod peer_request;
 pub mod profile;

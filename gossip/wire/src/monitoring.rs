@@ -8,7 +8,10 @@ use model::ids::{JobKey, TaskKey};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::traffic::{AccessPage, AccessQuery, NodeTraffic};
+use crate::{
+    load::{LoadQuery, NodeLoad},
+    traffic::{AccessPage, AccessQuery, NodeTraffic},
+};
 
 /// A request between nodes about alerts and metrics.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -26,6 +29,8 @@ pub enum MonitoringRequest {
     Traffic { job: JobKey },
     /// Requests a part of a job's access log on the node. The response is `AccessLog`.
     AccessLog { job: JobKey, query: AccessQuery },
+    /// Measures the load of autoscaled services. The response is `Load`.
+    Load(LoadQuery),
 }
 
 /// The response to a [`MonitoringRequest`].
@@ -37,6 +42,7 @@ pub enum MonitoringResponse {
     Taken,
     Traffic(NodeTraffic),
     AccessLog(AccessPage),
+    Load(NodeLoad),
 }
 
 /// The result of evaluating one rule for some tasks of its job.

@@ -1,6 +1,6 @@
 //! The quality of a node's forecast on real traces. Runs `covey simulate overcommit`; `docs/resources.md` explains the results.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde::Deserialize;
@@ -12,6 +12,7 @@ use crate::report::{Row, Unit};
 
 /// The traces are not in the repository, so this path is looked up in every ancestor of the working directory.
 const DATA: &str = "shared/data";
+pub(crate) const PLANETLAB: &str = "planetlab-20110303.csv";
 
 struct Trace {
     name: &'static str,
@@ -45,7 +46,7 @@ const TRACES: [Trace; 3] = [
     },
     Trace {
         name: "PlanetLab, one day",
-        file: "planetlab-20110303.csv",
+        file: PLANETLAB,
         goals: &[
             Goal { resource: "CPU", min_saved: Some(74.0), max_too_low: 0.5 },
             Goal { resource: "memory", min_saved: None, max_too_low: 0.1 },
@@ -68,12 +69,9 @@ struct Score {
 
 /// Replays each trace once, since a replay always gives the same result.
 pub(crate) fn run(_count: usize) -> Result<Vec<Row>> {
-    let here = std::env::current_dir().map_err(Error::context("find the working directory"))?;
     let mut rows = Vec::new();
     for Trace { name, file, goals } in TRACES {
-        let found = here.ancestors().map(|above| above.join(DATA).join(file)).find(|path| path.exists());
-        let Some(path) = found else {
-            println!("  a trace is missing: no directory above this one contains {DATA}/{file}");
+        let Some(path) = find_trace(file)? else {
             rows.push(Row::new(name, f64::NAN, Unit::Percent));
             continue;
         };
@@ -90,6 +88,16 @@ pub(crate) fn run(_count: usize) -> Result<Vec<Row>> {
         }
     }
     Ok(rows)
+}
+
+/// Looks for a trace, and prints a message if it is missing.
+pub(crate) fn find_trace(file: &str) -> Result<Option<PathBuf>> {
+    let here = std::env::current_dir().map_err(Error::context("find the working directory"))?;
+    let found = here.ancestors().map(|above| above.join(DATA).join(file)).find(|path| path.exists());
+    if found.is_none() {
+        println!("  a trace is missing: no directory above this one contains {DATA}/{file}");
+    }
+    Ok(found)
 }
 
 fn simulate(trace: &Path) -> Result<Simulated> {

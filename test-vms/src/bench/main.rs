@@ -19,6 +19,7 @@ mod placement;
 mod render;
 mod report;
 mod samples;
+mod scaling;
 mod service;
 mod submit;
 mod supervisor;
@@ -154,6 +155,12 @@ const BENCHMARKS: &[Benchmark] = &[
         about: "the savings and errors of a node's forecast on three public traces",
         count: 1,
         run: forecast::run,
+    },
+    Benchmark {
+        name: "scaling",
+        about: "the savings and overloads of autoscaling on a public trace",
+        count: 1,
+        run: scaling::run,
     },
     Benchmark {
         name: "placement",

@@ -35,7 +35,7 @@ struct Reading {
 
 /// The sum over all matching series.
 #[derive(Debug, Clone, Copy)]
-enum Total {
+pub(super) enum Total {
     /// The total increase since the first reading.
     Counter(f64),
     Gauge(f64),
@@ -138,7 +138,7 @@ impl Meter {
 
 /// Adds up the series that a selector matches.
 #[derive(Debug)]
-struct Sum {
+pub(super) struct Sum {
     selector: String,
     matcher: Matcher,
     /// The values of the last reading, sorted by series hash. With `None`, the next reading only establishes
@@ -149,7 +149,19 @@ struct Sum {
 }
 
 impl Sum {
-    fn read(&mut self, text: &str, checkpoint: Checkpoint<'_>) -> Result<Total, String> {
+    /// Creates a sum with the memory limits of [`Meter::small`].
+    pub(super) fn small(selector: &str) -> Result<Sum, String> {
+        let matcher = Matcher::small(selector)?;
+        Ok(Sum {
+            selector: selector.to_string(),
+            matcher,
+            last: None,
+            max_series: MAX_SMALL_SERIES,
+            increase: 0.0,
+        })
+    }
+
+    pub(super) fn read(&mut self, text: &str, checkpoint: Checkpoint<'_>) -> Result<Total, String> {
         checkpoint()?;
         let metric = &self.matcher.metric;
         let counts = is_counter(text, metric);

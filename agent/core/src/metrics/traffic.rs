@@ -17,7 +17,7 @@ use model::ids::JobKey;
 use wire::traffic::{AccessPage, AccessQuery, NodeTraffic};
 
 use self::{counters::Counters, log::Log};
-use crate::services::ServiceList;
+use crate::{metrics::load::Sample, services::ServiceList};
 
 pub use self::line::{Request, parse};
 
@@ -30,6 +30,8 @@ pub struct Traffic {
     jobs: BTreeMap<JobKey, Counters>,
     /// The bytes of the proxy's output that were deleted before the agent could read them.
     pub lost_bytes: u64,
+    /// The monotonic time at which the proxy's output was last read.
+    pub read_ms: u64,
 }
 
 impl Traffic {
@@ -64,6 +66,12 @@ impl Traffic {
     /// Returns a job's counters. The caller fills in the node.
     pub fn counters(&self, job: &JobKey, now_ms: u64) -> NodeTraffic {
         self.jobs.get(job).map(|counters| counters.report(now_ms)).unwrap_or_default()
+    }
+
+    /// Returns the number of a job's requests so far, in thousandths.
+    pub fn requests_milli(&self, job: &JobKey) -> Sample {
+        let requests = self.jobs.get(job).map_or(0, |counters| counters.requests);
+        Sample { total: requests.saturating_mul(1_000), at_ms: self.read_ms }
     }
 
     /// Returns a part of a job's access log. The caller fills in the node.

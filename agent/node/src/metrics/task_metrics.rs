@@ -11,7 +11,10 @@ use agent_core::{
     alerts::observe::Figures,
     event::RunId,
     eviction::snapshot::MetricsSource,
-    metrics::scraped::{Scraped, select},
+    metrics::{
+        load::LoadMeter,
+        scraped::{Scraped, select},
+    },
 };
 use agent_member::cell::Cell;
 use api::observe::monitoring::TaskMetrics;
@@ -28,7 +31,7 @@ use tokio::{
     task::{AbortHandle, JoinSet},
     time::{sleep, sleep_until},
 };
-use wire::monitoring::RuleFigures;
+use wire::{load::MetricLoad, monitoring::RuleFigures};
 
 use super::traffic::ProxyTraffic;
 use crate::{
@@ -56,6 +59,15 @@ pub struct Scraper {
     targets: Mutex<BTreeMap<RunId, (Arc<Target>, AbortHandle)>>,
     requests: Lanes<MAX_AT_ONCE>,
     parsing: Lanes<1>,
+}
+
+/// One reading of the metric by which a run is scaled.
+pub(super) struct LoadReading {
+    pub(super) load: Option<MetricLoad>,
+    /// The monotonic time of the task's response.
+    pub(super) at_ms: u64,
+    /// The meter for the next reading.
+    pub(super) meter: LoadMeter,
 }
 
 struct Target {
@@ -165,6 +177,25 @@ impl Scraper {
             select(&answer?, &selector, &|| budget.check())
         });
         selected.await.flatten().unwrap_or_else(failed)
+    }
+
+    /// Reads the metric by which a run is scaled. Returns `None` if the run has no `metrics`.
+    pub(super) async fn read_load(
+        self: Arc<Self>,
+        run: RunId,
+        selector: String,
+        meter: Option<LoadMeter>,
+    ) -> Option<LoadReading> {
+        let target = locked(&self.targets).get(&run).map(|(target, _)| target.clone())?;
+        let _turn = self.requests.enter(&target.source.job.owner).await;
+        let response = target.get().await;
+        let at_ms = clock::now().mono_ms;
+        let reading = compute(&self.parsing, target.payer(), move |budget| {
+            let mut meter = meter.unwrap_or_else(|| LoadMeter::new(&selector));
+            let load = response.ok().and_then(|text| meter.read(&text, at_ms, &|| budget.check()));
+            LoadReading { load, at_ms, meter }
+        });
+        reading.await.ok()
     }
 
     /// Returns the values of the alert rules for this node's tasks.

@@ -4,9 +4,12 @@ mod reader;
 
 use std::{collections::BTreeSet, sync::Mutex, time::Duration};
 
-use agent_core::metrics::traffic::{
-    Traffic,
-    exposition::{Exposition, lost_bytes},
+use agent_core::metrics::{
+    load::Sample,
+    traffic::{
+        Traffic,
+        exposition::{Exposition, lost_bytes},
+    },
 };
 use agent_member::cell::Cell;
 use host::{clock, sync::locked};
@@ -38,6 +41,11 @@ impl ProxyTraffic {
     /// Returns a part of a job's access log on this node.
     pub fn page(&self, job: &JobKey, query: AccessQuery) -> AccessPage {
         locked(&self.own).page(job, query)
+    }
+
+    /// Returns the number of a job's requests on this node so far, in thousandths.
+    pub(super) fn requests_milli(&self, job: &JobKey) -> Sample {
+        locked(&self.own).requests_milli(job)
     }
 
     /// Returns a job's counters on this node.

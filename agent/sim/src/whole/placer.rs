@@ -34,6 +34,8 @@ use crate::{
 
 /// Time between two attempts to reach an agent, or to activate this node.
 pub(super) const RETRY_INTERVAL_MS: u64 = 200;
+/// Replaces the 15 minutes before a service scales down, which would take too long to simulate.
+pub(super) const SCALE_WINDOW_MS: u64 = 16_000;
 
 pub(super) struct Placer {
     pub(super) core: PlacerCore,
@@ -68,7 +70,11 @@ impl Placer {
         heard: ResponseTracker,
     ) -> Placer {
         Placer {
-            core: PlacerCore::new(PlacerConfig { checks_plans: true, ..PlacerConfig::default() }),
+            core: PlacerCore::new(PlacerConfig {
+                checks_plans: true,
+                scale_window_ms: SCALE_WINDOW_MS,
+                ..PlacerConfig::default()
+            }),
             lease: PlacerLease::new(id),
             liveness: NodeLiveness::default(),
             metrics: raft.metrics(),

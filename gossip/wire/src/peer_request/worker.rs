@@ -144,6 +144,7 @@ impl PeerRequest {
             PeerRequest::Monitoring(request) => match request {
                 MonitoringRequest::Metrics { .. }
                 | MonitoringRequest::Figures
+                | MonitoringRequest::Load(_)
                 | MonitoringRequest::Traffic { .. }
                 | MonitoringRequest::AccessLog { .. } => ToWorker,
                 MonitoringRequest::TakeAlerts(_) => Never,

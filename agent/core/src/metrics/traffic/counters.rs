@@ -18,6 +18,8 @@ const SWITCHING_PROTOCOLS: u16 = 101;
 #[derive(Debug, Default)]
 pub(super) struct Counters {
     routes: BTreeMap<String, Used<RouteCounters>>,
+    /// All requests, including those whose series were displaced.
+    pub(super) requests: u64,
 }
 
 #[derive(Debug, Default)]
@@ -50,6 +52,7 @@ struct Slot {
 
 impl Counters {
     pub(super) fn count(&mut self, request: &Request) {
+        self.requests += 1;
         let entry = &request.entry;
         let mut one = Tally { requests: 1, ..Tally::default() };
         // The lifetime of a WebSocket says nothing about latency.

@@ -92,12 +92,16 @@ impl Reader {
             self.list = list;
         }
         let lines = self.read_lines();
+        let read_ms = clock::now().mono_ms;
         if lines.is_empty() {
+            locked(&self.traffic.own).read_ms = read_ms;
             self.find_run();
             return false;
         }
         let requests = lines.split(|byte| *byte == b'\n').filter_map(parse).collect();
-        locked(&self.traffic.own).record(requests, &self.list);
+        let mut own = locked(&self.traffic.own);
+        own.record(requests, &self.list);
+        own.read_ms = read_ms;
         lines.len() > MAX_BATCH_BYTES / 2
     }
 
