@@ -56,6 +56,7 @@ use link::Link;
 
 pub use self::status::rollout_status::RolloutStatus;
 pub use self::status::rows::{NodeRow, TaskRow};
+pub use self::status::scaling_status::last_count_change;
 pub(crate) use self::status::update_status::needs_approval;
 pub use estimate::count::INTERVAL_MS as LOAD_INTERVAL_MS;
 pub use leaderless::self_report;
