@@ -27,7 +27,7 @@ const MAX_CHANGES_PER_ENTRY: usize = 500;
 pub(super) struct Autoscaled {
     uid: Uid,
     scaler: Scaler,
-    pub(super) status: LoadStatus,
+    status: LoadStatus,
 }
 
 /// Returns the job's range, if it leaves the placer a choice.
@@ -61,6 +61,11 @@ impl PlacerCore {
 }
 
 impl Active {
+    /// Returns the result of the last round for a service, or `None` if its load is not measured.
+    pub(super) fn load_status(&self, uid: Uid) -> Option<LoadStatus> {
+        self.autoscaled.get(&self.intent.by_uid(uid)?.key).map(|service| service.status)
+    }
+
     /// Updates the set of autoscaled services after these jobs have changed.
     pub(super) fn note_autoscaled(&mut self, changed: &[JobKey]) {
         for job in changed {
