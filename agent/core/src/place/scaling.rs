@@ -124,18 +124,14 @@ impl Active {
         let decided = service.scaler.decide(&goal, from, load);
         let count = if decided == from { from } else { self.ledger.allowed_count(job, decided) };
         let needed = goal.need(load.total);
-        let hold = if self.ledger.freeze.is_some() {
-            Some(Hold::Frozen)
-        } else if count != decided {
-            Some(if wanted.record.keeps_data() { Hold::Volumes } else { Hold::Quota })
-        } else if needed > count {
-            (count == goal.max).then_some(Hold::Max)
-        } else if gap.is_some() || needed == count {
-            gap
-        } else if count == goal.min.max(1) {
-            Some(Hold::Min)
-        } else {
-            Some(if is_updating { Hold::Update } else { Hold::RecentPeak })
+        // `status::scaling_status` adds the holds that follow from the ledger.
+        let hold = match gap {
+            // The only task is starting or asleep, and the count could not fall anyway.
+            Some(Hold::Starting) if count == 1 => None,
+            Some(_) => gap,
+            None if needed.max(1) >= count => None,
+            None if is_updating => Some(Hold::Update),
+            None => Some(Hold::RecentPeak),
         };
         let load_milli = load.total;
         let is_known = gap.is_none() || load_milli > 0;
