@@ -15,7 +15,7 @@ EXAMPLES = Path(__file__).parents[2] / "examples"
 # For each key: valid values, then invalid values.
 CASES = {
     "name": (["a", "a-1", "a" * 63], ["Web", "a-", "a" * 64]),
-    "count": ([0], [-1, 10_001]),
+    "count": ([0, {"min": 1, "max": 3, "cpu": 0.5}], [-1, 10_001, {"min": 1}, {"max": 3, "cpu": 0}]),
     "priority": ([0, 399], [400]),
     "update.retries": ([0, 100], [101]),
     "task.pids": ([1, 4 << 20], [0, (4 << 20) + 1]),

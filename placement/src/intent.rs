@@ -273,6 +273,12 @@ impl DesiredJob {
             if current.pinned && job.scaling.is_some() {
                 Arc::make_mut(job).scaling = None;
             }
+            // A rollback can combine `min = 0` with a version that no connection could wake.
+            if !job.has_tcp_port()
+                && let Some(scaling) = &mut Arc::make_mut(job).scaling
+            {
+                scaling.min = scaling.min.max(1);
+            }
         }
         self
     }

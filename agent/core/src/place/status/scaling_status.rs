@@ -55,7 +55,12 @@ fn status(ledger: &Ledger, key: &JobKey, load: LoadStatus) -> Option<ScalingStat
     if let Some(most) = quota_allows.filter(|_| hold != Some(Hold::Quota)) {
         explanation.push(format!("the quota of {} will stop it at {}", key.owner, tasks(most)));
     }
-    if scaling.min == 0 && !record.is_pinned() {
+    let can_sleep = job.has_tcp_port() && job.lease_ms.is_none() && job.task.container.sidecar_of.is_none();
+    if scaling.min == 0 && !can_sleep {
+        explanation.push(
+            "it does not sleep, because it is a strict singleton, is a sidecar or has no TCP port".into(),
+        );
+    } else if scaling.min == 0 && !record.is_pinned() {
         explanation
             .push(format!("its last task sleeps after being idle for {}", format_duration(scaling.idle_ms)));
     }
