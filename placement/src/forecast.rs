@@ -91,6 +91,7 @@ impl Forecast {
     /// before it is executed.
     pub fn settle(&mut self, has_time: HasTime<'_>, mut observe: impl FnMut(&Plan)) -> Option<Plan> {
         self.view.ramps_up = false;
+        self.view.skips_backoffs = true;
         self.view.skips_proxy_gates = true;
         nodes::finish_orders(&mut self.view, &self.intent);
         let mut planner = Planner::default();

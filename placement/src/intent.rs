@@ -339,6 +339,9 @@ impl DesiredJob {
         let mut spec =
             job.task_spec(index, &self.key, images, self.restart_at(index)).map_err(|e| e.to_string())?;
         self.size(index, &mut spec);
+        if let Some(attempt) = &mut spec.gang {
+            attempt.number = self.record.gang_attempt();
+        }
         spec.env.extend(self.record.run.iter().flat_map(|run| run.variables()));
         let gate = spec.gate.clone().filter(|_| self.is_judged(self.version(index)));
         Ok(TaskSpec { gate, ..spec })

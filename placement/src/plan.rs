@@ -59,6 +59,10 @@ pub struct Plan {
     /// The destination of each task that is stopped for a drain or for rebalancing.
     pub destinations: Vec<(TaskKey, NodeId)>,
     pub keeps: Vec<PlannedKeep>,
+    /// The gangs that wait to start and whose members all have their addresses, each with its `Attempt::placed`.
+    pub assembled: BTreeMap<Uid, Generation>,
+    /// The members of gangs that may start now.
+    pub releases: Vec<(NodeId, TaskKey, Generation)>,
     pub restarts: Vec<PlannedRestart>,
     /// Successors that must not take over any more.
     pub cancels: Vec<(NodeId, TaskKey, Generation)>,
@@ -184,6 +188,11 @@ pub struct PlannedStep {
     pub step: UpdateStep,
 }
 
+impl PlannedStep {
+    /// The `update` of a step that ends an attempt of a gang. Its `seq` is the number of the attempt.
+    pub const OF_GANG: u64 = u64::MAX - 1;
+}
+
 impl Plan {
     /// Whether there is nothing to do. Tasks may still be pending.
     pub fn is_empty(&self) -> bool {
@@ -195,6 +204,7 @@ impl Plan {
         self.offers.len()
             + self.stops.len()
             + self.keeps.len()
+            + self.releases.len()
             + self.restarts.len()
             + self.cancels.len()
             + self.ended_gates.len()

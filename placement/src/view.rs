@@ -21,7 +21,7 @@ use model::{
     preemption::Victim,
     resources::Resources,
     sizing::Size,
-    task::{Cause, GateReport, GateVerdict, Report},
+    task::{Cause, GateReport, GateVerdict, Report, gang::GangPhase},
 };
 
 pub use self::predecessor::Predecessor;
@@ -51,6 +51,8 @@ pub struct View {
     pub predecessors: BTreeMap<TaskKey, Predecessor>,
     /// Whether a job starts only a few tasks until it has been measured. Simulated nodes measure nothing.
     pub ramps_up: bool,
+    /// Set in forecasts, where no time passes, so that a gang is retried at once.
+    pub skips_backoffs: bool,
     /// The tasks in `moving` that were preempted. They never return to a draining node.
     pub preempted: BTreeSet<TaskKey>,
     /// The destination reserved for each task that leaves a draining node, until the task is offered. If the
@@ -311,6 +313,13 @@ impl NodeView {
         self.sent_updates.remove(&key);
         self.needs_restart.remove(&key);
         self.tasks.remove(&key)
+    }
+
+    /// Assumes that a member of a gang has got its release, until the node reports otherwise.
+    pub fn note_release(&mut self, key: TaskKey) {
+        if let Some(member) = self.tasks.get_mut(&key).and_then(|copy| copy.gang.as_mut()) {
+            member.phase = GangPhase::Released;
+        }
     }
 
     /// Returns the finding with which the node reported itself as slow, if any.

@@ -347,6 +347,11 @@ fn index_obstacles(case: &Case<'_>, index: u32) -> Vec<Obstacle> {
     match wanted.verdict(index) {
         // A success is no obstacle.
         Verdict::Finished if wanted.record.has_succeeded(index) => return Vec::new(),
+        Verdict::Finished if matches!(wanted.record.failure, Some(ledger::BatchFailure::Gang { .. })) => {
+            let mut obstacles = everywhere(wanted.record.failure_text().unwrap_or_default());
+            obstacles.extend(case.kill_obstacle(index));
+            return obstacles;
+        }
         Verdict::Finished => {
             let exit =
                 wanted.record.finished.get(&index).map_or(String::new(), |done| format!(": {}", done.exit));

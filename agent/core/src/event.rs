@@ -172,6 +172,8 @@ pub enum RunEvent {
     StartBlocked(Box<Symptom>),
     /// A startup phase ended. `text` tells users what was done.
     PhaseDone { kind: &'static str, text: String, duration_ms: u64 },
+    /// A member of a gang has its image and files, and its node knows the names of all members. It waits for `Release`.
+    Prepared,
     /// The container runs its init processes. `Started` follows when they have ended.
     Initializing { pid: u32 },
     /// The container's main process runs. `pid` is that of the container's first process.
@@ -303,6 +305,10 @@ pub enum Action {
     /// Send a message to the placer on the current session.
     Send(Box<FromAgent>),
     Start(Box<StartRun>),
+    /// Continue the start of a gang's member that is `Prepared`.
+    Release {
+        run: RunId,
+    },
     /// Cancel a start. If there is no shim yet, `StartFailed` follows soon; otherwise the usual events follow.
     CancelStart {
         run: RunId,

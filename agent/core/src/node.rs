@@ -10,6 +10,7 @@ mod cut_off;
 mod depends;
 mod env;
 mod failures;
+mod gang;
 mod health;
 mod reconcile;
 pub(crate) mod refusal;
@@ -261,6 +262,7 @@ impl NodeCore {
             PlacerCommand::Offer(offer) => self.on_offer(*offer),
             PlacerCommand::Stop { key, generation, reason, .. } => self.on_stop(key, generation, reason),
             PlacerCommand::Keep { key, generation } => self.on_keep(CopyId { key, generation }),
+            PlacerCommand::Release { key, generation } => self.on_release(CopyId { key, generation }),
             PlacerCommand::Forget { key } => self.on_forget(key),
             PlacerCommand::Heartbeat => {}
             PlacerCommand::Restart { key, generation, at, .. } => {

@@ -44,7 +44,7 @@ use model::{
 };
 use placement::{
     intent::{Intent, Verdict},
-    plan::{Plan, Planner},
+    plan::{Plan, PlannedStep, Planner},
     view::{NodeStatus, NodeView, ProxyVerdict, View},
 };
 use wire::{FromAgent, SessionId, ToAgent};
@@ -374,6 +374,9 @@ impl Active {
         self.view.sent_steps.retain(|uid, sent| {
             let Some(wanted) = intent.by_uid(*uid) else { return false };
             match wanted.record.open_update() {
+                _ if sent.update == PlannedStep::OF_GANG => {
+                    sent.seq == wanted.record.gang_attempt() && sent.again_ms > now.mono_ms
+                }
                 _ if sent.update == 0 && sent.seq > 0 => sent.seq > wanted.record.nodes.seq,
                 Some(update) => (update.id, update.seq) == (sent.update, sent.seq),
                 None => {

@@ -162,6 +162,7 @@ impl NodeLoop {
                 Action::Start(start) => self.runner.start(*start),
                 Action::Signal { run, signal } => self.runner.signal(run, signal),
                 Action::SetLease { run, kill_at_ms } => self.runner.set_lease(run, kill_at_ms),
+                Action::Release { run } => self.runner.release(run),
                 Action::CancelStart { run } => self.runner.abandon(run),
                 Action::Update(update) => self.runner.update(*update),
                 Action::Remove { run, outcome } => self.runner.remove(run, outcome),

@@ -86,6 +86,8 @@ pub struct Runner {
     awaited: BTreeMap<RunId, AbortHandle>,
     /// Starts that can still be cancelled.
     starts: BTreeMap<RunId, oneshot::Sender<()>>,
+    /// The starts of gangs' members that have not been released yet.
+    barriers: BTreeMap<RunId, oneshot::Sender<()>>,
     /// The containers' init processes, which receive the signals.
     inits: Arc<Mutex<BTreeMap<RunId, Process>>>,
 }
@@ -131,7 +133,16 @@ impl Runner {
         let probes = BTreeMap::new();
         let awaited = BTreeMap::new();
         let starts = BTreeMap::new();
-        Runner { containers, node, journal, probes, awaited, starts, inits: Arc::default() }
+        Runner {
+            containers,
+            node,
+            journal,
+            probes,
+            awaited,
+            starts,
+            barriers: BTreeMap::new(),
+            inits: Arc::default(),
+        }
     }
 
     /// Finds every run that has a bundle or a cgroup, with its state. Call it once, before the loop starts.
@@ -224,8 +235,22 @@ impl Runner {
         // Forget the starts that can no longer be cancelled: they have dropped their receivers.
         self.starts.retain(|_, start| !start.is_closed());
         self.starts.insert(start.run, call_off);
+        let released = start.spec.gang.map(|_| {
+            let (release, released) = oneshot::channel();
+            self.barriers.retain(|_, barrier| !barrier.is_closed());
+            self.barriers.insert(start.run, release);
+            released
+        });
         let span = info_span!(parent: None, "run", id = %start.run, job = %start.spec.job);
-        tokio::spawn(self.watched(start.run).start(start, called_off).instrument(span));
+        tokio::spawn(self.watched(start.run).start(start, called_off, released).instrument(span));
+    }
+
+    /// Lets a member of a gang start its container.
+    pub fn release(&mut self, run: RunId) {
+        if let Some(release) = self.barriers.remove(&run) {
+            // A start that was cancelled meanwhile reports that itself.
+            let _ = release.send(());
+        }
     }
 
     /// Tells the shim of a strict singleton when to kill it.

@@ -88,6 +88,7 @@ fn spec() -> TaskSpec {
         watch_ms: 10_000,
         alloc: None,
         gate: None,
+        gang: None,
         lease_ms: None,
         stop_after_ms: None,
         ceilings: None,
@@ -141,6 +142,7 @@ fn commands() -> Vec<ToAgent> {
         commands.into_iter().map(|command| ToAgent::new(SESSION, command)).collect();
     commands.push(ToAgent { profiles: vec![profile()], ..ToAgent::new(SESSION, PlacerCommand::Heartbeat) });
     commands.push(ToAgent::new(SESSION, PlacerCommand::EndGate { key, generation }));
+    commands.push(ToAgent::new(SESSION, PlacerCommand::Release { key, generation }));
     commands.push(ToAgent::new(SESSION, PlacerCommand::Lease { key, generation, token: 7, asked_ms: 9 }));
     commands
 }

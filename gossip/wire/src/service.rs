@@ -32,6 +32,13 @@ pub struct Service {
     pub count: u32,
     /// The tasks that nodes have admitted, whether they are ready or not, in ascending order.
     pub members: Vec<Member>,
+    /// Whether the job is a gang.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_gang: bool,
+    /// While a gang waits to start, the `Attempt::placed` of the attempt that `members` lists completely
+    /// (PROTOCOL gang-barrier).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub assembled: Option<Generation>,
     /// The ready tasks, by index.
     pub endpoints: BTreeMap<u32, Endpoint>,
     /// No task is ready, but one will be soon: connections wait for it for a moment, instead of being refused.

@@ -90,6 +90,8 @@ pub enum PlacerCommand {
     },
     /// This is the only copy, so it may start or restart (PROTOCOL keep-before-start).
     Keep { key: TaskKey, generation: Generation },
+    /// All members of this copy's gang are prepared, so it may start (PROTOCOL gang-barrier).
+    Release { key: TaskKey, generation: Generation },
     /// Delete the record of an ended task: its completion is committed, or not needed
     /// (PROTOCOL forget-after-commit).
     Forget { key: TaskKey },

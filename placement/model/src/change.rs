@@ -31,6 +31,7 @@ pub enum Change {
 pub fn required_change(old: &TaskSpec, new: &TaskSpec) -> Change {
     let mut bare = new.clone();
     bare.restart_at = old.restart_at;
+    bare.gang = old.gang;
     bare.count = old.count;
     if new.sizing.automatic == old.sizing.automatic {
         bare.sizing = old.sizing;

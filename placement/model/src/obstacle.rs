@@ -132,6 +132,8 @@ pub enum Infeasible {
     },
     /// The task has completed, but the ledger has not recorded that yet.
     RecordingCompletion,
+    /// The task waits for the other tasks of its gang, or for their next attempt. The string explains which.
+    GangWaits(String),
     /// The present stage of the job's update is for nodes with other labels.
     OtherStage,
     /// The task's copy was lost before the new version had passed on any node, so it starts with the old
@@ -236,6 +238,7 @@ impl Infeasible {
                 | Infeasible::Frozen(_)
                 | Infeasible::Lease { .. }
                 | Infeasible::RecordingCompletion
+                | Infeasible::GangWaits(_)
                 | Infeasible::Untried
                 | Infeasible::Unmeasured
                 | Infeasible::Dependency { .. }
@@ -369,6 +372,7 @@ impl fmt::Display for Obstacle {
             Infeasible::RenamingVolumes => {
                 write!(f, "{nodes} {has} not finished renaming the task's volumes")
             }
+            Infeasible::GangWaits(text) => f.write_str(text),
             Infeasible::RecordingCompletion => f.write_str("its completion is being recorded"),
             Infeasible::OlderJob => write!(f, "an older job of this name has not ended on {nodes} yet"),
             Infeasible::DrainWaitsForPlace { index } => self.drain_waits(f, *index),

@@ -1,6 +1,7 @@
 //! Tasks, each of which is one index of a job: their states, specifications and exit statuses.
 
 mod from_job;
+pub mod gang;
 mod in_alloc;
 mod oom;
 pub mod symptom;
@@ -196,6 +197,8 @@ pub struct TaskSpec {
     /// Judges the task by its own metric, while an update to its version is open.
     pub gate: Option<Gate>,
     pub alloc: Option<Box<InAlloc>>,
+    /// Set for a member of a gang, which runs once, and only together with the others of this attempt.
+    pub gang: Option<gang::Attempt>,
     /// The length of the lease of a strict singleton.
     pub lease_ms: Option<u64>,
     /// The node stops the task after it has been unable to reach a placer for this long.
@@ -252,6 +255,11 @@ impl TaskSpec {
     /// Whether this is a service's task that is not restarted after it has exited with 0 by itself.
     pub fn may_finish(&self) -> bool {
         self.container.may_finish && self.kind != Kind::Batch && self.alloc.is_none()
+    }
+
+    /// Returns what a node reports about the task in this phase, if it is a member of a gang.
+    pub fn gang_report(&self, phase: gang::GangPhase) -> Option<gang::GangReport> {
+        self.gang.map(|attempt| gang::GangReport { attempt, size: self.count, phase })
     }
 
     /// Whether the task has any health check.
@@ -349,6 +357,8 @@ pub struct Report {
     pub waits_for: Vec<Victim>,
     /// The job whose task is preempting this one, which will then leave the node.
     pub preempted_by: Option<JobKey>,
+    /// Set for a member of a gang.
+    pub gang: Option<gang::GangReport>,
     pub alloc: Option<Box<InAlloc>>,
 }
 
@@ -394,6 +404,7 @@ impl Report {
             sizing: spec.sizing,
             reservation: spec.request.clone(),
             alloc: spec.alloc.clone(),
+            gang: spec.gang_report(gang::GangPhase::Preparing),
             host_network: spec.container.network.is_host(),
             ..Report::default()
         }

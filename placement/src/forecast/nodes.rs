@@ -57,6 +57,9 @@ pub(super) fn begin_orders(view: &mut View, plan: &Plan, next: &mut Generation) 
     for keep in &plan.keeps {
         on(keep.node, &|node| node.sent_keeps.extend([(keep.key, keep.generation)]));
     }
+    for (id, key, _) in &plan.releases {
+        on(*id, &|node| node.note_release(*key));
+    }
     for (id, key, _) in &plan.cancels {
         on(*id, &|node| change(node, *key, |copy| copy.successor = None));
     }

@@ -1,9 +1,11 @@
 //! Decides what happens to existing copies, and which indexes have none.
 
+mod gang;
+
 use alloc::{format, string::ToString, vec::Vec};
 use core::{cell::OnceCell, ops::Range};
 
-use ledger::{Completion, FinishedRun};
+use ledger::{Completion, FinishedRun, UpdateStep};
 use model::{
     change::Change,
     ids::{Generation, TaskKey},
@@ -63,6 +65,8 @@ pub(crate) struct JobProgress<'a> {
     pub(super) ended: Vec<u32>,
     /// The finished runs of a service that the ledger does not know yet.
     pub(super) finished: Vec<FinishedRun>,
+    /// The step that ends the current attempt of a gang.
+    pub(super) gang_step: Option<UpdateStep>,
     /// Copies that are waiting on their node for victims to stop.
     pub(super) preempting: Vec<Copy<'a>>,
     pub(super) occupancy: Occupancy<'a>,
@@ -93,6 +97,7 @@ impl<'a> JobProgress<'a> {
             stopping: Vec::new(),
             ended: Vec::new(),
             finished: Vec::new(),
+            gang_step: None,
             preempting: Vec::new(),
             occupancy: Occupancy::default(),
             placed: Vec::new(),
@@ -133,6 +138,10 @@ pub(super) fn settle<'a>(
     plan: &mut Plan,
 ) -> Option<JobProgress<'a>> {
     let mut now = wanted.map(|wanted| JobProgress::new(cell, wanted, locations));
+    if let Some(progress) = now.as_mut().filter(|now| gang::is_active(now.wanted)) {
+        gang::settle(progress, open, plan);
+        return now;
+    }
     open.indexes.retain(|&index| {
         let of_name = cell.copies(locations, index);
         let commands = plan.commands();

@@ -3,6 +3,7 @@
 pub(crate) mod allocs;
 pub(crate) mod change;
 pub(crate) mod current_document;
+pub(crate) mod gang;
 pub(crate) mod index;
 pub(crate) mod leases;
 pub(crate) mod moved_ports;

@@ -125,6 +125,7 @@ pub use crate::{
     jobs::{
         change::Expect,
         current_document::CurrentDocument,
+        gang::{GangEnd, GangHistory},
         index::JobIndex,
         leases::{Holder, IndexName, Lease, LeaseChanges, Leases},
         origin::{MAX_ORIGIN_BYTES, Origin},

@@ -72,6 +72,7 @@ fn what_a_node_is_given_and_reports() {
         replaces: None,
         waits_for: Vec::new(),
         preempted_by: None,
+        gang: None,
         alloc: None,
         gate: Some(GateReport {
             verdict: GateVerdict::Above,

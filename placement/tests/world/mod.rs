@@ -8,7 +8,7 @@ use model::{
     ids::{Activation, CellId, Generation, JobKey, NodeId, TaskKey, Version},
     node::{Allocations, FailureRecord, NodeInfo},
     resources::Resources,
-    task::{Cause, Exit, Report, State},
+    task::{Cause, Exit, Report, State, gang::GangPhase},
 };
 use placement::{
     forecast::Forecast,
@@ -92,6 +92,7 @@ pub(crate) fn report(world: &World, key: TaskKey, job: &JobKey, generation: u64,
         since_ms: 0,
         reason: None,
         exit: None,
+        gang: spec.as_ref().and_then(|s| s.gang_report(GangPhase::Released)),
         sizing: spec.as_ref().map(|s| s.sizing).unwrap_or_default(),
         request: spec.map_or(Resources::new(100, G / 8), |s| s.request),
         reservation: Resources::default(),
@@ -269,6 +270,9 @@ impl World {
         }
         for keep in &plan.keeps {
             self.node(keep.node.0).sent_keeps.insert(keep.key, keep.generation);
+        }
+        for (node, key, _) in &plan.releases {
+            self.node(node.0).note_release(*key);
         }
         for restart in &plan.restarts {
             let copy = self.node(restart.node.0).tasks.get_mut(&restart.key).unwrap();

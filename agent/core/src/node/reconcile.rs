@@ -221,6 +221,10 @@ impl NodeCore {
     /// the current session is required after a restore from a backup, for a batch task, and for a version
     /// that may have crashed the machine (PROTOCOL restored-directory, keep-before-start, crashed-machines).
     fn may_start(&self, task: &Task) -> bool {
+        if task.record.spec.gang.is_some() {
+            // The start only gets as far as the barrier, and a release includes a `Keep`.
+            return true;
+        }
         let alone = task.record.spec.kind == Kind::Service && !self.config.restored_from_backup;
         alone && !task.record.machine_lost
             || self.session.as_ref().is_some_and(|s| s.kept.contains(&task.record.copy_id()))

@@ -304,6 +304,7 @@ impl Task {
             replaces: None,
             waits_for: self.victims().to_vec(),
             preempted_by: self.preempted_by().cloned(),
+            gang: record.spec.gang_report(self.gang_phase),
             gate: self.gate_report(),
             alloc: record.spec.alloc.clone(),
         }

@@ -49,6 +49,7 @@ impl NodeCore {
         // This needs the runs, because a task that has ended keeps its address until its container is removed.
         core.restore_addresses();
         core.restore_trials();
+        core.restore_gang_members();
         core.finish_interrupted_shutdown();
         core.defer_victims();
         core.end_tasks_of_lost_devices();

@@ -12,7 +12,7 @@ use serde_json::json;
 use wire::diagnosis::NodeWarning;
 
 use super::{
-    NodeCore,
+    NodeCore, gang,
     health::CheckOutcome,
     strict::LEASE_ENDED_REASON,
     task::{Goal, Stage, Task},
@@ -61,6 +61,7 @@ impl NodeCore {
             (RunEvent::PhaseDone { kind, text, duration_ms: ms }, Stage::Starting) => {
                 self.record(copy, of_cell(kind, text).with_detail(vec![("ms", ms.into())]));
             }
+            (RunEvent::Prepared, Stage::Starting) => self.on_prepared(copy),
             (RunEvent::HasImageVolumes, _) => task.has_image_volumes = true,
             (RunEvent::Initializing { pid }, Stage::Starting) => {
                 run.stage = Stage::Running { pid, since: self.now.mono_ms, ran_ms: 0 };
@@ -146,6 +147,11 @@ impl NodeCore {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         task.run = None;
         task.record.shutdown_ms = None;
+        if task.record.spec.gang.is_some() {
+            // If the node has cancelled the start, the task's reason says why.
+            let why = task.record.reason.clone().filter(|_| task.goal != Goal::Run).unwrap_or(why);
+            return self.end_member(copy, fault, &why, kind);
+        }
         if task.goal == Goal::Restart(Cause::Reclaimed) {
             return self.after_eviction(copy, "its start was cancelled: evicted");
         }
@@ -227,6 +233,7 @@ impl NodeCore {
         task.record.exit = Some(exit.clone());
         task.record.shutdown_ms = None;
         let batch = task.is_batch();
+        let is_member = task.record.spec.gang.is_some();
         // A new version that only prints its usage must not replace a server that works.
         let must_serve =
             task.is_on_trial() && (!task.record.ports.is_empty() || task.record.spec.is_checked());
@@ -269,6 +276,9 @@ impl NodeCore {
             _ if batch && exit.success() => self.end_with(copy, State::Succeeded, None),
             Goal::Run if may_finish && exit.success() => self.finish_service(copy),
             Goal::Remove => {}
+            _ if is_member => {
+                self.end_member(copy, gang::fault_of(cause, goal), &how, SymptomKind::of_exit(&exit))
+            }
             _ if cause == Cause::NodeLost => self.give_up(copy, LEASE_ENDED_REASON.to_string()),
             _ if cause == Cause::Shutdown => self.after_shutdown(copy, &how),
             Goal::Restart(Cause::Stopped) if cause == Cause::Stopped => {
@@ -353,7 +363,7 @@ impl NodeCore {
     }
 
     /// Records the final outcome of a task.
-    fn end_with(&mut self, copy: CopyId, outcome: State, reason: Option<String>) {
+    pub(super) fn end_with(&mut self, copy: CopyId, outcome: State, reason: Option<String>) {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         task.goal = Goal::Run;
         task.record.stopping = None;

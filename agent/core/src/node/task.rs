@@ -8,7 +8,7 @@ use model::{
     ids::Version,
     job::{Kind, container::ProcessKind, eligibility::PROXY_JOB, network::Group},
     resources::Resources,
-    task::{Cause, ResourcePressure, State},
+    task::{Cause, ResourcePressure, State, gang::GangPhase},
 };
 use wire::SessionId;
 
@@ -125,6 +125,8 @@ pub(crate) struct Task {
     pub(crate) waits_for: Option<WaitsFor>,
     /// Monotonic time since which its start has waited for other jobs.
     pub(crate) depends_since: Option<u64>,
+    /// Matters only for a member of a gang.
+    pub(crate) gang_phase: GangPhase,
     /// Failures in a row, for the back-off.
     pub(crate) failures: u32,
     /// How long the last failed run had lasted.
@@ -280,6 +282,7 @@ impl Task {
             not_before: 0,
             waits_for: None,
             depends_since: None,
+            gang_phase: GangPhase::Preparing,
             failures: 0,
             failed_run_ms: 0,
             busy_ports: 0,

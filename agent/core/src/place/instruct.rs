@@ -70,6 +70,10 @@ impl Active {
             self.update_view(keep.node, |node| node.sent_keeps.insert(keep.key, keep.generation));
             self.send(keep.node, PlacerCommand::Keep { key: keep.key, generation: keep.generation });
         }
+        for (node, key, generation) in plan.releases {
+            self.update_view(node, |node| node.note_release(key));
+            self.send(node, PlacerCommand::Release { key, generation });
+        }
         for (node, key, generation) in plan.cancels {
             self.update_view(node, |node| node.sent_cancels.insert(key, generation));
             self.send(node, PlacerCommand::CancelSuccessor { key, generation });
@@ -91,8 +95,9 @@ impl Active {
             let offer = Offer::new(key, generation, version, spec);
             self.send(node, PlacerCommand::UpdateInPlace(Box::new(offer)));
         }
+        let first = self.next_generation();
         for planned in plan.offers {
-            self.send_offer(planned, now);
+            self.send_offer(planned, first, now);
         }
         for PlannedStep { uid, update, seq, step } in plan.steps {
             let again_ms = now.mono_ms + PROPOSAL_RETRY_INTERVAL_MS;
@@ -110,9 +115,13 @@ impl Active {
         }
     }
 
-    fn send_offer(&mut self, planned: PlannedOffer, now: Now) {
-        let generation =
-            Generation { cell: self.activation.cell, activation: self.activation.index, seq: self.seq };
+    fn next_generation(&self) -> Generation {
+        Generation { cell: self.activation.cell, activation: self.activation.index, seq: self.seq }
+    }
+
+    /// `first` is the generation of the plan's first offer.
+    fn send_offer(&mut self, planned: PlannedOffer, first: Generation, now: Now) {
+        let generation = self.next_generation();
         self.seq += 1;
         let open = planned.open(generation);
         self.view.destinations.remove(&planned.key);
@@ -136,8 +145,12 @@ impl Active {
             && self.intent.by_uid(key.uid).is_some_and(|wanted| wanted.has_finished_before(key.index));
         // The node stores the count, so a later placer learns it from the node's report.
         let earlier = self.last.get(key, &self.view).filter(|(_, last)| last.version == version);
-        let earlier_restarts =
+        let mut earlier_restarts =
             earlier.map_or(0, |(_, last)| last.restarts_of_next_copy(spec.lease_ms.is_some()));
+        if let Some(attempt) = &mut spec.gang {
+            attempt.placed = first;
+            earlier_restarts = attempt.number;
+        }
         let offer = Offer {
             key,
             generation,

@@ -60,6 +60,7 @@ impl Active {
         let own = || rows.iter().filter(|r| r.key.uid == wanted.uid());
         let waits = |r: &&TaskRow| matches!(r.state, State::Pending | State::Unknown | State::Lost);
         let (state, reason) = self.job_state(wanted, rows);
+        let reason = reason.or_else(|| wanted.record.gang_retry_text());
         let job = wanted.job.as_ref().ok();
         let published = job.filter(|_| !wanted.record.is_ended()).map(|job| wanted.record.published(job));
         // A run of a schedule has no name or port of its own.

@@ -164,6 +164,11 @@ impl Active {
                 }
             }
         }
+        for (uid, placed) in &self.plan.assembled {
+            if let Some(service) = self.intent.by_uid(*uid).and_then(|wanted| services.get_mut(&wanted.key)) {
+                service.assembled = Some(*placed);
+            }
+        }
         for service in services.values_mut() {
             service.members.sort_unstable();
             // On the host network, a task is equal to that of an earlier job with the same name.
@@ -285,6 +290,8 @@ fn without_tasks(wanted: &DesiredJob, is_awaited: bool) -> Service {
         address: record.service_address.filter(|_| record.run.is_none()),
         count: wanted.job.as_ref().map_or(0, |job| job.count),
         members: Vec::new(),
+        is_gang: wanted.job.as_ref().is_ok_and(|job| job.gang),
+        assembled: None,
         ports,
         endpoints: BTreeMap::new(),
         starting: false,

@@ -45,6 +45,7 @@ pub(crate) fn action(action: &Action) -> String {
         Action::Signal { run, signal: Signal::Term } => format!("SIGTERM {run}"),
         Action::Signal { run, signal: Signal::Kill } => format!("SIGKILL {run}"),
         Action::SetLease { run, kill_at_ms } => format!("the shim kills {run} at {kill_at_ms}"),
+        Action::Release { run } => format!("release {run}"),
         Action::CancelStart { run } => format!("abandon {run}"),
         Action::Remove { run, .. } => format!("remove {run}"),
         Action::StartProbe { run, check, health, port, known_healthy: good } => {

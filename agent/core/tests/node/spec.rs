@@ -42,6 +42,7 @@ pub(crate) fn spec(job: &str, kind: Kind) -> TaskSpec {
         watch_ms: 10_000,
         alloc: None,
         gate: None,
+        gang: None,
         lease_ms: None,
         stop_after_ms: None,
         ceilings: None,

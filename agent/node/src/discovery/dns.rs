@@ -260,12 +260,16 @@ impl Dns {
 
     fn zone(&self, services: &LocalServices, range: Ipv4Net) -> Zone {
         let needs_ports = has_proxy(services);
+        // A run of a schedule has no name, so the members of a gang use that of the schedule.
+        let gangs = services.tasks.keys().filter_map(|job| services.list.get(job)).filter(|it| it.is_gang);
+        let gangs: BTreeMap<JobKey, _> = gangs.map(|gang| (gang.job.base(), gang)).collect();
         let jobs = services.list.iter().filter_map(|service| {
             let mut tasks = BTreeMap::new();
-            for member in services.members(service).filter(|member| !member.unnamed) {
+            let named = gangs.get(&service.job).copied().unwrap_or(service);
+            for member in services.members(named).filter(|member| !member.unnamed) {
                 let of_node = || self.peers.get(&member.node)?.blocks.mesh_address();
                 let Some(address) = member.address.or_else(of_node) else { continue };
-                let endpoint = service.endpoints.get(&member.index).filter(|it| it.node == member.node);
+                let endpoint = named.endpoints.get(&member.index).filter(|it| it.node == member.node);
                 let ports = endpoint.map(|endpoint| endpoint.ports.clone()).unwrap_or_default();
                 // While a task moves, it can have copies on two nodes. The ready one has the name.
                 if endpoint.is_some() || !tasks.contains_key(&member.index) {
@@ -327,7 +331,8 @@ fn write_interval(written: &LocalServices, services: &LocalServices) -> Option<D
         written.list.get(&new.job).is_none_or(|old| {
             // The members of a cluster look each other up as soon as they start.
             let has_new_peer = services.tasks.contains_key(&new.job) && new.members.len() > old.members.len();
-            old.address != new.address || old.stack != new.stack || has_new_peer
+            let has_new_gang = services.tasks.contains_key(&new.job) && new.assembled > old.assembled;
+            old.address != new.address || old.stack != new.stack || has_new_peer || has_new_gang
         })
     });
     let entries: usize = services.list.iter().map(|service| 1 + service.members.len()).sum();
@@ -423,6 +428,11 @@ impl Write {
             let written = zone.write(&dir);
             // Tasks do not wait for a write that has failed, either.
             send_if_changed(&status.named, zone.clients.into_keys().collect());
+            if written.is_ok() {
+                let gangs =
+                    services.list.iter().filter_map(|it| it.assembled.map(|placed| (it.job.clone(), placed)));
+                send_if_changed(&status.named_gangs, gangs.collect());
+            }
             let stored = data.map_or(Ok(()), |data| stored::write_services(&data, &services.list));
             written.and(stored).map(|()| services).map_err(|e| format!("cannot write {}: {e}", dir.display()))
         });

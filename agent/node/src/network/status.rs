@@ -9,6 +9,7 @@ use std::{
 
 use agent_core::addresses::TaskAddress;
 use host::sync::locked;
+use model::ids::{Generation, JobKey};
 use tokio::{sync::watch, time::timeout};
 use wire::diagnosis::{FailedPort, RefusedConnection};
 
@@ -30,6 +31,8 @@ pub struct NetworkStatus {
     pub(crate) rules: Arc<watch::Sender<RulesState>>,
     /// The addresses of the local tasks that the last write of the DNS zone has covered.
     pub(crate) named: Arc<watch::Sender<BTreeSet<Ipv4Addr>>>,
+    /// The gangs whose members are all in the DNS zone, as in `Service::assembled`.
+    pub(crate) named_gangs: Arc<watch::Sender<BTreeMap<JobKey, Generation>>>,
     /// The published ports that this node cannot open.
     pub(crate) failed_ports: Arc<Mutex<Vec<FailedPort>>>,
     pub(crate) proxy: Arc<ProxyLoad>,
@@ -65,6 +68,13 @@ impl NetworkStatus {
         // After the timeout the task starts anyway, and its names follow.
         let _ = timeout(NAMES_TIMEOUT, named.wait_for(|named| named.contains(&address.ip))).await;
         Ok(())
+    }
+
+    /// Waits until the DNS zone has all members of a gang's attempt. The packet rules are written before the zone.
+    pub(crate) async fn await_gang(&self, job: &JobKey, placed: Generation) {
+        let mut gangs = self.named_gangs.subscribe();
+        // This cannot fail, because `self` has the sender.
+        let _ = gangs.wait_for(|gangs| gangs.get(job) == Some(&placed)).await;
     }
 
     /// Remembers a refusal, and returns whether it is new. Once there are too many, new ones are left out.

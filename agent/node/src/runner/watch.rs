@@ -52,9 +52,14 @@ impl Watched {
         self.node.tell(Event::Run { run: self.run, event: what });
     }
 
-    pub(super) async fn start(self, start: StartRun, called_off: oneshot::Receiver<()>) {
+    pub(super) async fn start(
+        self,
+        start: StartRun,
+        called_off: oneshot::Receiver<()>,
+        released: Option<oneshot::Receiver<()>>,
+    ) {
         let owner = start.spec.job.owner.clone();
-        if let Err(mut failure) = self.run_to_end(start, called_off).await {
+        if let Err(mut failure) = self.run_to_end(start, called_off, released).await {
             if failure.fault != Fault::Job {
                 failure = self.containers.blame_full_pool(&owner, &failure.why).unwrap_or(failure);
             }
@@ -66,19 +71,26 @@ impl Watched {
         &self,
         start: StartRun,
         mut called_off: oneshot::Receiver<()>,
+        released: Option<oneshot::Receiver<()>>,
     ) -> Result<(), Failure> {
         // After a failure the images are released before the run is removed. Its record still protects them.
         let _held = self.have_images(&start, &mut called_off).await?;
         let shares = self.have_shares(&start, &mut called_off).await?;
         let servers = nfs::servers(&shares);
         let files = self.have_files(&start, &mut called_off).await?;
-        drop(called_off);
         if start.spec.container.network.is_host()
             && let Some(port) = prepare::busy_port(start.ports.values().copied())
         {
             self.tell(RunEvent::PortBusy { port });
             return Ok(());
         }
+        if let Some(released) = released {
+            tokio::select! {
+                passed = self.pass_barrier(&start, released) => passed?,
+                _ = &mut called_off => return Err(transient("its start was cancelled")),
+            }
+        }
+        drop(called_off);
         let has_volumes = !start.spec.container.volumes.is_empty();
         let limited = !start.spec.container.io.is_unlimited();
         let init_processes = prepare::has_init_processes(&start.spec.container);
@@ -122,6 +134,26 @@ impl Watched {
         }
         self.exited(&bundle);
         Ok(())
+    }
+
+    /// Waits until all members of the task's gang can start (PROTOCOL gang-barrier).
+    async fn pass_barrier(&self, start: &StartRun, released: oneshot::Receiver<()>) -> Result<(), Failure> {
+        let network = &self.containers.network;
+        if let Some(address) = start.address {
+            network.await_prepared(address).await.map_err(transient)?;
+        }
+        let has_network = start.address.is_some() || start.spec.container.network.is_host();
+        if let Some(attempt) = start.spec.gang.filter(|_| has_network) {
+            self.tell(RunEvent::Phase("waits until all tasks of its gang have names".into()));
+            tokio::select! {
+                () = network.await_gang(&start.spec.job, attempt.placed) => {}
+                problem = poll_until(|| self.containers.dns.problem()) => {
+                    return Err(transient(format!("the names of its gang do not work on this node: {problem}")));
+                }
+            }
+        }
+        self.tell(RunEvent::Prepared);
+        released.await.map_err(|_| transient("its start was cancelled"))
     }
 
     fn report_image_volumes(&self) {

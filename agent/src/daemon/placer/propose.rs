@@ -3,7 +3,7 @@
 use agent_member::journal::{of_cell, of_job};
 use api::EventRecord;
 use host::{clock, sync::locked};
-use ledger::{Answer, Command, Entry, UpdateStep};
+use ledger::{Answer, Command, Entry, GangEnd, UpdateStep};
 use model::ids::NodeId;
 
 use super::PlacerLoop;
@@ -21,7 +21,7 @@ impl PlacerLoop {
         }
         let event = match command {
             Command::Thaw { .. } => Some(of_cell("thawed", "the freeze has expired".into())),
-            _ => self.failed_update(&command),
+            _ => self.failed_update(&command).or_else(|| self.ended_attempt(&command)),
         };
         let entry = Entry::new(None, clock::now().wall_ms, command);
         let ledger = self.cell.ledger.clone();
@@ -51,6 +51,20 @@ impl PlacerLoop {
 
     pub(super) fn obeys(&self, node: &NodeId) -> bool {
         self.sessions.get(node).is_some_and(|link| link.open.is_some())
+    }
+
+    /// Returns the event to record if the command stops a gang before it has succeeded.
+    fn ended_attempt(&self, command: &Command) -> Option<EventRecord> {
+        let Command::StepUpdate { uid, step: UpdateStep::EndAttempt { attempt, end, .. }, .. } = command
+        else {
+            return None;
+        };
+        if matches!(**end, GangEnd::Succeeded { .. }) {
+            return None;
+        }
+        let job = self.core.view()?.0.by_uid(*uid)?;
+        let text = format!("attempt {} of the gang ended because {end}", attempt.saturating_add(1));
+        Some(of_job("gang_stopped", &job.key, text))
     }
 
     /// Returns the event to record if the command rolls back or halts an update.

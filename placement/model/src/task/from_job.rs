@@ -2,7 +2,7 @@
 
 use alloc::{boxed::Box, collections::BTreeMap, string::String};
 
-use super::{InAlloc, TaskSpec};
+use super::{InAlloc, TaskSpec, gang::Attempt};
 use crate::{
     ids::JobKey,
     job::{Job, Kind, UnresolvedImage},
@@ -51,6 +51,7 @@ impl Job {
             estimate: task.estimate && (!is_alloc || self.band.is_prod()),
             restart_at,
             retries: self.retries,
+            gang: self.gang.then(Attempt::default),
             watch_ms: self.update.watch_ms,
             lease_ms: self.lease_ms,
             stop_after_ms: self.stop_after_ms,

@@ -109,13 +109,25 @@ pub(crate) fn update_steps(
             propose(now.wanted, u64::MAX, u32::MAX, UpdateStep::TasksFinished { runs }, cell, plan);
         }
     }
+    for now in jobs {
+        if let Some(step) = &now.gang_step {
+            propose(
+                now.wanted,
+                PlannedStep::OF_GANG,
+                now.wanted.record.gang_attempt(),
+                step.clone(),
+                cell,
+                plan,
+            );
+        }
+    }
     // Until all nodes have reported, tasks seem to be missing.
     if !cell.all_reported() {
         return;
     }
     let view = cell.view;
     for &JobProgress { wanted, locations, .. } in
-        jobs.iter().filter(|now| now.finished.is_empty() && has_steps(now.wanted))
+        jobs.iter().filter(|now| now.finished.is_empty() && now.gang_step.is_none() && has_steps(now.wanted))
     {
         let (Ok(job), false) = (&wanted.job, node_changes.contains_key(&wanted.uid())) else { continue };
         if let Some(at) = freeze::served(cell, wanted, locations) {

@@ -45,6 +45,7 @@ impl JobRecord {
             | UpdateStep::Replaced { .. }
             | UpdateStep::Served { .. }
             | UpdateStep::TasksFinished { .. }
+            | UpdateStep::EndAttempt { .. }
             | UpdateStep::LostNodes { .. }
             | UpdateStep::Nodes(_) => false,
             UpdateStep::Release { indexes, .. } => !indexes.is_empty(),

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
+    gang::is_gang,
     submit_all::first_state,
     update::{Update, UpdateState},
 };
@@ -75,6 +76,9 @@ impl Ledger {
                 Err(JobReason::KindChanged { key: key.clone(), kind: kind(&record.document).to_string() }
                     .into())
             }
+            Some(record) if is_gang(&record.document) != is_gang(document) => {
+                Err(JobReason::GangChanged { key: key.clone() }.into())
+            }
             Some(record) => {
                 let answer = record.submit_again(at, key, document, images, again)?;
                 if matches!(answer, Answer::Done { changed: true, .. }) {
@@ -118,6 +122,9 @@ impl Ledger {
             Some(index) => {
                 record.check_has_tasks(key)?;
                 record.has(key, index)?;
+                if is_gang(&record.document) {
+                    return Err(JobReason::StopOfMember { key: key.clone(), index }.into());
+                }
                 // Another index takes its place in the stage, so this one comes back with the old version.
                 if let Some(update) = &mut record.update {
                     update.released.remove(&index);
@@ -177,6 +184,8 @@ impl Ledger {
         if let Some(index) = index {
             record.has(key, index)?;
         }
+        // A gang restarts only as a whole.
+        let index = index.filter(|_| !is_gang(&record.document));
         let indexes: Vec<u32> = match index {
             Some(index) if record.has_succeeded(index) => {
                 return Err(JobReason::IndexSucceeded { key: key.clone(), index }.into());
@@ -220,6 +229,9 @@ impl Ledger {
         record.check_complete(key)?;
         if record.count() == count {
             return Ok(record.answer(false));
+        }
+        if is_gang(&record.document) && record.is_finished() {
+            return Err(JobReason::ScaleOfEndedGang { key: key.clone() }.into());
         }
         if count > record.count() && (record.is_finished() || record.count() == 0) {
             record.begin(at);
@@ -385,6 +397,9 @@ pub(crate) enum JobReason {
     NotFound { key: JobKey },
     BadDocument { message: String, hint: Option<String> },
     KindChanged { key: JobKey, kind: String },
+    GangChanged { key: JobKey },
+    StopOfMember { key: JobKey, index: u32 },
+    ScaleOfEndedGang { key: JobKey },
     NotEnded { key: JobKey },
     RestartOfStopped { key: JobKey },
     IndexSucceeded { key: JobKey, index: u32 },
@@ -411,6 +426,21 @@ impl JobReason {
                 let message = format_args!("job {key} is of kind {}, which cannot change", kind);
                 let hint = format!("`covey stop {key}`, then run it again");
                 Refusal::conflict(message, &hint)
+            }
+            Self::GangChanged { key } => {
+                let hint = format!("`covey stop {key}`, then run it again");
+                Refusal::conflict(format_args!("`gang` cannot change before job {key} has ended"), &hint)
+            }
+            Self::StopOfMember { key, index } => {
+                let hint = format!("`covey stop {key}` stops the whole gang");
+                Refusal::conflict(
+                    format_args!("cannot stop {key}/{index} alone, because it belongs to a gang"),
+                    &hint,
+                )
+            }
+            Self::ScaleOfEndedGang { key } => {
+                let hint = "change `count` in its file, and run it again";
+                Refusal::conflict(format_args!("cannot scale {key}, because the gang has ended"), hint)
             }
             Self::NotEnded { key } => {
                 let hint = format!("stop it first: `covey stop {key}`");

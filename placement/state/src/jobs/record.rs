@@ -24,8 +24,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    BatchFailure, CurrentDocument, Ledger, Origin, ScheduleState, ScheduledRun, StoredDocument, Summary,
-    SystemNodes, UnknownFields, Update, UpdateCause,
+    BatchFailure, CurrentDocument, GangHistory, Ledger, Origin, ScheduleState, ScheduledRun, StoredDocument,
+    Summary, SystemNodes, UnknownFields, Update, UpdateCause,
 };
 
 /// A job, as the ledger stores it.
@@ -81,6 +81,8 @@ pub struct JobRecord {
     pub measured: Option<Measured>,
     /// Why the placer has failed the indexes that had not ended.
     pub failure: Option<BatchFailure>,
+    /// Set once an attempt of a gang has ended.
+    pub gang: Option<Box<GangHistory>>,
     pub created_ms: u64,
     pub changed_ms: u64,
     /// The position of the job's service address in the cell's range (see `service_address`). Later jobs with
@@ -267,9 +269,10 @@ impl JobRecord {
         self.summary.as_ref().map_or_else(now, |summary| summary.count)
     }
 
-    /// The lowest index that failed and has no retries left.
+    /// The lowest index that failed and has no retries left. For a gang, it is the member that caused the failure.
     pub fn first_failure(&self) -> Option<&Completion> {
-        self.finished.range(..self.last_count()).map(|(_, done)| done).find(|done| !done.success)
+        let mut all = self.finished.range(..self.last_count()).map(|(_, done)| done);
+        self.failed_member().or_else(|| all.find(|done| !done.success))
     }
 
     /// Returns a sentence that explains why a batch job has failed or is going to fail.

@@ -2,7 +2,7 @@
 //! time zone database (`placement::timed`). Each of its steps names the state from which it was computed, so
 //! it takes effect at most once.
 
-use alloc::{collections::BTreeSet, format, string::String, sync::Arc, vec::Vec};
+use alloc::{boxed::Box, collections::BTreeSet, format, string::String, sync::Arc, vec::Vec};
 use core::cmp::Reverse;
 
 use derive_more::Display;
@@ -21,7 +21,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    Answer, Completion, JobRecord, Ledger, Rejection, UnknownFields, context::Context, wording::excerpt,
+    Answer, Completion, GangEnd, JobRecord, Ledger, Rejection, UnknownFields, context::Context,
+    wording::excerpt,
 };
 
 const MAX_SKIPPED: usize = 5;
@@ -85,6 +86,9 @@ pub enum BatchFailure {
     /// The job ran longer than its `deadline`.
     #[display("it did not end within its deadline of {}", format_duration(*deadline_ms))]
     Deadline { deadline_ms: u64 },
+    /// A gang has no retries left.
+    #[display("the gang has no retries left: {last}")]
+    Gang { last: Box<GangEnd> },
     /// A sentence in a snapshot of covey 1.x.
     #[serde(untagged)]
     Legacy(String),
@@ -200,7 +204,7 @@ impl JobRecord {
         Err(ScheduleReason::HasNoTasks { key: key.clone() }.into())
     }
 
-    fn fail(&mut self, at: &Context<'_>, reason: &BatchFailure) {
+    pub(super) fn fail(&mut self, at: &Context<'_>, reason: &BatchFailure) {
         for index in 0..self.count() {
             let uid = self.uid;
             let restart_at = self.restart_at(index);

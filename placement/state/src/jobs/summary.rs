@@ -90,6 +90,7 @@ impl JobRecord {
         self.document = document.into();
         self.summary = Some(summary);
         self.finished_runs.clear();
+        self.gang = None;
         self.update = None;
         self.queued = false;
         (self.versions, self.images, self.restarts, self.stopped_indexes, self.nodes) = Default::default();

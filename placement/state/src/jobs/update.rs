@@ -9,6 +9,7 @@ mod deadlines;
 pub(crate) mod verbs;
 
 use alloc::{
+    boxed::Box,
     collections::{BTreeMap, BTreeSet},
     format,
     string::String,
@@ -26,7 +27,7 @@ use model::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{record::FinishedRun, submit_all::first_state};
+use super::{gang::GangEnd, record::FinishedRun, submit_all::first_state};
 use crate::{
     Answer, CurrentDocument, JobRecord, Ledger, NodeUse, Rejection, UnknownFields, VersionRecord,
     answer::{CHANGED, UNCHANGED},
@@ -139,6 +140,12 @@ pub enum UpdateStep {
     TasksFinished {
         runs: Vec<FinishedRun>,
     },
+    /// Ends this attempt of a gang, which may fail `retries` times. The step belongs to no update.
+    EndAttempt {
+        attempt: u32,
+        retries: u32,
+        end: Box<GangEnd>,
+    },
     /// The jobs in `after` are ready.
     Begin,
     /// Gives `indexes` the new version, and returns `withdrawn` to the old one.
@@ -199,7 +206,7 @@ impl Ledger {
         update.seq = seq.saturating_add(1);
         match step {
             UpdateStep::Passed { .. } | UpdateStep::Replaced { .. } | UpdateStep::Nodes(_) => {}
-            UpdateStep::Served { .. } | UpdateStep::TasksFinished { .. } => {}
+            UpdateStep::Served { .. } | UpdateStep::TasksFinished { .. } | UpdateStep::EndAttempt { .. } => {}
             UpdateStep::Begin => {
                 update.state = UpdateState::Moving;
                 update.progressed(at.ms);
@@ -309,6 +316,9 @@ impl JobRecord {
             }
             UpdateStep::Served { at } => self.asked.take_if(|asked| asked.at == at).is_some(),
             UpdateStep::TasksFinished { ref runs } => self.record_finished_runs(runs),
+            UpdateStep::EndAttempt { attempt, retries, ref end } => {
+                self.end_attempt(at, attempt, retries, end)
+            }
             UpdateStep::Begin if id == 0 => take(&mut self.queued).then(|| self.begin(at)).is_some(),
             _ => return None,
         })

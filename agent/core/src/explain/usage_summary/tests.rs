@@ -55,6 +55,7 @@ pub fn report(job: &str, index: u32, band: Band, state: State, of: [u64; 3]) -> 
         replaces: None,
         waits_for: Vec::new(),
         preempted_by: None,
+        gang: None,
         alloc: None,
         gate: None,
         symptom: None,

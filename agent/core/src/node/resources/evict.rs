@@ -137,14 +137,20 @@ impl NodeCore {
             self.set_reason(copy, &text);
             return self.record_event(copy, "restarting", text);
         }
-        let failure = task.failure_record(why, now.wall_ms + AVOID_NODE_MS);
+        self.report_eviction(copy, why);
+        let text = format!("{why}; restarts on another node, or here after {}", format_duration(pause));
+        self.set_reason(copy, &text);
+        self.record_event(copy, "restarting", text);
+    }
+
+    /// Makes the placer prefer other nodes for the task's job.
+    pub(crate) fn report_eviction(&mut self, copy: CopyId, why: &str) {
+        let Some(task) = self.tasks.get(&copy) else { return };
+        let failure = task.failure_record(why, self.now.wall_ms + AVOID_NODE_MS);
         let bad = FailureRecord { count: task.evictions, reclaimed: true, ..failure };
         self.add_failure(bad, AVOID_NODE_MS);
         // The failure record expires in a minute, so it is not written to disk.
         self.node_changed = true;
-        let text = format!("{why}; restarts on another node, or here after {}", format_duration(pause));
-        self.set_reason(copy, &text);
-        self.record_event(copy, "restarting", text);
     }
 
     /// Whether an evicted task must wait until the node has as much available as it used.

@@ -150,6 +150,7 @@ impl NodeCore {
         // An update does not change when the task was last restarted.
         spec.restart_at = task.record.spec.restart_at;
         spec.alloc.clone_from(&task.record.spec.alloc);
+        spec.gang = task.record.spec.gang;
         if task.is_alloc() {
             let run = copy.run(0);
             let from = task.record.spec.clone();

@@ -198,6 +198,7 @@ impl World {
                     run.killed |= signal == Signal::Kill;
                 }
             }
+            Action::Release { .. } => panic!("no task here belongs to a gang"),
             Action::CancelStart { run: id } => {
                 // The start may already be complete.
                 let in_time = self.dice.below(2) == 0;

@@ -145,6 +145,7 @@ impl Node {
                 }
                 Action::Welcome(Welcome::Promised(_)) => {}
                 Action::Send(from) => self.reports.push_back(*from),
+                Action::Release { .. } => panic!("no task here belongs to a gang"),
                 Action::Start(start) => {
                     let record = &self.disk[&start.run.key];
                     let run = Run {
@@ -345,6 +346,7 @@ pub(crate) fn word(order: &PlacerCommand) -> &'static str {
         PlacerCommand::UpdateInPlace(_) => "amend",
         PlacerCommand::CancelSuccessor { .. } => "cancel",
         PlacerCommand::SetQuotaShare { .. } => "quota share",
+        PlacerCommand::Release { .. } => "release",
         PlacerCommand::EndGate { .. } => "end gate",
         PlacerCommand::Lease { .. } => "lease",
         PlacerCommand::Heartbeat => "beat",

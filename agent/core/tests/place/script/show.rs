@@ -50,6 +50,7 @@ impl Script {
                 format!("lease {} {generation}, token {token}", self.task(key))
             }
             PlacerCommand::SetQuotaShare { key, share, .. } => format!("quota share {key} {share:?}"),
+            PlacerCommand::Release { key, generation } => format!("release {key} {generation}"),
             PlacerCommand::EndGate { key, generation } => format!("end gate {key} {generation}"),
             PlacerCommand::CancelSuccessor { key, generation } => {
                 format!("cancel {} {generation}", self.task(key))
