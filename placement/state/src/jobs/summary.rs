@@ -91,6 +91,7 @@ impl JobRecord {
         self.summary = Some(summary);
         self.finished_runs.clear();
         self.gang = None;
+        self.current_count = None;
         self.update = None;
         self.queued = false;
         (self.versions, self.images, self.restarts, self.stopped_indexes, self.nodes) = Default::default();
