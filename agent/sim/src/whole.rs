@@ -9,6 +9,7 @@ mod checks;
 mod clients;
 mod convergence;
 mod freeze;
+mod gangs;
 mod history;
 mod machine;
 mod membership;

@@ -4,6 +4,7 @@ pub(crate) mod allocs;
 pub(crate) mod architectures;
 pub(crate) mod contention;
 pub(crate) mod freeze;
+pub(crate) mod gang_attempts;
 pub(crate) mod kept_state;
 pub(crate) mod network;
 pub(crate) mod node_avoidance;

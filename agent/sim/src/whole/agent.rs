@@ -165,6 +165,8 @@ impl World {
                         self.send(stream, Direction::ToPlacer, frame);
                     }
                 }
+                Action::Start(start) if start.spec.gang.is_some() => self.hold(id, *start),
+                Action::Release { run } => self.release_member(id, run),
                 Action::Start(start) => self.start(id, *start),
                 Action::Update(amend) => self.update_run(id, *amend),
                 Action::CancelStart { run } => self.abandon(id, run),

@@ -226,6 +226,11 @@ impl Checks {
         self.copies.nodes_lost(activation, gone, self.generations.newest())
     }
 
+    /// Whether a placer has considered the run's node lost since the run was offered.
+    pub(super) fn was_given_up(&self, id: NodeId, run: RunId) -> bool {
+        self.copies.may_run_beside(id, run.generation)
+    }
+
     /// The nodes and runs of each index.
     pub(super) fn running(&self) -> BTreeMap<copies::IndexName, Vec<(NodeId, RunId)>> {
         self.copies.running()

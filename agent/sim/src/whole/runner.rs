@@ -230,7 +230,8 @@ impl World {
 
     /// Cancels a start. Has no effect if the container has already started.
     pub(super) fn abandon(&mut self, id: NodeId, run: RunId) {
-        if chance(500) && self.run(id, run).is_some_and(|run| run.stage == Stage::Starting) {
+        let was_held = self.gangs.held.remove(&run).is_some();
+        if was_held || chance(500) && self.run(id, run).is_some_and(|run| run.stage == Stage::Starting) {
             self.machines.get_mut(&id).unwrap().runs.remove(&run);
             self.send_run_event(
                 id,
@@ -286,7 +287,7 @@ impl World {
     }
 
     /// Sends an event to the agent, after all earlier ones.
-    fn send_run_event(&mut self, id: NodeId, run: RunId, what: RunEvent) {
+    pub(super) fn send_run_event(&mut self, id: NodeId, run: RunId, what: RunEvent) {
         self.log(|_| format!("n{} {run} {what:?}", id.0));
         self.send_event(id, Event::Run { run, event: what });
     }

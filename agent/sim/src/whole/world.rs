@@ -35,6 +35,7 @@ pub(super) struct World {
     pub(super) agents: BTreeMap<NodeId, Agent>,
     pub(super) streams: Streams,
     pub(super) checks: Checks,
+    pub(super) gangs: super::gangs::Gangs,
     pub(super) history: History,
     /// Checks the commands sent during a freeze. `None` disables the check.
     pub(super) freeze: Option<super::freeze::FreezeCheck>,
@@ -83,6 +84,7 @@ impl World {
                 agents: BTreeMap::new(),
                 streams: Streams::default(),
                 checks: Checks::default(),
+                gangs: Default::default(),
                 history: History::default(),
                 freeze: None,
                 singletons: Default::default(),

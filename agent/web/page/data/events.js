@@ -18,7 +18,7 @@ const KINDS = {
     + 'placer_failed duplicate_node device_lost',
   gone: 'node_gone',
   unhealthy: 'unhealthy over_disk log_lost disk_short warning',
-  pending: 'evicted preempted update_paused schedule_paused',
+  pending: 'evicted preempted gang_stopped update_paused schedule_paused',
   updating: 'submitted scaled restarted moved update_resumed update_promoted taken_back drain triggered '
     + 'schedule_resumed',
   stopped: 'stopped deleted node_removed agent_stopped',
