@@ -53,7 +53,7 @@ pub use self::{
 /// What to do now, and the reasons why some tasks cannot run.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Plan {
-    /// The offers in the order in which they were chosen: by priority, then round-robin over owners.
+    /// The offers in the order in which they were chosen: by priority, then by their owners' shares.
     pub offers: Vec<PlannedOffer>,
     pub stops: Vec<PlannedStop>,
     /// The destination of each task that is stopped for a drain or for rebalancing.
@@ -76,6 +76,10 @@ pub struct Plan {
     pub wake_ms: Option<u64>,
     /// Tasks that should run, are on no node and are not offered by this plan. Each has at least one obstacle.
     pub pending: PendingTasks,
+    /// The jobs whose tasks wait for room, in the order of their turns. A job appears once for each range of tasks.
+    pub queue: Vec<Uid>,
+    /// The pending tasks for which room is reserved, and on which nodes. A gang is listed by its first task.
+    pub reservations: BTreeMap<TaskKey, Obstacle>,
     /// Tasks that keep running in an old version or on a node where they fail repeatedly, and why they are not replaced
     /// now.
     pub blocked: BTreeMap<TaskKey, Arc<Vec<Obstacle>>>,
@@ -211,7 +215,7 @@ impl Plan {
 
     /// Whether a task cannot be placed or replaced.
     pub(crate) fn waits(&self, key: TaskKey) -> bool {
-        self.pending.contains_key(&key) || self.blocked.contains_key(&key)
+        self.pending.lacks_place(&key) || self.blocked.contains_key(&key)
     }
 
     /// Returns the reasons why a task is pending or blocked.

@@ -5,6 +5,7 @@
 //! never changes the result, which is always the best row of the current table.
 
 mod class;
+mod future_room;
 mod obstacles;
 mod spread;
 
@@ -21,13 +22,13 @@ use self::{
     spread::Crowd,
 };
 use crate::{
-    table::{Demand, Labels, RowSet, Scored, Table, least},
+    table::{Demand, Labels, RowSet, Scored, Table, least, victims::Preemptor},
     view::View,
 };
 
 pub(crate) use self::spread::Spread;
 
-/// The class cache is cleared when it reaches this size. A class takes at most 200 bytes per block.
+/// The class cache is cleared when it reaches this size. A class takes at most 240 bytes per block.
 const MAX_CLASSES: usize = 2048;
 
 /// The node table and its caches.
@@ -151,6 +152,10 @@ impl Nodes {
 impl Search {
     pub(crate) fn demand(&self) -> &Demand {
         &self.shape.demand
+    }
+
+    pub(crate) fn preemptor(&self) -> Preemptor<'_> {
+        self.shape.preemptor()
     }
 
     /// Returns the set of rows that the tasks may use, so that the caller can narrow it.

@@ -7,8 +7,11 @@
 mod labels;
 mod network;
 mod peak;
+mod reserved;
 mod row_set;
 mod score;
+mod shares;
+mod undo;
 pub(crate) mod victims;
 
 use alloc::{
@@ -30,6 +33,7 @@ use model::{
 
 use self::{
     row_set::Slot,
+    shares::{Charge, Shares},
     victims::{Holder, LEVELS},
 };
 use crate::{
@@ -41,6 +45,8 @@ pub(crate) use self::{
     labels::{Domains, Labels},
     row_set::{RowSet, bits, least, mask_of},
     score::{Scored, Scorer},
+    shares::Account,
+    undo::Undo,
     victims::EvictionCost,
 };
 
@@ -51,6 +57,8 @@ pub(crate) const PORTS: usize = 0;
 const MAX_AMOUNT: u64 = 1 << 52;
 /// The table is rebuilt after this many new images, which drops the images that no node has any more.
 const MAX_NEW_IMAGES: usize = 4096;
+/// The table is rebuilt after this many new owners, which drops the owners that have no tasks any more.
+const MAX_NEW_OWNERS: usize = 16_384;
 
 /// Selects one of the two views of free capacity: that of batch and free tasks, or that of prod (see
 /// `capacity`).
@@ -97,6 +105,10 @@ pub(crate) struct Table {
     pub(crate) images: Vec<RowSet>,
     pub(crate) digests: BTreeMap<String, usize>,
     max_images: usize,
+    shares: Shares,
+    max_owners: usize,
+    /// See `View::skips_fairness`.
+    skips_fairness: bool,
     positions: BTreeMap<NodeId, usize>,
     /// The newest version of any block. Never 0.
     pub(crate) version: u64,
@@ -119,6 +131,10 @@ pub(crate) struct Row {
     images: BTreeSet<String>,
     is_predicted: bool,
     holders: Vec<Holder>,
+    /// What the row contributes to `Table::shares`.
+    charges: Vec<Charge>,
+    /// The room that is reserved for waiting tasks, by column. Empty if there is none.
+    reserved: Vec<i64>,
     /// The ports of tasks on the host network. A port is listed once for each copy, offer or reservation.
     host_ports: Vec<u16>,
     /// Why the node cannot give tasks an address.
@@ -149,6 +165,8 @@ pub(crate) struct Column {
     pub(crate) capacity: Vec<i64>,
     /// The free amount by side and row. It is negative on an overcommitted node.
     pub(crate) free: [Vec<i64>; 2],
+    /// What will be free once all batch tasks have ended, by row and side. A plan does not change it.
+    free_after_batch: Vec<[i64; 2]>,
     /// The idle CPU of each row (see `peak`). Empty until some row has any.
     idle: Vec<i64>,
     /// The largest value of `free` and its row, by side and block.
@@ -212,6 +230,7 @@ impl Column {
             weight: 1.0 / capacity.iter().map(|amount| *amount as f64).sum::<f64>(),
             capacity,
             free: core::array::from_fn(|_| vec![0; rows]),
+            free_after_batch: vec![[0; 2]; rows],
             idle: Vec::new(),
             most_free: core::array::from_fn(|_| blocks.iter().map(|block| (0, block.rows.start)).collect()),
             stranded: core::array::from_fn(|_| vec![0.0; rows]),
@@ -237,7 +256,7 @@ impl Table {
         let domain = |node| (NodeView::label(node, "zone"), NodeView::label(node, "rack"));
         let mut nodes: Vec<_> = view.nodes.iter().map(|(id, node)| (domain(node), *id, node)).collect();
         nodes.sort_by_key(|(domain, ..)| *domain);
-        let mut table = Table { version: 1, ..Table::default() };
+        let mut table = Table { version: 1, skips_fairness: view.skips_fairness, ..Table::default() };
         for block in nodes.chunk_by(|a, b| a.0 == b.0).flat_map(|rack| rack.chunks(MAX_BLOCK_ROWS)) {
             let start = table.rows.len();
             let at = table.blocks.len();
@@ -265,6 +284,7 @@ impl Table {
         table.planned = RowSet::empty(&table);
         nodes.iter().enumerate().for_each(|(row, (.., node))| table.read(row, node));
         table.max_images = table.images.len() + MAX_NEW_IMAGES;
+        table.max_owners = table.shares.owners() + MAX_NEW_OWNERS;
         table
     }
 
@@ -285,7 +305,7 @@ impl Table {
             self.read(row, node);
         }
         self.planned.0.fill(0);
-        self.images.len() <= self.max_images
+        self.images.len() <= self.max_images && self.shares.owners() <= self.max_owners
     }
 
     fn read(&mut self, row: usize, node: &NodeView) {
@@ -313,6 +333,10 @@ impl Table {
         self.read_images(row, node.info.as_ref().map_or(&BTreeSet::new(), |info| &info.images));
         self.read_holders(row, node);
         self.read_network(row, node);
+        if !self.skips_fairness {
+            self.read_shares(row, node);
+            self.read_free_after_batch(row, node);
+        }
         self.changed(row);
     }
 

@@ -68,6 +68,11 @@ pub struct View {
     pub proxy_gates: BTreeMap<Uid, ProxyVerdict>,
     /// Set in forecasts, where no requests arrive and updates are assumed to succeed.
     pub skips_proxy_gates: bool,
+    /// The keys of the last plan's `reservations`. These tasks keep their turn (PROTOCOL reserved-room).
+    pub reserved_for: BTreeSet<TaskKey>,
+    /// Set by the benchmark that measures the cost of fair sharing: owners simply take turns, and no room is
+    /// reserved. It must not change during the life of a planner.
+    pub skips_fairness: bool,
 }
 
 /// The verdict of a gate on the proxy's metrics, and the point of the update at which it was reached.

@@ -141,7 +141,7 @@ pub fn whatif(mut before: Forecast, scenario: &Scenario, has_time: HasTime<'_>) 
         let new = new.get(&key);
         let is_asked = |id: &NodeId| matches!(scenario, Scenario::Drain(nodes) if nodes.contains(id));
         let outcome = match (old, new) {
-            (_, None) if rest.pending.contains_key(&key) && !old_rest.pending.contains_key(&key) => {
+            (_, None) if rest.pending.lacks_place(&key) && !old_rest.pending.lacks_place(&key) => {
                 Outcome::Pending
             }
             (None, None) => continue,
@@ -179,11 +179,11 @@ pub fn whatif(mut before: Forecast, scenario: &Scenario, has_time: HasTime<'_>) 
     });
     let pending_before = match scenario {
         Scenario::AsItIs => tasks.iter().filter(|task| task.node.is_none()).count(),
-        _ => old_rest.pending.len(),
+        _ => old_rest.pending.lacking_place(),
     };
     let omitted = tasks.len().saturating_sub(MAX_LISTED_TASKS);
     tasks.truncate(MAX_LISTED_TASKS);
-    Ok(WhatIf { tasks, omitted, pending_before, pending: rest.pending.len(), loses_quorum: false })
+    Ok(WhatIf { tasks, omitted, pending_before, pending: rest.pending.lacking_place(), loses_quorum: false })
 }
 
 /// Pauses the update that a command controls, so that the command is compared with the update as it is now.

@@ -8,6 +8,7 @@ mod fit;
 mod fixes;
 mod frozen;
 mod memory;
+mod queue;
 mod quota;
 mod remedy;
 mod room;
@@ -160,7 +161,7 @@ pub fn why_each<'t>(
     let mut bytes = 0;
     let mut each = |index: u32| {
         let key = case.wanted.task(index);
-        if bytes > MAX_TEXT_BYTES && case.now.waits(key) {
+        if bytes > MAX_TEXT_BYTES && !case.now.obstacles_of(key).is_empty() {
             let text = format!("the response is too long; use `covey why {}/INDEX`", case.name);
             return Why {
                 obstacles: Vec::from([Obstacle::everywhere(Infeasible::Job(text))]),
@@ -187,6 +188,8 @@ struct Case<'a> {
     asker: &'a str,
     name: String,
     now: Plan,
+    /// The job's place in the queue, and the room that is reserved for it.
+    standing: Vec<Obstacle>,
     /// The newest copy of each index, with its node.
     copies: BTreeMap<u32, (NodeId, &'a Report)>,
     /// What the caller remembers of tasks that may have left the view.
@@ -213,6 +216,7 @@ impl<'a> Case<'a> {
             wanted,
             asker,
             name,
+            standing: queue::standing(&cell.intent, &now, wanted),
             now,
             copies,
             last_reports: BTreeMap::new(),
@@ -371,6 +375,9 @@ fn index_obstacles(case: &Case<'_>, index: u32) -> Vec<Obstacle> {
         Some(pending) => pending.obstacles.to_vec(),
         None => copy.and_then(|(node, copy)| health_obstacle(wanted, node, copy, name)).into_iter().collect(),
     };
+    if now.pending.lacks_place(&key) {
+        obstacles.extend(case.standing.iter().cloned());
+    }
     if copy.is_some_and(|(_, copy)| memory::last_run_was_killed(copy)) {
         obstacles.extend(case.kill_obstacle(index));
     }

@@ -58,6 +58,30 @@ pub enum Infeasible {
         resource: String,
         reserved: u64,
     },
+    /// Only `fitting` of a gang's tasks have a place now.
+    GangDoesNotFit {
+        tasks: u32,
+        fitting: u32,
+    },
+    /// Even the empty cell could hold no more than `most` of a gang's tasks.
+    GangTooLarge {
+        tasks: u32,
+        most: u32,
+    },
+    /// As many of the job's tasks are active as its `parallelism` allows.
+    Parallelism {
+        most: u32,
+    },
+    /// The job's place, counted from 1, among the jobs of its priority that wait for room.
+    InQueue {
+        place: usize,
+        jobs: usize,
+        priority: u32,
+    },
+    /// The room that becomes free on the node is reserved for this job.
+    HasReservation,
+    /// The task would fit on the node, but the room is reserved for a task that is ahead of it.
+    ReservedForOther,
     /// The node has too few free ports.
     InsufficientPorts {
         wanted: u64,
@@ -217,6 +241,7 @@ impl Infeasible {
             | Infeasible::AfterFailed { .. }
             | Infeasible::NoMatchingNode { .. }
             | Infeasible::NoVariant(_)
+            | Infeasible::GangTooLarge { .. }
             | Infeasible::Taint(_)
             | Infeasible::UnmetConstraint { .. }
             | Infeasible::OtherValues { .. } => true,
@@ -238,6 +263,7 @@ impl Infeasible {
                 | Infeasible::RecordingCompletion
                 | Infeasible::Untried
                 | Infeasible::Unmeasured
+                | Infeasible::Parallelism { .. }
                 | Infeasible::Dependency { .. }
                 | Infeasible::DisruptionLimit { .. }
                 | Infeasible::DrainWaitsForPlace { .. }
@@ -301,6 +327,24 @@ impl fmt::Display for Obstacle {
                 let name = resource_name(resource);
                 let reserved = format_amount(resource, *reserved);
                 write!(f, "{name}: less than {reserved} free on {nodes}, reserved for production")
+            }
+            Infeasible::GangDoesNotFit { tasks, fitting } => {
+                write!(f, "the gang's tasks start together, and there is room for {fitting} of {tasks}")
+            }
+            Infeasible::GangTooLarge { tasks, most } => {
+                write!(f, "even the empty cell could hold only {most} of the gang's {tasks} tasks")
+            }
+            Infeasible::Parallelism { most } => {
+                write!(f, "it waits for its turn, because `parallelism` = {most} is reached")
+            }
+            Infeasible::InQueue { place, jobs, priority } => {
+                write!(f, "the job is number {place} of {jobs} in the queue of priority {priority}")
+            }
+            Infeasible::HasReservation => {
+                write!(f, "room is reserved for the job on {nodes}, as the batch tasks there end")
+            }
+            Infeasible::ReservedForOther => {
+                write!(f, "the free room on {nodes} is reserved for a job that is ahead in the queue")
             }
             Infeasible::InsufficientPorts { wanted, free } => {
                 write!(f, "ports: needs {wanted}, {free} free on {nodes}")

@@ -1,138 +1,276 @@
 //! Chooses nodes for tasks that are on no node.
 
-use alloc::{boxed::Box, collections::VecDeque, format, string::String, sync::Arc, vec::Vec};
-use core::{cmp::Reverse, ops::Range};
+mod gang;
+mod queue;
+mod reserve;
 
-use model::obstacle::{Infeasible, Obstacle};
+use alloc::{boxed::Box, collections::BinaryHeap, format, string::String, sync::Arc, vec::Vec};
+use core::cmp::Reverse;
 
+use model::{
+    ids::{TaskKey, Uid},
+    obstacle::{Infeasible, Obstacle},
+};
+
+use self::{queue::Waiting, reserve::Reservations};
 use super::{Pending, Plan, PlannedOffer, disruption::DownCause, request::Request, settle::JobProgress};
-use crate::search::Nodes;
+use crate::{
+    search::{Nodes, Place},
+    table::Account,
+    view::View,
+};
 
-/// A range of equivalent indexes of one job that need to be placed.
-struct Waiting {
-    /// The sort key: the priority, then whether the tasks are new. Replaced tasks go first so that they get
-    /// their place back, as do tasks of system jobs, which have no choice of node.
-    order: (Reverse<u32>, bool),
-    /// The job's position in the list of open jobs.
-    at: usize,
-    indexes: Range<u32>,
-    /// The last copy has ended, and its node still has the record.
-    has_ended: bool,
+/// Why a task gets no node.
+type Reasons = Arc<Vec<Obstacle>>;
+
+struct Chooser<'p, 'a> {
+    view: &'a View,
+    jobs: &'p mut [JobProgress<'a>],
+    nodes: &'p mut Nodes,
+    plan: &'p mut Plan,
+    reservations: Reservations,
+}
+
+/// One owner's part of a queue.
+struct Owner<'q, 'a> {
+    account: Account,
+    waiting: &'q mut [Waiting],
+    /// The position of the range that chooses next. `request` caches that range's request.
+    next: usize,
+    request: Option<Box<Request<'a>>>,
+    turns_taken: u64,
+}
+
+/// An owner's claim to choose next. Turns compare field by field, and the lowest goes first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Turn {
+    /// The bits of the dominant share. They sort like the share itself, because it is never negative.
+    share: u64,
+    batch: Option<Uid>,
+    owner: usize,
 }
 
 /// Chooses a node for each missing task, or records why there is none. The highest priority chooses first
-/// (PROTOCOL victim-priority). Within a priority, owners take turns task by task, so that one owner's large
-/// job does not delay the others.
+/// (PROTOCOL victim-priority). Within a priority, the owner with the smallest dominant share does
+/// (PROTOCOL fair-share).
 pub(super) fn choose(jobs: &mut [JobProgress<'_>], nodes: &mut Nodes, plan: &mut Plan) {
-    for equals in queue(jobs).chunk_by_mut(|a, b| a.order == b.order) {
-        let owner = |waiting: &Waiting| &jobs[waiting.at].wanted.key.owner;
-        let mut turns: VecDeque<_> =
-            equals.chunk_by_mut(|a, b| owner(a) == owner(b)).map(|all| (all, None)).collect();
-        while let Some((all, mut request)) = turns.pop_front() {
-            let waiting = &mut all[0];
-            let now = &mut jobs[waiting.at];
-            if let Err(obstacles) = place_first(waiting, &mut request, now, nodes, plan) {
-                // Free capacity only shrinks during this loop, so the rest of the range would fail too.
-                let indexes = core::mem::take(&mut waiting.indexes);
-                if !waiting.has_ended {
-                    now.down.add_all(indexes.clone(), DownCause::Unplaced);
-                    plan.pending.insert(now.wanted.uid(), indexes, Pending { unknown: false, obstacles });
-                }
+    let Some(view) = jobs.first().map(|now| now.cell.view) else { return };
+    let mut all = queue::all_waiting(jobs);
+    let mut chooser = Chooser { view, jobs, nodes, plan, reservations: Reservations::default() };
+    for of_priority in all.chunk_by_mut(|a, b| a.queue.priority == b.queue.priority) {
+        // These tasks may use the room that is reserved for higher priorities, because they can be evicted from it.
+        if !of_priority[0].band.is_prod() {
+            chooser.reservations.end(&mut chooser.nodes.table);
+        }
+        for equals in of_priority.chunk_by_mut(|a, b| a.queue == b.queue) {
+            chooser.serve(equals);
+        }
+    }
+}
+
+impl<'a> Chooser<'_, 'a> {
+    /// Gives all tasks of one queue their turn.
+    fn serve(&mut self, equals: &mut [Waiting]) {
+        // The other owners' shares fall while room is being reserved, so a task must keep its turn until it fits.
+        if let Some(first) = equals.iter_mut().find(|waiting| self.had_reservation(waiting)) {
+            let account = self.account(first);
+            self.take_turn(first, account, &mut None);
+        }
+        let mut owners = Vec::new();
+        let mut turns = BinaryHeap::new();
+        for waiting in equals.chunk_by_mut(|a, b| a.owner == b.owner) {
+            let account = self.account(&waiting[0]);
+            let mut owner = Owner { account, waiting, next: 0, request: None, turns_taken: 0 };
+            if let Some(turn) = self.next_turn(&mut owner, owners.len()) {
+                turns.push(Reverse(turn));
+                owners.push(owner);
             }
-            if !waiting.indexes.is_empty() {
-                turns.push_back((all, request));
-                continue;
+        }
+        while let Some(Reverse(turn)) = turns.pop() {
+            let owner = &mut owners[turn.owner];
+            self.take_turn(&mut owner.waiting[owner.next], owner.account, &mut owner.request);
+            owner.turns_taken += 1;
+            if let Some(next) = self.next_turn(owner, turn.owner) {
+                turns.push(Reverse(next));
             }
-            if all.get(1).is_none_or(|next| next.at != all[0].at) {
+        }
+    }
+
+    fn first_task(&self, waiting: &Waiting) -> TaskKey {
+        self.jobs[waiting.at].wanted.task(waiting.indexes.start)
+    }
+
+    fn had_reservation(&self, waiting: &Waiting) -> bool {
+        !self.view.reserved_for.is_empty() && self.view.reserved_for.contains(&self.first_task(waiting))
+    }
+
+    fn account(&mut self, waiting: &Waiting) -> Account {
+        self.nodes.table.account(&self.jobs[waiting.at].wanted.key.owner, waiting.band)
+    }
+
+    /// Skips the ranges that are done, and returns the owner's next turn if any range is left.
+    fn next_turn(&mut self, owner: &mut Owner<'_, 'a>, position: usize) -> Option<Turn> {
+        while owner.waiting.get(owner.next)?.indexes.is_empty() {
+            let at = owner.waiting[owner.next].at;
+            owner.next += 1;
+            owner.request = None;
+            if owner.waiting.get(owner.next).is_none_or(|next| next.at != at) {
                 // Free the spread early, because its size grows with the number of nodes.
-                now.spread = None;
-            }
-            if all.len() > 1 {
-                turns.push_back((&mut all[1..], None));
+                self.jobs[at].spread = None;
             }
         }
+        let share = match self.view.skips_fairness {
+            true => owner.turns_taken,
+            false => self.nodes.table.dominant_share(owner.account).to_bits(),
+        };
+        Some(Turn { share, batch: owner.waiting[owner.next].batch, owner: position })
     }
-}
 
-/// Returns everything that needs to be placed, sorted by `order`, owner, job and index.
-fn queue(jobs: &[JobProgress<'_>]) -> Vec<Waiting> {
-    let mut queue = Vec::new();
-    for (at, now) in jobs.iter().enumerate() {
-        let ended = now.ended.iter().map(|index| (*index..index + 1, true));
-        for (indexes, has_ended) in now.missing.iter().map(|indexes| (indexes.clone(), false)).chain(ended) {
-            let Ok(job) = now.wanted.job_of(indexes.start) else { continue };
-            if job.alloc.is_some() {
-                continue;
+    /// Places one task or a gang. If that fails, the whole range becomes pending: free capacity only shrinks
+    /// while tasks choose, so the rest would fail too.
+    fn take_turn(&mut self, waiting: &mut Waiting, account: Account, kept: &mut Option<Box<Request<'a>>>) {
+        let placed = match waiting.is_gang {
+            true => self.place_gang(waiting, account),
+            false => self.place_first(waiting, account, kept),
+        };
+        if let Err(obstacles) = placed {
+            if !waiting.has_ended {
+                self.leave_pending(waiting, &obstacles);
             }
-            let is_new = !has_ended && !now.cell.view.moving.contains_key(&now.wanted.task(indexes.start));
-            let is_new = is_new && now.wanted.node_of(indexes.start).is_none();
-            queue.push(Waiting { order: (Reverse(job.priority), is_new), at, indexes, has_ended });
+            waiting.indexes.start = waiting.indexes.end;
         }
     }
-    queue.sort_by_key(|waiting| waiting.order);
-    queue
-}
 
-/// Places the first waiting index and removes it from the range. `kept` caches the range's request between
-/// calls.
-fn place_first<'a>(
-    waiting: &mut Waiting,
-    kept: &mut Option<Box<Request<'a>>>,
-    now: &mut JobProgress<'a>,
-    nodes: &mut Nodes,
-    plan: &mut Plan,
-) -> Result<(), Arc<Vec<Obstacle>>> {
-    let wanted = now.wanted;
-    let index = waiting.indexes.start;
-    let key = wanted.task(index);
-    let mut request = match kept.take() {
-        Some(request) => request,
-        None => {
-            let mut request = Request::new(now, index, None, nodes)?;
-            let (_, is_new) = waiting.order;
-            if is_new {
-                request.limit_unmeasured(now, &nodes.table);
-            }
-            Box::new(request)
+    fn leave_pending(&mut self, waiting: &Waiting, obstacles: &Reasons) {
+        let first = self.first_task(waiting);
+        let now = &mut self.jobs[waiting.at];
+        for indexes in waiting.ranges(now) {
+            now.down.add_all(indexes.clone(), DownCause::Unplaced);
+            let pending = Pending { unknown: false, obstacles: obstacles.clone() };
+            self.plan.pending.insert(first.uid, indexes, pending);
         }
-    };
-    let view = now.cell.view;
-    let destination = view.destinations.get(&key).and_then(|id| nodes.table.row_of(*id));
-    let reserved = destination.and_then(|row| request.on_row(row, None, nodes));
-    let place = reserved.or_else(|| request.best(now, nodes)).or_else(|| {
-        let (left, node) =
-            view.nodes.get_key_value(view.moving.get(&key).filter(|_| !view.preempted.contains(&key))?)?;
-        let left = nodes.table.row_of(*left).filter(|_| !node.is_overdue(view.wall_ms))?;
-        request.on_row(left, Some(Infeasible::Draining), nodes)
-    });
-    let Some(place) = place else { return Err(request.into_obstacles(nodes)) };
-    if let Some(brake) = view.brake.filter(|brake| waiting.order.1 && key.uid.index <= brake.applied) {
-        if plan.braked_offers >= brake.left {
-            let reason = Infeasible::Brake { nodes: brake.nodes, rate: brake.rate };
-            return Err(Arc::new(Vec::from([Obstacle::everywhere(reason)])));
+        if self.view.skips_fairness || !waits_for_room(obstacles) {
+            return;
         }
-        plan.braked_offers += 1;
+        self.plan.queue.push(first.uid);
+        self.reservations.candidates.push(waiting.clone());
+        if waiting.is_gang || self.had_reservation(waiting) {
+            self.reserve_for_candidates();
+        }
     }
-    request.take(&place, now, nodes);
-    waiting.indexes.start += 1;
-    // A task whose last copy has ended is offered only after its node has forgotten that copy. Until then its
-    // place is just reserved.
-    if !waiting.has_ended {
+
+    /// Places the first waiting index and removes it from the range. `kept` caches the range's request between
+    /// calls.
+    fn place_first(
+        &mut self,
+        waiting: &mut Waiting,
+        account: Account,
+        kept: &mut Option<Box<Request<'a>>>,
+    ) -> Result<(), Reasons> {
+        let index = waiting.indexes.start;
+        let mut request = match kept.take() {
+            Some(request) => request,
+            None => Box::new(self.request(waiting, index)?),
+        };
+        let Some(place) = self.find(waiting, index, &mut request) else {
+            return Err(request.into_obstacles(self.nodes));
+        };
+        self.pass_brake(waiting, 1)?;
+        request.take(&place, &mut self.jobs[waiting.at], self.nodes);
+        if !self.view.skips_fairness {
+            self.nodes.table.charge(place.row, account, request.search.demand());
+        }
+        waiting.indexes.start += 1;
+        // A task whose last copy has ended is offered only after its node has forgotten that copy. Until then it
+        // just keeps its place.
+        if !waiting.has_ended {
+            self.jobs[waiting.at].down.add(index, DownCause::Ordered);
+            let offer = self.offer(waiting, index, &mut request, place);
+            self.plan.offers.push(offer);
+        }
+        *kept = Some(request);
+        Ok(())
+    }
+
+    fn request(&mut self, waiting: &Waiting, index: u32) -> Result<Request<'a>, Reasons> {
+        let now = &mut self.jobs[waiting.at];
+        let mut request = Request::new(now, index, None, self.nodes)?;
+        // A gang cannot be measured before all its tasks have started.
+        if waiting.queue.is_new && !waiting.is_gang {
+            request.limit_unmeasured(now, &self.nodes.table);
+        }
+        Ok(request)
+    }
+
+    /// Finds a place for one index.
+    fn find(&mut self, waiting: &Waiting, index: u32, request: &mut Request<'a>) -> Option<Place> {
+        let view = self.view;
+        let key = self.jobs[waiting.at].wanted.task(index);
+        let destination = view.destinations.get(&key).and_then(|id| self.nodes.table.row_of(*id));
+        if let Some(place) = destination.and_then(|row| request.on_row(row, None, self.nodes)) {
+            return Some(place);
+        }
+        while let Some(place) = request.best(&mut self.jobs[waiting.at], self.nodes) {
+            // Only batch tasks come in an endless stream, so a service never waits for a reservation.
+            if waiting.batch.is_none() || self.may_overtake(request, place.row) {
+                return Some(place);
+            }
+        }
+        let left = view.moving.get(&key).filter(|_| !view.preempted.contains(&key))?;
+        let node = view.nodes.get(left)?;
+        let left = self.nodes.table.row_of(*left).filter(|_| !node.is_overdue(view.wall_ms))?;
+        request.on_row(left, Some(Infeasible::Draining), self.nodes)
+    }
+
+    /// Counts offers against the brake. A gang may overshoot, since it could never pass otherwise.
+    fn pass_brake(&mut self, waiting: &Waiting, offers: u32) -> Result<(), Reasons> {
+        let uid = self.jobs[waiting.at].wanted.uid();
+        if let Some(brake) =
+            self.view.brake.filter(|brake| waiting.queue.is_new && uid.index <= brake.applied)
+        {
+            if self.plan.braked_offers >= brake.left {
+                let reason = Infeasible::Brake { nodes: brake.nodes, rate: brake.rate };
+                return Err(Arc::new(Vec::from([Obstacle::everywhere(reason)])));
+            }
+            self.plan.braked_offers += offers;
+        }
+        Ok(())
+    }
+
+    fn offer(
+        &mut self,
+        waiting: &Waiting,
+        index: u32,
+        request: &mut Request<'a>,
+        place: Place,
+    ) -> PlannedOffer {
+        let wanted = self.jobs[waiting.at].wanted;
         if request.spec.restart_at != wanted.restart_at(index) {
             Arc::make_mut(&mut request.spec).restart_at = wanted.restart_at(index);
         }
-        now.down.add(index, DownCause::Ordered);
-        let node = nodes.table.rows[place.row].id;
-        plan.offers.push(PlannedOffer {
+        let node = self.nodes.table.rows[place.row].id;
+        PlannedOffer {
             remark: request.data_loss.clone(),
             alternatives: (!place.victims.is_empty())
-                .then(|| alternatives(nodes.considered(&mut request.search))),
+                .then(|| alternatives(self.nodes.considered(&mut request.search))),
             victims: place.victims,
-            ..PlannedOffer::new(node, key, wanted.version(index), request.spec.clone())
-        });
+            ..PlannedOffer::new(node, wanted.task(index), wanted.version(index), request.spec.clone())
+        }
     }
-    *kept = Some(request);
-    Ok(())
+}
+
+/// Whether the end of other tasks may remove these obstacles.
+fn waits_for_room(obstacles: &[Obstacle]) -> bool {
+    let mut lacks_room = false;
+    for Obstacle { reason, .. } in obstacles {
+        match reason {
+            Infeasible::NoMatchingNode { .. } => return false,
+            Infeasible::InsufficientResource { .. } => lacks_room |= !reason.is_permanent(),
+            Infeasible::InsufficientPorts { .. } | Infeasible::ReservedForOther => lacks_room = true,
+            _ => {}
+        }
+    }
+    lacks_room
 }
 
 /// Describes the alternatives for a preemption's event. `considered` includes the chosen node.

@@ -29,6 +29,28 @@ pub(super) fn add(now: &mut JobProgress<'_>, indexes: &Range<u32>, plan: &mut Pl
     }
 }
 
+/// Holds back the queued indexes that would exceed the job's `parallelism`. They do not count as down, so they
+/// block no drain.
+pub(super) fn limit_parallelism(now: &mut JobProgress<'_>, plan: &mut Plan) {
+    let job = now.wanted.job.as_ref().ok().filter(|job| !job.gang && !now.missing.is_empty());
+    let Some(most) = job.and_then(|job| job.parallelism) else { return };
+    let live = now.locations.iter().filter(|(_, is_live)| **is_live).map(|((index, ..), _)| *index);
+    let active: BTreeSet<u32> = live.chain(now.ended.iter().copied()).collect();
+    let mut left = most.saturating_sub(active.len() as u32);
+    let uid = now.wanted.uid();
+    let held_back = Pending::because(Obstacle::everywhere(Infeasible::Parallelism { most }));
+    now.missing.retain_mut(|indexes| {
+        let allowed = left.min(indexes.end - indexes.start);
+        left -= allowed;
+        let end = indexes.start + allowed;
+        if end < indexes.end {
+            plan.pending.insert(uid, end..indexes.end, held_back.clone());
+        }
+        indexes.end = end;
+        allowed > 0
+    });
+}
+
 /// Returns the indexes that have individual state, and so cannot be handled as part of a range.
 fn exceptions(now: &JobProgress<'_>, indexes: &Range<u32>) -> BTreeSet<u32> {
     let wanted = now.wanted;

@@ -6,7 +6,7 @@ use core::ops::Range;
 
 use model::{
     ids::{TaskKey, Uid},
-    obstacle::Obstacle,
+    obstacle::{Infeasible, Obstacle},
 };
 
 /// Why a task has not been placed.
@@ -20,6 +20,11 @@ pub struct Pending {
 }
 
 impl Pending {
+    /// Whether the task waits only because its job's `parallelism` is reached, which is what its owner asked for.
+    pub fn is_held_back(&self) -> bool {
+        self.obstacles.iter().any(|obstacle| matches!(obstacle.reason, Infeasible::Parallelism { .. }))
+    }
+
     pub(super) fn because(obstacle: Obstacle) -> Pending {
         Pending { unknown: false, obstacles: Arc::new(Vec::from([obstacle])) }
     }
@@ -51,6 +56,17 @@ impl PendingTasks {
 
     pub fn contains_key(&self, key: &TaskKey) -> bool {
         self.get(key).is_some()
+    }
+
+    /// Whether the task is pending for another reason than its job's `parallelism`.
+    pub fn lacks_place(&self, key: &TaskKey) -> bool {
+        self.get(key).is_some_and(|pending| !pending.is_held_back())
+    }
+
+    /// The number of tasks that are pending for another reason than their job's `parallelism`.
+    pub fn lacking_place(&self) -> usize {
+        let ranges = self.ranges().filter(|(.., pending)| !pending.is_held_back());
+        ranges.map(|(_, indexes, _)| indexes.len()).sum()
     }
 
     /// The number of tasks.

@@ -243,7 +243,7 @@ impl<'a> Request<'a> {
         }
     }
 
-    fn exclude(&mut self, table: &Table, rows: RowSet, reason: Infeasible) {
+    pub(super) fn exclude(&mut self, table: &Table, rows: RowSet, reason: Infeasible) {
         let only = self.search.only(table);
         let rows = rows.and(|block| only.0[block]);
         *only = core::mem::take(only).and(|block| !rows.0[block]);
@@ -291,16 +291,21 @@ impl<'a> Request<'a> {
         nodes.table.claim(place.row, &place.victims);
         nodes.table.allocate(place.row, self.search.demand());
         now.placed.push(place.row);
-        now.occupancy.add(self.index, place.row);
-        self.index += 1;
         if self.tries_nodes {
             self.search.avoid(&nodes.table, place.row);
         }
         self.count_unmeasured(place.row, &nodes.table);
-        self.exclude_full(now, &nodes.table);
+        self.occupy(place.row, now, &nodes.table);
         if let Some((_, spread)) = &mut now.spread {
             spread.add(place.row, 1);
         }
+    }
+
+    /// Counts the current index on this row for `max_per`, and moves on to the next index.
+    pub(super) fn occupy(&mut self, row: usize, now: &mut JobProgress<'_>, table: &Table) {
+        now.occupancy.add(self.index, row);
+        self.index += 1;
+        self.exclude_full(now, table);
     }
 
     /// Returns the reasons why no place was found.

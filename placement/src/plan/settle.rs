@@ -148,6 +148,7 @@ pub(super) fn settle<'a>(
         plan.pending.insert(now.wanted.uid(), 0..1, Pending::because(unreadable));
     }
     open.missing.iter().for_each(|indexes| missing::add(&mut now, indexes, plan));
+    missing::limit_parallelism(&mut now, plan);
     Some(now)
 }
 

@@ -4,7 +4,7 @@ use alloc::{string::String, sync::Arc, vec::Vec};
 
 use model::job::Constraint;
 
-use super::obstacles::KnownObstacles;
+use super::{future_room::Nearest, obstacles::KnownObstacles};
 use crate::table::{Demand, EvictionCost, Labels, RowSet, Scored, Scorer, Table, least, victims::Preemptor};
 
 /// What the tasks of a class have in common.
@@ -30,6 +30,8 @@ pub(super) struct Class {
     /// The cached best rows, by mode and block.
     tops: [Vec<Cached<Option<Top>>>; 2],
     eviction_bounds: Vec<Cached<Option<Tier>>>,
+    /// The cached rows that are closest to having room, by block.
+    pub(super) nearest: Vec<Cached<Option<Nearest>>>,
     /// The last table version in which the class had no place.
     no_place_in: u64,
     pub(super) obstacles: KnownObstacles,
@@ -136,6 +138,7 @@ impl Class {
             scorer: Scorer::new(table, &shape.demand, shape.image.clone()),
             tops: Default::default(),
             eviction_bounds: Vec::new(),
+            nearest: Vec::new(),
             no_place_in: 0,
             obstacles: KnownObstacles::default(),
             shape,

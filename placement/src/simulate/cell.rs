@@ -93,6 +93,7 @@ impl Cell {
     pub fn settle(&mut self) -> Plan {
         loop {
             let plan = self.plan();
+            self.view.reserved_for = plan.reservations.keys().copied().collect();
             if plan.is_empty() {
                 return plan;
             }

@@ -4,7 +4,7 @@ use alloc::{collections::BTreeSet, vec::Vec};
 use core::cmp::Reverse;
 
 use model::{
-    job::Band,
+    job::{Band, Kind},
     preemption::{MAX_VICTIMS, Victim, may_preempt},
     task::Report,
 };
@@ -21,6 +21,7 @@ const PRIORITIES_PER_LEVEL: u32 = 50;
 #[derive(Debug, Clone)]
 pub(super) struct Holder {
     victim: Victim,
+    kind: Kind,
     band: Band,
     priority: u32,
     /// Whether the task is stopping anyway, which makes it a free victim.
@@ -77,6 +78,7 @@ impl Table {
         };
         let holder = |copy: &Report| Holder {
             victim: Victim { key: copy.key, generation: copy.generation, deferred: false },
+            kind: copy.kind,
             band: copy.band,
             priority: copy.priority,
             is_leaving: node.is_leaving(copy) || awaited.contains(&(copy.key, copy.generation)),
@@ -88,7 +90,7 @@ impl Table {
     }
 
     /// Sorts the holders in the order in which they become victims, and sums them by level.
-    fn sum_holders(&mut self, row: usize) {
+    pub(super) fn sum_holders(&mut self, row: usize) {
         let holders = &mut self.rows[row].holders;
         let columns = &mut self.columns;
         let size = |holder: &Holder| -> f64 {
@@ -108,6 +110,22 @@ impl Table {
             }
             start = end;
         }
+    }
+
+    /// How much of a column a task could free on the row by preempting tasks of the kinds that `counts` accepts.
+    pub(super) fn preemptible(
+        &self,
+        row: usize,
+        at: usize,
+        task: Preemptor<'_>,
+        counts: impl Fn(Kind) -> bool,
+    ) -> i64 {
+        if !self.columns[at].is_freed_for(task.demand) {
+            return 0;
+        }
+        let holders = self.rows[row].holders.iter().filter(|holder| counts(holder.kind));
+        let victims = holders.filter(|holder| may_preempt(task.priority, holder.band, holder.priority));
+        victims.map(|holder| holder.amounts[at]).fold(0, i64::saturating_add)
     }
 
     /// Marks these tasks as leaving until the end of this plan. The caller must then call `allocate` for

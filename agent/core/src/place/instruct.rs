@@ -28,6 +28,7 @@ impl Active {
                 assert_eq!(self.plan, plan(&self.intent, &self.view), "the planner has missed a change");
             }
             self.plan.balanced.iter().for_each(|job| _ = self.view.rebalancing.remove(job));
+            self.view.reserved_for = self.plan.reservations.keys().copied().collect();
             if let Some(brake) = &mut self.view.brake {
                 brake.left = brake.left.saturating_sub(self.plan.braked_offers);
             }

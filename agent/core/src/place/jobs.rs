@@ -153,7 +153,8 @@ impl Active {
             let exit = row.exit.as_ref().map(ToString::to_string);
             return (JobState::Failing, row.reason.clone().or(exit));
         }
-        let Some(pending) = own().find_map(|row| self.plan.pending.get(&row.key)) else {
+        let mut waiting = own().filter_map(|row| self.plan.pending.get(&row.key));
+        let Some(pending) = waiting.find(|pending| !pending.is_held_back()) else {
             if own().next().is_some() && own().all(|row| row.stays_finished(wanted)) {
                 return (JobState::Finished, None);
             }

@@ -87,14 +87,18 @@ fn lacks_capacity(agent: &Agent, key: TaskKey) -> bool {
     let Some(pending) = plan.pending.get(&key) else { return false };
     let mut short = pending.obstacles.iter().map(|o| &o.reason);
     !pending.unknown
-        && short
-            .clone()
-            .any(|no| matches!(no, Infeasible::InsufficientResource { .. } | Infeasible::Draining))
+        && short.clone().any(|no| {
+            matches!(
+                no,
+                Infeasible::InsufficientResource { .. } | Infeasible::Draining | Infeasible::ReservedForOther
+            )
+        })
         && short.all(|no| {
             matches!(
                 no,
                 Infeasible::InsufficientResource { .. }
                     | Infeasible::Draining
+                    | Infeasible::ReservedForOther
                     | Infeasible::Gone
                     | Infeasible::Volume { .. }
             )

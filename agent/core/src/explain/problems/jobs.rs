@@ -93,10 +93,12 @@ pub(super) fn main_obstacle<'a>(task: &Counted<'a>) -> Option<&'a Obstacle> {
             Infeasible::Job(_)
             | Infeasible::AfterFailed { .. }
             | Infeasible::Alloc(_)
+            | Infeasible::GangTooLarge { .. }
             | Infeasible::NoMatchingNode { .. }
             | Infeasible::Volume { .. }
             | Infeasible::VolumeUnavailable(_) => 0,
             Infeasible::InsufficientResource { .. } if obstacle.reason.is_permanent() => 1,
+            Infeasible::GangDoesNotFit { .. } | Infeasible::ReservedForOther => 1,
             Infeasible::InsufficientResource { .. } | Infeasible::Refused(_) => 2,
             Infeasible::UnmetConstraint { .. }
             | Infeasible::OtherValues { .. }
@@ -385,7 +387,7 @@ impl<'a> Job<'a> {
         }
         found.since_ms = found.since_ms.max(Some(self.census.wanted.record.changed_ms));
         match &main.reason {
-            Infeasible::After { .. } => found.severity = Waiting,
+            Infeasible::After { .. } | Infeasible::ReservedForOther => found.severity = Waiting,
             _ if all.iter().all(|obstacle| obstacle.reason.is_permanent()) => found.severity = Broken,
             Infeasible::InsufficientResource { resource, .. } if !main.reason.is_permanent() => {
                 found.shortage = Some(resource.clone());

@@ -243,7 +243,7 @@ impl<'a> Census<'a> {
         let rows: Vec<TaskRow> = if is_open {
             tasks.iter().map(row).collect()
         } else {
-            let pending = desired().find(|task| task.pending.is_some());
+            let pending = desired().find(|task| task.pending.is_some_and(|pending| !pending.is_held_back()));
             let mut seen = BTreeSet::new();
             let mut deciding: Vec<_> = desired().filter(|task| seen.insert(task.condition)).collect();
             deciding.extend(pending);
