@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use model::{
     ids::NodeId,
-    job::{Band, Job},
+    job::{Band, Job, Kind},
     resources::{CPU, Resources},
 };
 use placement::{
@@ -36,6 +36,7 @@ fn main() {
     one_preemptor(&mut cell, random);
     nothing_fits(&mut cell, random);
     from_empty("distinct", 1, random);
+    cost_of_fairness(random);
 }
 
 /// Returns the next plan and the time it took to compute, in milliseconds.
@@ -65,6 +66,32 @@ fn from_empty(name: &str, largest: u32, random: &mut Random) -> Cell {
     };
     println!("{name}_per_second {}", quantile((0..RUNS).map(run).collect(), 1.0));
     cell
+}
+
+/// Compares the throughput with and without fair shares and reservations. The batch jobs ask for more than the
+/// cell has, and the first half of them is running already, so that there are shares to read and tasks to wait for.
+fn cost_of_fairness(random: &mut Random) {
+    let nodes = generated::nodes(NODES, random);
+    let mut jobs = generated::jobs(TASKS, TASKS / 12, random);
+    generated::fill(&mut jobs, &nodes, 1.1);
+    let mut cell = Cell::new(&nodes);
+    let half = jobs.len() / 2;
+    for (at, (owner, job)) in jobs.into_iter().enumerate() {
+        if at == half {
+            cell.settle();
+        }
+        let priority = Band::Batch.default_priority();
+        cell.submit(&owner, Job { kind: Kind::Batch, band: Band::Batch, priority, ..job });
+    }
+    for (name, skips_fairness) in [("fair", false), ("unfair", true)] {
+        cell.view.skips_fairness = skips_fairness;
+        let run = |_| {
+            cell.planner = Planner::default();
+            let (plan, ms) = timed(&mut cell);
+            plan.offers.len() as f64 / ms * 1e3
+        };
+        println!("{name}_per_second {}", quantile((0..RUNS).map(run).collect(), 1.0));
+    }
 }
 
 fn settle_without_pending(cell: &mut Cell) {

@@ -3,6 +3,7 @@
 pub(crate) mod allocs;
 pub(crate) mod architectures;
 pub(crate) mod contention;
+pub(crate) mod fairness;
 pub(crate) mod freeze;
 pub(crate) mod kept_state;
 pub(crate) mod network;

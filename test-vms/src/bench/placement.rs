@@ -13,6 +13,8 @@ use crate::samples::Samples;
 
 const MIN_PER_SECOND: f64 = 200_000.0;
 const MIN_DISTINCT_PER_SECOND: f64 = 20_000.0;
+/// The throughput with fair shares and reservations, relative to that without them.
+const MIN_FAIR_RATIO: f64 = 0.8;
 /// For each measurement: its name in the example's output, a description, and the goal in milliseconds.
 const PLAN_TIMES: [(&str, &str, f64); 8] = [
     ("unchanged_ms", "a plan in which nothing has changed", 0.1),
@@ -53,10 +55,14 @@ pub(crate) fn speed(count: usize) -> Result<Vec<Row>> {
     let cells = Cells::measure("speed", count)?;
     let row =
         |what: &str, name: &str, unit| Row::new(format!("10,000 nodes: {what}"), cells.median(name), unit);
+    let unfair = cells.median("unfair_per_second");
     let mut rows = vec![
         row("placements per second", "shapes_per_second", Unit::Count).at_least(MIN_PER_SECOND),
         row("placements per second if all tasks differ", "distinct_per_second", Unit::Count)
             .at_least(MIN_DISTINCT_PER_SECOND),
+        row("placements per second with fair sharing", "fair_per_second", Unit::Count)
+            .against("without it", unfair)
+            .at_least((MIN_FAIR_RATIO * unfair).ceil()),
     ];
     rows.extend(PLAN_TIMES.map(|(name, what, goal)| row(what, name, Unit::Milliseconds).at_most(goal)));
     Ok(rows)

@@ -135,6 +135,7 @@ pub(crate) fn not_running(jobs: &[Census<'_>], problems: &[Found]) -> Vec<Found>
             jobs.iter().filter(|job| !job.wanted.record.stopped && !troubled.contains(&job.wanted.uid()));
         let mut tasks = well
             .flat_map(|job| job.tasks.iter().map(move |task| (&job.wanted.key, task)))
+            .filter(|(_, task)| !task.pending.is_some_and(|pending| pending.is_held_back()))
             .filter(|(_, task)| conditions.contains(&task.condition));
         let (job, first) = tasks.next()?;
         let cause = match first.count - 1 + tasks.map(|(_, task)| task.count).sum::<u32>() {

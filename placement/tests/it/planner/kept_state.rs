@@ -102,7 +102,8 @@ fn change(cell: &mut Cell, random: &mut Random) {
             cell.planner.node_changed(id);
         }
         _ => {
-            let (owner, job) = job(cell, random);
+            let (owner, mut job) = job(cell, random);
+            job.kind = random.pick(&[Kind::Service, Kind::Batch]);
             cell.submit(&owner, job);
         }
     }
@@ -184,6 +185,7 @@ proptest! {
             change(&mut cell, random);
             let kept = cell.plan();
             prop_assert_eq!(&kept, &plan(&cell.intent, &cell.view));
+            cell.view.reserved_for = kept.reservations.keys().copied().collect();
             if random.below(4) > 0 {
                 cell.carry_out(&kept);
             }

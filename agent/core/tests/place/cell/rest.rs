@@ -42,8 +42,8 @@ impl Cell {
     }
 
     fn at_rest(&self) {
-        self.contention.iter().for_each(|c| c.checks.at_rest(&self.ledger, &self.nodes));
         let plan = self.place.plan().unwrap();
+        self.contention.iter().for_each(|c| c.checks.at_rest(&self.ledger, &self.nodes, plan));
         assert!(plan.is_empty(), "{plan:?}");
         for (name, record) in self.ledger.jobs.iter().filter(|(_, record)| record.document["kind"] != "alloc")
         {

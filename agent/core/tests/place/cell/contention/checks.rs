@@ -6,9 +6,11 @@ use agent_core::event::RunId;
 use ledger::Ledger;
 use model::{
     ids::{Generation, JobKey, NodeId, TaskKey},
+    obstacle::Infeasible,
     resources::{CPU, Resources},
     task::{Report, State},
 };
+use placement::plan::Plan;
 use wire::PlacerCommand;
 
 use super::{GPU, Node, Shape};
@@ -192,13 +194,17 @@ impl Checks {
         }
     }
 
-    pub(crate) fn at_rest(&self, ledger: &Ledger, nodes: &BTreeMap<NodeId, Node>) {
+    pub(crate) fn at_rest(&self, ledger: &Ledger, nodes: &BTreeMap<NodeId, Node>, plan: &Plan) {
         let running: BTreeSet<TaskKey> =
             nodes.values().flat_map(Node::living).map(|(run, _)| run.key).collect();
         for (key, job, _) in ledger.desired_tasks().filter(|(key, ..)| !running.contains(key)) {
             let shape = self.shape(job);
             let wanted: Resources = [(CPU, shape.cpu), (GPU, shape.gpu)].into_iter().collect();
-            for (id, node) in nodes {
+            // The room on these nodes is kept for a task whose turn comes first (PROTOCOL reserved-room).
+            let obstacles = plan.pending.get(&key).into_iter().flat_map(|pending| pending.obstacles.iter());
+            let reserved = obstacles.filter(|obstacle| obstacle.reason == Infeasible::ReservedForOther);
+            let reserved: Vec<&String> = reserved.flat_map(|obstacle| &obstacle.nodes).collect();
+            for (id, node) in nodes.iter().filter(|(_, node)| !reserved.contains(&&node.config.node.name)) {
                 let others = node.living().filter(|(_, other)| !self.yields(other, shape.priority));
                 let has_room = fits(node, others.map(|(run, _)| &node.runs[&run].limit).chain([&wanted]));
                 self.never(
