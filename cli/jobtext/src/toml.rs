@@ -64,7 +64,8 @@ fn table(map: &Map<String, Value>, keys: Option<&Keys>) -> Result<toml::Table, S
         let below = match place.map(|at| known[at].form) {
             Some(
                 Form::Table(keys)
-                | Form::WholeOr(keys) | Form::AmountOr(keys)
+                | Form::WholeOr(keys)
+                | Form::AmountOr(keys)
                 | Form::OneOrList(&Form::Named(keys))
                 | Form::List(&Form::Table(keys) | &Form::Named(keys)),
             ) => Some(keys),

@@ -216,6 +216,10 @@ impl<'a> Chooser<'_, 'a> {
                 return Some(place);
             }
         }
+        if waiting.is_gang {
+            // A new attempt must not hold up a drain.
+            return None;
+        }
         let left = view.moving.get(&key).filter(|_| !view.preempted.contains(&key))?;
         let node = view.nodes.get(left)?;
         let left = self.nodes.table.row_of(*left).filter(|_| !node.is_overdue(view.wall_ms))?;

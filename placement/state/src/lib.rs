@@ -661,9 +661,10 @@ impl Command {
     /// Returns the jobs whose resource requests this command can increase. Rollbacks are checked separately.
     pub(crate) fn growing_jobs(&self) -> Vec<&JobKey> {
         match self {
-            Command::Submit { job, .. } | Command::Scale { job, .. } | Command::Unpin { job, .. } | Command::Restart { job, .. } => {
-                Vec::from([job])
-            }
+            Command::Submit { job, .. }
+            | Command::Scale { job, .. }
+            | Command::Unpin { job, .. }
+            | Command::Restart { job, .. } => Vec::from([job]),
             Command::SubmitAll { jobs, .. } => jobs.iter().map(|new| &new.job).collect(),
             _ => Vec::new(),
         }

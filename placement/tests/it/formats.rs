@@ -252,7 +252,10 @@ fn commands_about_the_current_count() {
             Command::Autoscale { jobs: vec![ledger::Autoscale { uid, from: 2, count: 4, reason }] },
             json!({"autoscale": {"jobs": [proposal]}}),
         ),
-        (Command::Unpin { job: key(), expect: Expect::Any }, json!({"unpin": {"job": key(), "expect": "any"}})),
+        (
+            Command::Unpin { job: key(), expect: Expect::Any },
+            json!({"unpin": {"job": key(), "expect": "any"}}),
+        ),
     ]);
 }
 

@@ -55,7 +55,15 @@ pub(crate) async fn commit_change(
     let scheduled = has_schedule(cx.cell, &key);
     let keeps_volumes =
         ends_job && cx.ledger().volumes.of_job(&key).any(|(_, record)| !record.copy.names.is_empty());
-    Ok(Changed { name: key.name, owner: key.owner, version, scheduled, keeps_volumes, pinned: false, changed })
+    Ok(Changed {
+        name: key.name,
+        owner: key.owner,
+        version,
+        scheduled,
+        keeps_volumes,
+        pinned: false,
+        changed,
+    })
 }
 
 pub(crate) async fn scale(

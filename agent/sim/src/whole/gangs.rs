@@ -87,7 +87,8 @@ impl World {
             return Err(format!("{run} starts in the same attempt as {earlier}"));
         }
         for (node, other) in self.checks.running().into_values().flatten() {
-            let is_stranger = other.key.uid == run.key.uid && members.started.get(&other.key.index) != Some(&other);
+            let is_stranger =
+                other.key.uid == run.key.uid && members.started.get(&other.key.index) != Some(&other);
             if is_stranger && !self.checks.was_given_up(node, other) && !self.checks.was_given_up(id, run) {
                 return Err(format!("{run} starts beside {other}, which belongs to another attempt"));
             }

@@ -120,7 +120,9 @@ impl Start {
 ///
 /// With a stack or -l, jobs that keep data in a volume are skipped. Scale such a job by its own name.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  covey scale web 5\n  covey scale web auto\n  covey scale -l tier=front 2")]
+#[command(
+    after_help = "Examples:\n  covey scale web 5\n  covey scale web auto\n  covey scale -l tier=front 2"
+)]
 #[command(override_usage = "covey scale [OPTIONS] [NAME]... <N|auto>")]
 pub(crate) struct Scale {
     /// Jobs, stacks or files, followed by the number of tasks or `auto`

@@ -104,7 +104,8 @@ mod tests {
         fn check(keys: &Keys) {
             for key in keys.known {
                 assert!(key.about.len() > 10 && key.about.ends_with('.'), "{}: {}", key.name, key.about);
-                if let Form::Table(keys) | Form::WholeOr(keys)
+                if let Form::Table(keys)
+                | Form::WholeOr(keys)
                 | Form::List(&Form::Table(keys) | &Form::Named(keys))
                 | Form::OneOrList(&Form::Named(keys)) = key.form
                 {

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use api::documents::{
     List,
-    job::{JobDetails, ScalingStatus, JobState, JobSummary, StackSummary},
+    job::{JobDetails, JobState, JobSummary, ScalingStatus, StackSummary},
 };
 use ledger::{Origin, UpdateState};
 use model::job::domain::Route;

@@ -15,7 +15,9 @@ use model::{
 use placement::why::exact_amount;
 
 use crate::output::{
-    full_name, jobs::job::count_explanation, joined, notes, pairs, printable,
+    full_name,
+    jobs::job::count_explanation,
+    joined, notes, pairs, printable,
     table::{Table, paragraph},
     tasks::task::condition_word,
     text,

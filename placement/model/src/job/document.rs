@@ -87,7 +87,9 @@ impl Job {
     pub fn from_submission(document: &Value) -> Result<Job, DocumentError> {
         let root = Field::root(document);
         // Check the count first, so that the error reports `MAX_JOB_TASKS` rather than `MAX_COUNT`.
-        if let Some(count) = root.table(&JOB).ok().and_then(|table| table.get("count")) && !count.value.is_object() {
+        if let Some(count) = root.table(&JOB).ok().and_then(|table| table.get("count"))
+            && !count.value.is_object()
+        {
             count.integer_u32(0..=MAX_JOB_TASKS)?;
         }
         cost::check_document(&root)?;

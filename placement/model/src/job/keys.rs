@@ -10,8 +10,8 @@ use serde_json::Value;
 
 pub(super) use self::domain::{ROUTE, TLS};
 pub(super) use self::files::{FILE, SECRET, SIGNALS};
-pub(super) use self::job::{BACKUP, COUNT_RANGE};
 pub use self::job::JOB;
+pub(super) use self::job::{BACKUP, COUNT_RANGE};
 pub(super) use self::monitoring::{ALERT_FILE, METRICS, RECEIVER, RULE};
 
 /// The keys of a table.
@@ -126,9 +126,14 @@ impl Keys {
 impl Form {
     fn level_of(self, value: &Value) -> u32 {
         let highest = match (self, value) {
-            (Form::Table(keys) | Form::Named(keys) | Form::WholeOr(keys) | Form::AmountOr(keys) | Form::ChoiceOr(_, keys), _) => {
-                Some(keys.level_of(value))
-            }
+            (
+                Form::Table(keys)
+                | Form::Named(keys)
+                | Form::WholeOr(keys)
+                | Form::AmountOr(keys)
+                | Form::ChoiceOr(_, keys),
+                _,
+            ) => Some(keys.level_of(value)),
             (Form::List(form) | Form::OneOrList(form), Value::Array(items)) => {
                 items.iter().map(|item| form.level_of(item)).max()
             }

@@ -62,6 +62,8 @@ pub(super) fn all_waiting(jobs: &[JobProgress<'_>]) -> Vec<Waiting> {
             }
             let is_new = !has_ended && !now.cell.view.moving.contains_key(&now.wanted.task(indexes.start));
             let is_new = is_new && now.wanted.node_of(indexes.start).is_none();
+            // Otherwise a gang could skip the queue again and again, just by failing.
+            let is_new = is_new || is_gang;
             all.push(Waiting {
                 queue: Queue { priority: Reverse(job.priority), is_new },
                 band: job.band,

@@ -19,15 +19,15 @@ use model::{
     ceilings::Ceilings,
     error::Refusal,
     ids::{JobKey, NodeId, Principal},
-    job::{Band, document::MAX_COUNT, backup::MAX_KEPT_BACKUPS, stack::Published},
+    job::{Band, backup::MAX_KEPT_BACKUPS, document::MAX_COUNT, stack::Published},
     task::{Cause, Exit},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Answer, Completion, Expect, Holder, Lease, Ledger, Member, MemberNetwork, NewBounds, PrincipalRecord,
-    CurrentCount, Quota, Rejection, Role, Settings, Share, Submission, SystemNodes, Team,
+    Answer, Completion, CurrentCount, Expect, Holder, Lease, Ledger, Member, MemberNetwork, NewBounds,
+    PrincipalRecord, Quota, Rejection, Role, Settings, Share, Submission, SystemNodes, Team,
     access::bounds::check_owner,
     addons::backups::{BackupReason, BackupStore, SnapshotSchedule},
     answer::CHANGED,

@@ -26,7 +26,8 @@ use super::{
     update::{Update, UpdateState},
 };
 use crate::{
-    Answer, CurrentCount, CurrentDocument, JobRecord, Ledger, Rejection, StoredDocument, UnknownFields, VersionRecord,
+    Answer, CurrentCount, CurrentDocument, JobRecord, Ledger, Rejection, StoredDocument, UnknownFields,
+    VersionRecord,
     context::Context,
     wording::{excerpt, format_version},
 };
@@ -250,7 +251,12 @@ impl Ledger {
     }
 
     /// Lets a pinned count follow the load again, starting from the nearest count in the range.
-    pub(crate) fn unpin(&mut self, at: &Context<'_>, key: &JobKey, expect: &Expect) -> Result<Answer, Rejection> {
+    pub(crate) fn unpin(
+        &mut self,
+        at: &Context<'_>,
+        key: &JobKey,
+        expect: &Expect,
+    ) -> Result<Answer, Rejection> {
         check_expected(expect, key, self.jobs.get(key).map(|record| &**record))?;
         let record = self.job_mut(key).ok_or_else(|| Rejection::no_job(key))?;
         if record.stopped {
@@ -499,7 +505,8 @@ impl JobReason {
             }
             Self::NoRange { key } => {
                 let message = format_args!("job {key} cannot scale automatically: its count is not a range");
-                Refusal::invalid(message).with_hint("give the service a range in its file: count = { min = 1, max = 10 }")
+                Refusal::invalid(message)
+                    .with_hint("give the service a range in its file: count = { min = 1, max = 10 }")
             }
             Self::OtherName { found, expected } => {
                 let message = format_args!("the document is for the job `{}`, not for `{}`", found, expected);

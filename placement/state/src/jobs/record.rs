@@ -24,8 +24,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    BatchFailure, CurrentCount, CurrentDocument, GangHistory, Ledger, Origin, ScheduleState, ScheduledRun, StoredDocument,
-    Summary, SystemNodes, UnknownFields, Update, UpdateCause,
+    BatchFailure, CurrentCount, CurrentDocument, GangHistory, Ledger, Origin, ScheduleState, ScheduledRun,
+    StoredDocument, Summary, SystemNodes, UnknownFields, Update, UpdateCause,
 };
 
 /// A job, as the ledger stores it.

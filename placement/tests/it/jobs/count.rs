@@ -14,7 +14,10 @@ fn the_default_target_is_seventy_percent_of_the_limit_or_of_a_core() {
     assert_eq!(target(json!({"count": {"max": 3}, "task.cpu": {}})), Target::Cpu { milli: 700 });
     assert_eq!(target(json!({"count": {"max": 3}, "task.cpu": 2})), Target::Cpu { milli: 1400 });
     assert_eq!(target(json!({"count": {"max": 3}, "task.cpu": {"max": 0.5}})), Target::Cpu { milli: 350 });
-    assert_eq!(target(json!({"count": {"max": 3, "cpu": "250m"}, "task.cpu": 1})), Target::Cpu { milli: 250 });
+    assert_eq!(
+        target(json!({"count": {"max": 3, "cpu": "250m"}, "task.cpu": 1})),
+        Target::Cpu { milli: 250 }
+    );
 }
 
 #[test]

@@ -113,7 +113,9 @@ fn a_failure_reruns_all_members_after_a_pause_until_no_retries_are_left() {
     crash(&mut world, 2);
     world.settle();
     assert!(record(&world).is_finished() && world.at("me", "mpi").is_empty());
-    assert!(record(&world).failure_text().unwrap().starts_with("the gang has no retries left: task 2 failed"));
+    assert!(
+        record(&world).failure_text().unwrap().starts_with("the gang has no retries left: task 2 failed")
+    );
     assert_eq!(record(&world).first_failure().unwrap().index, 2);
 
     world.entry(Command::Restart { job: job("me", "mpi"), index: Some(2) });

@@ -1,6 +1,8 @@
 //! The current count of a service with a range.
 
-use ledger::{Autoscale, BackupStep, Command, Expect, JobRecord, NewQuota, RestorePlan, UpdateStep, UpdateVerb};
+use ledger::{
+    Autoscale, BackupStep, Command, Expect, JobRecord, NewQuota, RestorePlan, UpdateStep, UpdateVerb,
+};
 use model::{
     ids::JobKey,
     job::{Band, scaling::ScaleReason},

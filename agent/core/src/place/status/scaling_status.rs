@@ -22,7 +22,8 @@ impl PlacerCore {
 }
 
 fn status(ledger: &Ledger, key: &JobKey, load: LoadStatus) -> Option<ScalingStatus> {
-    let record = ledger.jobs.get(key).filter(|record| record.count_range().is_some() && !record.is_ended())?;
+    let record =
+        ledger.jobs.get(key).filter(|record| record.count_range().is_some() && !record.is_ended())?;
     let job = record.job().ok()?;
     let scaling = job.scaling.as_ref()?;
     let count = record.count();
@@ -55,7 +56,8 @@ fn status(ledger: &Ledger, key: &JobKey, load: LoadStatus) -> Option<ScalingStat
         explanation.push(format!("the quota of {} will stop it at {}", key.owner, tasks(most)));
     }
     if scaling.min == 0 && !record.is_pinned() {
-        explanation.push(format!("its last task sleeps after being idle for {}", format_duration(scaling.idle_ms)));
+        explanation
+            .push(format!("its last task sleeps after being idle for {}", format_duration(scaling.idle_ms)));
     }
     explanation.extend(last_count_change(record).map(|change| format!("it last {change}")));
     Some(ScalingStatus {
@@ -90,9 +92,13 @@ fn range_text(count: u32, scaling: &Scaling) -> String {
 
 fn hold_text(hold: Hold, job: &JobKey) -> String {
     match hold {
-        Hold::Pinned => format!("the count is pinned; `covey scale {job} auto` lets it follow the load again"),
+        Hold::Pinned => {
+            format!("the count is pinned; `covey scale {job} auto` lets it follow the load again")
+        }
         Hold::Frozen => "the count does not change while the cell is frozen".into(),
-        Hold::Volumes => "the count does not change while a version that keeps data in volumes is in use".into(),
+        Hold::Volumes => {
+            "the count does not change while a version that keeps data in volumes is in use".into()
+        }
         Hold::Min => "the count is at its minimum".into(),
         Hold::Max => format!("the count is at its maximum; `covey set {job} count.max=N` raises that"),
         Hold::Quota => format!("the quota of {} allows no more tasks", job.owner),

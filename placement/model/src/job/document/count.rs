@@ -45,7 +45,9 @@ pub(super) fn read_range(table: &Table<'_>, job: &mut Job) -> Result<(), Documen
 fn range(f: &Field<'_>, job: &Job) -> Result<Scaling, DocumentError> {
     let other_kind = match job.kind {
         Kind::Service => None,
-        Kind::Batch => Some("scaling down would drop work; write a number, and limit the running tasks with `parallelism`"),
+        Kind::Batch => Some(
+            "scaling down would drop work; write a number, and limit the running tasks with `parallelism`",
+        ),
         Kind::System => Some("leave it out; a system job has one task on each node that fits"),
         Kind::Alloc => Some("scaling down would stop the tasks in the allocs; write a number"),
     };
@@ -62,7 +64,8 @@ fn range(f: &Field<'_>, job: &Job) -> Result<Scaling, DocumentError> {
             return Err(f.error(format_args!("must be at most `max`, which is {max}, not {min}"), None));
         }
     }
-    let idle_ms = table.get("idle").map_or(Ok(DEFAULT_IDLE_MS), |f| duration(&f, MIN_IDLE_MS..=366 * DAY_MS))?;
+    let idle_ms =
+        table.get("idle").map_or(Ok(DEFAULT_IDLE_MS), |f| duration(&f, MIN_IDLE_MS..=366 * DAY_MS))?;
     Ok(Scaling { min, max, target: target(&table, &job.task)?, idle_ms })
 }
 
@@ -72,10 +75,18 @@ fn target(table: &Table<'_>, task: &Template) -> Result<Target, DocumentError> {
         return Err(second.key_error("is a second target", "keep only one of `cpu`, `metric` and `requests`"));
     }
     if let Some(f) = table.get("metric") {
-        let per_task = table.required("per_task", "say how much of the metric one task can handle: per_task = 100")?;
-        return Ok(Target::Metric { name: selector(&f)?, per_task_milli: positive(&per_task, quantity::decimal)? });
+        let per_task =
+            table.required("per_task", "say how much of the metric one task can handle: per_task = 100")?;
+        return Ok(Target::Metric {
+            name: selector(&f)?,
+            per_task_milli: positive(&per_task, quantity::decimal)?,
+        });
     }
-    table.refuse(&["per_task"], "is the target for a metric", "name the metric: metric = \"queue_length\"")?;
+    table.refuse(
+        &["per_task"],
+        "is the target for a metric",
+        "name the metric: metric = \"queue_length\"",
+    )?;
     if let Some(f) = table.get("requests") {
         return Ok(Target::Requests { per_second_milli: positive(&f, quantity::decimal)? });
     }
@@ -95,9 +106,13 @@ fn cpu_limit(task: &Template) -> Option<u64> {
 fn positive(f: &Field<'_>, parse: fn(&str) -> Option<u64>) -> Result<u64, DocumentError> {
     let text = f.scalar("a number")?;
     match parse(&text) {
-        Some(milli) if milli > MAX_TARGET * 1000 => Err(f.error(format_args!("must be at most {MAX_TARGET}"), None)),
+        Some(milli) if milli > MAX_TARGET * 1000 => {
+            Err(f.error(format_args!("must be at most {MAX_TARGET}"), None))
+        }
         Some(milli) if milli > 0 => Ok(milli),
-        _ => Err(f.error(format_args!("must be a number above 0 with at most three decimals, not `{text}`"), None)),
+        _ => Err(
+            f.error(format_args!("must be a number above 0 with at most three decimals, not `{text}`"), None)
+        ),
     }
 }
 
@@ -108,7 +123,16 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
         table.refuse(&["parallelism"], "is for batch jobs", "leave it out, or set kind = \"batch\"")?;
     }
     if job.gang {
-        table.refuse(&["parallelism"], "is not for a gang, whose tasks all run at once", "remove it, or `gang`")?;
+        table.refuse(
+            &["alloc"],
+            "is not for a gang, because allocs are placed one by one",
+            "remove it, or `gang`",
+        )?;
+        table.refuse(
+            &["parallelism"],
+            "is not for a gang, whose tasks all run at once",
+            "remove it, or `gang`",
+        )?;
     }
     let (Some(f), Some(scaling)) = (table.get("count"), &job.scaling) else { return Ok(()) };
     let range = f.table(&COUNT_RANGE)?;
@@ -145,7 +169,10 @@ fn check_target(range: &Table<'_>, target: &Target, job: &Job) -> Result<(), Doc
         Target::Cpu { milli } => match cpu_limit(&job.task).filter(|limit| limit < milli) {
             Some(limit) => range.refuse(
                 &["cpu"],
-                &format!("is above the CPU limit of {}, so no task could reach it", quantity::format_cpu(limit)),
+                &format!(
+                    "is above the CPU limit of {}, so no task could reach it",
+                    quantity::format_cpu(limit)
+                ),
                 "the target is in cores; without `cpu`, it is 70% of the limit",
             ),
             None => Ok(()),
