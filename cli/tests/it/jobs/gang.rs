@@ -16,7 +16,7 @@ fn a_gang_has_its_names_in_each_attempt_and_fails_or_succeeds_as_a_whole() {
     let node = Node::start("cpu=2,memory=1GiB");
     // Task 1 exits with 7 only if its first lookup of task 0 succeeds.
     let script =
-        "[ ${COVEY_INDEX} = 0 ] && exec /busybox sleep 999; /busybox nslookup -type=a 0.pair && exit 7";
+        "[ ${COVEY_INDEX} = 0 ] && exec /busybox sleep 999; /busybox nslookup -type=a 0.pair. && exit 7";
     assert!(!node.run(&job("pair", script)).status.success());
     assert_says(&node, "show pair", "the gang has no retries left: task 1 failed on ");
     node.until("pair/1", |_| {

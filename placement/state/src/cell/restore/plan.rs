@@ -10,7 +10,10 @@ use model::{
 use serde_json::Value;
 
 use super::{AppliedKeyChange, KeyChange, RestorePart, RestoredCell, RestoredJob, RestoredUser};
-use crate::{BackupStep, Command, Expect, JobRecord, Ledger, Submission, jobs::submit_all::after};
+use crate::{
+    BackupStep, Command, Expect, JobRecord, Ledger, Submission,
+    jobs::{gang::is_gang, submit_all::after},
+};
 
 /// A part must fit in one request, which limits its number of jobs, their JSON size and their size in memory.
 const MAX_PART_JOBS: usize = 500;
@@ -112,9 +115,9 @@ fn is_live(ledger: &Ledger, job: &JobKey) -> bool {
     ledger.jobs.get(job).is_some_and(|record| !record.is_ended())
 }
 
-/// What a job cannot change: its kind, and whether it has a schedule.
-fn kind(document: &Value) -> (&str, bool) {
-    (document["kind"].as_str().unwrap_or("service"), document.get("schedule").is_some())
+/// What a job cannot change: its kind, whether it has a schedule, and whether it is a gang.
+fn kind(document: &Value) -> (&str, bool, bool) {
+    (document["kind"].as_str().unwrap_or("service"), document.get("schedule").is_some(), is_gang(document))
 }
 
 /// Builds the submission that restores a job. If an update was open, this uses the version that had passed,
