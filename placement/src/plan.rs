@@ -53,12 +53,16 @@ pub use self::{
 /// What to do now, and the reasons why some tasks cannot run.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Plan {
-    /// The offers in the order in which they were chosen: by priority, then round-robin over owners.
+    /// The offers in the order in which they were chosen: by priority, then by their owners' shares.
     pub offers: Vec<PlannedOffer>,
     pub stops: Vec<PlannedStop>,
     /// The destination of each task that is stopped for a drain or for rebalancing.
     pub destinations: Vec<(TaskKey, NodeId)>,
     pub keeps: Vec<PlannedKeep>,
+    /// The gangs that wait to start and whose members all have their addresses, each with its `Attempt::placed`.
+    pub assembled: BTreeMap<Uid, Generation>,
+    /// The members of gangs that may start now.
+    pub releases: Vec<(NodeId, TaskKey, Generation)>,
     pub restarts: Vec<PlannedRestart>,
     /// Successors that must not take over any more.
     pub cancels: Vec<(NodeId, TaskKey, Generation)>,
@@ -76,6 +80,10 @@ pub struct Plan {
     pub wake_ms: Option<u64>,
     /// Tasks that should run, are on no node and are not offered by this plan. Each has at least one obstacle.
     pub pending: PendingTasks,
+    /// The jobs whose tasks wait for room, in the order of their turns. A job appears once for each range of tasks.
+    pub queue: Vec<Uid>,
+    /// The pending tasks for which room is reserved, and on which nodes. A gang is listed by its first task.
+    pub reservations: BTreeMap<TaskKey, Obstacle>,
     /// Tasks that keep running in an old version or on a node where they fail repeatedly, and why they are not replaced
     /// now.
     pub blocked: BTreeMap<TaskKey, Arc<Vec<Obstacle>>>,
@@ -184,6 +192,11 @@ pub struct PlannedStep {
     pub step: UpdateStep,
 }
 
+impl PlannedStep {
+    /// The `update` of a step that ends an attempt of a gang. Its `seq` is the number of the attempt.
+    pub const OF_GANG: u64 = u64::MAX - 1;
+}
+
 impl Plan {
     /// Whether there is nothing to do. Tasks may still be pending.
     pub fn is_empty(&self) -> bool {
@@ -195,6 +208,7 @@ impl Plan {
         self.offers.len()
             + self.stops.len()
             + self.keeps.len()
+            + self.releases.len()
             + self.restarts.len()
             + self.cancels.len()
             + self.ended_gates.len()
@@ -211,7 +225,7 @@ impl Plan {
 
     /// Whether a task cannot be placed or replaced.
     pub(crate) fn waits(&self, key: TaskKey) -> bool {
-        self.pending.contains_key(&key) || self.blocked.contains_key(&key)
+        self.pending.lacks_place(&key) || self.blocked.contains_key(&key)
     }
 
     /// Returns the reasons why a task is pending or blocked.

@@ -126,6 +126,7 @@ pub use crate::{
         autoscale::{Autoscale, CountChange, CurrentCount},
         change::Expect,
         current_document::CurrentDocument,
+        gang::{GangEnd, GangHistory},
         index::JobIndex,
         leases::{Holder, IndexName, Lease, LeaseChanges, Leases},
         origin::{MAX_ORIGIN_BYTES, Origin},

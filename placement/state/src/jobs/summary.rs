@@ -90,6 +90,7 @@ impl JobRecord {
         self.document = document.into();
         self.summary = Some(summary);
         self.finished_runs.clear();
+        self.gang = None;
         self.current_count = None;
         self.update = None;
         self.queued = false;

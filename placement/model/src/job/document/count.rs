@@ -124,6 +124,11 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
     }
     if job.gang {
         table.refuse(
+            &["alloc"],
+            "is not for a gang, because allocs are placed one by one",
+            "remove it, or `gang`",
+        )?;
+        table.refuse(
             &["parallelism"],
             "is not for a gang, whose tasks all run at once",
             "remove it, or `gang`",
