@@ -259,7 +259,28 @@ impl DesiredJob {
             passed: record.version_record(record.version).is_some_and(|known| known.passed),
             ..self
         };
-        DesiredJob { next_run_ms: new.next_run(), ..new }.with_node_count()
+        DesiredJob { next_run_ms: new.next_run(), ..new }.with_node_count().with_current_count()
+    }
+
+    /// Gives a service with a range its current count. A pinned service loses its range, so it neither scales nor sleeps.
+    fn with_current_count(mut self) -> DesiredJob {
+        let Some(current) = self.record.current_count else { return self };
+        let jobs = self.settled.iter_mut().map(|settled| &mut settled.job).chain([&mut self.job]).flatten();
+        for job in jobs {
+            if job.count != current.count {
+                Arc::make_mut(job).count = current.count;
+            }
+            if current.pinned && job.scaling.is_some() {
+                Arc::make_mut(job).scaling = None;
+            }
+            // A rollback can combine `min = 0` with a version that no connection could wake.
+            if !job.has_tcp_port()
+                && let Some(scaling) = &mut Arc::make_mut(job).scaling
+            {
+                scaling.min = scaling.min.max(1);
+            }
+        }
+        self
     }
 
     pub fn uid(&self) -> Uid {
@@ -339,6 +360,9 @@ impl DesiredJob {
         let mut spec =
             job.task_spec(index, &self.key, images, self.restart_at(index)).map_err(|e| e.to_string())?;
         self.size(index, &mut spec);
+        if let Some(attempt) = &mut spec.gang {
+            attempt.number = self.record.gang_attempt();
+        }
         spec.env.extend(self.record.run.iter().flat_map(|run| run.variables()));
         let gate = spec.gate.clone().filter(|_| self.is_judged(self.version(index)));
         Ok(TaskSpec { gate, ..spec })

@@ -22,6 +22,7 @@ pub mod node_liveness;
 mod preview;
 mod profiles;
 mod rebalance;
+mod scaling;
 mod schedules;
 mod services;
 mod session;
@@ -44,10 +45,10 @@ use model::{
 };
 use placement::{
     intent::{Intent, Verdict},
-    plan::{Plan, Planner},
+    plan::{Plan, PlannedStep, Planner},
     view::{NodeStatus, NodeView, ProxyVerdict, View},
 };
-use wire::{FromAgent, SessionId, ToAgent};
+use wire::{FromAgent, SessionId, ToAgent, load::NodeLoad};
 
 use self::status::last_reports;
 use crate::services::ServiceList;
@@ -55,7 +56,9 @@ use link::Link;
 
 pub use self::status::rollout_status::RolloutStatus;
 pub use self::status::rows::{NodeRow, TaskRow};
+pub use self::status::scaling_status::last_count_change;
 pub(crate) use self::status::update_status::needs_approval;
+pub use estimate::count::INTERVAL_MS as LOAD_INTERVAL_MS;
 pub use leaderless::self_report;
 pub use link::{MAX_OPENING_SESSIONS, MIN_SUSPICION_MS};
 pub use preview::preview_jobs;
@@ -93,6 +96,8 @@ pub enum PlacerEvent {
     MachineSilent(NodeId),
     /// The verdicts of all gates on the proxy's metrics. They replace the earlier verdicts.
     ProxyGates(BTreeMap<Uid, ProxyVerdict>),
+    /// The responses to one round of load queries.
+    Loads(BTreeMap<NodeId, NodeLoad>),
     /// This node is no longer the placer: there is another one, or it has lost its quorum.
     Deposed,
     /// The timer from the last `SetTimer` expired.
@@ -126,6 +131,8 @@ pub struct PlacerConfig {
     /// A new placer waits at most this long for the first reports of live members before it places new tasks. Otherwise the
     /// first node to report would get all of them.
     pub gather_timeout_ms: u64,
+    /// An autoscaled service keeps the highest count that it has needed within this time (PROTOCOL scale-down).
+    pub scale_window_ms: u64,
     /// For tests: panics if a plan differs from the one made from scratch.
     pub checks_plans: bool,
 }
@@ -136,6 +143,7 @@ impl Default for PlacerConfig {
             lost_after_ms: 1_000,
             silent_after_ms: 10_000,
             gather_timeout_ms: 200,
+            scale_window_ms: estimate::count::WINDOW_MS,
             checks_plans: false,
         }
     }
@@ -176,6 +184,8 @@ struct Active {
     /// The usage profiles of jobs, merged from the nodes' reports. They are kept only in memory.
     profiles: BTreeMap<JobKey, profiles::MergedProfile>,
     sizes: sizing::SizeReviews,
+    /// The services whose count follows their load.
+    autoscaled: BTreeMap<JobKey, scaling::Autoscaled>,
     services: services::Sharing,
     timers: schedules::Timers,
     /// Completions that were proposed and are not yet applied.
@@ -327,6 +337,7 @@ impl Active {
                 return Effect::Nothing;
             }
             PlacerEvent::ProxyGates(verdicts) => self.view.proxy_gates = verdicts,
+            PlacerEvent::Loads(loads) => return self.on_loads(&loads),
             PlacerEvent::MemberAlive(node) => self.set_member_dead(node, None),
             PlacerEvent::MemberDead(node) => self.set_member_dead(node, Some(now.mono_ms)),
             PlacerEvent::MachineSilent(node) => {
@@ -374,6 +385,9 @@ impl Active {
         self.view.sent_steps.retain(|uid, sent| {
             let Some(wanted) = intent.by_uid(*uid) else { return false };
             match wanted.record.open_update() {
+                _ if sent.update == PlannedStep::OF_GANG => {
+                    sent.seq == wanted.record.gang_attempt() && sent.again_ms > now.mono_ms
+                }
                 _ if sent.update == 0 && sent.seq > 0 => sent.seq > wanted.record.nodes.seq,
                 Some(update) => (update.id, update.seq) == (sent.update, sent.seq),
                 None => {
@@ -393,6 +407,7 @@ impl Active {
             }
         }
         self.forget_profiles(&changed);
+        self.note_autoscaled(&changed);
         self.note_quotas(&ledger, &changed);
         self.timers.wake_ms = Some(0);
         self.ledger = ledger;

@@ -196,7 +196,7 @@ pub struct Job {
     /// The number of tasks. For a system job, this is 0 in the document and the number of active nodes in a
     /// `DesiredJob`. For an autoscaled service, it is the current count in a `DesiredJob`, and at least 1.
     pub count: u32,
-    /// Set if the count of a service follows its load.
+    /// Set if the count of a service follows its load. A `DesiredJob` does not have it while the count is pinned.
     pub scaling: Option<scaling::Scaling>,
     /// Whether the tasks of a batch job start, fail and are retried together.
     pub gang: bool,
@@ -339,6 +339,32 @@ impl Job {
     /// Returns how many of the job's tasks covey may take down at once, for any reason.
     pub fn disruption_limit(&self) -> u32 {
         self.max_unavailable.unwrap_or(DEFAULT_MAX_UNAVAILABLE).of(self.count)
+    }
+
+    /// Returns the highest count that the job can have without a user's command.
+    pub fn max_count(&self) -> u32 {
+        self.scaling.as_ref().map_or(self.count, |scaling| scaling.max)
+    }
+
+    /// Whether the tasks keep data in named volumes, or each in a path of its own node. Caches do not count.
+    pub fn keeps_data(&self) -> bool {
+        self.templates().map(|task| &task.container).any(|own| {
+            own.volumes.iter().any(|volume| match &volume.source {
+                container::Source::Name(name) => !own.is_cache(name),
+                _ => volume.stay && own.volumes_of.is_none(),
+            })
+        })
+    }
+
+    /// Whether the job names a port on which its first task accepts connections. A port that is published only for UDP
+    /// does not count.
+    pub fn has_tcp_port(&self) -> bool {
+        let task = self.template(0);
+        let is_udp = |name: &String| {
+            self.publish.iter().any(|port| port.udp && task.service_ports.get(name) == Some(&port.target))
+        };
+        let is_reached = !self.domain.is_empty() || self.publish.iter().any(|port| !port.udp);
+        task.container.network != container::Network::None && (is_reached || !task.ports.iter().all(is_udp))
     }
 
     /// The template of an index.

@@ -58,6 +58,30 @@ pub enum Infeasible {
         resource: String,
         reserved: u64,
     },
+    /// Only `fitting` of a gang's tasks have a place now.
+    GangDoesNotFit {
+        tasks: u32,
+        fitting: u32,
+    },
+    /// Even the empty cell could hold no more than `most` of a gang's tasks.
+    GangTooLarge {
+        tasks: u32,
+        most: u32,
+    },
+    /// As many of the job's tasks are active as its `parallelism` allows.
+    Parallelism {
+        most: u32,
+    },
+    /// The job's place, counted from 1, among the jobs of its priority that wait for room.
+    InQueue {
+        place: usize,
+        jobs: usize,
+        priority: u32,
+    },
+    /// The room that becomes free on the node is reserved for this job.
+    HasReservation,
+    /// The task would fit on the node, but the room is reserved for a task that is ahead of it.
+    ReservedForOther,
     /// The node has too few free ports.
     InsufficientPorts {
         wanted: u64,
@@ -132,6 +156,8 @@ pub enum Infeasible {
     },
     /// The task has completed, but the ledger has not recorded that yet.
     RecordingCompletion,
+    /// The task waits for the other tasks of its gang, or for their next attempt. The string explains which.
+    GangWaits(String),
     /// The present stage of the job's update is for nodes with other labels.
     OtherStage,
     /// The task's copy was lost before the new version had passed on any node, so it starts with the old
@@ -217,6 +243,7 @@ impl Infeasible {
             | Infeasible::AfterFailed { .. }
             | Infeasible::NoMatchingNode { .. }
             | Infeasible::NoVariant(_)
+            | Infeasible::GangTooLarge { .. }
             | Infeasible::Taint(_)
             | Infeasible::UnmetConstraint { .. }
             | Infeasible::OtherValues { .. } => true,
@@ -236,8 +263,10 @@ impl Infeasible {
                 | Infeasible::Frozen(_)
                 | Infeasible::Lease { .. }
                 | Infeasible::RecordingCompletion
+                | Infeasible::GangWaits(_)
                 | Infeasible::Untried
                 | Infeasible::Unmeasured
+                | Infeasible::Parallelism { .. }
                 | Infeasible::Dependency { .. }
                 | Infeasible::DisruptionLimit { .. }
                 | Infeasible::DrainWaitsForPlace { .. }
@@ -301,6 +330,24 @@ impl fmt::Display for Obstacle {
                 let name = resource_name(resource);
                 let reserved = format_amount(resource, *reserved);
                 write!(f, "{name}: less than {reserved} free on {nodes}, reserved for production")
+            }
+            Infeasible::GangDoesNotFit { tasks, fitting } => {
+                write!(f, "the gang's tasks start together, and there is room for {fitting} of {tasks}")
+            }
+            Infeasible::GangTooLarge { tasks, most } => {
+                write!(f, "even the empty cell could hold only {most} of the gang's {tasks} tasks")
+            }
+            Infeasible::Parallelism { most } => {
+                write!(f, "it waits for its turn, because `parallelism` = {most} is reached")
+            }
+            Infeasible::InQueue { place, jobs, priority } => {
+                write!(f, "the job is number {place} of {jobs} in the queue of priority {priority}")
+            }
+            Infeasible::HasReservation => {
+                write!(f, "room is reserved for the job on {nodes}, as the batch tasks there end")
+            }
+            Infeasible::ReservedForOther => {
+                write!(f, "the free room on {nodes} is reserved for a job that is ahead in the queue")
             }
             Infeasible::InsufficientPorts { wanted, free } => {
                 write!(f, "ports: needs {wanted}, {free} free on {nodes}")
@@ -369,6 +416,7 @@ impl fmt::Display for Obstacle {
             Infeasible::RenamingVolumes => {
                 write!(f, "{nodes} {has} not finished renaming the task's volumes")
             }
+            Infeasible::GangWaits(text) => f.write_str(text),
             Infeasible::RecordingCompletion => f.write_str("its completion is being recorded"),
             Infeasible::OlderJob => write!(f, "an older job of this name has not ended on {nodes} yet"),
             Infeasible::DrainWaitsForPlace { index } => self.drain_waits(f, *index),

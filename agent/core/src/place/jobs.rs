@@ -60,6 +60,7 @@ impl Active {
         let own = || rows.iter().filter(|r| r.key.uid == wanted.uid());
         let waits = |r: &&TaskRow| matches!(r.state, State::Pending | State::Unknown | State::Lost);
         let (state, reason) = self.job_state(wanted, rows);
+        let reason = reason.or_else(|| wanted.record.gang_retry_text());
         let job = wanted.job.as_ref().ok();
         let published = job.filter(|_| !wanted.record.is_ended()).map(|job| wanted.record.published(job));
         // A run of a schedule has no name or port of its own.
@@ -153,7 +154,8 @@ impl Active {
             let exit = row.exit.as_ref().map(ToString::to_string);
             return (JobState::Failing, row.reason.clone().or(exit));
         }
-        let Some(pending) = own().find_map(|row| self.plan.pending.get(&row.key)) else {
+        let mut waiting = own().filter_map(|row| self.plan.pending.get(&row.key));
+        let Some(pending) = waiting.find(|pending| !pending.is_held_back()) else {
             if own().next().is_some() && own().all(|row| row.stays_finished(wanted)) {
                 return (JobState::Finished, None);
             }

@@ -21,11 +21,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
+    gang::is_gang,
     submit_all::first_state,
     update::{Update, UpdateState},
 };
 use crate::{
-    Answer, CurrentDocument, JobRecord, Ledger, Rejection, StoredDocument, UnknownFields, VersionRecord,
+    Answer, CurrentCount, CurrentDocument, JobRecord, Ledger, Rejection, StoredDocument, UnknownFields,
+    VersionRecord,
     context::Context,
     wording::{excerpt, format_version},
 };
@@ -75,6 +77,9 @@ impl Ledger {
                 Err(JobReason::KindChanged { key: key.clone(), kind: kind(&record.document).to_string() }
                     .into())
             }
+            Some(record) if is_gang(&record.document) != is_gang(document) => {
+                Err(JobReason::GangChanged { key: key.clone() }.into())
+            }
             Some(record) => {
                 let answer = record.submit_again(at, key, document, images, again)?;
                 if matches!(answer, Answer::Done { changed: true, .. }) {
@@ -118,6 +123,9 @@ impl Ledger {
             Some(index) => {
                 record.check_has_tasks(key)?;
                 record.has(key, index)?;
+                if is_gang(&record.document) {
+                    return Err(JobReason::StopOfMember { key: key.clone(), index }.into());
+                }
                 // Another index takes its place in the stage, so this one comes back with the old version.
                 if let Some(update) = &mut record.update {
                     update.released.remove(&index);
@@ -177,6 +185,8 @@ impl Ledger {
         if let Some(index) = index {
             record.has(key, index)?;
         }
+        // A gang restarts only as a whole.
+        let index = index.filter(|_| !is_gang(&record.document));
         let indexes: Vec<u32> = match index {
             Some(index) if record.has_succeeded(index) => {
                 return Err(JobReason::IndexSucceeded { key: key.clone(), index }.into());
@@ -197,7 +207,8 @@ impl Ledger {
         Ok(record.answer(!indexes.is_empty()))
     }
 
-    /// Changes the count in the job's document. A completed batch job may grow, and keeps its successes.
+    /// Changes the count in the job's document, or pins it if the document has a range. A completed batch job may
+    /// grow, and keeps its successes.
     pub(crate) fn scale(
         &mut self,
         at: &Context<'_>,
@@ -218,16 +229,47 @@ impl Ledger {
             return Err(JobReason::ScaleOfStopped { key: key.clone() }.into());
         }
         record.check_complete(key)?;
-        if record.count() == count {
+        let has_range = record.count_range().is_some();
+        if record.count() == count && (!has_range || record.is_pinned()) {
             return Ok(record.answer(false));
+        }
+        if is_gang(&record.document) && record.is_finished() {
+            return Err(JobReason::ScaleOfEndedGang { key: key.clone() }.into());
         }
         if count > record.count() && (record.is_finished() || record.count() == 0) {
             record.begin(at);
         }
         // Scaling does not create a new version.
-        set_count(&mut record.document, count);
+        if has_range {
+            record.current_count = Some(CurrentCount { count, pinned: true, change: None });
+        } else {
+            set_count(&mut record.document, count);
+        }
         record.changed(at.ms);
         record.forget_indexes_beyond_count();
+        Ok(record.answer(true))
+    }
+
+    /// Lets a pinned count follow the load again, starting from the nearest count in the range.
+    pub(crate) fn unpin(
+        &mut self,
+        at: &Context<'_>,
+        key: &JobKey,
+        expect: &Expect,
+    ) -> Result<Answer, Rejection> {
+        check_expected(expect, key, self.jobs.get(key).map(|record| &**record))?;
+        let record = self.job_mut(key).ok_or_else(|| Rejection::no_job(key))?;
+        if record.stopped {
+            return Err(JobReason::ScaleOfStopped { key: key.clone() }.into());
+        }
+        if record.count_range().is_none() {
+            return Err(JobReason::NoRange { key: key.clone() }.into());
+        }
+        let Some(pinned) = record.current_count.take_if(|current| current.pinned) else {
+            return Ok(record.answer(false));
+        };
+        record.keep_count(pinned.count);
+        record.changed(at.ms);
         Ok(record.answer(true))
     }
 }
@@ -305,9 +347,10 @@ impl JobRecord {
         record
     }
 
-    /// Takes over the versions of the stopped job that this record starts again.
+    /// Takes over the versions and the pinned count of the stopped job that this record starts again.
     fn continue_history(&mut self, stopped: &JobRecord) {
         self.version = stopped.version;
+        self.current_count = stopped.current_count.filter(|current| current.pinned);
         self.versions.clone_from(&stopped.versions);
         // A completed update names the target of a rollback. Any other update describes tasks that no longer exist.
         let completed = stopped.update.clone().filter(|update| update.state == UpdateState::Done);
@@ -385,6 +428,9 @@ pub(crate) enum JobReason {
     NotFound { key: JobKey },
     BadDocument { message: String, hint: Option<String> },
     KindChanged { key: JobKey, kind: String },
+    GangChanged { key: JobKey },
+    StopOfMember { key: JobKey, index: u32 },
+    ScaleOfEndedGang { key: JobKey },
     NotEnded { key: JobKey },
     RestartOfStopped { key: JobKey },
     IndexSucceeded { key: JobKey, index: u32 },
@@ -392,6 +438,7 @@ pub(crate) enum JobReason {
     BadCount { count: u32 },
     ScaleOfSystemJob { key: JobKey },
     ScaleOfStopped { key: JobKey },
+    NoRange { key: JobKey },
     OtherName { found: String, expected: String },
     UnresolvedImage { image: String },
     Exists { key: JobKey, version: u64 },
@@ -411,6 +458,21 @@ impl JobReason {
                 let message = format_args!("job {key} is of kind {}, which cannot change", kind);
                 let hint = format!("`covey stop {key}`, then run it again");
                 Refusal::conflict(message, &hint)
+            }
+            Self::GangChanged { key } => {
+                let hint = format!("`covey stop {key}`, then run it again");
+                Refusal::conflict(format_args!("`gang` cannot change before job {key} has ended"), &hint)
+            }
+            Self::StopOfMember { key, index } => {
+                let hint = format!("`covey stop {key}` stops the whole gang");
+                Refusal::conflict(
+                    format_args!("cannot stop {key}/{index} alone, because it belongs to a gang"),
+                    &hint,
+                )
+            }
+            Self::ScaleOfEndedGang { key } => {
+                let hint = "change `count` in its file, and run it again";
+                Refusal::conflict(format_args!("cannot scale {key}, because the gang has ended"), hint)
             }
             Self::NotEnded { key } => {
                 let hint = format!("stop it first: `covey stop {key}`");
@@ -440,6 +502,11 @@ impl JobReason {
             Self::ScaleOfStopped { key } => {
                 let hint = format!("`covey start {key}` starts it again");
                 Refusal::conflict(format_args!("job {key} is stopped"), &hint)
+            }
+            Self::NoRange { key } => {
+                let message = format_args!("job {key} cannot scale automatically: its count is not a range");
+                Refusal::invalid(message)
+                    .with_hint("give the service a range in its file: count = { min = 1, max = 10 }")
             }
             Self::OtherName { found, expected } => {
                 let message = format_args!("the document is for the job `{}`, not for `{}`", found, expected);
