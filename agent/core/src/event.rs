@@ -4,6 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
+    net::Ipv4Addr,
     str::FromStr,
 };
 
@@ -90,6 +91,11 @@ pub enum Event {
         run: RunId,
         event: RunEvent,
     },
+    /// News about the connections of a copy in [`Action::SetSleepers`].
+    Sleeper {
+        copy: CopyId,
+        event: SleeperEvent,
+    },
     /// The current usage of each run. CPU or memory is missing if it could not be measured.
     UsageMeasured(BTreeMap<RunId, Resources>),
     /// Resource pressure of some runs.
@@ -136,6 +142,33 @@ pub enum Event {
     Shutdown,
     /// The timer from the last `SetTimer` expired.
     TimerFired,
+}
+
+/// A task that is asleep, or that may fall asleep once it is idle (PROTOCOL sleep-order).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Sleeper {
+    /// The task's address, or `None` if it uses the node's network.
+    pub address: Option<Ipv4Addr>,
+    /// The ports that the task declares. With an address of its own, it may listen on others too.
+    pub ports: Vec<u16>,
+    /// The pid of the container's first process, while the agent should observe its connections.
+    pub pid: Option<u32>,
+    /// Set while new connections must be trapped: their SYNs are kept instead of being delivered. The agent's own
+    /// checks pass the trap. The number tells this trap from earlier ones.
+    pub trap: Option<u64>,
+}
+
+/// What the agent has observed about the connections of a [`Sleeper`]. The agent's own checks never count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SleeperEvent {
+    /// Sent about once per second while the sleeper has a `pid` and no trap. `is_active` means that a client is
+    /// connected, that one has connected since the last observation, or that the agent cannot tell.
+    Observed { is_active: bool },
+    /// Sent once for each trap of a sleeper with a `pid`. `is_active` is observed after the trap has taken effect.
+    /// It is also set if the trap could not be installed.
+    Trapped { trap: u64, is_active: bool },
+    /// The trap has caught a SYN. Repetitions are harmless.
+    ClientWaiting,
 }
 
 /// A batch or free run must end because production needs the resource, or a production run because memory has run out
@@ -356,6 +389,11 @@ pub enum Action {
         run: RunId,
         ports: Vec<u16>,
     },
+    /// Replace the list of sleepers. If a trap is no longer listed, remove it and then replay its SYNs. The task
+    /// accepts them if it is ready, and they are refused if its start has failed.
+    ///
+    /// Unless the actions of `NodeCore::restore` include this one, the list is empty at the agent's start.
+    SetSleepers(BTreeMap<CopyId, Sleeper>),
     /// Send `TimerFired` at this monotonic time. Replaces the previous timer.
     SetTimer {
         mono_ms: u64,
