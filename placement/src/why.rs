@@ -439,8 +439,9 @@ fn shortfall_obstacle(node: &str, copy: &Report) -> Option<Obstacle> {
 /// The obstacle of a copy that is on a node and is not healthy.
 fn health_obstacle(wanted: &DesiredJob, node: &str, copy: &Report, name: &str) -> Option<Obstacle> {
     let checked = wanted.template(copy.key.index).is_some_and(Template::is_checked);
-    let mut text = match (copy.state, copy.healthy) {
+    let mut text = match (copy.state.with_sleep(copy.sleep), copy.healthy) {
         _ if wanted.stays_finished(copy) => return None,
+        (State::Sleeping, _) => return None,
         (State::Running, Some(false)) => "it is running, but not healthy".to_string(),
         (State::Running, None) if checked => "it is running, but its health is not known yet".to_string(),
         (State::Running, _) => {

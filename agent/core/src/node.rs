@@ -22,6 +22,7 @@ mod serve;
 mod session;
 mod shutdown;
 mod sidecars;
+mod sleep;
 mod strict;
 mod task;
 pub(crate) mod updates;
@@ -52,7 +53,7 @@ use crate::{
     addresses::AddressBook,
     backoff::Backoff,
     device::Device,
-    event::{Action, Event, RunId, StoreChange, Ticket},
+    event::{Action, Event, RunId, Sleeper, StoreChange, Ticket},
     record::{CopyId, Trial},
     services::ServiceList,
 };
@@ -138,6 +139,8 @@ pub struct NodeCore {
     /// The previous copies of strict singletons that left the node in order to restart.
     earlier_copies: BTreeMap<TaskKey, strict::EarlierCopy>,
     contact: cut_off::Contact,
+    /// The list from the last `SetSleepers`.
+    sleepers: BTreeMap<CopyId, Sleeper>,
     next_ticket: Ticket,
     wake_at: Option<u64>,
     /// Time of the event that is being handled.
@@ -173,6 +176,7 @@ impl NodeCore {
             losses: BTreeMap::new(),
             earlier_copies: BTreeMap::new(),
             contact: cut_off::Contact::default(),
+            sleepers: BTreeMap::new(),
             next_ticket: 0,
             wake_at: None,
             now: Now::default(),
@@ -199,6 +203,7 @@ impl NodeCore {
             Event::Command(_) => {}
             Event::Stored { ticket, result } => self.on_stored(ticket, result),
             Event::Run { run, event: what } => self.on_run(run, what),
+            Event::Sleeper { copy, event } => self.on_sleeper(copy, event),
             Event::UsageMeasured(usage) => self.on_measured(usage),
             Event::PressureMeasured(strain) => self.on_pressure_measured(strain),
             Event::GateRead { run, figure } => self.on_gate_read(run, figure),
@@ -252,7 +257,7 @@ impl NodeCore {
         match to.command {
             PlacerCommand::Stop { key, if_down: true, .. }
             | PlacerCommand::Restart { key, if_down: true, .. }
-                if self.seen(key).is_some_and(Task::ready) =>
+                if self.seen(key).is_some_and(Task::takes_connections) =>
             {
                 self.dirty.insert(key);
                 let delta = self.delta();
@@ -285,13 +290,15 @@ impl NodeCore {
         self.watch_contact();
         self.advance_preemptions();
         self.end_allocs();
+        self.follow_sleepers();
         self.release_addresses();
         self.flush();
         self.ask_for_leases();
         let opening = self.opening.as_ref().and_then(|o| o.retry_at);
         let forget = self.failures_expire.values().min().copied();
         let teach = self.estimation.next_export_at().filter(|_| self.session.is_some());
-        let others = opening.into_iter().chain(forget).chain(teach);
+        let wakes = self.tasks.values().filter_map(|task| task.sleep.deadline()).min();
+        let others = opening.into_iter().chain(forget).chain(teach).chain(wakes);
         let due = |task| {
             [self.deadline(task), self.lease_due(task), self.contact_due(task), self.dependency_due(task)]
         };

@@ -95,6 +95,8 @@ pub struct TaskRecord {
     /// The last run that the node signalled in order to restart it. Only kept for a task that may finish, so
     /// that a later agent does not mistake that run's exit for the task's own.
     pub interrupted_run: Option<u32>,
+    /// The run that was stopped for being idle. Set while the task is asleep or waking (PROTOCOL local-wake).
+    pub idle_run: Option<u32>,
     /// For a sidecar, the id of the main task's run beside which its latest run starts.
     pub main_run: Option<String>,
     /// Set if this copy was started as a successor beside an older copy (PROTOCOL successor-trial).

@@ -33,7 +33,7 @@ impl RowStyle {
                 | JobState::Halted,
             ) => RowStyle::Error,
             Some(JobState::Succeeded | JobState::Finished | JobState::Stopped) => RowStyle::Done,
-            Some(JobState::Running) | None => RowStyle::Plain,
+            Some(JobState::Running | JobState::Sleeping) | None => RowStyle::Plain,
         }
     }
 
@@ -43,7 +43,7 @@ impl RowStyle {
             Some(Pending | Starting | Stopping | Unknown) => RowStyle::InProgress,
             Some(Failing | Failed | Unhealthy | Lost) => RowStyle::Error,
             Some(Succeeded | Stopped) => RowStyle::Done,
-            Some(Running) | None => RowStyle::Plain,
+            Some(Running | Sleeping) | None => RowStyle::Plain,
         }
     }
 

@@ -30,6 +30,8 @@ pub struct Service {
     pub ports: BTreeMap<String, Option<u16>>,
     /// The job's count.
     pub count: u32,
+    /// Set if task 0 may sleep after it has been idle for this long (PROTOCOL sleep-order).
+    pub idle_ms: Option<u64>,
     /// The tasks that nodes have admitted, whether they are ready or not, in ascending order.
     pub members: Vec<Member>,
     /// The ready tasks, by index.

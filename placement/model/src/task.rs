@@ -46,12 +46,34 @@ pub enum State {
     Lost,
     /// The task may be running, but not all nodes have reported to the new placer yet.
     Unknown,
+    /// The task was stopped for being idle, and its next connection starts it.
+    // Only users see this state. Nodes report `Running`, together with `Report::sleep`.
+    Sleeping,
+}
+
+/// Why a task takes connections although its program is not ready for them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Sleep {
+    /// The program was stopped for being idle.
+    Asleep,
+    /// The program is starting again, and connections wait for it.
+    Waking,
 }
 
 impl State {
     /// Whether a copy in this state holds resources of its node (PROTOCOL held-until-gone).
     pub fn holds_resources(self) -> bool {
-        matches!(self, State::Starting | State::Running | State::Stopping)
+        matches!(self, State::Starting | State::Running | State::Stopping | State::Sleeping)
+    }
+
+    /// Returns the state that users see, given the sleep that the node has reported with this one.
+    pub fn with_sleep(self, sleep: Option<Sleep>) -> State {
+        match (self, sleep) {
+            (State::Running, Some(Sleep::Asleep)) => State::Sleeping,
+            (State::Running, Some(Sleep::Waking)) => State::Starting,
+            _ => self,
+        }
     }
 
     /// Whether the copy has ended.
@@ -66,7 +88,7 @@ impl State {
             Pending => matches!(next, Starting | Unknown),
             // A task returns to `Pending` if the node refuses or abandons it before it runs.
             Starting => matches!(next, Running | Stopping | Succeeded | Failed | Lost | Unknown | Pending),
-            Running => matches!(next, Starting | Stopping | Succeeded | Failed | Lost | Unknown),
+            Running | Sleeping => matches!(next, Starting | Stopping | Succeeded | Failed | Lost | Unknown),
             // A task returns to `Starting` if it was stopped for a restart or for being unhealthy.
             Stopping => matches!(next, Starting | Succeeded | Failed | Lost | Unknown | Pending),
             Unknown => !matches!(next, Unknown),
@@ -299,6 +321,8 @@ pub struct Report {
     /// Whether the task is running, is not being stopped, and passes all its checks.
     #[serde(default)]
     pub ready: bool,
+    /// Set while the task is scaled to zero. It then counts as running and ready, but its health is unknown.
+    pub sleep: Option<Sleep>,
     /// The job's `settle` time in milliseconds, present while a task without health checks has not yet run
     /// that long.
     pub settling_ms: Option<u64>,

@@ -78,7 +78,9 @@ impl Copy<'_> {
 
     /// Whether the copy is running and healthy, although it may not have settled yet.
     pub(super) fn is_healthy(&self, checked: bool) -> bool {
-        self.report.state == State::Running && !self.is_stopping() && self.report.healthy.unwrap_or(!checked)
+        // A sleeping task has no results, but it is not down: it takes connections.
+        let is_healthy = self.report.healthy.unwrap_or(!checked || self.report.sleep.is_some());
+        self.report.state == State::Running && !self.is_stopping() && is_healthy
     }
 }
 

@@ -66,6 +66,7 @@ fn what_a_node_is_given_and_reports() {
         oom_kills: None,
         watched: false,
         machine_lost: false,
+        sleep: None,
         failed_run_ms: 0,
         failures: 0,
         successor: None,

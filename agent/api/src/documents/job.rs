@@ -87,6 +87,8 @@ impl JobSummary {
 #[serde(rename_all = "snake_case")]
 pub enum JobState {
     Running,
+    /// The service is scaled to zero, and its next connection starts a task.
+    Sleeping,
     /// No task has finished starting yet.
     Starting,
     /// A task keeps failing and being restarted.
@@ -109,7 +111,7 @@ pub enum JobState {
 
 impl JobState {
     /// All states, starting with the one that most needs attention.
-    pub const BY_URGENCY: [JobState; 13] = [
+    pub const BY_URGENCY: [JobState; 14] = [
         JobState::Failed,
         JobState::Failing,
         JobState::Blocked,
@@ -120,6 +122,7 @@ impl JobState {
         JobState::Updating,
         JobState::Starting,
         JobState::Running,
+        JobState::Sleeping,
         JobState::Stopped,
         JobState::Finished,
         JobState::Succeeded,

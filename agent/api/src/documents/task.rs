@@ -92,6 +92,8 @@ pub enum Condition {
     Starting,
     Stopping,
     Running,
+    /// The task was stopped for being idle, and its next connection starts it.
+    Sleeping,
     Succeeded,
     /// A user has stopped the task.
     Stopped,

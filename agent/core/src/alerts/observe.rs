@@ -131,6 +131,10 @@ fn observe_metric(ledger: &Ledger, rule: &ActiveRule, figures: &Figures) -> Opti
     let within = said.map_or(0, |said| said.within);
     let is_service = !record.is_batch() && record.desired_indexes().next().is_some();
     let missing = Sign::NoFigure { is_fault: is_service && within == 0 };
+    let may_sleep = || {
+        let has_zero = record.job().is_ok_and(|job| job.scaling.as_ref().is_some_and(|range| range.min == 0));
+        has_zero && !record.is_pinned()
+    };
     let (sign, text) = match (said, figures.silent.get(&job)) {
         (Some(said), _) if said.above > 1 => (
             Sign::Above { held_ms: said.held_ms },
@@ -140,7 +144,7 @@ fn observe_metric(ledger: &Ledger, rule: &ActiveRule, figures: &Figures) -> Opti
         (_, Some(node)) => (missing, format!("no data from {node}, which does not respond")),
         _ if within > 0 => (Sign::Within, String::new()),
         (Some(said), None) => (missing, format!("no task reports a value; {}", said.text)),
-        (None, None) if is_service => {
+        (None, None) if is_service && !may_sleep() => {
             (missing, "no task reports a value: no task with metrics is running".into())
         }
         (None, None) => return None,

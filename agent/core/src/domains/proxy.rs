@@ -75,7 +75,7 @@ pub fn configuration<E>(
         "admin": { "listen": "unix//tmp/admin.sock", "config": { "persist": false } },
         "apps": { "http": { "servers": servers::servers(&inputs, &served) }, "tls": served.app },
     });
-    upstream::configure(&mut configuration, reloads::stream_close_delay(domains));
+    upstream::configure(&mut configuration, &domains.routes, reloads::stream_close_delay(domains));
     logging::configure(&mut configuration);
     Ok(configuration)
 }

@@ -27,7 +27,14 @@ const FORWARDS: &str = r#""service_port""#;
 
 fn route(job: &str, text: &str) -> JobRoute {
     let job = JobKey { owner: "ann".into(), name: job.into() };
-    JobRoute { route: Route::parse(text).unwrap(), job, is_stopped: false, port: Some(80), changed_ms: 0 }
+    JobRoute {
+        route: Route::parse(text).unwrap(),
+        job,
+        is_stopped: false,
+        may_sleep: false,
+        port: Some(80),
+        changed_ms: 0,
+    }
 }
 
 /// Creates domains with these routes and a ready proxy on one node.

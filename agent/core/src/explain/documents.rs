@@ -165,14 +165,14 @@ fn volumes(held: &BTreeMap<String, BTreeMap<u32, IndexVolumes>>) -> Vec<NodeVolu
 /// An item of `covey tasks`.
 pub fn task(row: &TaskRow) -> Task {
     let copy = row.report.as_ref();
-    let runs = row.state == State::Running;
+    let runs = row.shown_state() == State::Running;
     Task {
         job: row.job.name.clone(),
         owner: row.job.owner.clone(),
         index: row.key.index,
         uid: Some(row.key.uid),
         generation: row.generation,
-        state: row.state.into(),
+        state: row.shown_state().into(),
         condition: row.condition.into(),
         stopped: row.stopped,
         node: row.node_name.clone(),
@@ -186,7 +186,8 @@ pub fn task(row: &TaskRow) -> Task {
         healthy: copy.and_then(|c| c.healthy),
         ready: runs && copy.is_some_and(|c| c.ready),
         settling_ms: copy.filter(|_| runs).and_then(|c| c.settling_ms),
-        since: copy.map(|c| rfc3339(c.since_ms)),
+        // The report of a waking task still has the time at which it fell asleep.
+        since: copy.filter(|c| c.sleep != Some(model::task::Sleep::Waking)).map(|c| rfc3339(c.since_ms)),
         reason: row.reason.clone(),
         symptom: copy.and_then(|c| c.symptom.as_ref()).map(|it| why::FailureKind::of(&it.kind).into()),
         exit: row.exit.as_ref().map(Into::into),
@@ -207,7 +208,7 @@ pub fn why(row: &TaskRow, why: &Why) -> why::Why {
         job: row.job.name.clone(),
         owner: row.job.owner.clone(),
         index: row.key.index,
-        state: row.state.into(),
+        state: row.shown_state().into(),
         condition: row.condition.into(),
         reason: row.reason.clone(),
         obstacles: obstacles.collect(),

@@ -154,7 +154,7 @@ impl Seen {
             owner: job.owner.clone(),
             index,
             band: all.last().map(|task| task.band.into()),
-            state: all.last().map(|task| task.state.into()),
+            state: all.last().map(|task| task.state.with_sleep(task.sleep).into()),
             node: Some(node.clone()),
             automatic: automatic_names(all.iter().map(|task| task.sizing.automatic)),
             share: Share { limit: all.last().map(|task| task.limit()).unwrap_or_default(), ..share(all) },

@@ -168,8 +168,16 @@ fn tasks(page: &mut Page, node: &Labels, own: &NodeSnapshot) {
     let tasks: Vec<(Labels, &Report)> = held.map(|task| (labelled(task), task)).collect();
     let each =
         |value: fn(&Report) -> f64| tasks.iter().map(move |(labels, task)| (labels.clone(), value(task)));
-    page.add("task_running", "1 if the task runs.", each(|task| flag(task.state == State::Running)));
-    page.add("task_ready", "1 if the task is running and passes its checks.", each(|task| flag(task.ready)));
+    page.add(
+        "task_running",
+        "1 if the task runs.",
+        each(|task| flag(task.state.with_sleep(task.sleep) == State::Running)),
+    );
+    page.add(
+        "task_ready",
+        "1 if the task is running and passes its checks.",
+        each(|task| flag(task.ready && task.sleep.is_none())),
+    );
     page.add("task_restarts_total", "Restarts on this node.", each(|task| task.restarts.into()));
     let mut add_amounts = |what, help, of: fn(&Report) -> &Resources| {
         let amounts: Vec<_> = tasks.iter().map(|(labels, task)| (labels.clone(), of(task))).collect();

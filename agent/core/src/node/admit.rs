@@ -88,6 +88,7 @@ impl NodeCore {
             check_results: None,
             awaited_run: None,
             interrupted_run: None,
+            idle_run: None,
             main_run: None,
             watched: false,
             machine_lost: false,

@@ -14,7 +14,10 @@ impl NodeCore {
     /// Returns whether the task must wait for a dependency. If so, sets the task's reason to name it.
     pub(crate) fn waits_for_dependency(&mut self, copy: CopyId) -> bool {
         let now = self.now.mono_ms;
-        let Some(task) = self.tasks.get(&copy) else { return false };
+        // A waking task only continues its service, which a failed dependency would not have ended either.
+        let Some(task) = self.tasks.get(&copy).filter(|task| task.record.idle_run.is_none()) else {
+            return false;
+        };
         let spec = &task.record.spec;
         let unmet = spec.container.depends_on.iter().find(|(name, condition)| {
             self.reached(&JobKey { owner: spec.job.owner.clone(), name: (*name).clone() }) < Some(**condition)
@@ -54,7 +57,7 @@ impl NodeCore {
         let own = self.tasks.values().filter(|task| task.record.spec.job == *job);
         let listed = self.services.get(job).into_iter().flat_map(|service| &service.reached);
         let others = listed.filter(|reached| reached.node != Some(self.config.node.id));
-        own.filter_map(|task| reached(task.record.spec.kind, task.state_now(), task.ready()))
+        own.filter_map(|task| reached(task.record.spec.kind, task.state_now(), task.takes_connections()))
             .chain(others.map(|r| r.condition))
             .max()
     }

@@ -106,7 +106,7 @@ impl Task {
     /// Returns whether the task can serve requests. A stopping task never can. A task without checks is ready
     /// once its ports accept connections.
     pub(crate) fn ready(&self) -> bool {
-        if self.state_now() != State::Running {
+        if self.state_of_run() != State::Running {
             return false;
         }
         match self.record.spec.is_checked() {

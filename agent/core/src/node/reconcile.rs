@@ -182,6 +182,9 @@ impl NodeCore {
             let what = if task.record.machine_lost { WaitsFor::Verdict } else { WaitsFor::Keep };
             return self.wait_for(copy, what);
         }
+        if task.sleep.is_asleep() {
+            return self.prepare_wake(copy);
+        }
         if task.has_used_its_start() {
             return self.leave_for_new_copy(copy);
         }
@@ -320,6 +323,11 @@ impl NodeCore {
 
     /// Stops the current run and starts another.
     pub(crate) fn end_and_restart(&mut self, copy: CopyId, cause: Cause, why: &str) {
+        let was_falling_asleep = self.tasks.get(&copy).is_some_and(Task::is_falling_asleep);
+        self.end_sleep(copy);
+        if was_falling_asleep {
+            self.update_phase(copy);
+        }
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         if task.goal != Goal::Run {
             return;

@@ -261,7 +261,7 @@ impl Task {
             symptom.cause.push_str(&format!("; {hook}"));
         }
         let is_settling = self.state == State::Running && self.settles_at().is_some();
-        Report {
+        let report = Report {
             key: record.key,
             job: record.spec.job.clone(),
             kind: record.spec.kind,
@@ -281,7 +281,8 @@ impl Task {
             earlier_restarts: record.earlier_restarts,
             restart_at: record.restart_at,
             healthy: if stalled.is_some() { Some(false) } else { self.healthy() },
-            ready: self.ready(),
+            ready: self.takes_connections(),
+            sleep: self.reported_sleep(),
             settling_ms: is_settling.then_some(record.spec.settle_ms),
             since_ms: record.since_ms,
             reason: self.write_error.clone().or(stalled).or(reason),
@@ -306,6 +307,7 @@ impl Task {
             preempted_by: self.preempted_by().cloned(),
             gate: self.gate_report(),
             alloc: record.spec.alloc.clone(),
-        }
+        };
+        self.with_sleep(report)
     }
 }

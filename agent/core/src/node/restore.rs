@@ -87,16 +87,18 @@ impl NodeCore {
         let has_opened = task.record.awaited_run.is_none_or(|awaited| awaited > task.record.run);
         let listening = has_opened && matches!(found, FoundRun::Running { .. });
         task.run = Some(Run { initializing, listening, ..Run::new(task.record.run, stage) });
+        task.resume_sleep(now.mono_ms);
         task.state = task.state_now();
         match found {
             _ if over => {}
             FoundRun::Running { pid, started_at_ms, .. } => {
                 task.record.since_ms = started_at_ms;
                 let goes_on = task.goal == Goal::Run;
+                let is_falling_asleep = task.is_falling_asleep();
                 let was_interrupted =
                     task.record.interrupted_run == Some(task.record.run) && task.record.shutdown_ms.is_none();
                 self.record_event(copy, "readopted", format!("still running with pid {pid}"));
-                if was_interrupted {
+                if was_interrupted && !is_falling_asleep {
                     self.end_and_restart(copy, Cause::Stopped, "continuing an interrupted restart");
                 } else if goes_on {
                     self.resume_checks(copy);

@@ -233,6 +233,7 @@ impl NodeCore {
         let may_finish =
             task.record.spec.may_finish() && !must_serve && task.record.interrupted_run != Some(number);
         let goal = task.goal;
+        let was_idle = task.is_falling_asleep();
         let run = copy.run(number);
         self.stop_probes(run);
         self.resize_after_exit(copy, cause);
@@ -269,6 +270,7 @@ impl NodeCore {
             _ if batch && exit.success() => self.end_with(copy, State::Succeeded, None),
             Goal::Run if may_finish && exit.success() => self.finish_service(copy),
             Goal::Remove => {}
+            _ if was_idle => self.after_idle_run(copy),
             _ if cause == Cause::NodeLost => self.give_up(copy, LEASE_ENDED_REASON.to_string()),
             _ if cause == Cause::Shutdown => self.after_shutdown(copy, &how),
             Goal::Restart(Cause::Stopped) if cause == Cause::Stopped => {
@@ -298,6 +300,8 @@ impl NodeCore {
         kind: Option<SymptomKind>,
     ) {
         let now = self.now;
+        // Waiting clients are refused, and new ones cannot shorten the backoff.
+        self.end_sleep(copy);
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         if task.goal == Goal::Remove {
             return;

@@ -91,7 +91,7 @@ impl NodeCore {
             ports: record.ports.clone(),
             group: task.group.clone(),
             phase: match is_staying {
-                true if task.ready() => Phase::Ready,
+                _ if task.takes_connections() => Phase::Ready,
                 true => Phase::Unready,
                 false => Phase::Leaving,
             },

@@ -19,6 +19,7 @@ use super::{
         {estimate::TaskNeed, sizing::SizingTimers},
     },
     serve::Withdrawal,
+    sleep::SleepState,
     strict::LeaseState,
     updates::gate::GateState,
 };
@@ -150,6 +151,7 @@ pub(crate) struct Task {
     /// Resource pressure of the current run, as last measured.
     pub(crate) pressure: Option<ResourcePressure>,
     pub(crate) lease: LeaseState,
+    pub(crate) sleep: SleepState,
 }
 
 /// What the record on disk allows.
@@ -267,6 +269,7 @@ impl Task {
             sizing_timers: SizingTimers::default(),
             pressure: None,
             lease: LeaseState::default(),
+            sleep: SleepState::new(record.idle_run.is_some()),
             goal: match record.outcome.is_none() && record.stopping.is_some() {
                 true => Goal::Remove,
                 false => Goal::Run,
@@ -307,8 +310,13 @@ impl Task {
         Some((self.run_id()?, pid))
     }
 
-    /// The state, derived from record, goal and run.
+    /// The state that the node reports, in which a sleeping task counts as running.
     pub(crate) fn state_now(&self) -> State {
+        if self.reported_sleep().is_some() { State::Running } else { self.state_of_run() }
+    }
+
+    /// The state, derived from record, goal and run.
+    pub(crate) fn state_of_run(&self) -> State {
         if let Some(outcome) = self.record.outcome {
             return outcome;
         }
@@ -387,7 +395,10 @@ impl Task {
 
     /// Whether its reservation may be below its limit.
     pub(crate) fn is_estimated(&self) -> bool {
-        self.record.spec.estimate && self.is_allocated() && self.record.preemption.is_none()
+        self.record.spec.estimate
+            && self.is_allocated()
+            && self.record.preemption.is_none()
+            && !self.lends_its_request()
     }
 
     /// Returns the task's current reservation, which is what it is expected to need.
@@ -402,7 +413,9 @@ impl Task {
         // An earlier agent may have sent the first SIGTERM.
         let stopping = self.record.stopping.as_ref().and_then(|s| s.sigterm_ms);
         let told_ms = stopping.or(self.run.as_ref().and_then(|r| r.termination).map(|t| t.wall_ms));
-        if ended.shim_lost {
+        if self.is_falling_asleep() {
+            Cause::Stopped
+        } else if ended.shim_lost {
             Cause::ShimLost
         } else if ended.lease_ended || self.lease.has_ended && ended.signal == Some(9) {
             Cause::NodeLost

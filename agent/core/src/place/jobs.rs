@@ -77,7 +77,7 @@ impl Active {
             priority: job.map_or(0, |j| j.priority),
             kind: job.map_or(Kind::Service, |j| j.kind).into(),
             count: wanted.record.last_count(),
-            running: own().filter(|r| r.state == State::Running).count() as u32,
+            running: own().filter(|r| r.shown_state() == State::Running).count() as u32,
             pending: own().filter(waits).filter(|r| r.is_wanted_by(wanted)).map(|row| 1 + row.unlisted).sum(),
             ready: own().filter(is_ready).filter(|row| row.is_wanted_by(wanted)).count() as u32,
             restarts: reports.map(Report::all_restarts).fold(0, u32::saturating_add),
@@ -165,6 +165,9 @@ impl Active {
             }
             if let Some(row) = first(Condition::Starting).or_else(|| first(Condition::Stopping)) {
                 return (JobState::Starting, row.reason.clone());
+            }
+            if let Some(row) = first(Condition::Sleeping) {
+                return (JobState::Sleeping, row.reason.clone());
             }
             let mut absent =
                 [Condition::Unknown, Condition::Lost, Condition::Failed, Condition::Pending].into_iter();

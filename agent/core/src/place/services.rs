@@ -284,6 +284,7 @@ fn without_tasks(wanted: &DesiredJob, is_awaited: bool) -> Service {
         job: wanted.key.clone(),
         address: record.service_address.filter(|_| record.run.is_none()),
         count: wanted.job.as_ref().map_or(0, |job| job.count),
+        idle_ms: idle_ms(wanted),
         members: Vec::new(),
         ports,
         endpoints: BTreeMap::new(),
@@ -301,6 +302,16 @@ fn without_tasks(wanted: &DesiredJob, is_awaited: bool) -> Service {
         ),
         canary: canary(wanted),
     }
+}
+
+/// Returns the idle time after which the job's last task sleeps. An update needs running tasks to judge a version.
+fn idle_ms(wanted: &DesiredJob) -> Option<u64> {
+    let job = wanted.job.as_ref().ok()?;
+    let scaling = job.scaling.as_ref().filter(|scaling| scaling.min == 0)?;
+    let record = &wanted.record;
+    let must_run = job.count > 1 || record.is_pinned() || record.open_update().is_some();
+    // A task that is about to be stopped must not be woken first.
+    (!must_run || job.count == 0 || record.stopped).then_some(scaling.idle_ms)
 }
 
 /// Nodes learn the share before the new version has a ready task, so that task never gets more than its share.

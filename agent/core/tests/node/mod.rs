@@ -6,4 +6,5 @@ mod formats;
 pub(crate) mod random;
 mod script;
 mod show;
+mod sleep;
 mod spec;

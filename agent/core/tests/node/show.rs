@@ -63,6 +63,10 @@ pub(crate) fn action(action: &Action) -> String {
         Action::StopProbes { run } => format!("unprobe {run}"),
         Action::AwaitPorts { run, ports, .. } => format!("await {run} {ports:?}"),
         Action::Withdraw { run, .. } => format!("withdraw {run}"),
+        Action::SetSleepers(sleepers) => {
+            let traps: Vec<u64> = sleepers.values().filter_map(|sleeper| sleeper.trap).collect();
+            format!("sleepers: {}, traps {traps:?}", sleepers.len())
+        }
         Action::SetTimer { mono_ms } => format!("wake at {mono_ms}"),
         Action::RecordEvent(note) => {
             let about = match (&note.owner, &note.job, note.index) {

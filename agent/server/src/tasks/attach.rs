@@ -7,6 +7,7 @@ mod local_task;
 mod pipes;
 mod port_forward;
 pub(super) mod retained_files;
+mod wake;
 
 use api::{
     JobName, Reply,
@@ -146,6 +147,7 @@ async fn find<'a>(
     if let (true, Some(run)) = (of_files, cx.forwarded.run.as_ref().and_then(|run| run.parse().ok())) {
         return LocalTask::retained(cx, tasks, about, run);
     }
+    wake::wake(&tasks.node, task).await;
     match LocalTask::find(cx, tasks, about.clone(), task).await {
         Err(why) if of_files => match retained_files::newest(tasks, task, None).await {
             Some(run) => LocalTask::retained(cx, tasks, about, run),
@@ -186,7 +188,11 @@ async fn begin(
             cell.state().authorize_vouched(&stamp.principal, vouched, job, &container)?;
         }
     }
-    call.attach(local, read, &mut Sink::new(out, None)).await
+    let mut sink = Sink::new(out, None);
+    tokio::select! {
+        answered = call.attach(local, read, &mut sink) => answered,
+        never = wake::keep_awake(&local.tasks.node, local.run.copy()) => match never {},
+    }
 }
 
 impl AttachHandler for calls::Exec {

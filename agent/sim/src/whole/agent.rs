@@ -178,6 +178,8 @@ impl World {
                 }
                 Action::StartProbe { run, check, .. } => self.probe(id, run, check),
                 Action::StopProbes { .. } => {}
+                // The simulation observes no connections, so its tasks stay awake.
+                Action::SetSleepers(_) => {}
                 Action::AwaitPorts { run, .. } => answers.push((run, RunEvent::Listening)),
                 Action::Withdraw { run, .. } => answers.push((run, RunEvent::Withdrawn)),
             }

@@ -23,7 +23,8 @@ const KINDS = {
     + 'schedule_resumed',
   stopped: 'stopped deleted node_removed agent_stopped',
   info: 'labelled undrain cell_set quota_set placer device_found',
-  running: 'node_alive',
+  running: 'node_alive woke',
+  sleeping: 'sleeping',
 };
 const STATES = new Map(Object.entries(KINDS).flatMap(([state, kinds]) => kinds.split(' ').map(kind => [kind, state])));
 

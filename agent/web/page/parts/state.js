@@ -8,6 +8,7 @@ const DASH = html`<path d="M2.5 6h7"/>`;
 /** The states, their tone (a CSS class), and their shape. */
 const LOOKS = [
   ['running alive valid', 'calm', html`<circle class="m" cx="6" cy="6" r="4.5"/>`],
+  ['sleeping', 'calm', RING],
   ['succeeded finished done', 'done', html`<path d="M2 6.5 5 9.5 10 3"/>`],
   ['stopped todo scheduled', 'done', DASH],
   ['starting stopping', 'busy', html`${RING}<path class="m" d="M6 6V1.8A4.2 4.2 0 0 1 10.2 6z"/>`],
@@ -31,7 +32,7 @@ export function glyph(state) {
 export const stateWord = (state, look = state) => html`<span class="state ${toneOf(look)}">${glyph(look)}${state}</span>`;
 
 /** The conditions of tasks, worst first. */
-const CONDITIONS = 'failing failed lost unknown unhealthy pending starting stopping running succeeded stopped'
+const CONDITIONS = 'failing failed lost unknown unhealthy pending starting stopping running sleeping succeeded stopped'
   .split(' ');
 
 export const hasEnded = state => ['succeeded', 'failed', 'stopped'].includes(state);

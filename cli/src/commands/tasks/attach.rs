@@ -118,7 +118,9 @@ async fn running_task(target: Target, session: &Session) -> Result<TaskName, Fai
         return Ok(TaskName { job, index });
     }
     let tasks = session.read(calls::ListTasks { job: Some(job.clone()) }).await?.items;
-    let mut running = tasks.iter().filter(|task| task.state.is(State::Running)).map(|task| task.index);
+    // The node wakes a sleeping task.
+    let usable = tasks.iter().filter(|task| task.state.is(State::Running) || task.state.is(State::Sleeping));
+    let mut running = usable.map(|task| task.index);
     let Some(index) = running.next() else {
         let hint = format!("`covey why {target}` shows why");
         return Err(Failure::new(

@@ -194,6 +194,8 @@ pub struct JobRoute {
     pub route: Route,
     pub job: JobKey,
     pub is_stopped: bool,
+    /// Whether the job scales to zero, so that a request may have to wait for its start.
+    pub may_sleep: bool,
     /// The port on the job's service address, or `None` if the job was rolled back to a version without that
     /// port.
     pub port: Option<u16>,
@@ -226,7 +228,9 @@ impl Ledger {
                     let port = job.as_ref().and_then(|job| record.port_of_route(job, &route));
                     let is_stopped = record.stopped;
                     let changed_ms = record.changed_ms;
-                    all.push(JobRoute { route, job: key.clone(), is_stopped, port, changed_ms });
+                    let scaling = job.as_ref().and_then(|job| job.scaling.as_ref());
+                    let may_sleep = scaling.is_some_and(|scaling| scaling.min == 0);
+                    all.push(JobRoute { route, job: key.clone(), is_stopped, may_sleep, port, changed_ms });
                 }
             }
         }

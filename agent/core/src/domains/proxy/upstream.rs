@@ -9,9 +9,17 @@ use serde_json::{Value, json};
 
 use super::{Inputs, PUBLIC_SERVERS, answer};
 
-/// The names of the routes that all domains share. Separate handlers for each domain would take too much memory.
-const HTTP: &str = "to-http";
-const HTTP2: &str = "to-http2";
+/// The routes that many domains share. Separate handlers for each domain would take too much memory.
+struct SharedRoutes {
+    http: &'static str,
+    http2: &'static str,
+    /// How long the proxy keeps dialling for one request.
+    try_duration: &'static str,
+}
+
+const USUAL: SharedRoutes = SharedRoutes { http: "to-http", http2: "to-http2", try_duration: "15s" };
+/// A request to a job that scales to zero waits for as long as the node lets the task wake (PROTOCOL local-wake).
+const WAKING: SharedRoutes = SharedRoutes { http: "wake-http", http2: "wake-http2", try_duration: "2m" };
 /// The methods of the requests that may be sent twice. PUT is idempotent too, but the proxy does not keep its body.
 const REPEATABLE_METHODS: [&str; 2] = ["GET", "HEAD"];
 /// The gRPC status `UNAVAILABLE`.
@@ -21,20 +29,25 @@ const GRPC_UNAVAILABLE: &str = "14";
 pub(super) fn handlers(inputs: &Inputs<'_>, route: &JobRoute) -> Vec<Value> {
     let Some(port) = route.port else { return vec![answer(502, "")] };
     let service = format!("{}.{}.{}.", route.job.name, route.job.owner, inputs.zone);
+    let names = if route.may_sleep { WAKING } else { USUAL };
     let shared = match route.route.protocol {
-        Protocol::Http => HTTP,
-        Protocol::Http2 | Protocol::Grpc => HTTP2,
+        Protocol::Http => names.http,
+        Protocol::Http2 | Protocol::Grpc => names.http2,
     };
     vec![json!({ "handler": "vars", "service": service, "service_port": port.to_string() }), invoke(shared)]
 }
 
 /// Adds the shared routes to each server in which [`handlers`] can invoke them.
-pub(super) fn configure(configuration: &mut Value, stream_close_delay: &str) {
-    for name in PUBLIC_SERVERS {
-        let server = &mut configuration["apps"]["http"]["servers"][name];
-        let routes = [detected_grpc(), json!({ "handle": [reverse_proxy("1.1", stream_close_delay)] })];
-        server["named_routes"][HTTP] = json!({ "handle": [{ "handler": "subroute", "routes": routes }] });
-        server["named_routes"][HTTP2] = json!({ "handle": [reverse_proxy("h2c", stream_close_delay)] });
+pub(super) fn configure(configuration: &mut Value, job_routes: &[JobRoute], stream_close_delay: &str) {
+    let waking = job_routes.iter().any(|route| route.may_sleep).then_some(WAKING);
+    for shared in [USUAL].into_iter().chain(waking) {
+        let proxy = |version: &str| reverse_proxy(version, stream_close_delay, shared.try_duration);
+        for name in PUBLIC_SERVERS {
+            let named = &mut configuration["apps"]["http"]["servers"][name]["named_routes"];
+            let routes = [detected_grpc(shared.http2), json!({ "handle": [proxy("1.1")] })];
+            named[shared.http] = json!({ "handle": [{ "handler": "subroute", "routes": routes }] });
+            named[shared.http2] = json!({ "handle": [proxy("h2c")] });
+        }
     }
 }
 
@@ -46,7 +59,7 @@ fn invoke(name: &str) -> Value {
 ///
 /// Anybody can send such a call to a task that speaks only HTTP/1.1. The failure must not be a 502, or strangers
 /// could make an update's gate fail.
-fn detected_grpc() -> Value {
+fn detected_grpc(http2_route: &str) -> Value {
     let unavailable = json!({
         "handler": "static_response",
         "status_code": 415,
@@ -61,13 +74,13 @@ fn detected_grpc() -> Value {
         "match": [{ "header": { "Content-Type": ["application/grpc", "application/grpc+*"] } }],
         "handle": [{
             "handler": "subroute",
-            "routes": [{ "handle": [invoke(HTTP2)] }],
+            "routes": [{ "handle": [invoke(http2_route)] }],
             "errors": { "routes": [{ "handle": [unavailable] }] },
         }],
     })
 }
 
-fn reverse_proxy(http_version: &str, stream_close_delay: &str) -> Value {
+fn reverse_proxy(http_version: &str, stream_close_delay: &str, try_duration: &str) -> Value {
     json!({
         "handler": "reverse_proxy",
         // Caddy caches only 100 names. A miss costs one query to the node's own responder.
@@ -87,13 +100,14 @@ fn reverse_proxy(http_version: &str, stream_close_delay: &str) -> Value {
             "protocol": "http",
             "versions": [http_version],
             // A stopping task could close a keep-alive connection just as a request is sent.
+            // An idle connection would also keep a task from sleeping.
             "keep_alive": { "enabled": false },
             // This includes the time that a busy proxy takes to notice the DNS response and the connection.
             "dial_timeout": "3s",
         },
         "load_balancing": {
             "retries": 100,
-            "try_duration": "15s",
+            "try_duration": try_duration,
             // During an update, many requests first meet a stale record.
             "try_interval": "25ms",
             "retry_match": [repeat_once()],

@@ -125,7 +125,7 @@ fn is_crash_looping(task: &Counted<'_>) -> bool {
 /// Whether the task is up or may still come up, because neither a check nor a series of failures says otherwise.
 fn may_work(task: &Counted<'_>) -> bool {
     match task.condition {
-        Condition::Running | Condition::Starting => true,
+        Condition::Running | Condition::Starting | Condition::Sleeping => true,
         Condition::Failing => !is_crash_looping(task),
         Condition::Unhealthy => task.copy.is_some_and(|copy| copy.report.healthy.is_none()),
         _ => false,

@@ -49,6 +49,7 @@ pub fn report(job: &str, index: u32, band: Band, state: State, of: [u64; 3]) -> 
         oom_kills: None,
         watched: false,
         machine_lost: false,
+        sleep: None,
         failed_run_ms: 0,
         failures: 0,
         successor: None,

@@ -94,7 +94,9 @@ impl NodeCore {
         // This happens only if a recovery of the cell has lost the entry that assigned the block.
         let blocks = self.config.addresses.blocks();
         let is_foreign = |task: &Task| task.address().is_some_and(|address| !blocks.contains(address.ip));
-        for copy in self.copies_where(|task| task.run.is_some() && is_foreign(task)) {
+        for copy in
+            self.copies_where(|task| (task.run.is_some() || task.sleep.is_asleep()) && is_foreign(task))
+        {
             self.end_and_restart(copy, Cause::Stopped, "its address no longer belongs to this node");
         }
         for copy in self.copies_where(|task| task.waits_for == Some(WaitsFor::Address)) {

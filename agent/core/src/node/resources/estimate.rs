@@ -294,6 +294,11 @@ impl NodeCore {
                         self.dirty.insert(copy.key);
                     }
                 }
+                None if task.lends_its_request() => {
+                    if task.need.amounts.replace([0; 2]) != Some([0; 2]) {
+                        self.dirty.insert(copy.key);
+                    }
+                }
                 None => {
                     task.need.amounts = None;
                     for at in 0..2 {

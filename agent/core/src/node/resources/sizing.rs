@@ -71,6 +71,9 @@ impl Task {
 
     /// Returns the most that the task is expected to use, which is above its request while that is limited.
     pub(crate) fn expected_peak(&self) -> Resources {
+        if self.lends_its_request() {
+            return Resources::default();
+        }
         let mut peak = self.counted_request();
         let sizing = &self.record.spec.sizing;
         if let Some(recommended) = sizing.recommended {

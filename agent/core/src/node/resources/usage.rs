@@ -40,6 +40,7 @@ impl NodeCore {
                 }
                 self.history.record_usage(id, &task.record.spec.job.base(), &usage, self.now.wall_ms);
                 task.need.add_measurement(&usage);
+                task.sleep.observe_usage(&usage);
                 task.usage = usage;
                 self.enforce_disk_limit(id.copy());
             }

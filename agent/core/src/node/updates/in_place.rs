@@ -181,6 +181,8 @@ impl NodeCore {
         self.dirty.insert(copy.key);
         let text = format!("updated in place to version {}: {words}", version.number);
         self.record_event(copy, "changed", text);
+        // Only a run can show whether the new version works.
+        self.begin_wake(copy, "it was updated");
     }
 
     fn refuse_update(&mut self, copy: CopyId, version: Version, why: UpdateRefusal) {

@@ -30,7 +30,7 @@ impl Task {
     }
 
     pub(crate) fn is_running(&self) -> bool {
-        self.state_now() == State::Running
+        self.state_of_run() == State::Running
     }
 
     /// Describes this successor for the report of the older copy.
@@ -145,7 +145,11 @@ impl NodeCore {
         }
         let alone = generation == beside && self.other(newest.record.copy_id()).is_none();
         let service = spec.kind == Kind::Service && !newest.is_batch();
-        if alone && service && newest.is_running() { Ok(()) } else { Err(OfferRefusal::Busy { generation }) }
+        if alone && service && newest.state_now() == State::Running {
+            Ok(())
+        } else {
+            Err(OfferRefusal::Busy { generation })
+        }
     }
 
     /// Builds the store change for all copies of a task, omitting those that are fully removed. Such a copy

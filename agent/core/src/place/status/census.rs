@@ -255,7 +255,9 @@ impl<'a> Census<'a> {
         if let Some(update) = update.as_mut().filter(|_| is_open) {
             update.unavailable.now += desired().map(|task| task.count - 1).sum::<u32>();
         }
-        let runs = |task: &&Counted<'_>| task.copy.is_some_and(|copy| copy.state() == State::Running);
+        let runs = |task: &&Counted<'_>| {
+            task.copy.is_some_and(|copy| copy.state().with_sleep(copy.report.sleep) == State::Running)
+        };
         let waits = |task: &&Counted<'_>| {
             task.copy.is_none()
                 || matches!(task.condition, Condition::Pending | Condition::Unknown | Condition::Lost)

@@ -44,6 +44,7 @@ impl CopyFacts<'_> {
             State::Running if has_settled(report) => Condition::Running,
             State::Running if self.awaits_ports && is_overdue => Condition::Unhealthy,
             State::Starting | State::Running => Condition::Starting,
+            State::Sleeping => Condition::Sleeping,
             State::Stopping => Condition::Stopping,
             State::Pending => Condition::Pending,
             State::Succeeded => Condition::Succeeded,
@@ -67,7 +68,7 @@ impl CopyFacts<'_> {
             State::Running => has_failed && !has_settled(report) && !is_unhealthy,
             State::Stopping => has_failed_here || has_failed && is_unhealthy,
             State::Failed => has_failed_here,
-            State::Pending | State::Succeeded | State::Lost | State::Unknown => false,
+            State::Pending | State::Sleeping | State::Succeeded | State::Lost | State::Unknown => false,
         }
     }
 
@@ -108,7 +109,7 @@ pub(crate) fn has_settled(report: &Report) -> bool {
 /// Whether a task counts towards its job's `ready`.
 pub(crate) fn is_ready(condition: Condition, report: &Report) -> bool {
     match condition {
-        Condition::Starting | Condition::Running => report.ready,
+        Condition::Starting | Condition::Running => report.ready && report.sleep.is_none(),
         // The task serves requests while it proves that it has recovered.
         Condition::Failing => has_settled(report) && report.watched,
         _ => false,

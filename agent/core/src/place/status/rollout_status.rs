@@ -113,7 +113,7 @@ impl Active {
                 return false;
             }
             let Some(copy) = row.report.as_ref().filter(|_| row.state == State::Running) else { return true };
-            let checked = job.template(index).is_checked();
+            let checked = job.template(index).is_checked() && row.shown_state() != State::Sleeping;
             wanted.change(copy.version, index) != Change::None
                 || copy.restart_at < wanted.restart_at(index)
                 || copy.settling_ms.is_some()

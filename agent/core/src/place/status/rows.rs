@@ -65,6 +65,11 @@ pub struct TaskRow {
 }
 
 impl TaskRow {
+    /// Returns the state that users see, which tells a sleeping task from a running one.
+    pub fn shown_state(&self) -> State {
+        self.state.with_sleep(self.report.as_ref().and_then(|report| report.sleep))
+    }
+
     /// Whether this is a service's task that has finished and will not run again by itself.
     pub(crate) fn stays_finished(&self, wanted: &DesiredJob) -> bool {
         self.state == State::Succeeded && self.report.as_ref().is_some_and(|copy| wanted.stays_finished(copy))
@@ -230,7 +235,7 @@ impl Active {
     pub(super) fn condition(&self, copy: Located<'_>, failure: Option<&FailureRecord>) -> Condition {
         let report = copy.report;
         let facts = CopyFacts {
-            state: copy.state(),
+            state: copy.state().with_sleep(report.sleep),
             report,
             failure,
             awaits_ports: !report.ready

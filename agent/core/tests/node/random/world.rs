@@ -223,6 +223,7 @@ impl World {
             Action::Withdraw { run, .. } => {
                 self.news.push_back(Event::Run { run, event: RunEvent::Withdrawn })
             }
+            Action::SetSleepers(_) => panic!("no job here scales to zero"),
             Action::SetLease { .. } => panic!("no task here is a strict singleton"),
             Action::SetTimer { mono_ms } => self.wake = Some(mono_ms),
             Action::RecordEvent(note) => *self.notes.entry(note.kind).or_insert(0) += 1,

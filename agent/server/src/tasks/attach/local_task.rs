@@ -58,7 +58,7 @@ impl<'a> LocalTask<'a> {
             }
             Some((None, Some(report))) => {
                 let task = Task {
-                    state: report.state.into(),
+                    state: report.state.with_sleep(report.sleep).into(),
                     since: Some(clock::rfc3339(report.since_ms)),
                     exit: report.exit.as_ref().map(Into::into),
                     reason: report.reason,

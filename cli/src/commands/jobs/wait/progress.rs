@@ -69,7 +69,8 @@ impl Target {
                     || has_image_check(details);
                 let healthy = task.healthy.unwrap_or(!checked);
                 let settled = task.settling_ms.is_none();
-                let is_up = task.state.is(State::Running) && healthy && settled;
+                let is_up =
+                    task.state.is(State::Running) && healthy && settled || task.state.is(State::Sleeping);
                 (is_up || task.state.is(State::Succeeded)) && self.is_current(task.version)
             }
         }
@@ -170,6 +171,7 @@ impl Progress {
             (Kind::Batch, _) => "succeeded",
             _ if finished > 0 && finished == details.tasks.len() => "finished",
             _ if finished > 0 => "running or finished",
+            _ if details.tasks.iter().any(|task| task.state.is(State::Sleeping)) => "sleeping",
             (_, true) => "running and healthy",
             (_, false) => "running",
         };

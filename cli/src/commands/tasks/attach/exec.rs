@@ -7,7 +7,10 @@ use std::{
     thread,
 };
 
-use api::{calls, documents::attach::ExecEnded};
+use api::{
+    calls,
+    documents::{attach::ExecEnded, job::JobState},
+};
 use gossip::parts::{Part, Parts};
 use tokio::{
     io::AsyncRead,
@@ -26,7 +29,9 @@ use crate::{
 pub(crate) async fn exec(args: Exec, session: &Session) -> Result<(), Failure> {
     let (targets, command) = args.split().map_err(Failure::Arguments)?;
     let mut resolved = resolve(&targets, session).await?;
-    resolved.narrow("has a running task", |item| item.summary.as_ref().is_some_and(|job| job.running > 0))?;
+    resolved.narrow("has a running task", |item| {
+        item.summary.as_ref().is_some_and(|job| job.running > 0 || job.state.is(JobState::Sleeping))
+    })?;
     if resolved.items.len() > 1 && !args.each {
         let jobs: Vec<String> = resolved.targets().map(ToString::to_string).collect();
         let message = format!("several jobs match ({}): name one, or add --each", jobs.join(", "));
