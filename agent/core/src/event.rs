@@ -161,11 +161,11 @@ pub struct Sleeper {
 /// What the agent has observed about the connections of a [`Sleeper`]. The agent's own checks never count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SleeperEvent {
-    /// Sent about once per second while the sleeper has a `pid` and no trap. `is_active` means that a client is
-    /// connected, that one has connected since the last observation, or that the agent cannot tell.
+    /// Sent about once per second while the sleeper has a `pid` and no trap. `is_active` means that a client has
+    /// sent a packet since the last observation, or that the agent cannot tell.
     Observed { is_active: bool },
     /// Sent once for each trap of a sleeper with a `pid`. `is_active` is observed after the trap has taken effect.
-    /// It is also set if the trap could not be installed.
+    /// It is also set if a client has an open but silent connection, or if the trap could not be installed.
     Trapped { trap: u64, is_active: bool },
     /// The trap has caught a SYN. Repetitions are harmless.
     ClientWaiting,

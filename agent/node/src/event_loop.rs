@@ -103,6 +103,10 @@ impl NodeLoop {
                 self.runner.kill_orphan(*run);
             }
         }
+        if !first.iter().any(|action| matches!(action, Action::SetSleepers(_))) {
+            // Removes the traps that an earlier agent has left.
+            self.runner.set_sleepers(Arc::default());
+        }
         self.carry_out(first);
         loop {
             // Publish here rather than after each event, because the message that emptied the inbox may not
@@ -170,6 +174,7 @@ impl NodeLoop {
                 }
                 Action::StopProbes { run } => self.runner.unprobe(run),
                 Action::AwaitPorts { run, ports, needed } => self.runner.await_ports(run, ports, needed),
+                Action::SetSleepers(sleepers) => self.runner.set_sleepers(Arc::new(sleepers)),
                 Action::Withdraw { run, ports } => {
                     // The task must be gone from the published services before the withdrawal is confirmed.
                     self.publish_services();

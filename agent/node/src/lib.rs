@@ -23,6 +23,7 @@ pub mod orphans;
 pub mod recording;
 pub mod retained_files;
 pub mod runner;
+mod sleepers;
 pub mod start;
 pub mod volumes;
 

@@ -55,7 +55,7 @@ use crate::{
         listeners,
         probe::{self, Target},
     },
-    network::accept_queue::AcceptQueue,
+    network::{accept_queue::AcceptQueue, status::Sleepers},
 };
 
 pub use self::containers::{Containers, Storage};
@@ -270,6 +270,11 @@ impl Runner {
                 }
             });
         }
+    }
+
+    /// Replaces the list of tasks whose connections are observed or trapped.
+    pub(crate) fn set_sleepers(&self, sleepers: Sleepers) {
+        self.containers.network.sleepers.send_replace(Some(sleepers));
     }
 
     /// The connections that wait for the run's program at these ports.

@@ -16,6 +16,7 @@ use crate::{
     orphans,
     recording::{self, daily_sums, history_file},
     runner::Containers,
+    sleepers,
     volumes::{self, anonymous},
 };
 
@@ -60,6 +61,7 @@ pub fn start(
     supervisor.spawn("tenants' shares", containers.clone().watch_shares(node.clone()));
     supervisor.spawn("incoming connections", containers.clone().watch_incoming());
     supervisor.spawn("proxy budget", containers.clone().watch_proxy_budget());
+    supervisor.spawn("sleepers", sleepers::run(containers.clone(), node.clone(), journal.clone()));
     supervisor.spawn("devices", devices::watch(parts.devices, node.clone()));
     supervisor.spawn("containers", containers.clone().maintain());
     if let Some(own) = parts.orphan_cleanup {

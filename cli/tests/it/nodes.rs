@@ -9,5 +9,6 @@ mod helpers;
 pub(crate) mod limits;
 pub(crate) mod node_network;
 pub(crate) mod power;
+mod scale_to_zero;
 pub(crate) mod tenant_disk;
 pub(crate) mod unreadable;

@@ -79,11 +79,12 @@ impl Containers {
 
 impl Networks {
     /// Takes over the running containers of an earlier agent, given by the names of their runs, and removes all
-    /// other links of this node. Call this before the first [`Networks::attach`].
+    /// other links to containers. Call this before the first [`Networks::attach`].
     pub fn adopt(&self, running: impl IntoIterator<Item = (String, Attachment)>) -> Result<(), Error> {
         let mut containers = self.containers.lock();
         *containers = Containers { attached: running.into_iter().collect(), ..Containers::default() };
-        let needed: Vec<String> = containers.attached.values().map(|it| self.link_name(it)).collect();
+        let mut needed: Vec<String> = containers.attached.values().map(|it| self.link_name(it)).collect();
+        needed.extend([links::parking::name(self.node), links::parking::peer_name(self.node)]);
         let mut host = host_socket()?;
         for name in links::names(&mut host)? {
             if name.starts_with(&links::prefix(self.node)) && !needed.contains(&name) {

@@ -125,6 +125,6 @@ fn abort(all: &[OpenSocket]) -> io::Result<()> {
 }
 
 /// Whether the address belongs to the calling thread's network namespace.
-fn is_local(address: Ipv4Addr) -> bool {
+pub(crate) fn is_local(address: Ipv4Addr) -> bool {
     UdpSocket::bind((address, 0)).is_ok()
 }

@@ -13,6 +13,7 @@ use netlink_sys::protocols::NETLINK_NETFILTER;
 use crate::{
     error::tolerate,
     netlink::{Raw, Socket, add_attribute, attribute},
+    settings::CHECK_MARK,
 };
 
 /// A TCP connection or a UDP flow.
@@ -28,6 +29,8 @@ pub(crate) struct Flow {
     pub(crate) is_open: bool,
     /// An open connection on which neither side has sent its FIN.
     pub(crate) is_established: bool,
+    /// Whether this is one of the agent's own checks of a task that may sleep.
+    pub(crate) is_check: bool,
     /// The attribute that identifies the kernel's entry.
     tuple: Vec<u8>,
 }
@@ -130,6 +133,7 @@ const NESTED: u16 = 1 << 15;
 /// The attributes with the addresses and ports of each direction.
 const ORIGINAL: u16 = 1;
 const REPLY: u16 = 2;
+const MARK: u16 = 8;
 
 fn message(kind: u8) -> Raw {
     Raw { kind: u16::from_be_bytes([1, kind]), content: vec![libc::AF_INET as u8, 0, 0, 0] }
@@ -159,6 +163,7 @@ fn parse_in_any_state(entry: &[u8]) -> Option<Flow> {
         // States 2 to 6 range from SYN_RECV to LAST_ACK.
         is_open: matches!(state, Some(2..=6)),
         is_established: state == Some(&3),
+        is_check: attribute(entry, &[MARK]) == Some(CHECK_MARK.to_be_bytes().as_slice()),
         tuple: original.to_vec(),
     })
 }

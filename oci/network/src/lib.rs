@@ -10,6 +10,7 @@
 //! to the mesh device, whose process (the crate `mesh`) encrypts the packets. One nftables table enforces the
 //! network policy ([`PolicyEntry`]), and routes service addresses ([`Service`]) and published ports
 //! ([`PublicPort`]) to tasks. The agent is not on the path of any packet, so traffic flows while it is down.
+//! The exception is the first packet for a sleeping task ([`Sleeper`]).
 //!
 //! The names of the table and the links contain the node's id, so that several agents can share a machine. No
 //! state is stored separately: the next agent reads attachments from the bundles, and elements from the table.
@@ -33,6 +34,7 @@ mod routes;
 mod services;
 mod settings;
 mod shares;
+mod sleepers;
 mod sockets;
 
 use std::collections::BTreeMap;
@@ -60,8 +62,9 @@ pub use crate::{
     redirects::Redirect,
     routes::{MachineRoutes, machine_routes},
     services::Service,
-    settings::{NodeAccess, Resolver, Topology},
+    settings::{CHECK_MARK, NodeAccess, Resolver, Topology, VISIT_MEMORY},
     shares::{ConnectionTable, IncomingShare},
+    sleepers::{Sleeper, syn::Syn, trap::Trap},
 };
 use crate::{
     netlink::Socket,
@@ -144,6 +147,7 @@ impl Networks {
             topology: Topology { ranges: plan.ranges.clone(), ..topology.clone() },
             exempt: plan.exempt.clone(),
             access: self.access.clone(),
+            has_sleepers: table.has_sleepers(),
         };
         // The rules come first, so that no packet is ever routed without them.
         table.write(layout, &change)?;
@@ -176,7 +180,8 @@ impl Networks {
             public::change(&mut change, before, node, ports);
         }
         if update.is_complete {
-            change = change.replacing(table.elements(), |set| set != Set::Uplinks);
+            change = change
+                .replacing(table.elements(), |set| set != Set::Uplinks && !Set::OF_SLEEPERS.contains(&set));
         }
         table.change(&change)
     }
@@ -206,7 +211,9 @@ impl Networks {
         self.adopt([])?;
         let rules = &mut *self.rules.lock();
         rules.topology = None;
-        routes::remove(&mut host_socket()?, self.node)?;
+        let mut host = host_socket()?;
+        links::remove(&mut host, &links::parking::name(self.node))?;
+        routes::remove(&mut host, self.node)?;
         let table = self.table(rules)?;
         forwarding::disable(table)?;
         table.remove()

@@ -4,6 +4,7 @@
 //! is therefore routed, and passes the node's rules.
 
 pub(crate) mod namespace;
+pub(crate) mod parking;
 
 use std::{
     io,

@@ -117,6 +117,11 @@ impl Socket {
         }
     }
 
+    /// Returns the underlying socket, in order to receive notifications.
+    pub(crate) fn into_inner(self) -> netlink_sys::Socket {
+        self.inner
+    }
+
     fn send(&self, datagram: &[u8]) -> io::Result<()> {
         self.inner.send_to(datagram, &SocketAddr::new(0, 0), 0).map(drop)
     }

@@ -1,6 +1,6 @@
 //! The settings from which a node's routes and packet rules are built.
 
-use std::{net::Ipv4Addr, ops::RangeInclusive};
+use std::{net::Ipv4Addr, ops::RangeInclusive, time::Duration};
 
 use ipnet::Ipv4Net;
 
@@ -54,4 +54,17 @@ pub(crate) const BLOCK_MASK: [u8; 4] = [255, 255, 255, 0];
 pub(crate) fn gateway(address: Ipv4Addr) -> Ipv4Addr {
     let [a, b, c, _] = address.octets();
     Ipv4Addr::new(a, b, c, 1)
+}
+
+/// How long the kernel remembers that a client has sent a packet to a [`crate::Sleeper`].
+pub const VISIT_MEMORY: Duration = Duration::from_secs(2);
+/// The socket mark (`SO_MARK`) of the agent's own checks, which neither wake a task nor keep it awake. It avoids
+/// the bits that Kubernetes and Tailscale use.
+pub const CHECK_MARK: u32 = 0x63;
+/// The mark of the packets that a [`crate::Trap`] sends.
+pub(crate) const REPLAY_MARK: u32 = 0x64;
+
+/// Returns the netfilter log group that receives a node's trapped SYNs. Other programs tend to use low numbers.
+pub(crate) fn log_group(node: u64) -> u16 {
+    node as u16 | 0x8000
 }

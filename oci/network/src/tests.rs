@@ -8,4 +8,5 @@ mod machine;
 mod policy;
 mod public;
 mod services;
+mod sleepers;
 mod traffic;

@@ -57,7 +57,7 @@ const LOG_LINES: usize = 30;
 
 /// Kernel modules for the root, the disk and the network, then those for containers, which a stock system would load on
 /// demand.
-pub const MODULES: [&str; 28] = [
+pub const MODULES: [&str; 29] = [
     "virtio_pci",
     "virtio_blk",
     "virtio_net",
@@ -84,6 +84,7 @@ pub const MODULES: [&str; 28] = [
     "nft_limit",
     "nft_numgen",
     "nft_log",
+    "nfnetlink_log",
     "sch_netem",
     "sch_tbf",
 ];

@@ -21,6 +21,8 @@ use tokio::{
     net::TcpStream,
 };
 
+use super::dial::dial;
+
 /// Size limit of the status line and the headers of a response, in bytes.
 const MAX_HEAD_BYTES: usize = 64 << 10;
 /// How much of a response that is not HTTP is quoted in the error, in characters.
@@ -90,7 +92,7 @@ impl Get<'_> {
             .header(header::ACCEPT, "*/*")
             .header(header::CONNECTION, "close")
             .body(Empty::<Bytes>::new())?;
-        let stream = WriteFirst { stream: TcpStream::connect(self.to).await?, has_written: false };
+        let stream = WriteFirst { stream: dial(self.to).await?, has_written: false };
         let (mut sender, mut connection) = http1::Builder::new()
             .max_buf_size(MAX_HEAD_BYTES)
             .ignore_invalid_headers_in_responses(true)

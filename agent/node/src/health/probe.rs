@@ -17,12 +17,11 @@ use oci::{
     exec::{self, Exec},
 };
 use tokio::{
-    net::TcpStream,
     task::spawn_blocking,
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use crate::health::http_get::Get;
+use crate::health::{dial::dial, http_get::Get};
 
 /// The target of a check.
 #[derive(Debug, Clone)]
@@ -239,7 +238,9 @@ pub(crate) async fn until_open(
     let begun = Instant::now();
     let pause = |longest| sleep((begun.elapsed() / 10).clamp(FIRST_RETRY_INTERVAL, longest));
     let accepts = async |port: u16| {
-        timeout(ALL_PORTS_TIMEOUT, TcpStream::connect((addr, port))).await.is_ok_and(|stream| stream.is_ok())
+        timeout(ALL_PORTS_TIMEOUT, dial(SocketAddr::from((addr, port))))
+            .await
+            .is_ok_and(|stream| stream.is_ok())
     };
     let all = async {
         for port in &ports {
@@ -278,7 +279,7 @@ async fn once(health: &Health, to: SocketAddr) -> Attempt {
     let most = Duration::from_millis(health.timeout_ms);
     let ms = health.timeout_ms;
     let Probe::Http { http, host, .. } = &health.probe else {
-        return match timeout(most, TcpStream::connect(to)).await {
+        return match timeout(most, dial(to)).await {
             Ok(Ok(_)) => Attempt::new(true, format!("{to} accepts connections")),
             Ok(Err(why)) => Attempt::new(false, format!("no connection to {to}: {why}")),
             Err(_) => Attempt::new(false, format!("no connection to {to} within {ms} ms")),

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use agent_core::addresses::TaskAddress;
+use agent_core::{addresses::TaskAddress, event::Sleeper, record::CopyId};
 use host::sync::locked;
 use tokio::{sync::watch, time::timeout};
 use wire::diagnosis::{FailedPort, RefusedConnection};
@@ -24,6 +24,9 @@ const REFUSAL_LIFETIME: Duration = Duration::from_secs(3_600);
 const MAX_REFUSALS_OF_OWNER: usize = 32;
 const MAX_REFUSALS: usize = 1_024;
 
+/// The tasks that sleep, or that may fall asleep.
+pub(crate) type Sleepers = Arc<BTreeMap<CopyId, Sleeper>>;
+
 /// The state of the node's network. Clones share it.
 #[derive(Clone, Default)]
 pub struct NetworkStatus {
@@ -33,6 +36,8 @@ pub struct NetworkStatus {
     /// The published ports that this node cannot open.
     pub(crate) failed_ports: Arc<Mutex<Vec<FailedPort>>>,
     pub(crate) proxy: Arc<ProxyLoad>,
+    /// `None` until the node's core has been restored.
+    pub(crate) sleepers: Arc<watch::Sender<Option<Sleepers>>>,
     /// Each refusal with the time of its last attempt.
     refused: Arc<Mutex<BTreeMap<RefusedConnection, Instant>>>,
 }

@@ -62,11 +62,29 @@ pub(crate) enum Set {
     PublishedInCellAt,
     /// Protocol, public port and slot → endpoint.
     Targets,
+    /// The addresses of the local tasks that sleep, or that may fall asleep.
+    Sleepers,
+    /// Like `Sleepers`, with the protocols and ports of tasks on the host network.
+    SleeperPorts,
+    /// The `Sleepers` whose new connections are trapped.
+    Trapped,
+    /// The `SleeperPorts` whose new connections are trapped.
+    TrappedPorts,
+    /// The `Sleepers` to which a client has recently sent a packet. The kernel fills this set.
+    Visited,
+    /// Like `Visited`, for `SleeperPorts`.
+    VisitedPorts,
 }
 
 impl Set {
-    /// The sets that the kernel fills.
     pub(crate) const REFUSALS: [Set; 2] = [Set::Refused, Set::RefusedPorts];
+    /// The sets that [`crate::Networks::set_sleepers`] writes.
+    pub(crate) const OF_SLEEPERS: [Set; 4] =
+        [Set::Sleepers, Set::SleeperPorts, Set::Trapped, Set::TrappedPorts];
+
+    pub(crate) fn is_filled_by_kernel(self) -> bool {
+        matches!(self, Set::Refused | Set::RefusedPorts | Set::Visited | Set::VisitedPorts)
+    }
 
     /// The set's name in the kernel.
     pub(crate) fn name(self) -> String {

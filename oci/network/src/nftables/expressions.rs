@@ -9,7 +9,7 @@ use netlink_packet_netfilter::nftables::{
 
 use ipnet::{IpNet, Ipv4Net};
 
-use super::{elements::Set, sets::TIMEOUT_MS};
+use super::elements::Set;
 use crate::{netlink::add_attribute, settings::BLOCK_MASK};
 
 pub(crate) type Rule = Vec<Expressions>;
@@ -159,10 +159,13 @@ pub(crate) fn local(field: Field, operator: Operator) -> Rule {
 }
 
 const CT_STATE: u32 = 0;
+const CT_DIRECTION: u32 = 1;
 const CT_STATUS: u32 = 2;
+const CT_MARK: u32 = 3;
 const STATE_INVALID: u32 = 1;
 const STATE_ESTABLISHED: u32 = 1 << 1;
 const STATE_RELATED: u32 = 1 << 2;
+const STATE_NEW: u32 = 1 << 3;
 const IPS_DST_NAT: u32 = 1 << 5;
 
 fn conntrack(key: u32, bits: u32, operator: Operator) -> Rule {
@@ -328,8 +331,43 @@ pub(crate) fn unreachable() -> Rule {
 
 /// Matches packets that travel from the server of a connection to its client.
 pub(crate) fn is_reply() -> Rule {
-    const CT_DIRECTION: u32 = 1;
     vec![other("ct", &[(1, 1), (2, CT_DIRECTION)]), compare(Operator::Equal, [1])]
+}
+
+/// Matches packets that travel from the client of a connection to its server.
+pub(crate) fn is_request() -> Rule {
+    vec![other("ct", &[(1, 1), (2, CT_DIRECTION)]), compare(Operator::Equal, [0])]
+}
+
+/// Like [`unanswered`], but without invalid and untracked packets.
+pub(crate) fn is_new() -> Rule {
+    conntrack(CT_STATE, STATE_NEW, Operator::NotEqual)
+}
+
+pub(crate) fn has_mark(mark: u32) -> Rule {
+    vec![meta(MetaKey::Mark), compare(Operator::Equal, mark.to_ne_bytes())]
+}
+
+pub(crate) fn connection_has_mark(mark: u32) -> Rule {
+    vec![other("ct", &[(1, 1), (2, CT_MARK)]), compare(Operator::Equal, mark.to_ne_bytes())]
+}
+
+pub(crate) fn mark_connection(mark: u32) -> Rule {
+    vec![value(Register::Reg1, mark.to_ne_bytes()), other("ct", &[(2, CT_MARK), (4, 1)])]
+}
+
+/// Exempts the packet from connection tracking, and so from NAT.
+pub(crate) fn do_not_track() -> Rule {
+    vec![other("notrack", &[])]
+}
+
+/// Sends a copy of the packet to the socket of this log group, without waiting for further packets.
+pub(crate) fn log_to(group: u16) -> Rule {
+    const GROUP: u16 = 1;
+    const QUEUE_THRESHOLD: u16 = 4;
+    let short = |kind: u16, value: u16| DefaultNla::new(kind, value.to_be_bytes().to_vec());
+    let attributes = vec![short(GROUP, group), short(QUEUE_THRESHOLD, 1)];
+    vec![Expressions::Other { expression_type: "log".into(), attributes }]
 }
 
 /// Matches packets that would add an entry to the kernel's table of connections.
@@ -360,6 +398,18 @@ pub(crate) const ACK: u8 = 0x10;
 pub(crate) fn tcp_flag(flag: u8) -> Rule {
     let test = vec![load(TCP_FLAGS, Register::Reg1), masked([flag]), compare(Operator::NotEqual, [0])];
     joined([protocol(libc::IPPROTO_TCP), test])
+}
+
+/// Matches the first packet of a TCP handshake.
+pub(crate) fn is_syn() -> Rule {
+    let test = vec![load(TCP_FLAGS, Register::Reg1), masked([SYN | ACK]), compare(Operator::Equal, [SYN])];
+    joined([protocol(libc::IPPROTO_TCP), test])
+}
+
+/// Replaces the flags of a TCP packet, without updating its checksum.
+pub(crate) fn set_tcp_flags(flags: u8) -> Rule {
+    let Field { base, offset, length } = TCP_FLAGS;
+    vec![value(Register::Reg1, [flags]), other("payload", &[(5, 1), (2, base), (3, offset), (4, length)])]
 }
 
 /// Sets the packet's DSCP.
@@ -418,14 +468,14 @@ pub(crate) fn is_in(set: Set, first: First, others: &[Field]) -> Rule {
     joined([load_key(first, others), vec![lookup]])
 }
 
-/// Adds the packet's source and its `others` fields to a set, or renews their timeout.
-pub(crate) fn record_in(set: Set, others: &[Field]) -> Rule {
+/// Adds the packet's key to a set, or renews its timeout.
+pub(crate) fn record_in(set: Set, first: First, others: &[Field]) -> Rule {
     const UPDATE: u32 = 1;
     let name = DefaultNla::new(1, [set.name().as_bytes(), &[0]].concat());
-    let timeout = DefaultNla::new(6, TIMEOUT_MS.to_be_bytes().to_vec());
+    let timeout = DefaultNla::new(6, set.timeout_ms().to_be_bytes().to_vec());
     let attributes = vec![name, word(3, UPDATE), word(4, 1), timeout];
     let update = Expressions::Other { expression_type: "dynset".into(), attributes };
-    joined([load_key(First::Packet(SOURCE), others), vec![update]])
+    joined([load_key(first, others), vec![update]])
 }
 
 /// Translates the destination to the value that `map` has for the packet's key. Without an entry, evaluation

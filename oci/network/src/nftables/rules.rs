@@ -15,15 +15,16 @@ use super::{
     elements::Set,
     expressions::{
         ACK, DESTINATION, DESTINATION_PORT, First, RST, Rule, SOURCE, SOURCE_PORT, accept, balance,
-        change_address, change_port, discard, dscp_is_not, forged, invalid, is_in, is_reply, joined, jump,
-        linked, local, masquerade, outside, overwrite, ping, protocol, record_in, reset, routed_via,
-        sent_by_user, set_dscp, source_nat, tcp_flag, to_port, to_ports, translate, translated, unanswered,
-        unassured, unreachable, within,
+        change_address, change_port, connection_has_mark, discard, do_not_track, dscp_is_not, forged,
+        has_mark, invalid, is_in, is_new, is_reply, is_request, is_syn, joined, jump, linked, local, log_to,
+        mark_connection, masquerade, outside, overwrite, ping, protocol, record_in, reset, routed_via,
+        sent_by_user, set_dscp, set_tcp_flags, source_nat, tcp_flag, to_port, to_ports, translate,
+        translated, unanswered, unassured, unreachable, within,
     },
 };
 use crate::{
     links::{self, ALL_LINKS, ALL_MESH_DEVICES},
-    settings::{NodeAccess, Topology, gateway, mesh_next_hop},
+    settings::{CHECK_MARK, NodeAccess, REPLAY_MARK, Topology, gateway, log_group, mesh_next_hop},
 };
 
 /// Up to this number of endpoints, each has one slot.
@@ -99,6 +100,12 @@ pub(crate) enum Chain {
     ToMachine,
     /// The policy for a packet from a local container to a machine of the cell.
     NodePorts,
+    /// Observes the packets for the address of a task that may sleep.
+    ToSleeper,
+    /// Like `ToSleeper`, for a task on the host network.
+    ToSleeperPort,
+    /// Hands a SYN to the agent instead of the task.
+    Trap,
     /// Responds as a closed port does.
     Refuse,
 }
@@ -147,6 +154,8 @@ pub(crate) struct Layout {
     /// The machine's own networks that lie inside the cell's ranges.
     pub(crate) exempt: Vec<Ipv4Net>,
     pub(crate) access: NodeAccess,
+    /// Whether to include the rules for sleeping tasks, which need further kernel modules.
+    pub(crate) has_sleepers: bool,
 }
 
 #[derive(Default)]
@@ -177,7 +186,7 @@ fn to_host_port(number: i32) -> Rule {
 }
 
 fn record_refused_port() -> Rule {
-    record_in(Set::RefusedPorts, &[DESTINATION, DESTINATION_PORT])
+    record_in(Set::RefusedPorts, First::Packet(SOURCE), &[DESTINATION, DESTINATION_PORT])
 }
 
 fn slot_counts() -> impl Iterator<Item = u32> {
@@ -199,6 +208,9 @@ impl Layout {
         self.route_public_ports(&mut rules);
         self.route_late_connections(&mut rules);
         self.translate_sources(&mut rules);
+        if self.has_sleepers {
+            self.watch_sleepers(&mut rules);
+        }
         rules.0
     }
 
@@ -286,7 +298,7 @@ impl Layout {
             rules.add(Chain::FromTask, [to_host_port(number), jump(Chain::Forbidden)]);
         }
         rules.add(Chain::FromTask, [unanswered(), discard()]);
-        rules.add(Chain::Forbidden, [record_in(Set::Refused, &[DESTINATION])]);
+        rules.add(Chain::Forbidden, [record_in(Set::Refused, First::Packet(SOURCE), &[DESTINATION])]);
         rules.add(Chain::Forbidden, [jump(Chain::Refuse)]);
 
         // Root on a worker can remove the worker's rules, so the receiver checks again. It does not refuse,
@@ -483,6 +495,43 @@ impl Layout {
                 rules.add(Chain::UnservedLocal, [is_vacant, tcp_flag(ACK), reset()]);
             }
         }
+    }
+
+    /// Records the traffic of sleepers, and traps their new connections. These rules follow the policy and the
+    /// machine's firewall, so a refused connection wakes nothing.
+    fn watch_sleepers(&self, rules: &mut Rules) {
+        let has_port_in = |set: Set| is_in(set, First::Protocol, &[DESTINATION_PORT]);
+        rules.add(Chain::Leaving, [is_in(Set::Sleepers, TO, &[]), is_request(), jump(Chain::ToSleeper)]);
+        rules.add(
+            Chain::ToLoopback,
+            [has_port_in(Set::SleeperPorts), is_request(), jump(Chain::ToSleeperPort)],
+        );
+        for chain in [Chain::ToSleeper, Chain::ToSleeperPort] {
+            // The packets that follow the close of a socket no longer have its mark.
+            rules.add(chain, [has_mark(CHECK_MARK), mark_connection(CHECK_MARK)]);
+            rules.add(chain, [connection_has_mark(CHECK_MARK), accept()]);
+        }
+        rules.add(Chain::ToSleeper, [ping(), accept()]);
+        rules.add(Chain::ToSleeper, [record_in(Set::Visited, TO, &[])]);
+        rules.add(Chain::ToSleeperPort, [record_in(Set::VisitedPorts, First::Protocol, &[DESTINATION_PORT])]);
+        for _ in 0..2 {
+            rules
+                .add(Chain::ToSleeper, [is_syn(), is_new(), is_in(Set::Trapped, TO, &[]), jump(Chain::Trap)]);
+            rules.add(
+                Chain::ToSleeperPort,
+                [is_syn(), is_new(), has_port_in(Set::TrappedPorts), jump(Chain::Trap)],
+            );
+        }
+
+        // If the SYN were dropped, the kernel would forget its connection and how that was translated. It travels on
+        // as a reset instead, which TCP ignores because it has no such connection.
+        rules.add(Chain::Trap, [log_to(log_group(self.node))]);
+        rules.add(Chain::Trap, [protocol(libc::IPPROTO_TCP), set_tcp_flags(RST), accept()]);
+        // A kernel may refuse to change the packet. The client then connects with its own retry.
+        rules.add(Chain::Trap, [discard()]);
+        // A replayed SYN has already been tracked and translated.
+        rules.add(Chain::FromLoopback, [has_mark(REPLAY_MARK), is_syn(), do_not_track()]);
+        rules.add(Chain::Forward, [leaves_on(&links::parking::name(self.node)), tcp_flag(ACK), reset()]);
     }
 
     /// Servers see the true address of a client in the cell. The source changes only where the reply would not

@@ -3,9 +3,10 @@
 use netlink_packet_netfilter::nftables::{SetAttribute, SetFlags};
 
 use super::elements::Set;
+use crate::settings::VISIT_MEMORY;
 
 /// How long an element of [`Set::Waiting`] or [`Set::Refused`] lasts, in milliseconds.
-pub(super) const TIMEOUT_MS: u64 = 5000;
+const TIMEOUT_MS: u64 = 5000;
 
 /// A field of a key or a value. The numbers are nft's identifiers of the types.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -35,6 +36,8 @@ impl Set {
             Set::Published | Set::PublishedInCell => &[Protocol, Port],
             Set::PublishedAt | Set::PublishedInCellAt => &[Protocol, Port, Address],
             Set::Targets => &[Protocol, Port, Slot],
+            Set::Sleepers | Set::Trapped | Set::Visited => &[Address],
+            Set::SleeperPorts | Set::TrappedPorts | Set::VisitedPorts => &[Protocol, Port],
         }
     }
 
@@ -56,17 +59,26 @@ impl Set {
         length(self.data_fields())
     }
 
+    /// How long an element lasts, if the set's elements expire.
+    pub(super) fn timeout_ms(self) -> u64 {
+        match self {
+            Set::Visited | Set::VisitedPorts => VISIT_MEMORY.as_millis() as u64,
+            _ => TIMEOUT_MS,
+        }
+    }
+
     /// The attributes that create the set, apart from its table, name and id.
     pub(super) fn definition(self) -> Vec<SetAttribute> {
         let key = self.key_fields();
         let data = self.data_fields();
         let mut all = vec![SetAttribute::KeyType(type_id(key)), SetAttribute::KeyLen(length(key) as u32)];
-        let expiring =
-            |flags| [SetAttribute::Flags(flags | SetFlags::Timeout), SetAttribute::Timeout(TIMEOUT_MS)];
+        let expiring = |flags| {
+            [SetAttribute::Flags(flags | SetFlags::Timeout), SetAttribute::Timeout(self.timeout_ms())]
+        };
         match self {
             Set::Waiting => all.extend(expiring(SetFlags::empty())),
             // The kernel limits a set that rules fill to 65,535 elements.
-            Set::Refused | Set::RefusedPorts => all.extend(expiring(SetFlags::Eval)),
+            _ if self.is_filled_by_kernel() => all.extend(expiring(SetFlags::Eval)),
             _ if data.is_empty() => {}
             _ => all.extend([
                 SetAttribute::Flags(SetFlags::Map),

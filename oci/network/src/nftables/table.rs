@@ -66,7 +66,7 @@ impl Table {
         };
         table.handle = table.find().map_err(failed())?;
         let mut found = Elements::default();
-        for &set in Set::VARIANTS.iter().filter(|set| !Set::REFUSALS.contains(set)) {
+        for &set in Set::VARIANTS.iter().filter(|set| !set.is_filled_by_kernel()) {
             table.read(&name, set, &mut found).map_err(failed())?;
         }
         Ok(Table { elements: found, ..table })
@@ -116,6 +116,19 @@ impl Table {
     /// Atomically changes elements.
     pub(crate) fn change(&mut self, change: &Change) -> Result<(), Error> {
         self.write(self.layout.clone().ok_or(Error::NotEnabled)?, change)
+    }
+
+    /// Like [`Table::change`], but also adds the rules for sleepers if they are missing.
+    pub(crate) fn change_sleepers(&mut self, change: &Change) -> Result<(), Error> {
+        let layout = self.layout.clone().ok_or(Error::NotEnabled)?;
+        self.write(Layout { has_sleepers: true, ..layout }, change)
+    }
+
+    /// Whether the table needs the rules for sleepers. They outlast the last sleeper, whose SYNs may not have been
+    /// replayed yet.
+    pub(crate) fn has_sleepers(&self) -> bool {
+        self.layout.as_ref().is_some_and(|layout| layout.has_sleepers)
+            || Set::OF_SLEEPERS.iter().any(|set| self.elements.of(*set, &[]).next().is_some())
     }
 
     /// Atomically updates the rules and the elements.
