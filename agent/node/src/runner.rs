@@ -368,13 +368,15 @@ impl Runner {
         let addr = self.containers.address_of(run);
         let inits = self.inits.clone();
         let pid = move || Some(locked(&inits).get(&run)?.pid);
+        let sleepers = self.containers.network.sleepers.subscribe();
+        let is_waking = move || sleepers.borrow().as_ref().is_some_and(|all| all.contains_key(&run.copy()));
         let task = spawn_for(run, async move {
             let explain = |symptom: Option<Box<Symptom>>| {
                 node.tell(Event::Run { run, event: RunEvent::NotReadyYet(symptom) });
             };
             let needs_port = !matches!(needed, PortsNeeded::OneThenNone);
             tokio::select! {
-                () = probe::until_open(addr, ports.clone(), needed, &pid) => {}
+                () = probe::until_open(addr, ports.clone(), needed, &pid, is_waking) => {}
                 () = listeners::watch(&ports, &pid, &explain), if needs_port => {}
             }
             explain(None);

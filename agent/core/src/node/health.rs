@@ -127,6 +127,7 @@ impl NodeCore {
         let checks: &[Check] = if up { &[Check::Live, Check::Ready] } else { &[Check::Startup] };
         for &check in checks {
             let Some(health) = record.spec.check(check).cloned() else { continue };
+            let health = task.sleep.pace(health);
             let port = health.port().map(|name| record.port(name));
             // An unknown port. Validation refuses such a job, so this should not happen.
             if port == Some(None) {

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use model::{
-    job::quantity::format_duration,
+    job::{Health, quantity::format_duration},
     resources::{CPU, Resources},
     task::{Cause, Report, Sleep},
 };
@@ -28,6 +28,9 @@ const BUSY_CPU_MILLI: u64 = 50;
 const SMOOTHED_MEASUREMENTS: u64 = 4;
 /// A task that is not ready after this time counts as starting. Linux clients repeat a SYN for about as long.
 const MAX_WAKE_MS: u64 = 120_000;
+/// The longest pauses between the checks of a waking task. A command costs much more than a connection.
+const WAKING_PORT_INTERVAL_MS: u64 = 15;
+const WAKING_COMMAND_INTERVAL_MS: u64 = 100;
 
 /// Where a task is on its way into and out of sleep. Times are monotonic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,6 +86,15 @@ impl SleepState {
 
     pub(crate) fn is_asleep(&self) -> bool {
         self.step == Step::Asleep
+    }
+
+    /// Makes a check frequent until its first success if clients are waiting for it. The additional attempts do
+    /// not count as failures.
+    pub(crate) fn pace(&self, health: Health) -> Health {
+        let Step::Waking { .. } = self.step else { return health };
+        let interval_ms =
+            if health.port().is_some() { WAKING_PORT_INTERVAL_MS } else { WAKING_COMMAND_INTERVAL_MS };
+        Health { start_ms: MAX_WAKE_MS, start_interval_ms: Some(interval_ms), ..health }
     }
 
     /// Returns the time at which a waking task must be ready.

@@ -228,15 +228,19 @@ fn last_line(output: &str) -> String {
 /// container's PID.
 ///
 /// The pause between attempts is a fraction of the elapsed time, so even a slow program is noticed soon after
-/// it starts listening.
+/// it starts listening. It stays at its minimum while clients wait for the task, which `is_waking` tells.
 pub(crate) async fn until_open(
     addr: Ipv4Addr,
     ports: Vec<u16>,
     needed: PortsNeeded,
     pid: impl Fn() -> Option<i32> + Sync,
+    is_waking: impl Fn() -> bool + Sync,
 ) {
     let begun = Instant::now();
-    let pause = |longest| sleep((begun.elapsed() / 10).clamp(FIRST_RETRY_INTERVAL, longest));
+    let pause = |longest: Duration| {
+        let longest = if is_waking() { FIRST_RETRY_INTERVAL } else { longest };
+        sleep((begun.elapsed() / 10).clamp(FIRST_RETRY_INTERVAL, longest))
+    };
     let accepts = async |port: u16| {
         timeout(ALL_PORTS_TIMEOUT, dial(SocketAddr::from((addr, port))))
             .await
