@@ -55,7 +55,7 @@ use crate::{
         listeners,
         probe::{self, Target},
     },
-    network::accept_queue::AcceptQueue,
+    network::{accept_queue::AcceptQueue, status::Sleepers},
 };
 
 pub use self::containers::{Containers, Storage};
@@ -297,6 +297,11 @@ impl Runner {
         }
     }
 
+    /// Replaces the list of tasks whose connections are observed or trapped.
+    pub(crate) fn set_sleepers(&self, sleepers: Sleepers) {
+        self.containers.network.sleepers.send_replace(Some(sleepers));
+    }
+
     /// The connections that wait for the run's program at these ports.
     pub(crate) fn accept_queue(&self, run: RunId, ports: Vec<u16>) -> AcceptQueue {
         let inits = locked(&self.inits);
@@ -388,13 +393,15 @@ impl Runner {
         let addr = self.containers.address_of(run);
         let inits = self.inits.clone();
         let pid = move || Some(locked(&inits).get(&run)?.pid);
+        let sleepers = self.containers.network.sleepers.subscribe();
+        let is_waking = move || sleepers.borrow().as_ref().is_some_and(|all| all.contains_key(&run.copy()));
         let task = spawn_for(run, async move {
             let explain = |symptom: Option<Box<Symptom>>| {
                 node.tell(Event::Run { run, event: RunEvent::NotReadyYet(symptom) });
             };
             let needs_port = !matches!(needed, PortsNeeded::OneThenNone);
             tokio::select! {
-                () = probe::until_open(addr, ports.clone(), needed, &pid) => {}
+                () = probe::until_open(addr, ports.clone(), needed, &pid, is_waking) => {}
                 () = listeners::watch(&ports, &pid, &explain), if needs_port => {}
             }
             explain(None);

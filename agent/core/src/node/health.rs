@@ -106,7 +106,7 @@ impl Task {
     /// Returns whether the task can serve requests. A stopping task never can. A task without checks is ready
     /// once its ports accept connections.
     pub(crate) fn ready(&self) -> bool {
-        if self.state_now() != State::Running {
+        if self.state_of_run() != State::Running {
             return false;
         }
         match self.record.spec.is_checked() {
@@ -127,6 +127,7 @@ impl NodeCore {
         let checks: &[Check] = if up { &[Check::Live, Check::Ready] } else { &[Check::Startup] };
         for &check in checks {
             let Some(health) = record.spec.check(check).cloned() else { continue };
+            let health = task.sleep.pace(health);
             let port = health.port().map(|name| record.port(name));
             // An unknown port. Validation refuses such a job, so this should not happen.
             if port == Some(None) {

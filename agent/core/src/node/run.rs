@@ -240,6 +240,7 @@ impl NodeCore {
         let may_finish =
             task.record.spec.may_finish() && !must_serve && task.record.interrupted_run != Some(number);
         let goal = task.goal;
+        let was_idle = task.is_falling_asleep();
         let run = copy.run(number);
         self.stop_probes(run);
         self.resize_after_exit(copy, cause);
@@ -279,6 +280,7 @@ impl NodeCore {
             _ if is_member => {
                 self.end_member(copy, gang::fault_of(cause, goal), &how, SymptomKind::of_exit(&exit))
             }
+            _ if was_idle => self.after_idle_run(copy),
             _ if cause == Cause::NodeLost => self.give_up(copy, LEASE_ENDED_REASON.to_string()),
             _ if cause == Cause::Shutdown => self.after_shutdown(copy, &how),
             Goal::Restart(Cause::Stopped) if cause == Cause::Stopped => {
@@ -308,6 +310,8 @@ impl NodeCore {
         kind: Option<SymptomKind>,
     ) {
         let now = self.now;
+        // Waiting clients are refused, and new ones cannot shorten the backoff.
+        self.end_sleep(copy);
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         if task.goal == Goal::Remove {
             return;
