@@ -127,7 +127,7 @@ impl Running {
             // If the announcement fails, the other nodes detect that this one is gone.
             let _ = spawn_blocking(move || driver.leave()).await;
         }
-        if !stays || containers.tree.list().is_empty() {
+        if !stays || !containers.has_tasks() {
             service_discovery.abort();
             let containers = containers.clone();
             let data = dir.path().to_path_buf();
@@ -152,7 +152,7 @@ impl Running {
         match end {
             End::Told => {
                 if stays
-                    && containers.tree.list().is_empty()
+                    && !containers.has_tasks()
                     && let Err(error) = containers.clear()
                 {
                     // No container runs, so the cgroups are not needed. The next agent creates them again.

@@ -88,6 +88,13 @@ impl Containers {
         Bundle::at(self.bundles.join(run.to_string()))
     }
 
+    /// Whether any task needs the node's network while the agent is down. A sleeping task has no container, but
+    /// its clients must wait instead of being refused.
+    pub fn has_tasks(&self) -> bool {
+        let has_sleepers = self.network.sleepers.borrow().as_ref().is_some_and(|all| !all.is_empty());
+        has_sleepers || !self.tree.list().is_empty()
+    }
+
     /// Kills the run's remaining processes, removes its cgroup and bundle, and retains its logs and files.
     pub(super) fn remove(&self, run: RunId, outcome: RunOutcome) -> Result<(), String> {
         self.deadlines.forget(run);

@@ -15,6 +15,7 @@ use crate::support::{
 const JOB: &str = r#"
 name = "web"
 count = { min = 0, max = 1, idle = "10s" }
+update = { watch = "0s" }
 publish = ["8080:80"]
 
 [task]

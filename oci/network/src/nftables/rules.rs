@@ -498,7 +498,7 @@ impl Layout {
     }
 
     /// Records the traffic of sleepers, and traps their new connections. These rules follow the policy and the
-    /// machine's firewall, so a refused connection wakes nothing.
+    /// machine's firewall, so a refused connection wakes nothing (PROTOCOL trap-after-policy).
     fn watch_sleepers(&self, rules: &mut Rules) {
         let has_port_in = |set: Set| is_in(set, First::Protocol, &[DESTINATION_PORT]);
         rules.add(Chain::Leaving, [is_in(Set::Sleepers, TO, &[]), is_request(), jump(Chain::ToSleeper)]);

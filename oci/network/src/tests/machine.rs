@@ -17,7 +17,7 @@ fn footprint(host: &Host) -> String {
     format!("{routes}{}{}", host.nft("list ruleset"), host.is_set("conf/eth0/forwarding"))
 }
 
-/// Puts one element into each set, apart from those whose elements expire.
+/// Puts one element into each set, apart from those of sleepers and those whose elements expire.
 fn fill(node: &Node, task: &Host) {
     let block = Ipv4Addr::new(10, 61, 9, 0);
     let stopping = Ipv4Addr::new(10, 61, 1, 99);
