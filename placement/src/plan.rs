@@ -44,7 +44,10 @@ use crate::{
 };
 
 pub use self::{
-    moves::node_avoidance::{current_failure, is_current},
+    moves::{
+        node_avoidance::{current_failure, is_current},
+        rebalance::can_be_rebalanced,
+    },
     pending::{Pending, PendingTasks},
     planner::Planner,
     updates::preview::{TaskChange, TaskDiff, preview},

@@ -4,6 +4,7 @@
 //! score caching: Verma et al., EuroSys 2015, 3.4). The search is a branch and bound over blocks. Caching
 //! never changes the result, which is always the best row of the current table.
 
+mod budgets;
 mod class;
 mod future_room;
 mod obstacles;
@@ -12,6 +13,7 @@ mod spread;
 use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
 
 use model::{
+    ids::Uid,
     job::{Job, Template},
     preemption::Victim,
     task::TaskSpec,
@@ -38,6 +40,8 @@ pub(crate) struct Nodes {
     pub(crate) labels: Labels,
     classes: Vec<Class>,
     by_shape: BTreeMap<Arc<Shape>, usize>,
+    /// How many more tasks each job may lose. It has only the jobs that this plan has considered as victims.
+    budgets: BTreeMap<Uid, u32>,
 }
 
 /// The search state for equivalent tasks of one job, during one plan.

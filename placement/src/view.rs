@@ -58,7 +58,7 @@ pub struct View {
     pub destinations: BTreeMap<TaskKey, NodeId>,
     /// The last step of each job's update that was proposed to the ledger.
     pub sent_steps: BTreeMap<Uid, SentStep>,
-    /// The jobs whose spread is to be restored, since a node has returned (PROTOCOL rebalance).
+    /// The jobs whose spread is to be restored, since a node has joined or returned (PROTOCOL rebalance).
     pub rebalancing: BTreeSet<JobKey>,
     /// Limits the rate of offers after many nodes were lost at once (PROTOCOL replacement-brake).
     pub brake: Option<Brake>,

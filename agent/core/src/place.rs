@@ -426,6 +426,9 @@ impl Active {
             if self.view.nodes.get(id).is_some_and(is_same) {
                 continue;
             }
+            if member.admitted > self.activation.index && !self.view.nodes.contains_key(id) {
+                self.rebalance_onto(*id);
+            }
             self.node_changed(*id);
             self.links.entry(*id).or_insert_with(|| Link {
                 heard_ms: now.mono_ms,

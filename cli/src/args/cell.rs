@@ -177,6 +177,7 @@ pub(crate) struct Label {
 /// when the drain has begun, and says what blocks it; with --wait, when no task is left on the node. `covey node ls` shows the
 /// same. `covey node undrain` cancels the drain and its deadline.
 ///
+/// With --deadline, running batch tasks stay on the node, so that they can finish.
 /// At the deadline all remaining tasks are stopped, with their grace periods, and wait for a place. A task with volumes
 /// waits for this node, unless you give --move-volumes.
 ///
@@ -316,7 +317,7 @@ pub(crate) enum CellVerb {
     /// brake-nodes, brake-rate: if brake-nodes nodes (default 6) are lost within a minute, only brake-rate of
     /// their tasks (default 20) are replaced per second.
     ///
-    /// rebalance-after: how long a node that was gone or drained must be back before tasks move to restore
+    /// rebalance-after: how long a node that has joined or returned must be available before tasks move to restore
     /// the spread of their jobs; default 30s.
     ///
     /// recover-after: after this time without a majority, a node runs `covey cell recover` automatically; at least

@@ -223,6 +223,28 @@ fn stop_restart_and_scale_report_what_they_do() {
 }
 
 #[test]
+fn restart_failed_leaves_running_and_successful_tasks_alone() {
+    let fake = FakeAgent::without_stacks(|_, call| {
+        if matches!(call, Call::Jobs(JobsCall::Restart(_))) {
+            return vec![item(json!({"changed": true})), end()];
+        }
+        let tasks = json!([
+            {"index": 0, "state": "succeeded"},
+            {"index": 1, "state": "failed"},
+            {"index": 2, "state": "running"},
+        ]);
+        vec![item(json!({"name": "etl", "kind": "batch", "state": "running", "tasks": tasks})), end()]
+    });
+    assert_eq!(fake.covey(&["restart", "etl", "--failed"]).out, "etl is running its failed tasks again\n");
+    let job = || JobName { owner: None, name: "etl".into() };
+    let wanted = [
+        Call::from(calls::ShowJob { job: job() }),
+        Call::from(calls::Restart { job: job(), index: Some(1) }),
+    ];
+    assert_eq!(fake.calls(), wanted);
+}
+
+#[test]
 fn an_image_file_is_sent_as_an_absolute_path() {
     let fake = FakeAgent::new(|_, _| {
         let image = json!({"reference": "app:2", "digest": format!("sha256:{}", "ab".repeat(32)), "size_bytes": 1 << 20});

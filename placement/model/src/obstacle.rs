@@ -212,6 +212,8 @@ pub enum Infeasible {
         index: u32,
         limit: u32,
     },
+    /// A running batch task stays on its draining node until the deadline, so that its work is not lost.
+    MayFinish,
     /// A drain is blocked by the disruption limit, because `index` is down and cannot be placed.
     DrainWaitsForPlace {
         index: u32,
@@ -266,6 +268,7 @@ impl Infeasible {
                 | Infeasible::Parallelism { .. }
                 | Infeasible::Dependency { .. }
                 | Infeasible::DisruptionLimit { .. }
+                | Infeasible::MayFinish
                 | Infeasible::DrainWaitsForPlace { .. }
         )
     }
@@ -415,6 +418,7 @@ impl fmt::Display for Obstacle {
             }
             Infeasible::RecordingCompletion => f.write_str("its completion is being recorded"),
             Infeasible::OlderJob => write!(f, "an older job of this name has not ended on {nodes} yet"),
+            Infeasible::MayFinish => write!(f, "it has until the deadline of the drain to finish on {nodes}"),
             Infeasible::DrainWaitsForPlace { index } => self.drain_waits(f, *index),
             Infeasible::DisruptionLimit { index, limit } => self.disruption_limit(f, *index, *limit),
         }

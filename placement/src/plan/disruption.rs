@@ -4,9 +4,12 @@
 use alloc::collections::BTreeMap;
 use core::ops::Range;
 
-use model::task::State;
+use model::{ids::Uid, job::Kind, task::State};
 
-use super::{copies::Copy, moves::node_avoidance};
+use super::{
+    copies::{Cell, Copy},
+    moves::node_avoidance,
+};
 use crate::{intent::DesiredJob, view::View};
 
 /// Why a task is down, or will be.
@@ -80,6 +83,28 @@ impl Disruptions {
         let (first, _) = counted.clone().next()?;
         (counted.map(|(_, (_, tasks))| tasks).sum::<usize>() >= limit as usize).then_some(*first)
     }
+}
+
+/// How many more tasks of a job may go down, for the choice of victims. Tasks without a place count as down. A batch
+/// job serves nobody, so it has a budget only if it sets `max_unavailable`.
+pub(super) fn budget_left(cell: Cell<'_>, uid: Uid) -> u32 {
+    let Some(wanted) = cell.intent.by_uid(uid) else { return u32::MAX };
+    let Ok(job) = &wanted.job else { return u32::MAX };
+    if job.kind == Kind::Batch && job.max_unavailable.is_none() {
+        return u32::MAX;
+    }
+    let locations = cell.directory.locations(&wanted.key);
+    let is_up = |index: u32| {
+        let copy = cell.newest(locations, wanted.task(index));
+        copy.is_some_and(|copy| copy.is_healthy(false) && !copy.node.is_named_as_victim(copy.report))
+    };
+    let limit = job.disruption_limit();
+    let down = wanted.indexes().filter(|index| !is_up(*index)).take(limit as usize).count();
+    limit - down as u32
+}
+
+pub(super) fn is_gang(cell: Cell<'_>, uid: Uid) -> bool {
+    cell.intent.by_uid(uid).is_some_and(|wanted| wanted.job.as_ref().is_ok_and(|job| job.gang))
 }
 
 /// Why a copy is not ready.

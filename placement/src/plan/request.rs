@@ -12,6 +12,7 @@ use model::{
 };
 
 use super::{
+    disruption,
     moves::{
         common_failure::{CommonFailure, is_crash},
         node_avoidance,
@@ -271,7 +272,15 @@ impl<'a> Request<'a> {
             // A job must not preempt its own older copies, which may have a lower priority. Only its update
             // may stop them.
             if place.victims.iter().all(|victim| victim.key.uid != now.wanted.uid()) {
-                return Some(place);
+                let cell = now.cell;
+                let own = now.wanted.uid();
+                let read_budget = |job| disruption::budget_left(cell, job);
+                let other = nodes.place_within_budgets(&place, &mut self.search, spread, read_budget);
+                // Preempting one task of a gang would stop all the others too.
+                let is_spared = |job| job == own || disruption::is_gang(cell, job);
+                let other =
+                    other.filter(|other| !other.victims.iter().any(|victim| is_spared(victim.key.uid)));
+                return Some(other.unwrap_or(place));
             }
             self.search.only(&nodes.table).remove(nodes.table.place(place.row));
         }
@@ -288,6 +297,7 @@ impl<'a> Request<'a> {
 
     /// Reserves the place for the rest of this plan.
     pub(super) fn take(&mut self, place: &Place, now: &mut JobProgress<'_>, nodes: &mut Nodes) {
+        nodes.charge_victims(place);
         nodes.table.claim(place.row, &place.victims);
         nodes.table.allocate(place.row, self.search.demand());
         now.placed.push(place.row);

@@ -151,6 +151,12 @@ impl Class {
         self.allowed.0[block] & table.blocks[block].open[demand.side] & !table.network_misfits(block, demand)
     }
 
+    /// The total weight of the `prefer` constraints that a row does not satisfy.
+    pub(super) fn unmet_preferences(&self, table: &Table, row: usize) -> u32 {
+        let unmet = self.preferred.iter().filter(|(rows, _)| !rows.contains(table.place(row)));
+        unmet.map(|(_, weight)| *weight).sum()
+    }
+
     pub(super) fn has_place(&mut self, table: &Table) -> bool {
         let found = self.no_place_in != table.version
             && [Mode::Room, Mode::Preempt].into_iter().any(|mode| {

@@ -1,12 +1,16 @@
 //! Chooses which tasks on a node are preempted for another task.
 
-use alloc::{collections::BTreeSet, vec::Vec};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    vec::Vec,
+};
 use core::cmp::Reverse;
 
 use model::{
+    ids::Uid,
     job::{Band, Kind},
     preemption::{MAX_VICTIMS, Victim, may_preempt},
-    task::Report,
+    task::{Report, State},
 };
 
 use super::{Column, Demand, NON_PROD, Table, bits, least, mask_of};
@@ -26,6 +30,8 @@ pub(super) struct Holder {
     priority: u32,
     /// Whether the task is stopping anyway, which makes it a free victim.
     is_leaving: bool,
+    /// Whether the task is running and not unhealthy.
+    is_up: bool,
     /// The resources that the task holds, by column.
     amounts: Vec<i64>,
 }
@@ -39,6 +45,11 @@ pub(crate) struct EvictionCost {
 }
 
 impl Holder {
+    /// Whether preempting the task would take one more task of its job down.
+    fn uses_budget(&self) -> bool {
+        self.is_up && !self.is_leaving
+    }
+
     fn rank(&self) -> u8 {
         if self.is_leaving { 0 } else { self.priority.min(u32::from(u8::MAX) - 2) as u8 + 1 }
     }
@@ -82,6 +93,7 @@ impl Table {
             band: copy.band,
             priority: copy.priority,
             is_leaving: node.is_leaving(copy) || awaited.contains(&(copy.key, copy.generation)),
+            is_up: copy.state == State::Running && copy.healthy != Some(false),
             amounts: self.columns.iter().enumerate().map(|column| held(copy, column)).collect(),
         };
         let holders = copies().filter(|copy| may_preempt(u32::MAX, copy.band, copy.priority));
@@ -205,8 +217,53 @@ impl Table {
     pub(crate) fn victims(
         &self,
         row: usize,
-        Preemptor { demand, priority }: Preemptor<'_>,
+        preemptor: Preemptor<'_>,
     ) -> Option<(EvictionCost, impl Iterator<Item = Victim>)> {
+        let (cost, taken) = self.choose_victims(row, preemptor, self.rows[row].holders.iter())?;
+        Some((cost, taken.into_iter().map(|holder| holder.victim)))
+    }
+
+    /// Like `victims`, but takes down no more tasks of a job than `budget_of` allows.
+    pub(crate) fn victims_within(
+        &self,
+        row: usize,
+        preemptor: Preemptor<'_>,
+        mut budget_of: impl FnMut(Uid) -> u32,
+    ) -> Option<Vec<Victim>> {
+        let mut budgets: BTreeMap<Uid, u32> = BTreeMap::new();
+        let mut allowed: Vec<&Holder> = Vec::new();
+        for holder in self.rows[row].holders.iter().filter(|holder| holder.priority < preemptor.priority) {
+            if holder.uses_budget() {
+                let job = holder.victim.key.uid;
+                let left = budgets.entry(job).or_insert_with(|| budget_of(job));
+                if *left == 0 {
+                    continue;
+                }
+                *left -= 1;
+            }
+            allowed.push(holder);
+        }
+        let (_, taken) = self.choose_victims(row, preemptor, allowed.iter().copied())?;
+        Some(taken.into_iter().map(|holder| holder.victim).collect())
+    }
+
+    /// Counts the tasks of each job that are up, and would go down with these victims.
+    pub(crate) fn disruptions(&self, row: usize, victims: &[Victim]) -> BTreeMap<Uid, u32> {
+        let mut counts = BTreeMap::new();
+        for holder in &self.rows[row].holders {
+            if holder.uses_budget() && victims.contains(&holder.victim) {
+                *counts.entry(holder.victim.key.uid).or_insert(0) += 1;
+            }
+        }
+        counts
+    }
+
+    fn choose_victims<'h>(
+        &self,
+        row: usize,
+        Preemptor { demand, priority }: Preemptor<'_>,
+        holders: impl Iterator<Item = &'h Holder> + Clone,
+    ) -> Option<(EvictionCost, Vec<&'h Holder>)> {
         let mut short = Vec::new();
         for (at, wanted) in demand.asked() {
             let column = &self.columns[at];
@@ -216,7 +273,7 @@ impl Table {
                 missing => short.push((at, missing)),
             }
         }
-        let mut left = self.rows[row].holders.iter().filter(|h| may_preempt(priority, h.band, h.priority));
+        let mut left = holders.filter(|h| may_preempt(priority, h.band, h.priority));
         let mut taken: Vec<&Holder> = Vec::new();
         while short.iter().any(|(_, missing)| *missing > 0) {
             let next = left.find(|h| short.iter().any(|(at, missing)| *missing > 0 && h.amounts[*at] > 0))?;
@@ -239,6 +296,6 @@ impl Table {
         }
         let victims = taken.iter().filter(|holder| !holder.is_leaving).count() as u16;
         let cost = EvictionCost { rank: taken.last()?.rank(), victims };
-        Some((cost, taken.into_iter().map(|holder| holder.victim)))
+        Some((cost, taken))
     }
 }

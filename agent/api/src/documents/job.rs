@@ -161,6 +161,9 @@ pub struct JobDetails {
     pub settled: Settled,
     /// The update in progress, or else the most recent one.
     pub update: Option<JobUpdate>,
+    /// What uses the disruption budget of a service. Only present while some of its tasks are down and others are up.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unavailable: Option<Unavailable>,
     /// The number of tasks that are down because of preemption, by preempting job (`OWNER/NAME`).
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub preempted_by: BTreeMap<String, u32>,

@@ -72,6 +72,7 @@ fn the_public_view_of_a_job_hides_every_field_that_is_not_listed() {
         tasks: vec![Task::default()],
         settled: job::Settled { state: SettledState::Yes.into(), reason: None },
         update: Some(Default::default()),
+        unavailable: Some(Default::default()),
         preempted_by: [("ann/db".to_owned(), 1)].into(),
         succeeded: Some(1),
         schedule: Some(Default::default()),

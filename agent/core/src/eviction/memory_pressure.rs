@@ -18,6 +18,8 @@ const MAX_HEADROOM_DIVISOR: u64 = 10;
 const GROWTH_AHEAD_MS: u64 = 500;
 /// How long the peak growth rate is remembered.
 const GROWTH_MEMORY_MS: u64 = 2_000;
+/// The largest headroom is remembered for one to two periods of this length.
+const HEADROOM_PERIOD_MS: u64 = 5_000;
 /// A task may wait this long at the common limit: the kernel may still find pages to reclaim.
 const MAX_LIMIT_WAIT_MS: u64 = 60;
 /// The share of time that production may stall on memory before a task is evicted, and the interval over which it is measured.
@@ -107,6 +109,8 @@ pub struct MemoryDecision {
     pub shortage: Option<Shortage>,
     /// Memory runs out even without the preemptible tasks, so a production task above its request must be killed.
     pub is_exhausted: bool,
+    /// The bytes that an evicted task could use without being evicted again.
+    pub spare: u64,
     /// Time until the next check.
     pub next_check_ms: u64,
 }
@@ -121,6 +125,28 @@ pub struct MemoryPressurePolicy {
     waiting_since: Option<u64>,
     stall: (u64, u64),
     stalls: bool,
+    recent_headroom: RecentHeadroom,
+}
+
+/// The largest headroom of the last seconds. Production often grows in bursts, and a pause between two of them must not
+/// look like room for an evicted task.
+#[derive(Debug, Default)]
+struct RecentHeadroom {
+    period_start_ms: u64,
+    current: u64,
+    previous: u64,
+}
+
+impl RecentHeadroom {
+    /// Records a headroom, and returns the largest recent one.
+    fn record(&mut self, at_ms: u64, headroom: u64) -> u64 {
+        if at_ms >= self.period_start_ms + HEADROOM_PERIOD_MS {
+            self.period_start_ms = at_ms;
+            self.previous = std::mem::take(&mut self.current);
+        }
+        self.current = self.current.max(headroom);
+        self.current.max(self.previous)
+    }
 }
 
 /// The headroom while production does not grow.
@@ -225,7 +251,8 @@ impl MemoryPressurePolicy {
             true => pause_ms.min(room / FASTEST_BYTES_PER_MS).max(PRESSURE_INTERVAL_MS),
             false => pause_ms,
         };
-        MemoryDecision { limits, shortage, is_exhausted, next_check_ms }
+        let spare = memory.available.saturating_sub(self.recent_headroom.record(at_ms, headroom));
+        MemoryDecision { limits, shortage, is_exhausted, spare, next_check_ms }
     }
 
     /// Whether memory is about to run out, even if all page cache is reclaimed and all preemptible tasks are evicted.

@@ -254,6 +254,7 @@ pub fn whole_job(
         tasks: tasks.iter().map(task).collect(),
         settled: settled_document(settled),
         update: update.cloned(),
+        unavailable: None,
         preempted_by,
         schedule: None,
         succeeded: row.kind.is(Kind::Batch).then(succeeded),

@@ -134,6 +134,9 @@ pub(crate) struct Task {
     /// The number of evictions, which determines the next backoff.
     pub(crate) evictions: u32,
     pub(crate) evicted_for: Option<EvictedFor>,
+    /// When the task was last evicted, in monotonic time.
+    pub(crate) evicted_ms: u64,
+    pub(crate) memory_claim: Option<MemoryClaim>,
     /// The task has volumes that only its image declares. Moving it to another node would delete them.
     pub(crate) has_image_volumes: bool,
     /// The task is stopping, and a higher-priority task is waiting for its resources.
@@ -161,6 +164,13 @@ pub(crate) enum Stored {
     NextRun,
     /// The final outcome is on disk, so the task never runs again.
     Outcome,
+}
+
+/// The memory that a task is expected to use again after an eviction. Other evicted tasks cannot count on it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct MemoryClaim {
+    pub(crate) bytes: u64,
+    pub(crate) until_ms: u64,
 }
 
 /// Why a task was evicted, and so what it needs before it restarts on this node.
@@ -285,6 +295,8 @@ impl Task {
             busy_ports: 0,
             evictions: 0,
             evicted_for: None,
+            evicted_ms: 0,
+            memory_claim: None,
             has_image_volumes: false,
             awaited: false,
             update_write: None,

@@ -1,4 +1,4 @@
-//! Triggers rebalancing once a node that was gone or drained has been back for `rebalance-after`
+//! Triggers rebalancing once a node that is new, or was gone or drained, has been available for `rebalance-after`
 //! (PROTOCOL rebalance). The planner chooses the moves.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +8,7 @@ use model::{
     ids::{JobKey, NodeId},
     time::Now,
 };
-use placement::view::NodeStatus;
+use placement::{plan::can_be_rebalanced, view::NodeStatus};
 
 use super::{Active, PlacerAction, timeouts::PROPOSAL_RETRY_INTERVAL_MS};
 
@@ -20,7 +20,7 @@ const HANDOVER_INTERVAL_MS: u64 = 200;
 /// Tracks absent and returning nodes, and the rebalancing work that they cause. Times are monotonic.
 #[derive(Debug, Default)]
 pub(super) struct Returns {
-    /// Nodes that were gone or drained, and are not back.
+    /// Nodes that are new, or were gone or drained, and are not available yet.
     away: BTreeSet<NodeId>,
     /// The time since which each returned node has been continuously available.
     back_ms: BTreeMap<NodeId, u64>,
@@ -46,6 +46,14 @@ impl Returns {
 }
 
 impl Active {
+    /// Treats a new member like a node that is about to return. A cell that has nothing to spread, such as one that is
+    /// just being formed, writes nothing to the ledger.
+    pub(super) fn rebalance_onto(&mut self, node: NodeId) {
+        if self.intent.jobs.values().any(|wanted| !wanted.record.stopped && can_be_rebalanced(wanted)) {
+            self.returns.away.insert(node);
+        }
+    }
+
     /// Notes which nodes have left and returned, and hands jobs to the planner. Returns whether a new plan is needed.
     pub(super) fn update_rebalancing(&mut self, now: Now) -> bool {
         let Returns { away, back_ms, backlog, next_ms, .. } = &mut self.returns;

@@ -27,7 +27,7 @@ use wire::{AgentReport, Delta, FromAgent, OfferRefusal, SessionId};
 use crate::place::models::NodeModel;
 
 /// Number of scripts, so that none can vanish unnoticed.
-const SCRIPTS: usize = 42;
+const SCRIPTS: usize = 43;
 
 #[test]
 fn scripts() {

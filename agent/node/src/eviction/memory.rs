@@ -33,7 +33,7 @@ const UPDATE_INTERVAL: Duration = Duration::from_secs(2);
 /// so that an overloaded node does not look dead.
 const NICE: i32 = -10;
 /// Free memory is reported to the core when it has changed by more than the capacity divided by this number.
-const REPORT_FRACTION: u64 = 20;
+const REPORT_FRACTION: u64 = 100;
 /// Less page cache than the capacity divided by this number is not worth reading the cgroup of each task.
 const MIN_CACHE_DIVISOR: u64 = 100;
 
@@ -198,9 +198,9 @@ impl MemoryEvictor {
             }
         }
         let change = self.about.capacity / REPORT_FRACTION;
-        if self.reported_free.is_none_or(|free| free.abs_diff(sample.available) > change) {
-            self.reported_free = Some(sample.available);
-            self.parts.node.tell(Event::FreeMemory { bytes: sample.available });
+        if self.reported_free.is_none_or(|free| free.abs_diff(step.spare) > change) {
+            self.reported_free = Some(step.spare);
+            self.parts.node.tell(Event::FreeMemory { bytes: step.spare });
         }
         Some(Duration::from_millis(step.next_check_ms))
     }

@@ -173,6 +173,7 @@ pub(crate) fn whole_job(core: &PlacerCore, job: JobKey) -> Show<JobDetails> {
     let scaling = core.scaling_status(&job);
     let settled = core.rollout_status(&job);
     let update = core.update_status(&job);
+    let unavailable = core.budget_use(&job, &tasks);
     Box::new(move |seen, coverage| {
         let record = record(&seen.ledger, &job)?;
         // Only the placer knows the rollout status, because a merged response may lack tasks that run on
@@ -186,7 +187,8 @@ pub(crate) fn whole_job(core: &PlacerCore, job: JobKey) -> Show<JobDetails> {
             update.as_ref(),
             coverage,
         );
-        Ok(JobDetails { schedule, scaling, ..details })
+        let unavailable = unavailable.filter(|_| !seen.stale);
+        Ok(JobDetails { schedule, scaling, unavailable, ..details })
     })
 }
 

@@ -73,11 +73,16 @@ impl Rm {
 ///
 /// Each task is stopped as by `covey stop`, and started again on the same node with the same image and settings.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  covey restart web\n  covey restart web/2")]
+#[command(
+    after_help = "Examples:\n  covey restart web\n  covey restart web/2\n  covey restart resize --failed"
+)]
 #[command(mut_arg("names", required))]
 pub(crate) struct Restart {
     #[command(flatten)]
     pub(crate) targets: Targets,
+    /// Run only the failed tasks of a batch job again, and leave its running tasks alone
+    #[arg(long)]
+    pub(crate) failed: bool,
     #[command(flatten)]
     pub(crate) wait: WaitOptions,
 }

@@ -2,6 +2,7 @@
 
 mod outcomes;
 mod removal;
+mod rerunning;
 mod rolling_back;
 mod starting;
 
@@ -102,6 +103,9 @@ async fn stop_here(names: &[Name], session: &Session) -> Result<(), Failure> {
 }
 
 pub(crate) async fn restart(args: Restart, session: &Session) -> Result<(), Failure> {
+    if args.failed {
+        return rerunning::rerun_failed(args, session).await;
+    }
     let mut resolved = resolve(&args.targets, session).await?;
     // A schedule has no tasks of its own.
     let mut schedules = Vec::new();

@@ -1,13 +1,14 @@
 //! `covey run --wait`: shows the progress of a job until it is settled.
 
 pub(crate) mod diagnosis;
+mod estimate;
 mod excerpt;
 mod progress;
 
 use std::{io::IsTerminal, ops::ControlFlow, time::Duration};
 
 use api::{calls, documents::job::JobDetails};
-use indicatif::ProgressBar;
+use indicatif::{ProgressBar, ProgressStyle};
 use ledger::UpdateState;
 use model::{
     error::ErrorCode,
@@ -19,7 +20,10 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use self::progress::{Ports, Progress, UnreadyTask, Verdict};
+use self::{
+    estimate::{Estimate, Tally},
+    progress::{Ports, Progress, UnreadyTask, Verdict},
+};
 use crate::{
     commands::observe::show::print_urls, document, failure::Failure, output::bar, session::Session,
     values::times::DurationArg,
@@ -204,12 +208,23 @@ async fn watch(
 ) -> Result<(), Failure> {
     let mut left = PLACER_TIMEOUT;
     let mut decided = false;
+    let began = Instant::now();
+    let mut estimate = Estimate::default();
     loop {
         let take = |document| {
-            let progress = Progress::of(&document::read(&document)?, target);
+            let details: JobDetails = document::read(&document)?;
+            let progress = Progress::of(&details, target);
             decided = progress.verdict != Verdict::InProgress;
             if !decided {
-                display.show(format!("{}: {progress}", target.job));
+                let tally = Tally::of(&details);
+                let line = match tally.and_then(|tally| estimate.update(tally, began.elapsed())) {
+                    Some(time_left) => format!("{} ({time_left}): {progress}", target.job),
+                    None => format!("{}: {progress}", target.job),
+                };
+                match tally {
+                    Some(tally) => display.show_batch(line, tally),
+                    None => display.show(line),
+                }
             }
             *last = Some((document, progress));
             Ok(if decided { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
@@ -230,13 +245,21 @@ async fn watch(
 /// each state that persists.
 pub(crate) enum Display {
     Live(ProgressBar),
-    Lines(watch::Sender<String>),
+    Lines(watch::Sender<Line>),
+}
+
+/// A state for a file or pipe.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Line {
+    text: String,
+    /// How long nothing else is printed after this line.
+    pause: Duration,
 }
 
 impl Display {
     pub(crate) fn new() -> Self {
         if !std::io::stderr().is_terminal() {
-            let (lines, shown) = watch::channel(String::new());
+            let (lines, shown) = watch::channel(Line::default());
             tokio::spawn(print_lasting(shown));
             return Display::Lines(lines);
         }
@@ -245,11 +268,27 @@ impl Display {
         Display::Live(bar)
     }
 
-    pub(crate) fn show(&self, line: String) {
+    pub(crate) fn show(&self, text: String) {
+        self.show_line(Line { text, pause: Duration::ZERO });
+    }
+
+    /// Adds a progress bar on a terminal. A pipe gets fewer lines, because each task that ends changes the state.
+    fn show_batch(&self, text: String, tally: Tally) {
+        if let Display::Live(bar) = self
+            && let Ok(style) = ProgressStyle::with_template("{bar:20} {wide_msg} {elapsed}")
+        {
+            bar.set_length(tally.total);
+            bar.set_position(tally.succeeded);
+            bar.set_style(style);
+        }
+        self.show_line(Line { text, pause: MAX_SILENCE });
+    }
+
+    fn show_line(&self, line: Line) {
         match self {
-            Display::Live(bar) => bar.set_message(line),
+            Display::Live(bar) => bar.set_message(line.text),
             // A repeated state is not a change, so it must not reset the timer.
-            Display::Lines(lines) if *lines.borrow() == line => {}
+            Display::Lines(lines) if lines.borrow().text == line.text => {}
             // Sending fails only if the printing task has ended.
             Display::Lines(lines) => drop(lines.send(line)),
         }
@@ -277,7 +316,7 @@ impl Display {
 
 /// Prints each line that stays unchanged for `MIN_STATE_DURATION`. If lines keep changing, prints the latest
 /// one every `MAX_SILENCE`.
-async fn print_lasting(mut lines: watch::Receiver<String>) {
+async fn print_lasting(mut lines: watch::Receiver<Line>) {
     let mut printed = String::new();
     while lines.changed().await.is_ok() {
         let silent = Instant::now();
@@ -290,9 +329,10 @@ async fn print_lasting(mut lines: watch::Receiver<String>) {
             }
         }
         let line = lines.borrow_and_update().clone();
-        if line != printed {
-            say!("{line}");
-            printed = line;
+        if line.text != printed {
+            printed = line.text;
+            say!("{printed}");
+            sleep(line.pause).await;
         }
     }
 }
@@ -303,7 +343,7 @@ mod tests {
 
     #[test]
     fn a_repeated_line_is_no_change() {
-        let (lines, mut shown) = watch::channel(String::new());
+        let (lines, mut shown) = watch::channel(Line::default());
         let display = Display::Lines(lines);
         for (line, is_new) in [("2 left", true), ("2 left", false), ("1 left", true)] {
             display.show(line.into());

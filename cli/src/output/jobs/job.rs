@@ -99,11 +99,12 @@ pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
         let from = version(update.from);
         let to = version(update.to);
         text.push_str(&paragraph(&format!("update {from} → {to}: {}", printable(&update.text))));
-        let down = &update.unavailable;
-        if down.now > 0 {
-            let most = format!("{} of {} tasks may be down at a time, {} are", down.max, job.count, down.now);
-            text.push_str(&paragraph(&format!("{most}: {}", joined(&down.by, "; "))));
-        }
+    }
+    let down = details.unavailable.as_ref().or(update.map(|update| &update.unavailable));
+    if let Some(down) = down.filter(|down| down.now > 0) {
+        let verb = if down.now == 1 { "is" } else { "are" };
+        let most = format!("{} of {} tasks may be down at a time, {} {verb}", down.max, job.count, down.now);
+        text.push_str(&paragraph(&format!("{most}: {}", joined(&down.by, "; "))));
     }
     if !details.preempted_by.is_empty() {
         let by = details.preempted_by.iter().map(|(by, tasks)| format!("{tasks} by {}", printable(by)));
@@ -153,6 +154,15 @@ pub(crate) fn environment(details: &JobDetails) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_job_says_what_uses_its_disruption_budget() {
+        let down = api::documents::job::Unavailable { max: 1, now: 1, by: vec!["web/2: preempted".into()] };
+        let mut details = JobDetails { unavailable: Some(down), ..JobDetails::default() };
+        details.job.count = 4;
+        let shown = job(&details, SystemTime::UNIX_EPOCH);
+        assert!(shown.contains("1 of 4 tasks may be down at a time, 1 is: web/2: preempted"), "{shown}");
+    }
 
     #[test]
     fn an_origin_cannot_control_the_terminal() {

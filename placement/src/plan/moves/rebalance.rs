@@ -36,6 +36,11 @@ fn movable(wanted: &DesiredJob) -> Option<&Job> {
     wanted.job.as_deref().ok().filter(|job| job.rebalance && matches!(job.kind, Kind::Service | Kind::Alloc))
 }
 
+/// Whether the job has a spread that moves could improve.
+pub fn can_be_rebalanced(wanted: &DesiredJob) -> bool {
+    movable(wanted).is_some_and(|job| job.count > 1 && job.alloc.is_none())
+}
+
 /// Whether the copy may be moved, including its tasks if it is an alloc.
 fn may_move(cell: Cell<'_>, copy: &Copy<'_>) -> bool {
     copy.is_connected()
@@ -52,7 +57,7 @@ fn improve(budgets: &mut Budgets<'_, '_>, at: usize, nodes: &mut Nodes, plan: &m
     let now = &mut budgets.open[at];
     let cell = now.cell;
     let wanted = now.wanted;
-    let Some(job) = movable(wanted).filter(|job| job.count > 1 && job.alloc.is_none()) else { return false };
+    let Some(job) = movable(wanted).filter(|_| can_be_rebalanced(wanted)) else { return false };
     if !now.down.is_empty() || !now.missing.is_empty() || wanted.record.open_update().is_some() {
         return true;
     }

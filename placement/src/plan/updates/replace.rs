@@ -9,6 +9,7 @@ use model::{
     change::Change,
     job::{Job, Kind},
     obstacle::{Infeasible, Obstacle},
+    task::State,
 };
 
 use super::start_first::{self, Start};
@@ -118,6 +119,9 @@ fn replace_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, p
         return plan.stops.push(PlannedStop { node: copy.id, key, generation, reason, if_down: false });
     }
     plan.wake_ms = plan.wake_ms.into_iter().chain(copy.node.drain_deadline_ms).min();
+    if may_finish(now, copy) {
+        return plan.block(key, Obstacle::on(Infeasible::MayFinish, &copy.node.name));
+    }
     let if_down = !copy.report.ready;
     let limit = wanted.job.as_deref().map_or(1, Job::disruption_limit);
     let purpose = if copy.is_drained() { Purpose::Move } else { Purpose::Update };
@@ -160,6 +164,17 @@ fn replace_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, p
             }
         }
     }
+}
+
+/// Whether a drain leaves the copy alone until its deadline (PROTOCOL finish-before-deadline).
+fn may_finish(now: &JobProgress<'_>, copy: &Copy<'_>) -> bool {
+    let report = copy.report;
+    copy.is_drained()
+        && copy.node.drain_deadline_ms.is_some()
+        && report.state == State::Running
+        && now.wanted.job.as_ref().is_ok_and(|job| job.kind == Kind::Batch)
+        && now.wanted.change(report.version, report.key.index) != Change::Restart
+        && report.restart_at >= now.wanted.restart_at(report.key.index)
 }
 
 fn restart_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, plan: &mut Plan) {

@@ -1,7 +1,7 @@
 //! Tests of how the planner chooses preemption victims.
 
 use model::{
-    job::{Band, Job, update::Share},
+    job::{Band, Job, Kind, update::Share},
     resources::{CPU, Resources},
     task::Report,
 };
@@ -131,6 +131,51 @@ fn the_victims_are_the_lowest_then_the_fewest_then_the_smallest() {
             wanted
         );
     }
+}
+
+/// Fills eight cores with a batch job and a newer service of four tasks each.
+fn batch_beside_service(nodes: u64, batch_priority: u32) -> Cell {
+    let mut cell = cell((0..nodes).map(|_| amounts(8 / nodes, 8, 0)));
+    cell.submit("me", Job { kind: Kind::Batch, ..job("sums", batch_priority, 4, amounts(1, 0, 0)) });
+    cell.settle();
+    cell.submit("me", Job { kind: Kind::Service, ..job("web", 100, 4, amounts(1, 0, 0)) });
+    cell.settle();
+    cell
+}
+
+fn tasks_of(cell: &Cell, name: &str) -> usize {
+    let tasks = cell.view.nodes.values().flat_map(|node| node.tasks.values());
+    tasks.filter(|task| task.job.name == name).count()
+}
+
+#[test]
+fn victims_come_from_jobs_with_budget_left_on_any_node() {
+    for nodes in [1, 2, 8] {
+        let mut cell = batch_beside_service(nodes, 100);
+        // The second job finds the budget spent by an earlier plan.
+        for name in ["first", "second"] {
+            cell.submit("me", job(name, 150, 2, amounts(1, 0, 0)));
+            cell.settle();
+            assert_eq!(tasks_of(&cell, name), 2, "{nodes} nodes");
+            assert!(tasks_of(&cell, "web") >= 3, "{nodes} nodes");
+        }
+    }
+}
+
+#[test]
+fn a_large_task_takes_no_more_victims_from_a_service_than_its_budget_allows() {
+    let mut cell = batch_beside_service(1, 100);
+    cell.submit("me", job("new", 150, 1, amounts(4, 0, 0)));
+    cell.settle();
+    assert_eq!(["new", "web", "sums"].map(|name| tasks_of(&cell, name)), [1, 3, 1]);
+}
+
+#[test]
+fn a_spent_budget_never_makes_a_higher_priority_the_victim() {
+    let mut cell = batch_beside_service(1, 101);
+    cell.submit("me", job("new", 150, 4, amounts(1, 0, 0)));
+    cell.settle();
+    assert_eq!(["new", "web", "sums"].map(|name| tasks_of(&cell, name)), [4, 0, 4]);
 }
 
 #[test]

@@ -143,6 +143,25 @@ fn a_drain_says_that_it_waits_for_a_task_without_a_place() {
 }
 
 #[test]
+fn a_drain_lets_a_batch_task_finish_until_its_deadline() {
+    let mut world = three();
+    world.submit("me", "sums", json!({"kind": "batch", "count": 3})).settle();
+    world.node(1).draining = true;
+    assert_eq!(world.plan().stops.len(), 1, "without a deadline, the task moves at once");
+
+    let deadline_ms = world.view.wall_ms + 60_000;
+    world.node(1).drain_deadline_ms = Some(deadline_ms);
+    let plan = world.plan();
+    assert!(plan.stops.is_empty());
+    assert_eq!(plan.wake_ms, Some(deadline_ms));
+    let texts: Vec<String> = plan.blocked.values().map(|obstacles| obstacles[0].text()).collect();
+    assert_eq!(texts, ["it has until the deadline of the drain to finish on n1"]);
+
+    world.view.wall_ms = deadline_ms;
+    assert_eq!(world.plan().stops.len(), 1);
+}
+
+#[test]
 fn nothing_is_stopped_for_a_version_that_fits_nowhere() {
     let mut world = World::new(&[("n1", 4, 4)]);
     world.submit("me", "web", json!({"count": 2, "task.memory": "1GiB"})).start_unproven();

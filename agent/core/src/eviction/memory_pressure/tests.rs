@@ -181,3 +181,15 @@ fn page_cache_at_the_common_limit_evicts_nothing() {
     policy.decide(0, &reading, &NODE);
     assert_eq!(policy.decide(500, &reading, &NODE).shortage, None);
 }
+
+#[test]
+fn spare_memory_excludes_the_headroom_of_a_recent_burst() {
+    let mut policy = MemoryPressurePolicy::default();
+    let base = min_headroom(NODE.capacity);
+    assert_eq!(policy.decide(0, &memory(1000, 500, 0), &NODE).spare, 1000 * MIB - base);
+    let grown = memory(900, 600, 0);
+    for at_ms in [100, 3_000, 6_000] {
+        assert_eq!(policy.decide(at_ms, &grown, &NODE).spare, 400 * MIB - base, "at {at_ms}");
+    }
+    assert_eq!(policy.decide(11_000, &grown, &NODE).spare, 900 * MIB - base);
+}

@@ -14,10 +14,13 @@ use model::{
 
 use crate::{
     event::Eviction,
-    eviction::snapshot::{AllocMemory, Preemptible, Protected, SignalSource, Snapshot},
+    eviction::{
+        memory_pressure::min_headroom,
+        snapshot::{AllocMemory, Preemptible, Protected, SignalSource, Snapshot},
+    },
     node::{
         NodeCore,
-        task::{EvictedFor, Goal, Stage, Task, WaitsFor},
+        task::{EvictedFor, Goal, MemoryClaim, Stage, Task, WaitsFor},
     },
     record::CopyId,
 };
@@ -27,6 +30,8 @@ const MIN_PAUSE_MS: u64 = 5_000;
 const MAX_PAUSE_MS: u64 = 300_000;
 /// How long the placer prefers other nodes.
 const AVOID_NODE_MS: u64 = 60_000;
+/// How long a restarted task is given to allocate what it used before its eviction.
+const CLAIM_MS: u64 = 10_000;
 /// How often to check whether there is enough capacity again.
 const CAPACITY_CHECK_INTERVAL_MS: u64 = 1_000;
 
@@ -62,6 +67,8 @@ impl NodeCore {
         if task.goal == Goal::Run {
             run.limit_exceeded = Some(why.clone());
             task.evicted_for = Some(evicted_for);
+            task.evicted_ms = self.now.mono_ms;
+            task.memory_claim = None;
             let how = if immediate { "immediately" } else { "with its grace period" };
             self.record_event(copy, "evicted", format!("evicted {how}: {why}"));
             self.end_and_restart(copy, Cause::Reclaimed, &format!("evicted: {why}"));
@@ -149,7 +156,7 @@ impl NodeCore {
 
     /// Whether an evicted task must wait until the node has as much available as it used.
     pub(crate) fn waits_for_capacity(&mut self, copy: CopyId) -> bool {
-        let free = self.free_memory;
+        let free = self.memory_for(copy);
         let short = self.min_free_disk.is_some();
         let now = self.now.mono_ms;
         let Some(task) = self.tasks.get_mut(&copy) else { return false };
@@ -160,6 +167,9 @@ impl NodeCore {
         let waits_for = if task.evicted_for == Some(EvictedFor::Disk) && short {
             WaitsFor::Disk
         } else if free.is_none_or(|free| free > needed) {
+            if needed > 0 {
+                task.memory_claim = Some(MemoryClaim { bytes: needed, until_ms: now + CLAIM_MS });
+            }
             task.evicted_for = None;
             return false;
         } else {
@@ -180,6 +190,22 @@ impl NodeCore {
             self.wait_for(copy, waits_for);
         }
         true
+    }
+
+    /// Returns the memory that a task could restart in, or `None` if memory does not hold it back.
+    fn memory_for(&self, copy: CopyId) -> Option<u64> {
+        let now_ms = self.now.mono_ms;
+        let task =
+            self.tasks.get(&copy).filter(|task| matches!(task.evicted_for, Some(EvictedFor::Memory(_))))?;
+        let claims = self.tasks.values().filter_map(|other| other.memory_claim);
+        let claimed: u64 = claims.filter(|claim| claim.until_ms > now_ms).map(|claim| claim.bytes).sum();
+        let free = self.free_memory?.saturating_sub(claimed);
+        // A task that filled the node by itself, for example through a leak, had grown into the headroom. It would
+        // otherwise never get another try.
+        if free > 0 && now_ms >= task.evicted_ms + MAX_PAUSE_MS {
+            return Some(free.saturating_add(min_headroom(self.config.node.capacity.get(MEMORY))));
+        }
+        Some(free)
     }
 
     /// What the evictors need to know about the node's tasks.

@@ -27,6 +27,15 @@ pub(crate) fn needs_approval(wanted: &DesiredJob) -> bool {
 }
 
 impl PlacerCore {
+    /// Describes which of a service's `rows` use its disruption budget. Returns `None` if no task is down, or if none is
+    /// left for the budget to protect.
+    pub fn budget_use(&self, job: &JobKey, rows: &[TaskRow]) -> Option<Unavailable> {
+        let wanted = self.active.as_ref()?.intent.jobs.get(job)?;
+        let job = wanted.job.as_ref().ok().filter(|job| job.kind.is_service())?;
+        let down = unavailable(wanted, job, rows);
+        (down.now > 0 && (down.now as usize) < wanted.indexes().count()).then_some(down)
+    }
+
     /// Describes the open or most recent update. Returns `None` if the job was never updated, or if this node
     /// is not the placer.
     pub fn update_status(&self, job: &JobKey) -> Option<JobUpdate> {
@@ -197,7 +206,8 @@ fn unavailable(wanted: &DesiredJob, job: &Job, rows: &[TaskRow]) -> Unavailable 
         row.state == State::Running
             && report.is_some_and(|copy| copy.healthy != Some(false) && copy.settling_ms.is_none())
     };
-    let down: Vec<&TaskRow> = rows.iter().filter(|row| row.is_wanted_by(wanted) && !is_up(row)).collect();
+    let should_run = rows.iter().filter(|row| row.is_wanted_by(wanted) && !row.stays_finished(wanted));
+    let down: Vec<&TaskRow> = should_run.filter(|row| !is_up(row)).collect();
     let text = |row: &&TaskRow| {
         let why = row.reason.clone().unwrap_or_else(|| "it is starting".to_string());
         format!("{}/{}: {why}", wanted.key.name, row.key.index)

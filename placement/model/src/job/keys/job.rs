@@ -133,7 +133,7 @@ pub static JOB: Keys = Keys {
         job_setting(
             "rebalance",
             Form::Flag,
-            "`false`: its tasks are not moved to restore the spread after a node has returned, or away from a slow node. Default `true`.",
+            "`false`: its tasks are not moved to restore the spread after a node has joined or returned, or away from a slow node. Default `true`.",
         ),
         key(
             "singleton",
