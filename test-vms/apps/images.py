@@ -8,6 +8,7 @@ import hashlib
 import io
 import json
 import os
+import shlex
 import subprocess
 import sys
 import tarfile
@@ -16,6 +17,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
+EXAMPLES = HERE.parents[1] / "examples"
 DEBIAN = Path(os.environ["DEBIAN_ROOT"])
 CACHE = DEBIAN.with_name("apps-1")
 PATH = "PATH=/usr/local/bin:/usr/sbin:/usr/bin:/usr/lib/postgresql/15/bin"
@@ -48,6 +50,11 @@ class Recipe:
     copy: dict = field(default_factory=dict)
 
 
+def quoted_example(path):
+    """The text of an example's file as a shell word. As a part of `setup`, it rebuilds the cached layer when it changes."""
+    return shlex.quote((EXAMPLES / path).read_text())
+
+
 RECIPES = {
     "postgres": Recipe(
         tag="postgres:15",
@@ -70,13 +77,32 @@ RECIPES = {
     "notes": Recipe(
         tag="notes:1",
         packages="python3-django gunicorn celery python3-psycopg2 python3-redis python3-django-redis python-is-python3",
-        copy={"app": HERE.parents[1] / "examples/notes/app"},
+        copy={"app": EXAMPLES / "notes/app"},
         config={
             "Cmd": ["gunicorn", "--bind", ":8000", "--access-logfile", "-", "notes.wsgi"],
             "Env": [PATH, "DJANGO_SETTINGS_MODULE=notes.settings", "PYTHONUNBUFFERED=1"],
             "WorkingDir": "/app",
             "User": "nobody",
         },
+    ),
+    "dask": Recipe(
+        tag="dask:1",
+        packages="python3-pip",
+        setup=f"""
+            printf %s {quoted_example("dask/requirements.txt")} > /requirements.txt
+            pip install --quiet --no-cache-dir --break-system-packages --cert /etc/host-ca.crt --requirement /requirements.txt
+        """,
+        config={"User": "nobody"},
+    ),
+    "mpi": Recipe(
+        tag="mpi:1",
+        packages="mpich libmpich-dev",
+        setup=f"""
+            printf %s {quoted_example("mpi/pi.c")} > /pi.c
+            mpicc -O2 -o /usr/local/bin/pi /pi.c -lm
+            apt-get autopurge -qq -o APT::AutoRemove::RecommendsImportant=0 -o APT::AutoRemove::SuggestsImportant=0 libmpich-dev > /dev/null
+        """,
+        config={"User": "nobody"},
     ),
     "mariadb": Recipe(
         tag="mariadb:10.11",
@@ -147,10 +173,11 @@ RECIPES = {
     ),
 }
 
-# Runs the script $2 in an overlay of the root $1. The changes end up in `upper`. The layer `host` lends this machine's network settings to apt.
+# Runs the script $2 in an overlay of the root $1. The changes end up in `upper`. The layer `host` lends this machine's network settings to apt and pip.
 IN_OVERLAY = r"""
 mkdir -p upper work root host/etc/apt/apt.conf.d host/usr/sbin
 cp -L /etc/hosts /etc/resolv.conf host/etc
+cp -L /etc/ssl/certs/ca-certificates.crt host/etc/host-ca.crt
 apt-config dump Acquire::http > host/etc/apt/apt.conf.d/proxy
 printf '#!/bin/sh\nexit 101\n' > host/usr/sbin/policy-rc.d
 chmod +x host/usr/sbin/policy-rc.d

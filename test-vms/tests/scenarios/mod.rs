@@ -8,6 +8,7 @@ pub(crate) mod nodes;
 pub(crate) mod observe;
 pub(crate) mod resources;
 
+mod autoscaling;
 mod backups;
 mod book;
 mod distant;

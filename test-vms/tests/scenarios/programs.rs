@@ -4,16 +4,35 @@
 mod apps;
 mod dask;
 pub(super) mod etcd;
+mod mpi;
 mod postgres;
 mod redis;
 
+use std::process::Command;
+
+use serde_json::Value;
 use test_vms::image::ImageLayout;
 
-use crate::scenarios::fixture::Cell;
+use crate::scenarios::fixture::{Cell, stdout_of};
 
 /// Loads an image into the cell under its own name.
 pub(super) fn load(cell: &Cell, image: &ImageLayout) {
     cell.covey("h1", &["image", "load", &image.path().display().to_string(), "--name", &image.name]).unwrap();
+}
+
+/// Builds the image of a recipe in `test-vms/apps/images.py`, and loads it into the cell. Returns the image as
+/// `covey image load` describes it.
+pub(super) fn load_recipe(cell: &Cell, recipe: &str) -> Value {
+    let archive = cell.file(&format!("{recipe}.tar"), "");
+    let mut build = Command::new("python3");
+    build.args(["-B", concat!(env!("CARGO_MANIFEST_DIR"), "/apps/images.py"), recipe, &archive]);
+    stdout_of(build.env("DEBIAN_ROOT", test_vms::debian::bookworm().unwrap()));
+    cell.json("h1", &["image", "load", &archive]).unwrap()["items"][0].take()
+}
+
+/// The path of a file in `examples`.
+fn example(file: &str) -> String {
+    format!("{}/../examples/{file}", env!("CARGO_MANIFEST_DIR"))
 }
 
 /// Waits until `covey why` on `host` reports that a task waits for its data.
