@@ -118,8 +118,11 @@ impl Observer {
         if self.hand_over.is_none() {
             return Ok(());
         }
-        let trap = AsyncFd::with_interest(self.containers.networks.open_trap()?, Interest::READABLE)
-            .map_err(|source| Error::Step { step: "wait for connections".to_string(), source })?;
+        let trap = self.containers.networks.open_trap()?;
+        // SAFETY: the `AsyncFd` owns the trap, whose socket therefore stays open while it is registered.
+        let trap = unsafe { AsyncFd::register_with_interest(trap, Interest::READABLE) }.map_err(|error| {
+            Error::Step { step: "wait for connections".to_string(), source: error.into() }
+        })?;
         if let Some(waker) = self.hand_over.take() {
             // The waker runs as long as this loop does.
             let _ = waker.send(trap);

@@ -20,7 +20,7 @@ pub(crate) fn figures(tolerance: &Tolerance) -> String {
         count => counted(count, "node"),
     };
     match tolerance.allowed {
-        0 => format!("{now} (that takes three nodes, not counting workers)"),
+        0 => format!("{now} (it needs three nodes, not counting workers, to survive a failure)"),
         allowed if allowed > tolerance.now => format!("{now} right now (its size allows {allowed})"),
         _ => format!("{now} right now"),
     }
@@ -47,7 +47,7 @@ mod tests {
         assert_eq!(of(2, 2, vec![]), "The cell can lose 2 nodes right now.\n");
         assert_eq!(
             of(0, 0, vec![]),
-            "The cell can lose no node (that takes three nodes, not counting workers).\n"
+            "The cell can lose no node (it needs three nodes, not counting workers, to survive a failure).\n"
         );
         let no_placer = Gap { kind: GapKind::NoPlacer.into(), nodes: vec![], text: String::new() };
         assert!(of(0, 1, vec![no_placer]).contains("accepts no changes"));
