@@ -223,6 +223,29 @@ fn stop_restart_and_scale_report_what_they_do() {
 }
 
 #[test]
+fn scale_pins_an_autoscaled_service_and_auto_unpins_it() {
+    let fake = FakeAgent::without_stacks(|_, call| {
+        let response = match call {
+            Call::Jobs(JobsCall::UnpinCount(unpin)) => json!({"changed": unpin.job.name == "web"}),
+            _ => json!({"changed": true, "pinned": true}),
+        };
+        vec![item(response), end()]
+    });
+    let say = |args: &[&str]| fake.covey(args).out;
+    let pinned = "web is pinned at 4 tasks; `covey scale web auto` resumes autoscaling\n";
+    assert_eq!(say(&["scale", "web", "4"]), pinned);
+    assert_eq!(say(&["scale", "web", "auto"]), "web scales with its load again\n");
+    assert_eq!(say(&["scale", "api", "auto"]), "api already scales with its load\n");
+    let job = |name: &str| JobName { owner: None, name: name.into() };
+    let wanted = [
+        Call::from(calls::Scale { job: job("web"), count: 4, read: None }),
+        Call::from(calls::UnpinCount { job: job("web"), read: None }),
+        Call::from(calls::UnpinCount { job: job("api"), read: None }),
+    ];
+    assert_eq!(fake.calls(), wanted);
+}
+
+#[test]
 fn restart_failed_leaves_running_and_successful_tasks_alone() {
     let fake = FakeAgent::without_stacks(|_, call| {
         if matches!(call, Call::Jobs(JobsCall::Restart(_))) {

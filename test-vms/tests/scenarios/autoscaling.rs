@@ -3,6 +3,7 @@
 mod load;
 mod sleep;
 
+use std::fs;
 use std::io::{self, BufReader};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
@@ -16,13 +17,27 @@ use crate::scenarios::programs::load_recipe;
 
 /// How long a client waits for a connection, and then for the response.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Lets a count fall after 20 seconds instead of 15 minutes.
+const AGENT_ENVIRONMENT: &str = "COVEY_TEST_SCALE_WINDOW_MS=20000\n";
 /// The task of a stock nginx.
 const NGINX: &str = "[task]\nimage = 'nginx:1'\nports = ['http']\nready = { tcp = 'http' }\n";
 
-/// Creates a cell that has the image of nginx, and whose public node is h1. The calling thread, and each thread that
-/// it starts later, connects from h1.
-fn cell_with_proxy(story: &str, hosts: u32) -> Cell {
+/// Creates a cell whose services shrink soon after a peak.
+fn cell_with_short_window(story: &str, hosts: u32) -> Cell {
     let cell = Cell::with_namespaces(story, hosts);
+    let all = cell.hosts().unwrap();
+    for host in &all {
+        fs::write(cell.dir(host).join("agent.env"), AGENT_ENVIRONMENT).unwrap();
+        cell.kill_agent(host).unwrap();
+    }
+    all.iter().for_each(|host| cell.start_agent(host).unwrap());
+    all.iter().for_each(|host| cell.wait_settled(host, &all));
+    cell
+}
+
+/// Gives a cell the image of nginx, and makes h1 its public node. The calling thread, and each thread that it starts
+/// later, connects from h1.
+fn with_proxy(cell: Cell) -> Cell {
     load_caddy(&cell).unwrap();
     load_recipe(&cell, "nginx");
     cell.covey("h1", &["label", "h1", "public=true"]).unwrap();

@@ -84,7 +84,7 @@ pub(super) fn routes() -> Vec<Route> {
         .for_page(),
         route!(POST "/v1/jobs/{owner}/{name}/scale", "Changes the number of a job's tasks",
             (count: u32, read: Option<ReadVersion>) -> Changed, |c| match c.dry_run {
-            true => return Ok(set(c, Patch(json!({"count": count})), read, false, false).await?.into_plan()),
+            true => return preview_scale(c, count).await,
             false => calls::Scale { job: c.job()?, count, read },
         })
         .dry_run::<Diff>()
@@ -108,6 +108,24 @@ async fn version(
         Err(refusal) if refusal.code == ErrorCode::NotFound => Ok(None),
         Err(refusal) => Err(refusal),
     }
+}
+
+/// Previews a new count. A pinned count has the same tasks as a fixed one, but the job keeps its range.
+async fn preview_scale(context: &Context, count: u32) -> Result<Plan, Refusal> {
+    let there = context.ask(calls::ShowJob { job: context.job()? }).await?;
+    let has_range = there.document["count"].is_object();
+    let before = there.job.count;
+    let patched = set(context, Patch(json!({"count": count})), None, false, false).await?;
+    if !has_range {
+        return Ok(patched.into_plan());
+    }
+    let calls::Run { document, owner, keep_images, .. } = patched.call;
+    let mut diff = context.ask(calls::DiffJobs { documents: vec![document], owner, keep_images }).await?;
+    for job in &mut diff.jobs {
+        job.to = job.from;
+        job.changed = format!("count {before} → pinned at {count}");
+    }
+    Ok(Plan::Document(json!(diff)))
 }
 
 async fn set(

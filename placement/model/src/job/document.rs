@@ -6,13 +6,10 @@
 mod allocs;
 mod arguments;
 mod backup;
-mod consistency;
 mod container;
 mod cost;
 mod count;
 pub mod difference;
-mod files;
-mod health;
 mod hidden;
 mod identity;
 pub mod image_volumes;
@@ -46,10 +43,10 @@ use super::{
     stack::STACK_LABEL,
 };
 
-pub use self::files::MAX_FILES;
 pub use self::hidden::{CONTENT_KEYS, HIDDEN};
 pub use self::identity::{CREDENTIAL_VARIABLE, SOCKET_VARIABLE, identity_in};
 pub use self::monitoring::{has_metrics, rules_in};
+pub use self::task::files::MAX_FILES;
 pub use self::{
     arguments::MAX_ARGUMENT_BYTES,
     cost::{expands_when_parsed, memory_bytes},

@@ -9,7 +9,7 @@ use test_vms::programs::domains::address;
 use test_vms::threads::in_background;
 use test_vms::wait::within;
 
-use super::{NGINX, cell_with_proxy, domain_key, get};
+use super::{NGINX, cell_with_short_window, domain_key, get, with_proxy};
 use crate::scenarios::fixture::Cell;
 
 /// One client sends 20 requests per second, which is about 85 % of the target of one task.
@@ -17,8 +17,8 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of clients at the peak, and also the number of tasks that they need.
 const PEAK: usize = 4;
 const MAX_COUNT: u32 = 8;
-/// The 15 minutes for which a service keeps its highest count, and a margin.
-const SCALE_DOWN_TIMEOUT: Duration = Duration::from_secs(20 * 60);
+/// Much longer than the shortened window, which stands still while measurements are missing.
+const SCALE_DOWN_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 const HELLO: &str = "[task]\nimage = 'hello:1'\nports = ['http']\nready = { http = '/healthz' }\n\
                      metrics = { http = '/metrics', port = 'http' }\n";
 
@@ -26,22 +26,23 @@ const HELLO: &str = "[task]\nimage = 'hello:1'\nports = ['http']\nready = { http
 #[ignore = "slow: run by make long"]
 #[test]
 fn services_grow_with_their_load_and_lose_no_request_when_their_maximum_is_lowered() {
-    quadruple_the_load("scale-up", |cell, service| cell.submit("h1", &service.job_file(cell, 1)));
+    let cell = Cell::with_namespaces("scale-up", 3);
+    quadruple_the_load(cell, |cell, service| cell.submit("h1", &service.job_file(cell, 1)));
 }
 
 #[testing::needs(root, tools)]
 #[ignore = "slow: run by make long"]
 #[test]
-fn services_shrink_by_themselves_a_quarter_of_an_hour_after_a_peak() {
-    quadruple_the_load("scale-down", |cell, service| {
+fn services_shrink_by_themselves_after_a_peak() {
+    quadruple_the_load(cell_with_short_window("scale-down", 3), |cell, service| {
         let has_shrunk = || service.ready_tasks(cell) < PEAK;
         assert!(within(SCALE_DOWN_TIMEOUT, Duration::from_secs(2), has_shrunk), "{}", service.name);
     });
 }
 
 /// Gives each service a peak in turn, and then calls `shrink` for each. One client of each service runs throughout.
-fn quadruple_the_load(story: &str, shrink: impl Fn(&Cell, &Service)) {
-    let cell = cell_with_proxy(story, 3);
+fn quadruple_the_load(cell: Cell, shrink: impl Fn(&Cell, &Service)) {
+    let cell = with_proxy(cell);
     let services = services(&cell);
     for service in &services {
         cell.run("h1", &service.job_file(&cell, MAX_COUNT));

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use test_vms::programs::domains::address;
 use test_vms::threads::in_network;
 
-use super::{CLIENT_TIMEOUT, NGINX, cell_with_proxy, domain_key, get};
+use super::{CLIENT_TIMEOUT, NGINX, domain_key, get, with_proxy};
 use crate::scenarios::fixture::Cell;
 use crate::scenarios::long::rounds;
 use crate::scenarios::network::probe::{server_job, task_of};
@@ -49,7 +49,7 @@ wait
 #[ignore = "slow: run by make long"]
 #[test]
 fn nginx_wakes_by_name_port_and_domain_without_losing_a_request_even_without_a_placer() {
-    let cell = cell_with_proxy("wake", 4);
+    let cell = with_proxy(Cell::with_namespaces("wake", 4));
     let nodes = cell.nodes("h1").unwrap();
     let other_voters = nodes.iter().filter(|node| node["voter"] == true && node["name"] != "h1");
     let majority: Vec<&str> = other_voters.map(|node| node["name"].as_str().unwrap()).take(2).collect();

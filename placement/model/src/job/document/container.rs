@@ -9,8 +9,10 @@ use core::net::IpAddr;
 
 use super::{
     DAY_MS, MAX_MEMORY, bytes, duration,
-    health::{path, port},
-    task::{MAX_DISK, command, env},
+    task::{
+        MAX_DISK, command, env,
+        health::{path, port},
+    },
     unique,
 };
 use crate::job::{

@@ -9,11 +9,10 @@ use alloc::{
 use serde_json::Value;
 
 use super::{
-    DAY_MS,
-    consistency::{check_port, meant},
-    duration,
-    health::{path, port},
-    label, task_tables, unique,
+    DAY_MS, duration, label,
+    task::consistency::{check_port, meant},
+    task::health::{path, port},
+    task_tables, unique,
     update::{MAX_GATE_FOR_MS, proxy_limits, read_threshold, selector},
 };
 use crate::job::{

@@ -1,14 +1,16 @@
 //! Parses the `[task]` table and its overrides.
 
+pub(super) mod consistency;
+pub(super) mod files;
+pub(super) mod health;
+
 use alloc::{
     format,
     string::{String, ToString},
     vec::Vec,
 };
 
-use super::{
-    DAY_MS, MAX_ITEMS, MAX_MEMORY, bytes, consistency, container, duration, health::health, unique, within,
-};
+use super::{DAY_MS, MAX_ITEMS, MAX_MEMORY, bytes, container, duration, unique, within};
 use crate::{
     job::{
         Template, expand,
@@ -59,13 +61,13 @@ pub(super) fn template(table: &Table<'_>, base: Option<&Template>) -> Result<Tem
     }
     table.read("grace", &mut task.grace_ms, |f| duration(f, 0..=DAY_MS))?;
     table.read("settle", &mut task.settle_ms, |f| duration(f, 0..=DAY_MS))?;
-    table.read("health", &mut task.health, |f| health(f, &task.ports))?;
-    table.read("ready", &mut task.ready, |f| health(f, &task.ports))?;
-    table.read("startup", &mut task.startup, |f| health(f, &task.ports))?;
+    table.read("health", &mut task.health, |f| health::health(f, &task.ports))?;
+    table.read("ready", &mut task.ready, |f| health::health(f, &task.ports))?;
+    table.read("startup", &mut task.startup, |f| health::health(f, &task.ports))?;
     // Only the node that receives the job acts on this key, when it adds the image's check.
     table.flag("image_check")?;
     if let Some(f) = table.get("image_check_timing") {
-        super::health::validate_timing(&f)?;
+        health::validate_timing(&f)?;
     }
     let policies = [("always", false), ("on-failure", true)];
     table.read("restart", &mut task.container.may_finish, |f| f.one_of(&policies))?;
@@ -74,7 +76,7 @@ pub(super) fn template(table: &Table<'_>, base: Option<&Template>) -> Result<Tem
     table.read("needs", &mut task.needs, read_contracts)?;
     container::read(table, &mut task.container)?;
     super::stack::read_task_keys(table, &mut task.container)?;
-    super::files::read(table, &mut task)?;
+    files::read(table, &mut task)?;
     super::monitoring::metrics(table, &mut task)?;
     consistency::check(table, &task)?;
     Ok(task)

@@ -7,10 +7,9 @@ use alloc::{
 };
 
 use super::{
-    DAY_MS, MAX_COUNT,
-    consistency::suggest_port,
-    duration,
-    health::{path, port},
+    DAY_MS, MAX_COUNT, duration,
+    task::consistency::suggest_port,
+    task::health::{path, port},
 };
 use crate::job::{
     Job,

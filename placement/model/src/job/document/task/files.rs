@@ -8,12 +8,11 @@ use alloc::{
 };
 use core::ops::Bound::{Included, Unbounded};
 
-use super::{
-    container::{absolute, reserved},
-    task::command,
-};
+use super::command;
 use crate::job::{
-    Template, expand,
+    Template,
+    document::container::{absolute, reserved},
+    expand,
     field::{DocumentError, Field, Table},
     files::{
         Content, File, Files, OnChange, Piece, SECRET_NAME_RULE, SECRETS_DIRECTORY, SecretVariable, is_below,

@@ -2,7 +2,8 @@
 
 use alloc::string::{String, ToString};
 
-use super::{DAY_MS, duration, task::command};
+use super::command;
+use crate::job::document::{DAY_MS, duration};
 use crate::job::{
     Health, Probe,
     field::{DocumentError, Field, Table},
@@ -10,7 +11,7 @@ use crate::job::{
 };
 
 /// Parses a check of a task that has these `ports`.
-pub(super) fn health(f: &Field<'_>, ports: &[String]) -> Result<Health, DocumentError> {
+pub(in crate::job::document) fn health(f: &Field<'_>, ports: &[String]) -> Result<Health, DocumentError> {
     let table = f.table(&HEALTH)?;
     // The mark has no effect on the check itself.
     table.flag("from_image")?;
@@ -18,7 +19,7 @@ pub(super) fn health(f: &Field<'_>, ports: &[String]) -> Result<Health, Document
 }
 
 /// Validates `image_check_timing`, whose keys are later copied into the image's check.
-pub(super) fn validate_timing(f: &Field<'_>) -> Result<(), DocumentError> {
+pub(in crate::job::document) fn validate_timing(f: &Field<'_>) -> Result<(), DocumentError> {
     with_timing(Probe::Command { command: alloc::vec::Vec::new() }, &f.table(&CHECK_TIMING)?).map(drop)
 }
 
@@ -48,7 +49,7 @@ fn probe(f: &Field<'_>, table: &Table<'_>, ports: &[String]) -> Result<Probe, Do
             };
             Ok(Probe::Http { http, port, host })
         }
-        (None, Some(tcp), None) => Ok(Probe::Tcp { tcp: super::task::port_name(&tcp)? }),
+        (None, Some(tcp), None) => Ok(Probe::Tcp { tcp: super::port_name(&tcp)? }),
         (None, None, Some(words)) => Ok(Probe::Command { command: command(&words)? }),
         (None, None, None) => {
             table.required(
@@ -72,12 +73,12 @@ fn host(f: &Field<'_>) -> Result<String, DocumentError> {
 }
 
 /// Parses the name of the port for an HTTP request.
-pub(super) fn port(table: &Table<'_>) -> Result<String, DocumentError> {
-    super::task::port_name(&table.required("port", "name one of the task's ports")?)
+pub(in crate::job::document) fn port(table: &Table<'_>) -> Result<String, DocumentError> {
+    super::port_name(&table.required("port", "name one of the task's ports")?)
 }
 
 /// Parses the path for an HTTP request.
-pub(super) fn path(f: &Field<'_>) -> Result<String, DocumentError> {
+pub(in crate::job::document) fn path(f: &Field<'_>) -> Result<String, DocumentError> {
     let path = f.text("a string")?;
     if path.starts_with('/') && path.len() <= 1024 && path.bytes().all(|b| b.is_ascii_graphic()) {
         return Ok(path.to_string());

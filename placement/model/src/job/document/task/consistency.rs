@@ -29,12 +29,12 @@ const COVEY_VARIABLES: &[&str] = &[
     "COVEY_GENERATION",
     "COVEY_NODE",
     "COVEY_GRACE_MS",
-    super::singleton::TOKEN_VARIABLE,
+    crate::job::document::singleton::TOKEN_VARIABLE,
 ];
 
 /// Checks that the keys of a complete template are consistent. The base template is already consistent, so
 /// any conflict comes from a key in `table`, and the error points there.
-pub(super) fn check(table: &Table<'_>, task: &Template) -> Result<(), DocumentError> {
+pub(in crate::job::document) fn check(table: &Table<'_>, task: &Template) -> Result<(), DocumentError> {
     let checks = [("health", &task.health), ("ready", &task.ready), ("startup", &task.startup)];
     for (key, check) in checks {
         check_port(table, task, key, "checks", check.as_ref().and_then(Health::port))?;
@@ -99,7 +99,7 @@ pub(super) fn check(table: &Table<'_>, task: &Template) -> Result<(), DocumentEr
 
 /// Checks that the task has the port that `key` refers to. `verb` describes what the key does with the port,
 /// for the error message.
-pub(super) fn check_port(
+pub(in crate::job::document) fn check_port(
     table: &Table<'_>,
     task: &Template,
     key: &str,
@@ -116,19 +116,19 @@ pub(super) fn check_port(
     ))
 }
 
-pub(super) fn suggest_port(port: &str, task: &Template) -> Option<String> {
+pub(in crate::job::document) fn suggest_port(port: &str, task: &Template) -> Option<String> {
     meant(port, &task.ports.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
 /// Whether covey sets or may set this variable for the task.
-pub(super) fn is_set(variable: &str, task: &Template) -> bool {
+pub(in crate::job::document) fn is_set(variable: &str, task: &Template) -> bool {
     match variable.strip_prefix("PORT_") {
         Some(port) => task.ports.iter().any(|name| name == port),
         None => COVEY_VARIABLES.contains(&variable) || RUN_VARIABLES.contains(&variable),
     }
 }
 
-pub(super) fn meant(word: &str, known: &[&str]) -> Option<String> {
+pub(in crate::job::document) fn meant(word: &str, known: &[&str]) -> Option<String> {
     let near = nearest(word, known).map(|near| format!("did you mean `{near}`?"));
     near.or_else(|| (!known.is_empty()).then(|| format!("known are: {}", known.join(", "))))
 }
