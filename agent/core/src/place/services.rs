@@ -314,11 +314,15 @@ fn without_tasks(wanted: &DesiredJob, is_awaited: bool) -> Service {
 /// Returns the idle time after which the job's last task sleeps. An update needs running tasks to judge a version.
 fn idle_ms(wanted: &DesiredJob) -> Option<u64> {
     let job = wanted.job.as_ref().ok()?;
+    if job.count == 0 && wanted.record.is_pinned() {
+        // A pinned job has no range here, but `None` would wake its task just before the stop.
+        return Some(model::job::scaling::DEFAULT_IDLE_MS);
+    }
     let scaling = job.scaling.as_ref().filter(|scaling| scaling.min == 0)?;
     let record = &wanted.record;
-    let must_run = job.count > 1 || record.is_pinned() || record.open_update().is_some();
+    let must_run = job.count > 1 || record.open_update().is_some();
     // A task that is about to be stopped must not be woken first.
-    (!must_run || job.count == 0 || record.stopped).then_some(scaling.idle_ms)
+    (!must_run || record.stopped).then_some(scaling.idle_ms)
 }
 
 /// Nodes learn the share before the new version has a ready task, so that task never gets more than its share.
