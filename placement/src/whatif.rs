@@ -243,6 +243,8 @@ fn apply_scenario(cell: &mut Forecast, scenario: &Scenario) -> Result<(), Refusa
                 let info = new.info.clone().map(|info| NodeInfo { id, name: name.clone(), ..info });
                 cell.view.nodes.entry(id).or_insert(NodeView { name, info, ..new.clone() });
             }
+            // PROTOCOL rebalance
+            cell.view.rebalancing.extend(cell.intent.jobs.keys().cloned());
             Ok(())
         }
     }

@@ -76,6 +76,7 @@ impl Meaning {
     /// Interprets a name, given as lowercase `labels` without the root. `owner` is the owner of the querying
     /// task.
     pub(crate) fn of(labels: &[String], domain: Domain<'_>, owner: Option<&str>) -> Meaning {
+        let labels = join_run(labels);
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
         let suffix: Vec<String> = domain.suffix.split('.').map(str::to_ascii_lowercase).collect();
         match labels.strip_suffix(&suffix.iter().map(String::as_str).collect::<Vec<_>>()[..]) {
@@ -87,10 +88,27 @@ impl Meaning {
     }
 }
 
+/// Makes one label of the scheduled run in a name such as `0.report.7`. An owner's name is never a number.
+fn join_run(labels: &[String]) -> Vec<String> {
+    match labels {
+        [target, job, run, rest @ ..]
+            if (target == "tasks" || parse_index(target).is_some())
+                && job.starts_with(|first: char| first.is_ascii_lowercase())
+                && run.parse::<u64>().is_ok() =>
+        {
+            let mut joined = vec![target.clone(), format!("{job}.{run}")];
+            joined.extend_from_slice(rest);
+            joined
+        }
+        _ => labels.to_vec(),
+    }
+}
+
 /// Recognizes a name such as `3.web` or `tasks.web` to which a resolver has appended one of the host's search
 /// domains.
 pub(crate) fn searched_tasks(labels: &[String], domain: Domain<'_>, owner: &str) -> Option<JobName> {
-    let [target, job, rest @ ..] = labels else { return None };
+    let labels = join_run(labels);
+    let [target, job, rest @ ..] = labels.as_slice() else { return None };
     let name = job_name(&[target], job, owner).filter(|name| name.target != Target::Service)?;
     let rest = rest.join(".");
     let mut search = domain.host_search.split_whitespace().map(|it| it.trim_end_matches('.'));
@@ -173,6 +191,8 @@ mod tests {
             ("db", Meaning::OwnJob(job("ann", "db", None, None))),
             ("_pg._tcp.db", Meaning::OwnJob(job("ann", "db", None, Some("pg")))),
             ("3.web", Meaning::OwnTasks(job("ann", "web", Some(3), None))),
+            ("0.report.7", Meaning::OwnTasks(job("ann", "report.7", Some(0), None))),
+            ("0.report.7.bob.prod.covey.internal", Meaning::Job(job("bob", "report.7", Some(0), None))),
             ("db.bob", Meaning::WorldOrJob(job("bob", "db", None, None))),
             ("3.web.bob", Meaning::WorldOrJob(job("bob", "web", Some(3), None))),
             ("web.dev", Meaning::WorldOrJob(job("dev", "web", None, None))),

@@ -260,16 +260,17 @@ impl Dns {
 
     fn zone(&self, services: &LocalServices, range: Ipv4Net) -> Zone {
         let needs_ports = has_proxy(services);
-        // A run of a schedule has no name, so the members of a gang use that of the schedule.
-        let gangs = services.tasks.keys().filter_map(|job| services.list.get(job)).filter(|it| it.is_gang);
-        let gangs: BTreeMap<JobKey, _> = gangs.map(|gang| (gang.job.base(), gang)).collect();
         let jobs = services.list.iter().filter_map(|service| {
+            let address = match service.address {
+                // A run of a schedule has no address, but the members of a gang need names such as `0.report.7`.
+                None if service.is_gang => services.list.get(&service.job.base())?.address?,
+                address => address?,
+            };
             let mut tasks = BTreeMap::new();
-            let named = gangs.get(&service.job).copied().unwrap_or(service);
-            for member in services.members(named).filter(|member| !member.unnamed) {
+            for member in services.members(service).filter(|member| !member.unnamed) {
                 let of_node = || self.peers.get(&member.node)?.blocks.mesh_address();
                 let Some(address) = member.address.or_else(of_node) else { continue };
-                let endpoint = named.endpoints.get(&member.index).filter(|it| it.node == member.node);
+                let endpoint = service.endpoints.get(&member.index).filter(|it| it.node == member.node);
                 let ports = endpoint.map(|endpoint| endpoint.ports.clone()).unwrap_or_default();
                 // While a task moves, it can have copies on two nodes. The ready one has the name.
                 if endpoint.is_some() || !tasks.contains_key(&member.index) {
@@ -285,7 +286,7 @@ impl Dns {
             Some(JobEntry {
                 owner: service.job.owner.clone(),
                 name: service.job.name.clone(),
-                address: service_address(range, service.address?),
+                address: service_address(range, address),
                 tasks: tasks.into_values().collect(),
                 ready: ready.collect(),
                 canary: service.canary.map(|it| Canary { version: it.version.number, percent: it.percent }),

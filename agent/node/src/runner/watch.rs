@@ -24,6 +24,7 @@ use tokio::{
     net::unix::pipe,
     sync::oneshot,
     task::spawn_blocking,
+    time::{Instant, timeout_at},
 };
 
 use super::{
@@ -38,6 +39,10 @@ use crate::machine::is_disk_full;
 const MAX_MESSAGE_BYTES: usize = 512;
 /// How often to check whether the `post_start` hooks have ended.
 const HOOK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a member of a gang may take to get its images, volumes and files (PROTOCOL gang-barrier).
+const GANG_PREPARE_MINUTES: u64 = 15;
+/// How long a member waits for the others. It is longer, so that the member that is late reports the cause first.
+const GANG_BARRIER_MINUTES: u64 = 20;
 
 /// A run that is started or monitored.
 pub(super) struct Watched {
@@ -73,11 +78,15 @@ impl Watched {
         mut called_off: oneshot::Receiver<()>,
         released: Option<oneshot::Receiver<()>>,
     ) -> Result<(), Failure> {
+        // The steps are boxed, so that they take no memory while the task runs.
+        let deadline =
+            start.spec.gang.map(|_| Instant::now() + Duration::from_secs(60 * GANG_PREPARE_MINUTES));
         // After a failure the images are released before the run is removed. Its record still protects them.
-        let _held = self.have_images(&start, &mut called_off).await?;
-        let shares = self.have_shares(&start, &mut called_off).await?;
+        let _held = before(deadline, "image", Box::pin(self.have_images(&start, &mut called_off))).await?;
+        let shares =
+            before(deadline, "NFS volumes", Box::pin(self.have_shares(&start, &mut called_off))).await?;
         let servers = nfs::servers(&shares);
-        let files = self.have_files(&start, &mut called_off).await?;
+        let files = before(deadline, "files", Box::pin(self.have_files(&start, &mut called_off))).await?;
         if start.spec.container.network.is_host()
             && let Some(port) = prepare::busy_port(start.ports.values().copied())
         {
@@ -87,6 +96,9 @@ impl Watched {
         if let Some(released) = released {
             tokio::select! {
                 passed = self.pass_barrier(&start, released) => passed?,
+                () = tokio::time::sleep(Duration::from_secs(60 * GANG_BARRIER_MINUTES)) => {
+                    return Err(transient(format!("its gang did not start within {GANG_BARRIER_MINUTES} minutes")));
+                }
                 _ = &mut called_off => return Err(transient("its start was cancelled")),
             }
         }
@@ -368,4 +380,18 @@ fn supervisor_message(bundle: &Bundle) -> Option<String> {
         .ok()?;
     let line = String::from_utf8_lossy(&last.bytes);
     line.trim_end().strip_prefix(supervisor::MESSAGE_PREFIX).map(str::to_string)
+}
+
+/// Runs one step of a start, until the deadline of a gang's member if there is one. A timeout uses up a retry,
+/// because the gang would otherwise take the same room again and again.
+async fn before<T>(
+    deadline: Option<Instant>,
+    what: &str,
+    step: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let Some(deadline) = deadline else { return step.await };
+    timeout_at(deadline, step).await.unwrap_or_else(|_| {
+        let why = format!("it did not get its {what} within {GANG_PREPARE_MINUTES} minutes");
+        Err(Failure { why, fault: Fault::Task, symptom: None })
+    })
 }

@@ -37,9 +37,10 @@ async fn rerun(target: &Target, session: &Session) -> Result<Value, Failure> {
     if !details.job.kind.is(Kind::Batch) {
         return Err(Failure::Arguments(format!("--failed needs a batch job, and {} is not one", target.job)));
     }
-    if details.job.state.is(JobState::Failed) && target.index.is_none() {
+    // A job of which only a summary is left lists no tasks. The agent then explains why it cannot run again.
+    if details.job.state.is(JobState::Failed) && (target.index.is_none() || details.tasks.is_empty()) {
         // Nothing runs any more, and a restart skips the tasks that have succeeded.
-        return session.ask(restart(None)).await;
+        return session.ask(restart(target.index)).await;
     }
     let mut done = json!({"name": details.job.name, "owner": details.job.owner, "changed": false});
     for task in &details.tasks {
