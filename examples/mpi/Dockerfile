@@ -1,8 +1,8 @@
 FROM debian:12-slim AS runtime
-RUN apt-get update && apt-get install --yes --no-install-recommends mpich
+RUN apt-get update && apt-get install --yes --no-install-recommends openmpi-bin netcat-openbsd
 
 FROM runtime AS build
-RUN apt-get install --yes --no-install-recommends libmpich-dev
+RUN apt-get install --yes --no-install-recommends gcc libc6-dev libopenmpi-dev
 COPY pi.c /
 RUN mpicc -O2 -o /usr/local/bin/pi /pi.c -lm
 

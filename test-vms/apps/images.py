@@ -90,17 +90,17 @@ RECIPES = {
         packages="python3-pip",
         setup=f"""
             printf %s {quoted_example("dask/requirements.txt")} > /requirements.txt
-            pip install --quiet --no-cache-dir --break-system-packages --cert /etc/host-ca.crt --requirement /requirements.txt
+            pip install --quiet --no-cache-dir --break-system-packages --requirement /requirements.txt
         """,
         config={"User": "nobody"},
     ),
     "mpi": Recipe(
         tag="mpi:1",
-        packages="mpich libmpich-dev",
+        packages="openmpi-bin netcat-openbsd gcc libc6-dev libopenmpi-dev",
         setup=f"""
             printf %s {quoted_example("mpi/pi.c")} > /pi.c
             mpicc -O2 -o /usr/local/bin/pi /pi.c -lm
-            apt-get autopurge -qq -o APT::AutoRemove::RecommendsImportant=0 -o APT::AutoRemove::SuggestsImportant=0 libmpich-dev > /dev/null
+            apt-get autopurge -qq -o APT::AutoRemove::RecommendsImportant=0 -o APT::AutoRemove::SuggestsImportant=0 gcc libc6-dev libopenmpi-dev > /dev/null
         """,
         config={"User": "nobody"},
     ),
@@ -183,6 +183,7 @@ printf '#!/bin/sh\nexit 101\n' > host/usr/sbin/policy-rc.d
 chmod +x host/usr/sbin/policy-rc.d
 mount -t overlay -o "lowerdir=host:$1,upperdir=upper,workdir=work" overlay root
 mount -t proc proc root/proc
+export PIP_CERT=/etc/host-ca.crt REQUESTS_CA_BUNDLE=/etc/host-ca.crt
 DEBIAN_FRONTEND=noninteractive LC_ALL=C.UTF-8 TMPDIR=/tmp chroot root sh -ec "$2"
 find upper -type c -delete
 """

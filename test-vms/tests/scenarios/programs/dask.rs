@@ -51,7 +51,7 @@ fn dask_transfers_a_result_between_workers_on_two_nodes() {
 }
 
 /// Shortens the time for which a node observes a new service before it lends out its memory.
-const AGENT_CONFIG: &str = "estimate = { preset = 'aggressive', hold = '10s', horizon = '60s' }\n";
+const AGENT_CONFIG: &str = "estimate = { preset = 'aggressive', hold = '10s', horizon = '600s' }\n";
 
 /// Runs `examples/dask`. No worker fits beside the request of `shop`, so all workers run in reclaimed memory.
 #[testing::needs(root, tools)]

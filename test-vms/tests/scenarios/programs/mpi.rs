@@ -1,4 +1,4 @@
-//! Runs the gang of `examples/mpi` with Debian's MPICH.
+//! Runs the gang of `examples/mpi` with Debian's Open MPI.
 
 use std::time::Instant;
 
