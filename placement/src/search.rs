@@ -4,13 +4,16 @@
 //! score caching: Verma et al., EuroSys 2015, 3.4). The search is a branch and bound over blocks. Caching
 //! never changes the result, which is always the best row of the current table.
 
+mod budgets;
 mod class;
+mod future_room;
 mod obstacles;
 mod spread;
 
 use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
 
 use model::{
+    ids::Uid,
     job::{Job, Template},
     preemption::Victim,
     task::TaskSpec,
@@ -21,13 +24,13 @@ use self::{
     spread::Crowd,
 };
 use crate::{
-    table::{Demand, Labels, RowSet, Scored, Table, least},
+    table::{Demand, Labels, RowSet, Scored, Table, least, victims::Preemptor},
     view::View,
 };
 
 pub(crate) use self::spread::Spread;
 
-/// The class cache is cleared when it reaches this size. A class takes at most 200 bytes per block.
+/// The class cache is cleared when it reaches this size. A class takes at most 240 bytes per block.
 const MAX_CLASSES: usize = 2048;
 
 /// The node table and its caches.
@@ -37,6 +40,8 @@ pub(crate) struct Nodes {
     pub(crate) labels: Labels,
     classes: Vec<Class>,
     by_shape: BTreeMap<Arc<Shape>, usize>,
+    /// How many more tasks each job may lose. It has only the jobs that this plan has considered as victims.
+    budgets: BTreeMap<Uid, u32>,
 }
 
 /// The search state for equivalent tasks of one job, during one plan.
@@ -151,6 +156,10 @@ impl Nodes {
 impl Search {
     pub(crate) fn demand(&self) -> &Demand {
         &self.shape.demand
+    }
+
+    pub(crate) fn preemptor(&self) -> Preemptor<'_> {
+        self.shape.preemptor()
     }
 
     /// Returns the set of rows that the tasks may use, so that the caller can narrow it.

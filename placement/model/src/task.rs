@@ -1,6 +1,7 @@
 //! Tasks, each of which is one index of a job: their states, specifications and exit statuses.
 
 mod from_job;
+pub mod gang;
 mod in_alloc;
 mod oom;
 pub mod symptom;
@@ -46,12 +47,34 @@ pub enum State {
     Lost,
     /// The task may be running, but not all nodes have reported to the new placer yet.
     Unknown,
+    /// The task was stopped for being idle, and its next connection starts it.
+    // Only users see this state. Nodes report `Running`, together with `Report::sleep`.
+    Sleeping,
+}
+
+/// Why a task takes connections although its program is not ready for them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Sleep {
+    /// The program was stopped for being idle.
+    Asleep,
+    /// The program is starting again, and connections wait for it.
+    Waking,
 }
 
 impl State {
     /// Whether a copy in this state holds resources of its node (PROTOCOL held-until-gone).
     pub fn holds_resources(self) -> bool {
-        matches!(self, State::Starting | State::Running | State::Stopping)
+        matches!(self, State::Starting | State::Running | State::Stopping | State::Sleeping)
+    }
+
+    /// Returns the state that users see, given the sleep that the node has reported with this one.
+    pub fn with_sleep(self, sleep: Option<Sleep>) -> State {
+        match (self, sleep) {
+            (State::Running, Some(Sleep::Asleep)) => State::Sleeping,
+            (State::Running, Some(Sleep::Waking)) => State::Starting,
+            _ => self,
+        }
     }
 
     /// Whether the copy has ended.
@@ -66,7 +89,7 @@ impl State {
             Pending => matches!(next, Starting | Unknown),
             // A task returns to `Pending` if the node refuses or abandons it before it runs.
             Starting => matches!(next, Running | Stopping | Succeeded | Failed | Lost | Unknown | Pending),
-            Running => matches!(next, Starting | Stopping | Succeeded | Failed | Lost | Unknown),
+            Running | Sleeping => matches!(next, Starting | Stopping | Succeeded | Failed | Lost | Unknown),
             // A task returns to `Starting` if it was stopped for a restart or for being unhealthy.
             Stopping => matches!(next, Starting | Succeeded | Failed | Lost | Unknown | Pending),
             Unknown => !matches!(next, Unknown),
@@ -196,6 +219,8 @@ pub struct TaskSpec {
     /// Judges the task by its own metric, while an update to its version is open.
     pub gate: Option<Gate>,
     pub alloc: Option<Box<InAlloc>>,
+    /// Set for a member of a gang, which runs once, and only together with the others of this attempt.
+    pub gang: Option<gang::Attempt>,
     /// The length of the lease of a strict singleton.
     pub lease_ms: Option<u64>,
     /// The node stops the task after it has been unable to reach a placer for this long.
@@ -254,6 +279,11 @@ impl TaskSpec {
         self.container.may_finish && self.kind != Kind::Batch && self.alloc.is_none()
     }
 
+    /// Returns what a node reports about the task in this phase, if it is a member of a gang.
+    pub fn gang_report(&self, phase: gang::GangPhase) -> Option<gang::GangReport> {
+        self.gang.map(|attempt| gang::GangReport { attempt, size: self.count, phase })
+    }
+
     /// Whether the task has any health check.
     pub fn is_checked(&self) -> bool {
         Check::ALL.iter().any(|check| self.check(*check).is_some())
@@ -299,6 +329,8 @@ pub struct Report {
     /// Whether the task is running, is not being stopped, and passes all its checks.
     #[serde(default)]
     pub ready: bool,
+    /// Set while the task is scaled to zero. It then counts as running and ready, but its health is unknown.
+    pub sleep: Option<Sleep>,
     /// The job's `settle` time in milliseconds, present while a task without health checks has not yet run
     /// that long.
     pub settling_ms: Option<u64>,
@@ -349,6 +381,8 @@ pub struct Report {
     pub waits_for: Vec<Victim>,
     /// The job whose task is preempting this one, which will then leave the node.
     pub preempted_by: Option<JobKey>,
+    /// Set for a member of a gang.
+    pub gang: Option<gang::GangReport>,
     pub alloc: Option<Box<InAlloc>>,
 }
 
@@ -394,6 +428,7 @@ impl Report {
             sizing: spec.sizing,
             reservation: spec.request.clone(),
             alloc: spec.alloc.clone(),
+            gang: spec.gang_report(gang::GangPhase::Preparing),
             host_network: spec.container.network.is_host(),
             ..Report::default()
         }

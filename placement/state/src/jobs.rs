@@ -1,8 +1,10 @@
 //! The jobs in the ledger, and the commands that submit, update and end them.
 
 pub(crate) mod allocs;
+pub(crate) mod autoscale;
 pub(crate) mod change;
 pub(crate) mod current_document;
+pub(crate) mod gang;
 pub(crate) mod index;
 pub(crate) mod leases;
 pub(crate) mod moved_ports;

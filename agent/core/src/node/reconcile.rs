@@ -182,6 +182,9 @@ impl NodeCore {
             let what = if task.record.machine_lost { WaitsFor::Verdict } else { WaitsFor::Keep };
             return self.wait_for(copy, what);
         }
+        if task.sleep.is_asleep() {
+            return self.prepare_wake(copy);
+        }
         if task.has_used_its_start() {
             return self.leave_for_new_copy(copy);
         }
@@ -221,6 +224,10 @@ impl NodeCore {
     /// the current session is required after a restore from a backup, for a batch task, and for a version
     /// that may have crashed the machine (PROTOCOL restored-directory, keep-before-start, crashed-machines).
     fn may_start(&self, task: &Task) -> bool {
+        if task.record.spec.gang.is_some() {
+            // The start only gets as far as the barrier, and a release includes a `Keep`.
+            return true;
+        }
         let alone = task.record.spec.kind == Kind::Service && !self.config.restored_from_backup;
         alone && !task.record.machine_lost
             || self.session.as_ref().is_some_and(|s| s.kept.contains(&task.record.copy_id()))
@@ -320,6 +327,11 @@ impl NodeCore {
 
     /// Stops the current run and starts another.
     pub(crate) fn end_and_restart(&mut self, copy: CopyId, cause: Cause, why: &str) {
+        let was_falling_asleep = self.tasks.get(&copy).is_some_and(Task::is_falling_asleep);
+        self.end_sleep(copy);
+        if was_falling_asleep {
+            self.update_phase(copy);
+        }
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         if task.goal != Goal::Run {
             return;

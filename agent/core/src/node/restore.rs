@@ -49,6 +49,7 @@ impl NodeCore {
         // This needs the runs, because a task that has ended keeps its address until its container is removed.
         core.restore_addresses();
         core.restore_trials();
+        core.restore_gang_members();
         core.finish_interrupted_shutdown();
         core.defer_victims();
         core.end_tasks_of_lost_devices();
@@ -87,16 +88,18 @@ impl NodeCore {
         let has_opened = task.record.awaited_run.is_none_or(|awaited| awaited > task.record.run);
         let listening = has_opened && matches!(found, FoundRun::Running { .. });
         task.run = Some(Run { initializing, listening, ..Run::new(task.record.run, stage) });
+        task.resume_sleep(now.mono_ms);
         task.state = task.state_now();
         match found {
             _ if over => {}
             FoundRun::Running { pid, started_at_ms, .. } => {
                 task.record.since_ms = started_at_ms;
                 let goes_on = task.goal == Goal::Run;
+                let is_falling_asleep = task.is_falling_asleep();
                 let was_interrupted =
                     task.record.interrupted_run == Some(task.record.run) && task.record.shutdown_ms.is_none();
                 self.record_event(copy, "readopted", format!("still running with pid {pid}"));
-                if was_interrupted {
+                if was_interrupted && !is_falling_asleep {
                     self.end_and_restart(copy, Cause::Stopped, "continuing an interrupted restart");
                 } else if goes_on {
                     self.resume_checks(copy);

@@ -91,7 +91,7 @@ impl NodeCore {
             ports: record.ports.clone(),
             group: task.group.clone(),
             phase: match is_staying {
-                true if task.ready() => Phase::Ready,
+                _ if task.takes_connections() => Phase::Ready,
                 true => Phase::Unready,
                 false => Phase::Leaving,
             },
@@ -99,6 +99,11 @@ impl NodeCore {
             is_distinct: record.spec.is_distinct(),
             dns_servers: record.spec.container.dns_servers.clone(),
         }
+    }
+
+    /// Returns whether a copy's program is ready, or `None` if the copy is leaving this node or has left.
+    pub fn readiness_of(&self, copy: CopyId) -> Option<bool> {
+        self.tasks.get(&copy).filter(|task| !task.is_leaving()).map(|task| task.ready())
     }
 
     /// Without health checks, a service is ready once its ports accept connections.

@@ -8,7 +8,7 @@ use model::{
     ids::Version,
     job::{Kind, container::ProcessKind, eligibility::PROXY_JOB, network::Group},
     resources::Resources,
-    task::{Cause, ResourcePressure, State},
+    task::{Cause, ResourcePressure, State, gang::GangPhase},
 };
 use wire::SessionId;
 
@@ -19,6 +19,7 @@ use super::{
         {estimate::TaskNeed, sizing::SizingTimers},
     },
     serve::Withdrawal,
+    sleep::SleepState,
     strict::LeaseState,
     updates::gate::GateState,
 };
@@ -125,6 +126,8 @@ pub(crate) struct Task {
     pub(crate) waits_for: Option<WaitsFor>,
     /// Monotonic time since which its start has waited for other jobs.
     pub(crate) depends_since: Option<u64>,
+    /// Matters only for a member of a gang.
+    pub(crate) gang_phase: GangPhase,
     /// Failures in a row, for the back-off.
     pub(crate) failures: u32,
     /// How long the last failed run had lasted.
@@ -134,6 +137,9 @@ pub(crate) struct Task {
     /// The number of evictions, which determines the next backoff.
     pub(crate) evictions: u32,
     pub(crate) evicted_for: Option<EvictedFor>,
+    /// When the task was last evicted, in monotonic time.
+    pub(crate) evicted_ms: u64,
+    pub(crate) memory_claim: Option<MemoryClaim>,
     /// The task has volumes that only its image declares. Moving it to another node would delete them.
     pub(crate) has_image_volumes: bool,
     /// The task is stopping, and a higher-priority task is waiting for its resources.
@@ -150,6 +156,7 @@ pub(crate) struct Task {
     /// Resource pressure of the current run, as last measured.
     pub(crate) pressure: Option<ResourcePressure>,
     pub(crate) lease: LeaseState,
+    pub(crate) sleep: SleepState,
 }
 
 /// What the record on disk allows.
@@ -161,6 +168,13 @@ pub(crate) enum Stored {
     NextRun,
     /// The final outcome is on disk, so the task never runs again.
     Outcome,
+}
+
+/// The memory that a task is expected to use again after an eviction. Other evicted tasks cannot count on it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct MemoryClaim {
+    pub(crate) bytes: u64,
+    pub(crate) until_ms: u64,
 }
 
 /// Why a task was evicted, and so what it needs before it restarts on this node.
@@ -267,6 +281,7 @@ impl Task {
             sizing_timers: SizingTimers::default(),
             pressure: None,
             lease: LeaseState::default(),
+            sleep: SleepState::new(record.idle_run.is_some()),
             goal: match record.outcome.is_none() && record.stopping.is_some() {
                 true => Goal::Remove,
                 false => Goal::Run,
@@ -280,11 +295,14 @@ impl Task {
             not_before: 0,
             waits_for: None,
             depends_since: None,
+            gang_phase: GangPhase::Preparing,
             failures: 0,
             failed_run_ms: 0,
             busy_ports: 0,
             evictions: 0,
             evicted_for: None,
+            evicted_ms: 0,
+            memory_claim: None,
             has_image_volumes: false,
             awaited: false,
             update_write: None,
@@ -307,8 +325,13 @@ impl Task {
         Some((self.run_id()?, pid))
     }
 
-    /// The state, derived from record, goal and run.
+    /// The state that the node reports, in which a sleeping task counts as running.
     pub(crate) fn state_now(&self) -> State {
+        if self.reported_sleep().is_some() { State::Running } else { self.state_of_run() }
+    }
+
+    /// The state, derived from record, goal and run.
+    pub(crate) fn state_of_run(&self) -> State {
         if let Some(outcome) = self.record.outcome {
             return outcome;
         }
@@ -387,7 +410,10 @@ impl Task {
 
     /// Whether its reservation may be below its limit.
     pub(crate) fn is_estimated(&self) -> bool {
-        self.record.spec.estimate && self.is_allocated() && self.record.preemption.is_none()
+        self.record.spec.estimate
+            && self.is_allocated()
+            && self.record.preemption.is_none()
+            && !self.lends_its_request()
     }
 
     /// Returns the task's current reservation, which is what it is expected to need.
@@ -402,7 +428,9 @@ impl Task {
         // An earlier agent may have sent the first SIGTERM.
         let stopping = self.record.stopping.as_ref().and_then(|s| s.sigterm_ms);
         let told_ms = stopping.or(self.run.as_ref().and_then(|r| r.termination).map(|t| t.wall_ms));
-        if ended.shim_lost {
+        if self.is_falling_asleep() {
+            Cause::Stopped
+        } else if ended.shim_lost {
             Cause::ShimLost
         } else if ended.lease_ended || self.lease.has_ended && ended.signal == Some(9) {
             Cause::NodeLost

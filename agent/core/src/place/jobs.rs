@@ -60,6 +60,7 @@ impl Active {
         let own = || rows.iter().filter(|r| r.key.uid == wanted.uid());
         let waits = |r: &&TaskRow| matches!(r.state, State::Pending | State::Unknown | State::Lost);
         let (state, reason) = self.job_state(wanted, rows);
+        let reason = reason.or_else(|| wanted.record.gang_retry_text());
         let job = wanted.job.as_ref().ok();
         let published = job.filter(|_| !wanted.record.is_ended()).map(|job| wanted.record.published(job));
         // A run of a schedule has no name or port of its own.
@@ -77,7 +78,7 @@ impl Active {
             priority: job.map_or(0, |j| j.priority),
             kind: job.map_or(Kind::Service, |j| j.kind).into(),
             count: wanted.record.last_count(),
-            running: own().filter(|r| r.state == State::Running).count() as u32,
+            running: own().filter(|r| r.shown_state() == State::Running).count() as u32,
             pending: own().filter(waits).filter(|r| r.is_wanted_by(wanted)).map(|row| 1 + row.unlisted).sum(),
             ready: own().filter(is_ready).filter(|row| row.is_wanted_by(wanted)).count() as u32,
             restarts: reports.map(Report::all_restarts).fold(0, u32::saturating_add),
@@ -153,7 +154,8 @@ impl Active {
             let exit = row.exit.as_ref().map(ToString::to_string);
             return (JobState::Failing, row.reason.clone().or(exit));
         }
-        let Some(pending) = own().find_map(|row| self.plan.pending.get(&row.key)) else {
+        let mut waiting = own().filter_map(|row| self.plan.pending.get(&row.key));
+        let Some(pending) = waiting.find(|pending| !pending.is_held_back()) else {
             if own().next().is_some() && own().all(|row| row.stays_finished(wanted)) {
                 return (JobState::Finished, None);
             }
@@ -165,6 +167,9 @@ impl Active {
             }
             if let Some(row) = first(Condition::Starting).or_else(|| first(Condition::Stopping)) {
                 return (JobState::Starting, row.reason.clone());
+            }
+            if let Some(row) = first(Condition::Sleeping) {
+                return (JobState::Sleeping, row.reason.clone());
             }
             let mut absent =
                 [Condition::Unknown, Condition::Lost, Condition::Failed, Condition::Pending].into_iter();

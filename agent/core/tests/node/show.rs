@@ -45,6 +45,7 @@ pub(crate) fn action(action: &Action) -> String {
         Action::Signal { run, signal: Signal::Term } => format!("SIGTERM {run}"),
         Action::Signal { run, signal: Signal::Kill } => format!("SIGKILL {run}"),
         Action::SetLease { run, kill_at_ms } => format!("the shim kills {run} at {kill_at_ms}"),
+        Action::Release { run } => format!("release {run}"),
         Action::CancelStart { run } => format!("abandon {run}"),
         Action::Remove { run, .. } => format!("remove {run}"),
         Action::StartProbe { run, check, health, port, known_healthy: good } => {
@@ -63,6 +64,10 @@ pub(crate) fn action(action: &Action) -> String {
         Action::StopProbes { run } => format!("unprobe {run}"),
         Action::AwaitPorts { run, ports, .. } => format!("await {run} {ports:?}"),
         Action::Withdraw { run, .. } => format!("withdraw {run}"),
+        Action::SetSleepers(sleepers) => {
+            let traps: Vec<u64> = sleepers.values().filter_map(|sleeper| sleeper.trap).collect();
+            format!("sleepers: {}, traps {traps:?}", sleepers.len())
+        }
         Action::SetTimer { mono_ms } => format!("wake at {mono_ms}"),
         Action::RecordEvent(note) => {
             let about = match (&note.owner, &note.job, note.index) {

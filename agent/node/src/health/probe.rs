@@ -17,12 +17,11 @@ use oci::{
     exec::{self, Exec},
 };
 use tokio::{
-    net::TcpStream,
     task::spawn_blocking,
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use crate::health::http_get::Get;
+use crate::health::{dial::dial, http_get::Get};
 
 /// The target of a check.
 #[derive(Debug, Clone)]
@@ -229,17 +228,23 @@ fn last_line(output: &str) -> String {
 /// container's PID.
 ///
 /// The pause between attempts is a fraction of the elapsed time, so even a slow program is noticed soon after
-/// it starts listening.
+/// it starts listening. It stays at its minimum while clients wait for the task, which `is_waking` tells.
 pub(crate) async fn until_open(
     addr: Ipv4Addr,
     ports: Vec<u16>,
     needed: PortsNeeded,
     pid: impl Fn() -> Option<i32> + Sync,
+    is_waking: impl Fn() -> bool + Sync,
 ) {
     let begun = Instant::now();
-    let pause = |longest| sleep((begun.elapsed() / 10).clamp(FIRST_RETRY_INTERVAL, longest));
+    let pause = |longest: Duration| {
+        let longest = if is_waking() { FIRST_RETRY_INTERVAL } else { longest };
+        sleep((begun.elapsed() / 10).clamp(FIRST_RETRY_INTERVAL, longest))
+    };
     let accepts = async |port: u16| {
-        timeout(ALL_PORTS_TIMEOUT, TcpStream::connect((addr, port))).await.is_ok_and(|stream| stream.is_ok())
+        timeout(ALL_PORTS_TIMEOUT, dial(SocketAddr::from((addr, port))))
+            .await
+            .is_ok_and(|stream| stream.is_ok())
     };
     let all = async {
         for port in &ports {
@@ -278,7 +283,7 @@ async fn once(health: &Health, to: SocketAddr) -> Attempt {
     let most = Duration::from_millis(health.timeout_ms);
     let ms = health.timeout_ms;
     let Probe::Http { http, host, .. } = &health.probe else {
-        return match timeout(most, TcpStream::connect(to)).await {
+        return match timeout(most, dial(to)).await {
             Ok(Ok(_)) => Attempt::new(true, format!("{to} accepts connections")),
             Ok(Err(why)) => Attempt::new(false, format!("no connection to {to}: {why}")),
             Err(_) => Attempt::new(false, format!("no connection to {to} within {ms} ms")),

@@ -165,6 +165,8 @@ impl World {
                         self.send(stream, Direction::ToPlacer, frame);
                     }
                 }
+                Action::Start(start) if start.spec.gang.is_some() => self.hold(id, *start),
+                Action::Release { run } => self.release_member(id, run),
                 Action::Start(start) => self.start(id, *start),
                 Action::Update(amend) => self.update_run(id, *amend),
                 Action::CancelStart { run } => self.abandon(id, run),
@@ -178,6 +180,8 @@ impl World {
                 }
                 Action::StartProbe { run, check, .. } => self.probe(id, run, check),
                 Action::StopProbes { .. } => {}
+                // The simulation observes no connections, so its tasks stay awake.
+                Action::SetSleepers(_) => {}
                 Action::AwaitPorts { run, .. } => answers.push((run, RunEvent::Listening)),
                 Action::Withdraw { run, .. } => answers.push((run, RunEvent::Withdrawn)),
             }

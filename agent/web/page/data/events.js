@@ -18,12 +18,13 @@ const KINDS = {
     + 'placer_failed duplicate_node device_lost',
   gone: 'node_gone',
   unhealthy: 'unhealthy over_disk log_lost disk_short warning',
-  pending: 'evicted preempted update_paused schedule_paused',
+  pending: 'evicted preempted gang_stopped update_paused schedule_paused',
   updating: 'submitted scaled restarted moved update_resumed update_promoted taken_back drain triggered '
     + 'schedule_resumed',
   stopped: 'stopped deleted node_removed agent_stopped',
   info: 'labelled undrain cell_set quota_set placer device_found',
-  running: 'node_alive',
+  running: 'node_alive woke',
+  sleeping: 'sleeping',
 };
 const STATES = new Map(Object.entries(KINDS).flatMap(([state, kinds]) => kinds.split(' ').map(kind => [kind, state])));
 

@@ -24,8 +24,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    BatchFailure, CurrentDocument, Ledger, Origin, ScheduleState, ScheduledRun, StoredDocument, Summary,
-    SystemNodes, UnknownFields, Update, UpdateCause,
+    BatchFailure, CurrentCount, CurrentDocument, GangHistory, Ledger, Origin, ScheduleState, ScheduledRun,
+    StoredDocument, Summary, SystemNodes, UnknownFields, Update, UpdateCause,
 };
 
 /// A job, as the ledger stores it.
@@ -39,6 +39,8 @@ pub struct JobRecord {
     /// Incremented by every change that a user makes.
     #[serde(default, skip_serializing_if = "model::is_default")]
     pub revision: u64,
+    /// The count, if the document has a range. A new job has none, and starts at the low end of its range.
+    pub current_count: Option<CurrentCount>,
     /// The update that is open, or the last one.
     pub update: Option<Update>,
     /// Whether the job is new and is waiting for the jobs in its `after`.
@@ -81,6 +83,8 @@ pub struct JobRecord {
     pub measured: Option<Measured>,
     /// Why the placer has failed the indexes that had not ended.
     pub failure: Option<BatchFailure>,
+    /// Set once an attempt of a gang has ended.
+    pub gang: Option<Box<GangHistory>>,
     pub created_ms: u64,
     pub changed_ms: u64,
     /// The position of the job's service address in the cell's range (see `service_address`). Later jobs with
@@ -190,6 +194,9 @@ impl JobRecord {
         if self.is_system() {
             return self.nodes.list.len() as u32;
         }
+        if let Some(range) = self.count_range() {
+            return self.current_count.map_or(*range.start(), |current| current.count);
+        }
         let count = self.document.get("count").map_or(Some(1), Value::as_u64);
         count.and_then(|count| u32::try_from(count).ok()).unwrap_or(0).min(MAX_COUNT)
     }
@@ -267,9 +274,10 @@ impl JobRecord {
         self.summary.as_ref().map_or_else(now, |summary| summary.count)
     }
 
-    /// The lowest index that failed and has no retries left.
+    /// The lowest index that failed and has no retries left. For a gang, it is the member that caused the failure.
     pub fn first_failure(&self) -> Option<&Completion> {
-        self.finished.range(..self.last_count()).map(|(_, done)| done).find(|done| !done.success)
+        let mut all = self.finished.range(..self.last_count()).map(|(_, done)| done);
+        self.failed_member().or_else(|| all.find(|done| !done.success))
     }
 
     /// Returns a sentence that explains why a batch job has failed or is going to fail.

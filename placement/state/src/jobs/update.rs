@@ -9,6 +9,7 @@ mod deadlines;
 pub(crate) mod verbs;
 
 use alloc::{
+    boxed::Box,
     collections::{BTreeMap, BTreeSet},
     format,
     string::String,
@@ -26,7 +27,7 @@ use model::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{record::FinishedRun, submit_all::first_state};
+use super::{gang::GangEnd, record::FinishedRun, submit_all::first_state};
 use crate::{
     Answer, CurrentDocument, JobRecord, Ledger, NodeUse, Rejection, UnknownFields, VersionRecord,
     answer::{CHANGED, UNCHANGED},
@@ -139,6 +140,12 @@ pub enum UpdateStep {
     TasksFinished {
         runs: Vec<FinishedRun>,
     },
+    /// Ends this attempt of a gang, which may fail `retries` times. The step belongs to no update.
+    EndAttempt {
+        attempt: u32,
+        retries: u32,
+        end: Box<GangEnd>,
+    },
     /// The jobs in `after` are ready.
     Begin,
     /// Gives `indexes` the new version, and returns `withdrawn` to the old one.
@@ -199,7 +206,7 @@ impl Ledger {
         update.seq = seq.saturating_add(1);
         match step {
             UpdateStep::Passed { .. } | UpdateStep::Replaced { .. } | UpdateStep::Nodes(_) => {}
-            UpdateStep::Served { .. } | UpdateStep::TasksFinished { .. } => {}
+            UpdateStep::Served { .. } | UpdateStep::TasksFinished { .. } | UpdateStep::EndAttempt { .. } => {}
             UpdateStep::Begin => {
                 update.state = UpdateState::Moving;
                 update.progressed(at.ms);
@@ -309,6 +316,9 @@ impl JobRecord {
             }
             UpdateStep::Served { at } => self.asked.take_if(|asked| asked.at == at).is_some(),
             UpdateStep::TasksFinished { ref runs } => self.record_finished_runs(runs),
+            UpdateStep::EndAttempt { attempt, retries, ref end } => {
+                self.end_attempt(at, attempt, retries, end)
+            }
             UpdateStep::Begin if id == 0 => take(&mut self.queued).then(|| self.begin(at)).is_some(),
             _ => return None,
         })
@@ -355,8 +365,9 @@ impl JobRecord {
         images: BTreeMap<String, String>,
         again: bool,
     ) -> Result<Answer, Rejection> {
+        let count = self.count();
         let keeps_count = !self.is_system() && document.get("count").is_none();
-        let settings = if keeps_count { document.with_count(self.count()) } else { document.clone() };
+        let settings = if keeps_count { document.with_count(count) } else { document.clone() };
         let same = |other: &CurrentDocument, theirs: &BTreeMap<String, String>| {
             theirs.len() == images.len()
                 && has_same_images(theirs, &images)
@@ -367,7 +378,7 @@ impl JobRecord {
             if changed {
                 self.document = settings;
                 self.changed(at.ms);
-                self.forget_indexes_beyond_count();
+                self.keep_count(count);
             }
             return Ok(self.answer(changed));
         }
@@ -378,6 +389,7 @@ impl JobRecord {
         {
             self.roll_back_update(at.ms, &UpdateCause::Resubmitted { by: by.into() });
             self.document = with_job_settings(&self.document, &settings).into();
+            self.keep_count(count);
             self.changed(at.ms);
             return Ok(self.answer(true));
         }
@@ -398,7 +410,7 @@ impl JobRecord {
         given_up.retain(|version| Some(*version) != from);
         self.change(at, document.clone(), images);
         self.document = settings;
-        self.forget_indexes_beyond_count();
+        self.keep_count(count);
         self.changed(at.ms);
         self.update = from.filter(|_| !self.is_batch()).map(|from| {
             let state = first_state(&self.document);

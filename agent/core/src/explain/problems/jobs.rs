@@ -93,10 +93,12 @@ pub(super) fn main_obstacle<'a>(task: &Counted<'a>) -> Option<&'a Obstacle> {
             Infeasible::Job(_)
             | Infeasible::AfterFailed { .. }
             | Infeasible::Alloc(_)
+            | Infeasible::GangTooLarge { .. }
             | Infeasible::NoMatchingNode { .. }
             | Infeasible::Volume { .. }
             | Infeasible::VolumeUnavailable(_) => 0,
             Infeasible::InsufficientResource { .. } if obstacle.reason.is_permanent() => 1,
+            Infeasible::GangDoesNotFit { .. } | Infeasible::ReservedForOther => 1,
             Infeasible::InsufficientResource { .. } | Infeasible::Refused(_) => 2,
             Infeasible::UnmetConstraint { .. }
             | Infeasible::OtherValues { .. }
@@ -125,7 +127,7 @@ fn is_crash_looping(task: &Counted<'_>) -> bool {
 /// Whether the task is up or may still come up, because neither a check nor a series of failures says otherwise.
 fn may_work(task: &Counted<'_>) -> bool {
     match task.condition {
-        Condition::Running | Condition::Starting => true,
+        Condition::Running | Condition::Starting | Condition::Sleeping => true,
         Condition::Failing => !is_crash_looping(task),
         Condition::Unhealthy => task.copy.is_some_and(|copy| copy.report.healthy.is_none()),
         _ => false,
@@ -385,7 +387,7 @@ impl<'a> Job<'a> {
         }
         found.since_ms = found.since_ms.max(Some(self.census.wanted.record.changed_ms));
         match &main.reason {
-            Infeasible::After { .. } => found.severity = Waiting,
+            Infeasible::After { .. } | Infeasible::ReservedForOther => found.severity = Waiting,
             _ if all.iter().all(|obstacle| obstacle.reason.is_permanent()) => found.severity = Broken,
             Infeasible::InsufficientResource { resource, .. } if !main.reason.is_permanent() => {
                 found.shortage = Some(resource.clone());

@@ -150,6 +150,7 @@ impl NodeCore {
         // An update does not change when the task was last restarted.
         spec.restart_at = task.record.spec.restart_at;
         spec.alloc.clone_from(&task.record.spec.alloc);
+        spec.gang = task.record.spec.gang;
         if task.is_alloc() {
             let run = copy.run(0);
             let from = task.record.spec.clone();
@@ -181,6 +182,8 @@ impl NodeCore {
         self.dirty.insert(copy.key);
         let text = format!("updated in place to version {}: {words}", version.number);
         self.record_event(copy, "changed", text);
+        // Only a run can show whether the new version works.
+        self.begin_wake(copy, "it was updated");
     }
 
     fn refuse_update(&mut self, copy: CopyId, version: Version, why: UpdateRefusal) {

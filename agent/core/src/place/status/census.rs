@@ -243,7 +243,7 @@ impl<'a> Census<'a> {
         let rows: Vec<TaskRow> = if is_open {
             tasks.iter().map(row).collect()
         } else {
-            let pending = desired().find(|task| task.pending.is_some());
+            let pending = desired().find(|task| task.pending.is_some_and(|pending| !pending.is_held_back()));
             let mut seen = BTreeSet::new();
             let mut deciding: Vec<_> = desired().filter(|task| seen.insert(task.condition)).collect();
             deciding.extend(pending);
@@ -255,7 +255,9 @@ impl<'a> Census<'a> {
         if let Some(update) = update.as_mut().filter(|_| is_open) {
             update.unavailable.now += desired().map(|task| task.count - 1).sum::<u32>();
         }
-        let runs = |task: &&Counted<'_>| task.copy.is_some_and(|copy| copy.state() == State::Running);
+        let runs = |task: &&Counted<'_>| {
+            task.copy.is_some_and(|copy| copy.state().with_sleep(copy.report.sleep) == State::Running)
+        };
         let waits = |task: &&Counted<'_>| {
             task.copy.is_none()
                 || matches!(task.condition, Condition::Pending | Condition::Unknown | Condition::Lost)

@@ -145,6 +145,7 @@ impl Node {
                 }
                 Action::Welcome(Welcome::Promised(_)) => {}
                 Action::Send(from) => self.reports.push_back(*from),
+                Action::Release { .. } => panic!("no task here belongs to a gang"),
                 Action::Start(start) => {
                     let record = &self.disk[&start.run.key];
                     let run = Run {
@@ -183,6 +184,7 @@ impl Node {
                 Action::Withdraw { run, .. } => {
                     self.news.push_back(Event::Run { run, event: RunEvent::Withdrawn });
                 }
+                Action::SetSleepers(_) => panic!("no job here scales to zero"),
                 Action::SetLease { .. } => panic!("no task here is a strict singleton"),
                 Action::SetTimer { mono_ms } => self.wake = Some(mono_ms),
                 Action::RecordEvent(note) => told.notes.push(note.kind),
@@ -345,6 +347,7 @@ pub(crate) fn word(order: &PlacerCommand) -> &'static str {
         PlacerCommand::UpdateInPlace(_) => "amend",
         PlacerCommand::CancelSuccessor { .. } => "cancel",
         PlacerCommand::SetQuotaShare { .. } => "quota share",
+        PlacerCommand::Release { .. } => "release",
         PlacerCommand::EndGate { .. } => "end gate",
         PlacerCommand::Lease { .. } => "lease",
         PlacerCommand::Heartbeat => "beat",

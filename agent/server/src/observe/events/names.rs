@@ -16,7 +16,7 @@ use crate::{jobs::locate::exists, observe::cell_history::Queries, request::conte
 const KINDS: &str = "\
     alert_fired alert_resolved accepted agent_failed agent_started agent_stopped certificate_failed tenant_limit \
     certificate_issued changed cpu_restored cpu_throttled device_found device_lost devices disk_full disk_short \
-    file_system_repaired \
+    file_system_repaired sleeping waking woke \
     disk_well duplicate_node evicted exited failed fetched file_changed gate_failed gave_way healthy held \
     image_copied image_kept image_loaded image_mismatch image_pulled image_removed image_resolved image_superseded \
     images_collected initializing killed leased ledger_behind log_lost logs_deleted moved names_restored \
@@ -24,7 +24,7 @@ const KINDS: &str = "\
     oom_kill orphans_ended over_disk placer placer_failed port_busy preempted readopted ready recovered refused \
     registry_login reload_failed reloaded removed rotation_done restarting rules_restored session shutdown \
     start_failed started started_up stopping store_failed succeeded successor_failed took_over unhealthy \
-    unknown_container unpacked update_halted upgrade_done upgrade_failed upgraded upgrading backed_up \
+    autoscaled unknown_container unpacked update_halted upgrade_done upgrade_failed upgraded upgrading backed_up \
     backup_failed secrets_saved snapshot_saved volume_moved volume_restored move_failed volume_lost voter_added \
     voter_removed warning connection_refused dns_overloaded volume_size_failed";
 
