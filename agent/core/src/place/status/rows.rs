@@ -301,6 +301,9 @@ impl Active {
         let failed =
             all.filter(|(_, bad)| bad.key == report.key && !bad.everywhere && is_current(bad, wanted));
         let (node, bad) = failed.max_by_key(|(_, bad)| bad.generation)?;
+        if bad.reclaimed {
+            return Some(format!("evicted from {node}"));
+        }
         Some(format!("failed {} times on {node}, tried elsewhere until {}", bad.count, bad.until_text()))
     }
 
