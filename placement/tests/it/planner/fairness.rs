@@ -222,7 +222,7 @@ fn why_shows_the_place_in_the_queue_and_the_reserved_room() {
     assert_eq!(
         why("zoe", "large"),
         [
-            "cpu: needs 2 cores, 1 of 4 cores free on n1",
+            "cpu: needs 2 cores, 1 core of 4 cores free on n1",
             "the job is number 1 of 2 in the queue of priority 150",
             "room is reserved for the job on n1, as the batch tasks there end",
         ]
