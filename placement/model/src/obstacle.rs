@@ -335,7 +335,11 @@ impl fmt::Display for Obstacle {
                 write!(f, "{name}: less than {reserved} free on {nodes}, reserved for production")
             }
             Infeasible::GangDoesNotFit { tasks, fitting } => {
-                write!(f, "the gang's tasks start together, and there is room for {fitting} of {tasks}")
+                write!(f, "the gang's tasks start together, and there is room for {fitting} of {tasks}")?;
+                if *fitting > 0 {
+                    f.write_str(" (the free amounts shown exclude that room)")?;
+                }
+                Ok(())
             }
             Infeasible::GangTooLarge { tasks, most } => {
                 write!(f, "even the empty cell could hold only {most} of the gang's {tasks} tasks")

@@ -51,6 +51,7 @@ pub(super) fn fixes(question: &Question<'_>) -> Vec<Fix> {
         if question.wanted.verdict(index) == Verdict::Wanted {
             all.extend(question.bring_back_volumes(index));
             all.extend(question.load_image(index));
+            all.extend(question.wait_for_turn(index));
             all.extend(question.scale_down(index));
             all.extend(question.raise_max_per(index));
             all.extend(question.more_allocs(index));
@@ -74,6 +75,13 @@ impl Question<'_> {
             after.cell.apply(command).ok()?;
             let count = |plan: &Plan| after.evicted.extend(plan.victims().map(|victim| victim.key));
             after.rest = after.cell.settle(self.has_time, count)?;
+        }
+        // A gang that loses one task is stopped as a whole.
+        let jobs: BTreeSet<_> = after.evicted.iter().map(|key| key.uid).collect();
+        for victim in jobs.into_iter().filter_map(|uid| self.cell.intent.by_uid(uid)) {
+            if victim.job.as_ref().is_ok_and(|job| job.gang) {
+                after.evicted.extend(victim.indexes().map(|index| victim.task(index)));
+            }
         }
         Some(after)
     }

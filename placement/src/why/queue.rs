@@ -2,11 +2,13 @@
 
 use alloc::{collections::BTreeSet, vec::Vec};
 
+use ledger::Command;
 use model::{
     ids::Uid,
     obstacle::{Infeasible, Obstacle},
 };
 
+use super::{Fix, fixes::Question, room::holders};
 use crate::{
     intent::{DesiredJob, Intent},
     plan::Plan,
@@ -29,4 +31,43 @@ fn place(intent: &Intent, plan: &Plan, wanted: &DesiredJob) -> Option<Infeasible
     queue.retain(|uid| priority_of(*uid) == Some(priority) && seen.insert(*uid));
     let place = queue.iter().position(|uid| *uid == wanted.uid())? + 1;
     (queue.len() > 1).then_some(Infeasible::InQueue { place, jobs: queue.len(), priority })
+}
+
+impl Question<'_> {
+    /// Suggests waiting if only batch tasks, which end by themselves, are in the way of a batch task.
+    pub(super) fn wait_for_turn(&self, index: u32) -> Option<Fix> {
+        let key = self.wanted.task(index);
+        let job = self.wanted.job.as_deref().ok().filter(|_| self.wanted.record.is_batch())?;
+        let lacks_room = |obstacle: &Obstacle| match obstacle.reason {
+            Infeasible::InsufficientResource { .. } => !obstacle.reason.is_permanent(),
+            Infeasible::GangDoesNotFit { .. } | Infeasible::ReservedForOther => true,
+            _ => false,
+        };
+        if !self.rest.pending.lacks_place(&key) || !self.rest.obstacles_of(key).iter().any(lacks_room) {
+            return None;
+        }
+
+        // No task ends by itself in a forecast, so stop the other batch jobs that run or wait.
+        let running = self.cell.view.nodes.values().flat_map(holders).map(|copy| copy.key.uid);
+        let rivals: BTreeSet<Uid> = running.chain(self.rest.queue.iter().copied()).collect();
+        let mut cell = self.cell.clone();
+        for other in rivals.into_iter().filter_map(|uid| self.cell.intent.by_uid(uid)) {
+            if other.record.is_batch() && !other.record.is_ended() && other.uid() != key.uid {
+                let stop = Command::Stop { job: other.key.clone(), index: None };
+                cell.ledger.try_command(cell.view.wall_ms, stop).ok()?;
+            }
+        }
+        cell.intent = Intent::read(&cell.ledger, &cell.intent);
+        let rest = cell.settle(self.has_time, |_| ())?;
+
+        // The task can also take the place of an equal task of its own job, unless volumes tie it to a node.
+        let mut copies = cell.view.nodes.values().filter(|node| !node.draining).flat_map(holders);
+        let follows_own = copies.any(|copy| {
+            copy.key.uid == key.uid && core::ptr::eq(job.template(copy.key.index), job.template(index))
+        });
+        let will_start = !rest.pending.contains_key(&key) || (follows_own && !job.gang && !job.keeps_data());
+        will_start.then(|| {
+            Fix::new("", "wait: it starts by itself when the batch tasks ahead of it have finished", 0)
+        })
+    }
 }

@@ -102,9 +102,9 @@ pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
     }
     let down = details.unavailable.as_ref().or(update.map(|update| &update.unavailable));
     if let Some(down) = down.filter(|down| down.now > 0) {
-        let verb = if down.now == 1 { "is" } else { "are" };
-        let most = format!("{} of {} tasks may be down at a time, {} {verb}", down.max, job.count, down.now);
-        text.push_str(&paragraph(&format!("{most}: {}", joined(&down.by, "; "))));
+        text +=
+            &format!("tasks down: {} of {} (`max_unavailable` allows {})\n", down.now, job.count, down.max);
+        text.extend(down.by.iter().map(|cause| format!("  {}\n", printable(cause))));
     }
     if !details.preempted_by.is_empty() {
         let by = details.preempted_by.iter().map(|(by, tasks)| format!("{tasks} by {}", printable(by)));
@@ -161,7 +161,10 @@ mod tests {
         let mut details = JobDetails { unavailable: Some(down), ..JobDetails::default() };
         details.job.count = 4;
         let shown = job(&details, SystemTime::UNIX_EPOCH);
-        assert!(shown.contains("1 of 4 tasks may be down at a time, 1 is: web/2: preempted"), "{shown}");
+        assert!(
+            shown.contains("tasks down: 1 of 4 (`max_unavailable` allows 1)\n  web/2: preempted"),
+            "{shown}"
+        );
     }
 
     #[test]

@@ -2,13 +2,13 @@
 
 use api::documents::{
     List,
-    job::{JobDetails, JobState},
+    job::{JobDetails, JobState, ScalingStatus},
     task::Condition,
     why::{Diagnosis, FailureStage, Fit, Why, WhyJob},
 };
 use ledger::UpdateState;
 use model::{
-    job::Band,
+    job::{Band, scaling::Hold},
     resources::{CPU, DISK, MEMORY},
     task::{STOPPING_PREFIX, State},
 };
@@ -74,7 +74,9 @@ pub(crate) fn diagnosis(found: &Diagnosis, task: &str, log: Option<&str>) -> Str
 pub(crate) fn why_job(job: &WhyJob) -> String {
     let WhyJob { list, names, excluded, diagnoses, scaling } = job;
     let names = names.as_deref().unwrap_or_default();
-    let mut text = why_tasks(list, diagnoses, names.is_empty());
+    let problem = scaling.as_ref().and_then(scaling_problem);
+    let mut text = problem.map(|problem| format!("{problem}\n")).unwrap_or_default();
+    text.push_str(&why_tasks(list, diagnoses, names.is_empty() && problem.is_none()));
     text.extend(excluded.iter().flatten().map(|why| format!("not on all nodes: {}\n", printable(why))));
     text.push_str(&count_explanation(scaling.as_ref()));
     for problem in names {
@@ -83,7 +85,17 @@ pub(crate) fn why_job(job: &WhyJob) -> String {
     text + &notes(&list.coverage)
 }
 
-fn why_tasks(list: &List<Why>, diagnoses: &[Diagnosis], is_reachable: bool) -> String {
+/// Summarizes what keeps an autoscaled service from following its load.
+fn scaling_problem(status: &ScalingStatus) -> Option<&'static str> {
+    match status.hold.as_ref()?.known()? {
+        Hold::BadMetric => Some("the service cannot scale, because its metric has no usable value"),
+        Hold::Max => Some("the load needs more tasks than `count.max` allows"),
+        Hold::Quota => Some("the load needs more tasks than the quota allows"),
+        _ => None,
+    }
+}
+
+fn why_tasks(list: &List<Why>, diagnoses: &[Diagnosis], is_otherwise_well: bool) -> String {
     let others = list.items.iter().filter(|task| !diagnoses.iter().any(|found| found.explains(task.index)));
     let is_rolled_back = diagnoses.iter().any(|found| found.stage.is(FailureStage::RolledBack));
     let is_failing = !diagnoses.is_empty() && !is_rolled_back;
@@ -102,7 +114,7 @@ fn why_tasks(list: &List<Why>, diagnoses: &[Diagnosis], is_reachable: bool) -> S
         (0, true) => "the job has no tasks\n".to_owned(),
         (0, false) => String::new(),
         (_, true) if is_rolled_back => "all tasks run the earlier version\n".to_owned(),
-        (_, true) if !is_reachable => "all tasks run\n".to_owned(),
+        (_, true) if !is_otherwise_well => "all tasks run\n".to_owned(),
         (_, true) => "no problems: all tasks run or have succeeded\n".to_owned(),
         (1, false) => "1 other task runs or has succeeded\n".to_owned(),
         (count, false) => format!("{count} other tasks run or have succeeded\n"),
@@ -216,4 +228,20 @@ fn why_group(tasks: &[&Why]) -> String {
 fn nodes(nodes: &[String], said: &str) -> String {
     let names_it = |name: &String| said.split([' ', ':', ',']).any(|word| word == name);
     if nodes.iter().all(names_it) { String::new() } else { format!(" (on {})", joined(nodes, ", ")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_service_that_cannot_follow_its_load_has_a_problem() {
+        for hold in [Hold::BadMetric, Hold::Max, Hold::Quota, Hold::Min] {
+            let scaling = ScalingStatus { hold: Some(hold.into()), ..ScalingStatus::default() };
+            let mut job = WhyJob { scaling: Some(scaling), ..WhyJob::default() };
+            job.list.items.push(Why { state: State::Running.into(), ..Why::default() });
+            let shown = why_job(&job);
+            assert_eq!(shown.contains("no problems"), hold == Hold::Min, "{shown}");
+        }
+    }
 }

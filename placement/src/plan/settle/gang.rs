@@ -294,7 +294,12 @@ fn maintain<'a>(now: &mut JobProgress<'a>, copy: &Copy<'a>, plan: &mut Plan) {
         now.preempting.push(*copy);
     }
     if copy.is_drained() {
-        let text = "its gang may finish first, unless the drain reaches a deadline";
+        let text = match copy.node.drain_deadline_ms {
+            Some(_) => {
+                "its gang has until the deadline of the drain to finish, and is then restarted as a whole"
+            }
+            None => "the drain has no deadline, so it waits for the task's gang to finish",
+        };
         plan.block(key, Obstacle::on(Infeasible::GangWaits(text.into()), &copy.node.name));
         copy.node.drain_deadline_ms.into_iter().for_each(|deadline_ms| plan.wake_at(deadline_ms));
     }

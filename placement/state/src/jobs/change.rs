@@ -233,6 +233,9 @@ impl Ledger {
         if record.count() == count && (!has_range || record.is_pinned()) {
             return Ok(record.answer(false));
         }
+        if has_range && count > record.count().max(1) && record.keeps_data() {
+            return Err(JobReason::PinWithData { key: key.clone(), count }.into());
+        }
         if is_gang(&record.document) && record.is_finished() {
             return Err(JobReason::ScaleOfEndedGang { key: key.clone() }.into());
         }
@@ -439,6 +442,7 @@ pub(crate) enum JobReason {
     ScaleOfSystemJob { key: JobKey },
     ScaleOfStopped { key: JobKey },
     NoRange { key: JobKey },
+    PinWithData { key: JobKey, count: u32 },
     OtherName { found: String, expected: String },
     UnresolvedImage { image: String },
     Exists { key: JobKey, version: u64 },
@@ -502,6 +506,16 @@ impl JobReason {
             Self::ScaleOfStopped { key } => {
                 let hint = format!("`covey start {key}` starts it again");
                 Refusal::conflict(format_args!("job {key} is stopped"), &hint)
+            }
+            Self::PinWithData { key, count } => {
+                let hint =
+                    "if each task should have its own data, replace the range in `count` with a number";
+                Refusal::conflict(
+                    format_args!(
+                        "cannot scale {key} to {count} tasks: it keeps data in volumes, which new tasks would not share"
+                    ),
+                    hint,
+                )
             }
             Self::NoRange { key } => {
                 let message = format_args!("job {key} cannot scale automatically: its count is not a range");

@@ -21,9 +21,12 @@ fn the_default_target_is_seventy_percent_of_the_limit_or_of_a_core() {
 }
 
 #[test]
-fn a_service_that_may_sleep_starts_with_one_task_and_may_keep_data() {
+fn a_service_that_may_sleep_starts_with_one_task_and_may_keep_data_if_it_has_a_check() {
     let volumes = json!([{"name": "data", "path": "/data"}]);
-    let keys = json!({"count": {"min": 0, "max": 1}, "task.ports": [80], "task.volumes": volumes});
+    let mut keys = json!({"count": {"min": 0, "max": 1}, "task.ports": [80], "task.volumes": volumes});
+    let error = Job::from_submission(&document("web", keys.clone())).unwrap_err();
+    assert!(error.message.contains("no `ready` check"), "{error}");
+    keys["task.ready"] = json!({"command": ["pg_isready"]});
     assert_eq!(Job::from_submission(&document("web", keys)).unwrap().count, 1);
 }
 
@@ -50,6 +53,7 @@ fn counts_that_cannot_work_are_refused_at_the_key_that_is_wrong() {
         (json!({"count": sleeping}), "`count.min` cannot be 0 without a TCP port"),
         (json!({"count": sleeping, "task.ports": [53], "publish": ["53:53/udp"]}), "`count.min` cannot be 0"),
         (json!({"count": {"min": 0, "max": 2, "idle": "9s"}}), "`count.idle` must be from 10s"),
+        (json!({"count": {"max": 2, "idle": "1m"}}), "`count.idle` has no effect"),
         (json!({"gang": true}), "`gang` is for batch jobs"),
         (json!({"parallelism": 2}), "`parallelism` is for batch jobs"),
         (json!({"kind": "batch", "parallelism": 0}), "`parallelism` must be from 1"),

@@ -166,7 +166,10 @@ fn of_two_gangs_that_do_not_fit_together_one_starts_whole() {
     let rest = settle(&mut cell);
     assert_eq!(gangs.map(|job| running(&cell, job)), [3, 0]);
     let reasons = pending(&rest, first_task(gangs[1]));
-    assert_eq!(reasons[0], "the gang's tasks start together, and there is room for 1 of 3");
+    assert_eq!(
+        reasons[0],
+        "the gang's tasks start together, and there is room for 1 of 3 (the free amounts shown exclude that room)"
+    );
     cell.withdraw(gangs[0]);
     settle(&mut cell);
     assert_eq!(running(&cell, gangs[1]), 3);
@@ -234,6 +237,29 @@ fn why_shows_the_place_in_the_queue_and_the_reserved_room() {
             "the free room on n1 is reserved for a job that is ahead in the queue",
         ]
     );
+}
+
+#[test]
+fn why_suggests_waiting_only_if_the_tasks_in_the_way_will_end() {
+    for kind in ["batch", "service"] {
+        let mut world = World::new(&[("n1", 4, 4)]);
+        world.submit("mia", "first", json!({"kind": kind, "task.cpu": 3})).settle();
+        world.submit("zoe", "next", json!({"kind": "batch", "count": 3, "task.cpu": 2})).settle();
+        for index in [0, 2] {
+            let fixes = world.why("zoe", "next", Some(index)).fixes;
+            let says_wait = fixes.first().is_some_and(|fix| fix.text.starts_with("wait: "));
+            assert_eq!(says_wait, kind == "batch", "{fixes:?}");
+        }
+    }
+}
+
+#[test]
+fn why_counts_all_tasks_of_a_gang_that_a_fix_would_evict() {
+    let mut world = World::new(&[("n1", 4, 16)]);
+    world.submit("mia", "gang", json!({"kind": "batch", "gang": true, "count": 4, "task.cpu": 1})).settle();
+    world.submit("zoe", "next", json!({"kind": "batch", "task.cpu": 1})).settle();
+    let fixes = world.why("zoe", "next", None).fixes;
+    assert!(fixes.iter().any(|fix| fix.text.ends_with("evicts 4 tasks")), "{fixes:?}");
 }
 
 const SLOTS: usize = 32;

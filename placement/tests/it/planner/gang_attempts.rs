@@ -166,6 +166,11 @@ fn a_drain_stops_the_whole_gang_at_its_deadline() {
     world.node(1).draining = true;
     world.node(1).drain_deadline_ms = Some(100);
     assert!(world.plan().is_empty());
+    let why = world.why("me", "mpi", Some(0));
+    assert!(
+        why.obstacles.iter().any(|obstacle| obstacle.text().contains("has until the deadline")),
+        "{why:?}"
+    );
     world.view.wall_ms = world.plan().wake_ms.unwrap();
     assert_eq!(end_without_blame(world), "task 0 was on n1 at the deadline of its drain");
 }

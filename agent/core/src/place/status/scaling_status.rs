@@ -125,7 +125,7 @@ fn amount(target: &Target, milli: u64) -> String {
     let plural = if milli == 1000 { "" } else { "s" };
     match target {
         Target::Cpu { .. } => format!("{number} core{plural}"),
-        Target::Metric { name, .. } => format!("{number} of `{name}`"),
+        Target::Metric { name, .. } => format!("{number} (metric `{name}`)"),
         Target::Requests { .. } => format!("{number} request{plural} per second"),
     }
 }
@@ -166,6 +166,12 @@ mod tests {
             "it last scaled from 2 to 4 tasks because the load rose to 2.5 cores",
         ];
         assert_eq!(explain(6, false).explanation, expected);
+    }
+
+    #[test]
+    fn an_amount_of_a_metric_names_the_metric() {
+        let target = Target::Metric { name: "sessions".into(), per_task_milli: 5000 };
+        assert_eq!(amount(&target, 5000), "5 (metric `sessions`)");
     }
 
     #[test]

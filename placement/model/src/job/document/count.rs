@@ -150,6 +150,22 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
             "name its port below [task], as in ports = [80], or set min = 1",
         )?;
     }
+    // Databases listen before they can serve, and would reject the very client that woke them.
+    if scaling.min == 0 && job.keeps_data() && !job.template(0).is_checked() {
+        range.refuse(
+            &["min"],
+            "cannot be 0 for a task with volumes and no `ready` check: a waking database would reject its first client",
+            "below [task], add a check such as ready = { command = [\"pg_isready\"] }; \
+             if the program serves as soon as it listens, ready = { tcp = \"PORT\" } is enough",
+        )?;
+    }
+    if scaling.min > 0 {
+        range.refuse(
+            &["idle"],
+            "has no effect, because only a service with `min = 0` sleeps",
+            "remove it, or set min = 0",
+        )?;
+    }
     check_target(&range, &scaling.target, job)
 }
 
