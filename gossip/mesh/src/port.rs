@@ -22,6 +22,9 @@ const NOT_MESH_BITS: u32 = 0xf0ff_ffff;
 const OVERHEAD_BYTES: u32 = 8 + 32;
 /// More packets than a socket's buffer holds. The limit keeps a flood from delaying the agent's start.
 const MAX_STALE_PACKETS: usize = 20_000;
+/// Packets for a dead machine on the same network wait for an ARP reply, and take up to 208 KiB of the send buffer
+/// meanwhile. That is all of the default buffer, so the agent could no longer reach the live nodes either.
+const AGENT_SEND_BUFFER_BYTES: c_int = 32 << 20;
 
 /// The sockets of the port. The kernel selects them by the order in which they were bound, so they are only ever
 /// opened and closed together.
@@ -36,6 +39,10 @@ impl Port {
         // The first socket allows sharing only after it is bound, so that it cannot join another agent's port.
         let agent = Socket::from(UdpSocket::bind(listen)?);
         agent.set_reuse_port(true)?;
+        if set_option(&agent, libc::SOL_SOCKET, libc::SO_SNDBUFFORCE, &AGENT_SEND_BUFFER_BYTES).is_err() {
+            // Without privileges, the kernel grants at most `net.core.wmem_max`.
+            agent.set_send_buffer_size(AGENT_SEND_BUFFER_BYTES as usize)?;
+        }
         let mesh = Socket::new(Domain::for_address(listen), Type::DGRAM, None)?;
         mesh.set_reuse_port(true)?;
         mesh.bind(&agent.local_addr()?)?;
