@@ -195,8 +195,8 @@ fn watch_text(wanted: &DesiredJob, job: &Job, update: &Update, rows: &[TaskRow])
     let first = format!("{}/{}", wanted.key.name, open.next()?);
     let watch = format_duration(job.update.watch_ms);
     Some(match open.count() {
-        0 => format!("{first} has not been ready for {watch} yet"),
-        more => format!("{first} and {more} more have not been ready for {watch} yet"),
+        0 => format!("{first} must stay ready for {watch}"),
+        more => format!("{first} and {more} more must stay ready for {watch}"),
     })
 }
 
