@@ -18,6 +18,4 @@ pub mod config;
 pub mod daemon;
 mod memory;
 
-pub use agent_control::backups::cell_snapshot::is_unchanged_snapshot;
-pub use agent_core::domains::proxy::key as proxy_job;
 pub use agent_server::explain::offline::{more_on_snapshot, whatif_on_snapshot};

@@ -4,6 +4,7 @@
 use std::{env, ffi::OsStr, path::Path, process::ExitCode};
 
 mod hello;
+mod node;
 
 fn main() -> ExitCode {
     // Dispatch first, before any thread exists. Every container start passes through here, so it must be
@@ -24,6 +25,6 @@ fn main() -> ExitCode {
         Some(backup::child::SUBCOMMAND) => backup::child::main(),
         Some(backup::transfer::SEND_SUBCOMMAND) => backup::transfer::send_main(env::args_os().nth(2)),
         Some(backup::transfer::RECEIVE_SUBCOMMAND) => backup::transfer::receive_main(env::args_os().nth(2)),
-        _ => cli::main(env::args_os()),
+        _ => cli::main(env::args_os(), Some(&node::Linux)),
     }
 }

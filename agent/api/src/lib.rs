@@ -47,3 +47,11 @@ pub use self::{
 /// The encoding and its version. Sent first on every stream, and used as ALPN protocol of QUIC. Its number is covey's major
 /// version, so agents and clients of different major versions refuse each other before they exchange anything.
 pub const PROTOCOL: &str = "covey/2";
+
+/// The default path of the local socket.
+pub const SOCKET: &str = "/run/covey/agent.sock";
+
+/// The program that every task with `init` can run, even if its image is empty.
+pub const SUPERVISOR_PATH: &str = "/.covey/init";
+/// The argument that makes the supervisor a placeholder, beside which a client runs its command.
+pub const SUPERVISOR_HOLD: &str = "hold";

@@ -20,4 +20,3 @@ pub use self::{
     launch::hand_over,
 };
 pub use self::{launch::execute, switch::Upgrades};
-pub use agent_core::upgrades::choice::is_older;

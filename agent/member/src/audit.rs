@@ -39,12 +39,12 @@ use crate::{
     journal::Journal,
 };
 
-pub use self::sink::AuditSink;
 pub use self::{
     file::newest,
     recorder::Report,
     replicate::{keepers, replicate},
 };
+pub use api::observe::audit::AuditSink;
 
 /// How long entries are kept.
 const RETENTION_MINUTES: u64 = 90 * 24 * 60;

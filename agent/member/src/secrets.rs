@@ -5,10 +5,10 @@
 mod cache;
 pub mod saved;
 
-use std::{fmt::Display, sync::Arc};
+use std::sync::Arc;
 
 use age::x25519::{Identity, Recipient};
-use base64::{Engine as _, engine::general_purpose::STANDARD};
+use artifacts::secrets::{decrypt, encrypt, failed};
 use bech32::{Bech32, Hrp};
 use ledger::{Command, MAX_SECRET_BYTES, Sealed, SecretKey, SecretRecord};
 use model::{
@@ -208,21 +208,10 @@ fn derive(authority: &AuthorityKey) -> Result<Identity, Refusal> {
     text.parse().map_err(failed)
 }
 
-fn encrypt(to: &Recipient, value: &[u8]) -> Result<String, Refusal> {
-    Ok(STANDARD.encode(age::encrypt(to, value).map_err(failed)?))
-}
-
-fn decrypt(key: &Identity, text: &str) -> Result<Vec<u8>, Refusal> {
-    age::decrypt(key, &STANDARD.decode(text).map_err(failed)?).map_err(failed)
-}
-
-fn failed(error: impl Display) -> Refusal {
-    Refusal::new(ErrorCode::Failed, format_args!("cannot seal or open a secret: {error}"), None)
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use base64::{Engine as _, engine::general_purpose::STANDARD};
     use gossip::tls::Authority;
 
     use super::*;

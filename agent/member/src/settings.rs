@@ -7,8 +7,7 @@ use std::{
     time::Duration,
 };
 
-/// The default path of the local socket.
-pub const SOCKET: &str = "/run/covey/agent.sock";
+pub use api::SOCKET;
 
 /// The default UDP port of nodes.
 pub const PORT: u16 = 7411;

@@ -25,6 +25,27 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
     ("compose", &["model", "tokio", "nix"]),
     ("jobtext", &["tokio", "nix", "oci-image"]),
     ("agent-node", &["web", "backup"]),
+    ("artifacts", &["agent-core", "gossip", "tokio", "nix"]),
+    // The client contains neither the agent nor the container runtime. Each `agent-*` crate depends on `agent-core`.
+    (
+        "covey-client",
+        &[
+            "agent",
+            "agent-core",
+            "backup",
+            "history",
+            "host",
+            "raft",
+            "mesh",
+            "names",
+            "oci",
+            "oci-network",
+            "waiter",
+            "libcontainer",
+            "openraft",
+            "rustic_core",
+        ],
+    ),
     // Only the CLI may contain the Starlark interpreter.
     ("agent", &["render", "starlark"]),
 ];

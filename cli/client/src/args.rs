@@ -10,7 +10,7 @@ pub(crate) mod completion;
 pub(crate) mod help;
 mod images;
 pub(crate) mod jobs;
-pub(crate) mod nodes;
+pub mod nodes;
 pub(crate) mod nouns;
 pub(crate) mod observe;
 pub(crate) mod short_forms;
@@ -32,11 +32,11 @@ use self::{
 };
 use crate::values::{address::HostPort, names::Target, times::TimeArg};
 
+pub use self::nodes::agent::Agent;
 pub(crate) use self::{
     cell::upgrades::Upgrade,
     images::Image,
     jobs::{render::Render, run::Run},
-    nodes::agent::Agent,
     observe::ui::Ui,
     tasks::logs::Logs,
     volumes::Volume,

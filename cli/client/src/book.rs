@@ -12,7 +12,7 @@ use clap::{Parser as _, error::ErrorKind};
 use crate::args::{Cli, short_forms::expand};
 
 fn path(file: &str) -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..").join(file)
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..").join(file)
 }
 
 /// Escapes text as a single line of Markdown, for a table or paragraph.

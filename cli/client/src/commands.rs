@@ -1,6 +1,6 @@
 //! The verbs of the command line. Each has a file, or shares one with similar verbs.
 
-mod access;
+pub mod access;
 mod backups;
 mod cell;
 pub(crate) mod completion;
@@ -16,8 +16,7 @@ mod volumes;
 
 use std::{env, path::PathBuf};
 
-use agent_member::settings::SOCKET;
-use api::calls;
+use api::{SOCKET, calls};
 use ledger::UpdateVerb;
 use serde_json::json;
 use tokio::task::yield_now;
@@ -26,7 +25,7 @@ use self::{
     access::{context, secrets, token},
     cell::{freeze, recovery, upgrades},
     jobs::{change, render, run, schema, set, settle, stack, trigger, update},
-    nodes::{agent, dev, drain, install, node},
+    nodes::{drain, node},
     observe::{advise, alerts, events, export, show, top, ui, whatif, why},
     tasks::{attach, logs},
 };
@@ -39,6 +38,7 @@ use crate::{
     endpoint::Endpoint,
     failure::Failure,
     output::{self, Output},
+    runtime::{self, Need},
     session::Session,
 };
 
@@ -49,18 +49,18 @@ pub(crate) fn run(cli: Cli, out: &Output) -> Result<(), Failure> {
     let named = given.is_some();
     let socket = socket(given.clone());
     match cli.verb {
-        Verb::Node(Node::Agent(args)) => agent::agent(*args, socket),
+        Verb::Node(Node::Agent(args)) => runtime::get(Need::Agent)?.agent(*args, socket),
         Verb::Init(_) | Verb::Join(_) if named || node.is_some() => {
             Err(Failure::Arguments("it sets up this machine: leave out --node and --socket".into()))
         }
-        Verb::Init(args) => block_on(install::init(args, out))?,
-        Verb::Join(args) => block_on(install::join(args, out))?,
+        Verb::Init(args) => runtime::get(Need::Setup)?.init(args, out),
+        Verb::Join(args) => runtime::get(Need::Setup)?.join(args, out),
         Verb::Version => {
             let version = env!("CARGO_PKG_VERSION");
             out.print_either(&json!({"version": version}), &format!("covey {version}"))
         }
         Verb::Completion { shell } => out.print_either(&json!({"script": shell.script()}), shell.script()),
-        Verb::Dev => dev::dev(socket, out),
+        Verb::Dev => runtime::get(Need::Agent)?.dev(socket, out),
         Verb::Job(Job::Schema { markdown }) => schema::schema(markdown, out),
         Verb::Login(args) => block_on(context::login(args, node, out))?,
         Verb::Report(Report::Simulate(Simulate::Overcommit(args))) => simulate::overcommit(&args, out),
@@ -103,7 +103,7 @@ fn connect(given: Option<PathBuf>, node: Option<&str>, json: bool) -> Result<Ses
 const CLOSE_YIELDS: u32 = 8;
 
 /// Runs `work` on an event loop with one thread: starting more would take longer than most requests.
-fn block_on<T>(work: impl Future<Output = T>) -> Result<T, Failure> {
+pub fn block_on<T>(work: impl Future<Output = T>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(Failure::system("start the event loop"))?;
     Ok(runtime.block_on(async {

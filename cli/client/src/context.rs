@@ -47,7 +47,7 @@ pub(crate) struct Context {
 
 /// Why a context cannot be read, stored or used.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ContextError {
+pub enum ContextError {
     #[error("no directory for credentials: set HOME or XDG_CONFIG_HOME")]
     NoHome,
     #[error("cannot {what} {path}: {source}")]

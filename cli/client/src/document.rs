@@ -10,7 +10,7 @@ use crate::failure::Failure;
 ///
 /// # Errors
 /// Fails if a field has a different type than this version expects.
-pub(crate) fn read<T: DeserializeOwned + Default>(document: &Value) -> Result<T, Failure> {
+pub fn read<T: DeserializeOwned + Default>(document: &Value) -> Result<T, Failure> {
     if !document.is_object() {
         // There is nothing to show.
         return Ok(T::default());

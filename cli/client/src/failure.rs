@@ -6,7 +6,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use agent::daemon::AgentError;
 use gossip::{client::ClientError, frame::FrameError};
 use model::error::{ErrorCode, Refusal};
 use serde_json::{Value, json};
@@ -17,7 +16,7 @@ use crate::{
     jobfile::JobFileError,
     printable::printable,
     prose::relative_times,
-    token::{TOKEN_VARIABLE, TokenError},
+    token::TokenError,
 };
 
 const NO_AGENT_HINT: &str =
@@ -27,7 +26,7 @@ const NO_NODE_HINT: &str =
 const LOST_HINT: &str = "read the agent's log; repeat the command once the agent runs again";
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Failure {
+pub enum Failure {
     #[error("{0}")]
     Arguments(String),
     #[error(transparent)]
@@ -35,11 +34,6 @@ pub(crate) enum Failure {
     /// The errors in a configuration, in order.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     Configuration(Vec<JobFileError>),
-    /// An error in the agent's options or configuration file.
-    #[error(transparent)]
-    Config(#[from] Box<ConfigError>),
-    #[error(transparent)]
-    Agent(#[from] Box<AgentError>),
     /// No agent was reached on the socket.
     #[error("{}", connect_error(socket, source))]
     Connect { socket: PathBuf, source: io::Error },
@@ -80,27 +74,6 @@ pub(crate) enum Failure {
     Other { code: ErrorCode, message: String, hint: Option<String> },
 }
 
-/// Why the agent's configuration is not valid.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ConfigError {
-    #[error("cannot read {path}: {source}")]
-    Read { path: PathBuf, source: io::Error },
-    #[error("{path}: {why}")]
-    Syntax { path: PathBuf, why: toml::de::Error },
-    #[error("{path}: {why}")]
-    Value { path: PathBuf, why: String },
-    #[error("no data directory: give --data DIR, or data = \"DIR\" in {path}")]
-    NoData { path: PathBuf },
-    #[error(transparent)]
-    Token(#[from] TokenError),
-    #[error(
-        "joining a cell needs a token (--token TOKEN, --token @FILE or {TOKEN_VARIABLE}): create one with `covey token` on a node of the cell"
-    )]
-    NoToken,
-    #[error("--token is only used to join a cell: name one of its nodes with --join HOST:PORT")]
-    NoJoin,
-}
-
 /// Describes a lost connection. `waited_s` is how long the client tried to reconnect, or 0 if the request
 /// cannot be retried.
 fn lost_error(place: &str, why: &str, waited_s: u64) -> String {
@@ -123,12 +96,12 @@ fn connect_error(socket: &Path, source: &io::Error) -> String {
 }
 
 impl Failure {
-    pub(crate) fn new(code: ErrorCode, message: impl Into<String>, hint: Option<&str>) -> Self {
+    pub fn new(code: ErrorCode, message: impl Into<String>, hint: Option<&str>) -> Self {
         Failure::Other { code, message: message.into(), hint: hint.map(String::from) }
     }
 
     /// Returns a `map_err` adapter for system errors. `what` completes "cannot …".
-    pub(crate) fn system(what: &'static str) -> impl Fn(io::Error) -> Failure + Copy {
+    pub fn system(what: &'static str) -> impl Fn(io::Error) -> Failure + Copy {
         move |source| Failure::new(ErrorCode::Io, format!("cannot {what}: {source}"), None)
     }
 
@@ -147,7 +120,11 @@ impl Failure {
     pub(crate) fn invalid_answer(place: &str, what: impl Display) -> Self {
         let message =
             format!("{place} sent a response that this version of covey does not understand: {what}");
-        let hint = "compare the versions of client and agent: `covey --version`, `covey nodes`";
+        let hint = concat!(
+            "this client is covey ",
+            env!("CARGO_PKG_VERSION"),
+            "; install the version that the cell runs, which `covey nodes --json` shows"
+        );
         Failure::new(ErrorCode::Protocol, message, Some(hint))
     }
 
@@ -181,11 +158,8 @@ impl Failure {
             Failure::Other { code, hint, .. } => (code.clone(), hint.as_deref()),
             Failure::JobFile(why) => (ErrorCode::Invalid, why.hint()),
             // Their messages already say what to do.
-            Failure::Arguments(_) | Failure::Config(_) | Failure::Configuration(_) => {
-                (ErrorCode::Invalid, None)
-            }
+            Failure::Arguments(_) | Failure::Configuration(_) => (ErrorCode::Invalid, None),
             Failure::Context(_) | Failure::Token(_) => (ErrorCode::Invalid, None),
-            Failure::Agent(_) => (ErrorCode::Agent, None),
             Failure::Connect { source, .. } => match source.kind() {
                 ErrorKind::NotFound | ErrorKind::ConnectionRefused => {
                     (ErrorCode::NoAgent, Some(NO_AGENT_HINT))

@@ -4,49 +4,70 @@
 //! `args` defines the verbs and `commands` implements them. A command sends its requests through a `Session`,
 //! prints through an `Output`, and reports errors as a `Failure`. `jobfile` parses job files.
 //!
+//! The crate links neither the agent nor the container runtime. The `covey` binary adds the commands that need them
+//! through [`runtime::Runtime`], and the other public items exist for those commands.
+//!
 //! This crate must not duplicate decisions that belong to a node, such as where a task runs.
 
 /// Prints a message to stderr, wrapped at words on a terminal. A closed pipe is not an error.
+#[macro_export]
 macro_rules! say {
     ($($part:tt)*) => {{
-        use std::io::Write as _;
-        let text = $crate::prose::fitted_to(&std::io::stderr(), &format!($($part)*));
-        // If stderr is unwritable, there is nowhere left to report that.
-        let _ = writeln!(std::io::stderr(), "{}", text);
+        $crate::print_message(&format!($($part)*));
     }};
 }
 
-mod args;
+pub mod args;
 #[cfg(test)]
 mod book;
-mod commands;
+pub mod commands;
 mod compose_file;
 mod configuration;
 mod context;
-mod document;
+pub mod document;
 mod endpoint;
-mod failure;
+pub mod failure;
 mod files;
 pub mod jobfile;
-mod output;
+pub mod manuals;
+pub mod output;
 mod prose;
-mod session;
+pub mod runtime;
+pub mod session;
 mod signals;
-mod token;
+pub mod token;
 mod upload;
-mod values;
+pub mod values;
 
-use std::{ffi::OsString, process::ExitCode};
+use std::{ffi::OsString, io::Write as _, process::ExitCode};
 
 use clap::{CommandFactory as _, FromArgMatches as _};
 use jobtext::printable;
 use model::error::ErrorCode;
 
-use crate::{args::Cli, failure::Failure, output::Output};
+use crate::{
+    args::Cli,
+    failure::Failure,
+    output::Output,
+    runtime::{Need, Runtime},
+};
+
+/// The verb for the scripts in `packaging`. It is absent from help and completions.
+const PACKAGE_VERB: &str = "package";
+
+/// The implementation of [`say!`].
+pub fn print_message(text: &str) {
+    let text = prose::fitted_to(&std::io::stderr(), text);
+    // If stderr is unwritable, there is nowhere left to report that.
+    let _ = writeln!(std::io::stderr(), "{text}");
+}
 
 /// Parses the arguments, which start with the program's name, and runs the command. The exit code is 0 for
-/// success, 1 for failure and 2 for invalid arguments.
-pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
+/// success, 1 for failure and 2 for invalid arguments. The standalone client has no `runtime`.
+pub fn main(args: impl IntoIterator<Item = OsString>, runtime: Option<&'static dyn Runtime>) -> ExitCode {
+    if let Some(runtime) = runtime {
+        runtime::set(runtime);
+    }
     let typed: Vec<OsString> = args.into_iter().collect();
     let args = args::short_forms::expand(typed.clone());
     if let [_, verb, line @ ..] = args.as_slice()
@@ -56,9 +77,9 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     if let [_, verb, step @ ..] = args.as_slice()
-        && verb == commands::nodes::install::package::VERB
+        && verb == PACKAGE_VERB
     {
-        let result = commands::nodes::install::package::run(step);
+        let result = runtime::get(Need::Agent).and_then(|runtime| runtime.package(step));
         return report(&Output::new(false), "run this step of the package", result, 1);
     }
     let args = args::jobs::run::words::make_explicit(args);

@@ -11,7 +11,7 @@ use clap_mangen::{
 use crate::args::{Cli, completion::Shell, help::Texts};
 
 /// Writes `covey.bash`, `_covey` (zsh), `covey.fish`, and a page `covey-VERB.1` for each verb.
-pub(super) fn write(dir: &Path) -> io::Result<()> {
+pub fn write(dir: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     fs::write(dir.join("covey.bash"), Shell::Bash.script())?;
     fs::write(dir.join("_covey"), Shell::Zsh.script())?;

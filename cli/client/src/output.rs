@@ -35,7 +35,7 @@ use crate::{
     prose::{fitted_to, relative_times},
 };
 
-pub(crate) use model::text::counted;
+pub use model::text::counted;
 
 pub(crate) use self::{
     access::{
@@ -56,7 +56,6 @@ pub(crate) use self::{
         freeze::{freeze_changed, freeze_note},
         recovery::{recovered, resolved},
         rotation::rotation,
-        tolerance::tolerance,
         upgrades::{aborted, finished, some_names, upgrade, upgrade_plan, upgrade_progress},
     },
     images::{images, logged_in, pruned, removed},
@@ -94,7 +93,9 @@ pub(crate) use self::{
         volumes_to_remove,
     },
 };
-pub(crate) use crate::printable::printable;
+
+pub use self::cell::tolerance::tolerance;
+pub use crate::printable::printable;
 
 /// The logged-in user, whose jobs are shown without an owner prefix. It is unset on the local socket, where
 /// the user is `root`.
@@ -111,7 +112,7 @@ pub(crate) fn current_user() -> &'static str {
 }
 
 /// Standard output. Colours are only written to a terminal, and not if `NO_COLOR` is set.
-pub(crate) struct Output {
+pub struct Output {
     json: bool,
     has_shown_cell: Cell<bool>,
     /// The JSON documents that are not printed yet, while [`Output::hold_json`] is in effect.
@@ -130,7 +131,7 @@ impl Output {
     }
 
     /// Whether `--json` was given.
-    pub(crate) fn is_json(&self) -> bool {
+    pub fn is_json(&self) -> bool {
         self.json
     }
 
@@ -150,7 +151,7 @@ impl Output {
     }
 
     /// Prints a JSON document on one line.
-    pub(crate) fn print_json(&self, document: &Value) -> Result<(), Failure> {
+    pub fn print_json(&self, document: &Value) -> Result<(), Failure> {
         if let Some(held) = self.held.borrow_mut().as_mut() {
             held.push(document.clone());
             return Ok(());
@@ -172,12 +173,12 @@ impl Output {
     }
 
     /// Prints the document with `--json`, otherwise the text.
-    pub(crate) fn print_either(&self, document: &Value, text: &str) -> Result<(), Failure> {
+    pub fn print_either(&self, document: &Value, text: &str) -> Result<(), Failure> {
         if self.json { self.print_json(document) } else { self.print_text(text) }
     }
 
     /// Prints a text, with a newline at its end. On a terminal, its sentences are wrapped at words.
-    pub(crate) fn print_text(&self, text: &str) -> Result<(), Failure> {
+    pub fn print_text(&self, text: &str) -> Result<(), Failure> {
         let mut to = self.to.borrow_mut();
         to.write_all(fitted_to(&io::stdout(), text).as_bytes())?;
         Ok(write_now(&mut *to, if text.ends_with('\n') { b"" } else { b"\n" })?)

@@ -34,7 +34,7 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A command's endpoint for requests, together with the output for its responses.
-pub(crate) struct Session {
+pub struct Session {
     pub(crate) out: Output,
     /// The endpoint. Requests that are sent to it directly are not retried.
     pub(crate) endpoint: Arc<Endpoint>,
@@ -52,6 +52,11 @@ impl Session {
         Ok(Session { out, endpoint: Arc::new(endpoint), next_id, frozen: RefCell::default() })
     }
 
+    /// Creates a session with the agent on this machine's default socket.
+    pub fn local() -> Result<Self, Failure> {
+        Session::new(Endpoint::Socket(api::SOCKET.into()), false)
+    }
+
     /// Returns the cell's freeze, if a response has reported one.
     pub(crate) fn frozen(&self) -> Option<Frozen> {
         self.frozen.borrow().clone()
@@ -63,12 +68,12 @@ impl Session {
     }
 
     /// Sends a request whose response is a single document.
-    pub(crate) async fn ask(&self, call: impl Into<Call>) -> Result<Value, Failure> {
+    pub async fn ask(&self, call: impl Into<Call>) -> Result<Value, Failure> {
         self.ask_with_progress(call, |_, _, _| ()).await
     }
 
     /// Sends a request and parses the response as a `T`.
-    pub(crate) async fn read<C: Declaration<Response: DeserializeOwned + Default>>(
+    pub async fn read<C: Declaration<Response: DeserializeOwned + Default>>(
         &self,
         call: C,
     ) -> Result<C::Response, Failure> {

@@ -6,20 +6,20 @@ use std::{env, fs};
 use gossip::token::Token;
 
 /// The environment variable that holds the token if no option gives one.
-pub(crate) const TOKEN_VARIABLE: &str = "COVEY_TOKEN";
+pub const TOKEN_VARIABLE: &str = "COVEY_TOKEN";
 
 /// Why a token cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct TokenError(String);
+pub struct TokenError(String);
 
 /// The token in the environment, if it is set and not empty.
-pub(crate) fn from_env() -> Option<String> {
+pub fn from_env() -> Option<String> {
     env::var(TOKEN_VARIABLE).ok().filter(|text| !text.is_empty())
 }
 
 /// Parses `given`, which is a token or `@FILE`. `from` names the source of `given` in errors.
-pub(crate) fn read(given: &str, from: &str) -> Result<Token, TokenError> {
+pub fn read(given: &str, from: &str) -> Result<Token, TokenError> {
     let parse = |text: &str, from| text.parse().map_err(|why| TokenError(format!("{from}: {why}")));
     match given.strip_prefix('@') {
         None if fs::metadata(given).is_ok() => {

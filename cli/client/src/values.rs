@@ -1,5 +1,5 @@
 //! Parsers for the values in arguments and configuration files.
 
-pub(crate) mod address;
+pub mod address;
 pub(crate) mod names;
-pub(crate) mod times;
+pub mod times;

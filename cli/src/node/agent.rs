@@ -6,30 +6,51 @@ use std::{env, io, path::PathBuf, thread, time::Duration};
 
 use agent::{
     config::Config,
-    daemon::{self, Lasting, Ready},
+    daemon::{self, AgentError, Lasting, Ready},
 };
 use agent_member::settings::SOCKET;
+use cli::{args, failure::Failure, token};
+use model::error::ErrorCode;
 use tracing_subscriber::EnvFilter;
 
-use crate::{args, failure::Failure, token};
+/// Why an agent did not start, or has failed.
+pub(crate) struct Ended {
+    pub(crate) failure: Box<Failure>,
+    /// Set if another start would fail in the same way.
+    cause: Option<Lasting>,
+}
+
+impl From<Failure> for Ended {
+    fn from(failure: Failure) -> Ended {
+        Ended { failure: Box::new(failure), cause: None }
+    }
+}
+
+impl From<AgentError> for Ended {
+    fn from(why: AgentError) -> Ended {
+        let cause = why.lasting();
+        Ended { failure: Box::new(failure(why)), cause }
+    }
+}
+
+/// Turns an error of the agent into the error of a command.
+pub(crate) fn failure(why: impl Into<AgentError>) -> Failure {
+    let why: AgentError = why.into();
+    Failure::new(ErrorCode::Agent, why.to_string(), None)
+}
 
 /// Runs the agent until SIGTERM or SIGINT. If startup fails for a persistent reason, the process may wait for
 /// the signal instead of exiting.
 pub(crate) fn agent(args: args::Agent, socket: Option<PathBuf>) -> Result<(), Failure> {
     log_to_stderr("info");
     let mut place = (args.data.clone(), socket.clone().unwrap_or_else(|| SOCKET.into()));
-    let Err(failure) = start(args, socket, &mut place) else { return Ok(()) };
-    let cause = match &failure {
-        Failure::Agent(error) => error.lasting(),
-        Failure::Config(_) => Some(Lasting::Mistake),
-        _ => None,
-    };
-    let (Some(data), socket) = place else { return Err(failure) };
+    let Err(Ended { failure, cause }) = start(args, socket, &mut place) else { return Ok(()) };
+    let (Some(data), socket) = place else { return Err(*failure) };
     if !cause.is_some_and(|cause| daemon::should_wait(&data, cause)) {
-        return Err(failure);
+        return Err(*failure);
     }
-    let waited = crate::commands::block_on(daemon::wait(&data, &socket, failure.to_string()));
-    if matches!(waited, Ok(Ok(_))) { Ok(()) } else { Err(failure) }
+    let waited = cli::commands::block_on(daemon::wait(&data, &socket, failure.to_string()));
+    if matches!(waited, Ok(Ok(_))) { Ok(()) } else { Err(*failure) }
 }
 
 /// Configures and runs the agent. `place` is updated with the data directory and socket once they are known.
@@ -37,15 +58,18 @@ fn start(
     args: args::Agent,
     socket: Option<PathBuf>,
     place: &mut (Option<PathBuf>, PathBuf),
-) -> Result<(), Failure> {
+) -> Result<(), Ended> {
     let hand_over = |data: &PathBuf| {
-        agent_control::upgrades::hand_over(data).map_err(|why| Box::new(daemon::AgentError::from(why)))
+        agent_control::upgrades::hand_over(data).map_err(|why| Ended::from(AgentError::from(why)))
     };
     // Hand over before reading the configuration if possible, because it may have keys that only the newer
     // binary understands.
     let data = args.data.clone();
     data.iter().try_for_each(hand_over)?;
-    let config = configure(args, socket)?;
+    let config = config::config(args, socket, exe()?, token::from_env()).map_err(|why| {
+        let failure = Failure::from(Box::new(why));
+        Ended { failure: Box::new(failure), cause: Some(Lasting::Mistake) }
+    })?;
     *place = (Some(config.data.clone()), config.socket.clone());
     if data.is_none() {
         hand_over(&config.data)?;
@@ -66,7 +90,7 @@ pub(crate) fn configure(args: args::Agent, socket: Option<PathBuf>) -> Result<Co
 }
 
 /// Runs an agent until SIGTERM or SIGINT. `ready` is called once the agent is serving requests.
-pub(crate) fn run(config: Config, ready: impl FnOnce(Ready)) -> Result<(), Failure> {
+pub(crate) fn run(config: Config, ready: impl FnOnce(Ready)) -> Result<(), Ended> {
     // More worker threads would only cost memory, since blocking work has its own pool.
     let threads = thread::available_parallelism().map_or(2, usize::from).clamp(2, 4);
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -83,7 +107,7 @@ pub(crate) fn run(config: Config, ready: impl FnOnce(Ready)) -> Result<(), Failu
     let done = runtime.block_on(daemon::run(config, Box::new(ready)));
     // Does not wait for blocking work that is still running.
     runtime.shutdown_background();
-    done.map_err(|why| Failure::Agent(Box::new(why)))
+    done.map_err(Ended::from)
 }
 
 /// Returns the path of the running binary, which the agent also runs as the container shim.

@@ -5,15 +5,15 @@ use std::{net::Ipv4Addr, path::PathBuf, time::Instant};
 use ::agent::{config::Config, daemon::Ready};
 use agent_member::settings::SOCKET;
 use agent_node::orphans::throw_away;
-use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, raise, sigaction};
-use serde_json::json;
-
-use super::agent;
-use crate::{
+use cli::{
     args,
     failure::Failure,
     output::{Output, printable},
 };
+use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, raise, sigaction};
+use serde_json::json;
+
+use super::agent;
 
 pub(crate) fn dev(socket: Option<PathBuf>, out: &Output) -> Result<(), Failure> {
     let begin = Instant::now();
@@ -51,7 +51,7 @@ pub(crate) fn dev(socket: Option<PathBuf>, out: &Output) -> Result<(), Failure> 
         };
     });
     let removed = temp.close().map_err(Failure::system("remove the cell's directory"));
-    ended.and(removed)?;
+    ended.map_err(|ended| *ended.failure).and(removed)?;
     if !json && said.is_ok() {
         said = out.print_text("stopped the containers and the agent, deleted the cell");
     }

@@ -6,7 +6,6 @@
 
 mod config_file;
 mod invitation;
-mod manuals;
 mod network;
 pub(crate) mod package;
 mod service;
@@ -35,6 +34,19 @@ use api::{
         node::{Node, NodeState},
     },
 };
+use cli::{
+    args::{
+        self,
+        nodes::install::{Init, Join, Machine},
+    },
+    commands::access::token,
+    document,
+    failure::Failure,
+    output::{self, Output, printable},
+    say,
+    session::Session,
+    token::TOKEN_VARIABLE,
+};
 use ledger::Role;
 use model::{
     error::{ErrorCode, Refusal},
@@ -45,19 +57,7 @@ use tokio::time::sleep;
 
 use self::{config_file::CONFIG, invitation::Waiting, service::Service};
 use super::agent;
-use crate::{
-    args::{
-        self,
-        nodes::install::{Init, Join, Machine},
-    },
-    commands::access::token,
-    document,
-    endpoint::Endpoint,
-    failure::{ConfigError, Failure},
-    output::{self, Output, printable},
-    session::Session,
-    token::TOKEN_VARIABLE,
-};
+use crate::node::config_error::ConfigError;
 
 /// The data directory. `packaging/covey.service` and the package's scripts name it too.
 const DATA: &str = "/var/lib/covey";
@@ -108,8 +108,8 @@ pub(crate) async fn init(args: Init, out: &Output) -> Result<(), Failure> {
 
 pub(crate) async fn join(args: Join, out: &Output) -> Result<(), Failure> {
     let from = if args.token.is_some() { "--token" } else { TOKEN_VARIABLE };
-    let given = args.token.or_else(crate::token::from_env).ok_or_else(|| Box::new(ConfigError::NoToken))?;
-    let token = crate::token::read(&given, from)?;
+    let given = args.token.or_else(cli::token::from_env).ok_or_else(|| Box::new(ConfigError::NoToken))?;
+    let token = cli::token::read(&given, from)?;
     let waiting = args.wait.then_some(Waiting { token: &token, timeout: args.timeout });
     let options = match waiting {
         Some(_) => options(&args.machine),
@@ -159,8 +159,8 @@ async fn set_up(
     let mut changed = config_file::changed(file.as_deref(), machine)?;
     options.config = file.is_some().then(|| CONFIG.into());
     let config = agent::configure(options, None)?;
-    let found = offline::node_in(&config.data).map_err(Box::new)?;
-    let session = Session::new(Endpoint::Socket(SOCKET.into()), false)?;
+    let found = offline::node_in(&config.data).map_err(agent::failure)?;
+    let session = Session::local()?;
     let waits =
         async || service::agent_is_listening() && is_not_started(&session.ask(calls::ShowCell {}).await);
     let is_marked = config.data.join(MARK).exists();
@@ -186,7 +186,7 @@ async fn set_up(
             let invited_at = invitation.to;
             let dir = open_data(&config, is_marked)?;
             let joined = offline::accept_invitation(&config, &dir, invitation, waiting.token).await;
-            let identity = joined.map_err(Box::new)?;
+            let identity = joined.map_err(agent::failure)?;
             mark(&dir)?;
             // In many clouds, a machine's public address is not on any of its interfaces.
             if advertised.is_none() && invited_at != offline::detected_address(&config, &identity) {
@@ -247,7 +247,7 @@ fn check_same(node: &Identity, config: &Config, cell: Option<&CellId>) -> Result
 
 fn open_data(config: &Config, is_marked: bool) -> Result<DataDir, Failure> {
     agent::log_to_stderr("warn");
-    let dir = DataDir::open(&config.data).map_err(|why| Box::new(AgentError::from(why)))?;
+    let dir = DataDir::open(&config.data).map_err(agent::failure)?;
     if !is_marked && !offline::live_runs(&dir).is_empty() {
         // The service could not manage these containers, because they are in other cgroups.
         let message = format_args!("containers of an agent that was set up by hand still run in {DATA}");
@@ -264,7 +264,7 @@ async fn enter(config: &Config, is_marked: bool) -> Result<Identity, Failure> {
                 format_args!("{DATA} is a copy of the data of the node at {addr}, as on a cloned disk");
             conflict(message, "delete the copy here (rm -r /var/lib/covey /etc/covey), then run `covey join`")
         }
-        why => Box::new(why).into(),
+        why => agent::failure(why),
     })?;
     mark(&dir)?;
     Ok(identity)
@@ -350,7 +350,7 @@ fn conflict(message: impl std::fmt::Display, hint: &str) -> Failure {
 }
 
 fn io_error(what: &'static str, path: &Path, source: std::io::Error) -> Failure {
-    Box::new(AgentError::Io { what, path: path.into(), source }).into()
+    agent::failure(AgentError::Io { what, path: path.into(), source })
 }
 
 #[cfg(test)]

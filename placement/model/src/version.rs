@@ -17,6 +17,15 @@ pub fn is_earlier_major(version: &str) -> bool {
     major(version).is_some_and(|major| major < MAJOR)
 }
 
+/// Compares versions by their numbers. One with a suffix, such as `-rc1`, comes before the one without.
+pub fn is_older(version: &str, than: &str) -> bool {
+    fn key(version: &str) -> (Vec<u64>, bool, &str) {
+        let (numbers, suffix) = version.split_once('-').unwrap_or((version, ""));
+        (numbers.split('.').map(|part| part.parse().unwrap_or(0)).collect(), suffix.is_empty(), suffix)
+    }
+    key(version) < key(than)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

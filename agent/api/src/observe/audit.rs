@@ -1,5 +1,7 @@
 //! The audit log: who has changed what, and who was denied.
 
+use std::str::FromStr;
+
 use model::ids::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -8,6 +10,25 @@ use crate::documents::OpenEnum;
 
 /// Maximum number of entries in one response.
 pub const MAX_ENTRIES: u32 = 4_000;
+
+/// Where the audit log is streamed to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AuditSink {
+    Stdout,
+    Syslog,
+}
+
+impl FromStr for AuditSink {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<AuditSink, String> {
+        match text {
+            "stdout" => Ok(AuditSink::Stdout),
+            "syslog" => Ok(AuditSink::Syslog),
+            _ => Err(format!("the audit log can be sent to stdout or syslog, not to `{text}`")),
+        }
+    }
+}
 
 /// An item of `covey audit`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use artifacts::checksum::checksum_field;
 use host::clock;
 use model::{
     error::Refusal,
     ids::{NodeId, Principal},
 };
-use ring::digest::{SHA256, digest};
 use tokio::task::spawn_blocking;
 use wire::snapshot::{CellSnapshot, FORMAT, SavedSecrets, SnapshotHeader};
 
@@ -71,16 +71,4 @@ pub async fn take(surveyor: &Surveyor, by: &Principal, extra: Extra) -> Result<(
         Ok((text, turn))
     });
     written.await.map_err(invalid)?
-}
-
-/// Returns the closing checksum field for a snapshot that starts with `before`.
-fn checksum_field(before: &[u8]) -> String {
-    format!(r#","sha256":"{}"}}"#, api::hex(digest(&SHA256, before).as_ref()))
-}
-
-/// Returns whether a snapshot file matches its checksum.
-pub fn is_unchanged_snapshot(file: &[u8]) -> bool {
-    let file = file.trim_ascii_end();
-    let (before, last) = file.split_at(file.len().saturating_sub(checksum_field(b"").len()));
-    last == checksum_field(before).as_bytes()
 }

@@ -8,6 +8,7 @@ use agent_member::{
     secrets::{is_value_lost, saved},
 };
 use api::documents::backups::Backup;
+use artifacts::secrets::{new_key, parse_recipient};
 use backup::{FIRST_REPOSITORY, Outcome, Request, Restore, Save, Work};
 use ledger::{ROOT, SecretKey};
 use model::{
@@ -66,7 +67,7 @@ pub async fn secrets(
     recipient: String,
     key: Option<String>,
 ) -> Result<SavedSecrets, Refusal> {
-    saved::parse_recipient(&recipient)?;
+    parse_recipient(&recipient)?;
     let mut all = SavedSecrets { count: 0, key, parts: Vec::new(), receivers: None };
     let mut after = None;
     let mut bytes = 0;
@@ -135,7 +136,7 @@ async fn write(
     let extra = match ledger.secrets.is_empty() && ledger.settings.alerts.receivers.is_empty() {
         true => cell_snapshot::Extra::Nothing,
         false => {
-            let (recipient, key) = blocking(move || Ok(saved::new_key(&password))).await??;
+            let (recipient, key) = blocking(move || Ok(new_key(&password))).await??;
             cell_snapshot::Extra::Secrets(secrets(backups, &user, recipient, Some(key)).await?)
         }
     };

@@ -2,6 +2,7 @@
 //! binary are counted, so that a broken one is rolled back (PROTOCOL binary-trial).
 
 use ledger::UnknownFields;
+use model::version::is_older;
 use serde::{Deserialize, Serialize};
 
 /// A new binary is abandoned if it has not become healthy after this many starts.
@@ -81,13 +82,4 @@ impl Choice {
             self.failed = None;
         }
     }
-}
-
-/// Compares versions by their numbers. One with a suffix, such as `-rc1`, comes before the one without.
-pub fn is_older(version: &str, than: &str) -> bool {
-    fn key(version: &str) -> (Vec<u64>, bool, &str) {
-        let (numbers, suffix) = version.split_once('-').unwrap_or((version, ""));
-        (numbers.split('.').map(|part| part.parse().unwrap_or(0)).collect(), suffix.is_empty(), suffix)
-    }
-    key(version) < key(than)
 }

@@ -1,6 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 use ledger::{Binary, UpgradeState};
+use model::version::is_older;
 
 use super::{choice::*, *};
 

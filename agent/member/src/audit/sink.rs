@@ -4,12 +4,11 @@ use std::{
     io::{self, Write},
     os::unix::net::UnixDatagram,
     path::Path,
-    str::FromStr,
     sync::mpsc::{SyncSender, sync_channel},
     thread,
 };
 
-use api::observe::audit::AuditEntry;
+use api::observe::audit::{AuditEntry, AuditSink};
 use serde_json::json;
 
 /// The maximum number of entries buffered for a slow reader.
@@ -17,25 +16,6 @@ const MAX_WAITING: usize = 4_096;
 const SYSLOG_SOCKET: &str = "/dev/log";
 /// The facility authpriv with the severity notice (RFC 3164).
 const SYSLOG_PRIORITY: u8 = 10 * 8 + 5;
-
-/// Where the audit log is streamed to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AuditSink {
-    Stdout,
-    Syslog,
-}
-
-impl FromStr for AuditSink {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<AuditSink, String> {
-        match text {
-            "stdout" => Ok(AuditSink::Stdout),
-            "syslog" => Ok(AuditSink::Syslog),
-            _ => Err(format!("the audit log can be sent to stdout or syslog, not to `{text}`")),
-        }
-    }
-}
 
 /// Starts the sink on its own thread, because a reader can block the writer indefinitely.
 pub(super) fn start(sink: AuditSink) -> SyncSender<AuditEntry> {

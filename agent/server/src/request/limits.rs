@@ -110,13 +110,7 @@ impl Intake {
             return Err(too_long("bytes in memory", values, MAX_PARSED_BYTES).into());
         }
         held.append(&mut self.take(principal, values).await?);
-        let request: Request = serde_json::from_slice(&json).map_err(|error| {
-            Refusal::new(
-                ErrorCode::Invalid,
-                format_args!("this agent does not understand the request: {error}"),
-                None,
-            )
-        })?;
+        let request: Request = serde_json::from_slice(&json).map_err(not_understood)?;
         if principal.0 != ROOT && request.call.rules().is_large() {
             let turn = timeout(self.patience, self.lists.semaphore(principal).acquire_owned()).await;
             held.push(turn.ok().and_then(Result::ok).ok_or_else(|| {
@@ -164,6 +158,16 @@ pub(crate) fn admit(request: &Request, node: NodeId) -> Result<RequestStamp, Ref
     let principal = request.principal.clone();
     let principal = principal.ok_or_else(|| invalid("the request has no principal"))?;
     Ok(RequestStamp { principal, id: request.id.clone(), node: Some(node) })
+}
+
+/// The usual cause is a client of another version, with a call that this agent does not have.
+fn not_understood(error: serde_json::Error) -> Refusal {
+    let version = upgrades::version();
+    let message = format!("this agent runs covey {version}, and does not understand the request: {error}");
+    let hint = format!(
+        "if `covey version` shows another version, use the client of covey {version}, or upgrade the cell"
+    );
+    Refusal::new(ErrorCode::Invalid, message, Some(&hint))
 }
 
 fn too_long(unit: &str, length: usize, most: usize) -> Refusal {

@@ -109,6 +109,8 @@ fn top_level_modules_do_not_import_each_other_in_a_cycle() {
         let src = root.join(member).join("src");
         let mut files = BTreeMap::new();
         read_modules(&src, &src, &mut files);
+        // A package without a library re-exports nothing.
+        files.entry("lib".to_owned()).or_default();
         assert_eq!(cycles(imports(&files)), Graph::new(), "these modules of {member} import each other");
     }
 }

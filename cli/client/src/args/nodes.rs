@@ -1,5 +1,5 @@
 //! Arguments of the commands for nodes and their agents.
 
-pub(crate) mod agent;
-pub(crate) mod install;
-pub(crate) mod node_values;
+pub mod agent;
+pub mod install;
+pub mod node_values;

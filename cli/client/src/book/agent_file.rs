@@ -5,10 +5,10 @@ use super::{markdown, row};
 
 /// The source files that define the configuration tables.
 const SOURCES: [&str; 4] = [
-    include_str!("../commands/nodes/agent/config.rs"),
-    include_str!("../../../agent/member/src/settings.rs"),
-    include_str!("../../../agent/src/config.rs"),
-    include_str!("../../../agent/images/src/registry/endpoint.rs"),
+    include_str!("../../../src/node/agent/config.rs"),
+    include_str!("../../../../agent/member/src/settings.rs"),
+    include_str!("../../../../agent/src/config.rs"),
+    include_str!("../../../../agent/images/src/registry/endpoint.rs"),
 ];
 
 const INTRODUCTION: &str = "\

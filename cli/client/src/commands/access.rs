@@ -2,7 +2,7 @@
 
 pub(crate) mod context;
 pub(crate) mod secrets;
-pub(crate) mod token;
+pub mod token;
 
 use api::{
     calls,

@@ -25,7 +25,7 @@ pub(super) async fn snapshot(args: Snapshot, session: &Session) -> Result<(), Fa
         Snapshot::Save(Save { file: Some(file), password_file, key, .. }) => {
             let call = match (password_file, key) {
                 (Some(path), _) => {
-                    let (recipient, key) = agent_member::secrets::saved::new_key(&first_line(&path)?)?;
+                    let (recipient, key) = artifacts::secrets::new_key(&first_line(&path)?)?;
                     Call::from(calls::SaveSnapshotWithSecrets { recipient, key: Some(key) })
                 }
                 (_, Some(recipient)) => Call::from(calls::SaveSnapshotWithSecrets { recipient, key: None }),
@@ -81,7 +81,7 @@ async fn load(source: &Source, session: &Session) -> Result<CellSnapshot, Failur
         }
     };
     let snapshot = snapshot_file::parse(&bytes, name)?;
-    if !::agent::is_unchanged_snapshot(&bytes) {
+    if !artifacts::checksum::is_unchanged_snapshot(&bytes) {
         let message = format!("{} was changed after it was saved: its checksum is wrong", name.display());
         let hint = "use the file as covey wrote it, and change jobs afterwards";
         return Err(Failure::new(ErrorCode::Invalid, message, Some(hint)));

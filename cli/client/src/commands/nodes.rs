@@ -1,7 +1,4 @@
-//! Commands for nodes and their agents.
+//! Commands for nodes.
 
-pub(crate) mod agent;
-pub(crate) mod dev;
 pub(crate) mod drain;
-pub(crate) mod install;
 pub(crate) mod node;

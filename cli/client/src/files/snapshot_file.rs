@@ -14,7 +14,7 @@ use placement::{
 use serde::Deserialize;
 use wire::snapshot::{CellSnapshot, FORMAT, MAX_SNAPSHOT_BYTES, SnapshotHeader};
 
-use crate::{failure::Failure, jobfile::read_limited};
+use crate::{failure::Failure, jobfile::read_limited, runtime};
 
 /// Reads a snapshot without verifying its checksum, so the file may have been edited.
 pub(crate) fn read(path: &Path) -> Result<CellSnapshot, Failure> {
@@ -48,7 +48,7 @@ pub(crate) fn parse(bytes: &[u8], path: &Path) -> Result<CellSnapshot, Refusal> 
         // Levels start again with each major version, so the level in the file means nothing to this one.
         snapshot.ledger.level = LEVEL;
     }
-    let known = known.filter(|snapshot| snapshot.ledger.level <= agent_control::upgrades::stamped_level());
+    let known = known.filter(|snapshot| snapshot.ledger.level <= runtime::ledger_level());
     let newer = format!("has the newer format of covey {}", version.escape_debug());
     known.ok_or_else(|| invalid(newer, Some("use that version")))
 }

@@ -9,7 +9,7 @@ use crate::failure::Failure;
 #[test]
 fn errors_of_invalid_job_files() {
     for name in ["invalid_jobs_toml.txt", "invalid_jobs_json.txt"] {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden").join(name);
         let golden = std::fs::read_to_string(&path).unwrap();
         let mut found = String::new();
         for case in golden.split("=== ").skip(1) {
@@ -136,7 +136,7 @@ fn deep_nesting_is_an_error_and_does_not_overflow_the_stack() {
 /// The corpus has seeds, and inputs that the fuzzer has found.
 #[test]
 fn the_fuzz_corpus_is_read_without_a_panic() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus/jobfile");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus/jobfile");
     let mut read = 0;
     for entry in std::fs::read_dir(dir).unwrap() {
         let bytes = std::fs::read(entry.unwrap().path()).unwrap();
@@ -160,7 +160,7 @@ proptest::proptest! {
     /// Parses random parts of the golden file, alone and joined.
     #[test]
     fn mangled_files_are_read_without_a_panic(a in 0usize..4000, b in 0usize..4000, c in 0usize..4000) {
-        let golden = include_str!("../../tests/golden/invalid_jobs_toml.txt").as_bytes();
+        let golden = include_str!("../../../tests/golden/invalid_jobs_toml.txt").as_bytes();
         let part = |from: usize, to: usize| {
             let from = from.min(golden.len());
             let to = to.min(golden.len());

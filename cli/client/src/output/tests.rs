@@ -357,7 +357,7 @@ fn compare_with_golden(shown: &[(&str, String)]) {
         let plain = anstream::adapter::strip_str(shown).to_string();
         text.push_str(&format!("=== {name}\n{}\n", plain.trim_end()));
     }
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/output.txt");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden/output.txt");
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(&path, &text).unwrap();
     }

@@ -8,7 +8,7 @@ use std::{
 
 /// `HOST:PORT` of another node. The host is a name or an IP address, IPv6 in brackets.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct HostPort {
+pub struct HostPort {
     host: String,
     port: u16,
 }
@@ -52,7 +52,7 @@ fn is_host_name(text: &str) -> bool {
 }
 
 /// Parses an `IP:PORT` to listen on. Port 0 selects a free port.
-pub(crate) fn parse_listen(text: &str) -> Result<SocketAddr, String> {
+pub fn parse_listen(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_| {
         format!(
             "`{text}` does not have the form IP:PORT, for example 0.0.0.0:7411 (all addresses) or [::]:7411 (also IPv6)"
@@ -61,7 +61,7 @@ pub(crate) fn parse_listen(text: &str) -> Result<SocketAddr, String> {
 }
 
 /// Parses the `IP:PORT` at which other nodes reach this one.
-pub(crate) fn parse_advertise(text: &str) -> Result<SocketAddr, String> {
+pub fn parse_advertise(text: &str) -> Result<SocketAddr, String> {
     let form = |why: &str| {
         format!(
             "`{text}` {why}: give the address at which other nodes reach this one as IP:PORT, for example 10.0.0.1:7411"

@@ -7,7 +7,7 @@ use std::{
 
 /// A duration: `30s`, `2m`, `1h 30m`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct DurationArg(pub(crate) Duration);
+pub struct DurationArg(pub Duration);
 
 impl DurationArg {
     pub(crate) fn millis(self) -> u64 {

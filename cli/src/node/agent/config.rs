@@ -5,22 +5,22 @@ use std::{collections::BTreeMap, fs, net::SocketAddr, path::PathBuf, time::Durat
 use agent::config::{Config, PrivateNetwork};
 use agent_images::{GcPolicy, registry::Settings};
 use agent_member::settings::{Http, SOCKET, default_listen};
-use estimate::{Preset, Settings as Estimates};
-use model::{network::Ipv4Net, resources::Resources};
-use serde::Deserialize;
-
-use crate::{
+use cli::{
     args::{
         self,
         nodes::node_values::{Capacity, Label, OvercommitPreset, parse_device, parse_resource},
     },
-    failure::ConfigError,
     token::{self, TOKEN_VARIABLE},
     values::{
         address::{self, HostPort},
         times::DurationArg,
     },
 };
+use estimate::{Preset, Settings as Estimates};
+use model::{network::Ipv4Net, resources::Resources};
+use serde::Deserialize;
+
+use crate::node::config_error::ConfigError;
 
 /// The configuration file before validation. docs/agent-file.md is generated from the fields' doc comments.
 #[derive(Debug, Default, Deserialize)]

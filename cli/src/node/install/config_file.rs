@@ -3,13 +3,15 @@
 use std::{fs, io::ErrorKind, os::unix::fs::PermissionsExt as _, path::Path};
 
 use agent_member::settings::SOCKET;
+use cli::{
+    args::nodes::{install::Machine, node_values::Label},
+    failure::Failure,
+    say,
+};
 use toml::{Table, Value};
 
 use super::{DATA, io_error};
-use crate::{
-    args::nodes::{install::Machine, node_values::Label},
-    failure::{ConfigError, Failure},
-};
+use crate::node::config_error::ConfigError;
 
 pub(super) const CONFIG: &str = "/etc/covey/agent.toml";
 const HEADER: &str = "# The configuration of covey's agent: see `covey agent --help`.\n\

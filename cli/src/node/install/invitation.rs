@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr};
 
+use cli::{failure::Failure, output::printable, say, values::times::DurationArg};
 use gossip::{
     join::SET_CLOCK,
     token::Token,
@@ -10,8 +11,6 @@ use gossip::{
 };
 use model::error::ErrorCode;
 use tokio::time::timeout;
-
-use crate::{failure::Failure, output::printable, values::times::DurationArg};
 
 /// Anyone can send invitations, and must not be able to flood the terminal.
 const MAX_WARNINGS: usize = 20;

@@ -6,10 +6,9 @@ use api::{
     calls,
     documents::{List, node::Node},
 };
+use cli::{document, output::printable, say, session::Session};
 use model::network::NetworkProblem;
 use tokio::time::{sleep, timeout};
-
-use crate::{document, output::printable, session::Session};
 
 /// A node usually gets its first block right after its first report.
 const TIMEOUT: Duration = Duration::from_secs(3);

@@ -3,14 +3,13 @@
 
 use std::{ffi::OsString, path::Path};
 
-use agent::daemon::{AgentError, offline};
+use agent::daemon::offline;
 use agent_member::dir::DataDir;
+use cli::{failure::Failure, manuals, output::counted, say};
 use model::error::{ErrorCode, Refusal};
 
-use super::{DATA, MARK, io_error, manuals, service::Service};
-use crate::{failure::Failure, output::counted};
-
-pub(crate) const VERB: &str = "package";
+use super::{DATA, MARK, io_error, service::Service};
+use crate::node::agent::failure;
 
 pub(crate) fn run(step: &[OsString]) -> Result<(), Failure> {
     match step {
@@ -31,7 +30,7 @@ fn remove() -> Result<(), Failure> {
     let service = Service::of_machine();
     // If the agent fails to stop, it still holds the directory's lock, so the next step reports an error.
     let _ = service.stop();
-    let dir = DataDir::open(data).map_err(|why| Box::new(AgentError::from(why)))?;
+    let dir = DataDir::open(data).map_err(failure)?;
     let ended = offline::end_tasks(&dir).map_err(|why| Refusal::new(ErrorCode::Io, why, None))?;
     service.stop_tasks_unit();
     let ended = counted(ended, "container");

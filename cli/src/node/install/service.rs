@@ -10,6 +10,7 @@ use std::{
 };
 
 use agent_member::settings::SOCKET;
+use cli::{failure::Failure, say};
 use model::error::{ErrorCode, Refusal};
 use nix::{
     sys::signal::{Signal, kill},
@@ -17,7 +18,7 @@ use nix::{
 };
 
 use super::{CONFIG, DATA, conflict, io_error};
-use crate::{commands::nodes::agent, failure::Failure};
+use crate::node::agent;
 
 const UNIT: &str = "covey.service";
 /// The unit that holds the containers. Only the packaged `covey.service` lists it in `Wants`.
@@ -78,7 +79,7 @@ impl Service {
             let mut command = Command::new(&exe);
             command.args(["agent", "--data", DATA, "--config", CONFIG, "--socket", SOCKET]).current_dir("/");
             command
-                .env_remove(crate::token::TOKEN_VARIABLE)
+                .env_remove(cli::token::TOKEN_VARIABLE)
                 .stdin(Stdio::null())
                 .stdout(log.try_clone()?)
                 .stderr(log);

@@ -3,9 +3,8 @@
 use std::time::{Duration, Instant};
 
 use api::{calls, documents::cell::tolerance::Tolerance};
+use cli::{output::printable, say, session::Session};
 use tokio::time::{sleep, timeout};
-
-use crate::{output::printable, session::Session};
 
 /// A cell usually settles within three seconds.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -3,7 +3,7 @@
 
 // Includes the source of the module, so that the whole client need not be built for it.
 #[allow(dead_code, unused_imports)]
-#[path = "../../../../cli/src"]
+#[path = "../../../../cli/client/src"]
 mod command_line {
     pub mod jobfile;
 }

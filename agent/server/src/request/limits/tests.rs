@@ -176,3 +176,14 @@ async fn all_tasks_of_an_owner_have_one_share_and_leave_him_his() {
         assert!(read(&intake, other, Call::from(calls::ShowTop {})).await.is_ok());
     }
 }
+
+#[tokio::test]
+async fn a_client_with_an_unknown_call_learns_the_version_of_the_agent() {
+    let request = serde_json::json!({"protocol": PROTOCOL, "id": "1", "call": {"cell": {"teleport": {}}}});
+    let mut input = Cursor::new(frame::encode(&request).unwrap());
+    let Err(Stopped::Refused(refusal)) = Intake::default().read(&mut input, &who("ann")).await else {
+        panic!("the request was not refused");
+    };
+    assert!(refusal.message.contains(upgrades::version()), "{}", refusal.message);
+    assert!(refusal.hint.unwrap().contains("upgrade the cell"));
+}

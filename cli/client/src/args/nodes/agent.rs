@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, path::PathBuf};
 
-use agent::config::AuditSink;
+use api::observe::audit::AuditSink;
 use clap::Args;
 
 use crate::{
@@ -28,56 +28,56 @@ use crate::{
                         covey node agent --data /var/lib/covey --label rack=r1 --capacity cpu=2,memory=4GiB\n  \
                         covey node agent --config /etc/covey.toml"
 )]
-pub(crate) struct Agent {
+pub struct Agent {
     /// Data directory of the node; created if it does not exist
     #[arg(long, value_name = "DIR", required_unless_present = "config")]
-    pub(crate) data: Option<PathBuf>,
+    pub data: Option<PathBuf>,
     /// Node name [default: its previous name, or else the host name]
     #[arg(long, value_name = "NAME")]
-    pub(crate) name: Option<String>,
+    pub name: Option<String>,
     /// Cell name; must match that of an existing data directory
     #[arg(long, value_name = "NAME")]
-    pub(crate) cell: Option<String>,
+    pub cell: Option<String>,
     /// UDP address to listen on; port 0: any free one [default: port 7411 on all addresses]
     #[arg(long, value_name = "IP:PORT", value_parser = parse_listen)]
-    pub(crate) listen: Option<SocketAddr>,
+    pub listen: Option<SocketAddr>,
     /// Address for other nodes, if it differs from --listen
     #[arg(long, value_name = "IP:PORT", value_parser = parse_advertise)]
-    pub(crate) advertise: Option<SocketAddr>,
+    pub advertise: Option<SocketAddr>,
     /// Nodes of the cell to join; one that answers is enough
     #[arg(long, value_name = "HOST:PORT[,…]", value_delimiter = ',')]
-    pub(crate) join: Vec<HostPort>,
+    pub join: Vec<HostPort>,
     /// Join token, or @FILE [default: $COVEY_TOKEN]
     #[arg(long, value_name = "TOKEN")]
-    pub(crate) token: Option<String>,
+    pub token: Option<String>,
     /// Node label, for `require`, `prefer` and `spread`; may be repeated
     #[arg(long, value_name = "KEY=VALUE")]
-    pub(crate) label: Vec<Label>,
+    pub label: Vec<Label>,
     /// Resources for tasks: cpu=2,memory=4GiB [default: the machine's]
     #[arg(long, value_name = "RESOURCES")]
-    pub(crate) capacity: Option<Capacity>,
+    pub capacity: Option<Capacity>,
     /// A device for exclusive use by one task, such as fpga=/dev/fpga0; may be repeated
     #[arg(long, value_name = "RESOURCE=PATH", value_parser = parse_device)]
-    pub(crate) device: Vec<(String, String)>,
+    pub device: Vec<(String, String)>,
     /// Overcommit: conservative, normal, aggressive, off [default: normal]
     #[arg(long, value_name = "PRESET")]
-    pub(crate) estimate: Option<OvercommitPreset>,
+    pub estimate: Option<OvercommitPreset>,
     /// Also send the audit log of this node to stdout or syslog
     #[arg(long, value_name = "TO")]
-    pub(crate) audit: Option<AuditSink>,
+    pub audit: Option<AuditSink>,
     /// Serve the page and the HTTP API on this TCP address, with TLS
     #[arg(long, value_name = "IP:PORT")]
-    pub(crate) http: Option<SocketAddr>,
+    pub http: Option<SocketAddr>,
     /// Certificate chain for --http, PEM [default: self-signed]
     #[arg(long, value_name = "FILE", requires = "http_key")]
-    pub(crate) http_cert: Option<PathBuf>,
+    pub http_cert: Option<PathBuf>,
     /// Private key of that certificate, PEM
     #[arg(long, value_name = "FILE", requires = "http_cert")]
-    pub(crate) http_key: Option<PathBuf>,
+    pub http_key: Option<PathBuf>,
     /// Run containers below this delegated cgroup [default: the agent's own]
     #[arg(long, value_name = "PATH")]
-    pub(crate) cgroup: Option<PathBuf>,
+    pub cgroup: Option<PathBuf>,
     /// Configuration file (TOML)
     #[arg(long, value_name = "FILE")]
-    pub(crate) config: Option<PathBuf>,
+    pub config: Option<PathBuf>,
 }

@@ -21,12 +21,12 @@ use crate::{
 /// On a machine that is a node already, it starts the agent if necessary, and prints the line with a new token.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  covey init\n  covey init --cell prod --advertise 10.0.0.1:7411")]
-pub(crate) struct Init {
+pub struct Init {
     /// Cell name [default: covey]
     #[arg(long, value_name = "NAME")]
-    pub(crate) cell: Option<String>,
+    pub cell: Option<String>,
     #[command(flatten)]
-    pub(crate) machine: Machine,
+    pub machine: Machine,
 }
 
 /// Make this machine a node of an existing cell
@@ -40,21 +40,21 @@ pub(crate) struct Init {
 #[command(
     after_help = "Examples:\n  covey join n1 --token @token\n  covey join n1,n2 --token @token --name n3 --label rack=r2\n  covey join --wait --token @token"
 )]
-pub(crate) struct Join {
+pub struct Join {
     /// Nodes of the cell (default port 7411); one that answers is enough
     #[arg(value_name = "HOST[:PORT]", required_unless_present = "wait", value_delimiter = ',', value_parser = host)]
-    pub(crate) hosts: Vec<HostPort>,
+    pub hosts: Vec<HostPort>,
     /// Join token, or @FILE [default: $COVEY_TOKEN]
     #[arg(long, value_name = "TOKEN")]
-    pub(crate) token: Option<String>,
+    pub token: Option<String>,
     /// Wait for `covey node invite`, because this machine cannot reach any node
     #[arg(long, conflicts_with = "hosts")]
-    pub(crate) wait: bool,
+    pub wait: bool,
     /// Maximum time to wait for the invitation, for example 10m [default: no limit]
     #[arg(long, value_name = "DURATION", requires = "wait", conflicts_with = "hosts")]
-    pub(crate) timeout: Option<DurationArg>,
+    pub timeout: Option<DurationArg>,
     #[command(flatten)]
-    pub(crate) machine: Machine,
+    pub machine: Machine,
 }
 
 /// Add a machine that cannot reach the cell, because all nodes are behind NAT
@@ -77,17 +77,17 @@ fn host(text: &str) -> Result<HostPort, String> {
 }
 
 #[derive(Debug, Clone, Default, Args)]
-pub(crate) struct Machine {
+pub struct Machine {
     /// Node name [default: the host name]
     #[arg(long, value_name = "NAME")]
-    pub(crate) name: Option<String>,
+    pub name: Option<String>,
     /// UDP address to listen on [default: port 7411 on all addresses]
     #[arg(long, value_name = "IP:PORT", value_parser = parse_listen)]
-    pub(crate) listen: Option<SocketAddr>,
+    pub listen: Option<SocketAddr>,
     /// Address for other nodes, such as a public address [default: detected]
     #[arg(long, value_name = "IP:PORT", value_parser = parse_advertise)]
-    pub(crate) advertise: Option<SocketAddr>,
+    pub advertise: Option<SocketAddr>,
     /// Node label, for `require`, `prefer` and `spread`; may be repeated
     #[arg(long, value_name = "KEY=VALUE")]
-    pub(crate) label: Vec<Label>,
+    pub label: Vec<Label>,
 }

@@ -13,10 +13,10 @@ use model::{
 
 /// A node label, written as `KEY=VALUE`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Label(pub(crate) String, pub(crate) String);
+pub struct Label(pub String, pub String);
 
 impl Label {
-    pub(crate) fn new(key: &str, value: &str) -> Result<Self, String> {
+    pub fn new(key: &str, value: &str) -> Result<Self, String> {
         match [key, value].into_iter().find(|part| !is_node_label(part)) {
             None => Ok(Label(key.to_owned(), value.to_owned())),
             Some(part) => Err(format!(
@@ -35,7 +35,7 @@ impl FromStr for Label {
 }
 
 /// Parses `gpu=/dev/nvidia0`.
-pub(crate) fn parse_device(text: &str) -> Result<(String, String), String> {
+pub fn parse_device(text: &str) -> Result<(String, String), String> {
     let is_name = |name| is_label(name) && !["cpu", "memory", "disk"].contains(&name);
     match text.split_once('=') {
         Some((name, path)) if is_name(name) && path.starts_with("/dev/") && !path.contains(',') => {
@@ -47,7 +47,7 @@ pub(crate) fn parse_device(text: &str) -> Result<(String, String), String> {
 
 /// A node's capacity, written as `cpu=2,memory=4GiB`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Capacity(pub(crate) Resources);
+pub struct Capacity(pub Resources);
 
 impl FromStr for Capacity {
     type Err = String;
@@ -65,7 +65,7 @@ impl FromStr for Capacity {
 }
 
 /// Parses an amount: `cpu`, `memory` and `disk` as in a job file, any other resource as a whole number.
-pub(crate) fn parse_resource(name: &str, amount: &str) -> Result<(String, u64), String> {
+pub fn parse_resource(name: &str, amount: &str) -> Result<(String, u64), String> {
     if ["memory", "disk"].contains(&name)
         && amount.parse().is_ok_and(|bytes: u64| (1..1 << 20).contains(&bytes))
     {
@@ -88,7 +88,7 @@ pub(crate) fn parse_resource(name: &str, amount: &str) -> Result<(String, u64), 
 
 /// How aggressively the node overcommits the unused part of its tasks' limits. `None` disables overcommit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct OvercommitPreset(pub(crate) Option<Preset>);
+pub struct OvercommitPreset(pub Option<Preset>);
 
 impl FromStr for OvercommitPreset {
     type Err = String;

@@ -45,7 +45,7 @@ pub(crate) async fn token(args: cell::Token, session: &Session) -> Result<(), Fa
 }
 
 /// Returns the text of a new token, and what the cell has stored about it. `call` stores the hash of the new secret.
-pub(crate) async fn create<C: calls::Declaration<Response = documents::cell::Token>>(
+pub async fn create<C: calls::Declaration<Response = documents::cell::Token>>(
     call: impl FnOnce(String) -> C,
     session: &Session,
 ) -> Result<(String, documents::cell::Token), Failure> {

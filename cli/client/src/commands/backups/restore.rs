@@ -1,10 +1,10 @@
 //! `covey snapshot restore`. Compares the snapshot with the cell's current state, and sends the difference in
 //! parts.
 
-use agent_member::secrets::saved::{self, Opened, Opener};
 use api::{Call, JobName, calls};
-use ledger::{KEY_CHANGES, KeyChange, KeyChangeKind, RestorePlan};
-use model::{error::ErrorCode, ids::JobKey};
+use artifacts::secrets::{Opened, Opener};
+use ledger::{KEY_CHANGES, KeyChange, KeyChangeKind, ROOT, RestorePlan};
+use model::{error::ErrorCode, ids::JobKey, job::eligibility::PROXY_JOB};
 use serde_json::{Value, json};
 use wire::snapshot::{CellSnapshot, SavedSecret};
 
@@ -32,13 +32,8 @@ pub(super) async fn restore(args: Restore, session: &Session) -> Result<(), Fail
     let tables = receivers.iter().filter_map(|document| document["receiver"].as_array()).flatten();
     let named: Vec<&str> = tables.filter_map(|table| table["name"].as_str()).collect();
     let key_changes = KeyChange::since(&snapshot.covey_snapshot.version, KEY_CHANGES);
-    let plan = RestorePlan::new(
-        &snapshot.ledger,
-        &present.ledger,
-        args.keep_others,
-        &::agent::proxy_job(),
-        &key_changes,
-    )?;
+    let plan =
+        RestorePlan::new(&snapshot.ledger, &present.ledger, args.keep_others, &proxy_job(), &key_changes)?;
     let omitted = snapshot.omitted_secrets
         + snapshot.secrets.as_ref().map_or(0, |it| it.count).saturating_sub(secrets.len());
     secrets.retain(|secret| !earlier_owners.contains(&secret.owner));
@@ -87,6 +82,10 @@ pub(super) async fn restore(args: Restore, session: &Session) -> Result<(), Fail
     session.out.print_either(&document, &done)
 }
 
+fn proxy_job() -> JobKey {
+    JobKey { owner: ROOT.into(), name: PROXY_JOB.into() }
+}
+
 fn names(jobs: &[JobKey]) -> Vec<String> {
     jobs.iter().map(ToString::to_string).collect()
 }
@@ -122,7 +121,7 @@ fn open_secrets(args: &Restore, snapshot: &CellSnapshot) -> Result<Opened, Failu
             return Err(Failure::new(ErrorCode::Invalid, "the snapshot has sealed secrets", Some(&hint)));
         }
     };
-    Ok(saved::open(sealed, &opener)?)
+    Ok(artifacts::secrets::open(sealed, &opener)?)
 }
 
 #[cfg(test)]
@@ -146,14 +145,13 @@ mod tests {
 
     #[test]
     fn the_plan_for_a_snapshot_of_1_0_0_lists_removed_keys_and_new_defaults() {
-        let file = include_bytes!("../../../tests/from-1.0.0/cell.json");
+        let file = include_bytes!("../../../../tests/from-1.0.0/cell.json");
         let snapshot = snapshot_file::parse(file, "cell.json".as_ref()).unwrap();
         let mut present = Ledger::default();
         let create = Command::CreateCell { cell: CellId("c".into()), name: "new".into(), generation: 1 };
         present.apply(1, &Entry::new(None, 0, create));
         let changes = KeyChange::since(&snapshot.covey_snapshot.version, TABLE);
-        let plan =
-            RestorePlan::new(&snapshot.ledger, &present, false, &::agent::proxy_job(), &changes).unwrap();
+        let plan = RestorePlan::new(&snapshot.ledger, &present, false, &proxy_job(), &changes).unwrap();
 
         assert_eq!(
             removed_keys(&plan),

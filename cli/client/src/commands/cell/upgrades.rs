@@ -2,7 +2,6 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use agent_control::upgrades::{inspect, is_older};
 use api::{
     calls,
     documents::{
@@ -12,8 +11,12 @@ use api::{
     },
     upgrades::UpgradeCall,
 };
+use artifacts::binary::inspect;
 use ledger::Release;
-use model::error::{ErrorCode, Refusal};
+use model::{
+    error::{ErrorCode, Refusal},
+    version::is_older,
+};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -23,6 +26,7 @@ use crate::{
     document,
     failure::Failure,
     output::{self, printable},
+    runtime::{self, Need},
     session::Session,
     upload,
 };
@@ -56,7 +60,7 @@ async fn nodes_with(session: &Session, is_such: impl Fn(&str) -> bool) -> Result
 
 async fn roll(args: args::Upgrade, session: &Session) -> Result<(), Failure> {
     let is_own = args.binaries.is_empty();
-    let paths = if is_own { vec![crate::commands::nodes::agent::exe()?] } else { args.binaries };
+    let paths = if is_own { vec![runtime::get(Need::OwnBinary)?.binary()?] } else { args.binaries };
     let release = release(&paths, &args.digest)?;
     if is_own {
         // Prevent an accidental downgrade. On a node, this program is still the installed binary, even after

@@ -119,7 +119,7 @@ mod tests {
     /// `UPDATE=1` writes the page.
     #[test]
     fn the_reference_in_the_documentation_is_up_to_date() {
-        let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/job-file.md");
+        let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/job-file.md");
         if env::var_os("UPDATE").is_some() {
             fs::write(&page, super::reference()).unwrap();
         }

@@ -13,6 +13,7 @@ use crate::{
     files::snapshot_file,
     jobfile::DocumentOverride,
     output,
+    runtime::{self, Need},
     session::Session,
     values::names::parse_job,
 };
@@ -25,7 +26,7 @@ pub(crate) async fn whatif(
     let Some(change) = change else {
         let path = snapshot
             .ok_or_else(|| Failure::Arguments("name a change: crash, drain, add, run or more".into()))?;
-        let answer = agent::whatif_on_snapshot(snapshot_file::read(&path)?, None)?;
+        let answer = runtime::get(Need::Placer)?.whatif_on_snapshot(snapshot_file::read(&path)?, None)?;
         return session.out.print(&json!(answer), output::whatif);
     };
     let change = match change {
@@ -43,14 +44,18 @@ pub(crate) async fn whatif(
         WhatIf::More { source, options } => {
             let of = more(source, options, session).await?;
             let answer = match snapshot {
-                Some(path) => json!(agent::more_on_snapshot(snapshot_file::read(&path)?, &of)?),
+                Some(path) => {
+                    json!(runtime::get(Need::Placer)?.more_on_snapshot(snapshot_file::read(&path)?, &of)?)
+                }
                 None => session.ask(calls::PredictMore { of }).await?,
             };
             return session.out.print(&answer, output::more);
         }
     };
     let answer = match snapshot {
-        Some(path) => json!(agent::whatif_on_snapshot(snapshot_file::read(&path)?, Some(change))?),
+        Some(path) => {
+            json!(runtime::get(Need::Placer)?.whatif_on_snapshot(snapshot_file::read(&path)?, Some(change))?)
+        }
         None => session.ask(calls::Predict { change }).await?,
     };
     session.out.print(&answer, output::whatif)

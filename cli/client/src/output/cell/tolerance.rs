@@ -27,7 +27,7 @@ pub(crate) fn figures(tolerance: &Tolerance) -> String {
 }
 
 /// Formats the tolerance as one sentence, followed by a line for each unmet requirement.
-pub(crate) fn tolerance(tolerance: &Tolerance) -> String {
+pub fn tolerance(tolerance: &Tolerance) -> String {
     let mut text = format!("The cell can lose {}.\n", figures(tolerance));
     for gap in &tolerance.missing {
         text.push_str(&format!("  not ready: {}\n", printable(&gap.text)));

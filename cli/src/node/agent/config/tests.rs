@@ -5,13 +5,18 @@ use clap::Parser;
 use model::resources::{CPU, MEMORY};
 
 use super::*;
-use crate::args::{Cli, Verb, nouns::Node};
+
+#[derive(Parser)]
+struct CommandLine {
+    #[command(flatten)]
+    agent: args::Agent,
+    #[arg(long)]
+    socket: Option<PathBuf>,
+}
 
 fn parsed(args: &[&str]) -> Result<Config, String> {
-    let line = ["covey", "node", "agent"].iter().chain(args);
-    let cli = Cli::try_parse_from(line).map_err(|why| why.to_string())?;
-    let Verb::Node(Node::Agent(agent)) = cli.verb else { return Err("another verb".into()) };
-    config(*agent, cli.global.socket, PathBuf::from("/bin/covey"), None).map_err(|why| why.to_string())
+    let line = CommandLine::try_parse_from(["agent"].iter().chain(args)).map_err(|why| why.to_string())?;
+    config(line.agent, line.socket, PathBuf::from("/bin/covey"), None).map_err(|why| why.to_string())
 }
 
 #[test]

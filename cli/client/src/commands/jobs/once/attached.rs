@@ -7,7 +7,6 @@ use std::{fs, os::unix::fs::FileTypeExt as _};
 
 use api::{calls, documents::images::ImagePorts};
 use model::job::expand::expand;
-use oci::supervisor;
 use serde_json::json;
 
 use crate::{failure::Failure, jobfile::JobFile, session::Session};
@@ -36,8 +35,8 @@ pub(super) async fn take_command(file: &mut JobFile, session: &Session) -> Resul
         return Err(Failure::Arguments("the image names no program: covey run IMAGE -- CMD".into()));
     }
     let task = &mut file.document["task"];
-    task["command"] = json!([supervisor::PATH]);
-    task["args"] = json!([supervisor::HOLD]);
+    task["command"] = json!([api::SUPERVISOR_PATH]);
+    task["args"] = json!([api::SUPERVISOR_HOLD]);
     task["init"] = json!(true);
     task["stop_signal"] = json!("SIGTERM");
     Ok(command)
