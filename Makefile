@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help build deb test-deb test test-programs test-slow test-cgroup-v2 test-vm test-arm week demo book picture plot recording bench sim soak fuzz fresh long fmt lint
+.PHONY: help build client check-clients deb test-deb test test-programs test-slow test-cgroup-v2 test-vm test-arm week demo book picture plot recording bench sim soak fuzz fresh long fmt lint
 
 TRIPLE     := $(shell uname -m)-unknown-linux-gnu
 TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
@@ -34,6 +34,8 @@ help:
 	  'make test                       install missing packages, and run the tests' \
 	  'make build                      build the optimised target/release/covey and covey-lab' \
 	  'make deb [ARCH=amd64|arm64]     build a small and reproducible binary, and its package in target/debian' \
+	  'make client                     build only the client, as target/release/covey-client' \
+	  'make check-clients              check that the client compiles for macOS and Windows' \
 	  'make fmt, make lint             format the code; check the format and the lints' \
 	  'make book                       build the documentation with mdBook into target/book/docs' \
 	  'make bench [NAME=] [COUNT=]     run the benchmarks beside Docker, Swarm, crun and restic; NAME selects among:' \
@@ -65,6 +67,15 @@ build:
 	  rm -f $(dir $(COVEY))$$program; \
 	  cp $(BUILT)/$$program $(dir $(COVEY)); \
 	done
+
+# Needs only Rust and a C compiler, and also works on macOS.
+client:
+	cargo build --release --locked --package covey-client
+	@mkdir -p $(dir $(COVEY))
+	@install $(TARGET_DIR)/$$(rustc --print host-tuple)/release/covey-client $(dir $(COVEY))
+
+check-clients:
+	@test-vms/scripts/check-clients
 
 # For another architecture, the native binary writes the man pages and completions.
 NATIVE := $(shell dpkg --print-architecture 2>/dev/null)

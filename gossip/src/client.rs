@@ -6,16 +6,11 @@ use std::{
     path::Path,
     pin::Pin,
     task::{Context, Poll},
-    time::Duration,
 };
 
 use api::{Reply, Request};
 use model::error::{ErrorCode, Refusal};
-use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::UnixStream,
-    time::timeout,
-};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::{
     frame::{self, FrameError},
@@ -25,7 +20,8 @@ use crate::{
 
 /// The timeout for connecting to an agent on the same machine. `transport` has its own timeout for network
 /// connections.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+#[cfg(unix)]
+const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// A request failed or was refused.
 #[derive(Debug, thiserror::Error)]
@@ -88,9 +84,16 @@ pub async fn send_as_task(
     Ok(stream)
 }
 
+/// No agent runs on Windows.
+#[cfg(windows)]
+async fn connect(socket: &Path) -> Result<ReplyStream, ClientError> {
+    Err(ClientError::Connect { path: socket.display().to_string(), source: io::ErrorKind::NotFound.into() })
+}
+
+#[cfg(unix)]
 async fn connect(socket: &Path) -> Result<ReplyStream, ClientError> {
     let failed = |source| ClientError::Connect { path: socket.display().to_string(), source };
-    let connected = timeout(CONNECT_TIMEOUT, UnixStream::connect(socket)).await;
+    let connected = tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::UnixStream::connect(socket)).await;
     let connected = connected.map_err(|_| failed(io::ErrorKind::TimedOut.into()))?;
     let (incoming, outgoing) = connected.map_err(failed)?.into_split();
     Ok(ReplyStream { outgoing: Box::new(outgoing), incoming: Box::new(incoming) })

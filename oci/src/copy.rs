@@ -6,33 +6,16 @@
 
 pub(crate) mod chunks;
 pub(crate) mod in_container;
-pub mod pack;
-pub mod unpack;
 
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+pub use oci_copy::{CopyStats, Destination, Error, pack, unpack};
 use serde::{Deserialize, Serialize};
 
 pub use self::chunks::{END_CHUNK, chunk_header};
-pub use self::pack::pack;
-pub use self::unpack::unpack;
 use crate::bundle::{Bundle, Failure};
-pub use crate::exec::message::Destination;
 use crate::exec::message::{ExecRequest, Operation};
 use crate::exec::{Error as ExecError, Exec, RunningCommand, spawn_request};
-
-/// The result of a copy.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyStats {
-    /// Number of files and links, without directories.
-    pub files: u64,
-    /// Bytes of file content.
-    pub bytes: u64,
-    /// Number of sockets, FIFOs and devices, which are not copied.
-    #[serde(default)]
-    pub skipped: u64,
-}
 
 /// The final report of the process in the container, on its stderr.
 #[derive(Debug, Serialize, Deserialize)]
@@ -49,48 +32,6 @@ pub enum CopyResult {
         #[serde(default)]
         not_found: bool,
     },
-}
-
-/// An error of a copy.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// A file operation failed.
-    #[error("cannot {op} {}: {source}", path.display())]
-    Io {
-        /// The operation for the error message, such as read, write or make.
-        op: &'static str,
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
-    /// The archive is incomplete or invalid.
-    #[error("the archive is incomplete or invalid: {0}")]
-    Archive(io::Error),
-    /// An entry has a path outside of the destination.
-    #[error("the archive's entry {} has a path outside of the destination", .0.display())]
-    OutsideDestination(PathBuf),
-    /// An entry has a path through a symbolic link.
-    #[error("the archive's entry {} would be written through a symbolic link; name that link as the destination", .0.display())]
-    ThroughSymlink(PathBuf),
-    /// A file would overwrite a directory.
-    #[error("{} is a directory, but the source is a file", .0.display())]
-    IsDirectory(PathBuf),
-    /// A directory was expected, but the path is something else.
-    #[error("{} exists and is not a directory", .0.display())]
-    NotADirectory(PathBuf),
-    /// The file was changed while it was read.
-    #[error("{} became shorter while it was read: copy it again", .0.display())]
-    Shrank(PathBuf),
-    /// The archive has no entries.
-    #[error("the archive is empty")]
-    Empty,
-}
-
-impl Error {
-    fn io(op: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
-        move |source| Error::Io { op, path: path.into(), source }
-    }
 }
 
 /// Writes the file or directory `path` from a container to the stdout of the returned command. A

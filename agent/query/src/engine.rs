@@ -13,6 +13,7 @@ use rusqlite::{
 use serde_json::Value;
 
 use crate::{
+    export::unique,
     message::{Agent, FromChild, Start, out_of_memory},
     virtual_table,
 };
@@ -83,21 +84,6 @@ fn select(db: &Connection, sql: &str, agent: &dyn Agent) -> Result<()> {
         agent.send(FromChild::Rows(batch));
     }
     Ok(())
-}
-
-/// Makes names unique by numbering duplicates: `job`, `job_2`.
-pub(crate) fn unique(names: impl Iterator<Item = String>) -> Vec<String> {
-    let mut all = Vec::new();
-    for name in names {
-        let mut free = name.clone();
-        let mut number = 1;
-        while all.contains(&free) {
-            number += 1;
-            free = format!("{name}_{number}");
-        }
-        all.push(free);
-    }
-    all
 }
 
 /// Converts an SQLite value to JSON. Blobs become hex strings, and infinite numbers become null.

@@ -5,10 +5,7 @@ use std::{io, str::FromStr};
 use apache_avro::{Codec, DeflateSettings, Schema, Writer, types::Value as AvroValue};
 use serde_json::{Value, json};
 
-use crate::{
-    engine::unique,
-    tables::{Kind, Table},
-};
+use crate::tables::{Kind, Table};
 
 /// A file format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -168,4 +165,19 @@ fn union(kinds: &[Kind], value: &Value) -> Option<AvroValue> {
 fn avro_name(column: &str) -> String {
     let name = column.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
     if name.starts_with(|c: char| !c.is_ascii_digit()) { name } else { format!("_{name}") }
+}
+
+/// Makes names unique by numbering duplicates: `job`, `job_2`.
+pub(crate) fn unique(names: impl Iterator<Item = String>) -> Vec<String> {
+    let mut all = Vec::new();
+    for name in names {
+        let mut free = name.clone();
+        let mut number = 1;
+        while all.contains(&free) {
+            number += 1;
+            free = format!("{name}_{number}");
+        }
+        all.push(free);
+    }
+    all
 }

@@ -10,16 +10,25 @@
 //! - `child` is the sandboxed process that runs the engine, and `message` is its protocol with the agent.
 //! - `export` has the `Encoder` for CSV, JSON Lines and Avro.
 
+// `tables` has some items that only the engine reads.
+#![cfg_attr(not(feature = "engine"), allow(dead_code))]
+
+#[cfg(feature = "engine")]
 pub mod child;
+#[cfg(feature = "engine")]
 mod engine;
 pub mod examples;
 pub mod export;
+#[cfg(feature = "engine")]
 pub mod message;
+#[cfg(feature = "engine")]
 pub mod page;
+#[cfg(feature = "engine")]
 mod rows;
 pub mod tables;
 #[cfg(test)]
 mod tests;
+#[cfg(feature = "engine")]
 mod virtual_table;
 
 use api::observe::sql::{SqlCatalog, SqlColumn, SqlTable};

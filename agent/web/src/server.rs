@@ -21,7 +21,8 @@ use model::{
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::{
-    net::{TcpListener, UnixStream},
+    io::{AsyncRead, AsyncWrite},
+    net::TcpListener,
     sync::OwnedSemaphorePermit,
     time::timeout,
 };
@@ -63,7 +64,10 @@ impl Server {
     }
 
     /// Serves one connection without requiring a key. The caller must have checked that the peer is root.
-    pub fn serve_root(&self, stream: UnixStream) -> BoxFuture<'static, ()> {
+    pub fn serve_root(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    ) -> BoxFuture<'static, ()> {
         let stream = connection::with_write_timeout(Box::new(stream));
         Box::pin(connection::serve(stream, self.0.clone(), Seat::default()))
     }
@@ -74,7 +78,11 @@ impl Server {
     }
 
     /// Serves one connection to the socket of a task.
-    pub fn serve_task(&self, stream: UnixStream, task: TaskClient) -> BoxFuture<'static, ()> {
+    pub fn serve_task(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        task: TaskClient,
+    ) -> BoxFuture<'static, ()> {
         let stream = connection::with_write_timeout(Box::new(stream));
         Box::pin(connection::serve(stream, self.0.clone(), task))
     }

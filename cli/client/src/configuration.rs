@@ -25,6 +25,7 @@ use crate::{
     compose_file::{self, Converted, Purpose, Request},
     failure::Failure,
     jobfile::{self, DocumentOverride, Excerpt, JobFile, JobFileError},
+    os,
     session::Session,
     values::names::is_configuration,
 };
@@ -118,7 +119,8 @@ pub(crate) async fn evaluate(
             told.recv().unwrap_or_else(|_| Err("covey is ending".to_owned()))
         };
         let mut print = |text: &str| say!("{text}");
-        render::render(Path::new("/proc/self/exe"), &file, arguments, test, &mut cell, &mut print)
+        let program = os::own_program().map_err(Failed::Start)?;
+        render::render(&program, &file, arguments, test, &mut cell, &mut print)
     });
     // The channel closes when the evaluation ends.
     while let Some(tell) = asked.recv().await {

@@ -4,11 +4,8 @@
 mod login;
 
 use std::{
-    env,
-    ffi::OsString,
     fs,
     io::{self, Write},
-    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
 };
 
@@ -21,6 +18,7 @@ use model::{
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::login::Login;
+use crate::os;
 
 /// The name that stands for this machine's agent, which is reached by its socket.
 pub(crate) const LOCAL: &str = "local";
@@ -89,12 +87,9 @@ pub(crate) struct ContextStore {
 }
 
 impl ContextStore {
-    /// The store of the current user: below `XDG_CONFIG_HOME`, or `~/.config`.
+    /// The store of the current user.
     pub(crate) fn open() -> Result<ContextStore, ContextError> {
-        let set = |name: &str| env::var_os(name).filter(|value: &OsString| !value.is_empty());
-        let config = set("XDG_CONFIG_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
-        let config = config.or_else(|| set("HOME").map(|home| Path::new(&home).join(".config")));
-        Ok(ContextStore::at(config.ok_or(ContextError::NoHome)?.join("covey")))
+        Ok(ContextStore::at(os::config_directory().ok_or(ContextError::NoHome)?.join("covey")))
     }
 
     pub(crate) fn at(dir: PathBuf) -> ContextStore {
@@ -172,11 +167,7 @@ impl ContextStore {
     fn write(&self, path: &Path, bytes: &[u8]) -> Result<(), ContextError> {
         let failed = |what| move |source| ContextError::Io { what, path: path.to_owned(), source };
         let dir = path.parent().unwrap_or(&self.dir);
-        fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(dir)
-            .map_err(failed("create the directory of"))?;
+        os::create_private_directory(dir).map_err(failed("create the directory of"))?;
         let mut temp = tempfile::NamedTempFile::new_in(dir).map_err(failed("write"))?;
         let file = temp.as_file_mut();
         file.write_all(bytes).and_then(|()| file.sync_all()).map_err(failed("write"))?;
@@ -197,6 +188,7 @@ fn read(path: &Path) -> Result<Option<String>, ContextError> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    #[cfg(unix)]
     use std::os::unix::fs::PermissionsExt;
 
     fn context() -> Context {
@@ -225,6 +217,7 @@ mod tests {
         assert_eq!(store.current().unwrap().as_deref(), Some("lab"));
         let read = store.load("lab").unwrap();
         assert_eq!((read.nodes.len(), read.principal.0.as_str()), (MAX_NODES, "ann"));
+        #[cfg(unix)]
         for (path, mode) in [
             ("covey", 0o700),
             ("covey/contexts", 0o700),

@@ -69,7 +69,7 @@ pub(crate) enum Failure {
     #[error("{failed} test{} failed", if *failed == 1 { "" } else { "s" })]
     TestsFailed { failed: usize },
     #[error(transparent)]
-    Copy(#[from] oci::copy::Error),
+    Copy(#[from] oci_copy::Error),
     /// `covey exec` ran a command that failed. Nothing is printed, the exit code is passed on.
     #[error("the command exited with code {0}")]
     CommandExited(u8),

@@ -28,6 +28,7 @@ mod endpoint;
 mod failure;
 mod files;
 pub mod jobfile;
+mod os;
 mod output;
 mod prose;
 mod session;

@@ -2,8 +2,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    fs::File,
-    io::{self, ErrorKind, Read},
+    io::{self, ErrorKind},
     ops::ControlFlow,
     sync::Arc,
     time::Duration,
@@ -232,9 +231,9 @@ impl Session {
 /// 128 unpredictable bits.
 pub(crate) fn random_bits() -> Result<[u8; 16], Failure> {
     let mut bits = [0; 16];
-    File::open("/dev/urandom")
-        .and_then(|mut random| random.read_exact(&mut bits))
-        .map_err(Failure::system("read /dev/urandom"))?;
+    getrandom::fill(&mut bits)
+        .map_err(|why| io::Error::other(why.to_string()))
+        .map_err(Failure::system("get random numbers"))?;
     Ok(bits)
 }
 

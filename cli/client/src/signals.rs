@@ -1,8 +1,9 @@
 //! Lets a command clean up before a signal ends it.
 
-use tokio::signal::unix::{Signal, SignalKind, signal};
-
-use crate::failure::Failure;
+use crate::{
+    failure::Failure,
+    os::{Signal, SignalKind, signal},
+};
 
 /// The signals that end a command.
 pub(crate) struct Signals([(u8, Signal); 3]);

@@ -16,6 +16,7 @@ pub mod child;
 mod evaluate;
 mod locate;
 mod message;
+mod os;
 mod parent;
 mod position;
 mod sources;

@@ -4,25 +4,17 @@ use std::{
     collections::BTreeMap,
     fs::File,
     io::{self, BufRead, BufReader, ErrorKind, Read, Seek, SeekFrom},
-    os::unix::process::ExitStatusExt,
     path::Path,
-    process::{Child, Command, ExitStatus, Stdio},
+    process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio},
     sync::mpsc::{RecvTimeoutError, channel},
     thread,
     time::Duration,
 };
 
-use nix::{
-    sys::{
-        memfd::{MemFdCreateFlag, memfd_create},
-        signal::{Signal, kill},
-    },
-    unistd::Pid,
-};
-
 use crate::{
-    child::{MAX_CPU_S, MAX_MEMORY_GIB, PAGE_BYTES, SUBCOMMAND},
+    child::SUBCOMMAND,
     message::{CellFacts, Place, Question, Rendered, Request, Source, problem, send},
+    os::{self, MAX_CPU_S, MAX_MEMORY_GIB, PAGE_BYTES},
     position::Position,
     sources::Sources,
 };
@@ -68,24 +60,22 @@ pub fn render(
     let unreadable = |why| Failed::Read { file: file.display().to_string(), why };
     let (mut sources, first) = Sources::open(file).map_err(unreadable)?;
     let (mut child, mut errors) = start(program).map_err(Failed::Start)?;
-    let pid = Pid::from_raw(i32::try_from(child.id()).unwrap_or_default());
+    let pipes = child.stdin.take().zip(child.stdout.take());
     let (done, is_done) = channel::<()>();
     let timer = thread::spawn(move || {
-        let late = is_done.recv_timeout(MAX_TIME) == Err(RecvTimeoutError::Timeout);
-        if late {
-            // The process has not been reaped yet, so its pid cannot have been reused. It is fine if it has
-            // already exited.
-            let _ = kill(pid, Signal::SIGKILL);
-        }
-        late
+        let is_late = is_done.recv_timeout(MAX_TIME) == Err(RecvTimeoutError::Timeout);
+        // The child is late or has nothing left to do. It may have exited already.
+        let _ = child.kill();
+        child.wait().map(|status| (status, is_late))
     });
     let request = Request { file: first, arguments, test };
-    let result = serve(&mut child, &request, &mut sources, cell, print);
+    let result = match pipes {
+        Some((to, from)) => serve(to, from, &request, &mut sources, cell, print),
+        None => Err(ErrorKind::BrokenPipe.into()),
+    };
     drop(done);
-    let is_late = timer.join().unwrap_or_default();
-    // The child has nothing left to do, and may have exited already.
-    let _ = child.kill();
-    let status = child.wait().map_err(Failed::Start)?;
+    let ended = timer.join().unwrap_or_else(|_| Err(io::Error::other("its timer has failed")));
+    let (status, is_late) = ended.map_err(Failed::Start)?;
     let rendered = result.unwrap_or_else(|error| {
         let (file, start, text) = read_crash_report(&mut errors);
         let place = sources.files.get(file).map(|file| Place { file: file.name.clone(), start, end: start });
@@ -100,7 +90,7 @@ pub fn render(
 }
 
 fn start(program: &Path) -> io::Result<(Child, File)> {
-    let mut errors = File::from(memfd_create(c"covey-evaluation", MemFdCreateFlag::MFD_CLOEXEC)?);
+    let mut errors = os::unnamed_file()?;
     errors.set_len(PAGE_BYTES)?;
     // The child's output goes after the page that holds its position.
     errors.seek(SeekFrom::Start(PAGE_BYTES))?;
@@ -121,13 +111,13 @@ fn start(program: &Path) -> io::Result<(Child, File)> {
 /// Returns `QuotaExceeded` if the child wrote too much. Any other error means that it exited or sent
 /// something unexpected.
 fn serve(
-    child: &mut Child,
+    mut to: ChildStdin,
+    from: ChildStdout,
     request: &Request,
     sources: &mut Sources,
     cell: &mut dyn FnMut() -> Result<CellFacts, String>,
     print: &mut dyn FnMut(&str),
 ) -> io::Result<Rendered> {
-    let (mut to, from) = child.stdin.take().zip(child.stdout.take()).ok_or(ErrorKind::BrokenPipe)?;
     send(&mut to, request)?;
     let mut from = BufReader::new(from.take(MAX_OUTPUT_BYTES));
     let mut line = String::new();
@@ -162,12 +152,9 @@ fn read_crash_report(errors: &mut File) -> (usize, usize, String) {
 
 /// Explains why the child exited.
 fn cause(status: ExitStatus, text: &str) -> String {
-    let is_cpu = status.signal() == Some(Signal::SIGXCPU as i32);
-    // A process whose soft limit equals the hard one may get SIGKILL instead.
-    let is_killed = status.signal() == Some(Signal::SIGKILL as i32);
     let says = |words: &[&str]| words.iter().any(|word| text.contains(word));
     // Constants are evaluated before their statement starts, so the next statement may be the culprit.
-    if is_cpu || is_killed {
+    if os::ran_out_of_cpu_time(status) {
         format!("this, or the statement after it, takes more than {MAX_CPU_S} s of CPU time")
     } else if says(&["overflowed its stack"]) {
         "this is nested too deeply".to_owned()

@@ -99,7 +99,7 @@ impl Sources {
 
     fn inside<'f>(&self, file: &'f Source) -> &'f str {
         let shown = self.shown.to_str().unwrap_or_default();
-        file.name.strip_prefix(shown).unwrap_or(&file.name).trim_start_matches('/')
+        file.name.strip_prefix(shown).unwrap_or(&file.name).trim_start_matches(std::path::is_separator)
     }
 }
 

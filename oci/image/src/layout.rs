@@ -5,7 +5,6 @@ mod docker;
 mod error;
 mod files;
 mod oci;
-pub mod pack;
 mod upload;
 
 use std::{io::Read, path::Path};
@@ -24,7 +23,6 @@ use crate::{
 };
 
 pub use self::error::Error;
-pub use self::pack::pack;
 pub use self::upload::Upload;
 
 /// A stored and unpacked image with a name.

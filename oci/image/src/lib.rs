@@ -6,18 +6,32 @@
 //!
 //! All calls block. This crate must not know about registries, containers, cells or tokio.
 
+// The modules that the client uses have some functions that only the store calls.
+#![cfg_attr(not(feature = "store"), allow(dead_code))]
+
+#[cfg(feature = "store")]
 pub mod accounts;
+#[cfg(feature = "store")]
 pub mod binary;
+#[cfg(feature = "store")]
 pub mod cancellation;
+#[cfg(feature = "store")]
 pub mod content;
 pub mod digest;
+#[cfg(feature = "store")]
 pub mod disk;
 mod documents;
+#[cfg(feature = "store")]
 pub mod layers;
+#[cfg(feature = "store")]
 pub mod layout;
+#[cfg(feature = "store")]
 pub mod manifest;
+#[cfg(feature = "store")]
 pub mod os;
+pub mod pack;
 mod platform;
 pub mod processor;
+#[cfg(feature = "store")]
 pub mod project_id;
 pub mod reference;

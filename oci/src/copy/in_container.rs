@@ -66,7 +66,8 @@ mod tests {
     fn a_missing_file_is_known_by_its_error_and_not_by_its_name() {
         for (errno, is_missing) in [(libc::ENOENT, true), (libc::EACCES, false)] {
             let path = std::path::Path::new("/No such file");
-            let error = Error::io("read", path)(io::Error::from_raw_os_error(errno));
+            let error =
+                Error::Io { op: "read", path: path.into(), source: io::Error::from_raw_os_error(errno) };
             let sent = serde_json::to_vec(&failure(&Operation::Send(path.into()), &error));
             let read = sent.and_then(|text| serde_json::from_slice(&text));
             assert!(matches!(read, Ok(CopyResult::Failed { not_found, .. }) if not_found == is_missing));

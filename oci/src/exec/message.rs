@@ -3,8 +3,9 @@
 
 use std::io;
 use std::os::fd::{OwnedFd, RawFd};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
+use oci_copy::Destination;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -39,26 +40,6 @@ pub(crate) enum Operation {
     Send(PathBuf),
     /// Extract an archive from stdin, in chunks that mark its end (see `copy::chunks`).
     Receive(Destination),
-}
-
-/// The destination of a copy.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Destination {
-    /// The archive's single file or directory gets this path; or its own name below this path, if that is a directory
-    /// or ends with a slash.
-    Place(PathBuf),
-    /// The archive's content goes below this directory.
-    Directory(PathBuf),
-}
-
-impl Destination {
-    /// The path.
-    pub fn path(&self) -> &Path {
-        match self {
-            Destination::Place(path) | Destination::Directory(path) => path,
-        }
-    }
 }
 
 /// A message from the helper to the agent.

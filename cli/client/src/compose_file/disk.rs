@@ -101,7 +101,7 @@ impl compose::Disk for RealDisk {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {
                 let archive = NamedTempFile::new()?;
-                let digest = oci_image::layout::pack(path, target, archive.as_file())?.to_string();
+                let digest = oci_image::pack::pack(path, target, archive.as_file())?.to_string();
                 new.insert(Packed { name: name.into(), digest, archive })
             }
         };
@@ -110,6 +110,7 @@ impl compose::Disk for RealDisk {
 }
 
 #[cfg(test)]
+#[cfg(unix)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use compose::Disk as _;

@@ -4,7 +4,6 @@
 use std::{
     fs::{self, File},
     io,
-    os::unix::fs::PermissionsExt as _,
     path::Path,
 };
 
@@ -15,6 +14,7 @@ use model::job::{
 use serde_json::{Value, json};
 
 use super::readable::Readable;
+use crate::os;
 
 /// Returns the `files` items that place a file, or a whole directory tree, at `target` in a task.
 ///
@@ -51,7 +51,7 @@ pub(crate) fn entries(
             };
             left = left.checked_sub(text.len()).ok_or_else(|| too_large(source))?;
             let mut item = json!({"path": path, key: text});
-            if meta.permissions().mode() & 0o100 != 0 {
+            if os::is_executable(&meta) {
                 item["mode"] = "0555".into();
             }
             found.push(item);
@@ -128,9 +128,13 @@ fn read_one(item: &Value, directory: &Path, readable: &Readable) -> Result<Vec<V
 }
 
 #[cfg(test)]
+#[cfg(unix)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use std::os::unix::{fs::symlink, net::UnixListener};
+    use std::os::unix::{
+        fs::{PermissionsExt as _, symlink},
+        net::UnixListener,
+    };
 
     use super::*;
 

@@ -105,7 +105,14 @@ pub(crate) fn describe_exit(exit: Option<&Exit>) -> Option<String> {
     Some(format!("{how}: {cause}"))
 }
 
+/// The signals of Linux, starting at 1. The client's own system may number them differently.
+const SIGNALS: [&str; 31] = [
+    "HUP", "INT", "QUIT", "ILL", "TRAP", "ABRT", "BUS", "FPE", "KILL", "USR1", "SEGV", "USR2", "PIPE",
+    "ALRM", "TERM", "STKFLT", "CHLD", "CONT", "STOP", "TSTP", "TTIN", "TTOU", "URG", "XCPU", "XFSZ",
+    "VTALRM", "PROF", "WINCH", "IO", "PWR", "SYS",
+];
+
 fn signal_name(signal: i32) -> String {
-    let known = nix::sys::signal::Signal::try_from(signal).ok();
-    known.map_or_else(|| format!("signal {signal}"), |signal| signal.as_str().to_owned())
+    let known = (1..).zip(SIGNALS).find(|(number, _)| *number == signal);
+    known.map_or_else(|| format!("signal {signal}"), |(_, name)| format!("SIG{name}"))
 }

@@ -58,7 +58,7 @@ fn a_user_sends_what_he_builds_and_large_files() {
     symlink("index", dir.join("html/link")).unwrap();
     fs::set_permissions(write(&dir, "docker", DOCKER), Permissions::from_mode(0o755)).unwrap();
     let archive = File::create(dir.join("docker.tar")).unwrap();
-    oci_image::layout::pack(Path::new("/bin/busybox"), "/busybox", &archive).unwrap();
+    oci_image::pack::pack(Path::new("/bin/busybox"), "/busybox", &archive).unwrap();
     let run = || {
         let mut run = ann.command(&["run", &file, "--wait", "--timeout", "1m"]);
         let output = run.env("PATH", format!("{}:{}", dir.display(), env::var("PATH").unwrap())).output();

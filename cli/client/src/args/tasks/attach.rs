@@ -125,6 +125,8 @@ impl FromStr for CopyPath {
         match text.split_once(':') {
             // A job name cannot start with `.` or `/`.
             _ if text.starts_with(['.', '/']) => Ok(CopyPath::Local(text.into())),
+            // A single letter is a drive. A job with such a name needs its index: `c/0:PATH`.
+            Some((drive, _)) if cfg!(windows) && drive.len() == 1 => Ok(CopyPath::Local(text.into())),
             Some((task, path)) if task.parse::<TaskName>().is_ok() => {
                 let task = task.parse()?;
                 match path {

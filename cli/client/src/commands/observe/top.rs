@@ -4,10 +4,7 @@ mod screen;
 
 use api::calls;
 use serde_json::Value;
-use tokio::{
-    signal::unix::{SignalKind, signal},
-    time::{Instant, sleep_until},
-};
+use tokio::time::{Instant, sleep_until};
 
 use self::screen::Screen;
 use crate::{
@@ -15,6 +12,7 @@ use crate::{
     commands::tasks::attach::terminal::keys,
     document,
     failure::Failure,
+    os::{SignalKind, signal},
     output::{self, Line, NO_TERMINAL, Sort},
     session::Session,
 };

@@ -1,8 +1,9 @@
 //! `covey ui`: serves the page and the HTTP API on loopback, and passes their requests to the cell with the user's credentials.
 
+#[cfg_attr(not(target_os = "linux"), path = "ui/lock_files.rs")]
 mod processes;
 
-use std::{env, io, process::Stdio, sync::Arc, thread};
+use std::{env, io, sync::Arc, thread};
 
 use api::{
     Reply, Request, calls,
@@ -19,20 +20,16 @@ use futures_util::{
 };
 use gossip::client::{ClientError, ReplyStream};
 use model::ids::Principal;
-use nix::unistd::{gethostname, getpgrp, tcgetpgrp};
 use qrcodegen::{QrCode, QrCodeEcc};
 use serde_json::json;
-use tokio::{
-    process::Command,
-    signal::unix::{SignalKind, signal},
-    sync::mpsc,
-};
+use tokio::sync::mpsc;
 use web::{Backend, Caller, Keys, Server};
 
 use crate::{
     args::Ui,
     endpoint::{Endpoint, SendError},
     failure::Failure,
+    os::{self, SignalKind, open_browser, signal},
     output::{self, printable},
     session::Session,
 };
@@ -82,7 +79,7 @@ async fn serve(args: &Ui, options: NewKey, session: &Session) -> Result<(), Fail
             say!("covey: for a browser on another machine, run there: {}", ssh_command(port));
         }
         // A process in the background would be stopped if it read the terminal.
-        if options.for_page && tcgetpgrp(io::stdin()) == Ok(getpgrp()) {
+        if options.for_page && os::is_in_foreground() {
             say!("covey: the link works once; Enter prints another one");
             thread::spawn(move || {
                 io::stdin().lines().map_while(Result::ok).try_for_each(|_| pressed.blocking_send(()))
@@ -110,21 +107,12 @@ fn describe(link: &Link) -> String {
     }
 }
 
-/// Opens `url` in a browser. Returns false if there is no desktop.
-fn open_browser(url: &str) -> bool {
-    let is_set = |name| env::var_os(name).is_some_and(|value| !value.is_empty());
-    let mut open = Command::new("xdg-open");
-    // In its own process group, the browser does not get the Ctrl-C.
-    open.arg(url).process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    (is_set("DISPLAY") || is_set("WAYLAND_DISPLAY")) && !is_set("SSH_CONNECTION") && open.spawn().is_ok()
-}
-
 fn ssh_command(port: u16) -> String {
     let user = env::var("SUDO_USER").or_else(|_| env::var("USER")).map(|user| user + "@").unwrap_or_default();
     let server = match env::var("SSH_CONNECTION").unwrap_or_default().split(' ').collect::<Vec<_>>()[..] {
         [_, _, address, "22"] => address.to_owned(),
         [_, _, address, port] => format!("{address} -p {port}"),
-        _ => gethostname().unwrap_or_default().to_string_lossy().into_owned(),
+        _ => os::host_name(),
     };
     format!("ssh -N -L {port}:127.0.0.1:{port} {user}{server}")
 }

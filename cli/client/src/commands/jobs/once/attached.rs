@@ -3,18 +3,21 @@
 //! A task's main process cannot read from a client. The task therefore runs a placeholder, and the command runs beside
 //! it as in `covey exec`.
 
-use std::{fs, os::unix::fs::FileTypeExt as _};
-
 use api::{calls, documents::images::ImagePorts};
 use model::job::expand::expand;
 use oci::supervisor;
 use serde_json::json;
 
-use crate::{failure::Failure, jobfile::JobFile, session::Session};
+use crate::{
+    failure::Failure,
+    jobfile::JobFile,
+    os::{self, Input},
+    session::Session,
+};
 
 /// Whether standard input is a pipe or a file.
 pub(super) fn is_input_redirected() -> bool {
-    fs::metadata("/proc/self/fd/0").is_ok_and(|input| input.is_file() || input.file_type().is_fifo())
+    os::input() != Input::Other
 }
 
 /// Replaces the command in the job's document with the placeholder, and returns the command.

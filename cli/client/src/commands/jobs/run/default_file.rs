@@ -3,13 +3,13 @@
 use std::{
     env,
     ffi::OsString,
-    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
 
 use crate::{
     args::{Verb, jobs::targets::Name, short_forms::has_verb},
     failure::Failure,
+    os,
     output::printable,
 };
 
@@ -41,7 +41,7 @@ pub(crate) fn default_files() -> Result<Vec<String>, Failure> {
 /// `advice` tells the user what to do if there is no file.
 fn find_files(advice: &str) -> Result<Vec<String>, Failure> {
     if let Some(files) = env::var("COMPOSE_FILE").ok().filter(|files| !files.is_empty()) {
-        return Ok(files.split(':').map(String::from).collect());
+        return Ok(env::split_paths(&files).map(|file| file.display().to_string()).collect());
     }
     let here = env::current_dir().map_err(Failure::system("find the current directory"))?;
     let Some(file) = nearest(&here) else {
@@ -53,8 +53,7 @@ fn find_files(advice: &str) -> Result<Vec<String>, Failure> {
     }
     let path = file.display().to_string();
     // Anybody can put a file into a directory such as /tmp.
-    let owner = |path: &Path| path.symlink_metadata().ok().map(|metadata| metadata.uid());
-    if owner(&file) != owner(&here) {
+    if !os::have_same_owner(&file, &here) {
         let message = format!("{path} and this directory have different owners; name the file to use it");
         return Err(Failure::Arguments(message));
     }

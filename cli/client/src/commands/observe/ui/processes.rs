@@ -1,4 +1,4 @@
-//! How `covey ui --end` finds the user's `covey ui` processes. Each listens on an abstract socket, which leaves no file behind.
+//! How `covey ui --end` finds the user's `covey ui` processes on Linux. Each listens on an abstract socket, which leaves no file behind.
 
 use std::{
     collections::BTreeSet,

@@ -14,11 +14,10 @@ use api::{
 use gossip::parts::{Part, Parts};
 use indicatif::ProgressBar;
 use model::error::Refusal;
-use oci::copy::{self, CopyStats, Destination};
+use oci_copy::{self as copy, CopyStats, Destination};
 use serde_json::{Value, json};
 use tokio::{
     io::AsyncRead,
-    signal::unix::{SignalKind, signal},
     sync::{mpsc, oneshot},
     time::timeout,
 };
@@ -28,6 +27,7 @@ use crate::{
     args::tasks::attach::{CopyPath, Cp},
     document,
     failure::Failure,
+    os::{Signal, SignalKind, signal},
     output,
     session::Session,
     values::names::TaskName,
@@ -59,7 +59,7 @@ pub(crate) async fn cp(args: Cp, session: &Session) -> Result<(), Failure> {
     session.out.print(&copied?, output::copied)
 }
 
-fn interrupts() -> Result<tokio::signal::unix::Signal, Failure> {
+fn interrupts() -> Result<Signal, Failure> {
     signal(SignalKind::interrupt()).map_err(Failure::system("handle signals"))
 }
 

@@ -1,9 +1,8 @@
 //! `covey exec`.
 
 use std::{
-    env, fs,
+    env,
     io::{self, BufReader},
-    os::unix::fs::FileTypeExt as _,
     thread,
 };
 
@@ -12,18 +11,21 @@ use api::{
     documents::{attach::ExecEnded, job::JobState},
 };
 use gossip::parts::{Part, Parts};
-use tokio::{
-    io::AsyncRead,
-    signal::unix::{SignalKind, signal},
-};
+use tokio::io::AsyncRead;
 
 use super::{
     CHUNK_SIZE, PartSender, next_part,
     terminal::{RawMode, size},
 };
 use crate::{
-    args::tasks::attach::Exec, commands::jobs::targets::resolve, document, failure::Failure,
-    output::write_now, session::Session, values::names::TaskName,
+    args::tasks::attach::Exec,
+    commands::jobs::targets::resolve,
+    document,
+    failure::Failure,
+    os::{self, Input, SignalKind, signal},
+    output::write_now,
+    session::Session,
+    values::names::TaskName,
 };
 
 pub(crate) async fn exec(args: Exec, session: &Session) -> Result<(), Failure> {
@@ -76,11 +78,11 @@ pub(crate) async fn run_in_task(task: TaskName, args: TaskCommand, session: &Ses
     let mut env = std::collections::BTreeMap::from_iter(args.env);
     // A terminal would alter the bytes of a file and interpret some as Ctrl-C. A pipe is allowed, because a
     // program may be sending keystrokes.
-    let stdin = fs::metadata("/proc/self/fd/0").ok().map(|input| input.file_type());
-    let tty = args.tty && !stdin.is_some_and(|kind| kind.is_file());
+    let stdin = os::input();
+    let tty = args.tty && stdin != Input::File;
     if args.tty && !tty {
         say!("note: -t has no effect, since standard input is a file");
-    } else if tty && stdin.is_some_and(|kind| kind.is_fifo()) {
+    } else if tty && stdin == Input::Pipe {
         say!("warning: the terminal of -t changes what comes through the pipe; to send data, leave out -t");
     }
     if tty && let Ok(term) = env::var("TERM") {

@@ -145,6 +145,7 @@ async fn copy_both_directions(
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use std::{future::poll_fn, os::fd::AsRawFd as _};
 

@@ -3,17 +3,16 @@
 use std::{
     fs::{self, File, Metadata},
     io::{self, BufWriter, Read as _, Seek as _, SeekFrom, Write},
-    os::unix::fs::{FileExt as _, MetadataExt as _},
     path::{Path, PathBuf},
+    time::UNIX_EPOCH,
 };
 
 use serde_json::json;
 use tar::{Builder, EntryType, Header};
 
-use super::files::blob_name;
 use crate::{
     digest::{Digest, Hasher},
-    documents::{CONFIG, LAYER_TAR, MANIFEST},
+    documents::{CONFIG, LAYER_TAR, MANIFEST, blob_name},
     processor::ARCHITECTURE,
 };
 
@@ -54,7 +53,9 @@ pub fn pack(source: &Path, target: &str, mut archive: &File) -> io::Result<Diges
     let mut first = header(EntryType::Regular, size);
     first.set_path(blob_name(&digest))?;
     first.set_cksum();
-    archive.write_all_at(first.as_bytes(), 0)?;
+    archive.rewind()?;
+    archive.write_all(first.as_bytes())?;
+    archive.seek(SeekFrom::End(0))?;
 
     let config = json!({
         "architecture": ARCHITECTURE, "os": "linux", "rootfs": {"type": "layers", "diff_ids": [digest]},
@@ -88,7 +89,7 @@ fn list(source: &Path, target: &str) -> io::Result<Vec<Entry>> {
     let mut bytes = 0;
     while let Some(Entry { path, name, meta }) = all.get(done).cloned() {
         done += 1;
-        if meta.mode() & 0o004 == 0 {
+        if mode(&meta) & 0o004 == 0 {
             let why = "only its owner or group may read it, and the files in an image are readable by all";
             return Err(with_path_context(&path)(io::Error::other(why)));
         }
@@ -119,7 +120,7 @@ fn append(layer: &mut Builder<impl Write>, entry: &Entry) -> io::Result<()> {
         _ if meta.is_symlink() => header(EntryType::Symlink, 0),
         _ => header(EntryType::Regular, meta.len()),
     };
-    if meta.is_dir() || meta.mode() & 0o100 != 0 {
+    if meta.is_dir() || mode(meta) & 0o100 != 0 {
         header.set_mode(0o755);
     }
     if meta.is_symlink() {
@@ -128,9 +129,20 @@ fn append(layer: &mut Builder<impl Write>, entry: &Entry) -> io::Result<()> {
         layer.append_data(&mut header, name, io::empty())
     } else {
         // Keep the modification time, which web servers use to tell browsers whether a file has changed.
-        header.set_mtime(meta.mtime().try_into().unwrap_or(0));
+        header.set_mtime(meta.modified()?.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs()));
         layer.append_data(&mut header, name, File::open(path)?.take(meta.len()))
     }
+}
+
+#[cfg(unix)]
+fn mode(meta: &Metadata) -> u32 {
+    std::os::unix::fs::MetadataExt::mode(meta)
+}
+
+/// Windows has no modes. Every file is executable, so that scripts work.
+#[cfg(windows)]
+fn mode(_: &Metadata) -> u32 {
+    0o755
 }
 
 fn header(kind: EntryType, size: u64) -> Header {

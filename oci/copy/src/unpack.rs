@@ -4,18 +4,16 @@
 //! end. In an existing directory, each file is replaced atomically.
 
 use std::{
-    ffi::OsString,
-    fs::{self, File, Permissions},
+    ffi::{OsStr, OsString},
+    fs::{self, File},
     io::{self, Read},
-    os::unix::fs::{PermissionsExt as _, lchown, symlink},
     path::{Component, Path, PathBuf},
     time::{Duration, SystemTime},
 };
 
 use tar::{Archive, Entry, EntryType};
 
-use super::{CopyStats, Error};
-use crate::exec::message::Destination;
+use super::{CopyStats, Destination, Error, os};
 
 /// Extracts an archive, giving new files to `owner` if it is set. If the archive is truncated, `from` must
 /// return an error rather than end-of-file.
@@ -68,7 +66,7 @@ impl Unpacking<'_> {
             let mut parts = Vec::new();
             for part in name.components() {
                 match part {
-                    Component::Normal(part) => parts.push(part.to_os_string()),
+                    Component::Normal(part) => parts.push(plain_name(part, &name)?),
                     Component::CurDir => {}
                     _ => return Err(Error::OutsideDestination(name.clone())),
                 }
@@ -91,7 +89,7 @@ impl Unpacking<'_> {
             Destination::Place(path) => path,
         };
         let top = top.ok_or(Error::Empty)?;
-        let below = path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
+        let below = path.is_dir() || path.to_string_lossy().ends_with(std::path::is_separator);
         let mut wanted = if below { path.join(top) } else { path.clone() };
         let place = |at: PathBuf, finally| Place { top: Some(top.clone()), at, finally };
         match (fs::symlink_metadata(&wanted), is_directory) {
@@ -111,7 +109,7 @@ impl Unpacking<'_> {
         }
         let parent = wanted.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
         if !parent.is_dir() {
-            let missing = io::Error::from_raw_os_error(libc::ENOENT);
+            let missing = io::Error::from_raw_os_error(os::NOT_FOUND);
             return Err(Error::io("write to the directory", parent)(missing));
         }
         Ok(place(temp_path_in(parent), Some(wanted)))
@@ -159,16 +157,18 @@ impl Unpacking<'_> {
             EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
                 self.file(entry, path, mode, mtime)
             }
-            EntryType::Symlink => {
+            // On Windows a link needs a privilege, and its target could be another machine.
+            EntryType::Symlink if cfg!(unix) => {
                 let target = entry.link_name().map_err(Error::Archive)?.unwrap_or_default();
                 clear(path)?;
-                symlink(&target, path).map_err(Error::io("make", path))?;
+                os::symlink(&target, path).map_err(Error::io("make", path))?;
                 self.copied.files += 1;
                 self.own(path)
             }
             EntryType::Link => {
                 let target = entry.link_name().map_err(Error::Archive)?.unwrap_or_default();
-                let parts: Vec<_> = target.components().map(|part| part.as_os_str().to_os_string()).collect();
+                let parts = target.components().map(|part| plain_name(part.as_os_str(), name));
+                let parts = parts.collect::<Result<Vec<_>, _>>()?;
                 if target.components().any(|part| !matches!(part, Component::Normal(_))) {
                     return Err(Error::OutsideDestination(name.into()));
                 }
@@ -206,23 +206,24 @@ impl Unpacking<'_> {
             (self.progress)(read as u64);
         }
         self.own(path)?;
-        // Drop the setuid, setgid and sticky bits, because the two sides have different users.
-        let permissions = Permissions::from_mode(mode & 0o777);
-        file.set_permissions(permissions).map_err(Error::io("change the mode of", path))?;
+        if let Some(permissions) = os::permissions(mode) {
+            file.set_permissions(permissions).map_err(Error::io("change the mode of", path))?;
+        }
         set_time(&file, mtime);
         Ok(())
     }
 
     fn own(&self, path: &Path) -> Result<(), Error> {
         let Some((uid, gid)) = self.owner else { return Ok(()) };
-        lchown(path, Some(uid), Some(gid)).map_err(Error::io("change the owner of", path))
+        os::lchown(path, Some(uid), Some(gid)).map_err(Error::io("change the owner of", path))
     }
 
     fn finish(&mut self) -> Result<(), Error> {
         // Process the innermost directories first.
         for (path, mode, mtime) in self.directories.drain(..).rev() {
-            let permissions = Permissions::from_mode(mode & 0o777);
-            fs::set_permissions(&path, permissions).map_err(Error::io("change the mode of", &path))?;
+            if let Some(permissions) = os::permissions(mode) {
+                fs::set_permissions(&path, permissions).map_err(Error::io("change the mode of", &path))?;
+            }
             if let Ok(dir) = File::open(&path) {
                 set_time(&dir, mtime);
             }
@@ -237,9 +238,17 @@ impl Unpacking<'_> {
     fn undo(&self) {
         if let Some(Place { at, finally: Some(_), .. }) = &self.place {
             // Cleanup is best effort, and the caller reports the original error.
-            let _ = oci_image::os::remove_all(at);
+            let _ = fs::remove_file(at).or_else(|_| fs::remove_dir_all(at));
         }
     }
+}
+
+/// Refuses a component of the path of `entry` if this system gives it a special meaning.
+fn plain_name(part: &OsStr, entry: &Path) -> Result<OsString, Error> {
+    if !os::is_plain_name(part) {
+        return Err(Error::io("make", entry)(io::ErrorKind::InvalidFilename.into()));
+    }
+    Ok(part.to_os_string())
 }
 
 /// Sets a file's modification time, unless the system cannot represent the time from the archive.

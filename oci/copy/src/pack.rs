@@ -3,11 +3,10 @@
 use std::{
     ffi::{OsStr, OsString},
     fs::{self, File},
-    io::{Read, Write},
+    io::{ErrorKind, Read, Write},
     path::{Path, PathBuf},
 };
 
-use oci_image::os::if_found;
 use tar::{Builder, EntryType, Header};
 
 use super::{CopyStats, Error};
@@ -26,9 +25,11 @@ pub fn pack(path: &Path, to: impl Write, progress: &mut dyn FnMut(u64)) -> Resul
     let mut packing = Packing { to: Builder::new(to), copied: CopyStats::default(), progress };
     let mut todo = vec![(path.to_path_buf(), PathBuf::from(name), Some(meta))];
     while let Some((from, name, meta)) = todo.pop() {
-        let meta = if_found(meta.map_or_else(|| fs::symlink_metadata(&from), Ok));
-        // Skip entries that were deleted since they were listed.
-        let Some(meta) = meta.map_err(Error::io("read", &from))? else { continue };
+        let meta = match meta.map_or_else(|| fs::symlink_metadata(&from), Ok) {
+            // Skip entries that were deleted since they were listed.
+            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            found => found.map_err(Error::io("read", &from))?,
+        };
         if meta.is_dir() {
             let mut header = header(&meta, EntryType::Directory, 0);
             packing.to.append_data(&mut header, &name, std::io::empty()).map_err(Error::Archive)?;
