@@ -31,6 +31,7 @@ pub mod manifest;
 pub mod os;
 pub mod pack;
 mod platform;
+#[cfg(feature = "store")]
 pub mod processor;
 #[cfg(feature = "store")]
 pub mod project_id;

@@ -13,7 +13,6 @@ use tar::{Builder, EntryType, Header};
 use crate::{
     digest::{Digest, Hasher},
     documents::{CONFIG, LAYER_TAR, MANIFEST, blob_name},
-    processor::ARCHITECTURE,
 };
 
 const MAX_BYTES: u64 = 1 << 30;
@@ -39,7 +38,7 @@ struct Entry {
 /// # Errors
 /// Fails if a file cannot be read or written, if the source is too large, or if a source file is not
 /// world-readable.
-pub fn pack(source: &Path, target: &str, mut archive: &File) -> io::Result<Digest> {
+pub fn pack(source: &Path, target: &str, architecture: &str, mut archive: &File) -> io::Result<Digest> {
     let entries = list(source, target)?;
     // Write the layer first, and fill in its header once its digest is known.
     archive.seek(SeekFrom::Start(HEADER_BYTES))?;
@@ -58,7 +57,7 @@ pub fn pack(source: &Path, target: &str, mut archive: &File) -> io::Result<Diges
     archive.seek(SeekFrom::End(0))?;
 
     let config = json!({
-        "architecture": ARCHITECTURE, "os": "linux", "rootfs": {"type": "layers", "diff_ids": [digest]},
+        "architecture": architecture, "os": "linux", "rootfs": {"type": "layers", "diff_ids": [digest]},
     });
     let config = config.to_string();
     let describe = |kind, text: &str| json!({"mediaType": kind, "digest": Digest::of(text.as_bytes()), "size": text.len()});

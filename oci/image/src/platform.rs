@@ -40,6 +40,7 @@ pub(crate) fn describe_all<'a>(platforms: impl Iterator<Item = &'a Platform>) ->
 }
 
 /// This machine's platform, for messages.
+#[cfg(feature = "store")]
 pub(crate) fn this_machine() -> String {
     format!("linux/{}", crate::processor::ARCHITECTURE)
 }
