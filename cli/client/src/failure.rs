@@ -19,8 +19,11 @@ use crate::{
     token::TokenError,
 };
 
-const NO_AGENT_HINT: &str =
-    "start one with `covey init`, `covey join` or `covey dev`, or name its socket with --socket";
+const NO_AGENT_HINT: &str = if cfg!(target_os = "linux") {
+    "start one with `covey init`, `covey join` or `covey dev`, or name its socket with --socket"
+} else {
+    "log in to a cell with `covey login`, or create one with `covey init USER@HOST`"
+};
 const NO_NODE_HINT: &str =
     "check the addresses with `covey context ls`, or name another node with --node HOST:PORT";
 const LOST_HINT: &str = "read the agent's log; repeat the command once the agent runs again";
