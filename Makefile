@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help build deb test-deb test test-programs test-slow test-cgroup-v2 test-vm test-arm week demo book picture plot recording bench sim soak fuzz fresh long fmt lint
+.PHONY: help build dist deb release test-deb test test-programs test-slow test-cgroup-v2 test-vm test-arm week demo book picture plot recording bench sim soak fuzz fresh long fmt lint
 
 TRIPLE     := $(shell uname -m)-unknown-linux-gnu
 TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
@@ -34,6 +34,7 @@ help:
 	  'make test                       install missing packages, and run the tests' \
 	  'make build                      build the optimised target/release/covey and covey-lab' \
 	  'make deb [ARCH=amd64|arm64]     build a small and reproducible binary, and its package in target/debian' \
+	  'make release                    build the binaries, packages, checksums and signatures in target/dist/release' \
 	  'make fmt, make lint             format the code; check the format and the lints' \
 	  'make book                       build the documentation with mdBook into target/book/docs' \
 	  'make bench [NAME=] [COUNT=]     run the benchmarks beside Docker, Swarm, crun and restic; NAME selects among:' \
@@ -66,20 +67,30 @@ build:
 	  cp $(BUILT)/$$program $(dir $(COVEY)); \
 	done
 
-# For another architecture, the native binary writes the man pages and completions.
 NATIVE := $(shell dpkg --print-architecture 2>/dev/null)
 ARCH  ?= $(NATIVE)
-deb:
+CROSS  = $(filter-out $(NATIVE),$(ARCH))
+
+# The binary of the packages, target/dist/covey-ARCH.
+dist:
 	$(needs) build
+	$(if $(CROSS),test-vms/scripts/cross) packaging/build $(ARCH)
+
+# For another architecture, the native binary writes the man pages and completions.
+deb: dist $(if $(CROSS),build)
 	$(needs) deb
-ifeq ($(ARCH),$(NATIVE))
-	packaging/build $(ARCH)
-	packaging/pack $(ARCH) target/dist/covey-$(ARCH)
-else
-	$(MAKE) build
-	test-vms/scripts/cross packaging/build $(ARCH)
-	packaging/pack $(ARCH) target/dist/covey-$(ARCH) $(COVEY)
-endif
+	packaging/pack $(ARCH) target/dist/covey-$(ARCH) $(if $(CROSS),$(COVEY),target/dist/covey-$(ARCH)) target/debian/covey_$(ARCH).deb
+
+# See CONTRIBUTING.md.
+release:
+	$(if $(filter amd64,$(NATIVE)),,$(error make release needs Debian or Ubuntu on amd64))
+	$(needs) release
+	$(if $(COVEY_SIGNING_KEY),$(needs) sign)
+	packaging/assemble --check
+	$(MAKE) dist ARCH=amd64
+	$(MAKE) dist ARCH=arm64
+	rm -rf target/dist/release
+	packaging/assemble target/dist target/dist/release
 
 test-deb: deb
 	$(needs) test
