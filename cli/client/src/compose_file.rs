@@ -129,6 +129,7 @@ pub(crate) async fn read(
     let jobs = match cell {
         Ok((jobs, _)) => {
             check_names(&draft, &jobs)?;
+            disk.match_architecture(session).await?;
             if draft.has_node_paths() {
                 facts.other_jobs = jobs_of_other_stacks(&draft, &jobs, session).await?;
                 compose::convert(&input, &disk, &facts).map_err(failure)?;

@@ -30,6 +30,7 @@ pub mod failure;
 mod files;
 pub mod jobfile;
 pub mod manuals;
+mod os;
 pub mod output;
 mod prose;
 pub mod runtime;

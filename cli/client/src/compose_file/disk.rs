@@ -1,7 +1,7 @@
 //! The client's files, as the converter sees them.
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
     fs::{self, File},
     io::{self, Read as _},
@@ -10,8 +10,9 @@ use std::{
 
 use api::{
     calls,
-    documents::{List, images::Image},
+    documents::{List, images::Image, node::Node},
 };
+use model::image::{ARCH, Architecture};
 use serde_json::Value;
 use tempfile::NamedTempFile;
 
@@ -30,6 +31,8 @@ pub(super) struct RealDisk {
     outside: RefCell<BTreeSet<PathBuf>>,
     /// The packed images, keyed by local path and path in the task.
     packed: RefCell<BTreeMap<(PathBuf, String), Packed>>,
+    /// The architecture that the packed images declare.
+    architecture: Cell<Architecture>,
 }
 
 /// An image that holds files.
@@ -41,7 +44,32 @@ struct Packed {
 
 impl RealDisk {
     pub(super) fn new(expected: Readable) -> RealDisk {
-        RealDisk { expected, outside: RefCell::default(), packed: RefCell::default() }
+        let own = Architecture::named(std::env::consts::ARCH).unwrap_or(Architecture::Amd64);
+        RealDisk {
+            expected,
+            outside: RefCell::default(),
+            packed: RefCell::default(),
+            architecture: Cell::new(own),
+        }
+    }
+
+    /// If no node has this machine's architecture, makes the next conversion pack the images for that of the nodes.
+    pub(super) async fn match_architecture(&self, session: &Session) -> Result<(), Failure> {
+        if !self.has_images() {
+            return Ok(());
+        }
+        let nodes: List<Node> = match session.read(calls::ListNodes {}).await {
+            // A limited token may run a stack without seeing the nodes.
+            Err(Failure::Refused(_)) => return Ok(()),
+            listed => listed?,
+        };
+        let present: Vec<Architecture> =
+            nodes.items.iter().filter_map(|node| Architecture::named(node.labels.get(ARCH)?)).collect();
+        if let Some(other) = present.first().filter(|_| !present.contains(&self.architecture.get())) {
+            self.architecture.set(*other);
+            self.packed.borrow_mut().clear();
+        }
+        Ok(())
     }
 
     /// Records that a path is read. A path that cannot be resolved is left to its reader to report.
@@ -101,7 +129,9 @@ impl compose::Disk for RealDisk {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {
                 let archive = NamedTempFile::new()?;
-                let digest = oci_image::layout::pack(path, target, archive.as_file())?.to_string();
+                let architecture = self.architecture.get().name();
+                let digest =
+                    oci_image::pack::pack(path, target, architecture, archive.as_file())?.to_string();
                 new.insert(Packed { name: name.into(), digest, archive })
             }
         };
@@ -110,6 +140,7 @@ impl compose::Disk for RealDisk {
 }
 
 #[cfg(test)]
+#[cfg(unix)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use compose::Disk as _;
