@@ -215,6 +215,7 @@ def changes():
     call("DELETE", "/alerts/rules/{owner}/{name}")
     call("DELETE", "/alerts/receivers/{name}")
     assert not call("GET", TASK + "/metrics")["enabled"]
+    assert call("POST", "/api-tokens", {"name": "ci", "stack": "shop"})["role"] == "api"
     assert call("POST", "/metrics/tokens", {})["role"] == "metrics"
     call("DELETE", "/quotas/{owner}/{band}", owner="ann")
     call("DELETE", "/tokens/{id}", id=call("GET", "/tokens")["items"][0]["id"])

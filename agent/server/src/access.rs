@@ -76,6 +76,14 @@ impl ChangeHandler for calls::CreateMetricsToken {
     }
 }
 
+impl ChangeHandler for calls::CreateApiToken {
+    type State = ();
+
+    async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
+        tokens::create_api_token(cx, self).await
+    }
+}
+
 impl ChangeHandler for calls::RemoveToken {
     type State = ();
 

@@ -45,7 +45,7 @@ impl ReadHandler for calls::ExplainJob {
             let scaling = core.scaling_status(&job);
             Box::new(move |seen, coverage| {
                 let why = question.why_job(&job, &cell?, &rows, seen, coverage)?;
-                let may_read = seen.ledger.may_read(&question.stamp.principal, &job.owner);
+                let may_read = seen.ledger.may_read_job(&question.stamp.principal, &job);
                 Ok(WhyJob { scaling: scaling.filter(|_| may_read), ..why })
             })
         })
@@ -59,7 +59,7 @@ impl ReadHandler for calls::ExplainJob {
         let asker = cx.stamp.principal.owner();
         let mut names = reachability::problems(examiner, &job, asker, &explained).await;
         // Anybody may ask why a job is unreachable, but its domains are private.
-        let may_read = cx.ledger().may_read(&cx.stamp.principal, &job.owner);
+        let may_read = cx.ledger().may_read_job(&cx.stamp.principal, &job);
         if may_read && let Some(names) = &mut names {
             names.extend(reachability::route_problems(examiner, &job, asker).await);
         }

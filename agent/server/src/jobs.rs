@@ -75,9 +75,9 @@ impl ReadHandler for calls::ShowJob {
     }
 
     async fn receive(self, cx: Context<'_>, _: &()) -> Result<Encoded<Self::Response>, Refusal> {
-        let owner = cx.key(&self.job).owner;
+        let key = cx.key(&self.job);
         let job = gather::read(&cx, self).await?;
-        authorization::visible_job(&cx.ledger(), &cx.stamp.principal, &owner, job)
+        authorization::visible_job(&cx.ledger(), &cx.stamp.principal, &key, job)
     }
 }
 

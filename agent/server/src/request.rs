@@ -1,6 +1,7 @@
 //! What all requests have in common: limits, authorization, auditing, the handler traits, forwarding and
 //! output. These modules know no feature's state.
 
+mod api_tokens;
 pub mod audit;
 pub(crate) mod authorization;
 pub(crate) mod change;

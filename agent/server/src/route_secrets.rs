@@ -22,7 +22,7 @@ pub(crate) async fn check_certificates(
     documents: &[JobDocument],
 ) -> Result<(), Refusal> {
     // The submission is denied later. A refusal from here would describe another owner's secret.
-    if !cx.ledger().may_change(&cx.stamp.principal, owner) {
+    if !cx.ledger().acts_for(&cx.stamp.principal, owner) {
         return Ok(());
     }
     let routes: Vec<Route> = documents.iter().flat_map(|document| Route::all_in(document.json())).collect();

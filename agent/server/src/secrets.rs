@@ -126,12 +126,12 @@ pub(crate) async fn list(
     // This parses job documents, so it runs on a blocking thread.
     let items = spawn_blocking(move || {
         let mut jobs: BTreeMap<SecretKey, BTreeSet<String>> = BTreeMap::new();
-        for (job, record) in ledger.jobs.iter().filter(|(job, _)| ledger.may_read(&reader, &job.owner)) {
+        for (job, record) in ledger.jobs.iter().filter(|(job, _)| ledger.may_read_job(&reader, job)) {
             for name in record.needed_secrets() {
                 jobs.entry(SecretKey { owner: job.owner.clone(), name }).or_default().insert(job.base().name);
             }
         }
-        let readable = ledger.secrets.iter().filter(|(key, _)| ledger.may_read(&reader, &key.owner));
+        let readable = ledger.secrets.iter().filter(|(key, _)| ledger.may_list_secret(&reader, key));
         let items = readable.map(|(key, record)| KnownSecret {
             jobs: jobs.remove(&key).into_iter().flatten().collect(),
             owner: key.owner,

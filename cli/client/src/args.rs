@@ -7,6 +7,7 @@ pub(crate) mod access;
 pub(crate) mod backups;
 pub(crate) mod cell;
 pub(crate) mod completion;
+pub(crate) mod contexts;
 pub(crate) mod help;
 mod images;
 pub(crate) mod jobs;
@@ -81,7 +82,7 @@ Management commands
   user        Manage users and their rights and quotas
   report      Show events, resource usage and forecasts
 
-Global options: --json, --node HOST:PORT, --socket PATH
+Global options: -c CONTEXT, --json, --node HOST:PORT, --socket PATH
 `covey COMMAND --help` describes a command, with examples.
 Exit codes: 0 success, 1 failure, 2 invalid arguments.
 ";
@@ -107,12 +108,15 @@ pub(crate) struct Global {
     /// Send the request to this node (default port 7411), as the user of `covey login`
     #[arg(long, global = true, help_heading = "Global options", value_name = "HOST:PORT", value_parser = endpoint)]
     pub(crate) node: Option<String>,
+    /// Use the cell of this context [default: $COVEY_SERVER, or the selected context]
+    #[arg(short, long, global = true, help_heading = "Global options", value_name = "CONTEXT")]
+    pub(crate) context: Vec<String>,
     /// Print only one JSON document (with -f one per line)
     #[arg(long, global = true, help_heading = "Global options")]
     pub(crate) json: bool,
 }
 
-fn endpoint(text: &str) -> Result<String, String> {
+pub(crate) fn endpoint(text: &str) -> Result<String, String> {
     let has_port = text.contains(':') && !text.ends_with(']');
     let text = if has_port { text.to_owned() } else { format!("{text}:7411") };
     text.parse().map(|node: HostPort| node.to_string())

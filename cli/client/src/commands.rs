@@ -10,6 +10,7 @@ mod images;
 pub(crate) mod jobs;
 pub(crate) mod nodes;
 pub(crate) mod observe;
+mod several_cells;
 pub(crate) mod simulate;
 pub(crate) mod tasks;
 mod volumes;
@@ -35,6 +36,7 @@ use crate::{
         nouns::{Cell, Job, Node, Report, Task, User},
         simulate::Simulate,
     },
+    context::LOCAL,
     endpoint::Endpoint,
     failure::Failure,
     output::{self, Output},
@@ -44,10 +46,19 @@ use crate::{
 
 /// Runs the command.
 pub(crate) fn run(cli: Cli, out: &Output) -> Result<(), Failure> {
-    let Global { socket: given, node, .. } = cli.global;
+    let Global { socket: given, node, context: contexts, .. } = cli.global;
     let node = node_to_ask(node, &cli.verb);
     let named = given.is_some();
     let socket = socket(given.clone());
+    if contexts.len() > 1 {
+        return match cli.verb {
+            Verb::Run(args) if !named && node.is_none() => several_cells::run(*args, &contexts, out),
+            _ => Err(Failure::Arguments(
+                "only `covey run FILE` takes several contexts, without --node or --socket".into(),
+            )),
+        };
+    }
+    let chosen = contexts.first().map(String::as_str);
     match cli.verb {
         Verb::Node(Node::Agent(args)) => runtime::get(Need::Agent)?.agent(*args, socket),
         Verb::Init(_) | Verb::Join(_) if named || node.is_some() => {
@@ -62,13 +73,17 @@ pub(crate) fn run(cli: Cli, out: &Output) -> Result<(), Failure> {
         Verb::Completion { shell } => out.print_either(&json!({"script": shell.script()}), shell.script()),
         Verb::Dev => runtime::get(Need::Agent)?.dev(socket, out),
         Verb::Job(Job::Schema { markdown }) => schema::schema(markdown, out),
-        Verb::Login(args) => block_on(context::login(args, node, out))?,
+        Verb::Login(args) => block_on(context::login(
+            args::cell::Login { context: chosen.map(String::from), ..args },
+            node,
+            out,
+        ))?,
         Verb::Report(Report::Simulate(Simulate::Overcommit(args))) => simulate::overcommit(&args, out),
         Verb::Report(Report::Simulate(Simulate::Placement(args))) => simulate::placement(&args, out),
         Verb::Cell(Cell::Context(args::cell::Context::Ls)) => context::list(out),
         Verb::Cell(Cell::Context(args::cell::Context::Use { name })) => context::select(&name, out),
         verb => {
-            let session = connect(given, node.as_deref(), out.is_json())?;
+            let session = connect(given, node.as_deref(), chosen, out.is_json())?;
             let before = session.endpoint.nodes();
             let shows_freeze = freeze::is_shown_by(&verb);
             let effect = effect::Effect::of(&verb);
@@ -79,20 +94,38 @@ pub(crate) fn run(cli: Cli, out: &Output) -> Result<(), Failure> {
             }
             if session.endpoint.nodes() != before && node.is_none() {
                 // Make the next command start with a node that responded.
-                context::save_node_order(&before, &session.endpoint.nodes());
+                context::save_node_order(&before, &session.endpoint);
             }
             done
         }
     }
 }
 
-/// Creates the session for the options `--socket`, `--node` and `--json`.
-fn connect(given: Option<PathBuf>, node: Option<&str>, json: bool) -> Result<Session, Failure> {
+/// Creates the session for the options `--socket`, `--node`, `-c` and `--json`.
+fn connect(
+    given: Option<PathBuf>,
+    node: Option<&str>,
+    chosen: Option<&str>,
+    json: bool,
+) -> Result<Session, Failure> {
     let named = given.is_some();
     let socket = socket(given);
     let local = || Endpoint::Socket(socket.unwrap_or_else(|| PathBuf::from(SOCKET)));
-    // A socket that was given explicitly overrides the selected context.
-    let endpoint = if named && node.is_none() { local() } else { context::endpoint(node, local)? };
+    output::set_current_user(ledger::ROOT);
+    // Options override the environment, which overrides the selected context.
+    let endpoint = match chosen {
+        Some(LOCAL) if node.is_some() => {
+            return Err(Failure::Arguments("-c local cannot be combined with --node".into()));
+        }
+        Some(LOCAL) => local(),
+        Some(_) if named => return Err(Failure::Arguments("-c cannot be combined with --socket".into())),
+        Some(_) => context::endpoint(node, chosen, local)?,
+        None if named && node.is_none() => local(),
+        None => match context::server_from_env() {
+            Some(server) => block_on(context::endpoint_with_token(node.unwrap_or(&server)))??,
+            None => context::endpoint(node, None, local)?,
+        },
+    };
     if let (Some(_), Ok(owner)) = (endpoint.task_credential(), env::var("COVEY_OWNER")) {
         output::set_current_user(&owner);
     }

@@ -91,6 +91,15 @@ impl Endpoint {
         }
     }
 
+    /// Changes the node list of this endpoint's context. Errors are only logged, because no command depends on this.
+    pub(crate) fn change_stored_nodes(&self, change: impl FnOnce(&[String]) -> Option<Vec<String>>) {
+        if let Endpoint::Remote(remote) = self
+            && let Err(why) = remote.me.change_nodes(change)
+        {
+            tracing::debug!("cannot store the addresses of the nodes: {why}");
+        }
+    }
+
     /// Appends new addresses to the list of nodes to try.
     pub(crate) fn add_nodes(&self, addresses: impl Iterator<Item = String>) {
         if let Endpoint::Remote(remote) = self {

@@ -93,6 +93,12 @@ pub fn main(args: impl IntoIterator<Item = OsString>, runtime: Option<&'static d
     match parsed {
         Ok(mut cli) => {
             let out = Output::new(cli.global.json);
+            if args::contexts::are_split(&args, &cli.global.context) {
+                let why = Failure::Arguments(
+                    "-c stands both before and after the command: keep them together".into(),
+                );
+                return report(&out, "tell which cell you mean", Err(why), 1);
+            }
             if let Err(why) = commands::jobs::run::default_file::add_default_target(&mut cli.verb, &args) {
                 return report(&out, "tell which jobs you mean", Err(why), 1);
             }

@@ -21,11 +21,11 @@ use std::{
     cell::{Cell, RefCell},
     fmt::Display,
     io::{self, Write},
-    sync::OnceLock,
     time::SystemTime,
 };
 
 use api::documents::{Coverage, List};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -97,18 +97,16 @@ pub(crate) use self::{
 pub use self::cell::tolerance::tolerance;
 pub use crate::printable::printable;
 
-/// The logged-in user, whose jobs are shown without an owner prefix. It is unset on the local socket, where
-/// the user is `root`.
-static CURRENT_USER: OnceLock<String> = OnceLock::new();
+/// The logged-in user, whose jobs are shown without an owner prefix. On the local socket, the user is `root`.
+static CURRENT_USER: Mutex<&str> = Mutex::new("root");
 
-/// Sets the user that has logged in. Called at most once, before anything is printed.
+/// Sets the user that has logged in. Called once for each cell that a command uses.
 pub(crate) fn set_current_user(principal: &str) {
-    // This fails only on a second call, and the first value then stays in effect.
-    let _ = CURRENT_USER.set(principal.to_owned());
+    *CURRENT_USER.lock() = principal.to_owned().leak();
 }
 
 pub(crate) fn current_user() -> &'static str {
-    CURRENT_USER.get().map_or("root", String::as_str)
+    *CURRENT_USER.lock()
 }
 
 /// Standard output. Colours are only written to a terminal, and not if `NO_COLOR` is set.
@@ -145,9 +143,14 @@ impl Output {
         self.held.replace(Some(Vec::new()));
     }
 
+    /// Returns the documents that were held back, without printing them.
+    pub(crate) fn take_json(&self) -> Vec<Value> {
+        self.held.take().unwrap_or_default()
+    }
+
     /// Prints the documents that were held back.
     pub(crate) fn release_json(&self) -> Result<(), Failure> {
-        self.held.take().unwrap_or_default().iter().try_for_each(|document| self.print_json(document))
+        self.take_json().iter().try_for_each(|document| self.print_json(document))
     }
 
     /// Prints a JSON document on one line.

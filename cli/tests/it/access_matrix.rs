@@ -73,6 +73,7 @@ const CALLS: &str = r#"
 {"alerts": {"set_alerts": {"owner": "ann", "document": {"receiver": [{"name": "a", "webhook": "s3cret"}]}}}}
 {"alerts": {"remove_rule": {"rule": {"owner": "ann", "name": "none"}}}}
 {"alerts": {"remove_receiver": {"name": "none"}}}
+{"access": {"create_api_token": {"hash": "0", "name": "ci", "ttl_ms": 1}}}
 {"access": {"create_metrics_token": {"hash": "0", "ttl_ms": 1}}}
 {"secrets": {"set_secret": {"secret": {"owner": "ann", "name": "pw"}, "value": "s3cretAA"}}}
 {"secrets": {"remove_secret": {"secret": {"owner": "ann", "name": "pw"}}}}

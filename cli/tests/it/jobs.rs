@@ -3,6 +3,7 @@
 pub(crate) mod compose;
 pub(crate) mod confinement;
 pub(crate) mod failed_updates;
+mod from_ci;
 mod gang;
 pub(crate) mod gate;
 pub(crate) mod once;

@@ -227,7 +227,7 @@ fn invalid_arguments_are_not_sent() {
     let fake = FakeAgent::new(|_, _| panic!("asked"));
     let cases: [(&[&str], &str); 11] = [
         (&["token", "--role", "user"], "--name <NAME>"),
-        (&["token", "--role", "king"], "must be node, worker, user or admin"),
+        (&["token", "--role", "king"], "must be node, worker, user, admin or api"),
         (&["token", "--uses", "0"], "must be a number of uses from 1 to 10000"),
         (&["token", "--ttl", "long"], "500ms, 30s, 2m"),
         (&["token", "--role", "user", "--name", "Ann Lee"], "a lower-case letter"),

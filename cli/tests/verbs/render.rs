@@ -107,11 +107,12 @@ fn the_examples_can_be_rendered() {
     // `sidecar` has only job files. The scenario `allocs` runs them.
     // `stock_images` runs `compose`, and scenarios `monitoring` and `metrics`.
     // The scenario `apps` runs `notes`. `dask` and `mpi` have scenarios of their own.
+    // `jobs::from_ci` runs `ci`.
     let tests = examples.join("shop/shop_test.star").display().to_string();
     let done = fake.covey(&["render", "--test", &tests]);
     assert!(done.code == Some(0) && done.out.ends_with("2 of 2 tests passed\n"), "{done:?}");
     let files = fs::read_dir(&examples).unwrap().filter(|entry| entry.as_ref().unwrap().path().is_dir());
-    assert_eq!(files.count(), 14, "a new example needs a line here");
+    assert_eq!(files.count(), 15, "a new example needs a line here");
 }
 
 /// The controller reads the tasks and scales the job to their load. A script stands in for covey.

@@ -8,7 +8,7 @@ use std::fmt;
 use api::hex;
 use ledger::ROOT;
 use model::{
-    ids::{CellId, NodeId, Principal},
+    ids::{CellId, NodeId, Principal, TokenPrincipal},
     job::name::is_label,
 };
 use ring::digest::{SHA256, digest};
@@ -75,7 +75,9 @@ impl CertificateIdentity {
             Some(name) if is_label(name) && name != ROOT => {
                 Ok(CertificateIdentity::Principal(Principal(name.to_string())))
             }
-            Some(name) => Err(BadSubject::Name(name.to_string())),
+            Some(name) => api_token_in(name)
+                .map(CertificateIdentity::Principal)
+                .ok_or_else(|| BadSubject::Name(name.to_string())),
             None => match Subject::read(certificate, cell) {
                 Err(BadSubject::OtherCell(cell)) => Err(BadSubject::NotOfCell(cell)),
                 read => read.map(CertificateIdentity::Node),
@@ -88,8 +90,19 @@ fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<EndEntityCert<'a>, B
     EndEntityCert::try_from(certificate).map_err(|e| BadSubject::Unreadable(e.to_string()))
 }
 
+/// Parses `NAME.OWNER.ID`, which stands for an API token in a DNS name.
+fn api_token_in(labels: &str) -> Option<Principal> {
+    let (name, rest) = labels.split_once('.')?;
+    let (owner, id) = rest.split_once('.')?;
+    let is_valid = is_label(name) && is_label(owner) && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_valid.then(|| TokenPrincipal { name, owner, id }.into())
+}
+
 /// The DNS name of a principal.
 pub(super) fn principal_name(principal: &Principal, cell: &CellId) -> Result<String, BadSubject> {
+    if let Some(TokenPrincipal { name, owner, id }) = principal.api_token() {
+        return Ok(format!("{name}.{owner}.{id}{}", principal_suffix(cell)));
+    }
     match is_label(&principal.0) {
         true => Ok(format!("{}{}", principal.0, principal_suffix(cell))),
         false => Err(BadSubject::Name(principal.0.clone())),

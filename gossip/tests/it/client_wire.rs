@@ -206,6 +206,14 @@ fn about_images_secrets_and_alerts() -> Vec<Call> {
         }),
         Call::from(calls::RemoveRule { rule: name() }),
         Call::from(calls::RemoveReceiver { name: "ops".into() }),
+        Call::from(calls::CreateApiToken {
+            hash: "ab".repeat(32),
+            name: "ci".into(),
+            owner: Some("ann".into()),
+            stack: Some("shop".into()),
+            rights: ["host.low_ports".to_owned()].into(),
+            ttl_ms: 1000,
+        }),
         Call::from(calls::CreateMetricsToken { hash: "ab".repeat(32), ttl_ms: 1000 }),
     ]
 }

@@ -58,6 +58,8 @@ pub enum JoinCredentials {
     Returning,
     /// A member that has missed a rotation, with a token's secret. The response is the same as for `Node`.
     Rejoining { secret: String },
+    /// Like `Principal`, but only for an API token, so that a login token is not used up by mistake.
+    ApiToken { secret: String },
 }
 
 /// Leaves out the secret, since debug output gets into logs.
@@ -68,6 +70,7 @@ impl std::fmt::Debug for JoinCredentials {
                 f.debug_struct("Node").field("name", name).field("cell", cell).finish_non_exhaustive()
             }
             JoinCredentials::Principal { .. } => f.debug_struct("Principal").finish_non_exhaustive(),
+            JoinCredentials::ApiToken { .. } => f.debug_struct("ApiToken").finish_non_exhaustive(),
             JoinCredentials::Returning => f.write_str("Returning"),
             JoinCredentials::Rejoining { .. } => f.debug_struct("Rejoining").finish_non_exhaustive(),
         }

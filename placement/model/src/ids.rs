@@ -3,6 +3,7 @@
 //! The ids of nodes, jobs and tasks are serialized as text, so that they can be keys of JSON maps.
 
 mod task_principal;
+mod token_principal;
 
 use alloc::{
     format,
@@ -15,7 +16,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_with::{DeserializeFromStr, SerializeDisplay};
 use sha2::{Digest, Sha256};
 
-pub use self::task_principal::fingerprint;
+pub use self::{task_principal::fingerprint, token_principal::TokenPrincipal};
 use crate::text::hex;
 
 /// The text is not a valid identifier, name or amount.

@@ -245,6 +245,8 @@ pub struct Job {
     pub domain: Vec<domain::Route>,
     /// The owners and stacks whose tasks may connect without sharing a network with the job.
     pub allow: Vec<network::Allowed>,
+    /// The name of the only cell that accepts the job.
+    pub cell: Option<String>,
 }
 
 /// No digest was recorded for an image of the job.
@@ -318,6 +320,7 @@ impl Job {
     /// Returns this version with the job settings of `now`: what [`document::with_job_settings`] does to documents.
     pub fn with_settings_of(&self, now: &Job) -> Job {
         Job {
+            cell: now.cell.clone(),
             count: now.count,
             scaling: now.scaling.clone(),
             parallelism: now.parallelism,

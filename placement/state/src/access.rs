@@ -1,6 +1,7 @@
 //! Who may change the ledger, and by how much: users, tokens, rights and quota.
 
 pub(crate) mod allowed;
+pub(crate) mod api_tokens;
 pub(crate) mod bounds;
 pub(crate) mod ceilings;
 pub(crate) mod default_band;
@@ -13,6 +14,7 @@ pub(crate) mod principals;
 pub(crate) mod quota;
 pub(crate) mod removal;
 pub(crate) mod rights;
+mod stack_limit;
 pub(crate) mod teams;
 mod volume_rights;
 pub(crate) mod volume_sizes;

@@ -49,6 +49,7 @@ use serde_json::Value;
 use crate::{
     access::{
         allowed::AllowReason,
+        api_tokens::ApiTokenReason,
         bounds::BoundsReason,
         grants::GrantReason,
         principals::{AccessReason, NewToken},
@@ -85,12 +86,14 @@ use crate::{
 
 pub use crate::{
     access::{
+        api_tokens::ApiToken,
         bounds::NewBounds,
         default_band::DefaultBands,
         measured::Resize,
         owner_ids::Reissue,
         principals::{Login, MAX_TOKEN_TTL_MS, PrincipalRecord, ROOT, TokenRecord},
         quota::{EarlierQuotas, NewQuota, Quota},
+        rights::check_cell_name,
         teams::Team,
     },
     addons::{
@@ -450,6 +453,12 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         login: Option<String>,
     },
+    /// Creates an API token, which is stored by the hash of its secret.
+    ApiToken {
+        hash: String,
+        token: ApiToken,
+        ttl_ms: u64,
+    },
     /// Revokes a token.
     RemoveToken {
         hash: String,
@@ -737,6 +746,7 @@ impl Ledger {
             Command::RemoveQuota { owner, band } => self.remove_quota(owner, *band),
             Command::SetBounds { owner, bounds } => self.set_bounds(owner, *bounds),
             Command::RemoveUser { principal, login } => self.remove_owner(at, principal, login.as_deref()),
+            Command::ApiToken { hash, token, ttl_ms } => self.create_api_token(at, hash, token, *ttl_ms),
             Command::RemoveToken { hash } => self.remove_token(hash),
             Command::Activate { node } => self.activate(at, *node),
             Command::Submit { job, document, images, expect, again, force } => {
@@ -850,6 +860,7 @@ reasons! {
     Access(AccessReason),
     Alloc(AllocReason),
     Allow(AllowReason),
+    ApiToken(ApiTokenReason),
     Backup(BackupReason),
     Bounds(BoundsReason),
     Cell(CellReason),

@@ -1,5 +1,6 @@
 //! Tests of the ledger's state machine.
 
+mod api_tokens;
 pub(crate) mod bounds;
 pub(crate) mod current_count;
 pub(crate) mod default_band;

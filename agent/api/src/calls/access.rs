@@ -95,6 +95,31 @@ calls! {
         events: ["token_made"],
     }
 
+    /// Creates a reusable token with which a program acts for one owner.
+    pub struct CreateApiToken {
+        /// The `gossip::token::Token::hash` of the secret.
+        hash: String [MAX_HASH],
+        name: String [MAX_NAME],
+        /// Defaults to the caller.
+        owner: Option<String> [MAX_NAME],
+        /// Limits the token to this stack of the owner.
+        stack: Option<String> [MAX_NAME],
+        #[serde(default)]
+        rights: BTreeSet<String> [Texts { count: MAX_RIGHTS, bytes: MAX_RIGHT }],
+        ttl_ms: u64,
+    } -> Token {
+        route: Change,
+        verb: CreateToken::VERB,
+        action: |call, action| {
+            action
+                .with(format_args!("{:.12} --role api --name {}", call.hash, call.name))
+                .each("--owner ", &call.owner)
+                .each("--stack ", &call.stack)
+                .each("--grant ", &call.rights)
+        },
+        events: ["token_made"],
+    }
+
     /// Revokes a token.
     pub struct RemoveToken {
         /// A prefix of the token's hash.

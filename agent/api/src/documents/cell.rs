@@ -112,6 +112,8 @@ pub struct Token {
 
 /// The `role` in the documents of a token that may only read metrics.
 pub const METRICS_ROLE: &str = "metrics";
+/// The `role` in the documents of an API token.
+pub const API_ROLE: &str = "api";
 
 /// The output of `covey quota ls` and `covey quota capacity`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -194,6 +196,9 @@ pub struct KnownToken {
     pub expires: String,
     /// Who created the token.
     pub by: Option<String>,
+    /// The limits of an API token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub api: Option<ledger::ApiToken>,
     /// The members that joined with the token.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<String>,

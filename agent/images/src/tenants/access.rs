@@ -16,7 +16,7 @@ impl Images {
     pub fn is_visible_to(&self, reader: &Principal, name: &ImageName) -> bool {
         let Some(user) = user_of(&name.reference) else { return true };
         let ledger = self.inner.cell.state();
-        ledger.may_read(reader, &user) && !is_of_removed_user(&ledger, &user, name.set_ms)
+        ledger.may_use_images_of(reader, &user) && !is_of_removed_user(&ledger, &user, name.set_ms)
     }
 
     /// Checks that `reader`, who is not an admin, may use the image that a reference selects by its digest or by a
@@ -56,7 +56,7 @@ impl Images {
         if ledger
             .jobs
             .iter()
-            .any(|(job, record)| ledger.may_read(reader, &job.owner) && has_used(record, &digest))
+            .any(|(job, record)| ledger.may_read_job(reader, job) && has_used(record, &digest))
         {
             return Ok(true);
         }

@@ -10,7 +10,7 @@ use gossip::{
     token::Token,
 };
 use host::clock;
-use ledger::{Access, Answer, Command, Entry, Ledger};
+use ledger::{Access, Answer, Command, Entry, Ledger, Role};
 use model::{
     error::{ErrorCode, Refusal},
     ids::NodeId,
@@ -120,9 +120,15 @@ pub async fn admit(
             // The certificate gets the role that the roster lists for the node.
             Ok(new_node(renew(&ledger.state(), authority, key, now)?, promise))
         }
-        JoinCredentials::Principal { secret } => {
-            let command = Command::Login { key_hash: key.hash(), token_hash: Token::hash(secret) };
-            let Access::Principal { principal, role } = propose(ledger, command).await? else {
+        JoinCredentials::Principal { secret } | JoinCredentials::ApiToken { secret } => {
+            let token_hash = Token::hash(secret);
+            let is_api_token = matches!(wanted.credentials, JoinCredentials::ApiToken { .. })
+                || ledger.state().api_principal(&token_hash).is_some();
+            let access = match is_api_token {
+                true => api_access(ledger, &token_hash)?,
+                false => propose(ledger, Command::Login { key_hash: key.hash(), token_hash }).await?,
+            };
+            let Access::Principal { principal, role } = access else {
                 return Err(unexpected_response());
             };
             Ok(JoinResponse::Principal(Box::new(NewPrincipal {
@@ -135,6 +141,21 @@ pub async fn admit(
             })))
         }
     }
+}
+
+/// Admits the holder of an API token without writing to the ledger (PROTOCOL api-token).
+fn api_access(ledger: &LedgerHandle, token_hash: &str) -> Result<Access, Refusal> {
+    let is_up_to_date = ledger.is_up_to_date();
+    let state = ledger.state();
+    let Some(principal) = state.api_principal(token_hash) else {
+        if !is_up_to_date {
+            return Err(temporary_refusal("its ledger is not up to date"));
+        }
+        let message = "the cell has no such API token: it was revoked, has expired, or has another role";
+        return Err(Refusal::denied(message, "an admin can create one: covey token --role api --name NAME"));
+    };
+    state.check_api_token(&principal, clock::now().wall_ms)?;
+    Ok(Access::Principal { principal, role: Role::User })
 }
 
 /// Returns the proof of removal to present to a removed node. If the placer lacked the authority's key at the

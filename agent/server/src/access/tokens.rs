@@ -1,19 +1,26 @@
-//! `covey token`: tokens for new nodes, new users and metrics.
+//! `covey token`: tokens for new nodes, new users, programs and metrics.
 
 use std::collections::BTreeSet;
 
 use agent_control::errors::invalid;
 use agent_member::{cell::Cell, journal::of_admins, placer_handle::PlacerHandle};
-use api::documents::{
-    OpenEnum,
-    cell::{self, KnownToken, Removed, Token},
+use api::{
+    calls,
+    documents::{
+        OpenEnum,
+        cell::{self, KnownToken, Removed, Token},
+    },
 };
 use host::clock;
-use ledger::{Command, Ledger, Monitoring, Role, RotationStage};
+use ledger::{ApiToken, Command, Ledger, Monitoring, Role, RotationStage};
 use model::error::Refusal;
 
 use super::quota;
-use crate::request::{audit::short_hash, connection::Decided, context::Context};
+use crate::request::{
+    audit::short_hash,
+    connection::Decided,
+    context::{Context, owner_of},
+};
 
 /// Returns the expiry time of a newly created token. This node's ledger copy may not contain the token yet.
 pub(crate) fn token_expiry(ledger: &Ledger, hash: &str, ttl_ms: u64) -> String {
@@ -78,6 +85,26 @@ pub(crate) async fn create_metrics_token(cx: &Context<'_>, hash: &str, ttl_ms: u
     })
 }
 
+/// `covey token --role api`.
+pub(crate) async fn create_api_token(cx: &Context<'_>, call: &calls::CreateApiToken) -> Decided<Token> {
+    let owner = owner_of(&cx.stamp, call.owner.as_ref())?;
+    quota::check_owner(&cx.ledger(), &owner)?;
+    let text = format!("{} made the API token {}@{owner}", cx.by(), call.name);
+    let token =
+        ApiToken { name: call.name.clone(), owner, stack: call.stack.clone(), rights: call.rights.clone() };
+    let command = Command::ApiToken { hash: call.hash.clone(), token, ttl_ms: call.ttl_ms };
+    cx.commit(command, of_admins("token_made", text)).await?;
+    let ledger = cx.ledger();
+    Ok(Token {
+        cell: Some(cx.identity.identity().cell),
+        cell_name: ledger.cell.as_ref().map(|cell| cell.name.clone()),
+        role: OpenEnum::Unknown(cell::API_ROLE.into()),
+        name: Some(call.name.clone()),
+        expires: token_expiry(&ledger, &call.hash, call.ttl_ms),
+        ..Token::default()
+    })
+}
+
 /// Rejects the name of a former owner whose volumes still exist, since volumes outlive their jobs. The ledger
 /// does the other checks.
 pub(crate) async fn check_volumes(cell: &Cell, placer: &PlacerHandle, name: &str) -> Result<(), Refusal> {
@@ -113,9 +140,11 @@ pub(crate) fn tokens(ledger: &Ledger) -> Vec<KnownToken> {
             id,
             role: match token.is_for_metrics {
                 true => OpenEnum::Unknown(cell::METRICS_ROLE.into()),
+                false if token.api.is_some() => OpenEnum::Unknown(cell::API_ROLE.into()),
                 false => token.role.into(),
             },
-            name: token.name.clone(),
+            name: token.api.as_ref().map(|api| api.name.clone()).or_else(|| token.name.clone()),
+            api: token.api.as_deref().cloned(),
             uses: token.uses,
             used: token.used_by.len(),
             expires: clock::rfc3339(token.expires_ms),

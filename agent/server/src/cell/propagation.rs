@@ -28,7 +28,7 @@ impl DirectHandler for calls::ShowPropagation {
     async fn respond(self, cx: &Context<'_>, containers: &Arc<Containers>, _: Client<'_>) -> Responded<Self> {
         let secret = self.secret.as_ref().map(|secret| cx.key(secret));
         if let Some(secret) = &secret
-            && !cx.ledger().may_read(&cx.stamp.principal, &secret.owner)
+            && !cx.ledger().may_list_secret(&cx.stamp.principal, secret)
         {
             let message = format!("you may not read the jobs of `{}`", secret.owner);
             return Err(Refusal::denied(message, "an admin can grant that with `covey user grant`").into());

@@ -9,7 +9,7 @@ use crate::request::context::Context;
 pub(super) fn check(cx: &Context<'_>, name: &str) -> Result<(), Refusal> {
     let reader = &cx.stamp.principal;
     match user_of(name) {
-        Some(user) if !cx.ledger().may_read(reader, &user) => Err(Refusal::denied(
+        Some(user) if !cx.ledger().may_use_images_of(reader, &user) => Err(Refusal::denied(
             format!("`{}` may not use the images of `{user}`", reader.name()),
             "pull or build the image yourself, or ask an admin to load it for all users",
         )),

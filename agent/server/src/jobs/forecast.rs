@@ -119,7 +119,7 @@ impl Question {
         rows: &[TaskRow],
         whys: &[Why],
     ) -> Vec<Diagnosis> {
-        if !cell.ledger.may_read(&self.stamp.principal, &job.owner) {
+        if !cell.ledger.may_read_job(&self.stamp.principal, job) {
             return Vec::new();
         }
         diagnosis::diagnose(cell, job, rows, whys, self.stamp.principal.owner())
@@ -134,8 +134,9 @@ impl Question {
         let DiffJobs { documents, owner, .. } = call;
         let has_time = time_limit();
         let jobs = self.submissions(&mut cell, documents, owner.as_ref())?;
-        // A user with read-only access may still compare the jobs with a file.
-        let may_submit = jobs.iter().any(|new| cell.ledger.may_change(&self.stamp.principal, &new.job.owner));
+        // A user with read-only access may still compare the jobs with a file. A token may compare only what it may submit.
+        let may_submit = self.stamp.principal.is_api_token()
+            || jobs.iter().any(|new| cell.ledger.may_change(&self.stamp.principal, &new.job.owner));
         if may_submit {
             let command = self.submit(&cell, jobs.clone())?;
             admission::check_conflicts(&cell.ledger, &command.documents())?;

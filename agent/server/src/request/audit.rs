@@ -8,7 +8,10 @@ use api::{
     observe::audit::Outcome,
 };
 use gossip::{tls::Verify, token::Token};
-use model::error::{ErrorCode, Refusal};
+use model::{
+    error::{ErrorCode, Refusal},
+    ids::Principal,
+};
 use web::Caller;
 use wire::join::{CertificateRequest, JoinCredentials, JoinResponse};
 
@@ -26,10 +29,7 @@ impl<'a> PendingEntry<'a> {
     pub(crate) fn new(audit: &'a Audit, client: &Caller, action: &Action) -> Self {
         let report = Report {
             user: client.user.name().into(),
-            login: client
-                .login
-                .as_deref()
-                .map(|key| if client.user.is_task() { key.into() } else { short_hash(key) }),
+            login: client.login.as_deref().map(|key| login_id(&client.user, key)),
             verb: action.verb.name(),
             arguments: action.arguments.clone(),
             outcome: Outcome::Unknown,
@@ -69,6 +69,15 @@ impl Drop for PendingEntry<'_> {
     }
 }
 
+/// Identifies the credential of a request. An API token has a new key for each command, so its id is used instead.
+fn login_id(principal: &Principal, key: &str) -> String {
+    match principal.api_token() {
+        Some(token) => token.id.into(),
+        None if principal.is_task() => key.into(),
+        None => short_hash(key),
+    }
+}
+
 fn outcome(refusal: &Refusal) -> Outcome {
     match refusal.code {
         ErrorCode::Denied => Outcome::Denied,
@@ -83,13 +92,18 @@ pub fn record_join(audit: &Audit, from: SocketAddr, wanted: &CertificateRequest,
     let (verb, secret, name) = match &wanted.credentials {
         JoinCredentials::Node { secret, name, .. } => (Report::JOIN, secret, name.as_str()),
         JoinCredentials::Rejoining { secret } => (Report::JOIN, secret, node.as_str()),
-        JoinCredentials::Principal { secret } => (Report::LOGIN, secret, ""),
+        JoinCredentials::Principal { secret } | JoinCredentials::ApiToken { secret } => {
+            (Report::LOGIN, secret, "")
+        }
         JoinCredentials::Returning => return,
     };
     let (user, login, outcome, detail) = match answer {
-        JoinResponse::Principal(new) => {
-            (new.principal.0.as_str(), Some(short_hash(&wanted.public_key.hash())), Outcome::Done, "")
-        }
+        JoinResponse::Principal(new) => (
+            new.principal.name(),
+            Some(login_id(&new.principal, &wanted.public_key.hash())),
+            Outcome::Done,
+            "",
+        ),
         JoinResponse::Node(_) => (name, None, Outcome::Done, ""),
         // No certificate was issued, so the outcome is never unknown.
         JoinResponse::Refused(refusal) if outcome(refusal) == Outcome::Denied => {

@@ -22,7 +22,7 @@ use model::{
 use tokio::time::timeout;
 use web::Caller;
 
-use super::encoded::Encoded;
+use super::{api_tokens, encoded::Encoded};
 
 /// How long to wait for a lagging ledger to learn of a login.
 const MAX_LEDGER_DELAY: Duration = Duration::from_secs(1);
@@ -61,6 +61,9 @@ impl<'a> Access<'a> {
             let ledger = cell.state();
             if principal.is_task() {
                 return ledger.listed_rights(principal).is_some();
+            }
+            if principal.is_api_token() {
+                return ledger.api_token(principal).is_some();
             }
             key.as_ref().is_none_or(|key| {
                 ledger.has_login(principal, key) || ledger.removed_users.contains(principal)
@@ -133,6 +136,10 @@ fn check_client(ledger: &Ledger, client: &Caller, action: &Action) -> Result<(),
         Err(no_quorum("this node has no copy of the ledger yet, so it cannot authenticate users".into()))
     } else if principal.is_task() {
         check_task(ledger, principal, action)
+    } else if principal.is_api_token() {
+        ledger.check_api_token(principal, host::clock::now().wall_ms)?;
+        // This also covers changes, for which the receiving node may read files or fetch images.
+        api_tokens::check_rights(ledger, principal, action)
     } else if !ledger.principals.contains_key(principal) {
         Err(ledger.unknown_principal(principal))
     } else if !ledger.has_login(principal, key) {
@@ -174,6 +181,9 @@ pub(crate) fn check_rights(ledger: &Ledger, principal: &Principal, action: &Acti
     if principal.is_task() {
         check_task(ledger, principal, action)?;
     }
+    if principal.is_api_token() {
+        return api_tokens::check_rights(ledger, principal, action);
+    }
     let of_task = || {
         let what = format!("`covey {}` for the jobs of `{owner}`", action.verb.name());
         ledger.task_lacks(principal, &what, &[format!("{JOBS}{owner}")])
@@ -204,10 +214,10 @@ pub(crate) fn check_rights(ledger: &Ledger, principal: &Principal, action: &Acti
 pub(crate) fn visible_job(
     ledger: &Ledger,
     principal: &Principal,
-    owner: &str,
+    key: &JobKey,
     job: Encoded<JobDetails>,
 ) -> Result<Encoded<JobDetails>, Refusal> {
-    if ledger.may_read(principal, owner) { Ok(job) } else { job.map(JobDetails::public_view) }
+    if ledger.may_read_job(principal, key) { Ok(job) } else { job.map(JobDetails::public_view) }
 }
 
 #[cfg(test)]
@@ -259,7 +269,8 @@ mod tests {
         let document =
             serde_json::json!({"name": "web", "document": {"env": 1}, "versions": [{"version": 1}]});
         let document = Encoded::received(document);
-        let seen = |who: &str| visible_job(&ledger, &Principal(who.into()), "ann", document.clone()).unwrap();
+        let key = JobKey { owner: "ann".into(), name: "web".into() };
+        let seen = |who: &str| visible_job(&ledger, &Principal(who.into()), &key, document.clone()).unwrap();
         assert_eq!(seen("ann"), document);
         assert_eq!(seen("bob"), document);
         let mut public = JobDetails::default();

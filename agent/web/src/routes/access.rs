@@ -52,6 +52,20 @@ pub(super) fn routes() -> Vec<Route> {
             /// 32 random hex digits. Required with an Idempotency-Key, since the cell stores only the hash.
             secret: Option<String>,
         ) -> NewToken, |c| new_token(c, secret, |hash| calls::CreateMetricsToken { hash, ttl_ms }).await?),
+        route!(POST "/v1/api-tokens", "Creates a reusable token with which the covey command acts for one owner", (
+            name: String,
+            /// Defaults to the caller.
+            owner: Option<String>,
+            /// Limits the token to this stack of the owner.
+            stack: Option<String>,
+            rights: Option<BTreeSet<String>>,
+            ttl_ms: u64 = ledger::MAX_TOKEN_TTL_MS,
+            /// 32 random hex digits. Required with an Idempotency-Key, since the cell stores only the hash.
+            secret: Option<String>,
+        ) -> NewToken, |c| {
+            let rights = rights.unwrap_or_default();
+            new_token(c, secret, |hash| calls::CreateApiToken { hash, name, owner, stack, rights, ttl_ms }).await?
+        }),
         route!(DELETE "/v1/tokens/{id}", "Revokes a token", () -> Removed,
             |c| calls::RemoveToken { id: c.path("id")? }),
         route!(GET "/v1/quotas", "Lists quotas and bounds", () -> Single<Quotas>, |_| calls::ListQuotas {}),

@@ -14,7 +14,7 @@ use crate::{
     values::{names::LabelChange, times::DurationArg},
 };
 
-/// Create a token for joining nodes, or for the login of a user
+/// Create a token for joining nodes, for the login of a user, or for CI
 ///
 /// Prints only the token on stdout. The cell stores only a hash, so the token cannot be shown again. Anybody
 /// who has the token can use it until it expires or is used up.
@@ -22,28 +22,33 @@ use crate::{
 /// A node joins with `covey join HOST --token …`, and a user logs in with `covey login`. A `user` may change
 /// their own jobs, and an `admin` may change everything. A `worker` is a less trusted node: it gets only what
 /// its own tasks need, and never votes.
+///
+/// An `api` token lets a program change the jobs of one owner or stack, until the token expires or you revoke it.
+/// The program needs no login: it sets `COVEY_TOKEN` to the token, and `COVEY_SERVER` to the address of a node.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey cell token > token                      then on the machine that joins:\n  \
                   covey join n1 --token @token\n  covey cell token --role user --name ann       then as ann:\n  \
-                  covey login --node n1:7411 --token TOKEN\n  covey cell token ls                           tokens that can still be used",
+                  covey login --node n1:7411 --token TOKEN\n  covey cell token --role api --name ci --stack shop\n  \
+                  covey cell token ls                           tokens that can still be used",
     args_conflicts_with_subcommands = true
 )]
 pub(crate) struct Token {
     #[command(subcommand)]
     pub(crate) verb: Option<TokenVerb>,
     /// Role that the token gives
-    #[arg(long, value_name = "node|worker|user|admin", default_value = "node", value_parser = parse_role)]
-    pub(crate) role: Role,
-    /// Name of the user or admin; required for these roles
-    #[arg(long, value_name = "NAME", required_if_eq_any = [("role", "user"), ("role", "admin")], value_parser = parse_user_name)]
+    #[arg(long, value_name = "node|worker|user|admin|api", default_value = "node", value_parser = parse_role)]
+    pub(crate) role: TokenRole,
+    /// Name of the user, admin or API token; required for these roles
+    #[arg(long, value_name = "NAME", required_if_eq_any = [("role", "user"), ("role", "admin"), ("role", "api")], value_parser = parse_user_name)]
     pub(crate) name: Option<String>,
-    /// Time until the token expires; a login token lasts 24h unless you set this
+    /// Time until the token expires; by default, a login token lasts 24h and an API token 365d
     #[arg(
         long,
         value_name = "DURATION",
         default_value = "1h",
         default_value_if("metrics", "true", "365d"),
+        default_value_if("role", "api", "365d"),
         default_value_if("role", "user", "24h"),
         default_value_if("role", "admin", "24h")
     )]
@@ -54,6 +59,23 @@ pub(crate) struct Token {
     /// A token that may only read /metrics of all agents, for Prometheus; it lasts a year by default
     #[arg(long, conflicts_with_all = ["role", "name", "uses"])]
     pub(crate) metrics: bool,
+    /// User or team for which an API token acts [default: you]
+    #[arg(long, value_name = "OWNER", value_parser = parse_user_name)]
+    pub(crate) owner: Option<String>,
+    /// Limit an API token to this stack of its owner
+    #[arg(long, value_name = "STACK", value_parser = parse_user_name)]
+    pub(crate) stack: Option<String>,
+    /// Give an API token a right that its jobs need; may be repeated
+    #[arg(long, value_name = "RIGHT")]
+    pub(crate) grant: Vec<String>,
+}
+
+/// The value of `--role`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum TokenRole {
+    /// The token admits a node or a user with this role.
+    Member(Role),
+    Api,
 }
 
 fn parse_uses(text: &str) -> Result<u32, &'static str> {
@@ -63,8 +85,8 @@ fn parse_uses(text: &str) -> Result<u32, &'static str> {
 impl Token {
     pub(crate) fn uses(&self) -> u32 {
         self.uses.unwrap_or(match self.role {
-            Role::Node | Role::Worker => 100,
-            Role::User | Role::Admin => 1,
+            TokenRole::Member(Role::Node | Role::Worker) => 100,
+            TokenRole::Member(Role::User | Role::Admin) | TokenRole::Api => 1,
         })
     }
 }
@@ -73,6 +95,8 @@ impl Token {
 ///
 /// Stores the credentials as a context and selects it: from then on every command goes to a node of that cell. The private key
 /// is created on this machine and never leaves it. The certificate is valid for 90 days.
+///
+/// The context is named after the cell, unless you choose a name with -c.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey cell token --role user --name ann           as root on a node: create the token\n  covey \
@@ -83,12 +107,12 @@ pub(crate) struct Login {
     /// Login token, or @FILE to read it from a file [default: $COVEY_TOKEN]
     #[arg(long, value_name = "TOKEN")]
     pub(crate) token: Option<String>,
-    /// Name of the context [default: the name of the cell]
-    #[arg(long, value_name = "NAME", value_parser = parse_context_name)]
+    // The value of the global option `-c`.
+    #[arg(skip)]
     pub(crate) context: Option<String>,
 }
 
-fn parse_context_name(text: &str) -> Result<String, String> {
+pub(crate) fn parse_context_name(text: &str) -> Result<String, String> {
     if model::job::name::is_label(text) && text != crate::context::LOCAL {
         Ok(text.to_owned())
     } else {
@@ -110,8 +134,13 @@ pub(crate) enum Context {
     },
 }
 
-fn parse_role(text: &str) -> Result<Role, String> {
-    serde_json::from_value(text.into()).map_err(|_| "must be node, worker, user or admin".into())
+fn parse_role(text: &str) -> Result<TokenRole, String> {
+    if text == "api" {
+        return Ok(TokenRole::Api);
+    }
+    serde_json::from_value(text.into())
+        .map(TokenRole::Member)
+        .map_err(|_| "must be node, worker, user, admin or api".into())
 }
 
 pub(super) fn parse_user_name(text: &str) -> Result<String, String> {

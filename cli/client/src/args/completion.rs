@@ -43,6 +43,8 @@ pub(crate) struct Expected {
     pub(crate) socket: Option<PathBuf>,
     /// The line's `--node`.
     pub(crate) node: Option<String>,
+    /// The line's `-c`.
+    pub(crate) context: Option<String>,
 }
 
 impl Expected {
@@ -88,6 +90,7 @@ impl Expected {
     fn remember(&mut self, long: &str, value: &str) {
         match long {
             "socket" => self.socket = Some(value.into()),
+            "context" => self.context = Some(value.into()),
             "node" => self.node = endpoint(value).ok(),
             _ => {}
         }

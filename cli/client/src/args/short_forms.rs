@@ -55,7 +55,7 @@ pub(crate) const SHORT_FORMS: &[(&str, &str)] = &[
 ];
 
 /// The global options that are followed by a value.
-const OPTIONS_WITH_VALUE: [&str; 2] = ["--socket", "--node"];
+const OPTIONS_WITH_VALUE: [&str; 4] = ["--socket", "--node", "--context", "-c"];
 
 /// Expands the short forms in a command line that starts with the program's name.
 pub(crate) fn expand(line: impl IntoIterator<Item = impl Into<OsString>>) -> Vec<OsString> {

@@ -6,7 +6,7 @@ use api::{JobName, calls};
 use model::job::stack::STACK_LABEL;
 use tokio::time::timeout;
 
-use super::{block_on, connect};
+use super::{access::context::server_from_env, block_on, connect};
 use crate::{
     args::completion::{Expected, Kind},
     output::{Output, full_name},
@@ -23,10 +23,13 @@ const NAMES_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) fn print_candidates(line: &[OsString]) {
     let Some((prefix, before)) = line.split_last() else { return };
     let Some(prefix) = prefix.to_str() else { return };
-    let Expected { words, kinds, socket, node } = Expected::after(before, prefix);
+    let Expected { words, kinds, socket, node, context } = Expected::after(before, prefix);
     let mut candidates = BTreeSet::from_iter(words);
+    // Presenting an API token can take much longer than the shell should wait.
+    let needs_token = context.is_none() && server_from_env().is_some();
     if !kinds.is_empty()
-        && let Ok(session) = connect(socket, node.as_deref(), false)
+        && !needs_token
+        && let Ok(session) = connect(socket, node.as_deref(), context.as_deref(), false)
     {
         let lookup = add_names(&mut candidates, kinds, prefix, &session);
         let _ = block_on(async { timeout(NAMES_TIMEOUT, lookup).await });

@@ -8,7 +8,8 @@ use super::{Context, ContextError, ContextStore};
 
 /// The login of one context.
 pub(crate) struct Login {
-    store: ContextStore,
+    /// `None` if the login is kept only in memory.
+    store: Option<ContextStore>,
     name: String,
     context: Mutex<Context>,
 }
@@ -16,7 +17,22 @@ pub(crate) struct Login {
 impl Login {
     /// Wraps the `context` that is stored under `name`.
     pub(crate) fn new(store: ContextStore, name: String, context: Context) -> Login {
-        Login { store, name, context: Mutex::new(context) }
+        Login { store: Some(store), name, context: Mutex::new(context) }
+    }
+
+    /// Wraps credentials that last for one command.
+    pub(crate) fn in_memory(context: Context) -> Login {
+        Login { store: None, name: context.cell_name.clone(), context: Mutex::new(context) }
+    }
+
+    /// Replaces the stored node list if `change` returns a new one.
+    pub(crate) fn change_nodes(
+        &self,
+        change: impl FnOnce(&[String]) -> Option<Vec<String>>,
+    ) -> Result<(), ContextError> {
+        let Some(store) = &self.store else { return Ok(()) };
+        let context = store.load(&self.name)?;
+        change(&context.nodes).map_or(Ok(()), |nodes| store.save(&self.name, &Context { nodes, ..context }))
     }
 
     pub(crate) fn credentials(&self) -> Result<ClientCredentials, ContextError> {
@@ -33,8 +49,9 @@ impl Login {
             return true;
         }
         *context = Context { cell: new.cell, certificate, authority, ..context.clone() };
-        let stored = self.store.load(&self.name).and_then(|stored| match stored.key == context.key {
-            true => self.store.save(&self.name, &Context { nodes: stored.nodes, ..context.clone() }),
+        let Some(store) = &self.store else { return true };
+        let stored = store.load(&self.name).and_then(|stored| match stored.key == context.key {
+            true => store.save(&self.name, &Context { nodes: stored.nodes, ..context.clone() }),
             // The user has logged in again meanwhile.
             false => Ok(()),
         });
@@ -50,7 +67,7 @@ impl Login {
     /// different authority.
     pub(crate) fn reload(&self) -> bool {
         let mut context = self.context.lock();
-        let stored = self.store.load(&self.name).ok();
+        let stored = self.store.as_ref().and_then(|store| store.load(&self.name).ok());
         let newer = stored.filter(|it| it.principal == context.principal && it.cell != context.cell);
         newer.map(|newer| *context = newer).is_some()
     }

@@ -42,12 +42,15 @@ impl Principal {
         self.0.contains('/')
     }
 
-    /// Returns the name that the principal acts under: a user's own name, or a task's owner.
+    /// Returns the name that the principal acts under: a user's own name, or the owner of a task or an API token.
     pub fn owner(&self) -> &str {
+        if let Some(token) = self.api_token() {
+            return token.owner;
+        }
         self.0.split_once('/').map_or(&self.0, |(owner, _)| owner)
     }
 
-    /// Returns the display name, such as `ann` or `ann/controller/0`.
+    /// Returns the display name, such as `ann`, `ci@ann` or `ann/controller/0`.
     pub fn name(&self) -> &str {
         self.0.split_once('#').map_or(&self.0, |(name, _)| name)
     }
@@ -55,7 +58,7 @@ impl Principal {
     /// Returns the account that limits are charged to. All of an owner's tasks share one account, which is
     /// separate from the owner's own (PROTOCOL task-principal).
     pub fn account(&self) -> Principal {
-        if self.is_task() { Principal(format!("{}/*", self.owner())) } else { self.clone() }
+        if self.is_task() { Principal(format!("{}/*", self.owner())) } else { Principal(self.name().into()) }
     }
 
     /// Parses a task's principal. Returns `None` if the principal is not a task or is malformed.

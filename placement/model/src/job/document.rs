@@ -164,6 +164,7 @@ impl Job {
         table.read("stop_after", &mut job.stop_after_ms, |f| duration(f, 1_000..=366 * DAY_MS))?;
         table.read("domain", &mut job.domain, super::domain::read)?;
         table.read("allow", &mut job.allow, network::allow)?;
+        table.read("cell", &mut job.cell, |f| f.text("the name of a cell").map(String::from))?;
         network::check(&table, &job)?;
         allocs::check(&table, &job)?;
         singleton::check(&table, &job)?;

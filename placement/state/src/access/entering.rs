@@ -62,6 +62,10 @@ impl Ledger {
             return Ok(());
         }
         match command.right() {
+            Right::EndJob(job) if principal.is_api_token() => {
+                check_not_reserved(job)?;
+                self.check_stack_job(principal, job)
+            }
             // A user gains no rights by stopping a job.
             Right::EndJob(_) if !principal.is_task() => Ok(()),
             Right::OperateJob(job) if principal.0 == job.owner => Ok(()),
@@ -71,6 +75,9 @@ impl Ledger {
             }
             Right::ChangeSecret(secret) => self.authorize_secret(principal, secret),
             Right::SubmitJobs => self.authorize_submitted(principal, command),
+            Right::ActForOwner(_) if principal.is_api_token() => {
+                Err(self.outside_limit(principal, "alert rules"))
+            }
             Right::Admin | Right::ActForOwner(_) => Ok(()),
         }
     }
@@ -150,6 +157,7 @@ impl Ledger {
     /// stopped jobs and earlier versions, which may run again.
     fn authorize_secret(&self, principal: &Principal, secret: &JobKey) -> Result<(), Refusal> {
         check_not_reserved(secret)?;
+        self.check_stack_secret(principal, &secret.name)?;
         let mut entered = Entered::default();
         for (key, record) in self.jobs_of(&secret.owner) {
             let is_mentioned = record.versions.iter().any(|known| known.document.mentions(&secret.name));
@@ -183,6 +191,7 @@ impl Ledger {
         let mut checked = BTreeSet::new();
         let mut reached = BTreeSet::new();
         while let Some(name) = names.pop() {
+            self.check_stack_job(principal, &JobKey { owner: owner.into(), name: name.clone() })?;
             for (key, record) in by_link.remove(&name).unwrap_or_default() {
                 if checked.insert(key) {
                     self.authorize_versions(principal, key, record)?;
@@ -205,6 +214,7 @@ impl Ledger {
         check_not_reserved(key)?;
         for known in record.versions.iter().rev() {
             let job = known.document.job()?;
+            self.check_stack_identity(principal, &job)?;
             let what = format!("version {} of the job {key}", known.version.number);
             let mut needed = required_rights(&job);
             needed.extend(job.task.container.identity.iter().flatten().cloned());

@@ -30,7 +30,7 @@ pub const READ_JOBS: &str = "read.jobs";
 /// Prefix of the right to change the jobs of the named owner.
 pub const JOBS: &str = "jobs:";
 /// Prefix of the right to run tasks in the named prod band without a quota.
-const BAND: &str = "band.";
+pub(super) const BAND: &str = "band.";
 /// Run containers without a user namespace: root in the container is root on the node.
 const HOST_USERS: &str = "kernel.host_users";
 /// Use a node's network, which bypasses the network policy, and forward any of its ports.
@@ -219,6 +219,9 @@ impl Ledger {
         if principal.is_task() {
             return self.task_has_right(principal, right);
         }
+        if let Some(token) = self.api_token(principal) {
+            return self.token_has_right(token, right);
+        }
         self.role(principal) == Some(Role::Admin)
             || self.principals.get(principal).is_some_and(|record| covered(&record.grants, right))
     }
@@ -243,6 +246,7 @@ impl Ledger {
     /// # Errors
     /// Returns `denied` with the missing rights and the command that grants them.
     pub(crate) fn authorize_job(&self, principal: &Principal, owner: &str, job: &Job) -> Result<(), Refusal> {
+        self.check_stack_version(principal, owner, job)?;
         if let Some(listed) = &job.task.container.identity {
             self.authorize_identity(principal, owner, &job.name, listed)?;
         }
@@ -260,8 +264,8 @@ impl Ledger {
         if missing.is_empty() {
             return Ok(());
         }
-        if principal.is_task() {
-            return Err(self.task_lacks(principal, &format!("the job {}", job.name), &missing));
+        if principal.is_task() || principal.is_api_token() {
+            return Err(self.lacks(principal, &format!("the job {}", job.name), &missing));
         }
         let who = &principal.0;
         let rights = missing.join(" ");

@@ -9,7 +9,10 @@ use model::{
 };
 use serde_json::Value;
 
-use super::grants::{covered, is_right, known_rights};
+use super::{
+    api_tokens::revoked,
+    grants::{covered, is_right, known_rights},
+};
 use crate::{Command, JobRecord, Ledger};
 
 impl Ledger {
@@ -36,8 +39,11 @@ impl Ledger {
             && self.listed_rights(principal).is_some_and(|listed| covered(&listed, right))
     }
 
-    /// The rights of a user or a task beyond those of the role.
+    /// The rights of a user, a task or an API token beyond those of the role.
     pub fn granted_rights(&self, principal: &Principal) -> BTreeSet<String> {
+        if let Some(token) = self.api_token(principal) {
+            return token.rights.iter().filter(|right| self.token_has_right(token, right)).cloned().collect();
+        }
         let Some(mut listed) = self.listed_rights(principal) else {
             return self.principals.get(principal).map(|record| record.grants.clone()).unwrap_or_default();
         };
@@ -48,6 +54,9 @@ impl Ledger {
 
     /// Returns a refusal that explains why the principal has no role.
     pub fn unknown_principal(&self, principal: &Principal) -> Refusal {
+        if principal.is_api_token() {
+            return revoked(principal);
+        }
         let who = principal.name();
         if !principal.is_task() {
             let hint = "log in again with a new token: `covey token --role user --name NAME` on a member";
@@ -130,9 +139,12 @@ impl Ledger {
         if principal.is_task() {
             return self.task_lacks(principal, what, rights);
         }
-        let who = &principal.0;
+        let who = principal.name();
+        let hint = match principal.is_api_token() {
+            true => format!("an admin can create a token with --grant {}", rights.join(" --grant ")),
+            false => format!("an admin can grant it: covey grant {who} {}", rights.join(" ")),
+        };
         let rights = rights.join(" ");
-        let hint = format!("an admin can grant it: covey grant {who} {rights}");
         Refusal::denied(format_args!("`{who}` lacks rights that {what} needs: {rights}"), &hint)
     }
 }

@@ -113,6 +113,7 @@ impl Ledger {
     fn forget_owner(&mut self, name: &str) {
         self.removed_users.remove(&Principal(name.into()));
         self.forget_in_teams(&Principal(name.into()));
+        self.revoke_api_tokens_of(name);
         self.bounds.remove(name);
         self.ceilings.remove(name);
         Arc::make_mut(&mut self.settings.alerts).rules.remove(name);

@@ -5,6 +5,7 @@
 //! retried and counts once.
 
 use alloc::{
+    boxed::Box,
     collections::BTreeSet,
     format,
     string::{String, ToString},
@@ -21,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use super::owner_ids::new_owner_id;
 use crate::{
-    Access, Answer, Ledger, Rejection, UnknownFields,
+    Access, Answer, ApiToken, Ledger, Rejection, UnknownFields,
     answer::{CHANGED, UNCHANGED},
     context::Context,
     role::Role,
@@ -62,6 +63,8 @@ pub struct TokenRecord {
     /// Whether the token only grants access to metrics. Such a token has zero `uses`.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub is_for_metrics: bool,
+    /// Set for an API token, which also has zero `uses`.
+    pub api: Option<Box<ApiToken>>,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
@@ -162,6 +165,7 @@ impl Ledger {
             expires_ms: at.ms.saturating_add(new.ttl_ms),
             by: at.by.cloned(),
             is_for_metrics: false,
+            api: None,
             unknown_fields: UnknownFields::new(),
         };
         match self.tokens.get(new.hash) {
@@ -173,7 +177,7 @@ impl Ledger {
         }
         self.tokens.retain(|_, token| token.expires_ms > at.ms);
         if self.tokens.len() >= MAX_TOKENS {
-            self.tokens.retain(|_, token| token.is_for_metrics || !token.is_used_up());
+            self.tokens.retain(|_, token| token.is_for_metrics || token.api.is_some() || !token.is_used_up());
         }
         if self.tokens.len() >= MAX_TOKENS {
             return Err(AccessReason::TooManyTokens.into());

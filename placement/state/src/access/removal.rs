@@ -66,6 +66,7 @@ impl Ledger {
         self.principals.remove(principal).ok_or_else(|| no_user(principal))?;
         self.removed_users.insert(principal.clone());
         self.forget_in_teams(principal);
+        self.revoke_api_tokens_of(&principal.0);
         // Otherwise anyone with one of the user's tokens could log in again.
         self.tokens.retain(|_, token| token.name.as_ref() != Some(&principal.0));
         Ok(CHANGED)

@@ -15,7 +15,22 @@ use model::{
 use serde_json::Value;
 
 use super::{grants, principals::ROOT};
-use crate::{Command, Ledger, Right, role::Role};
+use crate::{Command, Ledger, Right, role::Role, wording::excerpt};
+
+/// Checks the key `cell` of a job's document against the name of the cell that receives it.
+///
+/// # Errors
+/// Returns `invalid` if the document names another cell.
+pub fn check_cell_name(document: &Value, cell: &str) -> Result<(), Refusal> {
+    let Some(wanted) = document["cell"].as_str().filter(|wanted| !wanted.eq_ignore_ascii_case(cell)) else {
+        return Ok(());
+    };
+    let job = excerpt(document["name"].as_str().unwrap_or_default());
+    let message =
+        format!("job {job} is meant for the cell `{}`, but this is the cell `{cell}`", excerpt(wanted));
+    Err(Refusal::invalid(message)
+        .with_hint("select the other cell with -c CONTEXT, or change the job's `cell`"))
+}
 
 impl Ledger {
     /// The role of a principal. None if the cell does not know it.
@@ -24,6 +39,7 @@ impl Ledger {
             Some(record) => Some(record.role),
             // A task is a plain user, whatever its owner's role.
             None if principal.is_task() => self.job_with_identity(principal).map(|_| Role::User),
+            None if principal.is_api_token() => self.api_token(principal).map(|_| Role::User),
             None => (principal.0 == ROOT).then_some(Role::Admin),
         }
     }
@@ -46,6 +62,11 @@ impl Ledger {
     ) -> Result<(), Refusal> {
         let role = self.role(principal).ok_or_else(|| self.unknown_principal(principal))?;
         self.check_role(principal, role, command)?;
+        if let Some(cell) = &self.cell {
+            for (_, document) in command.documents() {
+                check_cell_name(document, &cell.name)?;
+            }
+        }
         for (key, document) in command.documents().into_iter().filter(|_| role != Role::Admin) {
             self.check_may_change(principal, key)?;
             // An unreadable document is refused later, with a better message.
@@ -66,9 +87,14 @@ impl Ledger {
         self.authorize_entered_jobs(principal, command)
     }
 
-    /// Whether a principal may change an owner's jobs, as that owner, as a team member, or with the right to
+    /// Whether a principal may change all of an owner's jobs, as that owner, as a team member, or with the right to
     /// change all jobs.
     pub fn may_change(&self, principal: &Principal, owner: &str) -> bool {
+        self.acts_for(principal, owner) && self.stack_limit(principal).is_none()
+    }
+
+    /// Like [`Self::may_change`], but also true for a token that may change only one of the owner's stacks.
+    pub fn acts_for(&self, principal: &Principal, owner: &str) -> bool {
         let of_owner = || self.has_right(principal, &format!("{}{owner}", grants::JOBS));
         let known = self.role(principal).is_some_and(|role| !role.is_for_nodes());
         known && (principal.owner() == owner || self.has_right(principal, grants::ADMIN_JOBS) || of_owner())
@@ -83,6 +109,9 @@ impl Ledger {
     pub fn readable_owners(&self, principal: &Principal) -> Option<BTreeSet<String>> {
         if self.has_right(principal, grants::READ_JOBS) || self.has_right(principal, grants::ADMIN_JOBS) {
             return None;
+        }
+        if principal.is_api_token() && !self.may_change(principal, principal.owner()) {
+            return Some(BTreeSet::new());
         }
         let granted = self.granted_rights(principal);
         let teams = granted.iter().filter_map(|right| right.strip_prefix(grants::JOBS));
@@ -135,7 +164,8 @@ impl Ledger {
     fn check_may_change(&self, principal: &Principal, job: &JobKey) -> Result<(), Refusal> {
         let who = principal.name();
         let owner = &job.owner;
-        if self.may_change(principal, owner) {
+        // `authorize_entered_jobs` checks the stack of a token.
+        if self.acts_for(principal, owner) {
             return Ok(());
         }
         let message = format_args!("`{who}` may not change the jobs of `{owner}`, such as {job}");

@@ -210,6 +210,13 @@ impl JobRoute {
     }
 }
 
+impl JobRoute {
+    /// Whether `name` is this route's domain, or lies above or below it.
+    pub(crate) fn overlaps_domain(&self, name: &str) -> bool {
+        is_within(name, &self.route.name) || is_within(&self.route.name, name)
+    }
+}
+
 impl Ledger {
     /// Returns the routes of all jobs, including stopped ones. If a recovery gave a domain to two owners, the
     /// older job wins.

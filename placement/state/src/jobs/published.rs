@@ -106,7 +106,8 @@ impl Ledger {
             for port in published(document).into_iter().filter(|port| !port.wants_free_port()) {
                 let reserved = cached.get_or_insert_with(|| self.reserved_ports());
                 let Some(&other) = reserved.get(&port.key()) else { continue };
-                if other.owner != job.owner && !self.may_change(principal, &other.owner) {
+                let is_own = other.owner == job.owner && self.check_stack_job(principal, other).is_ok();
+                if !is_own && !self.may_change(principal, &other.owner) {
                     let message =
                         format!("job {job} cannot publish the port {port}: the stopped job {other} has it");
                     let hint =

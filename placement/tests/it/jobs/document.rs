@@ -30,7 +30,7 @@ pub(crate) fn is_same_version(a: &Value, b: &Value) -> bool {
 #[test]
 fn a_parsed_job_has_the_settings_that_the_table_of_keys_declares() {
     let old = json!({"name": "web", "stack": "shop", "task": {"image": "old"}});
-    let now = json!({"name": "web", "stack": "shop", "task": {"image": "new"}, "require": ["a=b"],
+    let now = json!({"name": "web", "stack": "shop", "task": {"image": "new"}, "require": ["a=b"], "cell": "east",
         "count": {"min": 3, "max": 5}, "parallelism": 2, "labels": {"a": "b"}, "max_unavailable": 2, "update": {"watch": "1s"},
         "alert": [{"name": "high", "metric": "m", "above": 1}], "after": ["db"], "rebalance": false, "domain": "a.org",
         "allow": ["bob"], "backup": {"keep": 2}, "before_backup": ["sync"], "aliases": ["w"], "publish": ["80:80"]});

@@ -32,13 +32,16 @@ use crate::{args::number, jobfile::DocumentOverride};
 /// Several files are accepted together or not at all. A job with `after = ["db"]` is started or updated once
 /// db is ready. If its update is rolled back, so is the update of db.
 ///
+/// With several -c options, the command deploys to one cell after the other. It waits in each cell as with
+/// --wait, and stops at the first rollback or other failure.
+///
 /// With an image instead of a file, one task runs on a node that has room for it. The command prints the
 /// task's output and exits with its exit code, or with 125 if it could not run. Ctrl-C stops the task.
 /// Piped input is passed on. Only named volumes are left behind. With -d, the image runs as a service.
 ///
 /// Words after the image are passed to its entry point, as in Docker. A command after -- replaces the entry
 /// point.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 #[command(
     after_help = "Examples:\n  covey run web.toml --wait --timeout 1m\n  covey run web.toml --count 3 --set \
                         task.memory=64MiB\n  sed s/v1/v2/ web.toml | covey run -\n  covey run -it alpine:3 sh\n  \

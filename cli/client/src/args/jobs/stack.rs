@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use super::wait_options::WaitOptions;
 
 /// How Compose files are read.
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposeOptions {
     /// Name of the stack [default: `name` in the file, or its directory]
     #[arg(long, value_name = "NAME", help_heading = "Compose files")]

@@ -1,6 +1,6 @@
 //! `covey login` and `covey context`: the user's credentials, and the cell that commands go to.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{env, net::SocketAddr, time::Duration};
 
 use api::documents::{
     List,
@@ -20,7 +20,7 @@ use tokio::{
 use wire::join::{JoinCredentials, JoinResponse, NewPrincipal};
 
 use crate::{
-    args::cell,
+    args::{self, cell},
     context::{Context, ContextError, ContextStore, LOCAL, Login},
     endpoint::{Endpoint, RemoteCell, failed_attempt},
     failure::Failure,
@@ -32,15 +32,56 @@ use crate::{
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Chooses where requests go: to `node` if given, otherwise to the selected context's cell, otherwise to this
-/// machine's agent.
-pub(crate) fn endpoint(node: Option<&str>, socket: impl FnOnce() -> Endpoint) -> Result<Endpoint, Failure> {
+/// The environment variable with the address of the node that gets the API token.
+const SERVER_VARIABLE: &str = "COVEY_SERVER";
+
+/// The node that the environment names, if any.
+pub(crate) fn server_from_env() -> Option<String> {
+    env::var(SERVER_VARIABLE).ok().filter(|text| !text.is_empty())
+}
+
+/// Connects to `server` with the API token in the environment. Reads and writes no context.
+pub(crate) async fn endpoint_with_token(server: &str) -> Result<Endpoint, Failure> {
+    let node =
+        args::endpoint(server).map_err(|why| Failure::Arguments(format!("{SERVER_VARIABLE}: {why}")))?;
+    let Some(given) = token::from_env() else {
+        return Err(Failure::Arguments(format!(
+            "{SERVER_VARIABLE} needs a token: set {TOKEN_VARIABLE} to the output of `covey token --role api --name NAME`"
+        )));
+    };
+    let token = token::read(&given, TOKEN_VARIABLE)?;
+    let credentials = JoinCredentials::ApiToken { secret: token.secret().to_owned() };
+    let context = request_context(&node, token, &credentials).await.map_err(|why| match why {
+        Failure::NoNodeAnswers(_) => {
+            let hint = format!(
+                "check that {SERVER_VARIABLE} is a node of the token's cell, and that UDP reaches it"
+            );
+            Failure::new(why.refusal().code, why.to_string(), Some(&hint))
+        }
+        other => other,
+    })?;
+    output::set_current_user(context.principal.owner());
+    let nodes = context.nodes.clone();
+    Ok(Endpoint::Remote(Box::new(RemoteCell::new(Login::in_memory(context), nodes))))
+}
+
+/// Chooses where requests go: to the cell of the context `chosen` or of the selected context, and otherwise to this
+/// machine's agent. `node` replaces the addresses of the context.
+pub(crate) fn endpoint(
+    node: Option<&str>,
+    chosen: Option<&str>,
+    socket: impl FnOnce() -> Endpoint,
+) -> Result<Endpoint, Failure> {
     let store = match ContextStore::open() {
         Ok(store) => store,
-        Err(ContextError::NoHome) if node.is_none() => return Ok(socket()),
+        Err(ContextError::NoHome) if node.is_none() && chosen.is_none() => return Ok(socket()),
         Err(why) => return Err(why.into()),
     };
-    let Some(name) = selected_context(&store, node)? else {
+    let name = match chosen {
+        Some(name) => Some(name.to_owned()),
+        None => selected_context(&store, node)?,
+    };
+    let Some(name) = name else {
         let Some(node) = node else { return Ok(socket()) };
         let hint = format!(
             "create a token on a node with `covey token --role user --name NAME`, then run `covey login --node {node} \
@@ -65,7 +106,7 @@ pub(crate) fn endpoint(node: Option<&str>, socket: impl FnOnce() -> Endpoint) ->
         );
         return Err(model::error::Refusal::new(ErrorCode::Denied, message, Some(&hint)).into());
     }
-    output::set_current_user(&me.principal.0);
+    output::set_current_user(me.principal.owner());
     let nodes = node.map_or_else(|| context.nodes.clone(), |node| vec![node.to_owned()]);
     Ok(Endpoint::Remote(Box::new(RemoteCell::new(Login::new(store, name, context), nodes))))
 }
@@ -91,29 +132,19 @@ pub(crate) async fn login(args: cell::Login, node: Option<String>, out: &Output)
             "a login needs a token: give --token TOKEN or --token @FILE, or set {TOKEN_VARIABLE}"
         )));
     };
+    if let Some(name) = &args.context {
+        cell::parse_context_name(name)
+            .map_err(|why| Failure::Arguments(format!("the name of a context {why}")))?;
+    }
     let store = ContextStore::open()?;
     let token = token::read(&given, from)?;
-    let key = Key::generate()
-        .map_err(|why| Failure::new(ErrorCode::Io, format!("cannot create a private key: {why}"), None))?;
-    let new = join_with_retry(&node, &token, &key).await?;
-    let mut nodes = vec![node.clone()];
-    nodes.extend(new.nodes.iter().map(SocketAddr::to_string).filter(|other| *other != node));
+    let credentials = JoinCredentials::Principal { secret: token.secret().to_owned() };
+    let context = request_context(&node, token, &credentials).await?;
     // Cell names may contain upper-case letters, but context names may not.
-    let name = args.context.unwrap_or_else(|| match new.cell.to_ascii_lowercase() {
+    let name = args.context.unwrap_or_else(|| match context.cell_name.to_ascii_lowercase() {
         name if name == LOCAL => format!("{name}-cell"),
         name => name,
     });
-    let context = Context {
-        version: 1,
-        cell: token.cell,
-        cell_name: new.cell,
-        principal: new.principal,
-        role: new.role,
-        nodes,
-        key: key.pem(),
-        certificate: new.certificate,
-        authority: new.authority,
-    };
     // Checks the credentials before they are stored.
     context.credentials(&name)?;
     store.save(&name, &context)?;
@@ -123,16 +154,46 @@ pub(crate) async fn login(args: cell::Login, node: Option<String>, out: &Output)
         "nodes": context.nodes,
     });
     let Context { cell_name, principal, role, .. } = context;
-    let text = format!("logged in to cell {cell_name} as {} ({role}); selected context {name}", principal.0);
+    let text =
+        format!("logged in to cell {cell_name} as {} ({role}); selected context {name}", principal.name());
     out.print_either(&document, &printable(&text))
+}
+
+/// Obtains a certificate for a new key from `node`, which must belong to the cell that the token names.
+async fn request_context(
+    node: &str,
+    token: Token,
+    credentials: &JoinCredentials,
+) -> Result<Context, Failure> {
+    let key = Key::generate()
+        .map_err(|why| Failure::new(ErrorCode::Io, format!("cannot create a private key: {why}"), None))?;
+    let new = join_with_retry(node, &token, &key, credentials).await?;
+    let mut nodes = vec![node.to_owned()];
+    nodes.extend(new.nodes.iter().map(SocketAddr::to_string).filter(|other| *other != node));
+    Ok(Context {
+        version: 1,
+        cell: token.cell,
+        cell_name: new.cell,
+        principal: new.principal,
+        role: new.role,
+        nodes,
+        key: key.pem(),
+        certificate: new.certificate,
+        authority: new.authority,
+    })
 }
 
 /// Requests a certificate until the node grants or refuses it. Each attempt has the same key, so that the token is used only
 /// once.
-async fn join_with_retry(node: &str, token: &Token, key: &Key) -> Result<NewPrincipal, Failure> {
+async fn join_with_retry(
+    node: &str,
+    token: &Token,
+    key: &Key,
+    credentials: &JoinCredentials,
+) -> Result<NewPrincipal, Failure> {
     let deadline = Instant::now() + LOGIN_TIMEOUT;
     loop {
-        let why = match join_once(node, token, key).await {
+        let why = match join_once(node, token, key, credentials).await {
             Ok(JoinResponse::Principal(new)) => return Ok(*new),
             Ok(JoinResponse::Refused(refusal)) if refusal.code != ErrorCode::NoQuorum => {
                 return Err(refusal.into());
@@ -151,12 +212,16 @@ async fn join_with_retry(node: &str, token: &Token, key: &Key) -> Result<NewPrin
     }
 }
 
-async fn join_once(node: &str, token: &Token, key: &Key) -> Result<JoinResponse, String> {
+async fn join_once(
+    node: &str,
+    token: &Token,
+    key: &Key,
+    credentials: &JoinCredentials,
+) -> Result<JoinResponse, String> {
     let addresses = lookup_host(node).await.map_err(|why| format!("cannot look up its name: {why}"))?;
     let mut why = "its name has no address".to_owned();
     for to in addresses {
-        let whom = JoinCredentials::Principal { secret: token.secret().to_owned() };
-        match request_join(to, &token.cell, key, whom).await {
+        match request_join(to, &token.cell, key, credentials.clone()).await {
             Ok(joined) => return Ok(joined),
             Err(error) => why = RequestJoinError::to_string(&error),
         }
@@ -201,12 +266,13 @@ pub(crate) fn select(name: &str, out: &Output) -> Result<(), Failure> {
 }
 
 /// Stores the order in which nodes responded, unless the context has changed in the meantime.
-pub(crate) fn save_node_order(before: &[String], now: &[String]) {
-    change_nodes(|stored| (stored == before).then(|| now.to_vec()));
+pub(crate) fn save_node_order(before: &[String], endpoint: &Endpoint) {
+    endpoint.change_stored_nodes(|stored| (stored == before).then(|| endpoint.nodes()));
 }
 
-/// Stores the current addresses of the cell's nodes. `answered` is the address of the node that sent them.
-pub(crate) fn save_node_addresses(nodes: &List<Node>, answered: Option<String>) {
+/// Stores the current addresses of the cell's nodes.
+pub(crate) fn save_node_addresses(nodes: &List<Node>, endpoint: &Endpoint) {
+    let answered = endpoint.nodes().into_iter().next();
     let alive = nodes.items.iter().filter(|node| node.state.is(NodeState::Alive) && !node.worker);
     let addresses = alive.filter_map(|node| node.addr.as_ref()?.parse::<SocketAddr>().ok());
     let mut known: Vec<String> = addresses.map(|addr| addr.to_string()).collect();
@@ -214,25 +280,11 @@ pub(crate) fn save_node_addresses(nodes: &List<Node>, answered: Option<String>) 
         return;
     }
     known.sort_by_key(|addr| Some(addr) != answered.as_ref());
-    change_nodes(|stored| {
+    endpoint.change_stored_nodes(|stored| {
         // Host names that the user gave are kept: they may stay valid when addresses change.
         known.extend(stored.iter().filter(|node| node.parse::<SocketAddr>().is_err()).cloned());
         (known != stored).then_some(known)
     });
-}
-
-/// Replaces the selected context's node list if `change` returns a new one. Errors are only logged, because
-/// the command does not depend on this.
-fn change_nodes(change: impl FnOnce(&[String]) -> Option<Vec<String>>) {
-    let update = || -> Result<(), ContextError> {
-        let store = ContextStore::open()?;
-        let Some(name) = store.current()? else { return Ok(()) };
-        let context = store.load(&name)?;
-        change(&context.nodes).map_or(Ok(()), |nodes| store.save(&name, &Context { nodes, ..context }))
-    };
-    if let Err(why) = update() {
-        tracing::debug!("cannot store the addresses of the nodes: {why}");
-    }
 }
 
 /// Describes the verb's action for error messages.

@@ -19,14 +19,17 @@ use crate::{
 };
 
 pub(crate) async fn token(args: cell::Token, session: &Session) -> Result<(), Failure> {
-    let role = args.role;
+    let cell::TokenRole::Member(role) = args.role else { return api_token(args, session).await };
+    if args.owner.is_some() || args.stack.is_some() || !args.grant.is_empty() {
+        return Err(Failure::Arguments("--owner, --stack and --grant need --role api".into()));
+    }
     let uses = args.uses();
     let ttl_ms = args.ttl.millis();
     if args.metrics {
         let (token, made) = create(|hash| calls::CreateMetricsToken { hash, ttl_ms }, session).await?;
         return session.out.print_either(&json!(NewToken::new(token.clone(), made)), &token);
     }
-    if let (Role::Node | Role::Worker, Some(name)) = (args.role, &args.name) {
+    if let (Role::Node | Role::Worker, Some(name)) = (role, &args.name) {
         let hint = format!(
             "for a user: covey token --role user --name {name}; a node sets its own name when it joins"
         );
@@ -40,6 +43,25 @@ pub(crate) async fn token(args: cell::Token, session: &Session) -> Result<(), Fa
     if let Some(name) = made.name.as_deref().filter(|_| made.is_team).map(printable) {
         say!("covey: warning: `{name}` is a team: whoever logs in with this token owns its jobs and volumes");
         say!("  hint: if you did not mean that, revoke the token: `covey token ls`, `covey token rm ID`");
+    }
+    session.out.print_either(&json!(NewToken::new(token.clone(), made)), &token)
+}
+
+async fn api_token(args: cell::Token, session: &Session) -> Result<(), Failure> {
+    if args.uses.is_some() {
+        return Err(Failure::Arguments("an API token works any number of times: leave out --uses".into()));
+    }
+    let call = |hash| calls::CreateApiToken {
+        hash,
+        name: args.name.unwrap_or_default(),
+        owner: args.owner,
+        stack: args.stack,
+        rights: args.grant.into_iter().collect(),
+        ttl_ms: args.ttl.millis(),
+    };
+    let (token, made) = create(call, session).await?;
+    if !session.out.is_json() && stderr().is_terminal() {
+        say!("covey: set COVEY_TOKEN to this token, and COVEY_SERVER to the address of a node");
     }
     session.out.print_either(&json!(NewToken::new(token.clone(), made)), &token)
 }

@@ -57,6 +57,7 @@ pub(crate) async fn prepare(
     let owner = request.owner.cloned();
     let places = std::mem::take(&mut converted.places);
     if !dry_run {
+        check_cell(&converted, session).await?;
         stop_predecessors(&converted, owner.as_ref(), prune, session).await?;
     }
     let jobs = configuration::of_stack(converted);
@@ -71,6 +72,18 @@ pub(crate) async fn prepare(
         }
     }
     Ok((jobs, places))
+}
+
+/// Checks the key `cell` before anything is stopped. The cell itself sees the jobs only after that.
+async fn check_cell(converted: &Converted, session: &Session) -> Result<(), Failure> {
+    if converted.files.iter().all(|file| file.job.cell.is_none()) {
+        return Ok(());
+    }
+    let name = session.read(calls::ShowCell {}).await?.document.name.unwrap_or_default();
+    for file in &converted.files {
+        ledger::check_cell_name(&file.document, &name)?;
+    }
+    Ok(())
 }
 
 /// Stops the jobs whose data a renamed service takes over. They must stop first, because they may also hold

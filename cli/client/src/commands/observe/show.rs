@@ -67,7 +67,7 @@ pub(crate) async fn task(task: TaskName, session: &Session) -> Result<(), Failur
 pub(crate) async fn nodes(wide: bool, session: &Session) -> Result<(), Failure> {
     let list = session.ask(calls::ListNodes {}).await?;
     if !session.is_local() {
-        context::save_node_addresses(&document::read(&list)?, session.endpoint.nodes().into_iter().next());
+        context::save_node_addresses(&document::read(&list)?, &session.endpoint);
     }
     session.out.print(&list, |list| output::nodes(list, wide))
 }

@@ -50,12 +50,23 @@ pub(crate) fn tokens(list: &List<KnownToken>) -> String {
     let table = Table::fitting(&list.items, false)
         .column("ID", |it| text(&it.id))
         .column("ROLE", |it| text(&it.role))
-        .column("NAME", |it| optional(it.name.as_ref()))
-        .column("USED", |it| if it.uses == 0 { text(it.used) } else { format!("{} of {}", it.used, it.uses) })
+        .column("NAME", token_name)
+        .column("USED", |it| match it.uses {
+            _ if it.api.is_some() => "-".to_owned(),
+            0 => text(it.used),
+            uses => format!("{} of {uses}", it.used),
+        })
         .column("EXPIRES", |it| text(if it.expires.is_empty() { "ended" } else { &it.expires }))
         .column("BY", |it| optional(it.by.as_ref()))
         .column("NODES", |it| text(joined(&it.nodes, " ")));
     table.render("no tokens; `covey token` creates one") + &notes(&list.coverage)
+}
+
+/// Adds the owner and the stack to the name of an API token.
+fn token_name(token: &KnownToken) -> String {
+    let Some(api) = &token.api else { return optional(token.name.as_ref()) };
+    let stack = api.stack.as_ref().map(|stack| format!(" (stack {stack})")).unwrap_or_default();
+    text(format!("{}@{}{stack}", api.name, api.owner))
 }
 
 /// Formats the result of `token rm`. `with_nodes` says whether the token's nodes were also removed.

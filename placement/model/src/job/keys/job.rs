@@ -185,6 +185,11 @@ pub static JOB: Keys = Keys {
             TEXTS,
             "A command that runs in the task before each backup, and may write a dump into a volume. If the command fails, so does the backup.",
         ),
+        job_setting(
+            "cell",
+            Form::Text,
+            "The name of the cell that the job is meant for. Every other cell rejects the job. Default: any cell.",
+        ),
         key(
             "stack",
             Form::Text,

@@ -5,7 +5,7 @@ use std::str::FromStr;
 use clap::Args;
 
 // No doc comment: clap would show it in place of the command's description.
-#[derive(Debug, Default, PartialEq, Eq, Args)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub(crate) struct ImageOptions {
     /// Name of the job [default: a generated name]
     #[arg(long, value_name = "NAME", help_heading = "Images")]

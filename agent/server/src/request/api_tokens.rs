@@ -1,0 +1,51 @@
+//! Which verbs an API token may use (PROTOCOL api-token, stack-limit).
+
+use api::{
+    access::{Action, Need, Verb},
+    calls,
+};
+use ledger::Ledger;
+use model::{error::Refusal, ids::Principal};
+
+/// The verbs that name no single job. The ledger checks their jobs and secrets against the token's stack.
+const CHECKED_BY_LEDGER: [Verb; 5] = [
+    calls::Run::VERB,
+    calls::DiffJobs::VERB,
+    calls::Start::VERB,
+    calls::SetSecret::VERB,
+    calls::RemoveSecret::VERB,
+];
+
+/// Checks an action of an API token that the ledger knows.
+pub(super) fn check_rights(ledger: &Ledger, token: &Principal, action: &Action) -> Result<(), Refusal> {
+    let verb = action.verb;
+    let has_stack = ledger.stack_limit(token).is_some();
+    let denied = || ledger.outside_limit(token, format!("`covey {}`", verb.name()));
+    if !may_use(verb, has_stack) {
+        return Err(denied());
+    }
+    if verb == calls::UploadImage::VERB {
+        // The only argument of an upload is the name of its image.
+        return ledger.check_stack_image(token, &action.arguments);
+    }
+    if verb.need() == Need::Login {
+        return Ok(());
+    }
+    if action.owner != token.owner() {
+        return Err(ledger.outside_limit(token, format!("the jobs of `{}`", action.owner)));
+    }
+    match &action.job {
+        Some(job) => ledger.check_stack_job(token, job),
+        None if has_stack && !CHECKED_BY_LEDGER.contains(&verb) => Err(denied()),
+        None => Ok(()),
+    }
+}
+
+/// A token has the verbs of a task, which exclude the creation of other credentials. It may also send images.
+fn may_use(verb: Verb, has_stack: bool) -> bool {
+    // Images and backups do not record their stack.
+    if [calls::RemoveImage::VERB, calls::RestoreVolumes::VERB].contains(&verb) {
+        return !has_stack;
+    }
+    verb.is_for_tasks() || [calls::PullImage::VERB, calls::UploadImage::VERB].contains(&verb)
+}

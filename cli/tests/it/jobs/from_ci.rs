@@ -1,0 +1,152 @@
+//! What docs/ci.md describes: API tokens, the example workflow, and releases to several cells. Needs root.
+
+use std::{
+    env, fs,
+    os::unix::fs::symlink,
+    process::{Command, Stdio},
+};
+
+use tempfile::TempDir;
+
+use crate::{
+    access::{done, until},
+    cell::text,
+    support::{self, node::Node},
+};
+
+const GUIDE: &str = include_str!("../../../../docs/ci.md");
+const WORKFLOW: &str = include_str!("../../../../examples/ci/deploy.yml");
+const JOB: &str = include_str!("../../../../examples/ci/web.toml");
+const BROKEN: &str = "command = ['/hello', '--broken', 'exit']";
+
+/// A machine of a CI system, which has only the binary, an address and a token.
+struct Runner {
+    home: TempDir,
+    server: String,
+    token: String,
+}
+
+impl Runner {
+    /// Creates the token with the guide's command.
+    fn new(node: &Node) -> Runner {
+        let nodes = || node.json(&["nodes", "--json"]);
+        until("the node is the placer", || nodes()["items"][0]["placer"] == true);
+        let server = nodes()["items"][0]["addr"].as_str().unwrap().to_owned();
+        let line = GUIDE.lines().find_map(|line| line.strip_prefix("$ covey ")).unwrap();
+        let token = done(support::command(node.dir.path(), &line.split(' ').collect::<Vec<_>>()));
+        let home = tempfile::tempdir().unwrap();
+        symlink(fs::canonicalize(support::binary()).unwrap(), home.path().join("covey")).unwrap();
+        Runner { home, server, token }
+    }
+
+    /// Runs a script as GitHub does for `shell: bash`.
+    fn shell(&self, script: &str) -> Command {
+        let home = self.home.path();
+        let mut command = Command::new("bash");
+        command.args(["--noprofile", "--norc", "-eo", "pipefail", "-c", script]);
+        command.current_dir(home).stdin(Stdio::null()).env_clear().env("HOME", home);
+        command.env("PATH", format!("{}:{}", home.display(), env::var("PATH").unwrap()));
+        command.env("COVEY_SERVER", &self.server).env("COVEY_TOKEN", &self.token);
+        command.env("GITHUB_STEP_SUMMARY", home.join("summary"));
+        command
+    }
+
+    #[track_caller]
+    fn fails(&self, script: &str, reason: &str) {
+        let output = self.shell(script).output().unwrap();
+        assert!(!output.status.success() && text(&output).contains(reason), "{script}: {}", text(&output));
+    }
+
+    /// Writes the example job with a further key of its task, and with quick updates.
+    fn check_out(&self, task_key: &str) {
+        let job = format!("{JOB}grace = '0s'\n{task_key}\n[update]\nwatch = '0s'\nretries = 0\n");
+        fs::write(self.home.path().join("web.toml"), job).unwrap();
+    }
+}
+
+/// Returns the workflow's commands for an event. The binary under test replaces the installation.
+fn steps(event: &str) -> String {
+    let mut script = String::new();
+    for step in WORKFLOW.split("\n      - name: ").skip(1).filter(|step| !step.starts_with("Install covey")) {
+        let (keys, commands) = step.split_once("run: |").unwrap();
+        if !keys.contains("if:") || keys.contains(&format!("if: github.event_name == '{event}'\n")) {
+            script += commands;
+        }
+    }
+    script
+}
+
+fn version(node: &Node) -> Option<u64> {
+    node.json(&["job", "shop-web", "--json"])["version"].as_u64()
+}
+
+#[test]
+fn the_guide_shows_the_files_of_the_example() {
+    assert!(GUIDE.contains(WORKFLOW));
+    assert!(GUIDE.contains(JOB));
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn the_workflow_deploys_a_good_release_and_fails_for_a_bad_one() {
+    let node = Node::start("cpu=2,memory=1GiB");
+    let runner = Runner::new(&node);
+    runner.check_out("");
+    done(runner.shell(&steps("pull_request")));
+    let summary = fs::read_to_string(runner.home.path().join("summary")).unwrap();
+    assert!(summary.contains("\nshop-web would be created"), "{summary}");
+    assert_eq!(version(&node), None);
+
+    assert!(done(runner.shell(&steps("push"))).contains("shop-web is settled"));
+    runner.check_out(BROKEN);
+    runner.fails(&steps("push"), "shop-web did not settle");
+    until("the release is rolled back", || version(&node) == Some(1));
+
+    assert!(!runner.home.path().join(".config").exists());
+    until("the audit log names the token", || {
+        text(&node.covey(&["audit", "--user", "ci@root"])).contains("root/shop-web")
+    });
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_token_creates_no_credentials_and_its_certificate_ends_with_it() {
+    let node = Node::start("cpu=2,memory=1GiB");
+    let runner = Runner::new(&node);
+    runner.fails("COVEY_TOKEN= covey ps", "COVEY_SERVER needs a token");
+    for command in ["token --role api --name more", "ui --on-node", "history blog"] {
+        runner.fails(&format!("covey {command}"), "is limited to the stack shop");
+    }
+    done(runner.shell("covey login -c saved --node $COVEY_SERVER; covey ps -c saved"));
+
+    let tokens = node.json(&["token", "ls", "--json"]);
+    let listed = &tokens["items"][0];
+    assert_eq!(listed["api"]["stack"], "shop", "{tokens}");
+    assert!(node.covey(&["token", "rm", listed["id"].as_str().unwrap()]).status.success());
+    runner.fails("covey ps -c saved", "`ci@root` was revoked");
+    runner.fails("covey ps", "no such API token");
+}
+
+#[testing::needs(root, tools)]
+#[test]
+#[ignore = "slow: run by make long"]
+fn a_release_to_several_cells_stops_at_the_first_rollback() {
+    let staging = Node::start("cpu=2,memory=1GiB");
+    let east = Node::start("cpu=2,memory=1GiB");
+    let runner = Runner::new(&staging);
+    let other = Runner::new(&east);
+    done(runner.shell("covey login -c staging --node $COVEY_SERVER"));
+    done(runner.shell(&format!("covey login -c east --node {} --token {}", other.server, other.token)));
+    let release = "covey run web.toml --wait --timeout 2m -c staging -c east";
+
+    runner.check_out("");
+    runner.fails(&format!("{release} -c west"), "there is no context `west`");
+    runner.fails(&format!("{release} --set cell=elsewhere"), "is meant for the cell `elsewhere`");
+    assert_eq!(version(&staging), None);
+    done(runner.shell(release));
+    assert_eq!([version(&staging), version(&east)], [Some(1); 2]);
+
+    runner.check_out(BROKEN);
+    runner.fails(release, "stopped at staging (finished: none; not started: east)");
+    assert_eq!(east.json(&["history", "shop-web", "--json"])["items"].as_array().unwrap().len(), 1);
+}

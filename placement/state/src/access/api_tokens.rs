@@ -1,0 +1,179 @@
+//! API tokens: reusable credentials with which a program acts for one owner (PROTOCOL api-token).
+
+use alloc::{collections::BTreeSet, format, string::String};
+
+use model::{
+    error::Refusal,
+    ids::{Principal, TokenPrincipal},
+    job::name::is_label,
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    grants::{ADMIN_JOBS, BAND, GrantReason, JOBS, MAX_RIGHTS, READ_JOBS, covered, is_right},
+    principals::NewToken,
+};
+use crate::{Answer, Ledger, Rejection, Role, TokenRecord, context::Context, wording::excerpt};
+
+/// The length of a token's id, as `covey token ls` shows it.
+const ID_DIGITS: usize = 12;
+const NEW_TOKEN_HINT: &str = "an admin can create one: covey token --role api --name NAME";
+
+/// The name and the limits of an API token.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ApiToken {
+    pub name: String,
+    /// The user or team whose jobs the token may change.
+    pub owner: String,
+    /// If set, the token may use only this stack of the owner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stack: Option<String>,
+    /// The rights that the token's jobs may use.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub rights: BTreeSet<String>,
+}
+
+impl ApiToken {
+    fn principal<'a>(&'a self, hash: &'a str) -> TokenPrincipal<'a> {
+        TokenPrincipal { name: &self.name, owner: &self.owner, id: hash.get(..ID_DIGITS).unwrap_or(hash) }
+    }
+}
+
+impl Ledger {
+    pub(crate) fn create_api_token(
+        &mut self,
+        at: &Context<'_>,
+        hash: &str,
+        token: &ApiToken,
+        ttl_ms: u64,
+    ) -> Result<Answer, Rejection> {
+        // Nodes still accept the old key, whose thief could forge a certificate for the new token.
+        if self.running_rotation().is_some() {
+            return Err(ApiTokenReason::DuringRotation.into());
+        }
+        let mut names = [&token.name, &token.owner].into_iter().chain(&token.stack);
+        if let Some(name) = names.find(|name| !is_label(name)) {
+            return Err(ApiTokenReason::BadName { name: excerpt(name) }.into());
+        }
+        if self.removed_users.contains(&Principal(token.owner.clone())) {
+            return Err(GrantReason::UnknownUser { name: token.owner.clone() }.into());
+        }
+        self.check_token_rights(token)?;
+        // Without a name and without uses, the record admits neither a user nor a node.
+        let answer = self.token(at, &NewToken { hash, role: Role::Node, name: None, uses: 1, ttl_ms })?;
+        if let Some(record) = self.tokens.get_mut(hash) {
+            record.role = Role::User;
+            record.uses = 0;
+            record.api = Some(token.clone().into());
+        }
+        Ok(answer)
+    }
+
+    fn check_token_rights(&self, token: &ApiToken) -> Result<(), Rejection> {
+        if token.rights.len() > MAX_RIGHTS {
+            return Err(GrantReason::TooManyRights.into());
+        }
+        for right in &token.rights {
+            if !is_right(right) {
+                return Err(GrantReason::UnknownRight { bad: excerpt(right) }.into());
+            }
+            if right.starts_with(JOBS) || right == ADMIN_JOBS || right == READ_JOBS {
+                return Err(ApiTokenReason::OtherOwners { right: excerpt(right) }.into());
+            }
+            if !self.owner_passes_on(&token.owner, right) {
+                let owner = token.owner.clone();
+                return Err(ApiTokenReason::OwnerLacks { owner, right: excerpt(right) }.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// A user's token has only rights that the user has. A team has no rights, so its token is like a member.
+    fn owner_passes_on(&self, owner: &str, right: &str) -> bool {
+        let owner = Principal(owner.into());
+        self.role(&owner).is_none() || self.has_right(&owner, right)
+    }
+
+    /// Returns the principal of the API token with this hash.
+    pub fn api_principal(&self, hash: &str) -> Option<Principal> {
+        Some(self.tokens.get(hash)?.api.as_ref()?.principal(hash).into())
+    }
+
+    fn api_record(&self, principal: &Principal) -> Option<&TokenRecord> {
+        let wanted = principal.api_token()?;
+        let later = self.tokens.range(String::from(wanted.id)..);
+        later
+            .take_while(|(hash, _)| hash.starts_with(wanted.id))
+            .find(|(hash, record)| record.api.as_ref().is_some_and(|api| api.principal(hash) == wanted))
+            .map(|(_, record)| record)
+    }
+
+    /// Returns the principal's API token, or `None` if it is revoked or the principal is not a token.
+    pub fn api_token(&self, principal: &Principal) -> Option<&ApiToken> {
+        self.api_record(principal)?.api.as_deref()
+    }
+
+    /// Checks that an API token is valid at `now_ms`, in milliseconds since 1970.
+    ///
+    /// # Errors
+    /// Returns `denied` if the token is revoked or has expired.
+    pub fn check_api_token(&self, principal: &Principal, now_ms: u64) -> Result<(), Refusal> {
+        let record = self.api_record(principal).ok_or_else(|| revoked(principal))?;
+        if now_ms < record.expires_ms {
+            return Ok(());
+        }
+        Err(Refusal::denied(format!("the API token `{}` has expired", principal.name()), NEW_TOKEN_HINT))
+    }
+
+    /// A token has the rights that it lists, and may use its owner's bands as a team member may.
+    pub(super) fn token_has_right(&self, token: &ApiToken, right: &str) -> bool {
+        if covered(&token.rights, right) {
+            return self.owner_passes_on(&token.owner, right);
+        }
+        right.starts_with(BAND) && self.has_right(&Principal(token.owner.clone()), right)
+    }
+
+    /// Revokes the API tokens that act for this user or team, and those that this user has created.
+    pub(super) fn revoke_api_tokens_of(&mut self, name: &str) {
+        self.tokens.retain(|_, record| {
+            let is_creator = record.by.as_ref().is_some_and(|by| by.0 == name);
+            record.api.as_ref().is_none_or(|api| api.owner != name && !is_creator)
+        });
+    }
+}
+
+pub(super) fn revoked(principal: &Principal) -> Refusal {
+    Refusal::denied(format!("the API token `{}` was revoked", principal.name()), NEW_TOKEN_HINT)
+}
+
+/// Why the ledger rejects a new API token.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ApiTokenReason {
+    DuringRotation,
+    BadName { name: String },
+    OtherOwners { right: String },
+    OwnerLacks { owner: String, right: String },
+}
+
+impl ApiTokenReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::DuringRotation => Refusal::conflict(
+                "the cell is rotating its authority",
+                "create the API token when the rotation has finished",
+            ),
+            Self::BadName { name } => Refusal::invalid(format!("`{name}` is not a valid name"))
+                .with_hint("a lower-case letter, then lower-case letters, digits or `-`, at most 63"),
+            Self::OtherOwners { right } => {
+                Refusal::invalid(format!("an API token acts for one owner, so it cannot have `{right}`"))
+                    .with_hint("create a token for each owner with --owner")
+            }
+            Self::OwnerLacks { owner, right } => Refusal::conflict(
+                format!("the token cannot have `{right}`, because its owner `{owner}` lacks that right"),
+                &format!("grant it first: covey grant {owner} {right}"),
+            ),
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! Keeps an API token within its stack (PROTOCOL stack-limit). The checks pass for every other principal.
+
+use alloc::{collections::BTreeSet, format, string::String};
+use core::fmt::Display;
+
+use model::{
+    error::Refusal,
+    ids::{JobKey, Principal},
+    job::{Job, name::is_label, network::OWNER_PREFIX},
+};
+
+use crate::{Ledger, SecretKey};
+
+/// Precedes the job's name in the images that carry the large files of a Compose service.
+const FILES_IMAGE_PREFIX: &str = "files.invalid/";
+
+impl Ledger {
+    /// Returns the stack to which the principal is limited.
+    pub fn stack_limit(&self, principal: &Principal) -> Option<&str> {
+        self.api_token(principal)?.stack.as_deref()
+    }
+
+    /// Like [`Self::may_read`], but also true for a job in the stack of a token.
+    pub fn may_read_job(&self, principal: &Principal, job: &JobKey) -> bool {
+        match self.stack_limit(principal) {
+            Some(stack) => principal.owner() == job.owner && self.is_in_stack(job, stack),
+            None => self.may_read(principal, &job.owner),
+        }
+    }
+
+    /// Whether the principal may see that a secret exists, and which jobs use it.
+    pub fn may_list_secret(&self, principal: &Principal, secret: &SecretKey) -> bool {
+        match self.stack_limit(principal) {
+            Some(stack) => principal.owner() == secret.owner && has_prefix(&secret.name, stack, '.'),
+            None => self.may_read(principal, &secret.owner),
+        }
+    }
+
+    /// Whether the principal may list and run an owner's images, which all of that owner's stacks share.
+    pub fn may_use_images_of(&self, principal: &Principal, owner: &str) -> bool {
+        self.acts_for(principal, owner) || self.may_read(principal, owner)
+    }
+
+    /// A job that does not exist belongs to the stack that its name begins with, unless it has left volumes elsewhere.
+    fn is_in_stack(&self, job: &JobKey, stack: &str) -> bool {
+        let job = job.base();
+        if let Some(record) = self.jobs.get(&job) {
+            return record.document["stack"].as_str() == Some(stack);
+        }
+        has_prefix(&job.name, stack, '-')
+            && self.volumes.of_job(&job).all(|(_, volume)| volume.stack.as_deref() == Some(stack))
+    }
+
+    /// Checks that a job of the principal's owner is within the principal's stack.
+    ///
+    /// # Errors
+    /// Returns `denied` otherwise.
+    pub fn check_stack_job(&self, principal: &Principal, job: &JobKey) -> Result<(), Refusal> {
+        let Some(stack) = self.stack_limit(principal) else { return Ok(()) };
+        if self.is_in_stack(job, stack) {
+            return Ok(());
+        }
+        let hint = format!("its jobs have stack = \"{stack}\", and new ones are named {stack}-NAME");
+        Err(self.outside_limit(principal, format!("the job {job}")).with_hint(&hint))
+    }
+
+    /// Checks that an uploaded image is named after a job of the stack, so that it replaces no image of another stack.
+    ///
+    /// # Errors
+    /// Returns `denied` otherwise.
+    pub fn check_stack_image(&self, principal: &Principal, image: &str) -> Result<(), Refusal> {
+        let Some(stack) = self.stack_limit(principal) else { return Ok(()) };
+        let name = match image.strip_prefix(FILES_IMAGE_PREFIX) {
+            Some(path) => path.split('/').next(),
+            None => image.split(':').next().filter(|_| !image.contains('/')),
+        };
+        let job = JobKey { owner: principal.owner().into(), name: name.unwrap_or_default().into() };
+        if is_label(&job.name) && self.is_in_stack(&job, stack) {
+            return Ok(());
+        }
+        let hint = format!("name the image after its job, such as {stack}-web:1");
+        Err(self.outside_limit(principal, format!("the image name {image}")).with_hint(&hint))
+    }
+
+    pub(super) fn check_stack_secret(&self, principal: &Principal, name: &str) -> Result<(), Refusal> {
+        let Some(stack) = self.stack_limit(principal) else { return Ok(()) };
+        if has_prefix(name, stack, '.') {
+            return Ok(());
+        }
+        let hint = format!("the secrets of the stack are named {stack}.NAME");
+        Err(self.outside_limit(principal, format!("the secret {name}")).with_hint(&hint))
+    }
+
+    /// Rejects a job with an identity, whose tasks can change all jobs of the owner.
+    pub(super) fn check_stack_identity(&self, principal: &Principal, job: &Job) -> Result<(), Refusal> {
+        if job.task.container.identity.is_some() && self.stack_limit(principal).is_some() {
+            return Err(self.outside_limit(principal, format!("the `identity` of the job {}", job.name)));
+        }
+        Ok(())
+    }
+
+    /// Checks a version that is about to run. It may keep the secrets, networks and domains that the job already has.
+    pub(super) fn check_stack_version(
+        &self,
+        principal: &Principal,
+        owner: &str,
+        job: &Job,
+    ) -> Result<(), Refusal> {
+        let Some(stack) = self.stack_limit(principal) else { return Ok(()) };
+        if job.task.container.stack.as_deref() != Some(stack) {
+            let hint =
+                format!("write stack = \"{stack}\" in a job file, or `name: {stack}` in a Compose file");
+            return Err(self.outside_limit(principal, format!("the job {}", job.name)).with_hint(&hint));
+        }
+        self.check_stack_identity(principal, job)?;
+        let key = JobKey { owner: owner.into(), name: job.name.clone() };
+        let current = self.jobs.get(&key).and_then(|record| record.job().ok()).unwrap_or_default();
+        for name in secret_names(job).difference(&secret_names(&current)) {
+            self.check_stack_secret(principal, name)?;
+        }
+        let hint = "the owner can submit the job once; the token may then keep that setting";
+        let mut networks = job.task.container.networks.difference(&current.task.container.networks);
+        if let Some(network) = networks.find(|network| network.starts_with(OWNER_PREFIX)) {
+            return Err(self.outside_limit(principal, format!("the network {network}")).with_hint(hint));
+        }
+        if let Some(domain) = self.domain_of_other_stack(&key, job, &current, stack) {
+            return Err(self.outside_limit(principal, format!("the domain {domain}")).with_hint(hint));
+        }
+        Ok(())
+    }
+
+    /// Returns a domain that the owner uses outside the stack, and that a new route of `job` overlaps.
+    fn domain_of_other_stack(&self, key: &JobKey, job: &Job, current: &Job, stack: &str) -> Option<String> {
+        if job.domain == current.domain {
+            return None;
+        }
+        let mut others = self.routes();
+        others.retain(|other| other.job.owner == key.owner && !self.is_in_stack(&other.job, stack));
+        for route in job.domain.iter().filter(|route| !current.domain.contains(route)) {
+            if let Some(other) = others.iter().find(|other| other.overlaps_domain(&route.name)) {
+                return Some(other.route.name.clone());
+            }
+        }
+        None
+    }
+
+    /// Returns the refusal for an API token that reaches for `what`, which is beyond its owner or stack.
+    pub fn outside_limit(&self, principal: &Principal, what: impl Display) -> Refusal {
+        let limit = match self.stack_limit(principal) {
+            Some(stack) => format!("the stack {stack}"),
+            None => format!("the jobs of `{}`", principal.owner()),
+        };
+        let message =
+            format!("the API token `{}` is limited to {limit}, and may not use {what}", principal.name());
+        Refusal::denied(message, "run the command as a user")
+    }
+}
+
+fn has_prefix(name: &str, stack: &str, separator: char) -> bool {
+    name.strip_prefix(stack).is_some_and(|rest| rest.starts_with(separator))
+}
+
+fn secret_names(job: &Job) -> BTreeSet<&str> {
+    let of_tasks = job.templates().flat_map(|task| task.container.files.secret_names());
+    of_tasks.chain(job.domain.iter().flat_map(|route| route.secret_names())).collect()
+}

@@ -1,0 +1,124 @@
+//! The limits of API tokens, and the key `cell`.
+
+use ledger::{Answer, ApiToken, Command, Entry, RequestStamp, Role};
+use model::ids::{Principal, RequestId};
+use serde_json::json;
+
+use super::identity::{cell, grant, lacks, may, run, user};
+use crate::world::{World, job};
+
+const TTL_MS: u64 = 1 << 30;
+
+fn ci(owner: &str, stack: Option<&str>, rights: &[&str]) -> ApiToken {
+    let rights = rights.iter().map(ToString::to_string).collect();
+    ApiToken { name: "ci".into(), owner: owner.into(), stack: stack.map(String::from), rights }
+}
+
+/// Lets the admin ops create a token whose hash repeats `digit`.
+fn create(world: &mut World, digit: &str, token: ApiToken) -> Option<Principal> {
+    let hash = digit.repeat(64);
+    let index = world.ledger.applied + 1;
+    let stamp = RequestStamp { principal: user("ops"), id: RequestId(index.to_string()), node: None };
+    let command = Command::ApiToken { hash: hash.clone(), token, ttl_ms: TTL_MS };
+    world.ledger.apply(index, &Entry::new(Some(stamp), 0, command));
+    world.ledger.api_principal(&hash)
+}
+
+#[test]
+fn a_token_of_root_is_no_admin_and_admits_nobody() {
+    let mut world = cell();
+    let token = create(&mut world, "a", ci("root", None, &[])).unwrap();
+    assert_eq!(token.name(), "ci@root");
+    assert_eq!(world.ledger.role(&token), Some(Role::User));
+    assert_eq!(may(&world, &token, &run("root", "web", json!({"band": "production"}))), "yes");
+    lacks(&world, &token, &run("root", "web", json!({"publish": ["80:80"]})), "host.low_ports");
+    for command in [
+        run("ann", "web", json!({})),
+        Command::Stop { job: job("root", "covey-proxy"), index: None },
+        Command::ApiToken { hash: "b".repeat(64), token: ci("root", None, &[]), ttl_ms: 1 },
+    ] {
+        assert_ne!(may(&world, &token, &command), "yes", "{command:?}");
+    }
+    let login = Command::Login { key_hash: "c".repeat(64), token_hash: "a".repeat(64) };
+    let index = world.ledger.applied + 1;
+    assert!(matches!(world.ledger.apply(index, &Entry::new(None, 0, login)), Answer::Refused(_)));
+}
+
+#[test]
+fn a_token_has_a_right_only_while_its_owner_has_it() {
+    let mut world = cell();
+    for right in ["privileged", "jobs:shop", "nonsense"] {
+        assert_eq!(create(&mut world, "a", ci("ann", None, &[right])), None, "{right}");
+    }
+    let token = create(&mut world, "a", ci("ann", None, &["host.path:/srv"])).unwrap();
+    assert!(world.ledger.has_right(&token, "host.path:/srv/a"));
+    assert!(!world.ledger.has_right(&token, "kernel.host_users"));
+    assert!(!world.ledger.may_read(&token, "shop"));
+    grant(&mut world, "ann", &[], &["host.path:/srv"]);
+    assert!(!world.ledger.has_right(&token, "host.path:/srv/a"));
+}
+
+#[test]
+fn a_token_ends_with_its_lifetime_its_revocation_its_owner_or_its_creator() {
+    for end in [
+        Command::RemoveToken { hash: "a".repeat(64) },
+        Command::RemoveUser { principal: user("ann"), login: None },
+        Command::RemoveUser { principal: user("ops"), login: None },
+    ] {
+        let mut world = cell();
+        let token = create(&mut world, "a", ci("ann", None, &[])).unwrap();
+        assert!(world.ledger.check_api_token(&token, 1).is_ok());
+        assert!(world.ledger.check_api_token(&token, 2 * TTL_MS).is_err());
+        world.entry(end);
+        // A new token of the same name does not revive the old one's certificates.
+        create(&mut world, "b", ci("ann", None, &[]));
+        assert!(may(&world, &token, &run("ann", "web", json!({}))).contains("was revoked"));
+    }
+}
+
+#[test]
+fn a_token_for_a_stack_reaches_nothing_else_of_its_owner() {
+    let mut world = cell();
+    world.submit("ann", "shop-admin", json!({"domain": "admin.example.org", "task.ports": ["http"]}));
+    world.submit("ann", "shop-control", json!({"stack": "shop", "identity": true}));
+    let token = create(&mut world, "a", ci("ann", Some("shop"), &[])).unwrap();
+    let web = |keys| run("ann", "shop-web", keys);
+    let inside = web(json!({"stack": "shop", "networks": ["back"], "task.secrets": ["shop.key"]}));
+    assert_eq!(may(&world, &token, &inside), "yes");
+    for command in [
+        web(json!({})),
+        web(json!({"stack": "shop", "identity": true})),
+        web(json!({"stack": "shop", "networks": ["/default"]})),
+        web(json!({"stack": "shop", "task.secrets": ["key"]})),
+        web(json!({"stack": "shop", "task.volumes_of": "shop-admin"})),
+        web(json!({"stack": "shop", "domain": "admin.example.org/login", "task.ports": ["http"]})),
+        run("ann", "db", json!({"stack": "shop"})),
+        run("ann", "shop-admin", json!({"stack": "shop"})),
+        Command::Stop { job: job("ann", "shop-admin"), index: None },
+        Command::RemoveSecret { secret: job("ann", "key") },
+    ] {
+        let said = may(&world, &token, &command);
+        assert!(said.contains("is limited to the stack shop"), "{command:?}: {said}");
+    }
+    for name in ["shop-admin", "shop-control"] {
+        assert!(world.ledger.authorize_entry(&token, &job("ann", name)).is_err(), "{name}");
+    }
+    assert!(!world.ledger.may_read_job(&token, &job("ann", "shop-admin")));
+    assert!(world.ledger.check_stack_image(&token, "shop-web:1").is_ok());
+    for image in ["postgres:17", "shop-admin:1", "shop-web:5000/db"] {
+        assert!(world.ledger.check_stack_image(&token, image).is_err(), "{image}");
+    }
+
+    let shared = json!({"stack": "shop", "networks": ["/default"]});
+    world.submit("ann", "shop-web", shared.clone());
+    assert_eq!(may(&world, &token, &web(shared)), "yes", "the owner has added the network");
+}
+
+#[test]
+fn not_even_root_can_submit_a_job_that_names_another_cell() {
+    let world = cell();
+    let name = &world.ledger.cell.as_ref().unwrap().name;
+    assert_eq!(may(&world, &user("root"), &run("root", "web", json!({"cell": name}))), "yes");
+    let said = may(&world, &user("root"), &run("root", "web", json!({"cell": "elsewhere"})));
+    assert!(said.contains("is meant for the cell `elsewhere`"), "{said}");
+}
