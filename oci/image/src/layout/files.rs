@@ -16,7 +16,7 @@ use crate::{
     cancellation::Cancellation,
     content::{Store, TempPath},
     digest::Digest,
-    documents::{Descriptor, MAX_DOCUMENT_BYTES},
+    documents::{Descriptor, MAX_DOCUMENT_BYTES, blob_name},
     layers::{Archive, Decompressed, Kind, Limits, is_compressed},
     os::if_found,
 };
@@ -183,10 +183,6 @@ impl Files {
     pub(super) fn invalid(&self, name: &str) -> impl FnOnce(serde_json::Error) -> Error {
         move |source| Error::Document { path: self.path.clone(), file: name.into(), source }
     }
-}
-
-pub(super) fn blob_name(digest: &Digest) -> String {
-    format!("blobs/sha256/{}", digest.hex())
 }
 
 fn decompress(path: &Path, file: File, to: &Path, cancellation: &Cancellation) -> Result<File, Error> {
