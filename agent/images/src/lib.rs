@@ -17,6 +17,7 @@ mod proxies;
 mod prune;
 mod pull;
 mod pull_claims;
+mod push;
 pub mod registry;
 mod replica_check;
 mod replicate;
@@ -59,6 +60,7 @@ pub use crate::{
     names::{CellImage, CellImages, FILE_SCHEME},
     prune::{EndedRuns, GcPolicy, collect_garbage},
     pull::{PullProgress, PulledImage},
+    push::Push,
     replica_check::maintain_replicas,
     replicate::ReplicaProgress,
     serve::handle_request,
@@ -131,6 +133,8 @@ struct Inner {
     pulls: Mutex<BTreeMap<Digest, pull_claims::Pull>>,
     /// The number of blobs that each node is currently sending to this one.
     active_sources: Mutex<BTreeMap<NodeId, usize>>,
+    /// The complete files of unfinished pushes.
+    pushed: push::ReceivedFiles,
     turns: turns::Turns,
     outgoing: Semaphore,
     proxied: Semaphore,
@@ -169,6 +173,7 @@ impl Images {
             blob_locks: Lanes::new(),
             pulls: Mutex::default(),
             active_sources: Mutex::default(),
+            pushed: push::ReceivedFiles::default(),
             turns: turns::Turns::new(),
             outgoing: Semaphore::new(MAX_OUTGOING_BLOBS),
             proxied: Semaphore::new(MAX_PROXIED_REQUESTS),

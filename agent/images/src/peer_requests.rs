@@ -32,7 +32,7 @@ pub(crate) struct BlobLocations {
 type Answered = (NodeId, Result<ImageResponse, String>);
 
 impl Images {
-    async fn ask(self, node: NodeId, request: ImageRequest) -> Answered {
+    pub(crate) async fn ask(self, node: NodeId, request: ImageRequest) -> Answered {
         let request = PeerRequest::Image(request);
         let within = self.inner.timing.request_timeout;
         match self.inner.cell.peers.ask_within(node, &request, within).await {

@@ -20,7 +20,7 @@ use tokio::{
 };
 use wire::images::{ImageRequest, ImageResponse};
 
-use crate::{Images, format_bytes, join_names};
+use crate::{Images, format_bytes, join_names, push::RESUME_TIMEOUT};
 
 /// Determines when unused images and the leftovers of ended runs are removed.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -80,6 +80,7 @@ pub async fn collect_garbage(images: Images, policy: GcPolicy, ended_runs: impl 
     let mut is_full = false;
     loop {
         sleep(every.min(DISK_CHECK_INTERVAL)).await;
+        images.inner.pushed.expire(RESUME_TIMEOUT);
         if images.inner.cell.state().cell.is_none() {
             // It is not known yet which images the cell's jobs use.
             continue;
@@ -260,6 +261,9 @@ impl Images {
         select: impl FnOnce(&mut Vec<StoredImage>) + Send + 'static,
         all_partial: bool,
     ) -> Result<NodePruned, Refusal> {
+        if all_partial {
+            self.inner.pushed.expire(Duration::ZERO);
+        }
         let in_use = self.in_use().await?;
         self.blocking(move |store| {
             let unused = candidates(store, &in_use)?;

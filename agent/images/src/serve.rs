@@ -46,6 +46,7 @@ async fn answer(request: ImageRequest, stream: &mut Stream, images: &Images) -> 
     let changed = |changed| ImageResponse::Changed { changed };
     let response = match request {
         ImageRequest::Have { digests } => images.held_blobs(&digests),
+        ImageRequest::HaveInImages { manifests, digests } => images.blobs_in_images(manifests, digests).await,
         ImageRequest::Blob { digest, from } => return images.send_blob(&digest, from, stream).await,
         ImageRequest::Proxy(request) => return proxy::answer(&request, stream, images).await,
         ImageRequest::Names { reference } => {

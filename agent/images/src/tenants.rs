@@ -52,8 +52,8 @@ impl Images {
         ceilings.node_image_bytes.unwrap_or(default_image_bytes(disk_bytes))
     }
 
-    /// Reserves the space for an archive that a client is about to send.
-    pub async fn reserve_upload(&self, bytes: u64) -> Result<Option<Reservation>, Refusal> {
+    /// Reserves the space for the files that a client is about to send.
+    pub(crate) async fn reserve_upload(&self, bytes: u64) -> Result<Option<Reservation>, Refusal> {
         let Some(payer) = self.payer() else { return Ok(None) };
         let reserved = self.blocking(move |store| {
             let reservation = store.accounts().reserve(&payer);

@@ -50,7 +50,7 @@ impl UploadHandler for calls::UploadImage {
         read: Incoming<'_>,
         out: &mut Out,
     ) -> Responded<Self> {
-        store::upload(cx, uploads, &self.name, self.bytes, read, out).await
+        store::upload(cx, uploads, &self.name, &self.files, read, out).await
     }
 }
 

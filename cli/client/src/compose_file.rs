@@ -1,13 +1,14 @@
 //! Loads jobs from Compose files. The `compose` crate does the conversion, while this module reads the disk,
 //! queries the cell and builds images.
 
+mod architecture;
 mod build;
 mod disk;
 
 use std::{
     collections::BTreeMap,
     env,
-    path::{self, Path, PathBuf},
+    path::{self, PathBuf},
 };
 
 use api::{
@@ -270,15 +271,6 @@ async fn pull_images(stack: &Stack, purpose: Purpose, session: &Session) -> Resu
         pulled?;
     }
     Ok(())
-}
-
-/// Uploads an archive and waits until the nodes have loaded it as the image `name`.
-async fn send_image(archive: &Path, name: &str, session: &Session) -> Result<(), Failure> {
-    let call = |bytes: u64| {
-        say!("sending the image {} ({} MiB)", printable(name), bytes.div_ceil(1 << 20));
-        calls::UploadImage { name: name.into(), bytes }
-    };
-    crate::upload::send(archive, call, session).await.map(drop)
 }
 
 async fn describe_images(

@@ -30,6 +30,7 @@ mod files;
 pub mod jobfile;
 mod output;
 mod prose;
+mod push;
 mod session;
 mod signals;
 mod token;

@@ -1,4 +1,4 @@
-//! Uploads a file, such as an image archive or a binary, to a node.
+//! Uploads a binary to a node.
 
 use std::{future::pending, io, path::Path};
 

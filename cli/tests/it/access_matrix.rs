@@ -120,7 +120,7 @@ const CALLS: &str = r#"
 {"images": {"list_images": {}}}
 {"images": {"inspect_image": {"reference": "hello:1"}}}
 {"images": {"load_image": {"path": "/none"}}}
-{"images": {"upload_image": {"name": "none:1", "bytes": 0}}}
+{"images": {"upload_image": {"name": "none:1", "files": []}}}
 {"images": {"remove_image": {"reference": "none:1"}}}
 {"images": {"pull_image": {"reference": "NONE"}}}
 {"images": {"prune_images": {"unused_ms": 999999999}}}

@@ -167,7 +167,14 @@ fn about_tasks() -> Vec<Call> {
 fn about_images_secrets_and_alerts() -> Vec<Call> {
     vec![
         Call::from(calls::LoadImage { path: "/a.tar".into(), name: Some("a:1".into()) }),
-        Call::from(calls::UploadImage { name: "a:1".into(), bytes: 1024 }),
+        Call::from(calls::UploadImage {
+            name: "a:1".into(),
+            files: vec![api::documents::images::ArchiveFile {
+                path: "index.json".into(),
+                digest: "sha256:00".into(),
+                bytes: 1024,
+            }],
+        }),
         Call::from(calls::ListImages {}),
         Call::from(calls::RemoveImage { reference: "a:1".into() }),
         Call::from(calls::PullImage { reference: "a:1".into() }),

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 /// The least that a file or directory counts. ext4 has one inode for this many bytes, so a limit on bytes is also
 /// a limit on the same fraction of the inodes.
-pub(crate) const INODE_BYTES: u64 = 16 << 10;
+pub const INODE_BYTES: u64 = 16 << 10;
 
 /// The tenant who is charged for new content.
 #[derive(Debug, Clone, PartialEq, Eq)]

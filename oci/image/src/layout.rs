@@ -25,7 +25,7 @@ use crate::{
 
 pub use self::error::Error;
 pub use self::pack::pack;
-pub use self::upload::Upload;
+pub use self::upload::{PushedArchive, Upload, UploadedFile};
 
 /// A stored and unpacked image with a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -105,6 +105,30 @@ pub fn load_for(
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Vec<LoadedImage>, Error> {
     let files = Files::open(store, path, cancellation)?;
+    load_files(payer, cancellation, store, files, name, progress)
+}
+
+/// Like [`load_for`], for an archive that a client has pushed.
+pub fn load_pushed(
+    payer: Option<&Payer>,
+    cancellation: &Cancellation,
+    store: &Store,
+    archive: PushedArchive,
+    name: Option<&Reference>,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<Vec<LoadedImage>, Error> {
+    load_files(payer, cancellation, store, Files::pushed(archive, cancellation), name, progress)
+}
+
+fn load_files(
+    payer: Option<&Payer>,
+    cancellation: &Cancellation,
+    store: &Store,
+    files: Files,
+    name: Option<&Reference>,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<Vec<LoadedImage>, Error> {
+    let path = files.path.as_path();
     let images = if files.find("index.json")?.is_some() {
         oci::images(&files, name)?
     } else if files.is_archive() && files.find("manifest.json")?.is_some() {

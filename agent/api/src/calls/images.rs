@@ -8,10 +8,10 @@ use super::{
 use crate::{
     Secret,
     access::{Audited, Need, Verb},
-    bounds::{MAX_IMAGE, MAX_PASSWORD, MAX_PATH, MAX_REGISTRY, MAX_USER},
+    bounds::{Bounded, Checked, MAX_DIGEST, MAX_IMAGE, MAX_PASSWORD, MAX_PATH, MAX_REGISTRY, MAX_USER},
     documents::{
         List,
-        images::{Image, ImagePorts, ImageRemoved, ImagesPruned, RegistryLogin},
+        images::{ArchiveFile, Image, ImagePorts, ImageRemoved, ImagesPruned, RegistryLogin},
     },
 };
 
@@ -46,11 +46,13 @@ calls! {
         images: |call| NamedImages::Pulled(&call.reference),
     }
 
-    /// Loads an image from an uncompressed archive that the client sends. Unless the caller is an admin, the name is valid
-    /// only for them.
+    /// Loads an image from the files of the client's archive. Unless the caller is an admin, the name is valid only for them.
+    ///
+    /// The node acknowledges the call with an empty document, and then responds with `MissingFiles`. The client sends the
+    /// content of those files, one after the other.
     pub struct UploadImage {
         name: String [MAX_IMAGE],
-        bytes: u64,
+        files: Vec<ArchiveFile> [ArchiveFile::MAX_COUNT],
     } -> List<Image> {
         route: Upload,
         verb: Verb::new("image upload", Need::Login, Audited::AtEnd).not_for_tasks(),
@@ -108,5 +110,13 @@ calls! {
         route: Direct,
         verb: Verb::new("image logout", Need::Admin, Audited::AtEnd),
         action: |call, action| action.with(&call.registry),
+    }
+}
+
+impl Bounded for ArchiveFile {
+    fn check(&self, _: &str, (): ()) -> Checked {
+        let ArchiveFile { path, digest, bytes: _ } = self;
+        path.check("path", MAX_PATH)?;
+        digest.check("digest", MAX_DIGEST)
     }
 }

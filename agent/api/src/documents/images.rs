@@ -27,6 +27,31 @@ pub struct Image {
     /// The nodes and registries that supplied data. Only present for `pull`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<Vec<String>>,
+    /// The number of bytes of the image that the node received from the client. Only present for `push`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pushed_bytes: Option<u64>,
+}
+
+/// A file in an image archive, such as a layer or the index.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ArchiveFile {
+    /// The path inside the archive.
+    pub path: String,
+    /// The digest of the content, as `sha256:HEX`.
+    pub digest: String,
+    pub bytes: u64,
+}
+
+impl ArchiveFile {
+    /// The maximum number of files in a pushed archive. Docker writes up to three files for each layer.
+    pub const MAX_COUNT: usize = 2_000;
+}
+
+/// The files that a client must send to push an image.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MissingFiles {
+    /// The digests of the files, in the order in which the node expects them.
+    pub digests: Vec<String>,
 }
 
 /// An image's `EXPOSE`, `VOLUME`, `ENTRYPOINT` and `CMD` declarations.

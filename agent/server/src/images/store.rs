@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io,
     path::PathBuf,
     str::FromStr,
     time::Duration,
@@ -14,16 +13,21 @@ use agent_images::{Images, own_manifest, private_names};
 use agent_member::journal::Journal;
 use api::documents::{
     Coverage, List,
-    images::{Image, ImagePorts, ImageRemoved, ImagesPruned},
+    images::{ArchiveFile, Image, ImagePorts, ImageRemoved, ImagesPruned},
 };
 use host::{clock, own_thread::in_own_thread};
 use ledger::Role;
 use model::{error::Refusal, ids::NodeId, image::Pinned, job::Job};
-use oci_image::{cancellation::CancelOnDrop, digest::Digest, layout::Upload, reference::Reference};
+use oci_image::{
+    cancellation::CancelOnDrop,
+    digest::Digest,
+    layout::{self, PushedArchive},
+    processor::ARCHITECTURE,
+    reference::Reference,
+};
 use tokio::{
-    io::AsyncReadExt as _,
     sync::{OwnedSemaphorePermit, mpsc},
-    time::{sleep, timeout},
+    time::sleep,
 };
 use wire::images::ImageName;
 
@@ -35,9 +39,6 @@ use crate::request::{
 /// The maximum interval between progress messages. A client that hears nothing for too long treats this node
 /// as dead.
 const MAX_PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
-/// A client that uploads an archive must send this many bytes within each `UPLOAD_CHUNK_TIMEOUT`.
-const UPLOAD_CHUNK_BYTES: u64 = 256 << 10;
-const UPLOAD_CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Receives the images that clients upload.
 pub(crate) struct Uploads {
@@ -69,36 +70,60 @@ pub(crate) async fn load(
     }
     let name = name.as_deref().map(Reference::from_str).transpose().map_err(invalid)?;
     let what = format!("loading {}", path.display());
-    load_file(journal, images, path, name, None, what, out).await
+    load_file(journal, images, Source::Path(path), name, None, what, out).await
 }
 
-/// Receives an archive from the client, and loads it.
+/// `covey image push`: receives the files of an archive that the cell lacks, and loads the image.
 pub(crate) async fn upload(
     cx: &Context<'_>,
     uploads: &Uploads,
     name: &str,
-    bytes: u64,
+    files: &[ArchiveFile],
     read: Incoming<'_>,
     out: &mut Out,
 ) -> Result<List<Image>, Stopped> {
     let images = &uploads.images.charged_to(namespace(cx));
     let reference = images.name_of_upload(name, namespace(cx))?;
-    let failed = |why: io::Error| invalid(format!("cannot receive the image {name}: {why}"));
     images.make_room_for(&reference).await?;
-    let _reserved = images.reserve_upload(bytes).await?;
-    let mut archive = Upload::new(images.store(), bytes).map_err(failed)?;
     out.request_upload().await?;
-    while archive.missing() > 0 {
-        let mut chunk = vec![0; archive.missing().min(UPLOAD_CHUNK_BYTES) as usize];
-        let received = timeout(UPLOAD_CHUNK_TIMEOUT, read.read_exact(&mut chunk)).await;
-        received.unwrap_or_else(|late| Err(late.into())).map_err(failed)?;
-        let written = tokio::task::spawn_blocking(move || archive.write(&chunk).map(|()| archive)).await;
-        archive = written.unwrap_or_else(|ended| Err(ended.into())).map_err(failed)?;
-    }
+    let turns = uploads.loads.semaphore(&cx.stamp.principal);
+    let beginning = async {
+        let _turn = turns.acquire().await;
+        images.begin_push(&cx.stamp.principal, files).await
+    };
+    let what = "collecting the layers that the cell has";
+    let mut push = out.during(what, MAX_PROGRESS_INTERVAL, Box::pin(beginning)).await??;
+    out.item(push.missing_files()).await?;
+    let pushed_bytes = push.receive(read).await?;
+
     let what = format!("loading {name}");
-    let turn = uploads.loads.semaphore(&cx.stamp.principal).acquire_owned();
-    let turn = out.during(&what, MAX_PROGRESS_INTERVAL, turn).await?.ok();
-    load_file(cx.journal, images, archive.path().into(), Some(reference), turn, what, out).await
+    let turn = out.during(&what, MAX_PROGRESS_INTERVAL, turns.clone().acquire_owned()).await?.ok();
+    let source = Source::Pushed(push.archive());
+    let loaded = load_file(cx.journal, images, source, Some(reference), turn, what, out).await;
+    // A client that has lost its connection may come back for another attempt.
+    if !matches!(loaded, Err(Stopped::Frame(_))) {
+        push.finish();
+    }
+    let mut loaded = loaded?;
+    for image in &mut loaded.items {
+        image.pushed_bytes = Some(pushed_bytes);
+    }
+    Ok(loaded)
+}
+
+/// Where the files of an archive are.
+enum Source {
+    Path(PathBuf),
+    Pushed(PushedArchive),
+}
+
+fn load_failed(error: layout::Error) -> Refusal {
+    let hint = matches!(error, layout::Error::NoPlatform { .. }).then(|| {
+        format!(
+            "build the image with --platform linux/{ARCHITECTURE}, or send it to a node of its own architecture with --node"
+        )
+    });
+    Refusal { hint, ..invalid(error) }
 }
 
 /// Loads an archive and replicates its images. Loading is cancelled if the client disconnects, and `turn` is
@@ -106,7 +131,7 @@ pub(crate) async fn upload(
 async fn load_file(
     journal: &Journal,
     images: &Images,
-    path: PathBuf,
+    source: Source,
     name: Option<Reference>,
     turn: Option<OwnedSemaphorePermit>,
     what: String,
@@ -121,17 +146,18 @@ async fn load_file(
         let _turn = turn;
         // A progress report is dropped if the previous one was not sent yet, so that loading never waits for
         // the client.
-        oci_image::layout::load_for(
-            payer.as_ref(),
-            &cancellation,
-            &store,
-            &path,
-            name.as_ref(),
-            &mut |done, total| {
-                // A later report supersedes a dropped one.
-                let _ = tell.try_send((done, total));
-            },
-        )
+        let mut report = |done: u64, total: u64| {
+            // A later report supersedes a dropped one.
+            let _ = tell.try_send((done, total));
+        };
+        let payer = payer.as_ref();
+        let name = name.as_ref();
+        match source {
+            Source::Path(path) => layout::load_for(payer, &cancellation, &store, &path, name, &mut report),
+            Source::Pushed(files) => {
+                layout::load_pushed(payer, &cancellation, &store, files, name, &mut report)
+            }
+        }
     });
     let mut work = std::pin::pin!(work);
     let mut last = (0, 0);
@@ -148,7 +174,7 @@ async fn load_file(
     };
     let loaded = loaded.map_err(|why| invalid(format!("loading the image was interrupted: {why}")))?;
     let mut items = Vec::new();
-    for image in images.explain_limit(loaded.map_err(invalid)).await? {
+    for image in images.explain_limit(loaded.map_err(load_failed)).await? {
         private_names::record(
             journal,
             "image_loaded",

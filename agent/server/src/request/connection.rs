@@ -67,7 +67,7 @@ impl Out {
         self.send(&reply).await
     }
 
-    /// Tells the client to start sending its file.
+    /// Tells the client that its upload is accepted.
     pub(crate) async fn request_upload(&mut self) -> Answered {
         self.item(json!({})).await
     }

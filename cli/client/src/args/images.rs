@@ -9,8 +9,22 @@ use crate::{args::jobs::wait_options::effect_options, values::times::DurationArg
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub(crate) enum Image {
+    /// Send an image from Docker, Podman or an archive to the cell
+    ///
+    /// Only the layers that the cell lacks are transferred. If a push is interrupted, repeat it within an hour to
+    /// continue after the last complete layer.
+    #[command(after_help = "Examples:\n  covey image push app:2\n  covey image push app.tar --name app:2")]
+    #[command(args = effect_options())]
+    Push {
+        /// The name of a local image, the path of an OCI or Docker archive, or - for standard input
+        #[arg(value_name = "IMAGE")]
+        source: String,
+        /// Name of the image in the cell [default: its own name]
+        #[arg(long, value_name = "REF")]
+        name: Option<String>,
+    },
     /// Load an image from a file: an OCI layout (directory or tar) or a `docker save` archive
-    #[command(after_help = "Example: docker save app:2 | covey image load -")]
+    #[command(after_help = "Example: covey image load app.tar")]
     #[command(args = effect_options())]
     Load {
         /// The file or directory, or - for an archive on standard input

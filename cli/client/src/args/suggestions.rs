@@ -27,6 +27,7 @@ const USUAL_VERBS: &[(&[&str], &str)] = &[
     (&["rmi"], "image rm REF"),
     (&["load"], "image load FILE"),
     (&["images", "image list"], "image ls"),
+    (&["push"], "image push IMAGE"),
     (&["pull"], "image pull REF"),
     (&["volumes", "volume list"], "volume ls"),
     (&["secrets", "secret list"], "secret ls"),

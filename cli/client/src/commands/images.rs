@@ -1,6 +1,7 @@
 //! `covey image`: images, and credentials of registries.
 
 mod piped;
+mod push;
 
 use std::{
     io::{self, Read},
@@ -15,6 +16,8 @@ pub(super) fn describe(args: &Image) -> String {
     match args {
         Image::Load { file, .. } if file.as_os_str() == "-" => "load the image".into(),
         Image::Load { file, .. } => format!("load {}", file.display()),
+        Image::Push { source, .. } if source == "-" => "push the image".into(),
+        Image::Push { source, .. } => format!("push {source}"),
         Image::Pull { reference } => format!("pull {reference}"),
         Image::Login { registry, .. } => format!("log in to {registry}"),
         Image::Logout { registry } => format!("log out of {registry}"),
@@ -27,11 +30,14 @@ pub(super) fn describe(args: &Image) -> String {
 
 pub(super) async fn image(args: Image, session: &Session) -> Result<(), Failure> {
     match args {
+        Image::Push { source, name } => {
+            session.out.print(&push::image(&source, name, session).await?, output::images)
+        }
+        Image::Load { file, name } if !session.is_local() => {
+            session.out.print(&push::archive(&file, name, session).await?, output::images)
+        }
         Image::Load { file, name } if file.as_os_str() == "-" => {
             session.out.print(&piped::load(name, session).await?, output::images)
-        }
-        Image::Load { .. } if !session.is_local() => {
-            Err(Failure::local_only("`covey image load` reads a file of the node on which it runs"))
         }
         Image::Load { file, name } => {
             // Make the path absolute, because the agent reads the file and has a different working directory.

@@ -1,4 +1,4 @@
-//! Implements `build:`. A local image builder writes an archive, which is then uploaded to the cell.
+//! Implements `build:`. A local image builder writes an archive, which is then pushed to the cell.
 
 use std::{
     io,
@@ -8,8 +8,8 @@ use std::{
 
 use compose::{Build, Job, Stack};
 
-use super::{error_at, send_image};
-use crate::{failure::Failure, output::printable, session::Session};
+use super::{architecture, error_at};
+use crate::{failure::Failure, output::printable, push::{self, Archive, engine::with_tag}, session::Session};
 
 /// The supported builders, each with the arguments of a command that tests whether it is usable.
 const BUILDERS: [(&str, &[&str]); 3] =
@@ -35,11 +35,13 @@ pub(super) async fn build_images(stack: &Stack, session: &Session) -> Result<(),
         let why = "neither docker, podman nor buildctl works on this machine".into();
         return Err(failed(first, why, &format!("install one and start its daemon, {way}")));
     };
+    let of_cell = architecture::of_cell(session).await?;
     for (job, build) in builds {
-        say!("building {} with {builder}", printable(&job.image));
+        let platform = format!("linux/{}", architecture::required_by(&job.document).unwrap_or(of_cell).name());
+        say!("building {} with {builder} for {platform}", printable(&job.image));
         let scratch = tempfile::tempdir().map_err(Failure::system("create a temporary directory"))?;
         let archive = scratch.path().join("image.tar").display().to_string();
-        for args in steps(builder, build, &job.image, &archive) {
+        for args in steps(builder, build, &with_tag(&job.image), &platform, &archive) {
             // Redirect the builder's output to stderr, because stdout is reserved for covey's result.
             let status = Command::new(builder).args(args).stdin(Stdio::null()).stdout(io::stderr()).status();
             let why = match status {
@@ -49,18 +51,22 @@ pub(super) async fn build_images(stack: &Stack, session: &Session) -> Result<(),
             };
             return Err(failed(job, why, "its output is above; nothing was started"));
         }
-        send_image(Path::new(&archive), &job.image, session).await?;
+        let archive = Archive::open(Path::new(&archive)).map_err(Failure::system("read the built image"))?;
+        // The open file stays readable, and an interrupted push then leaves nothing on the disk.
+        drop(scratch);
+        push::send(&archive, &job.image, session).await?;
     }
     Ok(())
 }
 
 /// Returns the arguments for each invocation of the builder.
-fn steps(builder: &str, build: &Build, image: &str, archive: &str) -> Vec<Vec<String>> {
+fn steps(builder: &str, build: &Build, image: &str, platform: &str, archive: &str) -> Vec<Vec<String>> {
     let context = build.context.display().to_string();
     let mut args = vec!["build".to_owned()];
     let arguments = build.arguments.iter().map(|(name, value)| format!("{name}={value}"));
     if builder == "buildctl" {
         args.extend(["--frontend=dockerfile.v0".to_owned(), format!("--output=type=oci,dest={archive}")]);
+        args.push(format!("--opt=platform={platform}"));
         if build.is_url {
             args.push(format!("--opt=context={context}"));
             args.extend(build.dockerfile.iter().map(|file| format!("--opt=filename={}", file.display())));
@@ -78,6 +84,7 @@ fn steps(builder: &str, build: &Build, image: &str, archive: &str) -> Vec<Vec<St
         return vec![args];
     }
     args.push(format!("--tag={image}"));
+    args.push(format!("--platform={platform}"));
     args.extend(build.dockerfile.iter().map(|file| format!("--file={}", file.display())));
     args.extend(build.target.iter().map(|target| format!("--target={target}")));
     args.extend(arguments.map(|argument| format!("--build-arg={argument}")));

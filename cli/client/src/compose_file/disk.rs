@@ -15,11 +15,11 @@ use api::{
 use serde_json::Value;
 use tempfile::NamedTempFile;
 
-use super::send_image;
 use crate::{
     document,
     failure::Failure,
     jobfile::{self, MAX_SIZE, readable::Readable},
+    push::{self, Archive},
     session::Session,
 };
 
@@ -62,7 +62,8 @@ impl RealDisk {
         if !packed.is_empty() {
             let known: List<Image> = document::read(&session.ask(calls::ListImages {}).await?)?;
             for new in packed.values().filter(|new| known.items.iter().all(|old| old.digest != new.digest)) {
-                send_image(new.archive.path(), &format!("{}:latest", new.name), session).await?;
+                let archive = Archive::open(new.archive.path()).map_err(Failure::system("read the packed files"))?;
+ push::send(&archive, &format!("{}:latest", new.name), session).await?;
             }
         }
         Ok(())

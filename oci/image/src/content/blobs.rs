@@ -53,7 +53,7 @@ impl Store {
     }
 
     /// Whether the blob exists and is intact. Reads all of it, so that loading an image again repairs damaged blobs.
-    fn has_whole_blob(&self, digest: &Digest, size: u64) -> Result<bool, Error> {
+    pub fn has_whole_blob(&self, digest: &Digest, size: u64) -> Result<bool, Error> {
         if self.blob_size(digest) != Some(size) {
             return Ok(false);
         }

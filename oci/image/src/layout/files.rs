@@ -11,7 +11,7 @@ use std::{
 use nix::fcntl::OFlag;
 use serde::de::DeserializeOwned;
 
-use super::Error;
+use super::{Error, PushedArchive};
 use crate::{
     cancellation::Cancellation,
     content::{Store, TempPath},
@@ -38,6 +38,7 @@ pub(super) struct Files {
 
 enum Kinds {
     Directory,
+    Pushed(PushedArchive),
     Archive {
         file: File,
         members: BTreeMap<String, Member>,
@@ -95,8 +96,13 @@ impl Files {
         })
     }
 
+    pub(super) fn pushed(archive: PushedArchive, cancellation: &Cancellation) -> Self {
+        // The path appears only in messages.
+        Self { path: "the archive".into(), kind: Kinds::Pushed(archive), cancellation: cancellation.clone() }
+    }
+
     pub(super) fn is_archive(&self) -> bool {
-        matches!(self.kind, Kinds::Archive { .. })
+        matches!(self.kind, Kinds::Archive { .. } | Kinds::Pushed(_))
     }
 
     /// Opens a file and returns it with its size, or `None` if it is missing. For a directory layout, `name`
@@ -110,6 +116,12 @@ impl Files {
                 let Some(file) = if_found(open(&path)).map_err(at("open"))? else { return Ok(None) };
                 let found = file.metadata().map_err(at("stat"))?;
                 if found.is_file() { Ok(Some((file, found.len()))) } else { Err(Error::NotAFile { path }) }
+            }
+            Kinds::Pushed(archive) => {
+                let Some(path) = archive.files.get(name) else { return Ok(None) };
+                let file = open(path).map_err(at("open"))?;
+                let size = file.metadata().map_err(at("stat"))?.len();
+                Ok(Some((file, size)))
             }
             Kinds::Archive { file, members, .. } => {
                 let mut name = name.to_owned();

@@ -1,55 +1,78 @@
-//! An archive that a client sends.
+//! The files of an archive that a client sends one by one.
 
-use std::fs::File;
-use std::io::{self, Write as _};
-use std::path::Path;
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{self, Write as _},
+    path::PathBuf,
+};
 
-use crate::content::{Store, TempPath};
-use crate::disk;
-use crate::layers::is_compressed;
+use crate::{
+    content::{Store, TempPath},
+    digest::{Digest, Hasher},
+    disk,
+};
 
-/// An upload in a temporary file of the store. The file is deleted when this value is dropped.
+/// A file that is being received. It is deleted when this value is dropped.
 #[derive(Debug)]
 pub struct Upload {
     temp: TempPath,
     file: File,
-    written: u64,
-    size: u64,
+    hasher: Hasher,
+    missing: u64,
 }
 
+/// A complete and verified upload. The file is deleted when this value is dropped.
+#[derive(Debug)]
+pub struct UploadedFile(TempPath);
+
 impl Upload {
-    /// Begin an archive of `size` bytes. Fails if the disk has no room for it.
+    /// Begins a file of `size` bytes.
     pub fn new(store: &Store, size: u64) -> io::Result<Upload> {
         let temp = store.temp();
-        let upload = Upload { file: File::create_new(temp.path())?, temp, written: 0, size };
-        upload.check_room().map(|()| upload)
+        let file = File::create_new(temp.path())?;
+        Ok(Upload { temp, file, hasher: Hasher::default(), missing: size })
     }
 
-    /// Appends the next bytes. Fails if the disk has no room for the rest, or if the archive is compressed,
-    /// which would make its size meaningless.
+    /// Appends the next bytes. Fails if the disk has no room for the rest.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if self.written == 0 && is_compressed(bytes) {
-            return Err(io::Error::other("the archive is compressed"));
+        if disk::room(self.temp.path()).is_some_and(|room| room < self.missing) {
+            return Err(io::Error::other("the node's disk has no room for it"));
         }
-        self.check_room()?;
-        self.written += bytes.len() as u64;
+        self.missing = self.missing.saturating_sub(bytes.len() as u64);
+        self.hasher.write_all(bytes)?;
         self.file.write_all(bytes)
     }
 
     /// Returns the number of bytes still to be received.
     pub fn missing(&self) -> u64 {
-        self.size.saturating_sub(self.written)
+        self.missing
     }
 
-    /// Returns the path to pass to [`super::load`].
-    pub fn path(&self) -> &Path {
-        self.temp.path()
-    }
-
-    fn check_room(&self) -> io::Result<()> {
-        match disk::room(self.path()).is_some_and(|room| room < self.missing()) {
-            true => Err(io::Error::other("the node's disk has no room for it")),
-            false => Ok(()),
+    /// Verifies the content.
+    pub fn finish(self, expected: &Digest) -> io::Result<UploadedFile> {
+        let (found, _) = self.hasher.finish();
+        if found != *expected {
+            return Err(io::Error::other(format!("a file has the digest {found}, expected {expected}")));
         }
+        Ok(UploadedFile(self.temp))
+    }
+}
+
+/// An archive whose files are uploads or stored blobs. The caller must keep the uploads and pin the blobs.
+#[derive(Debug, Clone, Default)]
+pub struct PushedArchive {
+    /// Where each path of the archive has its content. The keys are untrusted, and are never opened.
+    pub(super) files: BTreeMap<String, PathBuf>,
+}
+
+impl PushedArchive {
+    pub fn add_upload(&mut self, path: &str, file: &UploadedFile) {
+        self.files.insert(path.to_owned(), file.0.path().to_owned());
+    }
+
+    /// Adds a stored blob. The caller must have checked that the client may read it.
+    pub fn add_blob(&mut self, path: &str, store: &Store, digest: &Digest) {
+        self.files.insert(path.to_owned(), store.blob_path(digest));
     }
 }

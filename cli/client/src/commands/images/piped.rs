@@ -1,4 +1,4 @@
-//! `covey image load -`.
+//! `covey image load -` on a node.
 
 use std::{
     io::{self, IsTerminal as _},
@@ -9,17 +9,11 @@ use api::calls;
 use serde_json::Value;
 use tokio::sync::oneshot;
 
-use crate::{failure::Failure, session::Session, signals::Signals, upload};
+use crate::{failure::Failure, session::Session, signals::Signals};
 
 /// Loads the archive on standard input. Its temporary copy is deleted even if the command is interrupted.
 pub(super) async fn load(name: Option<String>, session: &Session) -> Result<Value, Failure> {
-    if io::stdin().is_terminal() {
-        let message = "standard input is a terminal; try `docker save IMAGE | covey image load -`";
-        return Err(Failure::Arguments(message.into()));
-    }
-    if name.is_none() && !session.is_local() {
-        return Err(Failure::Arguments("an image for another machine needs a name: add --name REF".into()));
-    }
+    reject_terminal()?;
     let mut signals = Signals::new()?;
     tokio::select! {
         number = signals.next() => Err(Failure::CommandExited(128 + number)),
@@ -39,18 +33,19 @@ async fn copy_and_load(name: Option<String>, session: &Session) -> Result<Value,
     if copied.map_err(failed)? == 0 {
         return Err(Failure::Arguments("standard input is empty: it must contain an image archive".into()));
     }
-    match name {
-        Some(name) if !session.is_local() => {
-            upload::send(archive.path(), |bytes| calls::UploadImage { name, bytes }, session).await
-        }
-        name => {
-            let path = archive.path().display().to_string();
-            let mut loaded = session.ask_with_bar(calls::LoadImage { path: path.clone(), name }).await;
-            // The user has never seen the temporary file's name.
-            if let Err(Failure::Refused(refusal)) = &mut loaded {
-                refusal.message = refusal.message.replace(&path, "standard input");
-            }
-            loaded
-        }
+    let path = archive.path().display().to_string();
+    let mut loaded = session.ask_with_bar(calls::LoadImage { path: path.clone(), name }).await;
+    // The user has never seen the temporary file's name.
+    if let Err(Failure::Refused(refusal)) = &mut loaded {
+        refusal.message = refusal.message.replace(&path, "standard input");
     }
+    loaded
+}
+
+pub(super) fn reject_terminal() -> Result<(), Failure> {
+    if io::stdin().is_terminal() {
+        let message = "standard input is a terminal; pipe an archive into it, or use `covey image push IMAGE`";
+        return Err(Failure::Arguments(message.into()));
+    }
+    Ok(())
 }
