@@ -31,7 +31,8 @@ pub(crate) async fn send(archive: &Archive, name: &str, session: &Session) -> Re
     let wanted: MissingFiles = document::parse(&wanted.unwrap_or_default())?;
     let mut missing = Vec::new();
     for digest in &wanted.digests {
-        let unknown = || Failure::invalid_answer("the node", "it asks for a file that the image does not have");
+        let unknown =
+            || Failure::invalid_answer("the node", "it asks for a file that the image does not have");
         missing.push(archive.content(digest).ok_or_else(unknown)?);
     }
     let bytes: u64 = missing.iter().map(|content| content.bytes).sum();

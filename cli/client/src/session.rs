@@ -2,8 +2,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    fs::File,
-    io::{self, ErrorKind, Read},
+    io::{self, ErrorKind},
     ops::ControlFlow,
     sync::Arc,
     time::Duration,
@@ -34,7 +33,7 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A command's endpoint for requests, together with the output for its responses.
-pub(crate) struct Session {
+pub struct Session {
     pub(crate) out: Output,
     /// The endpoint. Requests that are sent to it directly are not retried.
     pub(crate) endpoint: Arc<Endpoint>,
@@ -52,6 +51,11 @@ impl Session {
         Ok(Session { out, endpoint: Arc::new(endpoint), next_id, frozen: RefCell::default() })
     }
 
+    /// Creates a session with the agent on this machine's default socket.
+    pub fn local() -> Result<Self, Failure> {
+        Session::new(Endpoint::Socket(api::SOCKET.into()), false)
+    }
+
     /// Returns the cell's freeze, if a response has reported one.
     pub(crate) fn frozen(&self) -> Option<Frozen> {
         self.frozen.borrow().clone()
@@ -63,12 +67,12 @@ impl Session {
     }
 
     /// Sends a request whose response is a single document.
-    pub(crate) async fn ask(&self, call: impl Into<Call>) -> Result<Value, Failure> {
+    pub async fn ask(&self, call: impl Into<Call>) -> Result<Value, Failure> {
         self.ask_with_progress(call, |_, _, _| ()).await
     }
 
     /// Sends a request and parses the response as a `T`.
-    pub(crate) async fn read<C: Declaration<Response: DeserializeOwned + Default>>(
+    pub async fn read<C: Declaration<Response: DeserializeOwned + Default>>(
         &self,
         call: C,
     ) -> Result<C::Response, Failure> {
@@ -232,9 +236,9 @@ impl Session {
 /// 128 unpredictable bits.
 pub(crate) fn random_bits() -> Result<[u8; 16], Failure> {
     let mut bits = [0; 16];
-    File::open("/dev/urandom")
-        .and_then(|mut random| random.read_exact(&mut bits))
-        .map_err(Failure::system("read /dev/urandom"))?;
+    getrandom::fill(&mut bits)
+        .map_err(|why| io::Error::other(why.to_string()))
+        .map_err(Failure::system("get random numbers"))?;
     Ok(bits)
 }
 

@@ -257,7 +257,7 @@ async fn each_identity_may_use_exactly_its_verbs_and_the_audit_log_has_it() {
 #[tokio::test]
 async fn a_task_of_root_may_use_exactly_the_verbs_for_tasks() {
     let not_for_tasks =
-        ["ui --on-node", "ui --end", "image pull", "image upload", "image rm", "alert set", "alert rm"];
+        ["ui --on-node", "ui --end", "image pull", "image push", "image rm", "alert set", "alert rm"];
     let node = crate::support::node::Node::start("cpu=1,memory=1GiB");
     for (name, identity, needs) in [
         ("plain", "true", &[Need::Login][..]),

@@ -40,6 +40,8 @@ pub enum ImageRequest {
     /// Asks whether an admin has provided the manifest `digest` in the repository of `reference`, so that no
     /// tenant pays for it. The response is `Shared`.
     IsShared { reference: String, digest: String },
+    /// Like `Have`, but only for blobs that belong to one of these manifests. The response is `Blobs`.
+    HaveInImages { manifests: Vec<String>, digests: Vec<String> },
 }
 
 /// A request to a registry through another node. That node builds the URL, and uses its own settings and credentials.

@@ -55,7 +55,7 @@ calls! {
         files: Vec<ArchiveFile> [ArchiveFile::MAX_COUNT],
     } -> List<Image> {
         route: Upload,
-        verb: Verb::new("image upload", Need::Login, Audited::AtEnd).not_for_tasks(),
+        verb: Verb::new("image push", Need::Login, Audited::AtEnd).not_for_tasks(),
         action: |call, action| action.with(&call.name),
     }
 

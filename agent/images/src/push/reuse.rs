@@ -32,17 +32,17 @@ impl Images {
         let phase = watch::Sender::new(FetchPhase::Locating);
         let me = self.inner.cell.me();
         let mut leases = BTreeMap::new();
-        for (digest, mut nodes) in self.locate_readable(reader, wanted).await? {
+        for (digest, nodes) in self.locate_readable(reader, wanted).await? {
             let size = wanted[&digest];
             let blob = ImageBlob { what: "layer", digest, size: Some(size) };
-            nodes.retain(|node| *node != me);
-            let lease = match self.transfer(IMAGE_NAME, blob, nodes, &phase).boxed().await {
-                Ok(lease) => lease,
-                Err(why) => {
-                    tracing::info!("the client must send a layer that the cell has: {why}");
-                    continue;
-                }
-            };
+            let mut lease = self.inner.store.lease();
+            lease.pin(&digest);
+            if !nodes.contains(&me)
+                && let Err(why) = self.transfer(IMAGE_NAME, blob, nodes, &phase).boxed().await
+            {
+                tracing::info!("the client must send a layer that the cell has: {why}");
+                continue;
+            }
             // The client sends a damaged blob again, which repairs it.
             let store = self.inner.store.clone();
             if let Ok(Ok(true)) = in_own_thread(move || store.has_whole_blob(&digest, size)).await {

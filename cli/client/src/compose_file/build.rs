@@ -9,7 +9,12 @@ use std::{
 use compose::{Build, Job, Stack};
 
 use super::{architecture, error_at};
-use crate::{failure::Failure, output::printable, push::{self, Archive, engine::with_tag}, session::Session};
+use crate::{
+    failure::Failure,
+    output::printable,
+    push::{self, Archive, engine::with_tag},
+    session::Session,
+};
 
 /// The supported builders, each with the arguments of a command that tests whether it is usable.
 const BUILDERS: [(&str, &[&str]); 3] =
@@ -37,7 +42,8 @@ pub(super) async fn build_images(stack: &Stack, session: &Session) -> Result<(),
     };
     let of_cell = architecture::of_cell(session).await?;
     for (job, build) in builds {
-        let platform = format!("linux/{}", architecture::required_by(&job.document).unwrap_or(of_cell).name());
+        let platform =
+            format!("linux/{}", architecture::required_by(&job.document).unwrap_or(of_cell).name());
         say!("building {} with {builder} for {platform}", printable(&job.image));
         let scratch = tempfile::tempdir().map_err(Failure::system("create a temporary directory"))?;
         let archive = scratch.path().join("image.tar").display().to_string();

@@ -10,15 +10,14 @@ use std::{
 
 use api::documents::images::ArchiveFile;
 use flate2::read::MultiGzDecoder;
+use oci_image::digest::Hasher;
 use serde_json::Value;
-use sha2::{Digest as _, Sha256};
 use tar::EntryType;
 
 use super::progress::Progress;
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 const MAX_INDEX_BYTES: u64 = 4 << 20;
-const HASHING: &str = "hashing a layer";
 
 /// The files of an image archive, by path.
 pub(crate) struct Archive(BTreeMap<String, Content>);
@@ -38,9 +37,10 @@ enum Location {
 
 impl Content {
     fn hash(reader: impl Read, location: Location, progress: &Progress) -> io::Result<Content> {
-        let mut hasher = Sha256::new();
-        let bytes = progress.copy(HASHING, reader, &mut hasher)?;
-        Ok(Content { digest: format!("sha256:{:x}", hasher.finalize()), bytes, location })
+        let mut hasher = Hasher::default();
+        progress.copy("hashing a layer", reader, &mut hasher)?;
+        let (digest, bytes) = hasher.finish();
+        Ok(Content { digest: digest.to_string(), bytes, location })
     }
 
     /// The readers of one archive share their position, so only the latest one may be used.
@@ -140,7 +140,9 @@ impl Archive {
 
     fn new(files: BTreeMap<String, Content>) -> io::Result<Archive> {
         if !files.contains_key("index.json") && !files.contains_key("manifest.json") {
-            return Err(io::Error::other("it has neither index.json (OCI layout) nor manifest.json (docker save)"));
+            return Err(io::Error::other(
+                "it has neither index.json (OCI layout) nor manifest.json (docker save)",
+            ));
         }
         Ok(Archive(files))
     }
@@ -148,7 +150,11 @@ impl Archive {
     pub(super) fn files(&self) -> Vec<ArchiveFile> {
         let mut files = Vec::new();
         for (path, content) in &self.0 {
-            files.push(ArchiveFile { path: path.clone(), digest: content.digest.clone(), bytes: content.bytes });
+            files.push(ArchiveFile {
+                path: path.clone(),
+                digest: content.digest.clone(),
+                bytes: content.bytes,
+            });
         }
         files
     }
@@ -174,7 +180,8 @@ impl Archive {
         if names.is_empty() {
             for image in index["manifests"].as_array().into_iter().flatten() {
                 let full_name = image["annotations"]["io.containerd.image.name"].as_str();
-                names.extend(full_name.or(image["annotations"]["org.opencontainers.image.ref.name"].as_str()));
+                names
+                    .extend(full_name.or(image["annotations"]["org.opencontainers.image.ref.name"].as_str()));
             }
         }
         // A single word is only a tag.

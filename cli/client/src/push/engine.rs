@@ -22,18 +22,28 @@ pub(crate) fn export(name: &str) -> Result<Archive, Failure> {
                 say!("exporting {} from {}", printable(&image), engine);
                 return save(engine, &image).map_err(Failure::system("export the image"));
             }
-            Ok(output) => reasons.push(format!("{engine}: {}", String::from_utf8_lossy(&output.stderr).trim())),
-            Err(why) if why.kind() == io::ErrorKind::NotFound => reasons.push(format!("{engine} is not installed")),
+            Ok(output) => {
+                reasons.push(format!("{engine}: {}", String::from_utf8_lossy(&output.stderr).trim()))
+            }
+            Err(why) if why.kind() == io::ErrorKind::NotFound => {
+                reasons.push(format!("{engine} is not installed"))
+            }
             Err(why) => reasons.push(format!("{engine} did not start: {why}")),
         }
     }
     let message = format!("found no image or archive {name} on this machine ({})", reasons.join("; "));
-    Err(Failure::new(ErrorCode::NotFound, message, Some("build the image first, or give the path of its archive")))
+    Err(Failure::new(
+        ErrorCode::NotFound,
+        message,
+        Some("build the image first, or give the path of its archive"),
+    ))
 }
 
 fn save(engine: &str, image: &str) -> io::Result<Archive> {
-    let mut child = Command::new(engine).args(["save", image]).stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
-    let copied = child.stdout.take().ok_or_else(|| io::Error::from(io::ErrorKind::BrokenPipe)).and_then(spool);
+    let mut child =
+        Command::new(engine).args(["save", image]).stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
+    let copied =
+        child.stdout.take().ok_or_else(|| io::Error::from(io::ErrorKind::BrokenPipe)).and_then(spool);
     let status = child.wait()?;
     let file = copied?;
     if !status.success() {

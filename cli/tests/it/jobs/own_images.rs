@@ -9,7 +9,7 @@ use crate::{
     cell::{Node, text},
 };
 
-fn log_in(dir: &Path, node: &Node<'_>, address: &str, name: &str) -> User {
+pub(super) fn log_in(dir: &Path, node: &Node<'_>, address: &str, name: &str) -> User {
     let token = done(node.command(&["token", "--role", "user", "--name", name]));
     User::login(dir.join(name), address, &token)
 }
@@ -34,7 +34,7 @@ fn sent_image(user: &User, field: &str) -> String {
     images[0][field].as_str().unwrap().to_owned()
 }
 
-fn assert_refused(mut command: Command, reason: &str) {
+pub(super) fn assert_refused(mut command: Command, reason: &str) {
     let output = command.output().unwrap();
     assert!(!output.status.success() && text(&output).contains(reason), "{command:?}: {}", text(&output));
 }

@@ -124,6 +124,7 @@ impl PeerRequest {
                 | ImageRequest::IsShared { .. } => FromWorker,
                 ImageRequest::Prune { .. } => ToWorker,
                 ImageRequest::Names { .. }
+                | ImageRequest::HaveInImages { .. }
                 | ImageRequest::Copy { .. }
                 | ImageRequest::Remove { .. }
                 | ImageRequest::Loaded { .. }

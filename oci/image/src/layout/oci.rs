@@ -4,14 +4,12 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use super::{
-    Error, Found, check,
-    files::{Files, blob_name},
-    no_platform,
-};
+use super::{Error, Found, check, files::Files, no_platform};
 use crate::{
     digest::Digest,
-    documents::{Descriptor, ImageConfig, Index, MAX_DOCUMENT_BYTES, Manifest, is_index, is_manifest},
+    documents::{
+        Descriptor, ImageConfig, Index, MAX_DOCUMENT_BYTES, Manifest, blob_name, is_index, is_manifest,
+    },
     manifest::Variants,
     platform::{self, Platform},
     processor::{ARCHITECTURE, ARCHITECTURES},

@@ -44,7 +44,8 @@ async fn copy_and_load(name: Option<String>, session: &Session) -> Result<Value,
 
 pub(super) fn reject_terminal() -> Result<(), Failure> {
     if io::stdin().is_terminal() {
-        let message = "standard input is a terminal; pipe an archive into it, or use `covey image push IMAGE`";
+        let message =
+            "standard input is a terminal; pipe an archive into it, or use `covey image push IMAGE`";
         return Err(Failure::Arguments(message.into()));
     }
     Ok(())

@@ -3,18 +3,20 @@
 //! A task's main process cannot read from a client. The task therefore runs a placeholder, and the command runs beside
 //! it as in `covey exec`.
 
-use std::{fs, os::unix::fs::FileTypeExt as _};
-
 use api::{calls, documents::images::ImagePorts};
 use model::job::expand::expand;
-use oci::supervisor;
 use serde_json::json;
 
-use crate::{failure::Failure, jobfile::JobFile, session::Session};
+use crate::{
+    failure::Failure,
+    jobfile::JobFile,
+    os::{self, Input},
+    session::Session,
+};
 
 /// Whether standard input is a pipe or a file.
 pub(super) fn is_input_redirected() -> bool {
-    fs::metadata("/proc/self/fd/0").is_ok_and(|input| input.is_file() || input.file_type().is_fifo())
+    os::input() != Input::Other
 }
 
 /// Replaces the command in the job's document with the placeholder, and returns the command.
@@ -36,8 +38,8 @@ pub(super) async fn take_command(file: &mut JobFile, session: &Session) -> Resul
         return Err(Failure::Arguments("the image names no program: covey run IMAGE -- CMD".into()));
     }
     let task = &mut file.document["task"];
-    task["command"] = json!([supervisor::PATH]);
-    task["args"] = json!([supervisor::HOLD]);
+    task["command"] = json!([api::SUPERVISOR_PATH]);
+    task["args"] = json!([api::SUPERVISOR_HOLD]);
     task["init"] = json!(true);
     task["stop_signal"] = json!("SIGTERM");
     Ok(command)
