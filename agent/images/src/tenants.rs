@@ -3,6 +3,7 @@
 mod access;
 mod possession;
 mod shared;
+mod stacks;
 
 use std::collections::BTreeSet;
 

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 
 use super::own_images::{assert_refused, log_in};
-use crate::access::{cell, done, until};
+use crate::access::{User, cell, done, until};
 
 const BASE_BYTES: u64 = 1 << 20;
 /// Stands in for Podman. Its only image is `app:latest`.
@@ -140,4 +140,30 @@ async fn an_interrupted_push_resumes_and_leaves_nothing_behind() {
     assert!(!is_clean());
     done(nodes[0].command(&["image", "prune"]));
     until("the files of the abandoned push are deleted", is_clean);
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_token_for_one_stack_cannot_replace_an_image_that_a_job_outside_it_uses() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let (nodes, addresses) = cell(dir, &["push-token"]);
+    let ann = log_in(dir, &nodes[0], &addresses[0], "ann");
+    let create = ["token", "--role", "api", "--name", "ci", "--owner", "ann", "--stack", "shop"];
+    let token = done(nodes[0].command(&create));
+    write_archive(dir, "one");
+    let archive = dir.join("app.tar").display().to_string();
+    let push = |name: &str| {
+        let mut command = User(dir.join("ci")).command(&["image", "push", &archive, "--name", name]);
+        command.env("COVEY_SERVER", &addresses[0]).env("COVEY_TOKEN", &token);
+        command
+    };
+
+    done(push("shop-web:1"));
+    let job = dir.join("job.toml");
+    fs::write(&job, "name = 'blog'\ncount = 0\n[task]\nimage = 'shop-web:1'\ncommand = ['/base']").unwrap();
+    done(ann.command(&["run", job.to_str().unwrap()]));
+    assert_refused(push("shop-web:1"), "ann/blog uses it");
+    assert_refused(push("blog:1"), "limited to the stack shop");
+    assert!(pushed_bytes(push("shop-web:2")) < BASE_BYTES / 10);
 }
