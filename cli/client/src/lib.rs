@@ -33,6 +33,7 @@ pub mod manuals;
 mod os;
 pub mod output;
 mod prose;
+mod push;
 pub mod runtime;
 pub mod session;
 mod signals;

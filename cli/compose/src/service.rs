@@ -376,7 +376,7 @@ impl<'a> Service<'a> {
         for key in ["dockerfile_inline", "secrets", "ssh", "additional_contexts"] {
             if let Some(node) = node.get(key) {
                 let hint =
-                    "build the image yourself, load it with `covey image load`, and name it in `image`";
+                    "build the image yourself, send it with `covey image push`, and name it in `image`";
                 return node.at.refuse(format!("covey cannot build with `{key}`"), hint);
             }
         }

@@ -9,6 +9,7 @@ pub(crate) mod gate;
 pub(crate) mod once;
 pub(crate) mod own_images;
 mod ownership;
+mod push;
 pub(crate) mod schedule;
 pub(crate) mod selectors;
 pub(crate) mod stop;

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::{Value, json};
+use test_vms::image::ImageBuilder;
 use test_vms::lab;
 use test_vms::process::KillOnDrop;
 
@@ -55,6 +56,65 @@ fn an_image_is_replicated_and_fetched() {
     cell.covey(&lacking[1], &["image", "rm", "web:1"]).unwrap();
     let left = cell.json("h1", &["image", "ls"]).unwrap();
     assert!(left["items"].as_array().unwrap().iter().all(|item| item["reference"] != "web:1"), "{left:#}");
+}
+
+/// The host of a user. It has no agent.
+const LAPTOP: &str = "h201";
+
+/// The second push goes to the one node that has no copy of the first image. The kernel counts the bytes.
+#[testing::needs(root, tools)]
+#[test]
+#[ignore = "slow: run by make long"]
+fn a_second_push_of_200_mib_with_a_new_layer_of_1_mib_transfers_less_than_3_mib() {
+    let cell = Cell::new("push", 4);
+    let members = cell.nodes("h1").unwrap();
+    let address = |node: &Value| node["addr"].as_str().unwrap().to_owned();
+    let token = cell.covey("h1", &["token", "--role", "user", "--name", "ann"]).unwrap();
+    cell.add_host(LAPTOP).unwrap();
+    cell.covey(LAPTOP, &["login", "--node", &address(&members[0]), "--token", token.trim()]).unwrap();
+    cell.covey("h1", &["quota", "bounds", "ann", "--node-images", "1GiB"]).unwrap();
+
+    let scratch = tempfile::tempdir().unwrap();
+    let dir = scratch.path();
+    let base = random_layer(&dir.join("base"), 199);
+    let push = |version: &str, node: &Value| {
+        let layer = dir.join("layer.tar");
+        let mut image = ImageBuilder::new("app:1", json!({}));
+        for source in [&base, &random_layer(&dir.join(version), 1)] {
+            fs::copy(source, &layer).unwrap();
+            image = image.tar(&layer);
+        }
+        let image = image.finish();
+        let path = image.path().display().to_string();
+        cell.json(LAPTOP, &["image", "push", &path, "--node", &address(node)]).unwrap()
+    };
+    let holders = nodes(&push("one", &members[0])["items"][0]);
+    let first = traffic(&cell);
+    assert!(first > 200 << 20, "{first} bytes");
+
+    let lacking = members.iter().find(|node| holders.iter().all(|holder| node["name"] != *holder)).unwrap();
+    let pushed = push("two", lacking);
+    assert!(nodes(&pushed["items"][0]).iter().any(|holder| lacking["name"] == *holder), "{pushed:#}");
+    let second = traffic(&cell) - first;
+    println!("the first push transferred {first} bytes, the second {second}");
+    assert!((1 << 20..3 << 20).contains(&second), "{second} bytes");
+}
+
+/// Creates a layer that cannot be compressed.
+fn random_layer(dir: &Path, mib: u32) -> PathBuf {
+    fs::create_dir(dir).unwrap();
+    let script = format!("head -c {mib}M /dev/urandom > {mib} && tar --remove-files -cf layer.tar {mib}");
+    assert!(Command::new("sh").current_dir(dir).args(["-c", &script]).status().unwrap().success());
+    dir.join("layer.tar")
+}
+
+/// The bytes that the laptop's network interface has received and sent.
+fn traffic(cell: &Cell) -> u64 {
+    let devices = cell.exec(LAPTOP, "cat").unwrap().arg("/proc/net/dev").output().unwrap().stdout;
+    let devices = String::from_utf8(devices).unwrap();
+    let line = devices.lines().find_map(|line| line.trim().strip_prefix("eth0:")).unwrap();
+    let counters: Vec<u64> = line.split_whitespace().map(|number| number.parse().unwrap()).collect();
+    counters[0] + counters[8]
 }
 
 /// The host that runs the registry. It has no agent.
