@@ -73,6 +73,7 @@ const CALLS: &str = r#"
 {"alerts": {"set_alerts": {"owner": "ann", "document": {"receiver": [{"name": "a", "webhook": "s3cret"}]}}}}
 {"alerts": {"remove_rule": {"rule": {"owner": "ann", "name": "none"}}}}
 {"alerts": {"remove_receiver": {"name": "none"}}}
+{"access": {"create_api_token": {"hash": "0", "name": "ci", "ttl_ms": 1}}}
 {"access": {"create_metrics_token": {"hash": "0", "ttl_ms": 1}}}
 {"secrets": {"set_secret": {"secret": {"owner": "ann", "name": "pw"}, "value": "s3cretAA"}}}
 {"secrets": {"remove_secret": {"secret": {"owner": "ann", "name": "pw"}}}}
@@ -120,7 +121,7 @@ const CALLS: &str = r#"
 {"images": {"list_images": {}}}
 {"images": {"inspect_image": {"reference": "hello:1"}}}
 {"images": {"load_image": {"path": "/none"}}}
-{"images": {"upload_image": {"name": "none:1", "bytes": 0}}}
+{"images": {"upload_image": {"name": "none:1", "files": []}}}
 {"images": {"remove_image": {"reference": "none:1"}}}
 {"images": {"pull_image": {"reference": "NONE"}}}
 {"images": {"prune_images": {"unused_ms": 999999999}}}
@@ -257,7 +258,7 @@ async fn each_identity_may_use_exactly_its_verbs_and_the_audit_log_has_it() {
 #[tokio::test]
 async fn a_task_of_root_may_use_exactly_the_verbs_for_tasks() {
     let not_for_tasks =
-        ["ui --on-node", "ui --end", "image pull", "image upload", "image rm", "alert set", "alert rm"];
+        ["ui --on-node", "ui --end", "image pull", "image push", "image rm", "alert set", "alert rm"];
     let node = crate::support::node::Node::start("cpu=1,memory=1GiB");
     for (name, identity, needs) in [
         ("plain", "true", &[Need::Login][..]),

@@ -3,11 +3,13 @@
 pub(crate) mod compose;
 pub(crate) mod confinement;
 pub(crate) mod failed_updates;
+mod from_ci;
 mod gang;
 pub(crate) mod gate;
 pub(crate) mod once;
 pub(crate) mod own_images;
 mod ownership;
+mod push;
 pub(crate) mod schedule;
 pub(crate) mod selectors;
 pub(crate) mod stop;
