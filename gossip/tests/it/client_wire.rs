@@ -167,7 +167,14 @@ fn about_tasks() -> Vec<Call> {
 fn about_images_secrets_and_alerts() -> Vec<Call> {
     vec![
         Call::from(calls::LoadImage { path: "/a.tar".into(), name: Some("a:1".into()) }),
-        Call::from(calls::UploadImage { name: "a:1".into(), bytes: 1024 }),
+        Call::from(calls::UploadImage {
+            name: "a:1".into(),
+            files: vec![api::documents::images::ArchiveFile {
+                path: "index.json".into(),
+                digest: "sha256:00".into(),
+                bytes: 1024,
+            }],
+        }),
         Call::from(calls::ListImages {}),
         Call::from(calls::RemoveImage { reference: "a:1".into() }),
         Call::from(calls::PullImage { reference: "a:1".into() }),
@@ -206,6 +213,14 @@ fn about_images_secrets_and_alerts() -> Vec<Call> {
         }),
         Call::from(calls::RemoveRule { rule: name() }),
         Call::from(calls::RemoveReceiver { name: "ops".into() }),
+        Call::from(calls::CreateApiToken {
+            hash: "ab".repeat(32),
+            name: "ci".into(),
+            owner: Some("ann".into()),
+            stack: Some("shop".into()),
+            rights: ["host.low_ports".to_owned()].into(),
+            ttl_ms: 1000,
+        }),
         Call::from(calls::CreateMetricsToken { hash: "ab".repeat(32), ttl_ms: 1000 }),
     ]
 }

@@ -10,17 +10,18 @@ use std::{
 
 use api::{
     calls,
-    documents::{List, images::Image, node::Node},
+    documents::{List, images::Image},
 };
-use model::image::{ARCH, Architecture};
+use model::image::Architecture;
 use serde_json::Value;
 use tempfile::NamedTempFile;
 
-use super::send_image;
+use super::architecture;
 use crate::{
     document,
     failure::Failure,
     jobfile::{self, MAX_SIZE, readable::Readable},
+    push::{self, Archive},
     session::Session,
 };
 
@@ -44,29 +45,21 @@ struct Packed {
 
 impl RealDisk {
     pub(super) fn new(expected: Readable) -> RealDisk {
-        let own = Architecture::named(std::env::consts::ARCH).unwrap_or(Architecture::Amd64);
         RealDisk {
             expected,
             outside: RefCell::default(),
             packed: RefCell::default(),
-            architecture: Cell::new(own),
+            architecture: Cell::new(architecture::of_this_machine()),
         }
     }
 
-    /// If no node has this machine's architecture, makes the next conversion pack the images for that of the nodes.
+    /// Makes the next conversion pack the images for the architecture of the nodes.
     pub(super) async fn match_architecture(&self, session: &Session) -> Result<(), Failure> {
         if !self.has_images() {
             return Ok(());
         }
-        let nodes: List<Node> = match session.read(calls::ListNodes {}).await {
-            // A limited token may run a stack without seeing the nodes.
-            Err(Failure::Refused(_)) => return Ok(()),
-            listed => listed?,
-        };
-        let present: Vec<Architecture> =
-            nodes.items.iter().filter_map(|node| Architecture::named(node.labels.get(ARCH)?)).collect();
-        if let Some(other) = present.first().filter(|_| !present.contains(&self.architecture.get())) {
-            self.architecture.set(*other);
+        let of_cell = architecture::of_cell(session).await?;
+        if self.architecture.replace(of_cell) != of_cell {
             self.packed.borrow_mut().clear();
         }
         Ok(())
@@ -90,7 +83,9 @@ impl RealDisk {
         if !packed.is_empty() {
             let known: List<Image> = document::read(&session.ask(calls::ListImages {}).await?)?;
             for new in packed.values().filter(|new| known.items.iter().all(|old| old.digest != new.digest)) {
-                send_image(new.archive.path(), &format!("{}:latest", new.name), session).await?;
+                let archive =
+                    Archive::open(new.archive.path()).map_err(Failure::system("read the packed files"))?;
+                push::send(&archive, &format!("{}:latest", new.name), session).await?;
             }
         }
         Ok(())
