@@ -208,9 +208,7 @@ impl JobRoute {
     pub fn secret_key(&self, name: &str) -> crate::SecretKey {
         JobKey { owner: self.job.owner.clone(), name: name.into() }
     }
-}
 
-impl JobRoute {
     /// Whether `name` is this route's domain, or lies above or below it.
     pub(crate) fn overlaps_domain(&self, name: &str) -> bool {
         is_within(name, &self.route.name) || is_within(&self.route.name, name)
