@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 /// The largest binary that a node accepts, in bytes.
 pub const MAX_BINARY_BYTES: u64 = 1 << 30;
+/// The largest signature of a binary, in bytes.
+pub const MAX_SIGNATURE_BYTES: usize = 2 << 10;
 
 /// An admin's upgrade request to the placer. The response is a `documents::upgrade::Upgrade`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -20,4 +22,6 @@ pub enum UpgradeCall {
     Abort,
     /// Raises the ledger's level to the one that all nodes know.
     Finish,
+    /// Sets or removes the minisign public key with which binaries must be signed.
+    SetKey { key: Option<String> },
 }

@@ -3,6 +3,7 @@
 //! - `binary` identifies a binary.
 //! - `files` stores binaries in the data directory.
 //! - `launch` hands over to a stored binary.
+//! - `signature` verifies a binary against the cell's release key.
 //! - `switch` replaces this node's binary when its turn comes.
 //! - `roll` assigns the turns while this node is the placer.
 //! - `level` tracks the ledger's level.
@@ -12,6 +13,7 @@ pub(crate) mod files;
 mod launch;
 pub mod level;
 pub mod roll;
+pub mod signature;
 pub(crate) mod switch;
 pub mod transfer;
 

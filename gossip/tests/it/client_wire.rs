@@ -256,7 +256,12 @@ fn about_the_cell() -> Vec<Call> {
         Call::from(calls::ControlUpgrade { step: api::upgrades::UpgradeCall::Finish }),
         Call::from(calls::ControlUpgrade {
             step: api::upgrades::UpgradeCall::Start {
-                release: ledger::Release { version: "0.3.0".into(), level: 9, binaries: Vec::new() },
+                release: ledger::Release {
+                    version: "0.3.0".into(),
+                    level: 9,
+                    binaries: Vec::new(),
+                    signatures: Default::default(),
+                },
                 source: Some(NodeId(7)),
             },
         }),

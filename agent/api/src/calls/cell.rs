@@ -13,7 +13,7 @@ use crate::{
     access::{Audited, Need, Verb},
     bounds::{
         Bounded, Checked, MAX_AUTHORITIES, MAX_DIGEST, MAX_HASH, MAX_IMAGE, MAX_NAME, MAX_NETWORK_LIST,
-        MAX_REGISTRY, MAX_URL, NODE_NAMES, fixed_size,
+        MAX_REGISTRY, MAX_URL, NODE_NAMES, Texts, fixed_size,
     },
     documents::{
         Single,
@@ -29,7 +29,7 @@ use crate::{
     observe::summary::CellSummary,
     recovery::{RecoverCall, Resolution},
     rotation::RotateCall,
-    upgrades::UpgradeCall,
+    upgrades::{MAX_SIGNATURE_BYTES, UpgradeCall},
 };
 
 calls! {
@@ -165,8 +165,9 @@ calls! {
             }
             UpgradeCall::Abort => action.with("--abort"),
             UpgradeCall::Finish => action.with("--finish"),
+            UpgradeCall::SetKey { key } => action.with("--release-key").with(key.as_deref().unwrap_or("none")),
         },
-        events: ["ledger_level", "upgrade_aborted", "upgrade_started"],
+        events: ["ledger_level", "release_key_set", "upgrade_aborted", "upgrade_started"],
     }
 
     /// Stores a covey binary on the receiving node.
@@ -205,10 +206,13 @@ impl Bounded for RecoverCall {
 
 impl Bounded for UpgradeCall {
     fn check(&self, _: &str, (): ()) -> Checked {
-        let Release { version, level: _, binaries } = match self {
+        let Release { version, level: _, binaries, signatures } = match self {
             UpgradeCall::Plan(release) | UpgradeCall::Start { release, source: _ } => release,
             UpgradeCall::Abort | UpgradeCall::Finish => return Ok(()),
+            UpgradeCall::SetKey { key } => return key.check("key", MAX_NAME),
         };
+        signatures
+            .check("signatures", Texts { count: Architecture::ALL.len(), bytes: MAX_SIGNATURE_BYTES })?;
         version.check("version", MAX_NAME)?;
         binaries.check("binaries", Architecture::ALL.len())
     }

@@ -57,6 +57,8 @@ pub struct Cell {
 pub struct CellSettings {
     /// How long a node may be silent before its tasks are placed elsewhere.
     pub lost_after_ms: Option<u64>,
+    /// The key with which the binaries of an upgrade must be signed. `covey cell upgrade --release-key` sets it.
+    pub release_key: Option<String>,
     #[serde(flatten)]
     pub node_loss: ledger::NodeLossSettings,
     /// The domain settings that differ from their defaults. For `acme_ca`, only the size is shown.

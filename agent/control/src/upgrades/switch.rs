@@ -23,7 +23,7 @@ use tokio::{
 };
 use wire::upgrades::Switch;
 
-use super::{binary::inspect, files::Binaries, launch, level::KnownSince, transfer};
+use super::{binary::inspect, files::Binaries, launch, level::KnownSince, signature, transfer};
 
 /// The timeout for running `covey --version` with a new binary.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -147,6 +147,8 @@ impl Upgrades {
                 found.version, found.binary.arch
             ));
         }
+        // The probe executes the binary, so the signature comes first (PROTOCOL signed-binary).
+        self.verify_signature(path.clone(), release.signatures.get(&binary.arch).cloned()).await?;
         probe(&path).await.map_err(|why| format!("{} cannot be run: {why}", path.display()))?;
         if cell.state().running_upgrade().is_none_or(|now| now.id != upgrade.id) {
             return Err("the upgrade has ended".into());
@@ -166,6 +168,13 @@ impl Upgrades {
         journal.node("upgrading", text);
         self.next.send_replace(Some(path));
         Ok(Switch::Working)
+    }
+
+    async fn verify_signature(&self, path: PathBuf, text: Option<String>) -> Result<(), String> {
+        let key = self.cell.state().settings.release_key.clone();
+        let Some(key) = key else { return Ok(()) };
+        let verified = spawn_blocking(move || signature::verify(&key, text.as_deref(), &path)).await;
+        verified.map_err(|why| why.to_string())?.map_err(|why| format!("the binary {why}"))
     }
 
     /// If this agent is on trial, makes its binary permanent once the watch period has passed and a placer

@@ -6,7 +6,12 @@ use super::{choice::*, *};
 
 fn release(archs: &[&str]) -> Release {
     let binary = |arch: &&str| Binary { arch: (*arch).into(), digest: format!("sha256:{arch}"), bytes: 1 };
-    Release { version: "0.3.0".into(), level: 9, binaries: archs.iter().map(binary).collect() }
+    Release {
+        version: "0.3.0".into(),
+        level: 9,
+        binaries: archs.iter().map(binary).collect(),
+        signatures: Default::default(),
+    }
 }
 
 /// Each node is a name that begins with its rack, and flags: `v`oter, `p`lacer, `l`ease, `a`rm, `g`one, `o`ld.

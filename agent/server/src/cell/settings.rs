@@ -38,6 +38,7 @@ fn settings(ledger: &Ledger) -> CellSettings {
     let acme_ca = domains.acme_ca.as_ref().map(|pem| format!("{} bytes", pem.len()));
     CellSettings {
         lost_after_ms: Some(ledger.settings.lost_after_ms),
+        release_key: ledger.settings.release_key.clone(),
         node_loss: ledger.settings.node_loss.with_defaults(),
         domains: DomainSettings { acme_ca, ..domains.clone() },
         later: Default::default(),

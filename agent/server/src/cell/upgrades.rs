@@ -2,7 +2,7 @@
 
 use agent_control::{
     errors::invalid,
-    upgrades::{Upgrades, roll::members},
+    upgrades::{Upgrades, roll::members, signature},
 };
 use agent_core::upgrades::{Node, finished_level, plan, short_leases};
 use agent_member::{cell::Cell, journal::of_cell};
@@ -44,6 +44,11 @@ pub(crate) async fn decide(cx: &Context<'_>, call: &UpgradeCall) -> Decided<Upgr
     let nodes =
         nodes.ok_or_else(|| ForwardError::NotReady("it does not know yet which nodes are alive".into()))?;
     let ledger = cx.ledger();
+    if let UpgradeCall::Plan(release) | UpgradeCall::Start { release, .. } = call
+        && let Some(key) = &ledger.settings.release_key
+    {
+        signature::check_signer(key, release)?;
+    }
     let (command, kind, text) = match call {
         // Repeating the command attaches to the running upgrade.
         UpgradeCall::Plan(release) if ledger.running_upgrade().is_some() => {
@@ -69,6 +74,16 @@ pub(crate) async fn decide(cx: &Context<'_>, call: &UpgradeCall) -> Decided<Upgr
         UpgradeCall::Abort => {
             (Command::Upgrade(UpgradeStep::Abort), "upgrade_aborted", "aborted the upgrade".into())
         }
+        UpgradeCall::SetKey { key } => {
+            let text = match key {
+                Some(key) => {
+                    signature::check_key(key)?;
+                    format!("set the release key to {key}")
+                }
+                None => "removed the release key".to_owned(),
+            };
+            (Command::Upgrade(UpgradeStep::SetKey { key: key.clone() }), "release_key_set", text)
+        }
         UpgradeCall::Finish => {
             let level = finished_level(&ledger, &nodes)?;
             let text = format!("finished the upgrade: the ledger has level {level} now");
@@ -87,6 +102,7 @@ pub(crate) fn status(ledger: &Ledger) -> Upgrade {
         return Upgrade {
             state: UpgradeState::None.into(),
             ledger_level: ledger.level,
+            release_key: ledger.settings.release_key.clone(),
             ..Upgrade::default()
         };
     };
@@ -152,6 +168,7 @@ fn upgrade_document(
         nodes,
         ledger_level: ledger.level,
         version_level: Some(release.level),
+        release_key: ledger.settings.release_key.clone(),
         ..Upgrade::default()
     }
 }

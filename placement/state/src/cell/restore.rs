@@ -184,6 +184,10 @@ impl Ledger {
         if let Some(schedule) = &backups.snapshots {
             self.schedule_snapshots(Some(schedule))?;
         }
+        // A snapshot must not remove or replace the key that this cell already trusts.
+        if self.settings.release_key.is_none() {
+            self.settings.release_key.clone_from(&cell.settings.release_key);
+        }
         for (owner, rules) in &alerts.rules {
             check_owner(owner)?;
             Arc::make_mut(&mut self.settings.alerts).rules.insert(owner.clone(), rules.clone());

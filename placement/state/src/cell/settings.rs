@@ -1,6 +1,6 @@
 //! Settings of the cell.
 
-use alloc::sync::Arc;
+use alloc::{string::String, sync::Arc};
 
 use model::{error::Refusal, network::Ipv4Net};
 use schemars::JsonSchema;
@@ -21,6 +21,9 @@ pub struct Settings {
     /// How long after a node was declared dead its tasks are placed elsewhere, in milliseconds (docs/design.md,
     /// Failures).
     pub lost_after_ms: u64,
+    /// The minisign public key with which the binaries of an upgrade must be signed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub release_key: Option<String>,
     #[serde(default, skip_serializing_if = "model::is_default")]
     pub node_loss: NodeLossSettings,
     #[serde(skip_serializing_if = "model::is_default")]
@@ -87,6 +90,7 @@ impl Default for Settings {
     fn default() -> Self {
         Settings {
             lost_after_ms: 1000,
+            release_key: None,
             node_loss: NodeLossSettings::default(),
             domains: DomainSettings::default(),
             backups: BackupSettings::default(),

@@ -2,7 +2,12 @@
 //! turn it is. This lets a new placer continue an upgrade, and ensures that no node runs a binary merely
 //! because another node asks it to (PROTOCOL upgrade-turn).
 
-use alloc::{collections::BTreeSet, string::String, sync::Arc, vec::Vec};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    string::String,
+    sync::Arc,
+    vec::Vec,
+};
 use core::fmt;
 
 use model::{
@@ -30,6 +35,9 @@ pub struct Release {
     /// The highest ledger level that the release supports.
     pub level: u32,
     pub binaries: Vec<Binary>,
+    /// The binaries' signatures in minisign's format, by architecture.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub signatures: BTreeMap<String, String>,
 }
 
 /// A covey executable.
@@ -136,6 +144,8 @@ pub enum UpgradeStep {
     End { id: u64, well: BTreeSet<NodeId>, failure: Option<UpgradeFailure> },
     /// An admin aborts a running or failed upgrade.
     Abort,
+    /// An admin sets or removes the cell's release key.
+    SetKey { key: Option<String> },
 }
 
 impl Ledger {
@@ -178,6 +188,11 @@ impl Ledger {
     }
 
     pub(crate) fn step_upgrade(&mut self, at: &Context<'_>, step: &UpgradeStep) -> Result<Answer, Rejection> {
+        if let UpgradeStep::SetKey { key } = step {
+            let has_changed = self.settings.release_key != *key;
+            self.settings.release_key.clone_from(key);
+            return Ok(Answer::done(has_changed));
+        }
         if let UpgradeStep::Start { release, source } = step {
             self.check_release(release)?;
             if self.running_upgrade().is_some() {

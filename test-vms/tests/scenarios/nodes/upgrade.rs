@@ -194,3 +194,34 @@ fn finish_the_upgrade(cell: &Cell, newer: &str) {
     let refused = cell.start_agent("h2").unwrap_err().to_string();
     assert!(refused.contains("A downgrade is not possible"), "{refused}");
 }
+
+/// The signed file is not a working program, so "cannot be run" shows that a node has tried to execute it.
+#[cfg(target_arch = "x86_64")]
+#[testing::needs(root, tools)]
+#[test]
+fn a_node_executes_only_binaries_that_are_signed_with_the_release_key() {
+    use crate::signed::{KEY, OTHER_KEY, release};
+
+    let cell = Cell::new("signed", 1);
+    let files = release();
+    let path = files.path().join("covey");
+    let set_key = |key: &str| cell.json("h1", &["upgrade", "--release-key", key]).unwrap();
+    let fails_with = |reason: &str| {
+        let refused = cell.refused("h1", &["upgrade", path.to_str().unwrap()]);
+        assert!(refused.contains(reason), "{refused}");
+    };
+    assert!(cell.refused("h1", &["upgrade", "--release-key", "RWx"]).contains("not a minisign public key"));
+    set_key(OTHER_KEY);
+    fails_with("is signed with another key");
+    assert_eq!(set_key(KEY)["release_key"], KEY);
+    fails_with("cannot be run");
+
+    let mut changed = fs::read(&path).unwrap();
+    changed.push(0);
+    fs::write(&path, changed).unwrap();
+    fails_with("h1: the binary does not match its signature");
+    fs::remove_file(files.path().join("covey.minisig")).unwrap();
+    fails_with("has no signature");
+    set_key("none");
+    fails_with("cannot be run");
+}

@@ -29,6 +29,9 @@ pub struct Upgrade {
     pub ledger_level: u32,
     /// The newest level that `version` knows.
     pub version_level: Option<u32>,
+    /// The key with which binaries must be signed, if the cell has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub release_key: Option<String>,
     /// Warnings about tasks that may not survive their agent's restart. Only set in a plan.
     pub warnings: Vec<String>,
     /// Whether the request has changed anything.

@@ -15,6 +15,8 @@ use crate::args::jobs::wait_options::WAIT_FOR_EFFECT;
 /// You can downgrade in the same way until --finish raises the ledger's level. The level also rises
 /// automatically a day after the last node was upgraded. Until then, features that need the new level are
 /// rejected.
+///
+/// If the cell has a release key, each binary needs its signature beside it, in BINARY.minisig.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  covey cell upgrade ./covey --dry-run\n  covey cell upgrade ./covey\n  covey cell upgrade covey-amd64 covey-arm64\n  \
@@ -43,6 +45,9 @@ pub(crate) struct Upgrade {
     /// Raise the ledger's level; afterwards no downgrade is possible
     #[arg(long, group = "other")]
     pub(crate) finish: bool,
+    /// From now on, accept only binaries that are signed with this minisign public key; `none` removes the key
+    #[arg(long, value_name = "KEY", group = "other")]
+    pub(crate) release_key: Option<String>,
 }
 
 impl Upgrade {
@@ -52,6 +57,7 @@ impl Upgrade {
             Upgrade { status: true, .. } => "show the upgrade",
             Upgrade { abort: true, .. } => "abort the upgrade",
             Upgrade { finish: true, .. } => "finish the upgrade",
+            Upgrade { release_key: Some(_), .. } => "set the release key",
             _ => "upgrade the cell",
         }
     }

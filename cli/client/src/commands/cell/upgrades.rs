@@ -1,6 +1,6 @@
 //! `covey upgrade`.
 
-use std::{path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, fs::File, io::{ErrorKind, Read as _}, path::{Path, PathBuf}, time::Duration};
 
 use agent_control::upgrades::{inspect, is_older};
 use api::{
@@ -10,7 +10,7 @@ use api::{
         cell::upgrades::{Upgrade, UpgradeState, UpgradedNodeState, Uploaded},
         node::Node,
     },
-    upgrades::UpgradeCall,
+    upgrades::{MAX_SIGNATURE_BYTES, UpgradeCall},
 };
 use ledger::Release;
 use model::error::{ErrorCode, Refusal};
@@ -38,6 +38,10 @@ pub(crate) async fn upgrade(args: args::Upgrade, session: &Session) -> Result<()
         args::Upgrade { abort: true, .. } => session.show(change(UpgradeCall::Abort), output::aborted).await,
         args::Upgrade { finish: true, .. } => {
             session.show(change(UpgradeCall::Finish), output::finished).await
+        }
+        args::Upgrade { release_key: Some(key), .. } => {
+            let key = (key != "none").then_some(key);
+            session.show(change(UpgradeCall::SetKey { key }), output::cell::upgrades::release_key).await
         }
         _ => roll(args, session).await,
     }
@@ -102,7 +106,7 @@ async fn roll(args: args::Upgrade, session: &Session) -> Result<(), Failure> {
 
 /// Inspects the binaries, which must all have the same version.
 fn release(paths: &[PathBuf], digests: &[String]) -> Result<Release, Refusal> {
-    let mut release = Release { version: String::new(), level: 0, binaries: Vec::new() };
+    let mut release = Release { version: String::new(), level: 0, binaries: Vec::new(), signatures: BTreeMap::new() };
     for path in paths {
         let refuse =
             |why: String| Refusal::new(ErrorCode::Invalid, format_args!("{} {why}", path.display()), None);
@@ -124,9 +128,26 @@ fn release(paths: &[PathBuf], digests: &[String]) -> Result<Release, Refusal> {
         }
         release.version = found.version;
         release.level = found.level;
+        if let Some(signature) = read_signature(path)? {
+            release.signatures.insert(binary.arch.clone(), signature);
+        }
         release.binaries.push(binary);
     }
     Ok(release)
+}
+
+/// Reads `BINARY.minisig` if it exists. The nodes decide whether they need a signature.
+fn read_signature(binary: &Path) -> Result<Option<String>, Refusal> {
+    let path = binary.with_added_extension("minisig");
+    let mut text = String::new();
+    let read = File::open(&path).and_then(|file| file.take(MAX_SIGNATURE_BYTES as u64 + 1).read_to_string(&mut text));
+    let why = match read {
+        Ok(bytes) if bytes <= MAX_SIGNATURE_BYTES => return Ok(Some(text)),
+        Ok(_) => format!("a signature has at most {MAX_SIGNATURE_BYTES} bytes"),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        Err(error) => error.to_string(),
+    };
+    Err(Refusal::new(ErrorCode::Invalid, format!("cannot read {}: {why}", path.display()), None))
 }
 
 /// Waits for the upgrade `id` to end, and returns its final state.

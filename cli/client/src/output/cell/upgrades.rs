@@ -3,7 +3,7 @@
 use api::documents::cell::upgrades::{Upgrade, UpgradeState, UpgradedNodeState};
 
 use crate::output::{
-    first_names, optional,
+    first_names, optional, printable,
     table::{Table, paragraph},
     text,
 };
@@ -79,5 +79,12 @@ pub(crate) fn finished(done: &Upgrade) -> String {
     match done.changed {
         true => format!("the ledger has level {level} now; a downgrade is not possible any more"),
         false => format!("nothing to finish: the ledger has level {level}, and no node knows a newer one"),
+    }
+}
+
+pub(crate) fn release_key(upgrade: &Upgrade) -> String {
+    match &upgrade.release_key {
+        Some(key) => format!("the cell accepts only binaries that are signed with {}", printable(key)),
+        None => "the cell has no release key, and accepts unsigned binaries".to_owned(),
     }
 }

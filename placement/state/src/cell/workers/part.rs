@@ -45,7 +45,11 @@ impl Ledger {
             removed: self.removed.clone(),
             removals: self.removals.clone(),
             recoveries: Arc::new(self.last_recovery(node)),
-            settings: Settings { alerts: Arc::new(self.rules_about(&running)), ..Settings::default() },
+            settings: Settings {
+                alerts: Arc::new(self.rules_about(&running)),
+                release_key: self.settings.release_key.clone(),
+                ..Settings::default()
+            },
             ceilings: owners
                 .iter()
                 .filter_map(|&owner| Some((owner.clone(), *self.ceilings.get(owner)?)))
