@@ -8,6 +8,11 @@ on:
 permissions:
   contents: read
 
+# These become the defaults of install.sh and of `covey init user@host`.
+env:
+  COVEY_DOWNLOAD_URL: ${{ vars.COVEY_DOWNLOAD_URL || format('{0}/{1}/releases/download/{2}', github.server_url, github.repository, github.ref_name) }}
+  COVEY_RELEASE_KEY: ${{ vars.COVEY_RELEASE_KEY }}
+
 defaults:
   run:
     shell: bash
@@ -86,8 +91,6 @@ jobs:
           merge-multiple: true
       - name: Assemble and sign the release
         env:
-          COVEY_DOWNLOAD_URL: ${{ vars.COVEY_DOWNLOAD_URL || format('{0}/{1}/releases/download/{2}', github.server_url, github.repository, github.ref_name) }}
-          COVEY_RELEASE_KEY: ${{ vars.COVEY_RELEASE_KEY }}
           SECRET_KEY: ${{ secrets.COVEY_SIGNING_KEY }}
         run: |
           if [[ -n "$SECRET_KEY" ]]; then
