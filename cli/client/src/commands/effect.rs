@@ -55,7 +55,11 @@ impl Effect {
                 Effect::ServiceReady(task.job.clone())
             }
             Verb::Volume(Volume::Rename { from, .. }) => Effect::VolumesRenamed(from.job.clone()),
-            Verb::Cell(Cell::Upgrade(upgrade)) if !upgrade.finish && !upgrade.abort && upgrade.release_key.is_none() => Effect::OnReturn,
+            Verb::Cell(Cell::Upgrade(upgrade))
+                if !upgrade.finish && !upgrade.abort && upgrade.release_key.is_none() =>
+            {
+                Effect::OnReturn
+            }
             Verb::Image(_)
             | Verb::Task(_)
             | Verb::Volume(Volume::Backup { .. } | Volume::RmFiles { .. })

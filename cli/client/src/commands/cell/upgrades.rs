@@ -1,6 +1,12 @@
 //! `covey upgrade`.
 
-use std::{collections::BTreeMap, fs::File, io::{ErrorKind, Read as _}, path::{Path, PathBuf}, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{ErrorKind, Read as _},
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use api::{
     calls,
@@ -110,7 +116,8 @@ async fn roll(args: args::Upgrade, session: &Session) -> Result<(), Failure> {
 
 /// Inspects the binaries, which must all have the same version.
 fn release(paths: &[PathBuf], digests: &[String]) -> Result<Release, Refusal> {
-    let mut release = Release { version: String::new(), level: 0, binaries: Vec::new(), signatures: BTreeMap::new() };
+    let mut release =
+        Release { version: String::new(), level: 0, binaries: Vec::new(), signatures: BTreeMap::new() };
     for path in paths {
         let refuse =
             |why: String| Refusal::new(ErrorCode::Invalid, format_args!("{} {why}", path.display()), None);
@@ -144,7 +151,8 @@ fn release(paths: &[PathBuf], digests: &[String]) -> Result<Release, Refusal> {
 fn read_signature(binary: &Path) -> Result<Option<String>, Refusal> {
     let path = binary.with_added_extension("minisig");
     let mut text = String::new();
-    let read = File::open(&path).and_then(|file| file.take(MAX_SIGNATURE_BYTES as u64 + 1).read_to_string(&mut text));
+    let read = File::open(&path)
+        .and_then(|file| file.take(MAX_SIGNATURE_BYTES as u64 + 1).read_to_string(&mut text));
     let why = match read {
         Ok(bytes) if bytes <= MAX_SIGNATURE_BYTES => return Ok(Some(text)),
         Ok(_) => format!("a signature has at most {MAX_SIGNATURE_BYTES} bytes"),
