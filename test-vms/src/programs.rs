@@ -7,4 +7,5 @@ pub mod packages;
 pub mod servers;
 pub mod sizing;
 pub mod sql;
+pub mod victoria_logs;
 pub mod webhook;

@@ -13,6 +13,7 @@ pub mod backups;
 pub mod doctor;
 pub mod domains;
 pub mod errors;
+mod log_forwarding;
 pub mod recovery;
 pub mod roster;
 pub mod rotation;

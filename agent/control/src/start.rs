@@ -16,6 +16,7 @@ use crate::{
     backups::{Backups, moving::UserCalls, schedule},
     doctor::{Examiner, self_check},
     domains::Keeper,
+    log_forwarding::Forwarder,
     recovery::{Recovery, automatic, give_way},
     rotation, scaling,
     survey::Surveyor,
@@ -45,6 +46,7 @@ pub struct Control {
     pub upgrades: Arc<Upgrades>,
     domains: Keeper,
     loads: Arc<LoadSampler>,
+    logs: Forwarder,
 }
 
 impl Control {
@@ -57,6 +59,12 @@ impl Control {
             journal: handles.journal.clone(),
             images: containers.storage.images.clone(),
             services: local_services.clone(),
+        };
+        let logs = Forwarder {
+            cell: handles.cell.clone(),
+            identity: handles.identity.clone(),
+            journal: handles.journal.clone(),
+            containers: containers.clone(),
         };
         let traffic = scraper.proxy.clone();
         let loads = Arc::new(LoadSampler::new(handles.node.clone(), containers.clone(), scraper.clone()));
@@ -71,14 +79,14 @@ impl Control {
             backups.clone(),
             recovery.clone(),
         ));
-        Control { alerts, backups, examiner, recovery, upgrades, domains, loads }
+        Control { alerts, backups, examiner, recovery, upgrades, domains, loads, logs }
     }
 }
 
 /// Starts all loops of this crate. `dir` is the data directory.
 pub fn start(supervisor: &Supervisor, handles: &Handles, control: Control, dir: &Path) {
     let Handles { cell, journal, identity, placer, .. } = handles;
-    let Control { alerts, backups, examiner, recovery, upgrades, domains, loads } = control;
+    let Control { alerts, backups, examiner, recovery, upgrades, domains, loads, logs } = control;
     supervisor.spawn("rotation", rotation::follow(cell.clone(), identity.clone(), journal.clone()));
     supervisor.spawn("rotation steps", rotation::lead::run(cell.clone(), identity.clone(), journal.clone()));
     supervisor.spawn("missed rotation", rotation::warn_if_missed(cell.clone()));
@@ -97,5 +105,6 @@ pub fn start(supervisor: &Supervisor, handles: &Handles, control: Control, dir: 
     supervisor.spawn("proxy gates", alerts::proxy_limits::run_gates(alerts.clone()));
     supervisor.spawn("autoscaling", scaling::run(cell.clone(), placer.clone(), loads));
     supervisor.spawn("alerts", alerts::run(alerts));
+    supervisor.spawn("log forwarding", logs.run());
     supervisor.spawn("self-check", self_check::run(examiner));
 }

@@ -126,7 +126,13 @@ async fn form(voters: &[Voter], create: Command) {
     leader.initialize(first.map(voter::entry).collect()).await.unwrap();
     voter::commit(
         voters,
-        Command::Set { domains: Default::default(), lost_after_ms: None, range: None, node_loss },
+        Command::Set {
+            domains: Default::default(),
+            lost_after_ms: None,
+            range: None,
+            node_loss,
+            logs: Default::default(),
+        },
     )
     .await;
     for voter in &voters[1..] {

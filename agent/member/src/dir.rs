@@ -75,7 +75,7 @@ pub enum DirError {
 
 /// The files that tie the directory to a node in a cell. The identity is removed first, because the other
 /// files are not used without it.
-const OF_THE_CELL: [&str; 21] = [
+const OF_THE_CELL: [&str; 22] = [
     HTTP_KEYS,
     "identity.copy",
     IDENTITY,
@@ -83,6 +83,7 @@ const OF_THE_CELL: [&str; 21] = [
     KNOWN_LEVEL,
     ROTATION_KEYS,
     SURPLUS,
+    LOG_CURSORS,
     "authority.copy",
     "authority.json",
     "joining.json",
@@ -112,6 +113,9 @@ pub const HTTP_KEYS: &str = "http-keys.json";
 
 /// The changes that this node had and the recovered cell lacks. They are kept until the placer has them.
 pub const SURPLUS: &str = "surplus.json";
+
+/// How far the logs of each run have been forwarded.
+pub const LOG_CURSORS: &str = "log-cursors.json";
 
 /// The directory for binaries received through upgrades.
 pub const BINARIES: &str = "binaries";

@@ -3,6 +3,7 @@
 #![expect(deprecated, reason = "age prefers its post-quantum keys; ledgers and `age-keygen` have X25519")]
 
 mod cache;
+pub mod log_headers;
 pub mod saved;
 
 use std::sync::Arc;

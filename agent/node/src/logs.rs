@@ -17,7 +17,7 @@ use host::private_files;
 use model::ids::{JobKey, TaskKey};
 use serde::{Deserialize, Serialize};
 
-pub use self::retained::RetainedLogs;
+pub use self::retained::{DeletedLog, RetainedLogs};
 
 /// The runs that ended longer ago than `after`.
 pub(crate) fn older_than(runs: Vec<(RunId, SystemTime)>, after: Duration) -> impl Iterator<Item = RunId> {
@@ -30,7 +30,7 @@ const JOB: &str = "job";
 /// Identifies the job that a log belongs to, which the run's ID alone does not reveal.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Origin {
-    pub(crate) job: JobKey,
+    pub job: JobKey,
     /// The version of the job with which the run was started.
     pub version: u64,
 }

@@ -57,8 +57,12 @@ impl ChangeHandler for calls::SetCell {
     type State = ();
 
     async fn decide(&self, cx: &Context<'_>) -> Decided<Self::Response> {
-        let calls::SetCell { lost_after_ms, range, node_loss, domains } = self.clone();
-        settings::set(cx, Command::Set { lost_after_ms, range, node_loss, domains }).await
+        let calls::SetCell { lost_after_ms, range, node_loss, domains, mut logs } = self.clone();
+        if let Some(name) = logs.logs_headers.as_mut().filter(|name| !name.is_empty() && !name.contains('/'))
+        {
+            *name = format!("{}/{name}", cx.by());
+        }
+        settings::set(cx, Command::Set { lost_after_ms, range, node_loss, domains, logs }).await
     }
 }
 

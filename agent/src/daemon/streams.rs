@@ -234,6 +234,9 @@ async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, streams: &
             let request = SecretRequest { node: from, task, name, recipient: &recipient, have, part };
             agent_member::secrets::answer(cell, identity, &streams.placer, request).await
         }
+        PeerRequest::LogHeaders { url, recipient } => {
+            agent_member::secrets::log_headers::answer(cell, identity, &url, &recipient)
+        }
         PeerRequest::PublishReach(report) => streams.reach_reports.answer(cell, from, *report).await,
         PeerRequest::StoreDailySums(sums) => recording::daily_sums::store(history, cell, from, sums).await,
         PeerRequest::StoreHistory(batch) => recording::store(history, cell, from, *batch).await,

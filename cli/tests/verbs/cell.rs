@@ -192,7 +192,8 @@ fn the_cell_and_its_settings() {
                 domains: Default::default(),
                 lost_after_ms: Some(5000),
                 node_loss: Default::default(),
-                range: None
+                range: None,
+                logs: Default::default()
             })
         ]
     );

@@ -108,6 +108,7 @@ fn questions() -> Vec<PeerRequest> {
             query: Default::default(),
         }),
         PeerRequest::Secret { task: TASK, name: "pw".into(), recipient: "age1".into(), have: 7, part: None },
+        PeerRequest::LogHeaders { url: "http://logs".into(), recipient: "age1".into() },
         PeerRequest::EndOrphans,
         PeerRequest::Latency,
         PeerRequest::ConfirmApplied { index: 7, jobs: Vec::new() },

@@ -226,6 +226,7 @@ fn about_the_cell() -> Vec<Call> {
             lost_after_ms: Some(1000),
             node_loss: Default::default(),
             range: None,
+            logs: Default::default(),
         }),
         Call::from(calls::CreateToken {
             hash: "ab".repeat(32),

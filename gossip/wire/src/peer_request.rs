@@ -173,6 +173,12 @@ pub enum PeerRequest {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         part: Option<String>,
     },
+    /// Asks the placer for the HTTP headers for the log receiver at `url`. The response is `Secret`.
+    LogHeaders {
+        url: String,
+        /// The node's age public key.
+        recipient: String,
+    },
     /// Asks what a tenant with these ceilings uses and may use on the node. The response is `TenantUse`.
     TenantUse {
         owner: String,

@@ -2,6 +2,7 @@
 
 pub(crate) mod freeze;
 pub(crate) mod held_changes;
+pub(crate) mod log_forwarding;
 pub(crate) mod network;
 pub(crate) mod recovery;
 pub(crate) mod restore;

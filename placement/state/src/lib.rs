@@ -110,6 +110,7 @@ pub use crate::{
     cell::{
         freeze::Freeze,
         held_changes::{Held, HeldChange, Item, Surplus},
+        log_forwarding::{LogForwarding, LogSettings},
         network::{CellNetwork, MemberNetwork},
         recovery::{CellGeneration, Recoveries, RecoveryProof, RecoveryStep},
         restore::{
@@ -464,6 +465,8 @@ pub enum Command {
         node_loss: NodeLossSettings,
         #[serde(default, skip_serializing_if = "model::is_default")]
         domains: DomainSettings,
+        #[serde(default, skip_serializing_if = "model::is_default")]
+        logs: LogSettings,
     },
     /// Freezes the cell for `for_ms` after the entry's `at_ms`, or until `Thaw`.
     Freeze {
@@ -725,8 +728,10 @@ impl Ledger {
             }
             Command::Login { key_hash, token_hash } => self.login(at, key_hash, token_hash),
             Command::Grant { principal, give, take } => self.change_rights(at, principal, give, take),
-            Command::Set { lost_after_ms, range, node_loss, domains } => {
-                self.set(*lost_after_ms, *range, *node_loss, domains)
+            Command::Set { lost_after_ms, range, node_loss, domains, logs } => {
+                let log_forwarding =
+                    self.changed_log_forwarding(logs, at.ms).map_err(SettingsReason::Logs)?;
+                self.set(*lost_after_ms, *range, *node_loss, domains, log_forwarding)
             }
             Command::Freeze { for_ms } => self.begin_freeze(at, *for_ms),
             Command::Thaw { until_ms } => Ok(self.thaw(at, *until_ms)),

@@ -327,6 +327,7 @@ fn settings_of_the_cell() {
                 lost_after_ms: Some(500),
                 node_loss: Default::default(),
                 range: None,
+                logs: Default::default(),
             },
             json!({"set": {"lost_after_ms": 500}}),
         ),
@@ -336,6 +337,7 @@ fn settings_of_the_cell() {
                 lost_after_ms: None,
                 node_loss: Default::default(),
                 range: None,
+                logs: Default::default(),
             },
             json!({"set": {}}),
         ),
@@ -345,6 +347,7 @@ fn settings_of_the_cell() {
                 lost_after_ms: None,
                 node_loss: Default::default(),
                 range: "10.61.0.0/16".parse().ok(),
+                logs: Default::default(),
             },
             json!({"set": {"range": "10.61.0.0/16"}}),
         ),
@@ -370,6 +373,7 @@ fn access() {
             lost_after_ms: Some(500),
             node_loss: Default::default(),
             range: None,
+            logs: Default::default(),
         },
     ];
     let mut ledger = Ledger::default();
@@ -408,7 +412,13 @@ fn entries_about_the_loss_of_nodes() {
         rebalance_after_ms: Some(1_000),
         recover_after_ms: None,
     };
-    let set = Command::Set { domains: Default::default(), lost_after_ms: None, range: None, node_loss };
+    let set = Command::Set {
+        domains: Default::default(),
+        lost_after_ms: None,
+        range: None,
+        node_loss,
+        logs: Default::default(),
+    };
     frozen("node_loss", &[set, Command::Rebalancing(true)]);
 }
 

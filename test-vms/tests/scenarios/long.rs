@@ -11,6 +11,7 @@ mod domains;
 mod exhausted_node;
 mod false_deaths;
 mod hostile_tenant;
+mod log_forwarding;
 mod names;
 mod placer_kills;
 mod rotation;

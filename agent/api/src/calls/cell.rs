@@ -1,6 +1,6 @@
 //! Calls about the whole cell: its settings, freezes, rotations, recoveries and upgrades.
 
-use ledger::{Binary, DomainSettings, NodeLossSettings, Release};
+use ledger::{Binary, DomainSettings, LogSettings, NodeLossSettings, Release};
 use model::{image::Architecture, job::files::MAX_SECRET_NAME, network::Ipv4Net};
 
 use super::{
@@ -56,6 +56,8 @@ calls! {
         node_loss: NodeLossSettings,
         #[serde(default, skip_serializing_if = "model::is_default")]
         domains: DomainSettings,
+        #[serde(default, skip_serializing_if = "model::is_default")]
+        logs: LogSettings,
     } -> Cell {
         route: Change,
         verb: Verb::new("cell set", Need::Admin, Audited::AtEnd),
@@ -194,6 +196,14 @@ impl Bounded for DomainSettings {
         acme_ca.check("acme_ca", MAX_AUTHORITIES)?;
         trusted_proxies.check("trusted_proxies", MAX_NETWORK_LIST)?;
         proxy_image.check("proxy_image", MAX_IMAGE)
+    }
+}
+
+impl Bounded for LogSettings {
+    fn check(&self, _: &str, (): ()) -> Checked {
+        let LogSettings { logs, logs_headers } = self;
+        logs.check("logs", MAX_URL)?;
+        logs_headers.check("logs_headers", MAX_NAME + 1 + MAX_SECRET_NAME)
     }
 }
 

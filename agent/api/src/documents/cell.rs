@@ -64,6 +64,8 @@ pub struct CellSettings {
     /// The domain settings that differ from their defaults. For `acme_ca`, only the size is shown.
     #[serde(flatten)]
     pub domains: ledger::DomainSettings,
+    #[serde(flatten)]
+    pub logs: ledger::LogSettings,
     /// Settings from newer versions of covey, passed through unchanged.
     #[serde(flatten)]
     pub later: BTreeMap<String, Value>,

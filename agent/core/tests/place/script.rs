@@ -155,6 +155,7 @@ impl Script {
                 lost_after_ms: Some(words[1].parse().unwrap()),
                 range: None,
                 node_loss: Default::default(),
+                logs: Default::default(),
             }),
             "commit" => {
                 while let Some(command) = self.proposed.pop_front() {
@@ -368,7 +369,13 @@ impl Script {
 
     fn set(&mut self, json: &str) {
         let node_loss = serde_json::from_str(json).unwrap();
-        self.entry(Command::Set { domains: Default::default(), lost_after_ms: None, range: None, node_loss });
+        self.entry(Command::Set {
+            domains: Default::default(),
+            lost_after_ms: None,
+            range: None,
+            node_loss,
+            logs: Default::default(),
+        });
     }
 
     fn entry(&mut self, command: Command) {

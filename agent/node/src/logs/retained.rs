@@ -6,6 +6,7 @@
 //! ```
 
 use std::{
+    collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
@@ -19,10 +20,31 @@ use agent_core::{
 use agent_member::dir::{DirError, if_found, io_error};
 use host::{clock, private_files, sync::locked};
 
-use super::{list_runs, origin};
+use super::{Origin, list_runs, origin};
 
 /// Marks the normal runs and not the failed ones, so that a log is kept longer if a full disk prevents the mark.
 const NORMAL_MARK: &str = "normal";
+/// The number and the total size of the logs that stay beyond the usual limits until they are forwarded.
+const MAX_SPARED_LOGS: usize = 2_000;
+const MAX_SPARED_BYTES: u64 = 1 << 30;
+/// The forwarder collects the deleted logs after each request, so this limit matters only if it hangs.
+const MAX_DELETED_LOGS: usize = 10_000;
+
+/// A log that was deleted before it was known to be forwarded.
+#[derive(Debug)]
+pub struct DeletedLog {
+    pub run: RunId,
+    pub origin: Option<Origin>,
+    pub ended_ms: u64,
+    /// The end offsets of stdout and stderr.
+    pub ends: [u64; 2],
+}
+
+#[derive(Debug, Default)]
+struct Forwarding {
+    forwarded: BTreeSet<RunId>,
+    deleted: Vec<DeletedLog>,
+}
 
 /// Access to the directory with the logs of ended runs. Clones share their state. All methods block on the disk.
 #[derive(Debug, Clone)]
@@ -31,12 +53,14 @@ pub struct RetainedLogs {
     /// A cache of the directory's contents, which avoids a rescan at the end of each run. `None` until it is
     /// first needed.
     index: Arc<Mutex<Option<Vec<RetainedLog>>>>,
+    /// `None` unless the cell forwards logs. Never lock `index` while holding this lock.
+    forwarding: Arc<Mutex<Option<Forwarding>>>,
 }
 
 impl RetainedLogs {
     /// The logs in `dir`, which is created when needed.
     pub fn new(dir: PathBuf) -> RetainedLogs {
-        RetainedLogs { dir, index: Arc::default() }
+        RetainedLogs { dir, index: Arc::default(), forwarding: Arc::default() }
     }
 
     pub fn dir(&self) -> &Path {
@@ -60,8 +84,62 @@ impl RetainedLogs {
                     .and_then(|dir| dir.set_modified(ended))
                     .map_err(io_error("set the time of the logs in", &target))?;
             }
-            log_retention::over_limits(index).into_iter().try_for_each(|old| self.delete(index, old))
+            self.enforce_limits(index)
         })
+    }
+
+    /// From now on, spares the logs that are not forwarded yet, and records those that have to be deleted anyway.
+    pub fn start_forwarding(&self) {
+        locked(&self.forwarding).get_or_insert_default();
+    }
+
+    pub fn stop_forwarding(&self) {
+        *locked(&self.forwarding) = None;
+    }
+
+    /// Replaces the set of completely forwarded logs, and deletes those that were only spared for that.
+    pub fn set_forwarded(&self, runs: BTreeSet<RunId>) -> Result<(), DirError> {
+        let mut forwarding = locked(&self.forwarding);
+        let Some(state) = forwarding.as_mut().filter(|state| state.forwarded != runs) else { return Ok(()) };
+        state.forwarded = runs;
+        drop(forwarding);
+        self.with_index(|index| self.enforce_limits(index))
+    }
+
+    /// The logs that were deleted since the last call, except for the forwarded ones.
+    pub fn take_deleted(&self) -> Vec<DeletedLog> {
+        locked(&self.forwarding).as_mut().map(|state| std::mem::take(&mut state.deleted)).unwrap_or_default()
+    }
+
+    fn awaits_forwarding(&self, run: RunId) -> bool {
+        locked(&self.forwarding).as_ref().is_some_and(|state| !state.forwarded.contains(&run))
+    }
+
+    fn enforce_limits(&self, index: &mut Vec<RetainedLog>) -> Result<(), DirError> {
+        let mut over: BTreeSet<RunId> = log_retention::over_limits(index).into_iter().collect();
+        let waiting = index.iter().filter(|log| over.contains(&log.run) && self.awaits_forwarding(log.run));
+        let mut waiting: Vec<&RetainedLog> = waiting.collect();
+        // Sparing the small logs first keeps one talkative job from using up the room.
+        waiting.sort_by_key(|log| log.bytes);
+        let mut spared_bytes = 0;
+        for log in waiting.into_iter().take(MAX_SPARED_LOGS) {
+            spared_bytes += log.bytes;
+            if spared_bytes <= MAX_SPARED_BYTES {
+                over.remove(&log.run);
+            }
+        }
+        over.into_iter().try_for_each(|old| self.delete(index, old))
+    }
+
+    fn note_deletion(&self, log: &RetainedLog) {
+        let path = self.path(log.run);
+        let ends = oci::logs::end_offsets(&path).unwrap_or_default();
+        let deleted = DeletedLog { run: log.run, origin: origin(&path), ended_ms: log.ended_ms, ends };
+        if let Some(state) = locked(&self.forwarding).as_mut()
+            && state.deleted.len() < MAX_DELETED_LOGS
+        {
+            state.deleted.push(deleted);
+        }
     }
 
     /// Deletes the oldest logs of `owner` beyond `max_bytes`. Returns whether there were any.
@@ -138,6 +216,11 @@ impl RetainedLogs {
 
     fn delete(&self, index: &mut Vec<RetainedLog>, run: RunId) -> Result<(), DirError> {
         let path = self.path(run);
+        if self.awaits_forwarding(run)
+            && let Some(log) = index.iter().find(|log| log.run == run)
+        {
+            self.note_deletion(log);
+        }
         if_found(fs::remove_dir_all(&path)).map_err(io_error("delete the logs in", &path))?;
         index.retain(|log| log.run != run);
         Ok(())

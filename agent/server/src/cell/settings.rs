@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use agent_core::domains::sources::site_root;
 use agent_member::journal::of_cell;
 use api::documents::cell::{Cell, CellSettings};
-use ledger::{Command, DomainSettings, Ledger};
+use ledger::{Command, DomainSettings, Ledger, LogSettings};
 use model::ids::NodeId;
 use serde_json::json;
 
@@ -36,11 +36,16 @@ pub(crate) fn describe(ledger: &Ledger, voters: &BTreeSet<NodeId>) -> Cell {
 fn settings(ledger: &Ledger) -> CellSettings {
     let domains = &ledger.settings.domains;
     let acme_ca = domains.acme_ca.as_ref().map(|pem| format!("{} bytes", pem.len()));
+    let forwarding = ledger.settings.log_forwarding.as_ref();
     CellSettings {
         lost_after_ms: Some(ledger.settings.lost_after_ms),
         release_key: ledger.settings.release_key.clone(),
         node_loss: ledger.settings.node_loss.with_defaults(),
         domains: DomainSettings { acme_ca, ..domains.clone() },
+        logs: LogSettings {
+            logs: forwarding.map(|it| it.url.clone()),
+            logs_headers: forwarding.and_then(|it| it.headers.as_ref()).map(ToString::to_string),
+        },
         later: Default::default(),
     }
 }

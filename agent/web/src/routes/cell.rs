@@ -24,7 +24,7 @@ use api::{
     recovery::RecoverCall,
     rotation::{DEFAULT_GRACE_MS, RotateCall},
 };
-use ledger::{DomainSettings, NodeLossSettings};
+use ledger::{DomainSettings, LogSettings, NodeLossSettings};
 use model::{job::Band, network::Ipv4Net, resources::Resources};
 
 use crate::{
@@ -137,10 +137,15 @@ pub(super) fn changes() -> Vec<Route> {
             acme: Option<String>, acme_ca: Option<String>, proxy_image: Option<String>,
             /// The networks of the CDNs or load balancers in front of the proxy, separated by commas.
             trusted_proxies: Option<String>,
+            /// The URL of an OTLP receiver for the logs of all tasks. An empty string turns forwarding off.
+            logs: Option<String>,
+            /// The name of a secret with the HTTP headers for that receiver.
+            logs_headers: Option<String>,
         ) -> Cell, |_| {
             let node_loss = NodeLossSettings { brake_nodes, brake_rate, rebalance_after_ms, recover_after_ms };
             let domains = DomainSettings { acme, acme_ca, proxy_image, trusted_proxies };
-            calls::SetCell { lost_after_ms, range, node_loss, domains }
+            let logs = LogSettings { logs, logs_headers };
+            calls::SetCell { lost_after_ms, range, node_loss, domains, logs }
         }),
         route!(POST "/v1/cell/freeze", "Suspends the placer's automatic actions", (
             /// How long the freeze lasts. If omitted, it lasts until the cell is thawed.

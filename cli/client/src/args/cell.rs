@@ -333,6 +333,10 @@ pub(crate) enum CellVerb {
     ///
     /// trusted-proxies: the networks of the CDNs or load balancers in front of the proxy, separated by commas.
     /// Changing them restarts the proxy.
+    ///
+    /// logs, logs-headers: the URL of a receiver for OTLP over HTTP, which gets the logs of all tasks, and the name
+    /// of a secret with HTTP headers for it, one per line. An empty URL turns forwarding off. If you change the
+    /// URL, set the headers again.
     #[command(after_help = "Example: covey cell set lost-after=5s")]
     #[command(args = effect_options())]
     Set {
@@ -387,6 +391,8 @@ pub(crate) enum Setting {
     AcmeCa(String),
     ProxyImage(String),
     TrustedProxies(String),
+    Logs(String),
+    LogsHeaders(String),
 }
 
 impl std::str::FromStr for Setting {
@@ -410,13 +416,19 @@ impl std::str::FromStr for Setting {
                 .map_err(|why| format!("cannot read {value}: {why}")),
             "trusted-proxies" | "trusted_proxies" => Ok(Setting::TrustedProxies(value.into())),
             "proxy-image" => Ok(Setting::ProxyImage(value.into())),
+            // The client checks the URL too, so that a password in it does not reach the audit log.
+            "logs" if value.is_empty() || ledger::LogSettings::is_url(value) => {
+                Ok(Setting::Logs(value.into()))
+            }
+            "logs" => Err(ledger::LogSettings::URL_RULE.to_owned()),
+            "logs-headers" => Ok(Setting::LogsHeaders(value.into())),
             "range" => value
                 .parse()
                 .map(Setting::Range)
                 .map_err(|_| format!("range is a network such as 10.61.0.0/16, not `{value}`")),
             other => Err(format!(
                 "unknown setting `{other}`; the settings are: lost-after, range, brake-nodes, brake-rate, \
-                 rebalance-after, recover-after, acme, acme-ca, proxy-image, trusted-proxies"
+                 rebalance-after, recover-after, acme, acme-ca, proxy-image, trusted-proxies, logs, logs-headers"
             )),
         }
     }

@@ -5,7 +5,7 @@ pub(crate) mod recovery;
 pub(crate) mod upgrades;
 
 use api::{Call, calls, documents::cell::rotation::Rotation, rotation::RotateCall};
-use ledger::{DomainSettings, NodeLossSettings};
+use ledger::{DomainSettings, LogSettings, NodeLossSettings};
 use model::error::ErrorCode;
 use serde_json::json;
 
@@ -27,12 +27,15 @@ pub(super) async fn cell(verb: Option<CellVerb>, session: &Session) -> Result<()
             let mut range = None;
             let mut node_loss = NodeLossSettings::default();
             let mut domains = DomainSettings::default();
+            let mut logs = LogSettings::default();
             for setting in settings {
                 match setting {
                     Setting::LostAfter(after) => lost_after_ms = Some(after.millis()),
                     Setting::Range(new) => range = Some(new),
                     Setting::BrakeNodes(nodes) => node_loss.brake_nodes = Some(nodes),
                     Setting::BrakeRate(rate) => node_loss.brake_rate = Some(rate),
+                    Setting::Logs(url) => logs.logs = Some(url),
+                    Setting::LogsHeaders(secret) => logs.logs_headers = Some(secret),
                     Setting::Acme(url) => domains.acme = Some(url),
                     Setting::AcmeCa(pem) => domains.acme_ca = Some(pem),
                     Setting::TrustedProxies(networks) => domains.trusted_proxies = Some(networks),
@@ -44,7 +47,7 @@ pub(super) async fn cell(verb: Option<CellVerb>, session: &Session) -> Result<()
                     Setting::RebalanceAfter(after) => node_loss.rebalance_after_ms = Some(after.millis()),
                 }
             }
-            Call::from(calls::SetCell { lost_after_ms, range, node_loss, domains })
+            Call::from(calls::SetCell { lost_after_ms, range, node_loss, domains, logs })
         }
     };
     session.out.print(&session.ask(call).await?, output::cell)

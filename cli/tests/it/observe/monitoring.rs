@@ -28,7 +28,7 @@ fn job(name: &str, path: &str) -> String {
 }
 
 /// Repeats a command until its output contains `wanted`.
-fn until(node: &Node, args: &[&str], wanted: &str) -> String {
+pub(super) fn until(node: &Node, args: &[&str], wanted: &str) -> String {
     let began = Instant::now();
     loop {
         let said = text(&node.covey(args));

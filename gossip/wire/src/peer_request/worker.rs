@@ -77,6 +77,7 @@ impl PeerRequest {
             )
             | PeerRequest::Renew { .. }
             | PeerRequest::Secret { .. }
+            | PeerRequest::LogHeaders { .. }
             | PeerRequest::KeepReport(_)
             | PeerRequest::PublishReach(_)
             | PeerRequest::StoreHistory(_)

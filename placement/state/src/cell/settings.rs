@@ -6,6 +6,7 @@ use model::{error::Refusal, network::Ipv4Net};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::log_forwarding::{LogForwarding, LogReason};
 use crate::{AlertSettings, Answer, BackupSettings, DomainSettings, Ledger, Rejection, UnknownFields};
 
 /// The valid range of `lost_after_ms`. Shorter values would move tasks after every network glitch, and longer
@@ -32,6 +33,8 @@ pub struct Settings {
     pub backups: BackupSettings,
     #[serde(skip_serializing_if = "model::is_default")]
     pub alerts: Arc<AlertSettings>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_forwarding: Option<LogForwarding>,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
@@ -95,22 +98,25 @@ impl Default for Settings {
             domains: DomainSettings::default(),
             backups: BackupSettings::default(),
             alerts: Arc::default(),
+            log_forwarding: None,
             unknown_fields: UnknownFields::new(),
         }
     }
 }
 
 impl Ledger {
-    /// Changes the settings that are given.
+    /// Changes the settings that are given, and replaces the receiver of logs.
     pub fn set(
         &mut self,
         lost_after_ms: Option<u64>,
         range: Option<Ipv4Net>,
         node_loss: NodeLossSettings,
         domains: &DomainSettings,
+        log_forwarding: Option<LogForwarding>,
     ) -> Result<Answer, Rejection> {
         let mut new = self.settings.clone();
         new.domains.change(domains)?;
+        new.log_forwarding = log_forwarding;
         if let Some(ms) = lost_after_ms {
             if !LOST_AFTER_RANGE_MS.contains(&ms) {
                 return Err(SettingsReason::LostAfter { ms }.into());
@@ -150,6 +156,7 @@ pub(crate) enum SettingsReason {
     BrakeRate,
     BrakeNodes,
     RecoverAfter,
+    Logs(LogReason),
 }
 
 impl SettingsReason {
@@ -162,6 +169,7 @@ impl SettingsReason {
             Self::BrakeRate => {
                 Refusal::invalid("brake-rate must be at least 1: the brake never stops replacements")
             }
+            Self::Logs(reason) => reason.refusal(),
             Self::BrakeNodes => Refusal::invalid("brake-nodes must be at least 2"),
             Self::RecoverAfter => Refusal::invalid("recover-after must be at least 5 s, or `never`"),
         }

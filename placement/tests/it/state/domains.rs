@@ -180,7 +180,13 @@ fn entries_about_domains() {
             proxy_image: Some("mine:1".into()),
             ..DomainSettings::default()
         };
-        Command::Set { lost_after_ms: None, range: None, node_loss: Default::default(), domains }
+        Command::Set {
+            lost_after_ms: None,
+            range: None,
+            node_loss: Default::default(),
+            domains,
+            logs: Default::default(),
+        }
     };
     let certificate =
         Certificate { chain: "pem".into(), key, server: server.clone(), from_ms: 1, until_ms: 2 };

@@ -30,6 +30,7 @@ fn set_range(range: &str) -> Command {
         range: Some(net(range)),
         node_loss: Default::default(),
         domains: Default::default(),
+        logs: Default::default(),
     }
 }
 

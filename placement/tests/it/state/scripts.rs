@@ -163,6 +163,7 @@ impl Run {
                 lost_after_ms: ms.parse().ok(),
                 node_loss: Default::default(),
                 range: None,
+                logs: Default::default(),
             },
             ["drain", id, on] => Command::Drain { node: node(id), on: *on == "on", leaves: false },
             ["remove", id] => Command::Remove { node: node(id), proof: None },

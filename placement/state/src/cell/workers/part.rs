@@ -48,6 +48,7 @@ impl Ledger {
             settings: Settings {
                 alerts: Arc::new(self.rules_about(&running)),
                 release_key: self.settings.release_key.clone(),
+                log_forwarding: self.settings.log_forwarding.clone(),
                 ..Settings::default()
             },
             ceilings: owners
@@ -102,7 +103,8 @@ impl Ledger {
                 },
             ))
         };
-        keys.filter_map(version).collect()
+        let log_headers = self.settings.log_forwarding.as_ref().and_then(|it| it.headers.clone());
+        keys.chain(log_headers).filter_map(version).collect()
     }
 
     /// The rights of an owner that the node checks when it starts a task, or forwards a port.
