@@ -21,6 +21,15 @@ pub fn covey() -> Result<PathBuf> {
     })
 }
 
+/// Returns the standalone client that cargo built alongside the running program.
+///
+/// # Errors
+/// Fails if the client has not been built.
+pub fn client() -> Result<PathBuf> {
+    let path = build_directory()?.join("covey-client");
+    path.canonicalize().map_err(Error::file("find", &path))
+}
+
 /// The directory in which cargo puts the programs of this profile. Test programs are in its subdirectory `deps`.
 fn build_directory() -> Result<PathBuf> {
     let mut path = env::current_exe().map_err(Error::file("find", "the running program"))?;

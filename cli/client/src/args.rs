@@ -66,8 +66,8 @@ Everyday commands
   ui          Open the cell in a browser
 Setup
   dev         Try covey: start a cell of one node in this terminal
-  init        Make this machine the first node of a new cell
-  join        Add this machine to an existing cell
+  init        Create a cell on this machine, or on another one through ssh
+  join        Add this machine to a cell, or other machines through ssh
   login       Log in to a cell from another machine
   version     Print the version
   completion  Set up tab completion for bash, zsh or fish

@@ -26,7 +26,7 @@ use self::{
     access::{context, secrets, token},
     cell::{freeze, recovery, upgrades},
     jobs::{change, render, run, schema, set, settle, stack, trigger, update},
-    nodes::{drain, node},
+    nodes::{drain, node, remote},
     observe::{advise, alerts, events, export, show, top, ui, whatif, why},
     tasks::{attach, logs},
 };
@@ -61,10 +61,17 @@ pub(crate) fn run(cli: Cli, out: &Output) -> Result<(), Failure> {
     let chosen = contexts.first().map(String::as_str);
     match cli.verb {
         Verb::Node(Node::Agent(args)) => runtime::get(Need::Agent)?.agent(*args, socket),
-        Verb::Init(_) | Verb::Join(_) if named || node.is_some() => {
-            Err(Failure::Arguments("it sets up this machine: leave out --node and --socket".into()))
+        Verb::Join(args) if args.uses_ssh() => {
+            let session = connect(given, node.as_deref(), chosen, out.is_json())?;
+            block_on(remote::until_interrupted(remote::join(&args, &session)))?
         }
-        Verb::Init(args) => runtime::get(Need::Setup)?.init(args, out),
+        Verb::Init(_) | Verb::Join(_) if named || node.is_some() => {
+            Err(Failure::Arguments("it sets up a machine: leave out --node and --socket".into()))
+        }
+        Verb::Init(args) => match args.destination.clone() {
+            Some(to) => block_on(remote::until_interrupted(remote::init(&to, &args, chosen, out)))?,
+            None => runtime::get(Need::Setup)?.init(args, out),
+        },
         Verb::Join(args) => runtime::get(Need::Setup)?.join(args, out),
         Verb::Version => {
             let version = env!("CARGO_PKG_VERSION");
@@ -202,6 +209,8 @@ pub(crate) fn describe(verb: &Verb) -> String {
     match verb {
         Verb::Version => "print the version".into(),
         Verb::Completion { .. } => "print the completion script".into(),
+        Verb::Init(args) if args.destination.is_some() => "set up the cell".into(),
+        Verb::Join(args) if args.uses_ssh() => "add the machines".into(),
         Verb::Init(_) => "create a cell".into(),
         Verb::Join(_) => "join the cell".into(),
         Verb::Dev => "start a development cell".into(),

@@ -153,6 +153,17 @@ impl ContextStore {
         self.write(&path, &text)
     }
 
+    /// Checks that a context can be saved and selected. Call this before using a token, which may work only once.
+    pub(crate) fn check_writable(&self) -> Result<(), ContextError> {
+        for path in [self.dir.clone(), self.dir.join("contexts")] {
+            let written = os::create_private_directory(&path)
+                .and_then(|()| tempfile::tempfile_in(&path))
+                .and_then(|mut file| file.write_all(&[0; 4096]));
+            written.map_err(|source| ContextError::Io { what: "store credentials in", path, source })?;
+        }
+        Ok(())
+    }
+
     fn path(&self, name: &str) -> Result<PathBuf, ContextError> {
         if name == LOCAL {
             return Err(ContextError::ReservedName);

@@ -20,7 +20,7 @@ use crate::{
 };
 
 const NO_AGENT_HINT: &str =
-    "start one with `covey init`, `covey join` or `covey dev`, or name its socket with --socket";
+    "log in to a cell with `covey login`, or set one up with `covey init`, `covey join` or `covey dev`";
 const NO_NODE_HINT: &str =
     "check the addresses with `covey context ls`, or name another node with --node HOST:PORT";
 const LOST_HINT: &str = "read the agent's log; repeat the command once the agent runs again";
@@ -164,9 +164,10 @@ impl Failure {
                 ErrorKind::NotFound | ErrorKind::ConnectionRefused => {
                     (ErrorCode::NoAgent, Some(NO_AGENT_HINT))
                 }
-                ErrorKind::PermissionDenied => {
-                    (ErrorCode::Denied, Some("only root may use it: try again with sudo"))
-                }
+                ErrorKind::PermissionDenied => (
+                    ErrorCode::Denied,
+                    Some("only root may use it: try again with sudo, or log in with `covey login`"),
+                ),
                 _ => (ErrorCode::NoAgent, None),
             },
             Failure::NoNodeAnswers(_) => (ErrorCode::NoAgent, Some(NO_NODE_HINT)),

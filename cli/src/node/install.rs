@@ -107,13 +107,14 @@ pub(crate) async fn init(args: Init, out: &Output) -> Result<(), Failure> {
 }
 
 pub(crate) async fn join(args: Join, out: &Output) -> Result<(), Failure> {
+    let members = args.members();
     let from = if args.token.is_some() { "--token" } else { TOKEN_VARIABLE };
     let given = args.token.or_else(cli::token::from_env).ok_or_else(|| Box::new(ConfigError::NoToken))?;
     let token = cli::token::read(&given, from)?;
     let waiting = args.wait.then_some(Waiting { token: &token, timeout: args.timeout });
     let options = match waiting {
         Some(_) => options(&args.machine),
-        None => args::Agent { join: args.hosts, token: Some(token.to_string()), ..options(&args.machine) },
+        None => args::Agent { join: members, token: Some(token.to_string()), ..options(&args.machine) },
     };
     let (identity, node, session) = set_up(options, &args.machine, Some(&token.cell), waiting).await?;
     let tolerance = tolerance::wait_until_settled(&session).await;

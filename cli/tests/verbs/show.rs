@@ -156,7 +156,7 @@ fn a_missing_agent_is_reported_with_a_hint() {
     };
     let done = covey(&["jobs"]);
     let wanted = "covey: cannot list jobs: no agent is running on this machine (nothing listens on /nonexistent/agent.sock)\n  \
-                  hint: start one with `covey init`, `covey join` or `covey dev`";
+                  hint: log in to a cell with `covey login`, or set one up with `covey init`, `covey join` or `covey dev`";
     assert!(done.code == Some(1) && done.err.starts_with(wanted), "{done:?}");
     assert_eq!(covey(&["logs", "-f", "web/0", "--json"]).json()["error"]["code"], "no_agent");
 }

@@ -5,6 +5,7 @@ pub(crate) mod cell_forms;
 pub(crate) mod install;
 pub(crate) mod node_leaves;
 pub(crate) mod node_removed;
+pub(crate) mod over_ssh;
 pub(crate) mod recovery;
 pub(crate) mod rotation;
 pub(crate) mod shutdown;

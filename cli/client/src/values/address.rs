@@ -44,7 +44,7 @@ impl fmt::Display for HostPort {
 }
 
 /// Whether `text` has the characters of a host name or IPv4 address. It is not resolved.
-fn is_host_name(text: &str) -> bool {
+pub(super) fn is_host_name(text: &str) -> bool {
     let label = |label: &str| {
         !label.is_empty() && label.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_'))
     };

@@ -38,3 +38,32 @@ fn the_client_is_not_accepted_as_an_upgrade_for_nodes() {
     let error = error_of(&["cell", "upgrade", CLIENT]);
     assert!(error["message"].as_str().unwrap().contains("only its client"), "{error}");
 }
+
+/// Nothing listens at the node's address, so the error would be about that if the client tried to use the token.
+#[cfg(unix)]
+#[test]
+fn a_login_that_could_not_be_saved_does_not_use_its_token() {
+    let not_a_directory = tempfile::NamedTempFile::new().unwrap();
+    let token = format!("covey1.{}.{}", "ab".repeat(32), "07".repeat(16));
+    let mut login = Command::new(CLIENT);
+    login.args(["login", "--node", "127.0.0.1:1", "--token", &token]);
+    let output = login.env("XDG_CONFIG_HOME", not_a_directory.path()).output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stderr).contains("cannot store credentials in"), "{output:?}");
+}
+
+#[test]
+fn contradictory_arguments_for_ssh_are_rejected() {
+    let home = tempfile::tempdir().unwrap();
+    for (line, reason) in [
+        ("init n1", "has no user"),
+        ("join root@n2 n3", "as USER@HOST"),
+        ("join n2 --install covey.deb", "as USER@HOST"),
+        ("join root@n2 --token token", "leave out --token"),
+        ("join root@n2 root@n3 --name n", "one at a time"),
+    ] {
+        let output =
+            Command::new(CLIENT).args(line.split(' ')).env("XDG_CONFIG_HOME", home.path()).output().unwrap();
+        assert_eq!(output.status.code(), Some(2), "{line}: {output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains(reason), "{line}: {output:?}");
+    }
+}

@@ -138,15 +138,9 @@ pub(crate) async fn login(args: cell::Login, node: Option<String>, out: &Output)
     }
     let store = ContextStore::open()?;
     let token = token::read(&given, from)?;
-    let credentials = JoinCredentials::Principal { secret: token.secret().to_owned() };
-    let context = request_context(&node, token, &credentials).await?;
-    // Cell names may contain upper-case letters, but context names may not.
-    let name = args.context.unwrap_or_else(|| match context.cell_name.to_ascii_lowercase() {
-        name if name == LOCAL => format!("{name}-cell"),
-        name => name,
-    });
-    // Checks the credentials before they are stored.
-    context.credentials(&name)?;
+    store.check_writable()?;
+    let context = request_login(&node, &token).await?;
+    let name = args.context.unwrap_or_else(|| default_name(&context.cell_name));
     store.save(&name, &context)?;
     store.select(&name)?;
     let document = json!({
@@ -157,6 +151,23 @@ pub(crate) async fn login(args: cell::Login, node: Option<String>, out: &Output)
     let text =
         format!("logged in to cell {cell_name} as {} ({role}); selected context {name}", principal.name());
     out.print_either(&document, &printable(&text))
+}
+
+/// Returns the name that the context for a cell has by default.
+pub(crate) fn default_name(cell: &str) -> String {
+    // Cell names may contain upper-case letters, but context names may not.
+    match cell.to_ascii_lowercase() {
+        name if name == LOCAL => format!("{name}-cell"),
+        name => name,
+    }
+}
+
+/// Exchanges a login token for credentials and checks them, without storing them.
+pub(crate) async fn request_login(node: &str, token: &Token) -> Result<Context, Failure> {
+    let credentials = JoinCredentials::Principal { secret: token.secret().to_owned() };
+    let context = request_context(node, token.clone(), &credentials).await?;
+    context.credentials(&context.cell_name)?;
+    Ok(context)
 }
 
 /// Obtains a certificate for a new key from `node`, which must belong to the cell that the token names.
@@ -278,6 +289,13 @@ pub(crate) fn save_node_addresses(nodes: &List<Node>, endpoint: &Endpoint) {
     let mut known: Vec<String> = addresses.map(|addr| addr.to_string()).collect();
     if known.is_empty() {
         return;
+    }
+    // A node may have responded at a public address that it does not advertise, and that may be the only way in.
+    if let Some(address) = &answered
+        && address.parse::<SocketAddr>().is_ok()
+        && nodes.items.iter().all(|node| node.addr != answered)
+    {
+        known.push(address.clone());
     }
     known.sort_by_key(|addr| Some(addr) != answered.as_ref());
     endpoint.change_stored_nodes(|stored| {

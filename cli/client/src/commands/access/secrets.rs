@@ -1,6 +1,6 @@
 //! `covey secret`.
 
-mod prompt;
+pub(crate) mod prompt;
 
 use std::{
     fs::File,

@@ -1,6 +1,9 @@
-//! Asks for a secret's value on the terminal, without showing it.
+//! Asks for a secret's value or a password on the terminal, without showing it.
 
-use std::{io, time::Duration};
+use std::{
+    io::{self, Read as _},
+    time::Duration,
+};
 
 use ledger::MAX_SECRET_BYTES;
 use model::error::ErrorCode;
@@ -32,6 +35,26 @@ pub(super) async fn ask(prompt: &str) -> Result<Vec<u8>, Failure> {
     drop(raw);
     write_now(io::stderr(), b"\n")?;
     value
+}
+
+/// Reads a password, or returns `None` without a terminal. Unlike [`ask`], this blocks and leaves no thread behind that
+/// would take the input for a later prompt.
+pub(crate) fn ask_password(prompt: &str) -> Result<Option<Vec<u8>>, Failure> {
+    let Some(_raw) = RawMode::begin() else { return Ok(None) };
+    write_now(io::stderr(), prompt.as_bytes())?;
+    let mut keys = io::stdin().lock().bytes().map_while(Result::ok);
+    let mut password = Vec::new();
+    let result = loop {
+        match keys.next() {
+            Some(b'\r' | b'\n') => break Ok(Some(password)),
+            Some(CTRL_C | CTRL_D) | None => {
+                break Err(Failure::new(ErrorCode::Interrupted, "interrupted", None));
+            }
+            Some(key) => edit(&mut password, key),
+        }
+    };
+    write_now(io::stderr(), b"\r\n")?;
+    result
 }
 
 async fn read_line() -> Result<Vec<u8>, Failure> {
