@@ -19,11 +19,8 @@ use crate::{
     token::TokenError,
 };
 
-const NO_AGENT_HINT: &str = if cfg!(target_os = "linux") {
-    "start one with `covey init`, `covey join` or `covey dev`, or name its socket with --socket"
-} else {
-    "log in to a cell with `covey login`, or create one with `covey init USER@HOST`"
-};
+const NO_AGENT_HINT: &str =
+    "log in to a cell with `covey login`, or set one up with `covey init`, `covey join` or `covey dev`";
 const NO_NODE_HINT: &str =
     "check the addresses with `covey context ls`, or name another node with --node HOST:PORT";
 const LOST_HINT: &str = "read the agent's log; repeat the command once the agent runs again";
@@ -167,9 +164,10 @@ impl Failure {
                 ErrorKind::NotFound | ErrorKind::ConnectionRefused => {
                     (ErrorCode::NoAgent, Some(NO_AGENT_HINT))
                 }
-                ErrorKind::PermissionDenied => {
-                    (ErrorCode::Denied, Some("only root may use it: try again with sudo"))
-                }
+                ErrorKind::PermissionDenied => (
+                    ErrorCode::Denied,
+                    Some("only root may use it: try again with sudo, or log in with `covey login`"),
+                ),
                 _ => (ErrorCode::NoAgent, None),
             },
             Failure::NoNodeAnswers(_) => (ErrorCode::NoAgent, Some(NO_NODE_HINT)),
