@@ -44,6 +44,8 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
             "libcontainer",
             "openraft",
             "rustic_core",
+            "rusqlite",
+            "zstd",
         ],
     ),
     // Only the CLI may contain the Starlark interpreter.

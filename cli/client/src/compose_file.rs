@@ -1,13 +1,14 @@
 //! Loads jobs from Compose files. The `compose` crate does the conversion, while this module reads the disk,
 //! queries the cell and builds images.
 
+mod architecture;
 mod build;
 mod disk;
 
 use std::{
     collections::BTreeMap,
     env,
-    path::{self, Path, PathBuf},
+    path::{self, PathBuf},
 };
 
 use api::{
@@ -129,6 +130,7 @@ pub(crate) async fn read(
     let jobs = match cell {
         Ok((jobs, _)) => {
             check_names(&draft, &jobs)?;
+            disk.match_architecture(session).await?;
             if draft.has_node_paths() {
                 facts.other_jobs = jobs_of_other_stacks(&draft, &jobs, session).await?;
                 compose::convert(&input, &disk, &facts).map_err(failure)?;
@@ -270,15 +272,6 @@ async fn pull_images(stack: &Stack, purpose: Purpose, session: &Session) -> Resu
         pulled?;
     }
     Ok(())
-}
-
-/// Uploads an archive and waits until the nodes have loaded it as the image `name`.
-async fn send_image(archive: &Path, name: &str, session: &Session) -> Result<(), Failure> {
-    let call = |bytes: u64| {
-        say!("sending the image {} ({} MiB)", printable(name), bytes.div_ceil(1 << 20));
-        calls::UploadImage { name: name.into(), bytes }
-    };
-    crate::upload::send(archive, call, session).await.map(drop)
 }
 
 async fn describe_images(

@@ -65,6 +65,14 @@ impl SendError {
 }
 
 impl Endpoint {
+    /// The address of the remote node that gets the next request.
+    pub(crate) fn preferred_node(&self) -> Option<String> {
+        match self {
+            Endpoint::Socket(_) => None,
+            Endpoint::Remote(remote) => remote.nodes.lock().first().cloned(),
+        }
+    }
+
     /// Sends the request to the agent, or to the first node that accepts it.
     pub(crate) async fn send(&self, request: &Request) -> Result<ReplyStream, SendError> {
         match self {
@@ -88,6 +96,15 @@ impl Endpoint {
         match self {
             Endpoint::Socket(_) => Vec::new(),
             Endpoint::Remote(remote) => remote.nodes.lock().clone(),
+        }
+    }
+
+    /// Changes the node list of this endpoint's context. Errors are only logged, because no command depends on this.
+    pub(crate) fn change_stored_nodes(&self, change: impl FnOnce(&[String]) -> Option<Vec<String>>) {
+        if let Endpoint::Remote(remote) = self
+            && let Err(why) = remote.me.change_nodes(change)
+        {
+            tracing::debug!("cannot store the addresses of the nodes: {why}");
         }
     }
 

@@ -58,6 +58,7 @@ fn questions() -> Vec<PeerRequest> {
         proxy(ProxyTarget::Manifest),
         proxy(ProxyTarget::Blob { digest: digest(), from: 262_144, registry_first: false }),
         ImageRequest::IsShared { reference: "web:1".into(), digest: digest() },
+        ImageRequest::HaveInImages { manifests: vec![digest()], digests: vec![digest()] },
     ]
     .map(PeerRequest::Image)
     .into()

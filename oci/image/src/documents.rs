@@ -19,6 +19,11 @@ pub(crate) const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 pub(crate) const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 pub(crate) const LAYER_TAR: &str = "application/vnd.oci.image.layer.v1.tar";
 
+/// The path of a blob in an image layout.
+pub(crate) fn blob_name(digest: &Digest) -> String {
+    format!("blobs/sha256/{}", digest.hex())
+}
+
 pub(crate) fn is_index(media_type: &str) -> bool {
     matches!(media_type, INDEX | "application/vnd.docker.distribution.manifest.list.v2+json")
 }

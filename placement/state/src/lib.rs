@@ -49,6 +49,7 @@ use serde_json::Value;
 use crate::{
     access::{
         allowed::AllowReason,
+        api_tokens::ApiTokenReason,
         bounds::BoundsReason,
         grants::GrantReason,
         principals::{AccessReason, NewToken},
@@ -85,12 +86,14 @@ use crate::{
 
 pub use crate::{
     access::{
+        api_tokens::ApiToken,
         bounds::NewBounds,
         default_band::DefaultBands,
         measured::Resize,
         owner_ids::Reissue,
         principals::{Login, MAX_TOKEN_TTL_MS, PrincipalRecord, ROOT, TokenRecord},
         quota::{EarlierQuotas, NewQuota, Quota},
+        rights::check_cell_name,
         teams::Team,
     },
     addons::{
@@ -110,6 +113,7 @@ pub use crate::{
     cell::{
         freeze::Freeze,
         held_changes::{Held, HeldChange, Item, Surplus},
+        log_forwarding::{LogForwarding, LogSettings},
         network::{CellNetwork, MemberNetwork},
         recovery::{CellGeneration, Recoveries, RecoveryProof, RecoveryStep},
         restore::{
@@ -450,6 +454,12 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         login: Option<String>,
     },
+    /// Creates an API token, which is stored by the hash of its secret.
+    ApiToken {
+        hash: String,
+        token: ApiToken,
+        ttl_ms: u64,
+    },
     /// Revokes a token.
     RemoveToken {
         hash: String,
@@ -464,6 +474,8 @@ pub enum Command {
         node_loss: NodeLossSettings,
         #[serde(default, skip_serializing_if = "model::is_default")]
         domains: DomainSettings,
+        #[serde(default, skip_serializing_if = "model::is_default")]
+        logs: LogSettings,
     },
     /// Freezes the cell for `for_ms` after the entry's `at_ms`, or until `Thaw`.
     Freeze {
@@ -725,8 +737,10 @@ impl Ledger {
             }
             Command::Login { key_hash, token_hash } => self.login(at, key_hash, token_hash),
             Command::Grant { principal, give, take } => self.change_rights(at, principal, give, take),
-            Command::Set { lost_after_ms, range, node_loss, domains } => {
-                self.set(*lost_after_ms, *range, *node_loss, domains)
+            Command::Set { lost_after_ms, range, node_loss, domains, logs } => {
+                let log_forwarding =
+                    self.changed_log_forwarding(logs, at.ms).map_err(SettingsReason::Logs)?;
+                self.set(*lost_after_ms, *range, *node_loss, domains, log_forwarding)
             }
             Command::Freeze { for_ms } => self.begin_freeze(at, *for_ms),
             Command::Thaw { until_ms } => Ok(self.thaw(at, *until_ms)),
@@ -737,6 +751,7 @@ impl Ledger {
             Command::RemoveQuota { owner, band } => self.remove_quota(owner, *band),
             Command::SetBounds { owner, bounds } => self.set_bounds(owner, *bounds),
             Command::RemoveUser { principal, login } => self.remove_owner(at, principal, login.as_deref()),
+            Command::ApiToken { hash, token, ttl_ms } => self.create_api_token(at, hash, token, *ttl_ms),
             Command::RemoveToken { hash } => self.remove_token(hash),
             Command::Activate { node } => self.activate(at, *node),
             Command::Submit { job, document, images, expect, again, force } => {
@@ -850,6 +865,7 @@ reasons! {
     Access(AccessReason),
     Alloc(AllocReason),
     Allow(AllowReason),
+    ApiToken(ApiTokenReason),
     Backup(BackupReason),
     Bounds(BoundsReason),
     Cell(CellReason),

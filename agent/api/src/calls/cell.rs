@@ -1,6 +1,6 @@
 //! Calls about the whole cell: its settings, freezes, rotations, recoveries and upgrades.
 
-use ledger::{Binary, DomainSettings, NodeLossSettings, Release};
+use ledger::{Binary, DomainSettings, LogSettings, NodeLossSettings, Release};
 use model::{image::Architecture, job::files::MAX_SECRET_NAME, network::Ipv4Net};
 
 use super::{
@@ -13,7 +13,7 @@ use crate::{
     access::{Audited, Need, Verb},
     bounds::{
         Bounded, Checked, MAX_AUTHORITIES, MAX_DIGEST, MAX_HASH, MAX_IMAGE, MAX_NAME, MAX_NETWORK_LIST,
-        MAX_REGISTRY, MAX_URL, NODE_NAMES, fixed_size,
+        MAX_REGISTRY, MAX_URL, NODE_NAMES, Texts, fixed_size,
     },
     documents::{
         Single,
@@ -29,7 +29,7 @@ use crate::{
     observe::summary::CellSummary,
     recovery::{RecoverCall, Resolution},
     rotation::RotateCall,
-    upgrades::UpgradeCall,
+    upgrades::{MAX_SIGNATURE_BYTES, UpgradeCall},
 };
 
 calls! {
@@ -56,6 +56,8 @@ calls! {
         node_loss: NodeLossSettings,
         #[serde(default, skip_serializing_if = "model::is_default")]
         domains: DomainSettings,
+        #[serde(default, skip_serializing_if = "model::is_default")]
+        logs: LogSettings,
     } -> Cell {
         route: Change,
         verb: Verb::new("cell set", Need::Admin, Audited::AtEnd),
@@ -165,8 +167,9 @@ calls! {
             }
             UpgradeCall::Abort => action.with("--abort"),
             UpgradeCall::Finish => action.with("--finish"),
+            UpgradeCall::SetKey { key } => action.with("--release-key").with(key.as_deref().unwrap_or("none")),
         },
-        events: ["ledger_level", "upgrade_aborted", "upgrade_started"],
+        events: ["ledger_level", "release_key_set", "upgrade_aborted", "upgrade_started"],
     }
 
     /// Stores a covey binary on the receiving node.
@@ -196,6 +199,14 @@ impl Bounded for DomainSettings {
     }
 }
 
+impl Bounded for LogSettings {
+    fn check(&self, _: &str, (): ()) -> Checked {
+        let LogSettings { logs, logs_headers } = self;
+        logs.check("logs", MAX_URL)?;
+        logs_headers.check("logs_headers", MAX_NAME + 1 + MAX_SECRET_NAME)
+    }
+}
+
 impl Bounded for RecoverCall {
     fn check(&self, _: &str, (): ()) -> Checked {
         let RecoverCall { off, dry_run: _, new_authority: _ } = self;
@@ -205,10 +216,13 @@ impl Bounded for RecoverCall {
 
 impl Bounded for UpgradeCall {
     fn check(&self, _: &str, (): ()) -> Checked {
-        let Release { version, level: _, binaries } = match self {
+        let Release { version, level: _, binaries, signatures } = match self {
             UpgradeCall::Plan(release) | UpgradeCall::Start { release, source: _ } => release,
             UpgradeCall::Abort | UpgradeCall::Finish => return Ok(()),
+            UpgradeCall::SetKey { key } => return key.check("key", MAX_NAME),
         };
+        signatures
+            .check("signatures", Texts { count: Architecture::ALL.len(), bytes: MAX_SIGNATURE_BYTES })?;
         version.check("version", MAX_NAME)?;
         binaries.check("binaries", Architecture::ALL.len())
     }

@@ -57,11 +57,15 @@ pub struct Cell {
 pub struct CellSettings {
     /// How long a node may be silent before its tasks are placed elsewhere.
     pub lost_after_ms: Option<u64>,
+    /// The key with which the binaries of an upgrade must be signed. `covey cell upgrade --release-key` sets it.
+    pub release_key: Option<String>,
     #[serde(flatten)]
     pub node_loss: ledger::NodeLossSettings,
     /// The domain settings that differ from their defaults. For `acme_ca`, only the size is shown.
     #[serde(flatten)]
     pub domains: ledger::DomainSettings,
+    #[serde(flatten)]
+    pub logs: ledger::LogSettings,
     /// Settings from newer versions of covey, passed through unchanged.
     #[serde(flatten)]
     pub later: BTreeMap<String, Value>,
@@ -112,6 +116,8 @@ pub struct Token {
 
 /// The `role` in the documents of a token that may only read metrics.
 pub const METRICS_ROLE: &str = "metrics";
+/// The `role` in the documents of an API token.
+pub const API_ROLE: &str = "api";
 
 /// The output of `covey quota ls` and `covey quota capacity`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -194,6 +200,9 @@ pub struct KnownToken {
     pub expires: String,
     /// Who created the token.
     pub by: Option<String>,
+    /// The limits of an API token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub api: Option<ledger::ApiToken>,
     /// The members that joined with the token.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<String>,

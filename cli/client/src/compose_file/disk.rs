@@ -1,7 +1,7 @@
 //! The client's files, as the converter sees them.
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
     fs::{self, File},
     io::{self, Read as _},
@@ -12,14 +12,16 @@ use api::{
     calls,
     documents::{List, images::Image},
 };
+use model::image::Architecture;
 use serde_json::Value;
 use tempfile::NamedTempFile;
 
-use super::send_image;
+use super::architecture;
 use crate::{
     document,
     failure::Failure,
     jobfile::{self, MAX_SIZE, readable::Readable},
+    push::{self, Archive},
     session::Session,
 };
 
@@ -30,6 +32,8 @@ pub(super) struct RealDisk {
     outside: RefCell<BTreeSet<PathBuf>>,
     /// The packed images, keyed by local path and path in the task.
     packed: RefCell<BTreeMap<(PathBuf, String), Packed>>,
+    /// The architecture that the packed images declare.
+    architecture: Cell<Architecture>,
 }
 
 /// An image that holds files.
@@ -41,7 +45,24 @@ struct Packed {
 
 impl RealDisk {
     pub(super) fn new(expected: Readable) -> RealDisk {
-        RealDisk { expected, outside: RefCell::default(), packed: RefCell::default() }
+        RealDisk {
+            expected,
+            outside: RefCell::default(),
+            packed: RefCell::default(),
+            architecture: Cell::new(architecture::of_this_machine()),
+        }
+    }
+
+    /// Makes the next conversion pack the images for the architecture of the nodes.
+    pub(super) async fn match_architecture(&self, session: &Session) -> Result<(), Failure> {
+        if !self.has_images() {
+            return Ok(());
+        }
+        let of_cell = architecture::of_cell(session).await?;
+        if self.architecture.replace(of_cell) != of_cell {
+            self.packed.borrow_mut().clear();
+        }
+        Ok(())
     }
 
     /// Records that a path is read. A path that cannot be resolved is left to its reader to report.
@@ -62,7 +83,9 @@ impl RealDisk {
         if !packed.is_empty() {
             let known: List<Image> = document::read(&session.ask(calls::ListImages {}).await?)?;
             for new in packed.values().filter(|new| known.items.iter().all(|old| old.digest != new.digest)) {
-                send_image(new.archive.path(), &format!("{}:latest", new.name), session).await?;
+                let archive =
+                    Archive::open(new.archive.path()).map_err(Failure::system("read the packed files"))?;
+                push::send(&archive, &format!("{}:latest", new.name), session).await?;
             }
         }
         Ok(())
@@ -101,7 +124,9 @@ impl compose::Disk for RealDisk {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {
                 let archive = NamedTempFile::new()?;
-                let digest = oci_image::layout::pack(path, target, archive.as_file())?.to_string();
+                let architecture = self.architecture.get().name();
+                let digest =
+                    oci_image::pack::pack(path, target, architecture, archive.as_file())?.to_string();
                 new.insert(Packed { name: name.into(), digest, archive })
             }
         };
@@ -110,6 +135,7 @@ impl compose::Disk for RealDisk {
 }
 
 #[cfg(test)]
+#[cfg(unix)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use compose::Disk as _;

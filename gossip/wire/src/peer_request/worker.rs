@@ -77,6 +77,7 @@ impl PeerRequest {
             )
             | PeerRequest::Renew { .. }
             | PeerRequest::Secret { .. }
+            | PeerRequest::LogHeaders { .. }
             | PeerRequest::KeepReport(_)
             | PeerRequest::PublishReach(_)
             | PeerRequest::StoreHistory(_)
@@ -124,6 +125,7 @@ impl PeerRequest {
                 | ImageRequest::IsShared { .. } => FromWorker,
                 ImageRequest::Prune { .. } => ToWorker,
                 ImageRequest::Names { .. }
+                | ImageRequest::HaveInImages { .. }
                 | ImageRequest::Copy { .. }
                 | ImageRequest::Remove { .. }
                 | ImageRequest::Loaded { .. }

@@ -11,12 +11,12 @@ use std::{
 use nix::fcntl::OFlag;
 use serde::de::DeserializeOwned;
 
-use super::Error;
+use super::{Error, PushedArchive};
 use crate::{
     cancellation::Cancellation,
     content::{Store, TempPath},
     digest::Digest,
-    documents::{Descriptor, MAX_DOCUMENT_BYTES},
+    documents::{Descriptor, MAX_DOCUMENT_BYTES, blob_name},
     layers::{Archive, Decompressed, Kind, Limits, is_compressed},
     os::if_found,
 };
@@ -38,6 +38,7 @@ pub(super) struct Files {
 
 enum Kinds {
     Directory,
+    Pushed(PushedArchive),
     Archive {
         file: File,
         members: BTreeMap<String, Member>,
@@ -95,8 +96,13 @@ impl Files {
         })
     }
 
+    pub(super) fn pushed(archive: PushedArchive, cancellation: &Cancellation) -> Self {
+        // The path appears only in messages.
+        Self { path: "the archive".into(), kind: Kinds::Pushed(archive), cancellation: cancellation.clone() }
+    }
+
     pub(super) fn is_archive(&self) -> bool {
-        matches!(self.kind, Kinds::Archive { .. })
+        matches!(self.kind, Kinds::Archive { .. } | Kinds::Pushed(_))
     }
 
     /// Opens a file and returns it with its size, or `None` if it is missing. For a directory layout, `name`
@@ -110,6 +116,12 @@ impl Files {
                 let Some(file) = if_found(open(&path)).map_err(at("open"))? else { return Ok(None) };
                 let found = file.metadata().map_err(at("stat"))?;
                 if found.is_file() { Ok(Some((file, found.len()))) } else { Err(Error::NotAFile { path }) }
+            }
+            Kinds::Pushed(archive) => {
+                let Some(path) = archive.files.get(name) else { return Ok(None) };
+                let file = open(path).map_err(at("open"))?;
+                let size = file.metadata().map_err(at("stat"))?.len();
+                Ok(Some((file, size)))
             }
             Kinds::Archive { file, members, .. } => {
                 let mut name = name.to_owned();
@@ -183,10 +195,6 @@ impl Files {
     pub(super) fn invalid(&self, name: &str) -> impl FnOnce(serde_json::Error) -> Error {
         move |source| Error::Document { path: self.path.clone(), file: name.into(), source }
     }
-}
-
-pub(super) fn blob_name(digest: &Digest) -> String {
-    format!("blobs/sha256/{}", digest.hex())
 }
 
 fn decompress(path: &Path, file: File, to: &Path, cancellation: &Cancellation) -> Result<File, Error> {

@@ -208,6 +208,11 @@ impl JobRoute {
     pub fn secret_key(&self, name: &str) -> crate::SecretKey {
         JobKey { owner: self.job.owner.clone(), name: name.into() }
     }
+
+    /// Whether `name` is this route's domain, or lies above or below it.
+    pub(crate) fn overlaps_domain(&self, name: &str) -> bool {
+        is_within(name, &self.route.name) || is_within(&self.route.name, name)
+    }
 }
 
 impl Ledger {

@@ -1,11 +1,12 @@
 //! Settings of the cell.
 
-use alloc::sync::Arc;
+use alloc::{string::String, sync::Arc};
 
 use model::{error::Refusal, network::Ipv4Net};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::log_forwarding::{LogForwarding, LogReason};
 use crate::{AlertSettings, Answer, BackupSettings, DomainSettings, Ledger, Rejection, UnknownFields};
 
 /// The valid range of `lost_after_ms`. Shorter values would move tasks after every network glitch, and longer
@@ -21,6 +22,9 @@ pub struct Settings {
     /// How long after a node was declared dead its tasks are placed elsewhere, in milliseconds (docs/design.md,
     /// Failures).
     pub lost_after_ms: u64,
+    /// The minisign public key with which the binaries of an upgrade must be signed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub release_key: Option<String>,
     #[serde(default, skip_serializing_if = "model::is_default")]
     pub node_loss: NodeLossSettings,
     #[serde(skip_serializing_if = "model::is_default")]
@@ -29,6 +33,8 @@ pub struct Settings {
     pub backups: BackupSettings,
     #[serde(skip_serializing_if = "model::is_default")]
     pub alerts: Arc<AlertSettings>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_forwarding: Option<LogForwarding>,
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
@@ -87,26 +93,30 @@ impl Default for Settings {
     fn default() -> Self {
         Settings {
             lost_after_ms: 1000,
+            release_key: None,
             node_loss: NodeLossSettings::default(),
             domains: DomainSettings::default(),
             backups: BackupSettings::default(),
             alerts: Arc::default(),
+            log_forwarding: None,
             unknown_fields: UnknownFields::new(),
         }
     }
 }
 
 impl Ledger {
-    /// Changes the settings that are given.
+    /// Changes the settings that are given, and replaces the receiver of logs.
     pub fn set(
         &mut self,
         lost_after_ms: Option<u64>,
         range: Option<Ipv4Net>,
         node_loss: NodeLossSettings,
         domains: &DomainSettings,
+        log_forwarding: Option<LogForwarding>,
     ) -> Result<Answer, Rejection> {
         let mut new = self.settings.clone();
         new.domains.change(domains)?;
+        new.log_forwarding = log_forwarding;
         if let Some(ms) = lost_after_ms {
             if !LOST_AFTER_RANGE_MS.contains(&ms) {
                 return Err(SettingsReason::LostAfter { ms }.into());
@@ -146,6 +156,7 @@ pub(crate) enum SettingsReason {
     BrakeRate,
     BrakeNodes,
     RecoverAfter,
+    Logs(LogReason),
 }
 
 impl SettingsReason {
@@ -158,6 +169,7 @@ impl SettingsReason {
             Self::BrakeRate => {
                 Refusal::invalid("brake-rate must be at least 1: the brake never stops replacements")
             }
+            Self::Logs(reason) => reason.refusal(),
             Self::BrakeNodes => Refusal::invalid("brake-nodes must be at least 2"),
             Self::RecoverAfter => Refusal::invalid("recover-after must be at least 5 s, or `never`"),
         }

@@ -45,7 +45,12 @@ impl Ledger {
             removed: self.removed.clone(),
             removals: self.removals.clone(),
             recoveries: Arc::new(self.last_recovery(node)),
-            settings: Settings { alerts: Arc::new(self.rules_about(&running)), ..Settings::default() },
+            settings: Settings {
+                alerts: Arc::new(self.rules_about(&running)),
+                release_key: self.settings.release_key.clone(),
+                log_forwarding: self.settings.log_forwarding.clone(),
+                ..Settings::default()
+            },
             ceilings: owners
                 .iter()
                 .filter_map(|&owner| Some((owner.clone(), *self.ceilings.get(owner)?)))
@@ -98,7 +103,8 @@ impl Ledger {
                 },
             ))
         };
-        keys.filter_map(version).collect()
+        let log_headers = self.settings.log_forwarding.as_ref().and_then(|it| it.headers.clone());
+        keys.chain(log_headers).filter_map(version).collect()
     }
 
     /// The rights of an owner that the node checks when it starts a task, or forwards a port.
