@@ -36,7 +36,7 @@ impl DirectHandler for calls::PullImage {
 
     async fn respond(self, cx: &Context<'_>, images: &Images, client: Client<'_>) -> Responded<Self> {
         visibility::check(cx, &self.reference)?;
-        images.check_other_stacks(&cx.stamp.principal, &self.reference)?;
+        images.check_jobs_using(&cx.stamp.principal, &self.reference)?;
         store::pull(cx, images, self.reference, client.out).await
     }
 }

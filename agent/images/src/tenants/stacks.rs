@@ -7,10 +7,11 @@ use oci_image::reference::Reference;
 use crate::{Images, names::user_image_name};
 
 impl Images {
-    /// Checks that no job outside the client's stack uses the name that the client is about to set.
-    pub fn check_other_stacks(&self, client: &Principal, text: &str) -> Result<(), Refusal> {
+    /// Checks that no job outside the client's limit uses the name that the client is about to set. An API token
+    /// also needs the rights of its owner's jobs that use the name (PROTOCOL no-escalation).
+    pub fn check_jobs_using(&self, client: &Principal, text: &str) -> Result<(), Refusal> {
         let ledger = self.inner.cell.state();
-        if ledger.stack_limit(client).is_none() {
+        if !client.is_api_token() {
             return Ok(());
         }
         let owner = client.owner();
@@ -23,10 +24,14 @@ impl Images {
             let is_same = |name: &String| {
                 *name == stored_text || (is_own && stored_name(name).as_ref() == Some(&stored))
             };
-            if !ledger.may_read_job(client, job) && record.images.keys().any(is_same) {
+            if !record.images.keys().any(is_same) {
+                continue;
+            }
+            if !ledger.may_read_job(client, job) {
                 let what = format!("the image name {text}, because the job {job} uses it");
                 return Err(ledger.outside_limit(client, what).with_hint("choose another tag"));
             }
+            ledger.authorize_entry(client, job)?;
         }
         Ok(())
     }

@@ -84,7 +84,7 @@ pub(crate) async fn upload(
 ) -> Result<List<Image>, Stopped> {
     let images = &uploads.images.charged_to(namespace(cx));
     let reference = images.name_of_upload(name, namespace(cx))?;
-    images.check_other_stacks(&cx.stamp.principal, name)?;
+    images.check_jobs_using(&cx.stamp.principal, name)?;
     images.make_room_for(&reference).await?;
     out.request_upload().await?;
     let turns = uploads.loads.semaphore(&cx.stamp.principal);

@@ -29,6 +29,8 @@ const MAX_LEDGER_DELAY: Duration = Duration::from_secs(1);
 /// How long to wait for a lagging ledger to learn of a task's job. A task can start before its node's ledger
 /// copy has the job, and it cannot turn to another node.
 const MAX_JOB_DELAY: Duration = Duration::from_secs(3);
+/// How often an open request is checked while the ledger is idle, because an API token expires without an entry.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 const LOGIN_HINT: &str = "log in again with a new token: `covey token --role user --name NAME` on a member";
 
 /// The access checks for a request, on the node that received it from the client.
@@ -120,7 +122,7 @@ impl<'a> Access<'a> {
                     "repeat the command",
                 );
             }
-            if applied.changed().await.is_err() {
+            if matches!(timeout(RECHECK_INTERVAL, applied.changed()).await, Ok(Err(_))) {
                 return pending().await;
             }
         }

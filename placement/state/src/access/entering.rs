@@ -129,16 +129,31 @@ impl Ledger {
         job: &Job,
     ) -> Result<(), Refusal> {
         for name in job.domain.iter().flat_map(|route| route.secret_names()) {
-            check_not_reserved(&JobKey { owner: key.owner.clone(), name: name.to_string() })?;
+            let secret = JobKey { owner: key.owner.clone(), name: name.to_string() };
+            self.check_secret_not_reserved(principal, &secret)?;
         }
         for Template { container, .. } in job.templates() {
             for name in container.files.secret_names() {
-                check_not_reserved(&JobKey { owner: key.owner.clone(), name: name.to_string() })?;
+                let secret = JobKey { owner: key.owner.clone(), name: name.to_string() };
+                self.check_secret_not_reserved(principal, &secret)?;
             }
             self.check_host_links(principal, &key.owner, &format!("the job {key}"), container)?;
             self.authorize_stack_volumes(principal, &key.owner, container)?;
         }
         Ok(())
+    }
+
+    /// Keeps the cell's own secrets from tokens, tasks and teammates. The log store has the logs of all owners.
+    fn check_secret_not_reserved(&self, principal: &Principal, secret: &JobKey) -> Result<(), Refusal> {
+        check_not_reserved(secret)?;
+        let headers = self.settings.log_forwarding.as_ref().and_then(|it| it.headers.as_ref());
+        if headers != Some(secret) || principal.0 == secret.owner {
+            return Ok(());
+        }
+        let message = format!(
+            "only admins and its owner may use the secret {secret}: it holds the cell's logs-headers"
+        );
+        Err(Refusal::denied(message, "use another secret"))
     }
 
     /// A submission enters the job that it updates, and the jobs that its document links to.
@@ -156,7 +171,7 @@ impl Ledger {
     /// A secret can hold code or configuration, so changing it enters every job that uses it. That includes
     /// stopped jobs and earlier versions, which may run again.
     fn authorize_secret(&self, principal: &Principal, secret: &JobKey) -> Result<(), Refusal> {
-        check_not_reserved(secret)?;
+        self.check_secret_not_reserved(principal, secret)?;
         self.check_stack_secret(principal, &secret.name)?;
         let mut entered = Entered::default();
         for (key, record) in self.jobs_of(&secret.owner) {

@@ -1,6 +1,6 @@
 //! The limits of API tokens, and the key `cell`.
 
-use ledger::{Answer, ApiToken, Command, Entry, RequestStamp, Role};
+use ledger::{Answer, ApiToken, Command, Entry, LogForwarding, RequestStamp, Role};
 use model::ids::{Principal, RequestId};
 use serde_json::json;
 
@@ -112,6 +112,22 @@ fn a_token_for_a_stack_reaches_nothing_else_of_its_owner() {
     let shared = json!({"stack": "shop", "networks": ["/default"]});
     world.submit("ann", "shop-web", shared.clone());
     assert_eq!(may(&world, &token, &web(shared)), "yes", "the owner has added the network");
+}
+
+#[test]
+fn a_token_can_neither_mount_nor_remove_the_headers_for_the_log_store() {
+    let mut world = cell();
+    let token = create(&mut world, "a", ci("root", None, &[])).unwrap();
+    let headers = Some(job("root", "log-store"));
+    world.ledger.settings.log_forwarding =
+        Some(LogForwarding { url: "http://logs".into(), headers, since_ms: 0 });
+    for command in [
+        run("root", "web", json!({"task.secrets": ["log-store"]})),
+        Command::RemoveSecret { secret: job("root", "log-store") },
+    ] {
+        assert!(may(&world, &token, &command).contains("logs-headers"), "{command:?}");
+        assert_eq!(may(&world, &user("ops"), &command), "yes");
+    }
 }
 
 #[test]
