@@ -177,6 +177,17 @@ fn store_image(
                 let file = name.clone();
                 return Err(Error::Size { path, file, announced: layer.size, found: size });
             }
+            // The store may skip a blob that it has, so any file could stand in for another owner's layer.
+            if let Some(found) = files.pushed_digest(name).filter(|found| *found != layer.digest) {
+                let mismatch = crate::content::Error::Mismatch {
+                    what: "layer".into(),
+                    expected: layer.digest,
+                    expected_size: size,
+                    found,
+                    found_size: size,
+                };
+                return Err(mismatch.into());
+            }
             store.insert_blob(lease, "layer", &layer.digest, layer.size, &mut file.take(size), progress)?;
         }
         let documents = [

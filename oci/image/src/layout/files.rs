@@ -101,6 +101,12 @@ impl Files {
         Self { path: "the archive".into(), kind: Kinds::Pushed(archive), cancellation: cancellation.clone() }
     }
 
+    /// Returns the verified digest of a file, if a client has pushed this archive.
+    pub(super) fn pushed_digest(&self, name: &str) -> Option<Digest> {
+        let Kinds::Pushed(archive) = &self.kind else { return None };
+        archive.files.get(name).map(|file| file.digest)
+    }
+
     pub(super) fn is_archive(&self) -> bool {
         matches!(self.kind, Kinds::Archive { .. } | Kinds::Pushed(_))
     }
@@ -118,8 +124,8 @@ impl Files {
                 if found.is_file() { Ok(Some((file, found.len()))) } else { Err(Error::NotAFile { path }) }
             }
             Kinds::Pushed(archive) => {
-                let Some(path) = archive.files.get(name) else { return Ok(None) };
-                let file = open(path).map_err(at("open"))?;
+                let Some(pushed) = archive.files.get(name) else { return Ok(None) };
+                let file = open(&pushed.path).map_err(at("open"))?;
                 let size = file.metadata().map_err(at("stat"))?.len();
                 Ok(Some((file, size)))
             }

@@ -24,7 +24,10 @@ pub struct Upload {
 
 /// A complete and verified upload. The file is deleted when this value is dropped.
 #[derive(Debug)]
-pub struct UploadedFile(TempPath);
+pub struct UploadedFile {
+    temp: TempPath,
+    digest: Digest,
+}
 
 impl Upload {
     /// Begins a file of `size` bytes.
@@ -55,7 +58,7 @@ impl Upload {
         if found != *expected {
             return Err(io::Error::other(format!("a file has the digest {found}, expected {expected}")));
         }
-        Ok(UploadedFile(self.temp))
+        Ok(UploadedFile { temp: self.temp, digest: found })
     }
 }
 
@@ -63,16 +66,24 @@ impl Upload {
 #[derive(Debug, Clone, Default)]
 pub struct PushedArchive {
     /// Where each path of the archive has its content. The keys are untrusted, and are never opened.
-    pub(super) files: BTreeMap<String, PathBuf>,
+    pub(super) files: BTreeMap<String, PushedFile>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct PushedFile {
+    pub(super) path: PathBuf,
+    /// The verified digest of the content.
+    pub(super) digest: Digest,
 }
 
 impl PushedArchive {
     pub fn add_upload(&mut self, path: &str, file: &UploadedFile) {
-        self.files.insert(path.to_owned(), file.0.path().to_owned());
+        self.files
+            .insert(path.to_owned(), PushedFile { path: file.temp.path().to_owned(), digest: file.digest });
     }
 
     /// Adds a stored blob. The caller must have checked that the client may read it.
     pub fn add_blob(&mut self, path: &str, store: &Store, digest: &Digest) {
-        self.files.insert(path.to_owned(), store.blob_path(digest));
+        self.files.insert(path.to_owned(), PushedFile { path: store.blob_path(digest), digest: *digest });
     }
 }
