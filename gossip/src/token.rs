@@ -16,9 +16,7 @@ pub struct Token {
 /// The text is not a valid token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadToken {
-    #[error(
-        "this is not a join token: one begins with `covey1.` (`covey token` on a member prints a new one)"
-    )]
+    #[error("this is not a covey token: a token begins with `covey1.`")]
     NotAToken,
     #[error("this token is for a newer covey (it begins with `{0}`): upgrade covey on this machine first")]
     Newer(String),

@@ -17,6 +17,7 @@ use std::{
 };
 
 use agent_core::alerts::messages::cell_name;
+use agent_core::explain::doctor::CANNOT_FORWARD_LOGS;
 use agent_member::{
     cell::Cell,
     identity::IdentityHandle,
@@ -50,7 +51,6 @@ const LOSS_WARNING_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 const GAP_EVENT: &str = "log_gap";
 
 // The subjects of the warnings in `covey doctor`.
-const CANNOT_SEND: &str = "cannot forward logs";
 const CANNOT_READ: &str = "cannot read logs to forward them";
 const CANNOT_SAVE: &str = "cannot record which logs were forwarded";
 const REJECTED: &str = "the receiver of logs has rejected lines";
@@ -87,7 +87,7 @@ impl Forwarder {
             if let Err(error) = self.forward_to(target).await {
                 return tracing::error!("log forwarding was interrupted: {error}");
             }
-            self.journal.withdraw(CANNOT_SEND);
+            self.journal.withdraw(CANNOT_FORWARD_LOGS);
             if self.target().is_none() {
                 retained.stop_forwarding();
                 for subject in [CANNOT_READ, CANNOT_SAVE, REJECTED, HAS_GAP] {
@@ -265,7 +265,7 @@ impl Session {
 
     fn note_success(&mut self) {
         self.failures = 0;
-        self.forwarder.journal.withdraw(CANNOT_SEND);
+        self.forwarder.journal.withdraw(CANNOT_FORWARD_LOGS);
     }
 
     fn back_off(&mut self, failure: &Failure) {
@@ -277,7 +277,7 @@ impl Session {
         if self.failures > 0 {
             self.forwarder
                 .journal
-                .report_stuck(CANNOT_SEND, format!("{}: {}", self.setting.url, failure.why));
+                .report_stuck(CANNOT_FORWARD_LOGS, format!("{}: {}", self.setting.url, failure.why));
         }
         self.failures = self.failures.saturating_add(1);
     }

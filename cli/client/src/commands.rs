@@ -103,7 +103,10 @@ pub(crate) fn run(cli: Cli, out: &Output) -> Result<(), Failure> {
                 // Make the next command start with a node that responded.
                 context::save_node_order(&before, &session.endpoint);
             }
-            done
+            match chosen {
+                Some(name) => done.map_err(|why| why.in_context(name)),
+                None => done,
+            }
         }
     }
 }
@@ -130,6 +133,8 @@ fn connect(
         None if named && node.is_none() => local(),
         None => match context::server_from_env() {
             Some(server) => block_on(context::endpoint_with_token(node.unwrap_or(&server)))??,
+            // A saved login or the socket may have more rights than the token, or belong to another cell.
+            None if crate::token::from_env().is_some() => return Err(context::token_without_server()),
             None => context::endpoint(node, None, local)?,
         },
     };

@@ -109,6 +109,24 @@ pub(crate) fn is_compose(paths: &[String]) -> Result<bool, Failure> {
     }
 }
 
+/// Returns the jobs as far as they are known without a cell and without images. Errors are left for [`read`] to report.
+pub(crate) fn draft_documents(request: &Request<'_>) -> Vec<Value> {
+    let Ok((input, first)) = input(request, Purpose::Show) else { return Vec::new() };
+    let named: Vec<PathBuf> = input.files.iter().chain(&input.env_files).cloned().collect();
+    let disk = RealDisk::new(Readable::new(first.parent().unwrap_or(&first), &named));
+    let Ok(draft) = compose::convert(&input, &disk, &Facts::default()) else { return Vec::new() };
+    let mut documents = Vec::new();
+    for job in draft.jobs {
+        match jobfile::from_document(job.document.clone(), "--set", request.sets) {
+            Ok(file) => documents.push(file.document),
+            // The job may need its image to be valid. Without overrides, the draft's keys are final.
+            Err(_) if request.sets.is_empty() => documents.push(job.document),
+            Err(_) => {}
+        }
+    }
+    documents
+}
+
 /// Converts the files, and prints the notes.
 pub(crate) async fn read(
     request: &Request<'_>,

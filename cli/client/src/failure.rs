@@ -96,6 +96,27 @@ fn connect_error(socket: &Path, source: &io::Error) -> String {
 }
 
 impl Failure {
+    /// Adds `-c` to the commands that an unfinished wait suggests, which would otherwise go to another cell.
+    pub(crate) fn in_context(mut self, context: &str) -> Self {
+        if let Failure::Unsettled { message, .. } = &mut self {
+            // A diagnosis has each of its commands on a line of its own.
+            *message = message.replace("\n  covey ", &format!("\n  covey -c {context} "));
+        }
+        if let Failure::Unsettled { hint, .. } | Failure::Interrupted { hint, .. } = &mut self {
+            *hint = hint.replace("`covey ", &format!("`covey -c {context} "));
+        }
+        self
+    }
+
+    /// Replaces the advice to start an agent, which the standalone client cannot do.
+    pub(crate) fn for_standalone_client(self) -> Self {
+        if self.refusal().hint.as_deref() != Some(NO_AGENT_HINT) {
+            return self;
+        }
+        let hint = "log in to a cell with `covey login`, or set one up with `covey init USER@HOST`";
+        Failure::new(ErrorCode::NoAgent, self.to_string(), Some(hint))
+    }
+
     pub fn new(code: ErrorCode, message: impl Into<String>, hint: Option<&str>) -> Self {
         Failure::Other { code, message: message.into(), hint: hint.map(String::from) }
     }
@@ -234,6 +255,18 @@ impl Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn suggested_commands_name_the_context() {
+        let failure = Failure::Unsettled {
+            message: "try:\n  covey history web".into(),
+            hint: "`covey why web` shows this again".into(),
+        };
+        assert_eq!(
+            failure.in_context("west").explain("run web"),
+            "covey: try:\n  covey -c west history web\n  hint: `covey -c west why web` shows this again"
+        );
+    }
 
     #[test]
     fn a_missing_image_has_a_line_for_each_place_that_was_searched() {

@@ -112,7 +112,10 @@ pub fn main(args: impl IntoIterator<Item = OsString>, runtime: Option<&'static d
                 args::Verb::Run(run) if run.is_image() => 125,
                 _ => 1,
             };
-            let result = commands::run(cli, &out);
+            let mut result = commands::run(cli, &out);
+            if runtime.is_none() {
+                result = result.map_err(Failure::for_standalone_client);
+            }
             report(&out, &action, result, failed)
         }
         Err(why) => {

@@ -53,6 +53,6 @@ mod tests {
         let why = read(&given, "--token").unwrap_err().to_string();
         assert!(why.contains("/token: the token is damaged: its fingerprint"), "{why}");
         let why = read("covey", "--token").unwrap_err().to_string();
-        assert!(why.starts_with("--token: this is not a join token"), "{why}");
+        assert!(why.starts_with("--token: this is not a covey token"), "{why}");
     }
 }

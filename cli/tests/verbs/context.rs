@@ -82,7 +82,7 @@ fn a_login_names_missing_arguments() {
     let cases: [(&[&str], i32, &str); 6] = [
         (&["login", "--token", &token], 2, "--node HOST:PORT"),
         (&["login", "--node", "n1:7411"], 2, "COVEY_TOKEN"),
-        (&["login", "--node", "n1:7411", "--token", "secret"], 1, "this is not a join token"),
+        (&["login", "--node", "n1:7411", "--token", "secret"], 1, "this is not a covey token"),
         (&["login", "--node", "n1:7411", "--token", &token[..40]], 1, "the token is damaged"),
         (
             &["login", "--node", "n1:7411", "--token", "@/nonexistent"],

@@ -39,6 +39,7 @@ pub(crate) use self::alerts::failing_receivers;
 pub(crate) use self::brake::brake_text;
 pub use self::domains::{failing_domains, list_domains};
 pub(crate) use self::network::paths::RELAYED;
+pub use self::node::CANNOT_FORWARD_LOGS;
 pub use self::own::SelfCheck;
 pub(crate) use self::quota::unmet_promise;
 pub(crate) use self::reported::notes_of_cell;

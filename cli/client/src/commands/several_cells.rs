@@ -5,7 +5,15 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::{block_on, cell::freeze, connect, jobs};
-use crate::{args::Run, failure::Failure, output::Output};
+use crate::{
+    args::Run,
+    compose_file::{self, Request},
+    configuration,
+    failure::Failure,
+    jobfile::DocumentOverride,
+    output::Output,
+    session::Session,
+};
 
 /// Runs the files in each context, and waits there until the jobs have settled. The first failure ends the release.
 pub(super) fn run(mut args: Run, contexts: &[String], out: &Output) -> Result<(), Failure> {
@@ -22,6 +30,16 @@ pub(super) fn run(mut args: Run, contexts: &[String], out: &Output) -> Result<()
         // A mistyped name or an expired login must not end the release halfway. This sends nothing.
         connect(None, None, Some(name.as_str()), false)?;
     }
+    args.sources.append(&mut args.file);
+    if args.sources.is_empty() {
+        args.sources = jobs::run::default_file::default_files()?;
+    }
+    // The first cell makes this check itself, before anything has changed.
+    for name in contexts.iter().skip(1) {
+        let session = connect(None, None, Some(name.as_str()), out.is_json())?;
+        block_on(Box::pin(check_cell(&args, &session)))?
+            .inspect_err(|_| say!("covey: the check for {name} failed, so no cell was changed"))?;
+    }
     args.waiting.wait = !args.dry_run;
     let mut cells = Vec::new();
     for (position, name) in contexts.iter().enumerate() {
@@ -35,6 +53,21 @@ pub(super) fn run(mut args: Run, contexts: &[String], out: &Output) -> Result<()
     if out.is_json() { out.print_json(&json!({"cells": cells})) } else { Ok(()) }
 }
 
+/// Fails if a job is meant for another cell. The files are read for each cell, because a configuration may depend on it.
+async fn check_cell(args: &Run, session: &Session) -> Result<(), Failure> {
+    let mut sets = args.set.clone();
+    sets.extend(args.count.map(DocumentOverride::count));
+    let documents: Vec<Value> = if compose_file::is_compose(&args.sources)? {
+        let request =
+            Request { files: &args.sources, options: &args.compose, owner: args.owner.as_ref(), sets: &sets };
+        compose_file::draft_documents(&request)
+    } else {
+        let described = configuration::read(&args.sources, &args.allow_read, &sets, session).await?;
+        described.into_iter().map(|job| job.file.document).collect()
+    };
+    jobs::stack::check_cell(&documents, session).await
+}
+
 /// With `json`, returns the document that `covey run` would print for this cell alone.
 fn run_in(context: &str, args: Run, json: bool) -> Result<Option<Value>, Failure> {
     let session = connect(None, None, Some(context), json)?;
@@ -43,7 +76,7 @@ fn run_in(context: &str, args: Run, json: bool) -> Result<Option<Value>, Failure
     let done = block_on(async {
         tokio::select! {
             biased;
-            done = release => done,
+            done = release => done.map_err(|why| why.in_context(context)),
             // The wait in an earlier cell has replaced the default handler, which would have ended the program.
             _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted {
                 goes_on: format!("{context} may have accepted the jobs"),

@@ -67,3 +67,26 @@ fn contradictory_arguments_for_ssh_are_rejected() {
         assert!(String::from_utf8_lossy(&output.stderr).contains(reason), "{line}: {output:?}");
     }
 }
+
+#[test]
+fn a_token_in_the_environment_is_not_ignored() {
+    let home = tempfile::tempdir().unwrap();
+    for (server, reason) in [
+        (None, "COVEY_SERVER is empty or unset"),
+        (Some(""), "COVEY_SERVER is empty or unset"),
+        (Some("127.0.0.1:1"), "--role api"),
+    ] {
+        let mut command = Command::new(CLIENT);
+        command.arg("ps").env("XDG_CONFIG_HOME", home.path()).env("COVEY_TOKEN", "junk");
+        command.env_remove("COVEY_SERVER").envs(server.map(|server| ("COVEY_SERVER", server)));
+        let output = command.output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stderr).contains(reason), "{output:?}");
+    }
+}
+
+#[cfg(unix)]
+#[test]
+fn without_a_cell_the_client_suggests_only_what_it_can_do() {
+    let error = error_of(&["ps", "--socket", "/nonexistent/covey.sock"]);
+    assert!(error["hint"].as_str().unwrap().ends_with("`covey init USER@HOST`"), "{error}");
+}

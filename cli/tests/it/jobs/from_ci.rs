@@ -142,6 +142,10 @@ fn a_release_to_several_cells_stops_at_the_first_rollback() {
     runner.check_out("");
     runner.fails(&format!("{release} -c west"), "there is no context `west`");
     runner.fails(&format!("{release} --set cell=elsewhere"), "is meant for the cell `elsewhere`");
+    runner.fails(
+        &format!("{release} --set cell=elsewhere"),
+        "the check for east failed, so no cell was changed",
+    );
     assert_eq!(version(&staging), None);
     done(runner.shell(release));
     assert_eq!([version(&staging), version(&east)], [Some(1); 2]);

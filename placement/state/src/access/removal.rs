@@ -221,7 +221,7 @@ impl RemovalReason {
             }
             Self::NoToken => Refusal::not_found(
                 "there is no such token",
-                "`covey token ls` lists the tokens; expired ones are deleted",
+                "give the token's ID from `covey token ls`, not its name; expired tokens are deleted",
             ),
             Self::NoUser { name } => {
                 let message = format_args!("this cell has no user `{}`", name.escape_debug());

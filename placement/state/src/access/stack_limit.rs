@@ -9,7 +9,7 @@ use model::{
     job::{Job, name::is_label, network::OWNER_PREFIX},
 };
 
-use crate::{Ledger, SecretKey};
+use crate::Ledger;
 
 /// Precedes the job's name in the images that carry the large files of a Compose service.
 const FILES_IMAGE_PREFIX: &str = "files.invalid/";
@@ -29,7 +29,7 @@ impl Ledger {
     }
 
     /// Whether the principal may see that a secret exists, and which jobs use it.
-    pub fn may_list_secret(&self, principal: &Principal, secret: &SecretKey) -> bool {
+    pub fn may_list_secret(&self, principal: &Principal, secret: &JobKey) -> bool {
         match self.stack_limit(principal) {
             Some(stack) => principal.owner() == secret.owner && has_prefix(&secret.name, stack, '.'),
             None => self.may_read(principal, &secret.owner),

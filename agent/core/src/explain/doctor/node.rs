@@ -125,6 +125,9 @@ pub(super) fn warnings(facts: &CellFacts, found: &mut Vec<Finding>) {
     }
 }
 
+/// The subject of a node's warning while the receiver of logs does not accept them.
+pub const CANNOT_FORWARD_LOGS: &str = "cannot forward logs";
+
 /// Operations that a node has been retrying for a long time.
 fn stuck(node: &NodeDiagnosis) -> Option<Finding> {
     let stuck = node.warnings.iter().filter(|warned| warned.stuck);
@@ -135,7 +138,11 @@ fn stuck(node: &NodeDiagnosis) -> Option<Finding> {
     // Each attempt reorders the warnings, which must not count as a new finding.
     texts.sort_unstable();
     let text = format!("{} keeps retrying: {}", node.name, texts.join("; "));
-    let means = "whatever depends on that operation waits";
+    let means = if texts.iter().all(|text| text.starts_with(CANNOT_FORWARD_LOGS)) {
+        "tasks are not affected; their logs are sent later, if the node still has them"
+    } else {
+        "whatever depends on that operation waits"
+    };
     let hint = "remove the cause; the agent then continues by itself";
     Some(finding("retrying", vec![node.name.clone()], text, means, hint))
 }

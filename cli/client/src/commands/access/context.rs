@@ -40,6 +40,14 @@ pub(crate) fn server_from_env() -> Option<String> {
     env::var(SERVER_VARIABLE).ok().filter(|text| !text.is_empty())
 }
 
+/// The error for a token in the environment that has no node to go to.
+pub(crate) fn token_without_server() -> Failure {
+    Failure::Arguments(format!(
+        "{TOKEN_VARIABLE} is set, but {SERVER_VARIABLE} is empty or unset: set it to the address of a node. To use a \
+         saved login or this machine's agent, unset {TOKEN_VARIABLE} or add -c CONTEXT"
+    ))
+}
+
 /// Connects to `server` with the API token in the environment. Reads and writes no context.
 pub(crate) async fn endpoint_with_token(server: &str) -> Result<Endpoint, Failure> {
     let node =
@@ -49,7 +57,10 @@ pub(crate) async fn endpoint_with_token(server: &str) -> Result<Endpoint, Failur
             "{SERVER_VARIABLE} needs a token: set {TOKEN_VARIABLE} to the output of `covey token --role api --name NAME`"
         )));
     };
-    let token = token::read(&given, TOKEN_VARIABLE)?;
+    let token = token::read(&given, TOKEN_VARIABLE).map_err(|why| {
+        let hint = "an admin can create an API token with `covey token --role api --name NAME`";
+        Failure::new(ErrorCode::Invalid, why.to_string(), Some(hint))
+    })?;
     let credentials = JoinCredentials::ApiToken { secret: token.secret().to_owned() };
     let context = request_context(&node, token, &credentials).await.map_err(|why| match why {
         Failure::NoNodeAnswers(_) => {

@@ -57,7 +57,8 @@ pub(crate) async fn prepare(
     let owner = request.owner.cloned();
     let places = std::mem::take(&mut converted.places);
     if !dry_run {
-        check_cell(&converted, session).await?;
+        let documents: Vec<Value> = converted.files.iter().map(|file| file.document.clone()).collect();
+        check_cell(&documents, session).await?;
         stop_predecessors(&converted, owner.as_ref(), prune, session).await?;
     }
     let jobs = configuration::of_stack(converted);
@@ -74,14 +75,14 @@ pub(crate) async fn prepare(
     Ok((jobs, places))
 }
 
-/// Checks the key `cell` before anything is stopped. The cell itself sees the jobs only after that.
-async fn check_cell(converted: &Converted, session: &Session) -> Result<(), Failure> {
-    if converted.files.iter().all(|file| file.job.cell.is_none()) {
+/// Checks the key `cell` before anything is changed. The cell itself sees the jobs only after that.
+pub(crate) async fn check_cell(documents: &[Value], session: &Session) -> Result<(), Failure> {
+    if documents.iter().all(|document| document["cell"].is_null()) {
         return Ok(());
     }
     let name = session.read(calls::ShowCell {}).await?.document.name.unwrap_or_default();
-    for file in &converted.files {
-        ledger::check_cell_name(&file.document, &name)?;
+    for document in documents {
+        ledger::check_cell_name(document, &name)?;
     }
     Ok(())
 }

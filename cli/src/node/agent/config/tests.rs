@@ -218,7 +218,7 @@ fn invalid_configurations_are_explained() {
     said(&["--data", "/d", "--join", "n1"], "`n1` has no port");
     said(&["--data", "/d", "--join", "n1:7411"], "joining a cell needs a token");
     said(&["--data", "/d", "--token", &token()], "name one of its nodes with --join");
-    said(&["--data", "/d", "--join", "n1:7411", "--token", "x"], "--token: this is not a join token");
+    said(&["--data", "/d", "--join", "n1:7411", "--token", "x"], "--token: this is not a covey token");
     said(
         &["--data", "/d", "--join", "n1:7411", "--token", "@/nonexistent"],
         "cannot read the token in /nonexistent",
@@ -230,7 +230,7 @@ fn invalid_configurations_are_explained() {
         ("data = \"/d\"\n[capacity]\nmemory = \"much\"", "`much` is not an amount"),
         ("data = \"/d\"\nlisten = \"7411\"", "the form IP:PORT"),
         ("data = \"/d\"\njoin = [\"n1\"]", "`n1` has no port"),
-        ("data = \"/d\"\njoin = \"n1:1\"\ntoken = \"x\"", "covey.toml: this is not a join token"),
+        ("data = \"/d\"\njoin = \"n1:1\"\ntoken = \"x\"", "covey.toml: this is not a covey token"),
         ("data = \"/d\"\n[label]\n\"a b\" = \"c\"", "is not valid in a label"),
     ] {
         fs::write(&path, text).unwrap();
