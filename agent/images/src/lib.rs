@@ -57,7 +57,7 @@ use crate::registry::Registries;
 
 pub use crate::{
     fetch_error::FetchError,
-    names::{CellImage, CellImages, FILE_SCHEME},
+    names::{CellImage, CellImages, FILE_SCHEME, PrivateImage},
     prune::{EndedRuns, GcPolicy, collect_garbage},
     pull::{PullProgress, PulledImage},
     push::Push,

@@ -39,6 +39,13 @@ pub struct CellImage {
     pub nodes: Vec<NodeId>,
 }
 
+/// An image that is stored under a user's own name.
+pub struct PrivateImage {
+    pub name: Reference,
+    /// The text of a `Pinned`.
+    pub pinned: String,
+}
+
 /// The image names on all nodes.
 pub struct CellImages {
     /// Sorted by reference.
@@ -128,17 +135,38 @@ impl Images {
         user: Option<&str>,
         user_since_ms: u64,
     ) -> Result<String, Refusal> {
-        if let (Some(user), Some(shared)) = (user, self.inner.registries.reference(text))
-            && shared.digest().is_none()
-            && let Ok(own) = user_image_name(&shared, user)
-            && let Ok((pulled_ms, image)) = self.look_up(&own).await
-            && pulled_ms >= user_since_ms
-            && !self.look_up(&shared).await.is_ok_and(|(set_ms, _)| set_ms >= pulled_ms)
+        if let Some(user) = user
+            && let Some(own) = self.newer_private_image(text, user, user_since_ms).await
         {
-            self.mark_used(Pinned(&image));
-            return Ok(image);
+            self.mark_used(Pinned(&own.pinned));
+            return Ok(own.pinned);
         }
         self.resolve(text).await
+    }
+
+    /// Returns the image that `user` has pulled or uploaded under a name, unless an admin has set the name since.
+    pub async fn newer_private_image(
+        &self,
+        text: &str,
+        user: &str,
+        user_since_ms: u64,
+    ) -> Option<PrivateImage> {
+        let shared = self.inner.registries.reference(text).filter(|shared| shared.digest().is_none())?;
+        let name = user_image_name(&shared, user).ok()?;
+        let (pulled_ms, pinned) = self.look_up(&name).await.ok()?;
+        let is_outdated = pulled_ms < user_since_ms
+            || self.look_up(&shared).await.is_ok_and(|(set_ms, _)| set_ms >= pulled_ms);
+        (!is_outdated).then_some(PrivateImage { name, pinned })
+    }
+
+    /// Whether `text` is a tag that no node has, either for all users or for `user`. No registry is contacted.
+    pub async fn lacks_tag(&self, text: &str, user: Option<&str>, user_since_ms: u64) -> bool {
+        let Ok(shared) = Reference::from_str(text) else { return false };
+        if shared.digest().is_some() || self.look_up(&shared).await.is_ok() {
+            return false;
+        }
+        let Some(user) = user else { return true };
+        self.newer_private_image(text, user, user_since_ms).await.is_none()
     }
 
     /// Returns the name under which an uploaded image is stored. `user` is `None` for an admin. If users may

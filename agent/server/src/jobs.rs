@@ -111,7 +111,7 @@ impl ReadHandler for calls::DiffJobs {
     type State = Images;
 
     fn query(self, cx: &Context<'_>) -> Query<Self::Response> {
-        let question = Question::new(cx);
+        let question = Question::new(cx).before_builds(&self.builds);
         let identity = cx.identity.clone();
         Query::computed(move |cell, _, _| question.diff(&self, cell, &identity))
     }
@@ -126,7 +126,7 @@ impl ReadHandler for calls::DiffJobs {
             owner: self.owner.as_ref(),
             keep_images: self.keep_images,
         };
-        jobs.prepare(&mut cx, images).await?;
+        jobs.prepare_before_builds(&mut cx, images, &self.builds).await?;
         gather::read(&cx, self).await
     }
 }

@@ -6,7 +6,7 @@ mod build;
 mod disk;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     env,
     path::{self, PathBuf},
 };
@@ -67,6 +67,8 @@ pub(crate) struct Converted {
     pub(crate) predecessors: Vec<Predecessor>,
     /// The names of the owner's jobs that have not ended.
     pub(crate) running: Vec<String>,
+    /// The images of the services with `build`.
+    pub(crate) builds: BTreeSet<String>,
     pub(crate) places: Places,
 }
 
@@ -162,6 +164,7 @@ pub(crate) async fn read(
         Purpose::Show | Purpose::Convert => {}
     }
     let documents: Vec<Value> = stack.jobs.iter().map(|job| job.document.clone()).collect();
+    let builds = build::image_names(&stack);
     let origin = Origin {
         file: first.display().to_string(),
         digest: oci_image::digest::Digest::of(Value::from(documents.clone()).to_string().as_bytes()).hex(),
@@ -172,6 +175,7 @@ pub(crate) async fn read(
     let files = files.collect::<Result<_, _>>()?;
     let running = jobs.iter().filter(|job| !job.has_ended()).map(|job| job.name.clone()).collect();
     Ok(Converted {
+        builds,
         files,
         origin,
         predecessors: stack.predecessors,
@@ -279,7 +283,12 @@ async fn describe_images(
     purpose: Purpose,
     session: &Session,
 ) -> Result<BTreeMap<String, ImageFacts>, Failure> {
-    let named = stack.jobs.iter().filter(|job| !job.image.starts_with("file://"));
+    let unbuilt = match purpose {
+        Purpose::Run => BTreeSet::new(),
+        Purpose::Show | Purpose::Convert => build::note_skipped_builds(stack, session).await,
+    };
+    let named =
+        stack.jobs.iter().filter(|job| !job.image.starts_with("file://") && !unbuilt.contains(&job.image));
     let images: BTreeMap<&String, &compose::Job> = named.map(|job| (&job.image, job)).collect();
     let ask = |(image, job): (&String, &compose::Job)| {
         let image = image.clone();

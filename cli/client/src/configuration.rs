@@ -38,6 +38,8 @@ pub(crate) struct Described {
     pub(crate) file: JobFile,
     /// The configuration that defines the job, or `None` for a plain job file.
     pub(crate) origin: Option<Origin>,
+    /// Whether `covey run` builds the job's image.
+    pub(crate) has_build: bool,
 }
 
 /// Loads the jobs from all files. `sets` act as overrides for job files, and as arguments for configurations.
@@ -58,14 +60,14 @@ pub(crate) async fn read(
     for path in paths {
         if !is_configuration(path) {
             let files = jobfile::read_allowing(Path::new(path), allowed, sets)?;
-            jobs.extend(files.into_iter().map(|file| Described { file, origin: None }));
+            jobs.extend(files.into_iter().map(|file| Described { file, origin: None, has_build: false }));
             continue;
         }
         let found = evaluate(path, arguments(sets)?, false, None, session).await?;
         let origin = origin(path, &found)?;
         for document in found.rendered.jobs {
             let file = jobfile::from_document(Value::Object(document), path, &[])?;
-            jobs.push(Described { file, origin: Some(origin.clone()) });
+            jobs.push(Described { file, origin: Some(origin.clone()), has_build: false });
         }
     }
     match jobs.is_empty() {
@@ -82,8 +84,12 @@ pub(crate) fn note_uncompared_secrets(stack: &Converted) {
 }
 
 /// The jobs of Compose files.
-pub(crate) fn of_stack(Converted { files, origin, .. }: Converted) -> Vec<Described> {
-    files.into_iter().map(|file| Described { file, origin: Some(origin.clone()) }).collect()
+pub(crate) fn of_stack(Converted { files, origin, builds, .. }: Converted) -> Vec<Described> {
+    let describe = |file: JobFile| {
+        let has_build = builds.contains(&file.job.task.image);
+        Described { file, origin: Some(origin.clone()), has_build }
+    };
+    files.into_iter().map(describe).collect()
 }
 
 /// The arguments of a configuration: `--set NAME=VALUE`.

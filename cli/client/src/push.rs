@@ -36,7 +36,7 @@ pub(crate) async fn send(archive: &Archive, name: &str, session: &Session) -> Re
         missing.push(archive.content(digest).ok_or_else(unknown)?);
     }
     let bytes: u64 = missing.iter().map(|content| content.bytes).sum();
-    say!("sending the image {}: {} of {}", printable(name), HumanBytes(bytes), HumanBytes(archive.bytes()));
+    say!("sending the image {} ({})", printable(name), describe_upload(bytes, archive.bytes()));
 
     let progress = Progress::new();
     let sending = async {
@@ -55,6 +55,14 @@ pub(crate) async fn send(archive: &Archive, name: &str, session: &Session) -> Re
     tokio::select! {
         response = response => response,
         failure = sending => Err(failure),
+    }
+}
+
+fn describe_upload(missing_bytes: u64, total_bytes: u64) -> String {
+    let missing = HumanBytes(missing_bytes);
+    match total_bytes.saturating_sub(missing_bytes) {
+        0 => format!("{missing} to upload"),
+        reused => format!("{missing} to upload, {} already in the cell", HumanBytes(reused)),
     }
 }
 
@@ -94,5 +102,16 @@ async fn next_document(
             Some(_) => {}
             None => return Err(Failure::stream_broke(io::ErrorKind::UnexpectedEof)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_announcement_of_an_upload_does_not_read_like_progress() {
+        assert_eq!(describe_upload(30, 30), "30 B to upload");
+        assert_eq!(describe_upload(10, 30), "10 B to upload, 20 B already in the cell");
     }
 }

@@ -73,6 +73,7 @@ fn about_jobs() -> Vec<Call> {
             documents: vec![json!({"name": "web"}).into()],
             owner: None,
             keep_images: false,
+            builds: Vec::new(),
         }),
         Call::from(calls::ListFits {}),
         Call::from(calls::ListProblems {}),

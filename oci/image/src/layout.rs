@@ -66,13 +66,17 @@ impl Found {
         Found { names, digest, manifest_bytes, config_bytes, manifest, layer_files, variants, others }
     }
 
-    /// Returns the total number of bytes for progress reporting. Everything is copied, and then this
-    /// machine's layers are unpacked.
+    /// Returns the number of bytes to process. Everything is copied, and then this machine's layers are unpacked.
     fn work(&self) -> u64 {
+        self.bytes().saturating_add(self.layer_bytes())
+    }
+
+    /// Returns the size of the image with all of its variants.
+    fn bytes(&self) -> u64 {
         let documents = |image: &Found| (image.manifest_bytes.len() + image.config_bytes.len()) as u64;
         let copied =
             self.others.iter().chain([self]).map(|it| it.layer_bytes().saturating_add(documents(it)));
-        copied.fold(self.layer_bytes(), u64::saturating_add)
+        copied.fold(0, u64::saturating_add)
     }
 
     fn layer_bytes(&self) -> u64 {
@@ -137,12 +141,15 @@ fn load_files(
     if images.is_empty() {
         return Err(Error::Empty { path: path.to_owned() });
     }
-    let total = images.iter().map(Found::work).fold(0, u64::saturating_add);
+    let total = images.iter().map(Found::bytes).fold(0, u64::saturating_add);
+    let work = images.iter().map(Found::work).fold(0, u64::saturating_add);
     let mut done = 0u64;
     progress(0, total);
     let mut advance = |bytes: u64| {
-        done = done.saturating_add(bytes).min(total);
-        progress(done, total);
+        done = done.saturating_add(bytes).min(work);
+        // Users compare the total with the size of their image, so the work is scaled to that size.
+        let scaled = u128::from(done) * u128::from(total) / u128::from(work.max(1));
+        progress(u64::try_from(scaled).unwrap_or(total), total);
     };
     let mut loaded = Vec::new();
     for image in &images {
@@ -243,4 +250,70 @@ fn no_platform(files: &Files, image: String, available: &[Platform]) -> Error {
     let wanted = platform::this_machine();
     let available = platform::describe_all(available.iter());
     Error::NoPlatform { path: files.path.clone(), image, wanted, available }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::{
+        content,
+        documents::{CONFIG, LAYER_TAR, MANIFEST, blob_name},
+        processor::ARCHITECTURE,
+    };
+
+    fn digest_of(text: &str) -> Digest {
+        Digest::of(text.as_bytes())
+    }
+
+    #[test]
+    fn a_pushed_file_cannot_stand_in_for_a_stored_layer_of_the_same_size() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path()).unwrap();
+        let secret = "secret";
+        let forged = "forged";
+        let layer = digest_of(secret);
+        let mut lease = store.lease_for(None, Cancellation::NEVER);
+        store
+            .insert_blob(
+                &mut lease,
+                "layer",
+                &layer,
+                secret.len() as u64,
+                &mut secret.as_bytes(),
+                &mut |_| {},
+            )
+            .unwrap();
+
+        let describe = |kind: &str, text: &str| json!({"mediaType": kind, "digest": digest_of(text), "size": text.len()});
+        let rootfs = json!({"type": "layers", "diff_ids": [layer]});
+        let config = json!({"architecture": ARCHITECTURE, "os": "linux", "rootfs": rootfs}).to_string();
+        let layers = [describe(LAYER_TAR, secret)];
+        let manifest = json!({"schemaVersion": 2, "mediaType": MANIFEST, "config": describe(CONFIG, &config), "layers": layers}).to_string();
+        let index = json!({"schemaVersion": 2, "manifests": [describe(MANIFEST, &manifest)]}).to_string();
+        let mut archive = PushedArchive::default();
+        let mut add = |path: &str, text: &str| {
+            let mut upload = Upload::new(&store, text.len() as u64).unwrap();
+            upload.write(text.as_bytes()).unwrap();
+            let file = upload.finish(&digest_of(text)).unwrap();
+            archive.add_upload(path, &file);
+            file
+        };
+        let _uploads = [
+            add("index.json", &index),
+            add(&blob_name(&digest_of(&manifest)), &manifest),
+            add(&blob_name(&digest_of(&config)), &config),
+            add(&blob_name(&layer), forged),
+        ];
+
+        let name: Reference = "stolen:1".parse().unwrap();
+        let loaded = load_pushed(None, &Cancellation::NEVER, &store, archive, Some(&name), &mut |_, _| {});
+        let Err(Error::Content(content::Error::Mismatch { expected, found, .. })) = &loaded else {
+            panic!("{loaded:?}");
+        };
+        assert_eq!(*expected, layer);
+        assert_eq!(*found, digest_of(forged));
+        assert!(store.lookup(&name).unwrap().is_none());
+    }
 }

@@ -46,6 +46,7 @@ fn from_every_form_of_a_layout() {
         assert_eq!((images.len(), &images[0].reference), (1, &reference("hello:1")));
         digests.push(images[0].digest);
         let (done, total) = *progress.last().unwrap();
+        assert_eq!(total, images[0].size);
         assert!(done == total && progress.windows(2).all(|pair| pair[0].0 <= pair[1].0), "{progress:?}");
         check(&world.store, &images[0].digest);
     }
@@ -160,7 +161,7 @@ fn the_platform_of_this_machine_is_chosen() {
     files.index(&[bad]);
     let error = world.load(&files).unwrap_err();
     let expected = format!(
-        "DIR/image.tar: the image x:1 is not for this machine (linux/{arch}); available: linux/riscv64, windows/{arch}"
+        "DIR/image.tar: the image x:1 does not match the node's platform (linux/{arch}); available: linux/riscv64, windows/{arch}"
     );
     assert_eq!(world.shown(&error), expected);
 }
@@ -381,7 +382,8 @@ fn wrong_descriptions_are_named() {
     assert!(error.contains("is not 64 lower-case hex digits"), "{error}");
     let error = say(&Image { architecture: "s390x".into(), ..sound("x:1") }, &|_| {});
     assert!(
-        error.contains("the image x:1 is not for this machine") && error.ends_with("available: linux/s390x"),
+        error.contains("the image x:1 does not match the node's platform")
+            && error.ends_with("available: linux/s390x"),
         "{error}"
     );
     // A layer whose content does not match the config.

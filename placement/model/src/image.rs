@@ -63,6 +63,12 @@ impl<'a> Pinned<'a> {
         self.0.split_once(' ').map_or(self.0, |(digest, _)| digest)
     }
 
+    /// The digest with only its first twelve hex digits.
+    pub fn short_digest(self) -> &'a str {
+        let digest = self.digest();
+        digest.get(.."sha256:".len() + 12).unwrap_or(digest)
+    }
+
     /// Whether this is a bare digest, without per-architecture manifests.
     pub fn is_plain(self) -> bool {
         !self.0.contains(' ')

@@ -12,7 +12,9 @@ use super::{
 use crate::{
     JobDocument, JobName, JobVerb, ReadVersion, WhatIfCall,
     access::{Audited, Need, Verb},
-    bounds::{Bounded, Checked, MAX_JOBS, MAX_NAME, MAX_ORIGIN_ARGUMENTS, Texts, check_limit, items},
+    bounds::{
+        Bounded, Checked, MAX_IMAGE, MAX_JOBS, MAX_NAME, MAX_ORIGIN_ARGUMENTS, Texts, check_limit, items,
+    },
     documents::{
         List,
         change::{Changed, StartedAll, Submitted, SubmittedAll},
@@ -94,6 +96,9 @@ calls! {
         /// Image names keep the digests that they have in the current version.
         #[serde(default)]
         keep_images: bool,
+        /// The images that the client builds before it submits the jobs. They need not exist yet.
+        #[serde(default, skip_serializing_if = "model::is_default")]
+        builds: Vec<String> [Texts { count: MAX_JOBS, bytes: MAX_IMAGE }],
     } -> Diff {
         route: Read,
         verb: Verb::new("diff", Need::Read, Audited::IfDenied),

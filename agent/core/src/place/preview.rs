@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use api::documents::diff::JobDiff;
-use ledger::{Answer, Command, Entry, Ledger, Submission};
+use ledger::{Answer, Command, Entry, JobRecord, Ledger, Submission};
 use model::{
     error::Refusal,
     ids::JobKey,
+    image::Pinned,
     job::{document::effective_difference, update::Stage},
 };
 use placement::{
@@ -71,11 +72,25 @@ fn preview_job(cell: &Forecast, ledger: &Ledger, job: &JobKey) -> Result<JobDiff
         owner: job.owner.clone(),
         from: before.map(|before| before.version.number),
         to: Some(record.version.number),
-        changed: before
-            .map_or(String::new(), |before| effective_difference(&before.document, &record.document)),
+        changed: before.map_or(String::new(), |before| describe_changes(before, record)),
         stages,
         tasks: preview(&next, &cell.view, job),
     })
+}
+
+/// Lists the keys that change, and the image names that resolve to another digest.
+fn describe_changes(before: &JobRecord, after: &JobRecord) -> String {
+    let mut changes = vec![effective_difference(&before.document, &after.document)];
+    for (name, new) in &after.images {
+        let Some(old) = before.images.get(name) else { continue };
+        let old = Pinned(old);
+        let new = Pinned(new);
+        if !old.is_same(new) {
+            changes.push(format!("image {name} {} → {}", old.short_digest(), new.short_digest()));
+        }
+    }
+    changes.retain(|change| !change.is_empty());
+    changes.join(", ")
 }
 
 /// Formats a stage, with a warning if no node has its label. Such a stage passes immediately, which is

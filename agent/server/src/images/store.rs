@@ -17,7 +17,12 @@ use api::documents::{
 };
 use host::{clock, own_thread::in_own_thread};
 use ledger::Role;
-use model::{error::Refusal, ids::NodeId, image::Pinned, job::Job};
+use model::{
+    error::Refusal,
+    ids::{JobKey, NodeId},
+    image::Pinned,
+    job::Job,
+};
 use oci_image::{
     cancellation::CancelOnDrop,
     digest::Digest,
@@ -266,21 +271,64 @@ pub(crate) async fn list(cx: &Context<'_>, images: &Images) -> Result<List<Image
 }
 
 /// Resolves each of a job's image names to the manifests that the job is pinned to (PROTOCOL image-variants).
+/// The names in `builds` are left out if the cell does not have them yet.
 pub(crate) async fn pin(
     cx: &Context<'_>,
     images: &Images,
     job: &Job,
+    owner: &str,
+    builds: &[String],
 ) -> Result<BTreeMap<String, String>, Refusal> {
+    let key = JobKey { owner: owner.to_owned(), name: job.name.clone() };
     let mut pinned = BTreeMap::new();
     for name in job.images() {
         let named = |why: Refusal| Refusal {
             message: format!("image `{name}` of job {}: {}", job.name, why.message),
             ..why
         };
+        let will_be_built = builds.iter().any(|build| build == name);
+        if will_be_built {
+            super::visibility::check(cx, name).map_err(named)?;
+            let since_ms = user_since_ms(cx, cx.stamp.principal.owner());
+            if images.lacks_tag(name, namespace(cx), since_ms).await {
+                continue;
+            }
+        }
         let image = resolve(cx, images, name).await.map_err(named)?;
+        if !will_be_built && namespace(cx).is_none() {
+            check_not_outdated(cx, images, &key, name, Pinned(&image)).await.map_err(named)?;
+        }
         pinned.insert(name.to_owned(), image);
     }
     Ok(pinned)
+}
+
+/// Keeps an admin from switching a job to a shared image by accident, when the job's owner has a newer image of that
+/// name. The admin must choose, because the newer image may come from an API token with fewer rights than the job gets.
+async fn check_not_outdated(
+    cx: &Context<'_>,
+    images: &Images,
+    job: &JobKey,
+    name: &str,
+    shared: Pinned<'_>,
+) -> Result<(), Refusal> {
+    let current = cx.ledger().jobs.get(job).and_then(|record| record.images.get(name).cloned());
+    if current.is_none_or(|current| shared.is_same(Pinned(&current))) {
+        return Ok(());
+    }
+    let newer = images.newer_private_image(name, &job.owner, user_since_ms(cx, &job.owner)).await;
+    let Some(newer) = newer.filter(|newer| !shared.is_same(Pinned(&newer.pinned))) else { return Ok(()) };
+    let message = format!(
+        "the name is ambiguous: for an admin it means {}, but `{}` or their API token has since stored {} under it",
+        shared.short_digest(),
+        job.owner,
+        Pinned(&newer.pinned).short_digest()
+    );
+    let hint = format!(
+        "to run the newer image, write {} in the job; otherwise push or pull {name} again",
+        newer.name
+    );
+    Err(Refusal::conflict(message, &hint))
 }
 
 /// Resolves an image name for the client, if they may use that image.
@@ -290,7 +338,7 @@ async fn resolve(cx: &Context<'_>, images: &Images, name: &str) -> Result<String
     if user.is_some() {
         images.check_access(&cx.stamp.principal, name).await?;
     }
-    images.charged_to(user).resolve_for(name, user, user_since_ms(cx)).await
+    images.charged_to(user).resolve_for(name, user, user_since_ms(cx, cx.stamp.principal.owner())).await
 }
 
 /// Reads the configuration of an image, from other nodes or the registry if this node does not have it.
@@ -306,9 +354,9 @@ pub(crate) async fn config(
     images.charged_to(namespace(cx)).describe_promptly(name, manifest).await
 }
 
-/// When the client got the name of a removed user, or 0 if nobody had the name before.
-fn user_since_ms(cx: &Context<'_>) -> u64 {
-    cx.ledger().reissued_names.get(cx.stamp.principal.owner()).map_or(0, |reissue| reissue.at_ms)
+/// When `user` got the name of a removed user, or 0 if nobody had the name before.
+fn user_since_ms(cx: &Context<'_>, user: &str) -> u64 {
+    cx.ledger().reissued_names.get(user).map_or(0, |reissue| reissue.at_ms)
 }
 
 /// The ports that an image exposes.

@@ -13,10 +13,12 @@ pub(crate) async fn pin_all(
     cx: &Context<'_>,
     images: &Images,
     documents: &[&mut JobDocument],
+    owner: &str,
+    builds: &[String],
 ) -> Result<BTreeMap<String, String>, Refusal> {
     let mut pinned = BTreeMap::new();
     for document in documents {
-        pinned.extend(store::pin(cx, images, &*document.job()?).await?);
+        pinned.extend(store::pin(cx, images, &*document.job()?, owner, builds).await?);
     }
     Ok(pinned)
 }

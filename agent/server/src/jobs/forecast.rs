@@ -54,6 +54,8 @@ use crate::{
 
 /// The approximate size of a task in a `diff` response, excluding its text.
 const TASK_DIFF_BYTES: usize = 100;
+/// Stands in for the digest of an image that the client has yet to build. It fits every architecture.
+const UNBUILT_DIGEST: &str = "unbuilt";
 
 /// Who asks a question, and the digests of the images that it names.
 #[derive(Debug, Clone, PartialEq)]
@@ -72,6 +74,16 @@ pub(crate) fn time_limit() -> impl Fn() -> bool {
 impl Question {
     pub(crate) fn new(cx: &Context<'_>) -> Question {
         Question { stamp: cx.stamp.clone(), images: cx.forwarded.images.clone() }
+    }
+
+    /// Gives a placeholder to each image in `builds` that has no digest yet.
+    pub(crate) fn before_builds(mut self, builds: &[String]) -> Question {
+        if let Some(images) = &mut self.images {
+            for name in builds {
+                images.entry(name.clone()).or_insert_with(|| UNBUILT_DIGEST.to_owned());
+            }
+        }
+        self
     }
 
     /// Explains the tasks in `rows`.

@@ -52,13 +52,20 @@ pub(crate) struct NewJobs<'a> {
 impl NewJobs<'_> {
     /// Resolves the jobs' images and adds the checks and volumes that those declare, on the node that receives the call. Returns notes for
     /// the user.
-    pub(crate) async fn prepare(
+    pub(crate) async fn prepare(self, cx: &mut Context<'_>, images: &Images) -> Result<Vec<String>, Refusal> {
+        self.prepare_before_builds(cx, images, &[]).await
+    }
+
+    /// Like [`Self::prepare`], but the images in `builds` need not exist yet.
+    pub(crate) async fn prepare_before_builds(
         mut self,
         cx: &mut Context<'_>,
         images: &Images,
+        builds: &[String],
     ) -> Result<Vec<String>, Refusal> {
         if !self.keep_images {
-            cx.forwarded.images = Some(digests::pin_all(cx, images, &self.documents).await?);
+            let owner = owner_of(&cx.stamp, self.owner)?;
+            cx.forwarded.images = Some(digests::pin_all(cx, images, &self.documents, &owner, builds).await?);
         }
         let mut notes = Vec::new();
         for document in &mut self.documents {

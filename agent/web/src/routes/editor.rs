@@ -139,7 +139,7 @@ async fn preview(context: &Context, edit: Edit) -> Result<EditorPreview, Refusal
         Err(Rejected::Request(refusal)) => return Err(refusal),
     };
     let documents = prepared.jobs.into_iter().map(|job| job.document).collect();
-    let call = calls::DiffJobs { documents, owner: Some(edit.owner), keep_images: false };
+    let call = calls::DiffJobs { documents, owner: Some(edit.owner), keep_images: false, builds: Vec::new() };
     match context.ask(call).await {
         Ok(diff) => {
             Ok(EditorPreview { errors: Vec::new(), notes: prepared.notes, diff, read: prepared.read })

@@ -47,7 +47,9 @@ pub(super) fn routes() -> Vec<Route> {
             let document = document.into();
             let keep_images = false;
             if c.dry_run {
-                return Ok(Plan::call(calls::DiffJobs { documents: vec![document], owner, keep_images }));
+                let builds = Vec::new();
+                let call = calls::DiffJobs { documents: vec![document], owner, keep_images, builds };
+                return Ok(Plan::call(call));
             }
             let read = if create || read.is_some() { read } else { version(c, &owner, &document).await? };
             calls::Run { document, owner, create, read, keep_images, keep_origin: false, again, force }
@@ -59,7 +61,9 @@ pub(super) fn routes() -> Vec<Route> {
             let documents = documents.into_iter().map(JobDocument::from).collect();
             let mut jobs = Vec::new();
             if c.dry_run {
-                return Ok(Plan::call(calls::DiffJobs { documents, owner, keep_images: false }));
+                let builds = Vec::new();
+                let call = calls::DiffJobs { documents, owner, keep_images: false, builds };
+                return Ok(Plan::call(call));
             }
             for document in documents {
                 jobs.push(RunJob { read: version(c, &owner, &document).await?, document, origin: None });
@@ -120,7 +124,9 @@ async fn preview_scale(context: &Context, count: u32) -> Result<Plan, Refusal> {
         return Ok(patched.into_plan());
     }
     let calls::Run { document, owner, keep_images, .. } = patched.call;
-    let mut diff = context.ask(calls::DiffJobs { documents: vec![document], owner, keep_images }).await?;
+    let mut diff = context
+        .ask(calls::DiffJobs { documents: vec![document], owner, keep_images, builds: Vec::new() })
+        .await?;
     for job in &mut diff.jobs {
         job.to = job.from;
         job.changed = format!("count {before} → pinned at {count}");
@@ -172,6 +178,6 @@ impl IntoPlan<Submitted> for Patched {
             return Plan::call(self.call);
         }
         let calls::Run { document, owner, keep_images, .. } = self.call;
-        Plan::call(calls::DiffJobs { documents: vec![document], owner, keep_images })
+        Plan::call(calls::DiffJobs { documents: vec![document], owner, keep_images, builds: Vec::new() })
     }
 }

@@ -1,15 +1,21 @@
 //! Implements `build:`. A local image builder writes an archive, which is then pushed to the cell.
 
 use std::{
+    collections::BTreeSet,
     io,
     path::Path,
     process::{Command, Stdio},
 };
 
+use api::{
+    calls,
+    documents::{List, images::Image},
+};
 use compose::{Build, Job, Stack};
 
 use super::{architecture, error_at};
 use crate::{
+    document,
     failure::Failure,
     output::printable,
     push::{self, Archive, engine::with_tag},
@@ -19,6 +25,36 @@ use crate::{
 /// The supported builders, each with the arguments of a command that tests whether it is usable.
 const BUILDERS: [(&str, &[&str]); 3] =
     [("docker", &["info"]), ("podman", &["info"]), ("buildctl", &["debug", "workers"])];
+
+/// Returns the images of all services with `build`.
+pub(super) fn image_names(stack: &Stack) -> BTreeSet<String> {
+    stack.jobs.iter().filter(|job| job.build.is_some()).map(|job| job.image.clone()).collect()
+}
+
+/// Tells the user that a preview builds nothing. Returns the images that have never been built, which must not be
+/// looked up in a registry.
+pub(super) async fn note_skipped_builds(stack: &Stack, session: &Session) -> BTreeSet<String> {
+    let names = image_names(stack);
+    let mut unbuilt = BTreeSet::new();
+    if names.is_empty() {
+        return unbuilt;
+    }
+    // Without the list, the lookup of each image reports what is wrong.
+    let Ok(response) = session.ask(calls::ListImages {}).await else { return unbuilt };
+    let Ok(stored) = document::read::<List<Image>>(&response) else { return unbuilt };
+    for name in names {
+        let tagged = with_tag(&name);
+        // The cell may store the name with another prefix, such as the user's.
+        let last_part = tagged.rsplit('/').next();
+        if stored.items.iter().any(|image| image.reference.rsplit('/').next() == last_part) {
+            say!("note: only `covey run` builds {} again", printable(&name));
+        } else {
+            say!("note: {} is not built yet, so its ports and volumes are missing here", printable(&name));
+            unbuilt.insert(name);
+        }
+    }
+    unbuilt
+}
 
 /// Builds and loads the images of all services with `build`.
 pub(super) async fn build_images(stack: &Stack, session: &Session) -> Result<(), Failure> {

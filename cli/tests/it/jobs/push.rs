@@ -167,3 +167,47 @@ fn a_token_for_one_stack_cannot_replace_an_image_that_a_job_outside_it_uses() {
     assert_refused(push("blog:1"), "limited to the stack shop");
     assert!(pushed_bytes(push("shop-web:2")) < BASE_BYTES / 10);
 }
+
+#[testing::needs(root, tools)]
+#[test]
+fn an_admin_does_not_silently_undo_the_image_that_their_token_has_deployed() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let (nodes, addresses) = cell(dir, &["push-admin"]);
+    let admin = &nodes[0];
+    let token = done(admin.command(&["token", "--role", "api", "--name", "ci"]));
+    let ci = |args: &[&str]| {
+        let mut command = User(dir.join("ci")).command(args);
+        command.env("COVEY_SERVER", &addresses[0]).env("COVEY_TOKEN", &token);
+        command
+    };
+    let archive = dir.join("app.tar").display().to_string();
+    let job = dir.join("job.toml").display().to_string();
+    fs::write(&job, "name = 'app'\ncount = 0\n[task]\nimage = 'app:1'\ncommand = ['/base']").unwrap();
+
+    write_archive(dir, "one");
+    done(admin.command(&["image", "push", &archive]));
+    write_archive(dir, "two");
+    done(ci(&["image", "push", &archive]));
+    done(ci(&["run", &job]));
+    assert_refused(admin.command(&["run", &job]), "root.user.invalid/app:1");
+
+    write_archive(dir, "one");
+    done(admin.command(&["image", "push", &archive]));
+    let diff = done(admin.command(&["diff", &job, "--json"]));
+    assert!(diff.contains("image app:1 sha256:"), "{diff}");
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_service_that_was_never_built_can_be_previewed() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let (nodes, _) = cell(dir, &["push-unbuilt"]);
+    let file = dir.join("compose.yaml").display().to_string();
+    fs::write(&file, "name: shop\nservices:\n  web:\n    build: .\n    network_mode: none\n").unwrap();
+    for command in [nodes[0].command(&["diff", &file]), nodes[0].command(&["run", &file, "--dry-run"])] {
+        let preview = done(command);
+        assert!(preview.contains("shop-web would be created"), "{preview}");
+    }
+}

@@ -46,7 +46,7 @@ pub enum Error {
     Nesting { path: PathBuf, digest: Digest },
     #[error("{}: its indexes reference more than {limit} bytes of documents", path.display())]
     ManyManifests { path: PathBuf, limit: u64 },
-    #[error("{}: {image} is not for this machine ({wanted}); available: {available}", path.display())]
+    #[error("{}: {image} does not match the node's platform ({wanted}); available: {available}", path.display())]
     NoPlatform { path: PathBuf, image: String, wanted: String, available: String },
     #[error("{}: the image has no name{tag}; give it one with --name NAME:TAG", path.display())]
     NoName { path: PathBuf, tag: String },

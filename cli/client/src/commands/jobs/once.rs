@@ -55,7 +55,12 @@ pub(crate) async fn once(args: args::Run, session: &Session) -> Result<(), Failu
         check_name_is_free(&task.job, session).await?;
     }
     if args.dry_run {
-        let call = calls::DiffJobs { documents: vec![file.document.into()], owner, keep_images: false };
+        let call = calls::DiffJobs {
+            documents: vec![file.document.into()],
+            owner,
+            keep_images: false,
+            builds: Vec::new(),
+        };
         return session.show(call, output::diff).await;
     }
     if args.image.volume.iter().any(|mount| mount.is_named()) {

@@ -67,7 +67,7 @@ pub(crate) async fn run(mut args: args::Run, session: &Session) -> Result<(), Fa
     }
     let mut targets = Vec::new();
     let mut jobs = Vec::new();
-    for Described { file, origin } in described {
+    for Described { file, origin, .. } in described {
         let name = JobName { owner: args.owner.clone(), name: file.job.name.clone() };
         // Compare and set: the change fails if somebody else changes the job after this read.
         let read = if args.create { None } else { read_version(&name, session).await? };

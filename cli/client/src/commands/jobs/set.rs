@@ -122,7 +122,7 @@ pub(super) async fn preview(
     for target in resolved.targets() {
         let calls::Run { document, owner, keep_images, .. } =
             edit(target, values, false, session).await?.call;
-        let call = calls::DiffJobs { documents: vec![document], owner, keep_images };
+        let call = calls::DiffJobs { documents: vec![document], owner, keep_images, builds: Vec::new() };
         if resolved.single().is_some() {
             return session.show(call, output::diff).await;
         }

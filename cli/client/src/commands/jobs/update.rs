@@ -72,7 +72,8 @@ pub(crate) async fn changes(
     session: &Session,
 ) -> Result<serde_json::Value, Failure> {
     let documents = jobs.iter().map(|job| job.file.document.clone().into()).collect();
-    session.ask(calls::DiffJobs { documents, owner, keep_images: false }).await
+    let builds = jobs.iter().filter(|job| job.has_build).map(|job| job.file.job.task.image.clone()).collect();
+    session.ask(calls::DiffJobs { documents, owner, keep_images: false, builds }).await
 }
 
 /// Pauses, resumes, promotes, aborts or rolls back a job's update, and prints the outcome.
