@@ -254,6 +254,8 @@ fn no_platform(files: &Files, image: String, available: &[Platform]) -> Error {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
+
     use serde_json::json;
 
     use super::*;
