@@ -438,8 +438,8 @@ fn an_operation_that_keeps_failing_is_a_problem_in_the_self_check() {
 #[test]
 fn a_receiver_of_logs_that_is_down_is_said_not_to_affect_tasks() {
     let warning = NodeWarning { text: "cannot forward logs: refused".into(), at_ms: NOW, stuck: true };
-    let own = NodeDiagnosis { name: "n1".into(), warnings: vec![warning], ..Default::default() };
-    let found =
-        SelfCheck::default().judge(own, Default::default(), &Default::default(), NOW).unwrap_or_default();
+    let mut facts = well();
+    facts.examined.get_mut(&NodeId(1)).unwrap().warnings.push(warning);
+    let found = diagnose(&facts);
     assert!(found.iter().any(|finding| finding.means.starts_with("tasks are not affected")), "{found:?}");
 }
