@@ -72,7 +72,7 @@ pub(super) fn write(text: &str) -> Result<(), Failure> {
     write().map_err(|why| io_error("write", path, why))
 }
 
-/// Undoes [`write`].
+/// Undoes [`write()`].
 pub(super) fn restore() -> Result<(), Failure> {
     let path = Path::new(CONFIG);
     fs::rename(path.with_extension("toml.old"), path).map_err(|why| io_error("restore", path, why))
