@@ -213,6 +213,7 @@ fresh:
 long:
 	$(MAKE) sim
 	$(MAKE) test-slow
+	$(MAKE) check-clients
 	$(MAKE) test-cgroup-v2
 	ROUNDS=10 $(MAKE) test-vm
 	$(MAKE) test-deb AGAIN=1
