@@ -17,6 +17,7 @@ pub mod fnv;
 pub mod ids;
 pub mod image;
 pub mod job;
+pub mod mirror;
 pub mod network;
 pub mod node;
 pub mod obstacle;

@@ -1,0 +1,58 @@
+//! What nodes report about their copies of mirrored volumes (`copies = 2`).
+
+use alloc::string::String;
+
+use derive_more::Display;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The size of a mirrored volume that has no `size`.
+pub const DEFAULT_VOLUME_BYTES: u64 = 4 << 30;
+
+/// Identifies the disk image that holds a task's mirrored volumes. It is random, and survives a rename of the volumes.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema, Display,
+)]
+#[display("{_0:016x}")]
+pub struct MirrorId(pub u64);
+
+/// Identifies one run of a primary. A later run has a higher epoch, and no run has the default.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema, Display,
+)]
+pub struct Epoch(pub u64);
+
+/// The state of one copy, as its node sees it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CopyReport {
+    pub id: MirrorId,
+    pub state: CopyState,
+    /// The highest epoch that the copy has stored.
+    pub epoch: Epoch,
+    /// Whether the copy holds a crash-consistent file system. A new copy and one in the middle of a resync do not.
+    pub consistent: bool,
+    /// The size of the disk image.
+    pub bytes: u64,
+    /// How full the file system is. Only a serving primary knows this.
+    pub used_percent: Option<u8>,
+    /// The progress of a resync. Only a serving primary knows this.
+    pub resync_percent: Option<u8>,
+    /// Why the copy has failed, cannot grow, or cannot reach the other copy.
+    pub problem: Option<String>,
+}
+
+/// What a node does with a copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum CopyState {
+    /// The copy is on the disk, but has no role or is changing its role.
+    Idle,
+    /// The copy is the primary, and is mounted.
+    Serving,
+    /// The copy is the primary, and was unmounted so that the secondary can take over.
+    Released,
+    /// The copy is the secondary, and accepts the primary's writes.
+    Receiving,
+    /// The disk image is missing, cannot be allocated, or has returned an error.
+    Failed,
+}
