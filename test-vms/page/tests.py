@@ -321,7 +321,11 @@ class Step2Changing(PageTest):
             press(page.locator("dialog[open]"), "Do it")
             expect(page.locator(".toast")).to_contain_text(command)
         go(page, "cell")
-        expect(page.locator("h1")).to_have_text("Nothing is wrong")
+        try:
+            expect(page.locator("h1")).to_have_text("Nothing is wrong")
+        except AssertionError as error:
+            error.add_note(f"The page shows:\n{page.locator('main').inner_text()}")
+            raise
 
     def test_the_list_leads_to_a_task_with_graph_log_events_and_exit_cause(self):
         page = self.open("h2")
