@@ -237,6 +237,7 @@ impl Belief {
         said.name = self.member.name.clone();
         (said.voter, said.is_placer, said.newer_copy, said.brake) = Default::default();
         said.unavailable_volumes.clear();
+        said.mirror_issues.clear();
         (said.not_reporting, said.held_jobs, said.missed_backups) = Default::default();
         said.applied = said.applied.min(self.applied);
         said.capacity =

@@ -7,6 +7,7 @@ use std::{env, process::Command};
 /// Each crate, with the crates that it must not depend on, even transitively.
 const FORBIDDEN: &[(&str, &[&str])] = &[
     ("model", &["ledger", "tokio", "nix", "libc", "tracing"]),
+    ("mirror-core", &["ledger", "tokio", "nix", "libc", "tracing"]),
     ("placement", &["api", "tokio", "nix", "libc", "tracing"]),
     ("api", &["wire", "tokio", "nix", "ring", "tracing"]),
     ("wire", &["gossip", "tokio", "nix", "ring", "tracing"]),
@@ -16,6 +17,7 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
     ("query", &["gossip", "history", "oci-image", "tokio"]),
     ("names", &["model", "oci-image", "tokio", "tracing"]),
     ("mesh", &["model", "gossip", "oci-network"]),
+    ("mirror", &["ledger", "gossip", "tokio"]),
     ("oci-image", &["oci-network", "libcontainer"]),
     ("oci-network", &["oci-image", "libcontainer"]),
     ("sandbox", &["model", "oci-image", "tokio"]),
@@ -37,6 +39,7 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
             "host",
             "raft",
             "mesh",
+            "mirror",
             "names",
             "oci",
             "oci-network",

@@ -212,6 +212,8 @@ fn info(config: &Config, identity: &Identity, tree: &Tree, addr: SocketAddr) -> 
         capacity,
         images: Default::default(),
         volumes: Default::default(),
+        mirrors: Vec::new(),
+        mirror_obstacle: None,
         failures: Vec::new(),
         findings: Vec::new(),
         shutting_down: false,

@@ -253,6 +253,8 @@ fn read_only_node(id: NodeId, name: &str) -> NodeHandle {
         capacity: Resources::default(),
         images: Default::default(),
         volumes: Default::default(),
+        mirrors: Vec::new(),
+        mirror_obstacle: None,
         failures: Vec::new(),
         findings: Vec::new(),
         shutting_down: false,

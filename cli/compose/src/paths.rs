@@ -22,7 +22,7 @@ const OPT_OUT: &str = "if each node is meant to have its own directory, add `x-c
 /// A host path that pins a task to its node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodePath {
-    path: String,
+    pub(crate) path: String,
     pub(crate) write: bool,
 }
 

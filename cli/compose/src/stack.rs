@@ -1,6 +1,8 @@
 //! The conversion steps that involve several services: their names, their start order and their shared
 //! volumes.
 
+mod mirrors;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
@@ -297,7 +299,7 @@ fn groups(services: &[Service<'_>], project: &Project<'_>) -> Vec<Group> {
 }
 
 /// The member that chooses the node of a new group. All others wait for its start, so it must not wait for any of them, and it must
-/// not need a path that another member creates.
+/// not need a path that another member creates. Only a member with one task that mounts all mirrored volumes can store them.
 fn first_to_start(
     members: &BTreeSet<usize>,
     services: &[Service<'_>],
@@ -310,10 +312,13 @@ fn first_to_start(
             waiting.insert(service.name);
         }
     }
+    let mirrored = mirrors::mirrored_names(members, services);
     members.iter().copied().min_by_key(|n| {
         let service = &services[*n];
         let reads_path = service.node_paths(project).iter().any(|path| !path.write);
-        (service.count(project) == 0, waiting.contains(service.name), reads_path)
+        let cannot_mirror =
+            !mirrored.is_empty() && mirrors::check_holder(service, &mirrored, project).is_err();
+        (service.count(project) == 0, waiting.contains(service.name), cannot_mirror, reads_path)
     })
 }
 
@@ -429,10 +434,26 @@ fn share_volumes(services: &mut [Service<'_>], project: &mut Project<'_>) -> Res
                 has_only_paths,
             });
         }
+        let mirrored = mirrors::mirrored_names(&members, services);
+        if !mirrored.is_empty() {
+            match services.iter().find(|service| service.job.name == *holder) {
+                Some(service) => mirrors::check_holder(service, &mirrored, project)?,
+                None => {
+                    project.note(&at, format!("`copies` takes effect only when {holder} is deployed too"))
+                }
+            }
+        }
         let shared = if names.is_empty() { "a path of the node" } else { "volumes" };
         for n in members {
             let has_sidecars = services.iter().any(|other| other.sharing.main == Some(n));
             let service = &mut services[n];
+            if !mirrored.is_empty() {
+                mirrors::adapt(service, holder, project)?;
+                // A task with `volumes_of` has no disk image of its own.
+                if service.job.name == *holder {
+                    continue;
+                }
+            }
             if has_sidecars {
                 service.stay_with_group();
             }

@@ -146,6 +146,8 @@ fn told() -> Vec<PeerResponse> {
         capacity: Resources::new(2_000, 1 << 30),
         images: BTreeSet::new(),
         volumes: Default::default(),
+        mirrors: Vec::new(),
+        mirror_obstacle: None,
         failures: Vec::new(),
         shutting_down: false,
         network: Default::default(),

@@ -160,6 +160,8 @@ fn reports() -> Vec<FromAgent> {
         capacity: Resources::new(2_000, 1 << 30),
         images: Default::default(),
         volumes: Default::default(),
+        mirrors: Vec::new(),
+        mirror_obstacle: None,
         failures: Vec::new(),
         findings: Vec::new(),
         shutting_down: false,

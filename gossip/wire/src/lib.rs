@@ -14,6 +14,7 @@ pub mod images;
 pub mod join;
 mod keys;
 pub mod load;
+pub mod mirrors;
 pub mod monitoring;
 pub mod peer_request;
 pub mod profile;

@@ -190,6 +190,7 @@ pub enum PeerRequest {
     Upgrade(crate::upgrades::UpgradeRequest),
     Image(ImageRequest),
     Backup(crate::backups::BackupRequest),
+    Mirror(crate::mirrors::MirrorRequest),
     Monitoring(MonitoringRequest),
     /// Stores audit log entries. The list may be empty. The response is `AuditStored`.
     StoreAudit {
@@ -315,6 +316,7 @@ pub enum PeerResponse {
     /// Registry credentials.
     Credentials(Vec<crate::images::Credential>),
     Backup(Box<crate::backups::BackupResponse>),
+    Mirror(crate::mirrors::MirrorResponse),
     Monitoring(MonitoringResponse),
     /// How much of the audit log the node has on disk.
     AuditStored {

@@ -8,7 +8,11 @@ use alloc::{
 };
 
 use crate::{
-    job::container::Class, job::signal::Signal, obstacle::format_amount, resources::Resources, sizing::Size,
+    job::container::Class,
+    job::signal::Signal,
+    obstacle::format_amount,
+    resources::{DISK, Resources},
+    sizing::Size,
     task::TaskSpec,
 };
 
@@ -72,6 +76,12 @@ pub fn required_change(old: &TaskSpec, new: &TaskSpec) -> Change {
     if bare.container.files != old.container.files && old.container.files.can_become(&new.container.files) {
         bare.container.files.clone_from(&old.container.files);
     }
+    // A mirrored disk image grows while it is mounted, and keeps its size after a rollback.
+    if old.container.mirror_bytes().is_some() {
+        for (volume, before) in bare.container.volumes.iter_mut().zip(&old.container.volumes) {
+            volume.size = before.size;
+        }
+    }
     if bare == *old { Change::InPlace } else { Change::Restart }
 }
 
@@ -99,6 +109,9 @@ pub fn describe(old: &TaskSpec, new: &TaskSpec) -> String {
     number("pids", or_none(was.pids), or_none(now.pids));
     number("io.iops", or_none(was.io.iops), or_none(now.io.iops));
     number("io.bandwidth", or_none(was.io.bandwidth), or_none(now.io.bandwidth));
+    if let Some((from, to)) = was.mirror_bytes().zip(now.mirror_bytes()) {
+        number("mirrored volumes", format_amount(DISK, from), format_amount(DISK, to));
+    }
     number("estimate", old.estimate.to_string(), new.estimate.to_string());
     let class = |class: Option<Class>| class.map_or("the band's".to_string(), |class| class.to_string());
     number("class", class(was.class), class(now.class));

@@ -15,6 +15,7 @@ use crate::{
     capacity::FreeCapacity,
     ids::{Generation, NodeId, TaskKey, Version},
     job::{Band, eligibility::ROLE},
+    mirror::{CopyReport, MirrorId},
     network::NodeNetwork,
     resources::{CPU, MEMORY, Resources},
     task::symptom::Symptom,
@@ -69,6 +70,12 @@ pub struct NodeInfo {
     /// Named volumes, by job (`OWNER/NAME`) and index.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<String, BTreeMap<u32, IndexVolumes>>,
+    /// All copies of mirrored volumes on the node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub mirrors: Vec<CopyReport>,
+    /// Why the node cannot hold copies of mirrored volumes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror_obstacle: Option<String>,
     /// Tasks that failed repeatedly on this node, including those that have moved since. Each record expires.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<FailureRecord>,
@@ -170,6 +177,10 @@ pub struct IndexVolumes {
     /// by itself.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub moving: bool,
+    /// The disk image that holds the volumes, if they are mirrored. The ledger then decides which copy is
+    /// current, whatever the generation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<MirrorId>,
 }
 
 /// A task that failed several times in a row on a node. The node stores the record, so that every placer knows it, and

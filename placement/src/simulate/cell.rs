@@ -42,6 +42,8 @@ impl Node {
             capacity: self.capacity.clone(),
             images: Default::default(),
             volumes: Default::default(),
+            mirrors: Vec::new(),
+            mirror_obstacle: None,
             failures: Vec::new(),
             findings: Vec::new(),
             shutting_down: false,

@@ -81,7 +81,7 @@ use crate::{
         update::{VersionReason, verbs::UpdateReason},
     },
     level::{LevelReason, TEST_LABEL, TEST_LEVEL},
-    volumes::VolumeReason,
+    volumes::{VolumeReason, mirrors::MirrorReason},
 };
 
 pub use crate::{
@@ -147,7 +147,10 @@ pub use crate::{
         update::{StuckTask, Update, UpdateCause, UpdateState, UpdateStep, UpdateVerb},
     },
     role::Role,
-    volumes::{VolumeChange, VolumeCopy, VolumeRecord, VolumeStep, VolumeUpdate, Volumes},
+    volumes::{
+        VolumeChange, VolumeCopy, VolumeRecord, VolumeStep, VolumeUpdate, Volumes,
+        mirrors::{self, Mirror, MirrorChange, MirrorStep, Pair, PairChange},
+    },
 };
 
 /// One entry of the log. Written as JSON with named fields. Unknown fields are ignored.
@@ -604,6 +607,8 @@ pub enum Command {
     Leases(LeaseChanges),
     /// Changes the records of where volumes are.
     Volumes(VolumeStep),
+    /// Changes the record of a task's mirrored volumes.
+    Mirror(MirrorStep),
     /// The placer orders or stores a domain's certificate.
     Domain(String, DomainStep),
     /// Indexes of batch jobs that have completed.
@@ -665,6 +670,9 @@ impl Command {
             Command::Monitoring(change) if let Some(owner) = change.owner() => Right::ActForOwner(owner),
             Command::Volumes(step) if !step.keys().is_empty() => {
                 Right::ChangeJobs(step.keys().into_iter().map(|key| &key.job).collect())
+            }
+            Command::Mirror(step) if step.change.is_by_user() => {
+                Right::ChangeJobs(Vec::from([&step.key.job]))
             }
             _ => Right::Admin,
         }
@@ -758,6 +766,7 @@ impl Ledger {
                 self.check_against_others(&command.documents(), *force)?;
                 self.check_allowed(&command.documents())?;
                 self.check_volume_sizes(&command.documents())?;
+                self.check_mirrors(&command.documents())?;
                 let before = self.jobs.get(job).cloned();
                 let answer = self.submit(at, job, &at.document(document), images, expect, *again)?;
                 if matches!(answer, Answer::Done { changed: true, .. }) {
@@ -770,6 +779,7 @@ impl Ledger {
                 self.check_against_others(&command.documents(), *force)?;
                 self.check_allowed(&command.documents())?;
                 self.check_volume_sizes(&command.documents())?;
+                self.check_mirrors(&command.documents())?;
                 self.submit_all(at, jobs, *again)
             }
             Command::ControlUpdate { job, verb } => self.control_update(at, job, *verb),
@@ -797,6 +807,7 @@ impl Ledger {
             Command::Backup(step) => self.step_backup(at, step),
             Command::Leases(changes) => Ok(self.change_leases(at, changes)),
             Command::Volumes(step) => self.step_volumes(at, step),
+            Command::Mirror(step) => self.step_mirror(at, step),
             Command::Domain(name, step) => self.step_domain(at, name, step),
             Command::Complete { done } => Ok(self.complete(at, done)),
         }
@@ -876,6 +887,7 @@ reasons! {
     Job(JobReason),
     Lease(LeaseReason),
     Level(LevelReason),
+    Mirror(MirrorReason),
     Port(PortReason),
     Quota(QuotaReason),
     Receiver(ReceiverReason),

@@ -3,8 +3,10 @@
 //! A placer that was elected while a node is down has never seen that node's report. Without these records it would start the
 //! node's database elsewhere, with an empty volume.
 //!
-//! No entry deletes data. When other volumes take the place of a task's volumes, the earlier ones are *set aside*: they get the
+//! No update deletes data. When other volumes take the place of a task's volumes, the earlier ones are *set aside*: they get the
 //! name of a job that does not exist, such as `db-old-1`. Their node renames the directory as soon as it learns of that.
+
+pub mod mirrors;
 
 use alloc::{
     collections::BTreeSet,
@@ -18,12 +20,14 @@ use model::{
     error::Refusal,
     ids::{Generation, JobKey, NodeId},
     job::name::is_label,
+    mirror::MirrorId,
     shared_map::SharedMap,
     volume::{STAY_VOLUME, VolumeKey},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use self::mirrors::Mirror;
 use crate::{
     Answer, JobRecord, Ledger, Rejection,
     answer::{CHANGED, UNCHANGED},
@@ -70,7 +74,11 @@ pub struct VolumeRecord {
     /// The rights of the jobs that have mounted the volumes (see `access::volume_rights`).
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub rights: BTreeSet<String>,
-    /// The index of the last entry that changed this record.
+    /// Set if the volumes are in a mirrored disk image. `copy.node` is then its primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<Mirror>,
+    /// The index of the last entry that changed this record. A change within `mirror` counts only if it
+    /// moves the primary.
     pub revision: u64,
 }
 
@@ -82,6 +90,12 @@ pub struct Volumes {
     /// Maps an old name and a node to the new name.
     #[serde(with = "pairs")]
     renames: SharedMap<(VolumeKey, NodeId), VolumeKey>,
+    /// The keys of the records that have a mirror.
+    #[serde(default, with = "pairs", skip_serializing_if = "SharedMap::is_empty")]
+    mirrored: SharedMap<MirrorId, VolumeKey>,
+    /// The copies of disk images that their nodes have yet to delete.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    discards: Arc<BTreeSet<(NodeId, MirrorId)>>,
 }
 
 /// A change of the records.
@@ -130,6 +144,17 @@ impl VolumeCopy {
     pub const NOT_RESTORED: NodeId = NodeId(0);
 }
 
+impl VolumeRecord {
+    /// Whether the placer may make this change. No report about directories moves or drops a mirror.
+    fn allows(&self, change: &VolumeChange) -> bool {
+        match change {
+            VolumeChange::Current { copy, .. } => self.mirror.is_none() || copy.node == self.copy.node,
+            VolumeChange::Moved(_) | VolumeChange::Forget => self.mirror.is_none(),
+            VolumeChange::Outdated(_) | VolumeChange::Renamed | VolumeChange::HandOver(_) => true,
+        }
+    }
+}
+
 impl VolumeStep {
     /// The tasks whose volumes a user changes. Empty for the placer's step.
     pub fn keys(&self) -> Vec<&VolumeKey> {
@@ -143,7 +168,7 @@ impl VolumeStep {
 
 impl Volumes {
     pub fn is_empty(&self) -> bool {
-        self.records.is_empty()
+        self.records.is_empty() && self.discards.is_empty()
     }
 
     pub fn get(&self, key: &VolumeKey) -> Option<&VolumeRecord> {
@@ -198,15 +223,16 @@ impl Volumes {
 
     /// Whether any record differs from `earlier`. It is fast if `earlier` is an earlier state of the same ledger.
     pub fn differs_from(&self, earlier: &Volumes) -> bool {
-        !self.records.changes_since(&earlier.records).is_empty()
+        !self.records.changes_since(&earlier.records).is_empty() || self.discards != earlier.discards
     }
 
-    /// The part that concerns one node.
+    /// The part that concerns one node. It lists no mirrors or discards, since workers have none.
     pub fn on_node(&self, node: NodeId) -> Volumes {
         let records = self.records.iter().filter(|(_, record)| record.copy.node == node);
         Volumes {
             records: records.map(|(key, record)| (key.clone(), record.clone())).collect(),
             renames: self.renames_on(node).map(|(from, to)| ((from.clone(), node), to.clone())).collect(),
+            ..Volumes::default()
         }
     }
 
@@ -239,6 +265,7 @@ impl Volumes {
         let earlier = self.renames_on(node).filter(|(_, to)| *to == from).map(|(earlier, _)| earlier);
         let names: Vec<VolumeKey> = earlier.chain([from]).cloned().collect();
         self.renames.extend(names.into_iter().map(|name| ((name, node), to.clone())));
+        self.mirrored.extend(record.mirror.as_ref().map(|mirror| (mirror.id, to.clone())));
         self.records.insert(to, Arc::new(VolumeRecord { renaming: true, ..record }));
     }
 
@@ -251,6 +278,9 @@ impl Volumes {
     }
 
     fn remove(&mut self, key: &VolumeKey) {
+        if let Some(id) = self.get(key).and_then(|record| Some(record.mirror.as_ref()?.id)) {
+            self.mirrored.remove(&id);
+        }
         self.records.remove(key);
         self.end_renames(key);
     }
@@ -340,6 +370,7 @@ impl Ledger {
             return false;
         }
         match (change, present) {
+            (_, Some(present)) if !present.allows(change) => return false,
             (VolumeChange::Current { copy, stack }, present) => {
                 let Some(new) = self.new_volume_record(at, key, copy) else { return false };
                 let mut record = VolumeRecord { stack: stack.clone(), ..new };
@@ -347,6 +378,11 @@ impl Ledger {
                     Some(present) if present.copy.node == copy.node => {
                         record.set_aside_from = present.set_aside_from;
                         record.renaming = present.renaming;
+                        record.mirror = present.mirror;
+                        // A disk image that is not mounted shows no volumes.
+                        if record.mirror.is_some() && copy.names.is_empty() {
+                            record.copy.names = present.copy.names;
+                        }
                     }
                     Some(present) => self.set_aside(at, key, present),
                     None => {}
@@ -396,6 +432,7 @@ impl Ledger {
             set_aside_from: None,
             renaming: false,
             rights: self.volumes.get(key).map(|present| present.rights.clone()).unwrap_or_default(),
+            mirror: None,
             revision: at.index,
         })
     }
@@ -403,13 +440,22 @@ impl Ledger {
     /// Keeps volumes that are no longer those of `key` under a name of their own. Volumes on a removed node are only forgotten:
     /// the cell cannot reach them any more.
     fn set_aside(&mut self, at: &Context<'_>, key: &VolumeKey, record: VolumeRecord) {
-        if !self.roster.contains_key(&record.copy.node) {
+        if !self.has_copy_in_cell(&record) {
+            if let Some(mirror) = &record.mirror {
+                self.volumes.mirrored.remove(&mirror.id);
+            }
             return self.volumes.end_renames(key);
         }
         let aside = self.name_for_setting_aside(key);
         let record =
             VolumeRecord { stack: None, set_aside_from: Some(key.clone()), revision: at.index, ..record };
         self.volumes.insert_renamed(key, aside, record);
+    }
+
+    /// Whether a member of the cell has the volumes, or a copy of their disk image.
+    fn has_copy_in_cell(&self, record: &VolumeRecord) -> bool {
+        let holders = record.mirror.iter().flat_map(Mirror::holders);
+        holders.chain([record.copy.node]).any(|node| self.roster.contains_key(&node))
     }
 
     /// Returns the first of `JOB-old-1`, `JOB-old-2`, … that no job or volume uses.
@@ -465,9 +511,16 @@ impl Ledger {
         else {
             return UNCHANGED;
         };
+        // Before the first report, the record does not show which other volumes the disk image holds.
+        if record.mirror.is_some() && record.copy.names.is_empty() && !names.is_empty() {
+            record.copy.names = self.mounted_volumes(key);
+        }
         record.copy.names.retain(|name| !names.contains(name));
         record.revision = at.index;
         if record.copy.names.is_empty() {
+            if let Some(mirror) = &record.mirror {
+                self.discard_copies(mirror.id, mirror.holders());
+            }
             self.volumes.remove(key);
         } else {
             self.volumes.records.insert(key.clone(), Arc::new(record));
@@ -502,6 +555,7 @@ impl Ledger {
                 set_aside_from: None,
                 renaming: false,
                 rights: BTreeSet::new(),
+                mirror: None,
                 revision: at.index,
             };
             self.volumes.records.insert(key, Arc::new(record));
@@ -511,18 +565,26 @@ impl Ledger {
 
     /// Forgets the volumes on a node that was removed, unless a job still exists that would otherwise start without them.
     pub(crate) fn forget_unused_volumes_on(&mut self, node: NodeId) {
-        let on_node = self.volumes.on_node(node);
-        for (key, _) in on_node.iter() {
-            self.volumes.end_renames(key);
-            if !self.jobs.contains_key(&key.job) && self.mounted_volumes(key).is_empty() {
+        let before = self.volumes.clone();
+        for (key, record) in before.iter() {
+            if record.copy.node == node {
+                self.volumes.end_renames(key);
+            } else if record.mirror.iter().flat_map(Mirror::holders).all(|holder| holder != node) {
+                continue;
+            }
+            let is_needed = self.jobs.contains_key(&key.job) || !self.mounted_volumes(key).is_empty();
+            if !is_needed && !self.has_copy_in_cell(record) {
                 self.volumes.remove(key);
             }
         }
+        self.volumes.forget_copies_on(node);
     }
 
-    /// The tasks that have volumes on a node, as `OWNER/JOB/INDEX`.
+    /// The tasks whose only current volumes are on a node, as `OWNER/JOB/INDEX`.
     pub fn tasks_with_volumes_on(&self, node: NodeId) -> Vec<String> {
-        self.volumes.on_node(node).iter().map(|(key, _)| key.to_string()).collect()
+        let is_only_copy = |record: &VolumeRecord| record.mirror.as_ref().is_none_or(|it| !it.pair.in_sync);
+        let on_node = self.volumes.on_node(node);
+        on_node.iter().filter(|(_, record)| is_only_copy(record)).map(|(key, _)| key.to_string()).collect()
     }
 }
 

@@ -486,3 +486,29 @@ fn volumes() {
     let read: ledger::Volumes = serde_json::from_value(written["volumes"].clone()).unwrap();
     assert_eq!(read, world.ledger.volumes);
 }
+
+#[test]
+fn mirrors() {
+    use ledger::{MirrorChange, MirrorStep, PairChange, VolumeChange, VolumeCopy, VolumeStep, VolumeUpdate};
+    use model::{mirror::MirrorId, volume::VolumeKey};
+
+    let mut world = crate::world::three();
+    let key = VolumeKey { job: crate::world::job("ann", "db"), index: 0 };
+    let copy = VolumeCopy { node: NodeId(2), generation: world.generation(5), names: ["data".into()].into() };
+    let change = VolumeChange::Current { copy, stack: None };
+    let update = VolumeUpdate { key: key.clone(), revision: None, change };
+    world.entry(Command::Volumes(VolumeStep::Update(vec![update])));
+    let changes = [
+        MirrorChange::Create { node: NodeId(2), bytes: 1 << 30 },
+        MirrorChange::Pair { revision: 1, change: PairChange::SetSecondary(NodeId(1)) },
+        MirrorChange::Pair { revision: 2, change: PairChange::SetSecondary(NodeId(3)) },
+        MirrorChange::Pair { revision: 3, change: PairChange::MarkInSync },
+        MirrorChange::Grow(2 << 30),
+        MirrorChange::MoveTo(Some(NodeId(3))),
+        MirrorChange::HandOver(true),
+    ];
+    let entries =
+        changes.map(|change| Command::Mirror(MirrorStep { key: key.clone(), id: MirrorId(7), change }));
+    entries.iter().for_each(|command| world.entry(command.clone()));
+    frozen("mirrors", &json!({"entries": entries, "volumes": world.ledger.volumes}));
+}

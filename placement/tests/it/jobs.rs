@@ -7,6 +7,7 @@ pub(crate) mod count;
 pub(crate) mod cron;
 pub(crate) mod document;
 pub(crate) mod gate;
+mod mirrors;
 pub(crate) mod network;
 pub(crate) mod nfs;
 pub(crate) mod stacks;

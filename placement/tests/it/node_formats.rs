@@ -137,6 +137,8 @@ fn names_and_amounts() {
         capacity: Resources::new(4000, 8 << 30),
         images: Default::default(),
         volumes: Default::default(),
+        mirrors: Vec::new(),
+        mirror_obstacle: None,
         failures: vec![bad],
         findings: Vec::new(),
         shutting_down: false,

@@ -8,6 +8,7 @@ pub(crate) mod domains;
 pub(crate) mod entering;
 pub(crate) mod identity;
 pub(crate) mod index;
+mod mirrors;
 pub(crate) mod monitoring;
 pub(crate) mod network;
 pub(crate) mod owners;

@@ -133,6 +133,8 @@ impl World {
                 capacity: Resources::new(cores * 1000, gib * G),
                 images: Default::default(),
                 volumes: Default::default(),
+                mirrors: Vec::new(),
+                mirror_obstacle: None,
                 failures: Vec::new(),
                 findings: Vec::new(),
                 shutting_down: false,

@@ -103,6 +103,8 @@ pub(crate) fn config() -> NodeConfig {
             capacity: Resources::new(1000, 1 << 30),
             images: Default::default(),
             volumes: Default::default(),
+            mirrors: Vec::new(),
+            mirror_obstacle: None,
             failures: Vec::new(),
             findings: Vec::new(),
             shutting_down: false,

@@ -37,6 +37,8 @@ impl NodeModel {
             capacity: Resources::new(cores * 1000, gib << 30),
             images: Default::default(),
             volumes: Default::default(),
+            mirrors: Vec::new(),
+            mirror_obstacle: None,
             failures: Vec::new(),
             findings: Vec::new(),
             shutting_down: false,

@@ -207,6 +207,7 @@ mod tests {
             of_stack: false,
             subpath: None,
             size: None,
+            mirrored: false,
             on_node_loss: Default::default(),
         };
         assert_eq!(of(&["/data/", "/data", "/var//log"], &[]), ["/data", "/var/log"]);

@@ -132,6 +132,8 @@ impl Machine {
             capacity: Resources::new(1_600, 4 << 30),
             images: Default::default(),
             volumes: Default::default(),
+            mirrors: Vec::new(),
+            mirror_obstacle: None,
             failures: Vec::new(),
             findings: Vec::new(),
             shutting_down: false,

@@ -189,6 +189,7 @@ impl Service<'_> {
             return mount.at.refuse(text, "use a volume with another name for one of them");
         }
         let is_first_mount = self.volumes.insert(name.clone());
+        let is_mirrored = volume["copies"] == 2;
         volume["name"] = name.as_str().into();
         volume["path"] = mount.target.into();
         if let Some(subpath) = mount.subpath {
@@ -198,7 +199,7 @@ impl Service<'_> {
             volume["read_only"] = true.into();
         }
         self.push(&["task", "volumes"], volume, mount.at);
-        if !is_first_mount {
+        if !is_first_mount || is_mirrored {
             return Ok(name);
         }
         self.remark(
@@ -233,7 +234,7 @@ impl Service<'_> {
                 return self.mount_share(definition, mount.target, mount.read_only, project);
             }
             if let Some(keys) = definition.get("x-covey") {
-                let hint = "`size` and `on_node_loss` are only for volumes that covey stores";
+                let hint = "`size`, `copies` and `on_node_loss` are only for volumes that covey stores";
                 return keys.at.refuse("a volume with `driver_opts` cannot have `x-covey`", hint);
             }
             let flags: Vec<&str> =
@@ -271,6 +272,11 @@ impl Service<'_> {
         for (key, value) in definition.get("x-covey").map(Node::entries).transpose()?.into_iter().flatten() {
             match (key, value.text()?) {
                 ("size", _) => keys[key] = show_size(units::size(value)?),
+                ("copies", "1") => {}
+                ("copies", "2") => keys[key] = 2.into(),
+                ("copies", other) => {
+                    return value.at.refuse(format!("`copies` cannot be `{other}`"), "use 1 or 2");
+                }
                 ("on_node_loss", policy @ ("wait" | "empty")) => keys[key] = policy.into(),
                 ("on_node_loss", other) => {
                     return value
@@ -280,9 +286,14 @@ impl Service<'_> {
                 _ => {
                     return value.at.refuse(
                         format!("a volume has no `x-covey.{key}`"),
-                        "it has `size` and `on_node_loss`",
+                        "it has `size`, `copies` and `on_node_loss`",
                     );
                 }
+            }
+            if keys["copies"] == 2 && keys["on_node_loss"] == "empty" {
+                return value
+                    .at
+                    .refuse("`copies` cannot be 2 with `on_node_loss: empty`", "remove one of them");
             }
         }
         self.volume(mount, name, name, keys).map(drop)

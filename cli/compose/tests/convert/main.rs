@@ -4,6 +4,7 @@
 mod confinement;
 mod hooks;
 mod key_table;
+mod mirrors;
 mod networks;
 mod paths;
 mod real_files;

@@ -99,6 +99,7 @@ impl PeerRequest {
             | PeerRequest::ReadPage(_)
             | PeerRequest::PullLedger { .. }
             | PeerRequest::Latency
+            | PeerRequest::Mirror(_)
             | PeerRequest::Readiness(_)
             | PeerRequest::Join(_)
             | PeerRequest::StoreAuthority(_)

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{files::Files, monitoring::Metrics, signal::Signal, stack::Condition};
 use crate::{
     ids::JobKey,
+    mirror::DEFAULT_VOLUME_BYTES,
     volume::{STAY_VOLUME, VolumeKey},
 };
 
@@ -147,6 +148,24 @@ impl Container {
         self.stack.as_ref().filter(|_| self.volumes.iter().any(|volume| volume.of_stack || volume.stay))
     }
 
+    /// The size of the disk image that holds all named volumes of the task, if any of them has `copies = 2`.
+    /// A task with `volumes_of` has no disk image of its own.
+    pub fn mirror_bytes(&self) -> Option<u64> {
+        self.mirror_sizes().into_values().reduce(u64::saturating_add)
+    }
+
+    /// What each named volume adds to [`Container::mirror_bytes`]. Empty if the task has no disk image.
+    pub fn mirror_sizes(&self) -> BTreeMap<&str, u64> {
+        if self.volumes_of.is_some() || !self.volumes.iter().any(|volume| volume.mirrored) {
+            return BTreeMap::new();
+        }
+        let sizes = self.volumes.iter().filter_map(|volume| match &volume.source {
+            Source::Name(name) => Some((name.as_str(), volume.size.unwrap_or(DEFAULT_VOLUME_BYTES))),
+            _ => None,
+        });
+        sizes.collect()
+    }
+
     /// Whether the task has data without which it must not start.
     pub fn waits_for_node(&self) -> bool {
         self.kept_volumes().any(|name| !self.is_cache(name))
@@ -266,6 +285,8 @@ pub struct Volume {
     /// The most that a named volume may hold, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<u64>,
+    /// Whether a named volume has `copies = 2`. That mirrors the task's other named volumes too.
+    pub mirrored: bool,
 }
 
 /// What a task does while the node with its volume is away.

@@ -14,6 +14,7 @@ mod hidden;
 mod identity;
 pub mod image_volumes;
 mod labels;
+mod mirrors;
 mod monitoring;
 mod network;
 mod nfs;
@@ -102,6 +103,7 @@ impl Job {
         monitoring::check(&table, &job, document)?;
         timing::check(&table, &job)?;
         stack::check_published(&table, &job)?;
+        mirrors::check(&table, &job)?;
         singleton::check_update(&table, &job)?;
         super::domain::check(&table, &job)?;
         Ok(job)

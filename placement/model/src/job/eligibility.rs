@@ -10,9 +10,12 @@ use crate::{
 
 impl Job {
     /// Whether the job's tasks need something that workers never get: the keys of all domains, the backup
-    /// store's password, or the right to act on their owner's behalf.
+    /// store's password, mirrored volumes, or the right to act on their owner's behalf.
     pub fn needs_full_node(&self) -> bool {
-        self.name == PROXY_JOB || self.backup.schedule.is_some() || self.task.container.identity.is_some()
+        self.name == PROXY_JOB
+            || self.backup.schedule.is_some()
+            || self.task.container.identity.is_some()
+            || self.task.container.volumes.iter().any(|volume| volume.mirrored)
     }
 
     /// Returns the `require` constraints, plus the one implied by [`Job::needs_full_node`].

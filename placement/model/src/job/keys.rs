@@ -487,6 +487,12 @@ pub(super) static VOLUME: Keys = task_subtable(&[
     )
     .holding(Constraint::Bytes),
     key(
+        "copies",
+        Form::Whole,
+        "For `name`: with 2, all named volumes of the task are mirrored to a second node, where the task restarts if its node fails. Each volume without a `size` then gets 4 GiB. The default is 1.",
+    )
+    .within(1, 2),
+    key(
         "of_stack",
         Form::Flag,
         "For `name`: the volume belongs to the job's `stack`, as a Compose volume does. A job of the stack that replaces this one takes the volume over.",

@@ -152,6 +152,7 @@ pub(crate) enum BoundsReason {
     TooManyOwners,
     BadOwner { owner: String },
     SmallerVolume { job: JobKey, name: String, was: u64 },
+    MirrorAboveCeiling { job: JobKey, bytes: u64, most: u64 },
     VolumeAboveCeiling { job: JobKey, name: String, size: u64, most: u64 },
 }
 
@@ -190,6 +191,15 @@ impl BoundsReason {
                         "keep its `size`, or copy the data into a smaller volume with another name; \
                          if the volume was never created, stop and remove the job, and then submit it again",
                     )
+            }
+            Self::MirrorAboveCeiling { job, bytes, most } => {
+                let size = format_bytes(*bytes);
+                let most = format_bytes(*most);
+                let owner = &job.owner;
+                Refusal::invalid(format_args!(
+                    "the mirrored volumes of {job} need {size}, but `{owner}` may use only {most} on each node"
+                ))
+                .with_hint("give each named volume a smaller `size`, or ask an admin to raise the limit")
             }
             Self::VolumeAboveCeiling { job, name, size, most } => {
                 let owner = &job.owner;

@@ -122,7 +122,8 @@ impl JobRecord {
                 let mut request = self.charged_request(task);
                 // With `volumes_of`, the other job is charged.
                 if task.container.volumes_of.is_none() {
-                    volume_sizes(task).into_values().for_each(|size| request.increase(DISK, size));
+                    let copies = if task.container.mirror_bytes().is_some() { 2 } else { 1 };
+                    volume_sizes(task).into_values().for_each(|size| request.increase(DISK, size * copies));
                 }
                 for (name, amount) in &request.0 {
                     greatest.set(name, greatest.get(name).max(*amount));

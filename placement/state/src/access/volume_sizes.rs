@@ -1,6 +1,6 @@
 //! The `size` of named volumes counts against the quota of `disk`, must fit the owner's ceiling, and can only grow.
 
-use alloc::{collections::BTreeMap, string::String};
+use alloc::collections::BTreeMap;
 
 use model::{
     ids::JobKey,
@@ -11,13 +11,14 @@ use serde_json::Value;
 use super::bounds::BoundsReason;
 use crate::{JobRecord, Ledger, Rejection};
 
-/// Returns the size of each named volume that has one. A task may mount a volume more than once.
-pub(super) fn volume_sizes(task: &Template) -> BTreeMap<&String, u64> {
+/// Returns the size of each named volume that has one, as all mirrored volumes do. A task may mount a volume
+/// more than once.
+pub(super) fn volume_sizes(task: &Template) -> BTreeMap<&str, u64> {
     let sized = task.container.volumes.iter().filter_map(|volume| match &volume.source {
-        Source::Name(name) => Some((name, volume.size?)),
+        Source::Name(name) => Some((name.as_str(), volume.size?)),
         _ => None,
     });
-    sized.collect()
+    sized.chain(task.container.mirror_sizes()).collect()
 }
 
 impl Ledger {
@@ -32,13 +33,20 @@ impl Ledger {
         let Ok(new) = submitted.job() else { return Ok(()) };
         let old = self.jobs.get(job).and_then(|record| record.job().ok());
         for task in new.templates() {
+            // A disk image is allocated in full, so its volumes must fit together.
+            if let Some(bytes) = task.container.mirror_bytes().filter(|bytes| *bytes > most) {
+                let mut before = old.iter().flat_map(|old| old.templates());
+                if before.all(|task| task.container.mirror_bytes() < Some(bytes)) {
+                    return Err(BoundsReason::MirrorAboveCeiling { job: job.clone(), bytes, most }.into());
+                }
+            }
             for (name, size) in volume_sizes(task).into_iter().filter(|(_, size)| *size > most) {
                 let is_unchanged = old.as_ref().is_some_and(|old| {
                     old.templates().any(|before| volume_sizes(before).get(&name) == Some(&size))
                 });
                 if !is_unchanged {
                     let reason =
-                        BoundsReason::VolumeAboveCeiling { job: job.clone(), name: name.clone(), size, most };
+                        BoundsReason::VolumeAboveCeiling { job: job.clone(), name: name.into(), size, most };
                     return Err(reason.into());
                 }
             }
@@ -65,12 +73,9 @@ impl Ledger {
                 let sizes = volume_sizes(after);
                 for (name, was) in volume_sizes(before) {
                     if sizes.get(&name).is_some_and(|size| *size < was) {
-                        return Err(BoundsReason::SmallerVolume {
-                            job: job.clone(),
-                            name: name.clone(),
-                            was,
-                        }
-                        .into());
+                        return Err(
+                            BoundsReason::SmallerVolume { job: job.clone(), name: name.into(), was }.into()
+                        );
                     }
                 }
             }

@@ -176,7 +176,9 @@ impl Ledger {
         if let Some(cell) = &mut new.cell {
             cell.generation = number;
         }
-        new.applied = self.applied + SKIPPED_INDEXES * number.saturating_sub(from).max(1);
+        let generations = number.saturating_sub(from).max(1);
+        new.applied = self.applied + SKIPPED_INDEXES * generations;
+        new.volumes.recover_mirrors(generations, at_ms);
         new.placer = None;
         new
     }

@@ -207,6 +207,7 @@ impl Ledger {
         match (step, &mut member.worker) {
             (WorkerStep::GiveUpVote, None) => {
                 self.check_other_full_node(node)?;
+                self.check_holds_no_mirror(node)?;
                 member.leaving = true;
             }
             (WorkerStep::Demote { .. }, None) if self.placer == Some(node) => {
@@ -214,6 +215,7 @@ impl Ledger {
             }
             (WorkerStep::Demote { worker, entrusted: kept }, None) => {
                 self.check_other_full_node(node)?;
+                self.check_holds_no_mirror(node)?;
                 member.set_worker(Some(worker.clone()));
                 member.leaving = false;
                 entrusted = Arc::new(kept.clone());

@@ -74,6 +74,8 @@ pub fn part(id: u64, tasks: Vec<Report>, ended: Vec<EndedRuns>) -> NodeSnapshot 
         capacity: Resources::new(1000, 1 << 30),
         images: BTreeSet::new(),
         volumes: BTreeMap::new(),
+        mirrors: Vec::new(),
+        mirror_obstacle: None,
         failures: Vec::new(),
         findings: Vec::new(),
         shutting_down: false,

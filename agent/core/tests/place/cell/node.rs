@@ -80,6 +80,8 @@ pub(crate) fn config(id: NodeId, capacity: Resources) -> NodeConfig {
         capacity,
         images: Default::default(),
         volumes: Default::default(),
+        mirrors: Vec::new(),
+        mirror_obstacle: None,
         failures: Vec::new(),
         findings: Vec::new(),
         shutting_down: false,

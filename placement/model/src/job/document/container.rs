@@ -216,7 +216,11 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
             )?;
         }
         if !is_named {
-            table.refuse(&["subpath", "size"], "is not for this kind of volume", "it is for `name`")?;
+            table.refuse(
+                &["subpath", "size", "copies"],
+                "is not for this kind of volume",
+                "it is for `name`",
+            )?;
         }
         let subpath = table.get("subpath").map(|f| relative(&f)).transpose()?;
         let size = table.get("size").map(|f| bytes(&f, "10GiB", MIN_VOLUME_BYTES..=MAX_DISK)).transpose()?;
@@ -230,11 +234,15 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
             Some(f) => f.one_of(&[("wait", OnNodeLoss::Wait), ("empty", OnNodeLoss::Empty)])?,
             None => OnNodeLoss::Wait,
         };
+        let mirrored = super::mirrors::is_mirrored(&table, size)?;
         let earlier = out.iter().find(|other| other.source == source);
         if earlier.is_some_and(|other| {
-            other.on_node_loss != on_node_loss || other.of_stack != of_stack || other.size != size
+            other.on_node_loss != on_node_loss
+                || other.of_stack != of_stack
+                || other.size != size
+                || other.mirrored != mirrored
         }) {
-            let hint = "give all mounts of a volume the same `size`, `on_node_loss` and `of_stack`";
+            let hint = "give all mounts of a volume the same `size`, `copies`, `on_node_loss` and `of_stack`";
             return Err(item.hinted("contradicts an earlier mount of the same volume", hint));
         }
         out.push(Volume {
@@ -248,6 +256,7 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
             of_stack,
             subpath,
             size,
+            mirrored,
         });
     }
     Ok(out)

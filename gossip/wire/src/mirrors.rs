@@ -1,0 +1,60 @@
+//! Requests between agents about mirrored volumes. The data itself flows between the mirror processes.
+
+use std::{fmt, net::SocketAddr};
+
+use ledger::{Mirror, MirrorStep};
+use model::mirror::MirrorId;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// A request about one disk image. Workers neither send nor receive these.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum MirrorRequest {
+    /// The primary's node asks the placer to propose a step. The response is `Changed`.
+    Change(MirrorStep),
+    /// The primary's node asks the secondary's node where to connect. The response is `Endpoint`.
+    Endpoint { id: MirrorId },
+    /// Asks the primary's node how far the comparison of the copies is. With `start`, the node first begins
+    /// a new comparison. The response is `Verification`.
+    Verify { id: MirrorId, start: bool },
+}
+
+/// The response to a [`MirrorRequest`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum MirrorResponse {
+    /// The step is committed. It may have come too late to take effect, so this is the mirror as the placer's
+    /// ledger has it afterwards. The sender's own ledger may lag, because its source may be the node that hangs.
+    Changed(Option<Box<Mirror>>),
+    Endpoint(Endpoint),
+    Verification(Verification),
+}
+
+/// Where a secondary's process accepts its primary.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Endpoint {
+    /// An address inside the mesh.
+    pub address: SocketAddr,
+    /// Both processes prove that they know this secret.
+    pub secret: [u8; 32],
+}
+
+impl fmt::Debug for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Endpoint").field("address", &self.address).finish_non_exhaustive()
+    }
+}
+
+/// The state of a comparison of the two copies. A comparison that was interrupted is reported as a refusal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Verification {
+    Running {
+        percent: u8,
+    },
+    Finished {
+        /// The total size of the blocks that differ, or 0 if the copies are identical.
+        differing_bytes: u64,
+    },
+}

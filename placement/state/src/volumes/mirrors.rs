@@ -1,0 +1,160 @@
+//! The ledger's records of mirrored volumes (`copies = 2`).
+//!
+//! A [`Mirror`] is part of a task's volume record, whose node is always the primary. It follows the record
+//! when the volumes are renamed or set aside. A node deletes its copy of a disk image only when the ledger
+//! lists that copy as a *discard*.
+
+mod steps;
+mod submission;
+
+use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
+
+pub use mirror_core::{Pair, PairChange};
+use model::{ids::NodeId, mirror::MirrorId, volume::VolumeKey};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::steps::MirrorReason;
+use super::Volumes;
+
+/// The most disk images in a cell.
+pub const MAX_MIRRORS: usize = 1_000;
+
+/// The most disk images of one tenant. Each needs processes and a loop device outside the tenant's cgroup.
+pub const MAX_TENANT_MIRRORS: usize = 32;
+
+/// The disk image that holds the named volumes of one task.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mirror {
+    pub id: MirrorId,
+    pub pair: Pair,
+    /// The size that both copies should have. It never decreases.
+    pub bytes: u64,
+    /// Since when the secondary has been out of sync or missing, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub out_of_sync_since_ms: Option<u64>,
+    /// Replaced secondaries, and since when each has been out of sync. They keep their copies until the new
+    /// secondary is in sync.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub former: BTreeMap<NodeId, u64>,
+    /// The node that a user wants to become the primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub move_to: Option<NodeId>,
+    /// Whether the primary must unmount, so that the secondary can take over (PROTOCOL mirror-handover).
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub handing_over: bool,
+}
+
+/// A change of one mirror.
+///
+/// The ledger ignores a step of the placer or a node that is no longer valid. It rejects an invalid step of
+/// a user, and an invalid `Create`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MirrorStep {
+    pub key: VolumeKey,
+    pub id: MirrorId,
+    pub change: MirrorChange,
+}
+
+/// What a [`MirrorStep`] changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum MirrorChange {
+    /// The node with the volumes has built a disk image from them (PROTOCOL mirror-conversion).
+    Create { node: NodeId, bytes: u64 },
+    /// The primary's node has copied the files out of the disk image, at this revision of the pair.
+    Remove { revision: u64 },
+    /// Changes the pair, if it still has this revision.
+    Pair { revision: u64, change: PairChange },
+    /// Raises the size to this number of bytes.
+    Grow(u64),
+    /// Begins or cancels a handover.
+    HandOver(bool),
+    /// A user asks for another primary, or cancels that request.
+    MoveTo(Option<NodeId>),
+    /// The node has deleted its copy. The step's key is ignored.
+    Discarded(NodeId),
+}
+
+impl MirrorChange {
+    /// Whether users may propose this change.
+    pub fn is_by_user(&self) -> bool {
+        matches!(self, Self::MoveTo(_) | Self::Pair { change: PairChange::ForcePrimary(_), .. })
+    }
+}
+
+impl Mirror {
+    /// The nodes that may have a copy: the primary, the secondary and the former secondaries.
+    pub fn holders(&self) -> impl Iterator<Item = NodeId> + use<'_> {
+        [self.pair.primary].into_iter().chain(self.pair.secondary).chain(self.former.keys().copied())
+    }
+
+    /// Replaces the pair, and updates the fields that depend on it.
+    fn set_pair(&mut self, pair: Pair, now_ms: u64) {
+        let old = core::mem::replace(&mut self.pair, pair);
+        let since_ms = self.out_of_sync_since_ms.unwrap_or(now_ms);
+        // Each copy that is not the primary keeps its own age, whichever role it gets.
+        self.former.extend(old.secondary.map(|node| (node, since_ms)));
+        self.former.insert(old.primary, now_ms);
+        self.former.remove(&pair.primary);
+        let secondary_since_ms = pair.secondary.and_then(|node| self.former.remove(&node));
+        self.out_of_sync_since_ms = (!pair.in_sync).then_some(secondary_since_ms.unwrap_or(since_ms));
+        self.move_to.take_if(|node| *node == pair.primary);
+        self.handing_over = false;
+    }
+}
+
+impl Volumes {
+    /// All mirrors, by id.
+    pub fn mirrors(&self) -> impl Iterator<Item = (&VolumeKey, &Mirror)> {
+        self.mirrored.keys().filter_map(|id| self.mirror(*id))
+    }
+
+    /// The mirror with this id, and the task that it belongs to now.
+    pub fn mirror(&self, id: MirrorId) -> Option<(&VolumeKey, &Mirror)> {
+        let key = self.mirrored.get(&id)?;
+        Some((key, self.get(key)?.mirror.as_ref()?))
+    }
+
+    /// The copies that their nodes should delete.
+    pub fn discards(&self) -> impl Iterator<Item = (NodeId, MirrorId)> + use<'_> {
+        self.discards.iter().copied()
+    }
+
+    /// Whether the node should delete its copy. It cannot get a role in the pair until it has done so.
+    pub fn is_discarded(&self, node: NodeId, id: MirrorId) -> bool {
+        self.discards.contains(&(node, id))
+    }
+
+    /// Puts all pairs in doubt (PROTOCOL mirror-after-recovery). `generations` is by how much the recovery
+    /// raises the cell generation.
+    pub(crate) fn recover_mirrors(&mut self, generations: u64, now_ms: u64) {
+        self.change_mirrors(|mirror| {
+            // A skipped generation may have used revisions and epochs too.
+            let pair = (0..generations).fold(mirror.pair, |pair, _| pair.recovered());
+            mirror.set_pair(pair, now_ms);
+        });
+        // In the lost entries, a node may have deleted its copy, received a new one, and become the primary.
+        Arc::make_mut(&mut self.discards).retain(|(_, id)| !self.mirrored.contains_key(id));
+    }
+
+    /// Stops waiting for a removed node. It keeps its role in a pair until the placer has replaced it.
+    pub(super) fn forget_copies_on(&mut self, node: NodeId) {
+        self.change_mirrors(|mirror| {
+            mirror.former.remove(&node);
+            mirror.move_to.take_if(|target| *target == node);
+            mirror.handing_over &= mirror.pair.secondary != Some(node);
+        });
+        Arc::make_mut(&mut self.discards).retain(|(holder, _)| *holder != node);
+    }
+
+    fn change_mirrors(&mut self, change: impl Fn(&mut Mirror)) {
+        let keys: Vec<VolumeKey> = self.mirrored.values().cloned().collect();
+        for key in keys {
+            let record = self.records.get_mut(&key).map(Arc::make_mut);
+            if let Some(mirror) = record.and_then(|record| record.mirror.as_mut()) {
+                change(mirror);
+            }
+        }
+    }
+}

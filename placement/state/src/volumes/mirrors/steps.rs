@@ -1,0 +1,258 @@
+//! Applies the steps of mirrors.
+
+use alloc::{collections::BTreeMap, format, string::String, sync::Arc};
+
+use model::{
+    error::Refusal,
+    ids::{JobKey, NodeId},
+    job::quantity::format_bytes,
+    mirror::MirrorId,
+    volume::VolumeKey,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{MAX_MIRRORS, MAX_TENANT_MIRRORS, Mirror, MirrorChange, MirrorStep, Pair, PairChange};
+use crate::{
+    Answer, Ledger, Rejection,
+    answer::{CHANGED, UNCHANGED},
+    context::Context,
+};
+
+/// No mirror is created while this many copies wait to be deleted.
+const MAX_DISCARDS: usize = 10 * MAX_MIRRORS;
+
+impl Ledger {
+    pub(crate) fn step_mirror(&mut self, at: &Context<'_>, step: &MirrorStep) -> Result<Answer, Rejection> {
+        let is_awaited = step.change.is_by_user() || matches!(step.change, MirrorChange::Create { .. });
+        match self.try_mirror_step(at, step) {
+            Ok(answer) => Ok(answer),
+            Err(reason) if is_awaited => Err(reason.into()),
+            Err(_) => Ok(UNCHANGED),
+        }
+    }
+
+    fn try_mirror_step(&mut self, at: &Context<'_>, step: &MirrorStep) -> Result<Answer, MirrorReason> {
+        let key = &step.key;
+        // The key must match too, because it decides the rights of a user.
+        let present = self.volumes.mirror(step.id).filter(|(holder, _)| *holder == key);
+        let mirror = match (step.change, present.map(|(_, mirror)| mirror.clone())) {
+            (MirrorChange::Discarded(node), _) => {
+                return Ok(Answer::done(Arc::make_mut(&mut self.volumes.discards).remove(&(node, step.id))));
+            }
+            (MirrorChange::Create { .. }, _) if self.volumes.mirror(step.id).is_some() => {
+                return Ok(UNCHANGED);
+            }
+            (MirrorChange::Create { node, bytes }, _) => {
+                self.check_new_mirror(step, node)?;
+                Some(new_mirror(step.id, node, bytes, at.ms))
+            }
+            (_, None) => return Err(MirrorReason::NotMirrored { key: key.clone() }),
+            (MirrorChange::Remove { revision }, Some(mirror)) => {
+                // Otherwise another copy may be newer than the files that were copied out.
+                if revision != mirror.pair.revision || mirror.pair.in_doubt {
+                    return Err(MirrorReason::Changed { key: key.clone() });
+                }
+                self.discard_copies(mirror.id, mirror.holders());
+                None
+            }
+            (MirrorChange::Pair { revision, change }, Some(mirror)) => {
+                self.check_pair_change(key, &mirror, change)?;
+                let pair = mirror.pair.changed(revision, change);
+                let pair = pair.ok_or_else(|| MirrorReason::Changed { key: key.clone() })?;
+                Some(self.replace_pair(at, mirror, pair))
+            }
+            (MirrorChange::Grow(bytes), Some(mirror)) => {
+                Some(Mirror { bytes: bytes.max(mirror.bytes), ..mirror })
+            }
+            (MirrorChange::HandOver(on), Some(mirror)) => {
+                Some(Mirror { handing_over: on && mirror.pair.in_sync, ..mirror })
+            }
+            (MirrorChange::MoveTo(target), Some(mirror)) => {
+                target.map_or(Ok(()), |node| self.check_may_hold_copies(node))?;
+                Some(Mirror { move_to: target.filter(|node| *node != mirror.pair.primary), ..mirror })
+            }
+        };
+        Ok(self.store_mirror(at, step, mirror))
+    }
+
+    /// The most disk images that an owner may have.
+    pub(crate) fn max_mirrors(&self, owner: &str) -> usize {
+        if self.ceilings_of(owner).is_some() { MAX_TENANT_MIRRORS } else { MAX_MIRRORS }
+    }
+
+    fn check_new_mirror(&self, step: &MirrorStep, node: NodeId) -> Result<(), MirrorReason> {
+        let MirrorStep { key, id, .. } = step;
+        self.check_may_hold_copies(node)?;
+        let record = self.volumes.get(key);
+        let has_plain_volumes =
+            record.is_some_and(|record| record.copy.node == node && record.mirror.is_none());
+        // A late repetition of the request must not bring back a mirror that has ended.
+        if !has_plain_volumes || self.volumes.discards().any(|(_, discarded)| discarded == *id) {
+            return Err(MirrorReason::Changed { key: key.clone() });
+        }
+        if self.volumes.mirrored.len() >= MAX_MIRRORS || self.volumes.discards.len() >= MAX_DISCARDS {
+            return Err(MirrorReason::CellIsFull);
+        }
+        let owner = &key.job.owner;
+        let most = self.max_mirrors(owner);
+        if self.volumes.mirrored.values().filter(|other| other.job.owner == *owner).count() >= most {
+            return Err(MirrorReason::TooMany { owner: owner.clone(), most });
+        }
+        Ok(())
+    }
+
+    /// A kernel mounts what the other node wrote, so workers hold no copies (PROTOCOL mirror-placement).
+    fn check_may_hold_copies(&self, node: NodeId) -> Result<(), MirrorReason> {
+        if self.roster.contains_key(&node) && !self.is_worker(node) {
+            return Ok(());
+        }
+        Err(MirrorReason::NotFullNode { node: self.member_name(node) })
+    }
+
+    /// Checks the node that gains a role. The pair itself checks the rules of the protocol.
+    fn check_pair_change(
+        &self,
+        key: &VolumeKey,
+        mirror: &Mirror,
+        change: PairChange,
+    ) -> Result<(), MirrorReason> {
+        let node = match change {
+            PairChange::SetSecondary(node) | PairChange::ForcePrimary(node) => Some(node),
+            PairChange::Promote | PairChange::MarkInSync => mirror.pair.secondary,
+            PairChange::MarkOutOfSync | PairChange::Restart | PairChange::Confirm => None,
+        };
+        let Some(node) = node else { return Ok(()) };
+        self.check_may_hold_copies(node)?;
+        // A recovery may have lost the entry that gave the node its copy.
+        let may_have_copy = mirror.pair.in_doubt || mirror.holders().any(|holder| holder == node);
+        let needs_copy = !matches!(change, PairChange::SetSecondary(_));
+        if self.volumes.is_discarded(node, mirror.id) || (needs_copy && !may_have_copy) {
+            return Err(MirrorReason::NoCopy { key: key.clone(), node: self.member_name(node) });
+        }
+        Ok(())
+    }
+
+    /// Gives the mirror a new pair, and discards the former copies once the secondary is in sync.
+    fn replace_pair(&mut self, at: &Context<'_>, mut mirror: Mirror, pair: Pair) -> Mirror {
+        mirror.set_pair(pair, at.ms);
+        mirror.former.retain(|node, _| self.roster.contains_key(node));
+        if pair.in_sync {
+            self.discard_copies(mirror.id, core::mem::take(&mut mirror.former).into_keys());
+        }
+        mirror
+    }
+
+    /// Asks those of the nodes that are still members to delete their copies.
+    pub(crate) fn discard_copies(&mut self, id: MirrorId, nodes: impl Iterator<Item = NodeId>) {
+        let members = nodes.filter(|node| self.roster.contains_key(node));
+        Arc::make_mut(&mut self.volumes.discards).extend(members.map(|node| (node, id)));
+    }
+
+    /// Stores a mirror in its record, and moves the record to the primary.
+    fn store_mirror(&mut self, at: &Context<'_>, step: &MirrorStep, mirror: Option<Mirror>) -> Answer {
+        let MirrorStep { key, id, .. } = step;
+        let Some(mut record) = self.volumes.get(key).filter(|record| record.mirror != mirror).cloned() else {
+            return UNCHANGED;
+        };
+        let primary = mirror.as_ref().map_or(record.copy.node, |mirror| mirror.pair.primary);
+        // A new revision voids the updates that the placer has decided on for the earlier record.
+        if primary != record.copy.node || mirror.is_some() != record.mirror.is_some() {
+            record.revision = at.index;
+        }
+        if primary != record.copy.node {
+            record.copy.node = primary;
+            record.node_name = self.member_name(primary);
+            // The new primary mounts the disk image under its present name.
+            record.renaming = false;
+            self.volumes.end_renames(key);
+        }
+        if mirror.is_some() {
+            self.volumes.mirrored.insert(*id, key.clone());
+        } else {
+            self.volumes.mirrored.remove(id);
+        }
+        record.mirror = mirror;
+        self.volumes.records.insert(key.clone(), Arc::new(record));
+        CHANGED
+    }
+
+    /// Rejects turning a node into a worker while it has a copy.
+    pub(crate) fn check_holds_no_mirror(&self, node: NodeId) -> Result<(), Rejection> {
+        match self.volumes.mirrors().find(|(_, mirror)| mirror.holders().any(|holder| holder == node)) {
+            Some((key, _)) => {
+                Err(MirrorReason::HoldsCopy { key: key.clone(), node: self.member_name(node) }.into())
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+fn new_mirror(id: MirrorId, primary: NodeId, bytes: u64, now_ms: u64) -> Mirror {
+    Mirror {
+        id,
+        pair: Pair::new(primary),
+        bytes,
+        out_of_sync_since_ms: Some(now_ms),
+        former: BTreeMap::new(),
+        move_to: None,
+        handing_over: false,
+    }
+}
+
+/// Why the ledger rejects a change that concerns a mirror.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum MirrorReason {
+    NotMirrored { key: VolumeKey },
+    Changed { key: VolumeKey },
+    NotFullNode { node: String },
+    NoCopy { key: VolumeKey, node: String },
+    HoldsCopy { key: VolumeKey, node: String },
+    TooMany { owner: String, most: usize },
+    CellIsFull,
+    Smaller { key: VolumeKey, bytes: u64 },
+    SharerStays { job: JobKey, holder: String },
+}
+
+impl MirrorReason {
+    pub(crate) fn refusal(&self) -> Refusal {
+        const LIST: &str = "`covey volume ls` shows where the copies are";
+        match self {
+            Self::NotMirrored { key } => {
+                Refusal::not_found(format_args!("{key} has no mirrored volumes"), LIST)
+            }
+            Self::Changed { key } => Refusal::conflict(
+                format_args!("the copies of the volumes of {key} have changed in the meantime"),
+                "check `covey volume ls`, and try again",
+            ),
+            Self::NotFullNode { node } => Refusal::conflict(
+                format_args!("{node} cannot hold mirrored volumes: it is a worker, or has left the cell"),
+                "choose a full node",
+            ),
+            Self::NoCopy { key, node } => {
+                Refusal::conflict(format_args!("{node} has no copy of the volumes of {key}"), LIST)
+            }
+            Self::HoldsCopy { key, node } => Refusal::conflict(
+                format_args!("{node} cannot become a worker: it has a copy of the mirrored volumes of {key}"),
+                &format!("drain {node}, and wait until `covey volume ls` shows both copies on other nodes"),
+            ),
+            Self::TooMany { owner, most } => Refusal::conflict(
+                format_args!("`{owner}` may have at most {most} tasks with mirrored volumes"),
+                "use `copies = 2` for fewer tasks, or delete unused volumes with `covey volume rm`",
+            ),
+            Self::Smaller { key, bytes } => {
+                let size = format_bytes(*bytes);
+                Refusal::invalid(format_args!("the mirrored volumes of {key} cannot shrink below {size}"))
+                    .with_hint("raise their `size`, or delete their data with `covey volume rm`")
+            }
+            Self::SharerStays { job, holder } => Refusal::conflict(
+                format_args!("{job} has `stay`, but must fail over with the mirrored volumes of {holder}"),
+                "remove `stay`, or keep that data in a named volume",
+            ),
+            Self::CellIsFull => Refusal::conflict(
+                format_args!("the cell has too many mirrored volumes (the limit is {MAX_MIRRORS} tasks)"),
+                "delete unused volumes with `covey volume rm`, and remove nodes that will not return",
+            ),
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Checks submitted jobs against the mirrors in the ledger, and against the jobs that share their volumes.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+
+use model::{
+    ids::JobKey,
+    job::{Job, document::task_tables},
+};
+use serde_json::Value;
+
+use super::MirrorReason;
+use crate::{JobRecord, Ledger, Rejection};
+
+fn volumes_in(task: &Value) -> impl Iterator<Item = &Value> {
+    task["volumes"].as_array().into_iter().flatten()
+}
+
+fn has_copies(document: &Value) -> bool {
+    task_tables(document).flat_map(volumes_in).any(|volume| volume["copies"] == 2)
+}
+
+/// The job named by `volumes_of`, if this job also has a host path with `stay`.
+fn pinned_holder(document: &Value) -> Option<&str> {
+    let holder = task_tables(document).find_map(|task| task["volumes_of"].as_str())?;
+    task_tables(document).flat_map(volumes_in).any(|volume| volume["stay"] == true).then_some(holder)
+}
+
+impl Ledger {
+    /// Checks jobs of one owner that are submitted together.
+    pub(crate) fn check_mirrors(&self, jobs: &[(&JobKey, &Value)]) -> Result<(), Rejection> {
+        for &(key, document) in jobs.iter().filter(|(_, document)| has_copies(document)) {
+            let submitted = JobRecord { document: document.clone().into(), ..JobRecord::default() };
+            // The submission itself rejects an invalid document.
+            let Ok(job) = submitted.job() else { continue };
+            self.check_mirror_count(key, &job)?;
+            self.check_image_sizes(key, &job)?;
+        }
+        let concerned =
+            jobs.iter().find(|(_, document)| has_copies(document) || pinned_holder(document).is_some());
+        concerned.map_or(Ok(()), |(key, _)| self.check_sharers(&key.owner, jobs))
+    }
+
+    /// Reports early what `MirrorChange::Create` would reject.
+    fn check_mirror_count(&self, key: &JobKey, job: &Job) -> Result<(), Rejection> {
+        let most = self.max_mirrors(&key.owner);
+        let others =
+            self.volumes.mirrors().filter(|(held, _)| held.job.owner == key.owner && held.job != *key);
+        let own =
+            (0..job.max_count()).filter(|index| job.template(*index).container.mirror_bytes().is_some());
+        if others.count() + own.take(most + 1).count() > most {
+            return Err(MirrorReason::TooMany { owner: key.owner.clone(), most }.into());
+        }
+        Ok(())
+    }
+
+    /// Rejects a job that takes over a disk image which is larger than its volumes. An update of a mirrored
+    /// job is compared with that job instead, because a rollback or a removed volume leaves the image larger.
+    fn check_image_sizes(&self, key: &JobKey, job: &Job) -> Result<(), Rejection> {
+        if self.jobs.get(key).is_some_and(|record| has_copies(&record.document)) {
+            return Ok(());
+        }
+        for (held, record) in self.volumes.of_job(key).filter(|(held, _)| held.index < job.max_count()) {
+            let Some(mirror) = &record.mirror else { continue };
+            let container = &job.template(held.index).container;
+            let mounts_all =
+                record.copy.names.iter().all(|name| container.kept_volumes().any(|own| own == name));
+            if mounts_all && container.mirror_bytes().is_some_and(|bytes| bytes < mirror.bytes) {
+                return Err(MirrorReason::Smaller { key: held.clone(), bytes: mirror.bytes }.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// A task that shares mirrored volumes fails over with them, and would leave its host paths behind.
+    fn check_sharers(&self, owner: &str, submitted: &[(&JobKey, &Value)]) -> Result<(), Rejection> {
+        let mut documents: BTreeMap<&JobKey, &Value> = BTreeMap::new();
+        for (key, record) in self.jobs_of(owner).filter(|(_, record)| !record.is_ended()) {
+            documents.insert(key, &record.document);
+        }
+        documents.extend(submitted.iter().copied());
+        let mirrored = documents.iter().filter(|(_, document)| has_copies(document));
+        let mirrored: BTreeSet<&str> = mirrored.map(|(key, _)| key.name.as_str()).collect();
+        for (job, document) in documents {
+            if let Some(holder) = pinned_holder(document).filter(|holder| mirrored.contains(holder)) {
+                return Err(MirrorReason::SharerStays { job: job.clone(), holder: holder.into() }.into());
+            }
+        }
+        Ok(())
+    }
+}
