@@ -190,7 +190,7 @@ bench: build
 # All tests of the pure cores and the simulations, optimised and with many seeds. Some property tests are also larger when they are
 # optimised. A failure prints its seed; SEED=N runs only that seed.
 SEEDS ?= 2000
-SIM   := cargo nextest run --release --locked --profile long --run-ignored all $(addprefix --package ,model ledger placement gossip agent-core simulation)
+SIM   := cargo nextest run --release --locked --profile long --run-ignored all $(addprefix --package ,model ledger placement gossip agent-core mirror-core simulation)
 sim:
 	$(needs) test
 	@SEEDS=$(SEEDS) $(SIM) -E 'not test(=whole::whole_cell)'

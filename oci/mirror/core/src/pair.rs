@@ -63,7 +63,9 @@ impl Pair {
             PairChange::MarkInSync => self.secondary.map(|_| Pair { in_sync: true, ..next }),
             PairChange::Restart => Some(next.with_primary(self.primary)),
             // PROTOCOL promote-in-sync
-            PairChange::Promote => self.secondary.filter(|_| self.in_sync).map(|node| next.with_primary(node)),
+            PairChange::Promote => {
+                self.secondary.filter(|_| self.in_sync).map(|node| next.with_primary(node))
+            }
             PairChange::SetSecondary(node) => {
                 (node != self.primary).then_some(Pair { secondary: Some(node), ..next })
             }

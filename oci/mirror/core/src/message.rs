@@ -1,0 +1,100 @@
+//! The messages between the two copies. A connection delivers them in order, and loses only its tail.
+
+use alloc::vec::Vec;
+
+use model::mirror::Epoch;
+use serde::{Deserialize, Serialize};
+
+use crate::disk::{Baseline, CHUNK_BYTES, Digest, Stored};
+
+/// The longest time for which either side of a healthy connection sends nothing.
+pub const HEARTBEAT_MS: u64 = 250;
+/// No encoded message is larger.
+pub const MAX_MESSAGE_BYTES: usize = CHUNK_BYTES as usize + 64;
+/// The most chunks in one [`Request::Compare`]. The response has a bit for each.
+pub(crate) const MAX_COMPARED_CHUNKS: u64 = u64::BITS as u64;
+
+/// Identifies a connection within one process. The shell never uses a number twice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LinkId(pub u64);
+
+/// A message from the primary. Send it with [`Request::encode`], because serde leaves out the data of a write.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Request {
+    /// Opens a connection, and supersedes all others.
+    Hello { epoch: Epoch },
+    /// Precedes all changes. With `resync`, changes make the copy inconsistent until the next `Flush`.
+    Begin { baseline: Baseline, bytes: u64, resync: bool },
+    /// The only request without a response.
+    Write {
+        offset: u64,
+        #[serde(skip)]
+        data: Vec<u8>,
+    },
+    /// Extends the disk image.
+    Grow { bytes: u64 },
+    /// Asks which of these chunks do not have this digest.
+    Compare { first: u64, count: u64, digest: Digest },
+    /// Asks for a response once all earlier requests are processed.
+    Ping,
+    /// Makes the progress of a resync durable.
+    Checkpoint,
+    /// Makes all writes durable, and says that the copy lacks nothing.
+    Flush,
+    /// The last flush of a primary that stops cleanly.
+    Seal,
+}
+
+/// A message from the secondary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Response {
+    /// Accepts a `Hello`.
+    Welcome(Stored),
+    /// Rejects a `Hello`, because the copy has seen a higher epoch.
+    Fenced,
+    /// Bit `n` is set if chunk `first + n` differs.
+    Compared { differing: u64 },
+    /// The oldest request without a response has succeeded.
+    Done,
+    /// The secondary's process is alive, although its disk may be busy.
+    Heartbeat,
+    /// The secondary's disk has failed.
+    Failed,
+}
+
+/// A message cannot be encoded or decoded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("malformed message between the copies of a mirrored volume")]
+pub struct BadMessage;
+
+impl Request {
+    /// The message without framing. The data of a write is appended, because serde would visit each byte.
+    pub fn encode(&self) -> Result<Vec<u8>, BadMessage> {
+        let mut bytes = postcard::to_allocvec(self).map_err(|_| BadMessage)?;
+        if let Request::Write { data, .. } = self {
+            bytes.extend_from_slice(data);
+        }
+        Ok(bytes)
+    }
+
+    /// The inverse of [`Request::encode`].
+    pub fn decode(bytes: &[u8]) -> Result<Request, BadMessage> {
+        match postcard::take_from_bytes(bytes) {
+            Ok((Request::Write { offset, .. }, data)) => Ok(Request::Write { offset, data: data.to_vec() }),
+            Ok((request, [])) => Ok(request),
+            _ => Err(BadMessage),
+        }
+    }
+}
+
+impl Response {
+    /// The message without framing.
+    pub fn encode(&self) -> Result<Vec<u8>, BadMessage> {
+        postcard::to_allocvec(self).map_err(|_| BadMessage)
+    }
+
+    /// The inverse of [`Response::encode`].
+    pub fn decode(bytes: &[u8]) -> Result<Response, BadMessage> {
+        postcard::from_bytes(bytes).map_err(|_| BadMessage)
+    }
+}

@@ -1,0 +1,235 @@
+//! The copy that serves the file system.
+//!
+//! This file has the file system's and the ledger's side. `link` has the connection and its timeouts, `flushes`
+//! decides when a flush is done, and `resync` finds and sends what the secondary lacks.
+
+mod flushes;
+mod link;
+mod resync;
+mod types;
+
+use alloc::{collections::VecDeque, format};
+
+use self::{
+    flushes::Flushes,
+    link::{Awaited, Link, Phase, Timers},
+    resync::Differences,
+};
+pub use self::{
+    link::{SILENCE_MS, STUCK_MS, TICK_MS},
+    types::{Action, End, FlushId, LinkProblem, PairRequest, StartError, Verification, VerificationState},
+};
+use crate::{
+    disk::{Baseline, Chunked, Disk, DiskError, Stored},
+    message::Request,
+    pair::{Pair, PairChange},
+};
+
+/// The state machine of a primary.
+///
+/// The shell keeps it behind one lock. After each call, and before it unlocks, the shell drains
+/// [`Primary::next_action`] and looks at [`Primary::end`]. Reads go straight to the disk image.
+#[derive(Debug)]
+pub struct Primary<D> {
+    disk: D,
+    stored: Stored,
+    /// The newest pair that the primary has seen.
+    pair: Pair,
+    /// The revision at which the primary asked for `MarkInSync`, for as long as the ledger may say "in sync".
+    promised_at: Option<u64>,
+    /// The secondary has timed out or failed, and has acknowledged no flush since.
+    gave_up: bool,
+    link: Option<Link>,
+    problem: Option<LinkProblem>,
+    timers: Timers,
+    flushes: Flushes,
+    differences: Differences,
+    /// The serial of the last baseline.
+    serial: u64,
+    verification: Option<Verification>,
+    stopping: bool,
+    end: Option<End>,
+    actions: VecDeque<Action>,
+}
+
+impl<D: Disk> Primary<D> {
+    /// Takes over the copy of the node `pair.primary`, and stores the epoch (PROTOCOL mirror-fencing).
+    pub fn start(mut disk: D, stored: Stored, pair: Pair) -> Result<Self, StartError> {
+        if pair.in_doubt {
+            return Err(StartError::InDoubt);
+        }
+        if !stored.consistent {
+            return Err(StartError::Inconsistent);
+        }
+        // Each epoch begins out of sync, and only its primary can change that.
+        if stored.epoch >= pair.epoch || pair.in_sync {
+            return Err(StartError::EpochUsed);
+        }
+        let seal = stored.baseline.filter(|baseline| matches!(baseline, Baseline::Sealed(_)));
+        let stored = Stored { epoch: pair.epoch, consistent: true, baseline: None };
+        disk.store(&stored)?;
+        disk.sync()?;
+        Ok(Primary {
+            disk,
+            stored,
+            pair,
+            promised_at: None,
+            gave_up: false,
+            link: None,
+            problem: None,
+            timers: Timers::default(),
+            flushes: Flushes::default(),
+            differences: Differences::none_from(seal),
+            serial: 0,
+            verification: None,
+            stopping: false,
+            end: None,
+            actions: VecDeque::new(),
+        })
+    }
+
+    /// The next thing that the shell has to do.
+    pub fn next_action(&mut self) -> Option<Action> {
+        self.actions.pop_front()
+    }
+
+    /// Why the primary has ended, if it has.
+    pub fn end(&self) -> Option<&End> {
+        self.end.as_ref()
+    }
+
+    /// The state of the copy.
+    pub fn stored(&self) -> Stored {
+        self.stored
+    }
+
+    /// The size of the disk image.
+    pub fn bytes(&self) -> u64 {
+        self.disk.bytes()
+    }
+
+    /// The newest pair that the primary has seen.
+    pub fn pair(&self) -> Pair {
+        self.pair
+    }
+
+    /// The change that the agent should propose, until this returns something else.
+    pub fn request(&self) -> Option<PairRequest> {
+        if self.promised_at.is_none() || !self.is_serving() {
+            return None;
+        }
+        let change = if self.gave_up || self.differences.baseline.is_none() {
+            PairChange::MarkOutOfSync
+        } else if self.pair.in_sync {
+            return None;
+        } else {
+            PairChange::MarkInSync
+        };
+        Some(PairRequest { revision: self.pair.revision, change })
+    }
+
+    /// Shows the primary the ledger's pair, which may be outdated.
+    pub fn observe(&mut self, pair: Pair) {
+        if pair.revision <= self.pair.revision {
+            return;
+        }
+        if pair.epoch != self.pair.epoch || pair.primary != self.pair.primary {
+            return self.finish(End::Deposed);
+        }
+        // PROTOCOL ask-before-alone. At a later revision, no delayed `MarkInSync` can succeed.
+        let released = self.promised_at.take_if(|at| !pair.in_sync && pair.revision > *at).is_some();
+        if released || pair.in_doubt || pair.secondary != self.pair.secondary {
+            self.close_link();
+        }
+        self.pair = pair;
+        self.advance();
+    }
+
+    /// Writes to both copies, without waiting for the secondary. The shell first waits for
+    /// [`Primary::has_room`], and rejects writes beyond the end of the disk image.
+    pub fn write(&mut self, offset: u64, data: &[u8]) -> Result<(), End> {
+        if !self.is_serving() {
+            return Err(self.end.clone().unwrap_or(End::Stopped));
+        }
+        let written = if self.disk.contains(offset, data) {
+            self.disk.write(offset, data)
+        } else {
+            Err(DiskError(format!("a write at offset {offset} exceeds the disk image")))
+        };
+        written.inspect_err(|error| self.disk_failed(error.clone()))?;
+        let mut offset = offset;
+        for piece in data.chunks(D::CHUNK_BYTES as usize) {
+            self.forward(offset, piece);
+            offset += piece.len() as u64;
+        }
+        Ok(())
+    }
+
+    /// Extends both copies to at least `bytes`. After an error the primary continues with its old size.
+    pub fn grow(&mut self, bytes: u64) -> Result<(), DiskError> {
+        if bytes > self.disk.bytes() && self.is_serving() {
+            self.disk.resize(bytes)?;
+            if self.is_streaming() {
+                self.ask(Request::Grow { bytes }, Awaited::Done);
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the primary because of an error that the shell has seen, for example in a read.
+    ///
+    /// The copy stays consistent, because it may be the only one, and no flush is acknowledged after the error.
+    pub fn disk_failed(&mut self, error: DiskError) {
+        self.finish(End::Disk(error));
+    }
+
+    /// Stops after an unmount, so that the next primary need not compare the copies. The shell continues until
+    /// [`Primary::end`] is set, although it is safe to exit earlier.
+    pub fn stop(&mut self) {
+        if !self.is_serving() {
+            return;
+        }
+        // A sync in the background could consume the error that the seal's sync has to see.
+        if self.has_waiting_flush()
+            || self.phase() != Some(Phase::Live)
+            || self.differences.baseline.is_none()
+        {
+            let end = self.disk.sync().map_or_else(End::Disk, |()| End::Stopped);
+            return self.finish(end);
+        }
+        let sealed = Stored { baseline: Some(Baseline::Sealed(self.stored.epoch)), ..self.stored };
+        if let Err(error) = self.disk.sync().and_then(|()| self.disk.store(&sealed)) {
+            return self.disk_failed(error);
+        }
+        self.stored = sealed;
+        self.stopping = true;
+        self.ask(Request::Seal, Awaited::Seal);
+    }
+
+    fn is_serving(&self) -> bool {
+        self.end.is_none() && !self.stopping
+    }
+
+    /// Whether flushes wait for the secondary. They do so before the ledger is told (PROTOCOL wait-before-in-sync).
+    fn waits_for_secondary(&self) -> bool {
+        self.promised_at.is_some() || self.phase() == Some(Phase::Live)
+    }
+
+    /// Does whatever the last event has made possible.
+    fn advance(&mut self) {
+        if self.is_serving() {
+            match self.advance_resync() {
+                Ok(()) => self.advance_flushes(),
+                Err(error) => self.disk_failed(error),
+            }
+        } else if self.link.is_none() {
+            self.finish(End::Stopped);
+        }
+    }
+
+    fn finish(&mut self, end: End) {
+        self.end.get_or_insert(end);
+        self.close_link();
+        self.fail_flushes();
+    }
+}

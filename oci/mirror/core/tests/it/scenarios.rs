@@ -1,0 +1,144 @@
+//! The costs, timeouts and rare cases that the simulation does not check. Node 0 starts as the primary.
+
+use mirror_core::{LinkId, PairChange, Primary, SILENCE_MS, STUCK_MS, VerificationState};
+use model::{ids::NodeId, mirror::Epoch};
+
+use crate::{disk::CHUNK_BLOCKS, world::World};
+
+/// Returns how long it took.
+fn run_until(world: &mut World, done: impl Fn(&World) -> bool) -> u64 {
+    let start_ms = world.now_ms;
+    while !done(world) {
+        assert!(world.now_ms < start_ms + 60_000, "timed out at {:?}", world.pair());
+        world.run_tick();
+    }
+    assert_eq!(world.oracle.violation, None);
+    world.now_ms - start_ms
+}
+
+fn in_sync() -> World {
+    let mut world = World::new(20 * CHUNK_BLOCKS, None);
+    world.write(0, 0, 20 * CHUNK_BLOCKS);
+    world.flush(0);
+    run_until(&mut world, |world| world.pair().in_sync);
+    world.oracle.acknowledged = 0;
+    world.medium(0).reads = 0;
+    world.medium(1).reads = 0;
+    world
+}
+
+/// Returns how long the flush took.
+fn commit(world: &mut World) -> u64 {
+    let before = world.oracle.acknowledged;
+    world.write(0, 0, 1);
+    world.flush(0);
+    run_until(world, |world| world.oracle.acknowledged > before)
+}
+
+#[test]
+fn a_flush_takes_one_round_trip_in_parallel_with_the_local_sync() {
+    let mut world = in_sync();
+    world.write(0, 0, 1);
+    world.flush(0);
+    world.round_trip();
+    assert_eq!(world.oracle.acknowledged, 0);
+    world.finish_sync(0);
+    assert_eq!(world.oracle.acknowledged, 1);
+    assert!(world.copies_are_equal());
+}
+
+#[test]
+fn a_silent_secondary_is_left_behind_and_later_gets_only_what_changed() {
+    let mut world = in_sync();
+    world.nodes[1].cut_from_peers = true;
+    assert!((SILENCE_MS..SILENCE_MS + 300).contains(&commit(&mut world)));
+    world.cut_power(1, || false);
+    world.nodes[1].cut_from_peers = false;
+    run_until(&mut world, |world| world.pair().in_sync);
+    assert!(world.copies_are_equal());
+    assert_eq!(world.medium(0).reads, 1);
+}
+
+#[test]
+fn a_stuck_disk_gets_more_time_and_throttles_writes() {
+    let mut world = in_sync();
+    world.nodes[1].disk_stuck = true;
+    (0..4).for_each(|_| world.write(0, 0, CHUNK_BLOCKS));
+    assert_eq!(world.drive(0, |core| core.has_room()), Some(false));
+    assert!((STUCK_MS - 300..STUCK_MS + 300).contains(&commit(&mut world)));
+    assert_eq!(world.drive(0, |core| core.has_room()), Some(true));
+}
+
+#[test]
+fn a_short_interruption_keeps_the_secondary_in_sync() {
+    let mut world = in_sync();
+    let pair = world.pair();
+    world.write(0, 9, 1);
+    world.round_trip();
+    world.cut_power(1, || false);
+    commit(&mut world);
+    assert!(world.copies_are_equal());
+    assert_eq!(world.pair(), pair);
+}
+
+#[test]
+fn without_the_ledger_flushes_wait_until_the_secondary_returns() {
+    let mut world = in_sync();
+    world.nodes[0].cut_from_ledger = true;
+    world.nodes[1].cut_from_peers = true;
+    world.flush(0);
+    run_until(&mut world, |world| world.now_ms > 2 * STUCK_MS);
+    assert_eq!(world.oracle.acknowledged, 0);
+    world.nodes[1].cut_from_peers = false;
+    commit(&mut world);
+    assert_eq!(world.drive(0, |core| core.request()), Some(None));
+}
+
+#[test]
+fn holes_are_compared_quickly() {
+    let mut world = World::new(4096 * CHUNK_BLOCKS, None);
+    (0..16).for_each(|group| world.write(0, group * 256 * CHUNK_BLOCKS, 1));
+    assert!(run_until(&mut world, |world| world.pair().in_sync) <= 1_000);
+}
+
+#[test]
+fn a_clean_handover_needs_no_comparison() {
+    let mut world = in_sync();
+    world.write(0, 0, 1);
+    world.drive(0, Primary::stop);
+    world.round_trip();
+    world.change(PairChange::Promote);
+    run_until(&mut world, |world| world.pair().in_sync);
+    assert!(world.copies_are_equal());
+    assert_eq!(world.medium(0).reads + world.medium(1).reads, 0);
+}
+
+#[test]
+fn a_verification_reports_and_repairs_a_difference() {
+    let mut world = in_sync();
+    world.medium(1).durable[17] = 0;
+    world.medium(1).drop_clean_pages();
+    assert_eq!(world.drive(0, Primary::verify), Some(true));
+    run_until(&mut world, |world| !world.pair().in_sync);
+    run_until(&mut world, |world| world.pair().in_sync);
+    let result = world.drive(0, |core| core.verification()).flatten().unwrap();
+    assert_eq!(result.state, VerificationState::Finished);
+    assert_eq!(result.differing_chunks, 1);
+    assert!(world.copies_are_equal());
+}
+
+#[test]
+fn a_copy_with_a_higher_epoch_deposes_the_primary_even_after_a_recovery() {
+    let mut world = in_sync();
+    world.kill(1);
+    world.medium(1).stored.epoch = Epoch(9);
+    world.ledger.push(world.pair().recovered());
+    run_until(&mut world, |world| world.nodes[0].primary.is_none());
+}
+
+#[test]
+fn a_connection_to_another_node_than_the_secondary_is_not_used() {
+    let mut world = in_sync();
+    world.drive(0, |core| core.connected(LinkId(99), NodeId(2)));
+    assert_ne!(world.drive(0, |core| core.link()).flatten(), Some(LinkId(99)));
+}
