@@ -140,6 +140,7 @@ def reads():
     call("POST", "/whatif/run", {"documents": [HUGE]})
     call("POST", "/whatif/more", {"document": WEB | {"name": "other"}})
     call("GET", "/images/ports", query={"reference": "hello:1"})
+    call("GET", TASK + "/volumes/mirror", status=404)
     for method, path in sorted(unused):
         if method == "GET":
             call(method, path)
@@ -235,6 +236,8 @@ def backups():
         call("POST", TASK + "/volumes/backup", status=404)
         call("POST", TASK + "/volumes/restore", status=404)
         call("POST", TASK + "/volumes/move", {"to": "none"}, status=404)
+        call("POST", TASK + "/volumes/verify", status=404)
+        call("POST", TASK + "/volumes/promote", status=404)
         call("POST", TASK + "/volumes/files", {"volume": "none"}, status=404)
         call("POST", TASK + "/volumes/rm-files", {"volume": "none", "paths": ["a"]}, status=404)
         call("POST", "/store/schedule")

@@ -14,6 +14,7 @@ pub mod domains;
 pub mod endpoint;
 pub mod images;
 pub mod job;
+pub mod mirrors;
 pub mod node;
 mod public;
 pub mod schedule;

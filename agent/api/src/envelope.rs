@@ -7,7 +7,7 @@ use crate::{
     documents::{
         Coverage, List, Single, advice, backups,
         cell::{freeze::Frozen, propagation, recovery, rotation, upgrades},
-        change, diff, doctor, images, job, node, usage, volumes, why,
+        change, diff, doctor, images, job, mirrors, node, usage, volumes, why,
     },
     http,
     observe::{monitoring, problems, series, sql, summary, traffic},
@@ -135,6 +135,7 @@ impl Response for http::Link {}
 impl Response for images::ImagePorts {}
 impl Response for images::ImageRemoved {}
 impl Response for images::RegistryLogin {}
+impl Response for mirrors::VolumesVerified {}
 impl Response for monitoring::TaskMetrics {}
 impl Response for node::Left {}
 impl Response for node::Invited {}

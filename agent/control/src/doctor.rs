@@ -10,7 +10,7 @@ use agent_core::{
     domains::Domains,
     explain::{
         doctor::{self as core, CellFacts, diagnose, workers::WITHOUT_FULL_NODE},
-        documents,
+        documents, mirrors,
     },
     services::LocalServices,
 };
@@ -231,6 +231,7 @@ pub(crate) async fn examine_with(
         .placer
         .read(|core| core.unavailable_volumes().into_iter().take(MAX_UNAVAILABLE_VOLUMES).cloned().collect());
     let unavailable_volumes = unavailable_volumes.await.unwrap_or_default();
+    let mirror_issues = examiner.placer.read(mirrors::issues).await.unwrap_or_default();
     let held_jobs =
         recovery::held_jobs(&examiner.cell, &examiner.placer).await.into_keys().take(MAX_HELD_JOBS).collect();
     let orphans = orphans::list(examiner.containers.tree.clone()).await;
@@ -279,6 +280,7 @@ pub(crate) async fn examine_with(
         not_reporting: silent.unwrap_or_default(),
         brake,
         unavailable_volumes,
+        mirror_issues,
         held_jobs,
         warnings,
         tenant_limits: examiner.journal.tenant_limits(),

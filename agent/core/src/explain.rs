@@ -4,6 +4,7 @@
 pub mod diagnosis;
 pub mod doctor;
 pub mod documents;
+pub mod mirrors;
 pub mod problems;
 pub mod refusals;
 pub mod summary;

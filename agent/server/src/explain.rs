@@ -5,6 +5,7 @@ pub mod offline;
 mod reachability;
 
 use agent_control::doctor::{self, Examiner};
+use agent_core::explain::mirrors;
 use agent_images::Images;
 use agent_member::node_handle::NodeHandle;
 use api::{
@@ -42,11 +43,12 @@ impl ReadHandler for calls::ExplainJob {
         Query::from_state(move |core| {
             let rows = core.job_tasks(&job);
             let cell = read::forecast(core);
+            let mirrors = mirrors::of_job(core, &job);
             let scaling = core.scaling_status(&job);
             Box::new(move |seen, coverage| {
                 let why = question.why_job(&job, &cell?, &rows, seen, coverage)?;
                 let may_read = seen.ledger.may_read_job(&question.stamp.principal, &job);
-                Ok(WhyJob { scaling: scaling.filter(|_| may_read), ..why })
+                Ok(WhyJob { scaling: scaling.filter(|_| may_read), mirrors, ..why })
             })
         })
         .in_own_thread()
@@ -76,12 +78,13 @@ impl ReadHandler for calls::ExplainTask {
         Query::from_state(move |core| {
             let mut rows = core.job_tasks(&job);
             rows.retain(|row| row.key.index == self.index);
+            let mirror = mirrors::of_task(core, &job, self.index);
             let cell = read::forecast(core);
             Box::new(move |seen, coverage| {
                 let cell = cell?;
                 let whys = question.why_each(&job, &cell, &rows, false);
                 let diagnosis = question.diagnose(&job, &cell, &rows, &whys).pop();
-                let why = whys.into_iter().next().map(|why| Why { diagnosis, ..why });
+                let why = whys.into_iter().next().map(|why| Why { diagnosis, mirror, ..why });
                 let document = why.ok_or_else(|| no_such_task(&seen.ledger, &job, self.index))?;
                 Ok(Single { coverage, document })
             })

@@ -8,6 +8,7 @@ mod image_checks;
 mod image_volumes;
 mod lifecycle;
 pub(crate) mod locate;
+mod mirror_notes;
 mod start;
 pub(crate) mod submit;
 mod watch;

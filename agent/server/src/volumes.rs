@@ -1,6 +1,7 @@
 //! Requests that list, move, rename and delete volumes, or access their files.
 
 mod list;
+mod mirrors;
 mod records;
 mod removal;
 
@@ -13,7 +14,7 @@ use agent_control::{
     volumes::LocalVolumes,
 };
 use api::calls;
-use model::{ids::JobKey, volume::VolumeKey};
+use model::{error::Refusal, ids::JobKey, volume::VolumeKey};
 use wire::peer_request::VolumeSelector;
 
 use crate::{
@@ -25,14 +26,6 @@ use crate::{
         handler::{Client, DirectHandler, Responded},
     },
 };
-
-impl DirectHandler for calls::ListVolumes {
-    type State = ();
-
-    async fn respond(self, cx: &Context<'_>, _: &(), _: Client<'_>) -> Responded<Self> {
-        Ok(list::list(cx).await?)
-    }
-}
 
 impl DirectHandler for calls::RemoveVolumes {
     type State = LocalVolumes;
@@ -77,6 +70,9 @@ impl DirectHandler for calls::MoveVolumes {
 
     async fn respond(self, cx: &Context<'_>, backups: &Backups, client: Client<'_>) -> Responded<Self> {
         let task = volume_key(cx, &self.job, self.index).await;
+        if mirrors::is_mirrored(cx, &task) {
+            return mirrors::move_primary(cx, self, client.out).await;
+        }
         with_progress(
             client.out,
             moving::request(backups, &cx.stamp.principal, task, Destination::Node(self.to)),
@@ -90,6 +86,9 @@ impl DirectHandler for calls::EvacuateVolumes {
 
     async fn respond(self, cx: &Context<'_>, backups: &Backups, client: Client<'_>) -> Responded<Self> {
         let task = volume_key(cx, &self.job, self.index).await;
+        if mirrors::is_mirrored(cx, &task) {
+            return Err(Refusal::invalid("the volumes are mirrored, so the drain itself moves them").into());
+        }
         with_progress(
             client.out,
             moving::request(backups, &cx.stamp.principal, task, Destination::AwayFrom(self.from)),

@@ -56,6 +56,9 @@ pub enum Failure {
     /// `covey doctor` found problems and has already printed them.
     #[error("the cell has {wrong} problem{}", if *wrong == 1 { "" } else { "s" })]
     ProblemsFound { wrong: usize },
+    /// `covey volume verify` has already printed the difference.
+    #[error("the copies differ")]
+    CopiesDiffer,
     /// Some jobs could not be changed. Their errors have already been printed.
     #[error("{wrong} job{} not changed", if *wrong == 1 { " was" } else { "s were" })]
     JobsNotChanged { wrong: usize },
@@ -196,7 +199,7 @@ impl Failure {
             Failure::Output(_) | Failure::Copy(_) => (ErrorCode::Io, None),
             Failure::CommandExited(_) => (ErrorCode::Ended, None),
             Failure::Unsettled { hint, .. } => (ErrorCode::Unsettled, Some(hint.as_str())),
-            Failure::ProblemsFound { .. } => (ErrorCode::Unwell, None),
+            Failure::CopiesDiffer | Failure::ProblemsFound { .. } => (ErrorCode::Unwell, None),
             Failure::JobsNotChanged { .. } => (ErrorCode::Refused, None),
             Failure::TestsFailed { .. } => (ErrorCode::Failed, None),
             Failure::Interrupted { hint, .. } => (ErrorCode::Interrupted, Some(hint.as_str())),
@@ -219,7 +222,10 @@ impl Failure {
             }
             // This program built the message, so it is safe. `printable` would join its lines.
             Failure::Unsettled { message, .. } => format!("covey: {message}"),
-            Failure::Interrupted { .. } | Failure::ProblemsFound { .. } | Failure::JobsNotChanged { .. } => {
+            Failure::Interrupted { .. }
+            | Failure::CopiesDiffer
+            | Failure::ProblemsFound { .. }
+            | Failure::JobsNotChanged { .. } => {
                 format!("covey: {self}")
             }
             // The message has one clause for the cell and one for the registry, and no error code of its own.

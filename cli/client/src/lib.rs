@@ -163,7 +163,10 @@ fn report(out: &Output, action: &str, result: Result<(), Failure>, failed: u8) -
             // These commands have already printed their one document.
             let has_printed = matches!(
                 why,
-                Failure::ProblemsFound { .. } | Failure::JobsNotChanged { .. } | Failure::TestsFailed { .. }
+                Failure::ProblemsFound { .. }
+                    | Failure::CopiesDiffer
+                    | Failure::JobsNotChanged { .. }
+                    | Failure::TestsFailed { .. }
             );
             if !out.is_json() {
                 say!("{}", why.explain(action));

@@ -135,6 +135,10 @@ const CALLS: &str = r#"
 {"backups": {"list_backups": {JOB, "index": 0}}}
 {"backups": {"restore_volumes": {JOB, "index": 0, "on": "none", "replace": false}}}
 {"volumes": {"move_volumes": {JOB, "index": 0, "to": "none"}}}
+{"volumes": {"show_mirror": {JOB, "index": 0}}}
+{"volumes": {"set_mirror_target": {JOB, "index": 0, "to": "none"}}}
+{"volumes": {"verify_volumes": {JOB, "index": 0}}}
+{"volumes": {"promote_copy": {JOB, "index": 0}}}
 {"volumes": {"evacuate_volumes": {JOB, "index": 0, "from": "none"}}}
 {"volumes": {"access_files": {JOB, "index": 0, "request": {"list": {"volume": "none", "path": ""}}}}}
 {"volumes": {"access_files": {JOB, "index": 0, "request": {"delete": {"volume": "none", "paths": ["a"]}}}}}
@@ -300,11 +304,11 @@ fn every_verb_has_a_request() {
 /// Calls that reach into a job. Their action is `entering`, so the receiving node checks the job's rights.
 const ENTER_DIRECTLY: &str =
     "Exec CopyOut CopyIn PortForward RemoveVolumes MoveVolumes EvacuateVolumes AccessFiles
-    BackUpVolumes RestoreVolumes";
+    BackUpVolumes RestoreVolumes VerifyVolumes";
 /// Calls that propose a command, for which the ledger checks the job's rights.
 const ENTER_BY_COMMAND: &str =
     "Run RunAll Stop Restart Scale UnpinCount DeleteJob Trigger ControlUpdate SetSecret RemoveSecret
-    ForgetVolumes StartEmpty RenameVolumes Start StartAll";
+    ForgetVolumes StartEmpty RenameVolumes Start StartAll SetMirrorTarget PromoteCopy";
 /// Calls that are no way into a job. An image name is private to its user, and a job keeps the digest that it was
 /// submitted with.
 const STAY_OUTSIDE: &str = "ListUsers ListQuotas CreateHttpKey EndHttpKeys ListAlerts SetAlerts RemoveRule ListBackups
@@ -312,7 +316,7 @@ const STAY_OUTSIDE: &str = "ListUsers ListQuotas CreateHttpKey EndHttpKeys ListA
     Advise Diagnose ListImages InspectImage PullImage UploadImage ListJobs FindJobs ShowJob SummarizeJob ListVersions
     DiffJobs Watch ListNodes SummarizeNode ListEvents ShowUsage ShowSeries ShowPastUsage Sql ListTables Export ShowTop
     ShowMetrics ListSecrets ListTasks ShowTask ListEndpoints Logs ListVolumes ListLimits RemoveImage ListDomains
-    ShowPropagation ShowTraffic ReadAccessLog";
+    ShowPropagation ShowTraffic ReadAccessLog ShowMirror";
 
 #[test]
 fn every_call_of_a_user_declares_whether_it_is_a_way_into_a_job() {

@@ -131,7 +131,7 @@ fn a_node_is_drained_and_leaves() {
         }
         _ => vec![progress(0), progress(1), item(json!({"name": "n1", "ended": 1})), end()],
     });
-    let said = "draining n2: its tasks move to other nodes, except tasks that have volumes on it\nnote: while n2 is off, 2 of 3 voters are left\n`covey drain n2 --wait` returns when no task is left on it\n";
+    let said = "draining n2: its tasks move to other nodes, except tasks with unmirrored volumes on it\nnote: while n2 is off, 2 of 3 voters are left\n`covey drain n2 --wait` returns when no task is left on it\n";
     assert_eq!(fake.covey(&["drain", "n2"]).out, said);
     assert_eq!(fake.covey(&["undrain", "n2"]).out, "n2 was not drained\n");
     let done = fake.covey(&["leave", "--deadline", "1m"]);

@@ -1,9 +1,11 @@
 //! The self-diagnosis that each node performs for `covey doctor`, including whether it can reach the other
 //! nodes.
 
+use api::documents::mirrors::TaskMirror;
 use model::{
     ids::{JobKey, NodeId},
     job::{network::Group, stack::Published},
+    mirror::MirrorId,
     network::NetworkProblem,
     resources::Resources,
     task::OomKills,
@@ -61,6 +63,9 @@ pub struct NodeDiagnosis {
     /// The first few volumes that tasks are waiting for. Only the placer sets this.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unavailable_volumes: Vec<model::volume::UnavailableVolume>,
+    /// The first few problems with mirrored volumes. Only the placer sets this.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub mirror_issues: Vec<MirrorIssue>,
     /// The jobs whose tasks are held after a recovery. Only the placer sets this.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub held_jobs: Vec<JobKey>,
@@ -99,6 +104,18 @@ impl NodeDiagnosis {
     pub fn ping_to(&self, node: NodeId) -> Option<&Reachability> {
         self.peers.iter().find(|ping| ping.node == node)
     }
+}
+
+/// Something about mirrored volumes that needs attention. Nodes are given by name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum MirrorIssue {
+    /// A task's volumes are not in sync, are almost full, or cannot grow.
+    Unhealthy(Box<TaskMirror>),
+    /// A node cannot hold copies, and some volumes lack a second copy.
+    UnfitNode { node: String, obstacle: String },
+    /// A node keeps a copy that the ledger does not know.
+    UnknownCopy { node: String, id: MirrorId, bytes: u64 },
 }
 
 /// A limit that a tenant has reached on a node.

@@ -6,7 +6,7 @@ use model::ids::NodeId;
 
 use super::{
     declaration::calls,
-    route::{Change, Direct},
+    route::{Change, Direct, Read},
 };
 use crate::{
     JobName,
@@ -14,8 +14,9 @@ use crate::{
     backups::FilesRequest,
     bounds::{Bounded, Checked, MAX_NAME, MAX_PATH, Texts},
     documents::{
-        List,
+        List, Single,
         backups::VolumesCopied,
+        mirrors::{CopyPromoted, MirrorTargetSet, TaskMirror, VolumesVerified},
         volumes::{VolumeFiles, Volumes, VolumesForgotten, VolumesRemoved, VolumesRenamed},
     },
 };
@@ -33,7 +34,7 @@ calls! {
 
     /// Lists all volumes, including those on nodes that are gone.
     pub struct ListVolumes {} -> List<Volumes> {
-        route: Direct,
+        route: Read,
         verb: Verb::new("volume ls", Need::Login, Audited::IfDenied),
     }
 
@@ -118,6 +119,55 @@ calls! {
         route: Direct,
         verb: MoveVolumes::VERB,
         action: |call, action| action.entering(&call.job, call.index).with("away from").with(&call.from),
+    }
+
+    /// Shows the state of a task's mirrored volumes.
+    pub struct ShowMirror {
+        job: JobName,
+        index: u32,
+    } -> Single<TaskMirror> {
+        route: Read,
+        verb: ListVolumes::VERB,
+    }
+
+    /// Asks the placer to make a node the primary, as the first step of [`MoveVolumes`] for mirrored volumes. Naming the
+    /// current primary cancels a move.
+    pub struct SetMirrorTarget {
+        job: JobName,
+        index: u32,
+        to: String [MAX_NAME],
+    } -> MirrorTargetSet {
+        route: Change,
+        verb: MoveVolumes::VERB,
+        action: |call, action| action.on(&call.job, Some(call.index)).with(&call.to),
+    }
+
+    /// Compares the two copies of a task's mirrored volumes.
+    pub struct VerifyVolumes {
+        job: JobName,
+        index: u32,
+    } -> VolumesVerified {
+        route: Direct,
+        verb: Verb::new("volume verify", Need::Change, Audited::AtStart),
+        action: |call, action| action.entering(&call.job, call.index),
+    }
+
+    /// Makes an out-of-sync copy of a task's mirrored volumes the primary.
+    pub struct PromoteCopy {
+        job: JobName,
+        index: u32,
+        /// The node of the copy. Required if several copies are usable.
+        on: Option<String> [MAX_NAME],
+        /// Without this, the call fails with a description of what would be lost.
+        #[serde(default)]
+        accept_loss: bool,
+    } -> CopyPromoted {
+        route: Change,
+        verb: Verb::new("volume promote", Need::Change, Audited::AtEnd),
+        action: |call, action| {
+            action.on(&call.job, Some(call.index)).each("--on ", &call.on).flag("--accept-loss", call.accept_loss)
+        },
+        events: ["volume_promoted"],
     }
 
     /// Lists or deletes files in a volume.

@@ -182,6 +182,9 @@ pub struct JobDetails {
     /// Why an autoscaled service has its count. Only present for users who may read the job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scaling: Option<ScalingStatus>,
+    /// The mirrored volumes of up to 100 tasks, starting with those that need attention.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub mirrors: Vec<super::mirrors::TaskMirror>,
 }
 
 /// The range and the load of an autoscaled service.

@@ -112,6 +112,9 @@ pub struct BlockedTask {
     pub index: u32,
     /// Why the task cannot move.
     pub text: String,
+    /// The task has mirrored volumes, so the drain waits for their handover even after its deadline.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub mirrored: bool,
 }
 
 /// Whether a node is reachable.
@@ -157,6 +160,9 @@ pub struct NodeVolumes {
     pub names: BTreeSet<String>,
     /// The disk space used by the volumes, as last measured.
     pub bytes: u64,
+    /// Whether the volumes have `copies = 2`, with this node as their primary.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub mirrored: bool,
 }
 
 /// The output of `covey label`.

@@ -78,6 +78,7 @@ fn the_public_view_of_a_job_hides_every_field_that_is_not_listed() {
         schedule: Some(Default::default()),
         summary: Some(ledger::Summary { hash: "ab".into(), count: 1, succeeded: 1, failed: 0 }),
         scaling: Some(Default::default()),
+        mirrors: vec![Default::default()],
     };
     let empty = json!(JobDetails::default());
     let view = json!(full.public_view());

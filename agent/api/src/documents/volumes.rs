@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     List, OpenEnum,
+    mirrors::MirrorStatus,
     node::{NodeState, NodeVolumes},
 };
 
@@ -32,6 +33,9 @@ pub struct Volumes {
     /// Whether the volumes are on a node outside the cell. In that case, deleting them only deletes the
     /// record.
     pub outside_cell: bool,
+    /// The state of the two copies, if the volumes are mirrored. `node` is then the primary.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<MirrorStatus>,
 }
 
 /// The output of `covey volume rm`.

@@ -28,6 +28,9 @@ pub struct WhyJob {
     /// Why an autoscaled service has its count. Only present for users who may read the job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scaling: Option<super::job::ScalingStatus>,
+    /// The mirrored volumes of up to 100 tasks, starting with those that need attention.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub mirrors: Vec<super::mirrors::TaskMirror>,
 }
 
 /// The cause of a failure, and what would help.
@@ -125,6 +128,9 @@ pub struct Why {
     /// Why the task fails. Only present in the response for a single task, for users who may read the job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub diagnosis: Option<Diagnosis>,
+    /// The task's mirrored volumes. Only present in the response for a single task.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<super::mirrors::TaskMirror>,
 }
 
 /// A reason why a task cannot run.

@@ -103,6 +103,10 @@ pub enum ProblemKind {
     Unhealthy,
     /// Tasks run, but have failed repeatedly.
     Restarting,
+    /// Mirrored volumes have only one current copy, so their tasks cannot fail over.
+    VolumeDegraded,
+    /// Mirrored volumes are at least 80 % full.
+    VolumeFull,
     /// An update has failed, and was halted or rolled back.
     UpdateFailed,
     /// An update is paused, or waits for `covey promote`.

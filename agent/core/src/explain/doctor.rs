@@ -7,6 +7,7 @@ mod brake;
 mod domains;
 mod memory;
 mod mesh;
+mod mirrors;
 mod network;
 mod node;
 mod own;
@@ -149,6 +150,7 @@ pub fn diagnose(facts: &CellFacts) -> Vec<Finding> {
     found.extend(facts.examined.values().flat_map(tenants::reached_limits));
     brake::brake(facts, &mut found);
     volumes::unavailable(facts, &mut found);
+    found.extend(facts.examined.values().flat_map(|node| &node.mirror_issues).flat_map(mirrors::findings));
     recovery::recovery(facts, &mut found);
     memory::killed(facts, &mut found);
     found.extend(facts.examined.values().filter_map(|node| backups::missed(node, facts.now_ms)));
@@ -213,7 +215,7 @@ fn note(kind: &'static str, nodes: Vec<String>, text: String, means: &str, hint:
 
 /// Formats a duration such as `90 s` or `3 h`, rounded down to the largest unit that gives a value of at
 /// least 2.
-fn approximate_duration(ms: u64) -> String {
+pub(super) fn approximate_duration(ms: u64) -> String {
     match ms / 1000 {
         s @ 0..120 => format!("{s} s"),
         s @ 120..7200 => format!("{} min", s / 60),

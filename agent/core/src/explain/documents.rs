@@ -122,7 +122,7 @@ pub fn node(row: &NodeRow, seen: &Seen) -> Node {
         prod_reserve: row.allocatable.prod_reserve.clone(),
         short: row.short.clone(),
         tasks: row.tasks,
-        volumes: info.map(|i| volumes(&i.volumes)).unwrap_or_default(),
+        volumes: info.map(|i| volumes(&i.volumes, row.id, &seen.ledger)).unwrap_or_default(),
         blocks: seen.ledger.roster.get(&row.id).into_iter().flat_map(|it| it.network.blocks.all()).collect(),
         network_problem: info.and_then(|i| i.network.problem.clone()),
         paths: paths(row, seen).filter(|_| state != NodeState::Gone),
@@ -149,7 +149,16 @@ fn paths(row: &NodeRow, seen: &Seen) -> Option<NodePaths> {
 }
 
 /// One row for each task index.
-fn volumes(held: &BTreeMap<String, BTreeMap<u32, IndexVolumes>>) -> Vec<NodeVolumes> {
+fn volumes(
+    held: &BTreeMap<String, BTreeMap<u32, IndexVolumes>>,
+    node: NodeId,
+    ledger: &Ledger,
+) -> Vec<NodeVolumes> {
+    // After a failover, the last report of the former primary still lists the volumes.
+    let has_failed_over = |held: &IndexVolumes| {
+        let mirror = held.mirror.and_then(|id| ledger.volumes.mirror(id));
+        mirror.is_some_and(|(_, mirror)| mirror.pair.primary != node)
+    };
     let rows =
         held.iter().flat_map(|(job, indexes)| indexes.iter().map(move |(index, held)| (job, index, held)));
     let row = |(job, index, held): (&String, &u32, &IndexVolumes)| {
@@ -157,9 +166,9 @@ fn volumes(held: &BTreeMap<String, BTreeMap<u32, IndexVolumes>>) -> Vec<NodeVolu
         let owner = owner.to_owned();
         let job = name.to_owned();
         let names = held.names.clone();
-        NodeVolumes { owner, job, index: *index, names, bytes: held.bytes }
+        NodeVolumes { owner, job, index: *index, names, bytes: held.bytes, mirrored: held.mirror.is_some() }
     };
-    rows.map(row).collect()
+    rows.filter(|(_, _, held)| !has_failed_over(held)).map(row).collect()
 }
 
 /// An item of `covey tasks`.
@@ -215,6 +224,7 @@ pub fn why(row: &TaskRow, why: &Why) -> why::Why {
         timed_out: why.timed_out,
         fixes: why.fixes.clone(),
         diagnosis: None,
+        mirror: None,
     }
 }
 
@@ -251,6 +261,7 @@ pub fn whole_job(
         document: if record.summary.is_none() { record.document.value() } else { Default::default() },
         summary: record.summary.clone(),
         scaling: None,
+        mirrors: Vec::new(),
         versions: record.versions.iter().map(version).collect(),
         tasks: tasks.iter().map(task).collect(),
         settled: settled_document(settled),

@@ -2,6 +2,7 @@
 
 mod cell;
 mod kinds;
+mod mirror_status;
 mod status;
 
 use api::observe::summary::{Condition, JobFilter};

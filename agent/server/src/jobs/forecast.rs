@@ -120,7 +120,7 @@ impl Question {
             .map(|wanted| system::excluded(wanted, &cell.view).iter().map(ToString::to_string).collect());
         let whys = self.why_each(job, cell, rows, true);
         let diagnoses = self.diagnose(job, cell, rows, &whys);
-        Ok(WhyJob { list: list(seen, coverage, whys), names: None, excluded, diagnoses, scaling: None })
+        Ok(WhyJob { list: list(seen, coverage, whys), excluded, diagnoses, ..WhyJob::default() })
     }
 
     /// Finds out why the tasks in `rows` fail. The result quotes the job's definition, so only its readers get one.

@@ -7,6 +7,7 @@ use agent_control::errors::invalid;
 use agent_core::{
     explain::{
         documents::{self, Seen},
+        mirrors,
         summary::Survey,
     },
     place::PlacerCore,
@@ -171,6 +172,7 @@ pub(crate) fn whole_job(core: &PlacerCore, job: JobKey) -> Show<JobDetails> {
     let tasks = core.job_tasks(&job);
     let schedule = core.schedule(&job);
     let scaling = core.scaling_status(&job);
+    let mirrors = mirrors::of_job(core, &job);
     let settled = core.rollout_status(&job);
     let update = core.update_status(&job);
     let unavailable = core.budget_use(&job, &tasks);
@@ -188,7 +190,7 @@ pub(crate) fn whole_job(core: &PlacerCore, job: JobKey) -> Show<JobDetails> {
             coverage,
         );
         let unavailable = unavailable.filter(|_| !seen.stale);
-        Ok(JobDetails { schedule, scaling, unavailable, ..details })
+        Ok(JobDetails { schedule, scaling, unavailable, mirrors, ..details })
     })
 }
 

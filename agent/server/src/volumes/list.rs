@@ -1,29 +1,46 @@
 //! `covey volume ls`: combines the nodes' reports with the ledger's records for nodes that have not reported.
 
+use std::collections::BTreeMap;
+
+use agent_core::explain::{documents, mirrors};
 use api::{
     calls,
     documents::{
-        List,
+        mirrors::MirrorStatus,
         node::{Node, NodeState, NodeVolumes},
         volumes::Volumes,
     },
 };
 use ledger::Ledger;
-use model::{error::Refusal, volume::VolumeKey};
+use model::volume::VolumeKey;
 
-use crate::request::{context::Context, gather};
+use crate::request::{
+    context::Context,
+    read::{Query, ReadHandler, list},
+};
 
-pub(crate) async fn list(cx: &Context<'_>) -> Result<List<Volumes>, Refusal> {
-    let nodes = gather::read(cx, calls::ListNodes {}).await?.decode()?;
-    if !nodes.coverage.stale {
-        // A job that was started a moment ago must count as a user of its volumes.
-        cx.cell.catch_up().await;
+type Mirrors = BTreeMap<VolumeKey, MirrorStatus>;
+
+impl ReadHandler for calls::ListVolumes {
+    type State = ();
+
+    fn query(self, _: &Context<'_>) -> Query<Self::Response> {
+        Query::from_state(|core| {
+            let rows = core.nodes();
+            let mut statuses = Mirrors::new();
+            if let Some((intent, view)) = core.view() {
+                let all = intent.volumes.mirrors();
+                statuses.extend(all.map(|(key, mirror)| (key.clone(), mirrors::status(mirror, view))));
+            }
+            Box::new(move |seen, coverage| {
+                let nodes: Vec<Node> = rows.iter().map(|row| documents::node(row, seen)).collect();
+                Ok(list(seen, coverage, items(&nodes, &seen.ledger, statuses)))
+            })
+        })
     }
-    let items = items(&nodes.items, &cx.ledger());
-    Ok(List { as_of: nodes.as_of, coverage: nodes.coverage, items })
 }
 
-fn items(nodes: &[Node], ledger: &Ledger) -> Vec<Volumes> {
+fn items(nodes: &[Node], ledger: &Ledger, mut statuses: Mirrors) -> Vec<Volumes> {
     let mut items = Vec::new();
     for node in nodes {
         for volumes in &node.volumes {
@@ -60,6 +77,13 @@ fn items(nodes: &[Node], ledger: &Ledger) -> Vec<Volumes> {
     }
     items.extend(unreported);
     items.sort_by(|a, b| (&a.0, &a.2.node).cmp(&(&b.0, &b.2.node)));
+    for (key, node, item) in &mut items {
+        // Another node may still have outdated plain volumes of the same task.
+        if ledger.volumes.get(key).is_some_and(|record| record.copy.node == *node) {
+            item.mirror = statuses.remove(key);
+            item.volumes.mirrored = item.mirror.is_some();
+        }
+    }
     items.into_iter().map(|(key, _, item)| describe(key, item, ledger)).collect()
 }
 

@@ -13,12 +13,32 @@ const BACKUPS_INTERVAL_MS = 60_000;
 const SHORT_ID_LENGTH = 8;
 const HEADS = ['Volumes', 'Node', 'Size', 'State'];
 
+function mirrorState(mirror) {
+  const { state, secondary, reason } = mirror;
+  const remarks = [reason, mirror.moving_to && `moving to ${mirror.moving_to}`].filter(Boolean).join('; ');
+  const details = remarks && html` <span class="faint">${remarks}</span>`;
+  if (state === 'in_sync') return html`in sync with ${nodeLink(secondary)}${details}`;
+  if (state !== 'resyncing') return html`<span class="bad">${state}</span>${details}`;
+  return html`<span class="wait">${`resyncing ${mirror.resync_percent} %`}</span> to ${nodeLink(secondary)}${details}`;
+}
+
+function sizeOf({ mirror, unreported, bytes }) {
+  if (!mirror) return !unreported && size(bytes);
+  const total = size(mirror.size_bytes);
+  return mirror.used_percent === null ? total : `${mirror.used_percent} % of ${total}`;
+}
+
+function useOf(volumes) {
+  if (volumes.set_aside_from) return `set aside from ${volumes.set_aside_from}`;
+  return volumes.unused.length > 0 ? `unused: ${volumes.unused.join(', ')}` : 'in use';
+}
+
 function stateOf(volumes) {
+  if (volumes.mirror) return html`${useOf(volumes)}, ${mirrorState(volumes.mirror)}`;
   if (volumes.outside_cell) return html`<span class="lost">on a node outside the cell</span>`;
   if (volumes.state !== 'alive') return html`<span class="bad">its node is ${volumes.state}</span>`;
   if (volumes.unreported) return html`<span class="bad">missing from its node</span>`;
-  if (volumes.set_aside_from) return `set aside from ${volumes.set_aside_from}`;
-  return volumes.unused.length > 0 ? `unused: ${volumes.unused.join(', ')}` : 'in use';
+  return useOf(volumes);
 }
 
 const key = volumes => `${nameOf(volumes)} ${volumes.node}`;
@@ -26,7 +46,7 @@ const key = volumes => `${nameOf(volumes)} ${volumes.node}`;
 const cells = volumes => [
   tags(volumes.names),
   nodeLink(volumes.node),
-  !volumes.unreported && size(volumes.bytes),
+  sizeOf(volumes),
   stateOf(volumes),
 ];
 

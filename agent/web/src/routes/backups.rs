@@ -5,8 +5,9 @@ use api::{
     backups::{FilesRequest, NewStore},
     calls,
     documents::{
-        List,
+        List, Single,
         backups::{Backup, PartRestored, SnapshotPart, Store, VolumesCopied},
+        mirrors::{CopyPromoted, TaskMirror, VolumesVerified},
         volumes::VolumeFiles,
     },
 };
@@ -39,6 +40,19 @@ pub(super) fn volumes() -> Vec<Route> {
         route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/move", "Moves a task with its volumes to a node",
             (to: String) -> VolumesCopied,
             |c| calls::MoveVolumes { job: c.job()?, index: c.path("index")?, to }),
+        route!(GET "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/mirror", "Shows the state of a task's mirrored volumes",
+            () -> Single<TaskMirror>,
+            |c| calls::ShowMirror { job: c.job()?, index: c.path("index")? }),
+        route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/verify", "Compares the two copies of a task's mirrored volumes",
+            () -> VolumesVerified,
+            |c| calls::VerifyVolumes { job: c.job()?, index: c.path("index")? }),
+        route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/promote", "Makes an out-of-sync copy of mirrored volumes the primary", (
+            /// The node of the copy. Required if several copies are usable.
+            on: Option<String>,
+            /// Without this, the request fails with a description of what would be lost.
+            accept_loss: bool = false,
+        ) -> CopyPromoted,
+            |c| calls::PromoteCopy { job: c.job()?, index: c.path("index")?, on, accept_loss }),
         route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/files", "Lists a directory in a volume, largest entries first", (
             volume: String,
             /// The directory, relative to the volume.

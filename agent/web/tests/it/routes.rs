@@ -8,8 +8,8 @@ use crate::support::{FULL, Site};
 
 /// Streams of bytes in both directions; and a key must not make or end other keys, or change which authority a node trusts. Only
 /// the machine's service manager announces a shutdown. An invitation needs a command that waits on the new machine.
-/// The last three are steps of commands: of `volume rm`, of `drain`, and of `snapshot save` with a key.
-const WITHOUT_ROUTE: [&str; 14] = [
+/// The last four are steps of commands: of `volume rm`, of `volume move`, of `drain`, and of `snapshot save` with a key.
+const WITHOUT_ROUTE: [&str; 15] = [
     "Exec",
     "CopyIn",
     "CopyOut",
@@ -22,6 +22,7 @@ const WITHOUT_ROUTE: [&str; 14] = [
     "Invite",
     "ShutDownNode",
     "ForgetVolumes",
+    "SetMirrorTarget",
     "EvacuateVolumes",
     "SaveSnapshotWithSecrets",
 ];

@@ -208,7 +208,8 @@ pub(crate) struct Label {
 ///
 /// With --deadline, running batch tasks stay on the node, so that they can finish.
 /// At the deadline all remaining tasks are stopped, with their grace periods, and wait for a place. A task with volumes
-/// waits for this node, unless you give --move-volumes.
+/// waits for this node, unless you give --move-volumes. A task with `copies = 2` moves to its other copy as soon as that is
+/// in sync.
 ///
 /// A node that is a voter keeps its vote if no other node can take it; the command then says what shutting the node down would
 /// mean.
@@ -245,6 +246,7 @@ pub(crate) enum Node {
     /// elsewhere. If it has ever been a voter, run `covey cell rotate` afterwards.
     ///
     /// Tasks with volumes on the node keep waiting until you restore their backups or let them start empty.
+    /// A task with `copies = 2` fails over instead, if its other copy is in sync.
     #[command(after_help = "Examples:\n  covey node rm n3\n  covey node rm n3 --force")]
     #[command(args = effect_options())]
     Rm {

@@ -73,6 +73,9 @@ pub(crate) enum Volume {
     /// covey copies the volumes directly to the new node while the task runs. Then it stops the task, copies the last changes, and
     /// starts the task there. Tasks that share the volumes move with it. The old volumes are deleted last. If the copy fails, the
     /// task stays on its node.
+    ///
+    /// For volumes with `copies = 2`, the new node first gets an in-sync copy, and then becomes the primary. That move continues
+    /// if you interrupt the command. To cancel it, move the task to its current node.
     #[command(after_help = "Example: covey volume move db/0 h2")]
     #[command(args = effect_options())]
     Move {
@@ -82,6 +85,34 @@ pub(crate) enum Volume {
         /// The new node
         #[arg(value_name = "NODE")]
         to: String,
+    },
+    /// Compare the two copies of a task's mirrored volumes
+    ///
+    /// Reads both copies in full while the task keeps running. The copies must be in sync. The exit code is 0 only if they are
+    /// identical.
+    #[command(after_help = "Example: covey volume verify db/0")]
+    Verify {
+        /// The task
+        #[arg(value_name = "JOB/INDEX")]
+        task: TaskName,
+    },
+    /// Run a task on an out-of-sync copy of its mirrored volumes
+    ///
+    /// A copy that is in sync takes over automatically. Use this command only if the primary is lost for good, or if covey cannot
+    /// tell which copy is newer after a recovery. The writes that the copy has missed are lost: if the former primary returns, its
+    /// newer data is overwritten. Without --accept-loss, the command shows the copy's age and changes nothing.
+    #[command(after_help = "Examples:\n  covey volume promote db/0\n  covey volume promote db/0 --accept-loss")]
+    #[command(args = effect_options())]
+    Promote {
+        /// The task
+        #[arg(value_name = "JOB/INDEX")]
+        task: TaskName,
+        /// Promote the copy on this node [default: the only usable copy]
+        #[arg(long, value_name = "NODE")]
+        on: Option<String>,
+        /// Give up the writes that the copy has missed
+        #[arg(long)]
+        accept_loss: bool,
     },
     /// List the files in a volume, largest first
     ///

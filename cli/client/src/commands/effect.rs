@@ -54,6 +54,7 @@ impl Effect {
             Verb::Volume(Volume::Move { task, .. } | Volume::StartEmpty { task }) => {
                 Effect::ServiceReady(task.job.clone())
             }
+            Verb::Volume(Volume::Promote { task, .. }) => Effect::ServiceReady(task.job.clone()),
             Verb::Volume(Volume::Rename { from, .. }) => Effect::VolumesRenamed(from.job.clone()),
             Verb::Cell(Cell::Upgrade(upgrade))
                 if !upgrade.finish && !upgrade.abort && upgrade.release_key.is_none() =>

@@ -1,5 +1,6 @@
 //! `covey volume`.
 
+mod progress;
 pub(crate) mod removal;
 
 use api::{
@@ -30,9 +31,11 @@ pub(super) async fn volume(args: Volume, session: &Session) -> Result<(), Failur
             let call = calls::RestoreVolumes { job: task.job, index: task.index, backup, on, replace };
             session.show(call, output::volumes_restored).await
         }
-        Volume::Move { task, to } => {
-            let call = calls::MoveVolumes { job: task.job, index: task.index, to };
-            session.show(call, output::volumes_moved).await
+        Volume::Move { task, to } => progress::move_volumes(task, to, session).await,
+        Volume::Verify { task } => progress::verify(task, session).await,
+        Volume::Promote { task, on, accept_loss } => {
+            let call = calls::PromoteCopy { job: task.job, index: task.index, on, accept_loss };
+            session.show(call, output::volumes::mirrors::promoted).await
         }
         Volume::Files { volume, path } => {
             let request = FilesRequest::List { volume: name_of(&volume)?, path: path.unwrap_or_default() };
@@ -106,6 +109,8 @@ pub(super) fn describe(args: &Volume) -> String {
         Volume::Backups { task } => format!("list the backups of {task}"),
         Volume::Restore { task, .. } => format!("restore the volumes of {task}"),
         Volume::Move { task, to } => format!("move {task} to {to}"),
+        Volume::Verify { task } => format!("verify the volumes of {task}"),
+        Volume::Promote { task, .. } => format!("promote a copy of {task}"),
         Volume::Files { volume, .. } => format!("list the files in {volume}"),
         Volume::RmFiles { volume, .. } => format!("delete files in {volume}"),
         Volume::Store(Store::Show) => "show the store".into(),

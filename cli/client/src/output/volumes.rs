@@ -1,23 +1,26 @@
 //! Volumes (`covey volume`).
 
 pub(crate) mod files;
+pub(crate) mod mirrors;
 
 use api::documents::{
     List,
+    mirrors::MirrorState,
     node::NodeState,
     volumes::{NodeVolumesRemoved, Volumes, VolumesRemoved, VolumesRenamed},
 };
 
 use super::{
-    full_name, joined, notes,
+    full_name, joined, notes, optional,
     table::{RowStyle, Table},
     text,
     units::bytes,
 };
 
 pub(crate) fn volumes(list: &List<Volumes>) -> String {
+    let has_mirrors = list.items.iter().any(|item| item.mirror.is_some());
     let table = Table::new(&list.items)
-        .style(|item| RowStyle::of_node(&item.state))
+        .style(style)
         .column("TASK", task)
         .column("VOLUMES", |item| joined(&item.volumes.names, ", "))
         .column(">SIZE", |item| if item.unreported { "-".to_owned() } else { bytes(item.volumes.bytes) })
@@ -26,8 +29,26 @@ pub(crate) fn volumes(list: &List<Volumes>) -> String {
             false if item.outside_cell => "not in the cell".to_owned(),
             false => format!("{} ({})", text(&item.node), text(&item.state)),
         })
+        .column_if(has_mirrors, "SECONDARY", |item| optional(item.mirror.as_ref().and_then(|mirror| mirror.secondary.as_ref())))
+        .column_if(has_mirrors, "MIRROR", |item| optional(item.mirror.as_ref().map(mirrors::short_state)))
         .column("STATUS", status);
-    table.render("no volumes") + &notes(&list.coverage)
+    let remarks: String = list.items.iter().filter_map(mirror_remark).collect();
+    table.render("no volumes") + &remarks + &notes(&list.coverage)
+}
+
+fn style(item: &Volumes) -> RowStyle {
+    match item.mirror.as_ref().and_then(|mirror| mirror.state.known()) {
+        Some(MirrorState::Degraded) => RowStyle::Error,
+        Some(MirrorState::Resyncing) => RowStyle::InProgress,
+        _ => RowStyle::of_node(&item.state),
+    }
+}
+
+/// What does not fit into the table.
+fn mirror_remark(item: &Volumes) -> Option<String> {
+    let mirror = item.mirror.as_ref()?;
+    let has_more = mirror.reason.is_some() || mirror.moving_to.is_some() || mirror.is_almost_full();
+    has_more.then(|| mirrors::sentence(&task(item), mirror))
 }
 
 fn task(item: &Volumes) -> String {
@@ -35,7 +56,8 @@ fn task(item: &Volumes) -> String {
 }
 
 pub(super) fn status(item: &Volumes) -> String {
-    if item.unreported && item.state.is(NodeState::Alive) {
+    // A primary reports its volumes only after it has mounted them.
+    if item.unreported && item.mirror.is_none() && item.state.is(NodeState::Alive) {
         return "missing".to_owned();
     }
     if item.unused.is_empty() {

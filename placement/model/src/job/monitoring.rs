@@ -14,7 +14,7 @@ use crate::text::thousandths;
 pub const MAX_JOB_RULES: usize = 10;
 
 /// The valid values of a rule's `problem`: the kinds that `covey why --json` reports.
-pub const PROBLEM_KINDS: [&str; 16] = [
+pub const PROBLEM_KINDS: [&str; 18] = [
     "no_majority",
     "no_placer",
     "nodes_gone",
@@ -26,6 +26,8 @@ pub const PROBLEM_KINDS: [&str; 16] = [
     "pending",
     "unhealthy",
     "restarting",
+    "volume_degraded",
+    "volume_full",
     "update_failed",
     "update_waits",
     "drain_blocked",

@@ -1,5 +1,6 @@
 //! The problems of one job: at most one of each kind, however many tasks it affects.
 
+mod mirrors;
 mod update;
 
 use api::observe::{
@@ -81,7 +82,7 @@ pub(crate) fn of_job(census: &Census<'_>, view: &View, now: Now) -> Vec<Found> {
         restarting,
         update,
     ];
-    all.into_iter().flatten().collect()
+    all.into_iter().chain(job.mirror_problems()).flatten().collect()
 }
 
 /// Returns a task's most informative obstacle. An issue with the job itself comes first, then a shortage,

@@ -180,6 +180,11 @@ impl Located<'_> {
 }
 
 impl<'a> Census<'a> {
+    /// The ledger's records of the volumes of all jobs.
+    pub(crate) fn volumes(&self) -> &ledger::Volumes {
+        &self.active.intent.volumes
+    }
+
     /// For a scheduled run, returns the job that defines the schedule.
     pub(crate) fn parent(&self) -> Option<Uid> {
         self.wanted.record.run.as_ref()?;

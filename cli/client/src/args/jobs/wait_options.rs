@@ -57,7 +57,7 @@ mod tests {
     const WITHOUT_WAIT: &str =
         "help ls show ps logs exec why diff wait ui dev init join login version completion
         history endpoints convert render schema port-forward metrics agent doctor context backups files limits
-        capacity events top usage whatif audit sql export simulate ca";
+        capacity events top usage whatif audit sql export simulate ca verify";
 
     fn check(parent: &Command) {
         for command in parent.get_subcommands() {

@@ -14,6 +14,7 @@ use crate::output::{
     table::{RowStyle, Table, paragraph},
     tasks::task::task_table,
     text,
+    volumes::mirrors,
 };
 
 /// Formats a version number as `v3`. Versions start at 1, so 0 means unknown and is shown as `-`.
@@ -73,6 +74,7 @@ pub(crate) fn job(details: &JobDetails, now: SystemTime) -> String {
         text.push_str(&format!("image: {}\n", printable(&job.image)));
     }
     text.push_str(&count_explanation(details.scaling.as_ref()));
+    text.push_str(&mirrors::describe(&details.mirrors));
     for address in super::list::addresses(job) {
         text.push_str(&format!("address: {address}\n"));
     }

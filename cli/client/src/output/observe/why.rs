@@ -21,6 +21,7 @@ use crate::output::{
     table::{Table, paragraph},
     tasks::task::condition_word,
     text,
+    volumes::mirrors,
 };
 
 /// The largest tasks that fit, with amounts as in job files.
@@ -72,11 +73,13 @@ pub(crate) fn diagnosis(found: &Diagnosis, task: &str, log: Option<&str>) -> Str
 
 /// Explains a job's tasks that have no diagnosis, and any problems with reaching the job by name.
 pub(crate) fn why_job(job: &WhyJob) -> String {
-    let WhyJob { list, names, excluded, diagnoses, scaling } = job;
+    let WhyJob { list, names, excluded, diagnoses, scaling, mirrors } = job;
+    let is_data_safe = mirrors.iter().all(|mirror| mirror.status.is_healthy());
     let names = names.as_deref().unwrap_or_default();
     let problem = scaling.as_ref().and_then(scaling_problem);
     let mut text = problem.map(|problem| format!("{problem}\n")).unwrap_or_default();
-    text.push_str(&why_tasks(list, diagnoses, names.is_empty() && problem.is_none()));
+    text.push_str(&why_tasks(list, diagnoses, names.is_empty() && problem.is_none() && is_data_safe));
+    text.push_str(&mirrors::describe(mirrors));
     text.extend(excluded.iter().flatten().map(|why| format!("not on all nodes: {}\n", printable(why))));
     text.push_str(&count_explanation(scaling.as_ref()));
     for problem in names {
@@ -152,7 +155,7 @@ pub(crate) fn why_no_tasks(details: &JobDetails) -> String {
 
 /// Explains the state of one task.
 pub(crate) fn why(task: &Why) -> String {
-    why_group(&[task])
+    why_group(&[task]) + &mirrors::describe(task.mirror.as_slice())
 }
 
 fn runs_or_succeeded(task: &Why) -> bool {
@@ -201,7 +204,9 @@ fn why_group(tasks: &[&Why]) -> String {
     let fixes = &why.fixes;
     let mut text = states(tasks);
     if obstacles.is_empty() && runs_or_succeeded(why) && reason(why).is_empty() {
-        text.push_str("  no problems\n");
+        if why.mirror.as_ref().is_none_or(|mirror| mirror.status.is_healthy()) {
+            text.push_str("  no problems\n");
+        }
     } else if obstacles.is_empty() && reason(why).is_empty() {
         text.push_str("  the reason is not known yet; try again in a moment\n");
     }

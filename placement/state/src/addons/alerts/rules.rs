@@ -28,10 +28,12 @@ const MAX_OWNER_RULES: usize = 100;
 const MAX_RULES: usize = 2_000;
 
 /// Root's built-in rules: name, problem kinds, and `for` in seconds.
-const DEFAULTS: [(&str, &[&str], u64); 8] = [
+const DEFAULTS: [(&str, &[&str], u64); 10] = [
     ("no-placer", &["no_majority", "no_placer"], 10),
     ("node-gone", &["nodes_gone"], 10),
     ("volume-unavailable", &["volume_unavailable"], 10),
+    ("volume-degraded", &["volume_degraded"], 60),
+    ("volume-full", &["volume_full"], 60),
     ("node-problem", &["finding"], 120),
     ("job-failing", &["failing", "failed", "restarting"], 20),
     ("job-unhealthy", &["unhealthy"], 300),

@@ -1,0 +1,165 @@
+//! What users read about mirrored volumes, and the checks of the commands that act on them.
+
+pub mod promotion;
+pub mod warnings;
+
+use api::documents::mirrors::{MirrorState, MirrorStatus, TaskMirror};
+use ledger::{Ledger, Mirror, Volumes};
+use model::{
+    error::Refusal,
+    ids::{JobKey, NodeId},
+    mirror::{CopyState, MirrorId},
+    volume::VolumeKey,
+};
+use placement::{
+    intent::Intent,
+    mirrors::{health, live_copy, misfit, node_name},
+    view::{NodeStatus, View},
+};
+use wire::diagnosis::MirrorIssue;
+
+use crate::place::PlacerCore;
+
+/// How many tasks' mirrors a job's documents list.
+const MAX_OF_JOB: usize = 100;
+/// How many issues of each kind `covey doctor` names.
+const MAX_ISSUES: usize = 10;
+
+/// The name of the volumes that a task mounts. With `volumes_of`, they belong to another task.
+pub fn holder(ledger: &Ledger, job: &JobKey, index: u32) -> VolumeKey {
+    let key = job.base();
+    match ledger.jobs.get(&key).and_then(|record| record.job().ok()) {
+        Some(job) => job.template(index).container.volume_key(&key, index),
+        None => VolumeKey { job: key, index },
+    }
+}
+
+/// Looks up the mirror of a task's volumes.
+///
+/// # Errors
+/// The task has no mirrored volumes.
+pub fn find<'a>(volumes: &'a Volumes, key: &VolumeKey) -> Result<&'a Mirror, Refusal> {
+    volumes.get(key).and_then(|record| record.mirror.as_ref()).ok_or_else(|| not_mirrored(key))
+}
+
+/// The error for a command that needs mirrored volumes.
+pub fn not_mirrored(key: &VolumeKey) -> Refusal {
+    let hint = "`covey volume ls` lists the volumes; `copies = 2` in the job file mirrors one";
+    Refusal::not_found(format_args!("{key} has no mirrored volumes"), hint)
+}
+
+/// Checks the target of `covey volume move`. The primary's own node is a valid target while there is a move to cancel.
+///
+/// # Errors
+/// The volumes cannot leave their node at present, or the target cannot take them.
+pub fn check_move(intent: &Intent, view: &View, key: &VolumeKey, to: NodeId) -> Result<(), Refusal> {
+    let mirror = find(&intent.volumes, key)?;
+    let target = node_name(view, to);
+    if to == mirror.pair.primary {
+        let message = format!("the primary of {key} is on {target} already");
+        return mirror.move_to.map(drop).ok_or_else(|| Refusal::conflict(message, "name another node"));
+    }
+    let has_primary =
+        live_copy(view, mirror.pair.primary, mirror.id).is_some_and(|copy| copy.state != CopyState::Failed);
+    if !has_primary || mirror.pair.in_doubt {
+        let message =
+            format!("a move needs a working primary, but the volumes are {}", status(mirror, view).summary());
+        return Err(Refusal::conflict(message, &format!("`covey why {key}` shows what to do")));
+    }
+    if intent.mirrors.get(key).is_some_and(|mirrored| mirrored.is_pinned) {
+        return Err(Refusal::invalid(format_args!(
+            "a task that mounts the volumes of {key} cannot leave its node"
+        )));
+    }
+    match misfit(intent, view, key, to) {
+        Some(obstacle) => Err(Refusal::conflict(
+            format_args!("{target} cannot take {key}: {}", obstacle.text()),
+            "`covey nodes` shows the nodes' states, labels and free resources",
+        )),
+        None => Ok(()),
+    }
+}
+
+/// The state of a mirror as a document.
+pub fn status(mirror: &Mirror, view: &View) -> MirrorStatus {
+    let health = health(mirror, view);
+    MirrorStatus {
+        state: health.state.into(),
+        primary: health.primary,
+        secondary: health.secondary,
+        resync_percent: health.resync_percent,
+        size_bytes: health.size_bytes,
+        used_percent: health.used_percent,
+        reason: health.reason,
+        moving_to: mirror.move_to.map(|node| node_name(view, node)),
+    }
+}
+
+fn document(key: &VolumeKey, mirror: &Mirror, view: &View) -> TaskMirror {
+    TaskMirror {
+        owner: key.job.owner.clone(),
+        job: key.job.name.clone(),
+        index: key.index,
+        status: status(mirror, view),
+    }
+}
+
+/// The mirrored volumes that a task mounts.
+pub fn of_task(core: &PlacerCore, job: &JobKey, index: u32) -> Option<TaskMirror> {
+    let (_, view) = core.view()?;
+    let ledger = core.ledger()?;
+    let key = holder(&ledger, job, index);
+    Some(document(&key, ledger.volumes.get(&key)?.mirror.as_ref()?, view))
+}
+
+/// The mirrored volumes of a job's tasks, starting with those that need attention.
+pub fn of_job(core: &PlacerCore, job: &JobKey) -> Vec<TaskMirror> {
+    let Some((intent, view)) = core.view() else { return Vec::new() };
+    let mut mirrors = all_of_job(&intent.volumes, view, job);
+    mirrors.truncate(MAX_OF_JOB);
+    mirrors
+}
+
+pub(super) fn all_of_job(volumes: &Volumes, view: &View, job: &JobKey) -> Vec<TaskMirror> {
+    worst_first(
+        volumes.of_job(job).filter_map(|(key, record)| Some(document(key, record.mirror.as_ref()?, view))),
+    )
+}
+
+fn worst_first(mirrors: impl Iterator<Item = TaskMirror>) -> Vec<TaskMirror> {
+    let mut mirrors: Vec<_> = mirrors.collect();
+    mirrors.sort_by_key(|it| (!it.status.state.is(MirrorState::Degraded), it.status.is_healthy()));
+    mirrors
+}
+
+/// What the placer contributes to `covey doctor`. Empty on other nodes.
+pub fn issues(core: &PlacerCore) -> Vec<MirrorIssue> {
+    let (Some(ledger), Some((_, view))) = (core.ledger(), core.view()) else { return Vec::new() };
+    let mirrors = worst_first(ledger.volumes.mirrors().map(|(key, mirror)| document(key, mirror, view)));
+    // Most cells have no mirrored volumes, and need not know which nodes could hold them.
+    let needs_node = mirrors.iter().any(|it| it.status.state.is(MirrorState::Degraded));
+    let mut unfit = Vec::new();
+    let mut unknown = Vec::new();
+    for (id, node) in view.nodes.iter().filter(|(_, node)| node.status == NodeStatus::Live) {
+        let Some(info) = node.info.as_ref().filter(|_| !ledger.is_worker(*id)) else { continue };
+        if needs_node && let Some(obstacle) = &info.mirror_obstacle {
+            unfit.push(MirrorIssue::UnfitNode { node: node.name.clone(), obstacle: obstacle.clone() });
+        }
+        for copy in info.mirrors.iter().filter(|copy| !is_known(&ledger.volumes, *id, copy.id)) {
+            unknown.push(MirrorIssue::UnknownCopy {
+                node: node.name.clone(),
+                id: copy.id,
+                bytes: copy.bytes,
+            });
+        }
+    }
+    let unhealthy = mirrors.into_iter().filter(|it| !it.status.is_healthy());
+    let unhealthy: Vec<_> = unhealthy.map(|it| MirrorIssue::Unhealthy(Box::new(it))).collect();
+    [unhealthy, unfit, unknown].into_iter().flat_map(|issues| issues.into_iter().take(MAX_ISSUES)).collect()
+}
+
+fn is_known(volumes: &Volumes, node: NodeId, id: MirrorId) -> bool {
+    let has_role =
+        volumes.mirror(id).is_some_and(|(_, mirror)| mirror.holders().any(|holder| holder == node));
+    has_role || volumes.is_discarded(node, id)
+}

@@ -1,0 +1,36 @@
+//! `covey volume move` and `covey volume verify`, which show their progress.
+
+use api::{Call, calls, documents::mirrors::VolumesVerified};
+use serde_json::Value;
+
+use crate::{
+    commands::jobs::wait::Display,
+    document,
+    failure::Failure,
+    output::{self, printable},
+    session::Session,
+    values::names::TaskName,
+};
+
+pub(super) async fn move_volumes(task: TaskName, to: String, session: &Session) -> Result<(), Failure> {
+    let hint = format!("`covey volume show {task}` shows where the volumes are");
+    let call = calls::MoveVolumes { job: task.job, index: task.index, to };
+    let goes_on = "the move continues if the volumes are mirrored, or if it has already stopped the task";
+    session.out.print(&ask(call.into(), goes_on, &hint, session).await?, output::volumes_moved)
+}
+
+pub(super) async fn verify(task: TaskName, session: &Session) -> Result<(), Failure> {
+    let call = calls::VerifyVolumes { job: task.job, index: task.index };
+    let goes_on = "the comparison continues in the background";
+    let response = ask(call.into(), goes_on, "repeat the command to get a result", session).await?;
+    session.out.print(&response, output::volumes::mirrors::verified)?;
+    let verified: VolumesVerified = document::read(&response)?;
+    if verified.identical { Ok(()) } else { Err(Failure::CopiesDiffer) }
+}
+
+/// Sends a call and shows its progress. On Ctrl-C, fails with `goes_on` and `hint`.
+async fn ask(call: Call, goes_on: &str, hint: &str, session: &Session) -> Result<Value, Failure> {
+    let display = Display::new();
+    let response = session.ask_with_progress(call, |what, _, _| display.show(printable(what).into_owned()));
+    display.during(response, goes_on, hint).await
+}
