@@ -14,6 +14,7 @@
 
 mod as_project;
 mod loop_device;
+pub mod mirrored;
 mod repair;
 
 use std::{
@@ -114,6 +115,11 @@ impl SizedDir {
         self.beside("empty")
     }
 
+    /// The file that reserves the directory as the mount point of mirrored volumes.
+    pub fn mirror_marker(&self) -> PathBuf {
+        self.beside("mirror")
+    }
+
     /// Whether the directory's data is in an image.
     pub fn has_image(&self) -> bool {
         self.image().exists()
@@ -134,7 +140,8 @@ impl SizedDir {
         self.has_image() && !self.is_mount_point()
     }
 
-    fn is_mount_point(&self) -> bool {
+    /// Whether a file system is mounted on the directory.
+    pub fn is_mount_point(&self) -> bool {
         match (self.path.metadata(), self.parent().metadata()) {
             (Ok(own), Ok(parent)) => own.dev() != parent.dev(),
             _ => false,
@@ -269,15 +276,7 @@ impl SizedDir {
     }
 
     fn mount_device(&self, device: &loop_device::LoopDevice, target: &Path) -> io::Result<()> {
-        let options = match self.space {
-            Space::OnDemand => "errors=remount-ro,noinit_itable,discard",
-            Space::Reserved => "errors=remount-ro,noinit_itable",
-        };
-        let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-        mount(Some(device.path.as_path()), target, Some("ext4"), flags, Some(options))?;
-        // Databases refuse to initialize a directory that is not empty. If it has recovered files, it stays.
-        let _ = fs::remove_dir(target.join("lost+found"));
-        Ok(())
+        mount_ext4(&device.path, target, self.space)
     }
 
     /// Whether the directory has to grow to have `bytes`. A pool that is a project has no size apart from its limit.
@@ -351,6 +350,18 @@ impl SizedDir {
     }
 }
 
+fn mount_ext4(device: &Path, target: &Path, space: Space) -> io::Result<()> {
+    let options = match space {
+        Space::OnDemand => "errors=remount-ro,noinit_itable,discard",
+        Space::Reserved => "errors=remount-ro,noinit_itable",
+    };
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    mount(Some(device), target, Some("ext4"), flags, Some(options))?;
+    // Databases refuse to initialize a directory that is not empty. If it has recovered files, it stays.
+    let _ = fs::remove_dir(target.join("lost+found"));
+    Ok(())
+}
+
 /// Detaches everything that is mounted on or below `dir`. A loop device is released when its last user has ended.
 pub fn unmount_below(dir: &Path) -> io::Result<()> {
     unmount_matching(dir, |_| true)
@@ -384,7 +395,7 @@ fn mounts_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 /// The size that files of `used` bytes need, with room for a file system's own data.
-fn bytes_to_hold(used: u64) -> u64 {
+pub fn bytes_to_hold(used: u64) -> u64 {
     used + used / 6 + MIN_BYTES / 2
 }
 
@@ -454,7 +465,7 @@ fn locking_program(name: &str, image: &File) -> io::Result<Command> {
 fn run(command: &mut Command, max_code: i32) -> io::Result<()> {
     let name = command.get_program().to_string_lossy().into_owned();
     let Some(Output { status, stderr, .. }) = if_found(command.output())? else {
-        let package = if name == "cp" { "coreutils" } else { "e2fsprogs" };
+        let package = if name == "cp" || name == "sync" { "coreutils" } else { "e2fsprogs" };
         return Err(io::Error::other(format!("this node has no `{name}`; install the package {package}")));
     };
     if status.code().is_some_and(|code| code <= max_code) {

@@ -250,8 +250,9 @@ impl Source {
                 Err(why) if is_gone(&why) => None,
                 found => found?,
             };
-            let is_wanted =
-                |it: &Entry| !is_top || it.kind == Kind::Directory && !name.as_bytes().starts_with(b".");
+            // `e2fsck` may create `lost+found` beside mirrored volumes.
+            let is_reserved = name.as_bytes().starts_with(b".") || name == "lost+found";
+            let is_wanted = |it: &Entry| !is_top || it.kind == Kind::Directory && !is_reserved;
             let Some(found) = found.filter(is_wanted) else { continue };
             let target = if let Kind::Link(target) = &found.kind { target.as_os_str().len() } else { 0 };
             let attributes: usize =

@@ -9,6 +9,7 @@ mod fetch;
 mod files;
 mod identities;
 mod leases;
+mod mirrored;
 mod network;
 mod nfs;
 mod pauses;
@@ -290,6 +291,7 @@ impl Runner {
             // Kill the whole cgroup: processes in it may not be descendants of the init process.
             let containers = self.containers.clone();
             spawn_blocking(move || {
+                containers.mirrors.expect_exit(&containers.bundle(run));
                 if let Err(error) = containers.tree.kill(&run.to_string()) {
                     tracing::warn!("{run}: {error}");
                 }

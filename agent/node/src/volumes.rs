@@ -7,11 +7,14 @@
 //! ```
 //! The path has the job's name, not its uid, so that a job that is stopped and run again finds its data. Only a user's command
 //! deletes a volume. A tenant's directory has a limit of its own (`pools`), and so has a volume with a size (`sizes`).
+//! With `copies = 2`, the directory of the index is a mount point (`mirrored`).
 
 pub mod anonymous;
+mod conversions;
 mod copies;
 mod files;
 mod holds;
+pub mod mirrored;
 mod moves;
 mod pools;
 mod remove;
@@ -36,6 +39,7 @@ use host::{lanes::PerKey, private_files, sweeps::Sweeps};
 use model::{
     ids::{Generation, JobKey},
     node::IndexVolumes,
+    volume::VolumeKey,
 };
 use oci::bundle::BundleConfig;
 use oci_image::os::if_found;
@@ -77,6 +81,7 @@ pub struct Volumes {
     /// Why pools could not grow to their ceiling, by path.
     growth_failures: Arc<Mutex<BTreeMap<PathBuf, String>>>,
     repairs: Arc<repairs::Repairs>,
+    mirrored: Arc<mirrored::Registry>,
 }
 
 /// The content of `.used`.
@@ -99,6 +104,7 @@ impl Volumes {
             size_failures: Arc::default(),
             growth_failures: Arc::default(),
             repairs: Arc::default(),
+            mirrored: Arc::default(),
         }
     }
 
@@ -114,10 +120,15 @@ impl Volumes {
     /// Returns whether the volume exists or its owner may create another one on this node. Performs blocking
     /// I/O.
     pub(crate) fn has_room_for(&self, job: &JobKey, index: u32, name: &str) -> bool {
-        let below = |(_, dir): (String, PathBuf)| subdirectories(&dir);
-        let jobs = || subdirectories(&self.root.join(encode_component(&job.owner))).into_iter();
-        self.path(job, index, name).exists()
-            || jobs().flat_map(below).flat_map(below).count() < MAX_VOLUMES_PER_OWNER
+        if self.path(job, index, name).exists() {
+            return true;
+        }
+        let jobs = subdirectories(&self.root.join(encode_component(&job.owner)));
+        let indexes = jobs.iter().flat_map(|(_, dir)| plain_indexes(dir));
+        let plain = indexes.flat_map(|(_, dir)| subdirectories(&dir)).count();
+        let mirrors = self.mirror_listings().into_iter().filter(|(key, _)| key.job.owner == job.owner);
+        let mirrored: usize = mirrors.map(|(_, listing)| listing.names.len()).sum();
+        plain + mirrored < MAX_VOLUMES_PER_OWNER
     }
 
     /// Records that a copy of this generation is about to mount volumes. Performs blocking I/O, so do not
@@ -125,6 +136,9 @@ impl Volumes {
     pub fn mark_used(&self, job: &JobKey, index: u32, generation: Generation) -> io::Result<()> {
         let _hold = self.hold_pool(&job.owner)?;
         let _starts = self.starts.get(&job.owner, Default::default).blocking_lock_owned();
+        if self.mark_mirror_used(&VolumeKey { job: job.clone(), index }, generation) {
+            return Ok(());
+        }
         let dir = self.index_dir(job, index);
         private_files::create_directory(&dir)?;
         // While this marker exists, a cancelled move may discard the volumes. So no task may start before it is gone.
@@ -138,7 +152,7 @@ impl Volumes {
     /// Deletes the generations of the cell that this node has left. In another cell, they could make these volumes look newer than
     /// those of a job with the same name.
     pub fn forget_generations(&self) -> io::Result<()> {
-        let indexes = self.jobs().into_iter().flat_map(|(_, dir)| subdirectories(&dir));
+        let indexes = self.jobs().into_iter().flat_map(|(_, dir)| plain_indexes(&dir));
         indexes
             .map(|(_, dir)| dir.join(LAST_USE_FILE))
             .filter(|file| file.exists())
@@ -150,13 +164,13 @@ impl Volumes {
         self.changed.notify_one();
     }
 
-    /// Lists the volumes that can be seen in an owner's directory.
+    /// Lists the plain volumes that can be seen in an owner's directory.
     fn list_owner(&self, owner: &str) -> VolumesByJob {
         let mut all = VolumesByJob::new();
         for (name, dir) in subdirectories(&self.root.join(encode_component(owner))) {
             let Some(name) = decode_component(&name) else { continue };
             let job = JobKey { owner: owner.to_owned(), name };
-            for (name, dir) in subdirectories(&dir) {
+            for (name, dir) in plain_indexes(&dir) {
                 let Ok(index) = name.parse::<u32>() else { continue };
                 // Read first, because a move deletes the volumes before its record.
                 let moving = self.is_moving(&job, index);
@@ -168,7 +182,7 @@ impl Volumes {
                 let used: Option<LastUse> = read_json(&dir.join(LAST_USE_FILE));
                 let generation = used.map(|used| used.generation).unwrap_or_default();
                 let bytes = self.measured_bytes(&dir).unwrap_or_default();
-                let held = IndexVolumes { generation, names, bytes, moving };
+                let held = IndexVolumes { generation, names, bytes, moving, mirror: None };
                 all.entry(job.to_string()).or_default().insert(index, held);
             }
         }
@@ -194,11 +208,13 @@ pub async fn report(volumes: Volumes, node: NodeHandle) {
     loop {
         current_round.take_if(|round| round.elapsed() >= usage::ROUND_INTERVAL);
         // Between rounds, a task may be waiting for the report.
-        let wait = if current_round.is_none() { MEASURE_TIMEOUT } else { Duration::ZERO };
+        let is_new_round = current_round.is_none();
+        let wait = if is_new_round { MEASURE_TIMEOUT } else { Duration::ZERO };
         let round = *current_round.get_or_insert_with(Instant::now);
         let here = volumes.clone();
         let sweeps = sweeps.clone();
         let look = spawn_blocking(move || {
+            here.refresh_mirror_listings(&sweeps, is_new_round);
             here.measure(&sweeps, round, wait);
             here.list()
         });
@@ -224,12 +240,22 @@ fn mounted_sources(bundles: &Path) -> BTreeSet<PathBuf> {
     oci::bundle::bundles_in(bundles).filter_map(|bundle| bundle.config().ok()).flat_map(sources).collect()
 }
 
-/// The subdirectories of a directory, sorted. Names with a dot at the start are reserved, and left out.
+/// The directories of a job's indexes, without mirrors, where any access can wait for another node.
+fn plain_indexes(job_dir: &Path) -> Vec<(String, PathBuf)> {
+    subdirectories(job_dir).into_iter().filter(|(_, dir)| !mirrored::is_marked(dir)).collect()
+}
+
+/// Whether a name belongs to covey or to `e2fsck`, and not to an owner, a job or a volume.
+fn is_reserved(name: &str) -> bool {
+    name.starts_with('.') || name == "lost+found"
+}
+
+/// The subdirectories of a directory, sorted, without reserved names.
 fn subdirectories(dir: &Path) -> Vec<(String, PathBuf)> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let named = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
     let named = named.filter_map(|entry| Some((entry.file_name().into_string().ok()?, entry.path())));
-    let mut named: Vec<_> = named.filter(|(name, _)| !name.starts_with('.')).collect();
+    let mut named: Vec<_> = named.filter(|(name, _)| !is_reserved(name)).collect();
     named.sort();
     named
 }

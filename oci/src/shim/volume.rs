@@ -44,9 +44,7 @@ pub(super) fn fill(
     let volume = &bind.source;
     let target = bind.target.display();
     let what = || format!("make the volume {target}");
-    if let Some(dir) =
-        volume.ancestors().take(OWN_LEVELS).find(|dir| SizedDir::at(*dir, Space::Reserved).is_offline())
-    {
+    if let Some(dir) = volume.ancestors().take(OWN_LEVELS).find(|dir| is_bare_mount_point(dir)) {
         return Err(failed(what(), format!("the file system of {} is not mounted", dir.display()), ""));
     }
     // A new volume with a size has its directory already, so it is filled in place while this marker exists.
@@ -72,7 +70,10 @@ pub(super) fn fill(
     };
     let fresh = parent.join(format!(".{}.new", name.to_string_lossy()));
     let make = || -> io::Result<()> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
+        // A mirror that fails is detached by removing its mount point, which must not be recreated.
+        if !SizedDir::at(parent, Space::Reserved).mirror_marker().exists() {
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
+        }
         // Containers that share the volume may start at the same time.
         let parent = File::open(parent)?;
         parent.lock()?;
@@ -80,7 +81,12 @@ pub(super) fn fill(
             return Ok(());
         }
         let fresh = if volume.is_dir() { volume.clone() } else { fresh.clone() };
-        fs::create_dir_all(&fresh)?;
+        if volume.parent().is_some_and(is_bare_mount_point) {
+            return Err(io::Error::other("its file system was unmounted"));
+        }
+        if !fresh.is_dir() {
+            fs::create_dir(&fresh)?;
+        }
         delete_tree::empty(&fresh)?;
         match seed.map(Path::to_path_buf).or(image.as_ref().map(|dir| fd_path(dir).into())) {
             Some(from) => {
@@ -108,6 +114,12 @@ pub(super) fn fill(
     // With this capability, the copy would ignore project quotas.
     let made = capability::without(capability::SYS_RESOURCE, make).step(what())?;
     made.map_err(|e| failed(what(), e, "check the free space of the node's data directory"))
+}
+
+/// Whether the directory looks empty only because its disk image is not mounted.
+fn is_bare_mount_point(path: &Path) -> bool {
+    let dir = SizedDir::at(path, Space::Reserved);
+    dir.is_offline() || (dir.mirror_marker().exists() && !dir.is_mount_point())
 }
 
 /// Opens `subpath` in a volume, and creates it as a directory if it is missing. Symbolic links are resolved as if the

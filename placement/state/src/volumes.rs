@@ -145,10 +145,14 @@ impl VolumeCopy {
 }
 
 impl VolumeRecord {
-    /// Whether the placer may make this change. No report about directories moves or drops a mirror.
+    /// Whether the placer may make this change. No report about directories moves or drops a mirror. A backup that
+    /// was restored on another node sets it aside, with both copies.
     fn allows(&self, change: &VolumeChange) -> bool {
         match change {
-            VolumeChange::Current { copy, .. } => self.mirror.is_none() || copy.node == self.copy.node,
+            VolumeChange::Current { copy, .. } => {
+                let is_restored = copy.generation > self.copy.generation && !copy.names.is_empty();
+                self.mirror.is_none() || copy.node == self.copy.node || is_restored
+            }
             VolumeChange::Moved(_) | VolumeChange::Forget => self.mirror.is_none(),
             VolumeChange::Outdated(_) | VolumeChange::Renamed | VolumeChange::HandOver(_) => true,
         }

@@ -15,6 +15,7 @@ use model::{
     error::{ErrorCode, Refusal},
     ids::{Generation, Principal, TaskKey},
     job::backup::BackupPolicy,
+    mirror::MirrorId,
     obstacle::format_amount,
     resources::DISK,
     volume::VolumeKey,
@@ -305,11 +306,18 @@ impl LocalStep {
         self.process(store, Work::Restore(restore)).await
     }
 
+    /// The mirror of the volumes, if this node has its primary.
+    fn primary_here(&self) -> Option<MirrorId> {
+        let ledger = self.backups.cell.state();
+        let mirror = ledger.volumes.get(&self.index)?.mirror.as_ref()?;
+        (mirror.pair.primary == self.backups.cell.me()).then_some(mirror.id)
+    }
+
     async fn check_replaceable(&self, replace: bool) -> Result<(), Refusal> {
         if is_in_use(&self.backups, &self.index).await? {
             return Err(in_use(&self.index, &self.backups.cell.own_name()));
         }
-        if !replace && self.origin().await?.is_some() {
+        if !replace && (self.primary_here().is_some() || self.origin().await?.is_some()) {
             Err(already_exists(&self.index, &self.backups.cell.own_name()))
         } else {
             Ok(())
@@ -320,6 +328,14 @@ impl LocalStep {
         let volumes = self.backups.volumes.clone();
         let VolumeKey { job, index } = self.index.clone();
         let new = new.to_owned();
+        if let Some(id) = self.primary_here() {
+            self.check_replaceable(replace).await?;
+            let mirrors = &self.backups.containers.mirrors;
+            return mirrors
+                .replace_with_restored(self.index.clone(), id, new, generation)
+                .await
+                .map_err(failed);
+        }
         let _quiet = volumes.block_starts(&job.owner).await;
         self.check_replaceable(replace).await?;
         blocking(move || volumes.replace(&job, index, &new, generation).map(|()| volumes.request_report()))

@@ -50,11 +50,16 @@ pub(super) async fn holders_here(backups: &Backups, key: VolumeKey) -> Result<Ba
         let (intent, view) = core.view().filter(|(_, view)| !view.gathering)?;
         let known = KnownVolumes::new(&key, &intent.volumes, view, view.nodes.keys().copied());
         let is_away = |node| view.nodes.get(node).is_some_and(|node| node.status != NodeStatus::Live);
-        // The placer may never have seen the report of a node that is away.
+        // The placer may never have seen the report of a node that is away, and a primary reports only a mounted mirror.
+        let is_mirrored = intent.volumes.get(&key).is_some_and(|record| record.mirror.is_some());
         let recorded = intent.volumes.get(&key).map(|record| &record.copy).filter(|copy| {
-            is_away(&copy.node) && known.reported.iter().all(|reported| reported.node != copy.node)
+            (is_mirrored || is_away(&copy.node))
+                && known.reported.iter().all(|reported| reported.node != copy.node)
         });
         let copies = known.reported.iter().chain(recorded);
+        // Only the ledger stores the generation of a mirror.
+        let current = known.current().filter(|_| is_mirrored);
+        let copies = copies.map(|copy| current.as_ref().filter(|it| it.node == copy.node).unwrap_or(copy));
         Some(copies.map(|copy| Holder { generation: copy.generation, node: copy.node }).collect::<Vec<_>>())
     });
     let mut holders = holders.await.flatten().ok_or_else(no_placer)?;

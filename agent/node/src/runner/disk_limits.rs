@@ -29,6 +29,8 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(2);
 /// Where a starting run will write. It must exist until the run's bundle is complete.
 pub(super) struct WritableSpace {
     pub(super) is_pooled: bool,
+    /// Set if the run's volumes are mirrored.
+    mirror: Option<Hold>,
     _hold: Hold,
 }
 
@@ -61,20 +63,48 @@ impl Containers {
                 self.storage.anonymous.redirect(copy, &dir).map_err(failed)?;
             }
         }
-        Ok(WritableSpace { is_pooled: ceilings.is_some(), _hold: hold })
+        Ok(WritableSpace { is_pooled: ceilings.is_some(), mirror: self.hold_mirror(start)?, _hold: hold })
+    }
+
+    /// Holds the run's volumes if they are mirrored. They may have been unmounted since the start waited for them.
+    fn hold_mirror(&self, start: &StartRun) -> Result<Option<Hold>, Failure> {
+        let container = &start.spec.container;
+        if container.kept_volumes().next().is_none() {
+            return Ok(None);
+        }
+        let volumes = &self.storage.volumes;
+        let key = container.volume_key(&start.spec.job, start.run.key.index);
+        let recorded =
+            self.cell.state().volumes.get(&key).and_then(|record| Some(record.mirror.as_ref()?.id));
+        if recorded.is_none() && container.mirror_bytes().is_none() {
+            return volumes.claim_for_plain(&key).map(|()| None).map_err(transient);
+        }
+        let hold = volumes.hold_index(&key).map_err(transient)?;
+        if !volumes.mirrored(&key).is_some_and(|local| local.is_mounted && Some(local.id) == recorded) {
+            return Err(transient("its mirrored volumes are no longer mounted on this node"));
+        }
+        Ok(Some(hold))
     }
 
     /// Applies the sizes of a run's volumes. The returned lock keeps other runs from rebuilding these volumes, until
     /// the run's bundle shows that they are in use. The shim takes the same lock.
-    pub(super) fn size_volumes(&self, start: &StartRun) -> Result<Option<File>, Failure> {
+    pub(super) fn size_volumes(
+        &self,
+        start: &StartRun,
+        space: &WritableSpace,
+    ) -> Result<Option<File>, Failure> {
         let container = &start.spec.container;
-        if container.kept_volumes().next().is_none() {
+        // Mirrored volumes share the size of their disk image.
+        if container.kept_volumes().next().is_none() || space.mirror.is_some() {
             return Ok(None);
         }
         let volumes = &self.storage.volumes;
         let (job, index) = container.volume_holder(&start.spec.job, start.run.key.index);
         let lock = File::open(volumes.index_dir(&job, index)).map_err(transient)?;
         lock.lock().map_err(transient)?;
+        if volumes.is_mirror_dir(&container.volume_key(&start.spec.job, start.run.key.index)) {
+            return Err(transient("its volumes are being converted to mirrored volumes"));
+        }
         for volume in &container.volumes {
             let Source::Name(name) = &volume.source else { continue };
             let applied = volumes.apply_size(&job, index, name, volume.size, &self.bundles);

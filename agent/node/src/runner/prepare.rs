@@ -121,7 +121,7 @@ pub(super) async fn spawn(
         containers.reserve_files(start.run, file_bytes).map_err(transient)?;
         // An interrupted start of the same run may have left a bundle. Usually there is nothing to remove.
         let _ = std::fs::remove_dir_all(&dir);
-        let volumes_lock = containers.size_volumes(&start)?;
+        let volumes_lock = containers.size_volumes(&start, &space)?;
         let bundle = Bundle::create(dir, &config, &spec).map_err(transient)?;
         drop(volumes_lock);
         if space.is_pooled {

@@ -86,6 +86,7 @@ impl Watched {
         let shares =
             before(deadline, "NFS volumes", Box::pin(self.have_shares(&start, &mut called_off))).await?;
         let servers = nfs::servers(&shares);
+        before(deadline, "volumes", Box::pin(self.have_volumes(&start, &mut called_off))).await?;
         let files = before(deadline, "files", Box::pin(self.have_files(&start, &mut called_off))).await?;
         if start.spec.container.network.is_host()
             && let Some(port) = prepare::busy_port(start.ports.values().copied())

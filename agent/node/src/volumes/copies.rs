@@ -13,7 +13,10 @@ use std::{
 };
 
 use host::private_files;
-use model::ids::{Generation, JobKey, NodeId};
+use model::{
+    ids::{Generation, JobKey, NodeId},
+    volume::VolumeKey,
+};
 use nix::fcntl::{RenameFlags, renameat2};
 use oci::{container, sized_dir::unmount_images_below};
 use ring::digest::{SHA256, digest};
@@ -57,6 +60,10 @@ impl Volumes {
     /// Returns an identifier that changes whenever the volumes of an index are recreated, or `None` if the
     /// index has no volumes.
     pub fn origin(&self, job: &JobKey, index: u32, node: NodeId) -> Option<String> {
+        // A failover does not recreate the volumes.
+        if let Some(mirror) = self.mirrored(&VolumeKey { job: job.clone(), index }) {
+            return Some(api::hex(&mirror.id.0.to_be_bytes()[..4]));
+        }
         let identity =
             |(_, dir): (String, PathBuf)| fs::metadata(dir).ok().map(|it| (it.ino(), it.created().ok()));
         let all: Vec<_> =
@@ -69,6 +76,10 @@ impl Volumes {
     /// holding the old volumes. The caller must ensure that they are not in use (see `block_starts`).
     pub fn replace(&self, job: &JobKey, index: u32, new: &Path, generation: Generation) -> io::Result<()> {
         let _hold = self.hold_pool(&job.owner)?;
+        let key = VolumeKey { job: job.clone(), index };
+        // A secondary on this node may be promoted at any time.
+        let _index = self.locks.shared(&self.index_dir(job, index));
+        self.claim_for_plain(&key)?;
         if !subdirectories(new).iter().all(|(name, _)| self.has_room_for(job, index, name)) {
             let why = format!("{} has {MAX_VOLUMES_PER_OWNER} volumes on this node, the maximum", job.owner);
             return Err(io::Error::other(why));
@@ -91,7 +102,12 @@ impl Volumes {
                 .into_iter()
                 .filter_map(move |(name, _)| Some((job.clone(), name.parse().ok()?)))
         };
-        self.jobs().into_iter().filter(|(job, _)| is_wanted(job)).flat_map(of_job).collect()
+        let is_left_over = |(job, index): &(JobKey, u32)| {
+            let key = VolumeKey { job: job.clone(), index: *index };
+            self.is_mirror_dir(&key) && self.mirrored(&key).is_none()
+        };
+        let all = self.jobs().into_iter().filter(|(job, _)| is_wanted(job)).flat_map(of_job);
+        all.filter(|index| !is_left_over(index)).collect()
     }
 
     pub fn read_backup_state<T: DeserializeOwned>(&self) -> Option<T> {

@@ -16,11 +16,11 @@ use std::{
 };
 
 use host::sync::locked;
-use model::ids::JobKey;
+use model::{ids::JobKey, volume::VolumeKey};
 use oci::sized_dir::{SizedDir, Space, unmount_images_below};
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
-use super::{Volumes, pools::Resizes, subdirectories};
+use super::{Volumes, plain_indexes, pools::Resizes, subdirectories};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -49,7 +49,7 @@ impl Locks {
         lock
     }
 
-    fn shared(&self, path: &Path) -> OwnedRwLockReadGuard<()> {
+    pub(super) fn shared(&self, path: &Path) -> OwnedRwLockReadGuard<()> {
         loop {
             match self.of(path).try_read_owned() {
                 Ok(guard) => return guard,
@@ -90,12 +90,23 @@ impl Volumes {
         Ok(Hold { guards: vec![guard] })
     }
 
-    /// Holds the contents of all volumes of an index.
+    /// Holds the contents of all volumes of an index. Only a mirror that fails is unmounted in spite of a hold.
     pub fn hold(&self, job: &JobKey, index: u32) -> io::Result<Hold> {
-        let mut hold = self.hold_pool(&job.owner)?;
-        let dir = self.index_dir(job, index);
-        hold.guards.push(self.locks.shared(&dir));
-        sized_in(&dir).iter().try_for_each(|volume| self.mount(volume))?;
+        let key = VolumeKey { job: job.clone(), index };
+        let hold = self.hold_index(&key)?;
+        if !self.is_mirror_dir(&key) {
+            sized_in(&self.index_dir(job, index)).iter().try_for_each(|volume| self.mount(volume))?;
+        }
+        Ok(hold)
+    }
+
+    /// Like [`Volumes::hold`], but does not mount the volumes with a size.
+    pub(crate) fn hold_index(&self, key: &VolumeKey) -> io::Result<Hold> {
+        let mut hold = self.hold_pool(&key.job.owner)?;
+        // The first check avoids waiting for a long conversion.
+        self.check_mirror_online(key)?;
+        hold.guards.push(self.locks.shared(&self.index_dir(&key.job, key.index)));
+        self.check_mirror_online(key)?;
         Ok(hold)
     }
 
@@ -136,6 +147,6 @@ pub(super) fn sized_in(index_dir: &Path) -> Vec<SizedDir> {
 
 /// The volumes in an owner's directory that have an image.
 pub(super) fn sized_of_owner(owner_dir: &Path) -> Vec<SizedDir> {
-    let indexes = subdirectories(owner_dir).into_iter().flat_map(|(_, job)| subdirectories(&job));
+    let indexes = subdirectories(owner_dir).into_iter().flat_map(|(_, job)| plain_indexes(&job));
     indexes.flat_map(|(_, index)| sized_in(&index)).collect()
 }

@@ -34,6 +34,7 @@ use super::{
     copies::WORK_DIR,
     decode_component, encode_component,
     holds::sized_of_owner,
+    mirrored::is_marked,
     read_json,
     sizes::{EXCLUSIVE_TIMEOUT, is_in_use},
     subdirectories, write_json,
@@ -172,6 +173,11 @@ impl Volumes {
         for volume in sized_of_owner(pool.path()) {
             drop(volume.release()?);
         }
+        // The module `mirrors` mounts these again, inside the pool.
+        let indexes = subdirectories(pool.path()).into_iter().flat_map(|(_, job)| subdirectories(&job));
+        for (_, dir) in indexes.filter(|(_, dir)| is_marked(dir)) {
+            unmount_below(&dir)?;
+        }
         pool.create(bytes)
     }
 
@@ -234,6 +240,7 @@ impl Volumes {
             }
             all.extend(found);
         }
+        self.add_mirror_listings(&mut all);
         all
     }
 

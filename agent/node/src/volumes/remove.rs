@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use model::ids::JobKey;
+use model::{ids::JobKey, volume::VolumeKey};
 use oci::{
     container,
     quota::project,
@@ -14,7 +14,7 @@ use oci::{
 use tokio::sync::OwnedMutexGuard;
 use wire::peer_request::VolumeList;
 
-use super::{LAST_USE_FILE, Volumes, subdirectories};
+use super::{LAST_USE_FILE, Volumes, mirrored::is_marked, subdirectories};
 
 /// The suffix of a volume that is being deleted: `.NAME.gone`.
 pub(super) const DELETED_SUFFIX: &str = ".gone";
@@ -28,7 +28,10 @@ impl Volumes {
     /// The volumes of an index, or only the named one.
     pub fn find(&self, job: &JobKey, index: u32, name: Option<&str>) -> VolumeList {
         let dirs = self.dirs(job, index, name);
-        let bytes = dirs.iter().map(|(_, dir)| oci_image::disk::used(&[dir])).sum();
+        let bytes = match self.mirror_listings().get(&VolumeKey { job: job.clone(), index }) {
+            Some(listing) if listing.names.len() == dirs.len() => listing.bytes,
+            _ => dirs.iter().map(|(_, dir)| oci_image::disk::used(&[dir])).sum(),
+        };
         VolumeList { names: dirs.into_iter().map(|(name, _)| name).collect(), bytes }
     }
 
@@ -41,7 +44,21 @@ impl Volumes {
     /// Removes the volumes, and deletes their content before it returns. The caller must make sure that they
     /// are not in use, see `block_starts`.
     pub fn remove(&self, job: &JobKey, index: u32, name: Option<&str>) -> io::Result<VolumeList> {
-        let _hold = self.hold_pool(&job.owner)?;
+        let key = VolumeKey { job: job.clone(), index };
+        let _hold = self.hold_index(&key)?;
+        if !self.is_mirror_dir(&key) {
+            return self.remove_held(job, index, name);
+        }
+        let root = fs::File::open(self.index_dir(job, index))?;
+        self.refresh_mirror_listing(&key, true)?;
+        let removed = self.remove_held(job, index, name)?;
+        // Without a flush, a failover could bring the volume back.
+        root.sync_all()?;
+        self.refresh_mirror_listing(&key, true)?;
+        Ok(removed)
+    }
+
+    pub(super) fn remove_held(&self, job: &JobKey, index: u32, name: Option<&str>) -> io::Result<VolumeList> {
         let removed = self.find(job, index, name);
         let home = self.index_dir(job, index);
         for (name, dir) in self.dirs(job, index, name) {
@@ -54,7 +71,7 @@ impl Volumes {
             SizedDir::at(dir, Space::Reserved).delete_image()?;
         }
         delete_removed(&home)?;
-        if subdirectories(&home).is_empty() {
+        if !is_marked(&home) && subdirectories(&home).is_empty() {
             // The marker may not exist, and an index without volumes is not reported anyway.
             let _ = fs::remove_file(home.join(LAST_USE_FILE));
             // The marker exists only if the volumes were moved here and never used.
@@ -66,7 +83,14 @@ impl Volumes {
     }
 
     fn dirs(&self, job: &JobKey, index: u32, name: Option<&str>) -> Vec<(String, PathBuf)> {
-        let mut dirs = subdirectories(&self.index_dir(job, index));
+        let home = self.index_dir(job, index);
+        let mut dirs = if is_marked(&home) {
+            let listing = self.mirror_listings().remove(&VolumeKey { job: job.clone(), index });
+            let names = listing.into_iter().flat_map(|listing| listing.names);
+            names.map(|name| (name.clone(), home.join(name))).collect()
+        } else {
+            subdirectories(&home)
+        };
         dirs.retain(|(have, _)| name.is_none_or(|name| name == have));
         dirs
     }

@@ -157,7 +157,9 @@ impl Renamer {
         let to = to.clone();
         let renamed = spawn_blocking(move || {
             let _starts = starts;
-            if volumes.are_mounted(&from.job, from.index, None, &bundles) {
+            // The module `mirrors` mounts an unused mirror under its new name.
+            if volumes.mirrored(&from).is_some() || volumes.are_mounted(&from.job, from.index, None, &bundles)
+            {
                 return Ok(Outcome::InUse);
             }
             volumes.rename(&from, &to).map(|()| Outcome::Renamed)
@@ -171,6 +173,7 @@ impl Volumes {
     /// Performs blocking I/O.
     pub fn has_any(&self, key: &VolumeKey) -> bool {
         self.pool(&key.job.owner).is_offline()
+            || self.mirrored(key).is_some()
             || !subdirectories(&self.index_dir(&key.job, key.index)).is_empty()
     }
 
@@ -180,6 +183,7 @@ impl Volumes {
         if self.has_any(to) {
             return Err(io::Error::other(format!("{} has volumes already", target.display())));
         }
+        self.claim_for_plain(to)?;
         // The target can contain only covey's own files, left by a failed start.
         delete_tree(&target)?;
         private_files::create_directory(&self.job_dir(&to.job))?;

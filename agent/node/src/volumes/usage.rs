@@ -8,7 +8,7 @@ use std::{
 
 use host::{sweeps::Sweeps, sync::locked};
 
-use super::{Volumes, subdirectories, used_by_index};
+use super::{Volumes, plain_indexes, subdirectories, used_by_index};
 
 /// The interval between rounds of measurements.
 pub(super) const ROUND_INTERVAL: Duration = Duration::from_secs(20);
@@ -41,7 +41,7 @@ impl Volumes {
         let begun = Instant::now();
         let mut bytes = BTreeMap::new();
         for (_, job_dir) in subdirectories(&owner_dir) {
-            for (_, dir) in subdirectories(&job_dir) {
+            for (_, dir) in plain_indexes(&job_dir) {
                 let known = last.bytes.get(&dir).copied().filter(|_| valid_until.is_some());
                 let used = known.unwrap_or_else(|| used_by_index(&dir));
                 bytes.insert(dir, used);

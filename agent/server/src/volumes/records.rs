@@ -30,8 +30,11 @@ pub(crate) async fn start_empty(cx: &Context<'_>, key: VolumeKey) -> Decided<Vol
     let remark = cx.remark();
     cx.propose(Command::Volumes(VolumeStep::SetAside(key.clone()))).await?;
     let ledger = cx.ledger();
-    // Nothing is set aside on a node that was removed.
-    let is_kept = before.volumes.get(&key).is_none_or(|record| ledger.roster.contains_key(&record.copy.node));
+    // Nothing is set aside on a node that was removed, but a mirror may have another copy.
+    let is_kept = before
+        .volumes
+        .get(&key)
+        .is_none_or(|record| record.mirror.is_some() || ledger.roster.contains_key(&record.copy.node));
     let set_aside = ledger.volumes.of_owner(&key.job.owner).filter(|(other, record)| {
         is_kept && record.set_aside_from.as_ref() == Some(&key) && before.volumes.get(other).is_none()
     });
@@ -88,7 +91,9 @@ pub(crate) async fn forget(
     names: &BTreeSet<String>,
 ) -> Decided<VolumesForgotten> {
     let deadline = Instant::now() + REPORT_TIMEOUT;
-    while !is_known_deleted(cx, key.clone(), node, names.clone()).await {
+    while !discards_mirror(cx, &key, node, names)?
+        && !is_known_deleted(cx, key.clone(), node, names.clone()).await
+    {
         if Instant::now() >= deadline {
             let message = format!("{} has not reported that the volumes are deleted", cx.cell.name(node));
             return Err(Refusal::new(ErrorCode::Unreachable, message, Some("repeat the command")).into());
@@ -98,6 +103,33 @@ pub(crate) async fn forget(
     let (_, changed) =
         cx.propose(Command::Volumes(VolumeStep::Deleted { key, node, names: names.clone() })).await?;
     Ok(VolumesForgotten { changed })
+}
+
+/// Whether the deletion empties a mirror. Its nodes delete their copies only after the ledger has changed.
+///
+/// # Errors
+/// Fails if a task needs the volumes, or if the primary has changed since they were found.
+fn discards_mirror(
+    cx: &Context<'_>,
+    key: &VolumeKey,
+    node: NodeId,
+    names: &BTreeSet<String>,
+) -> Result<bool, Refusal> {
+    let ledger = cx.ledger();
+    let Some(record) = ledger.volumes.get(key) else { return Ok(false) };
+    let is_holder = record.mirror.as_ref().is_some_and(|mirror| mirror.holders().any(|it| it == node));
+    if !is_holder || !record.copy.names.is_subset(names) {
+        return Ok(false);
+    }
+    if let Some(user) = ledger.user_of_volumes(key) {
+        let message = format_args!("{user} still needs the volumes of {key}");
+        return Err(Refusal::conflict(message, &format!("stop it first: covey stop {user}")));
+    }
+    if record.copy.node != node {
+        let message = format_args!("the volumes of {key} have failed over to {}", record.node_name);
+        return Err(Refusal::conflict(message, "repeat the command"));
+    }
+    Ok(true)
 }
 
 async fn is_known_deleted(cx: &Context<'_>, key: VolumeKey, node: NodeId, names: BTreeSet<String>) -> bool {

@@ -18,6 +18,7 @@ use api::{
     },
 };
 use host::clock;
+use ledger::VolumeRecord;
 use model::{
     error::{ErrorCode, Refusal},
     ids::NodeId,
@@ -55,6 +56,9 @@ pub(crate) struct Removal<'a> {
     recorded: Option<(NodeId, BTreeSet<String>)>,
     /// The name of the node in `recorded`, if it is not a member of the cell.
     name_outside_cell: Option<String>,
+    /// The primary's node, if all volumes of a mirror are deleted. The ledger then has each node discard its copy, so no
+    /// node has to be reachable.
+    discarded_on: Option<NodeId>,
 }
 
 impl<'a> Removal<'a> {
@@ -75,6 +79,13 @@ impl<'a> Removal<'a> {
         let ledger = cx.ledger();
         let key = VolumeKey { job: of.job.clone(), index: of.index };
         let only = on.map(|name| find_node(&ledger, name)).transpose()?;
+        if let Some(mirror) = ledger.volumes.get(&key).and_then(|record| record.mirror.as_ref())
+            && mirror.holders().any(|node| only == Some(node))
+        {
+            let message =
+                format_args!("the volumes of {key} are mirrored, so one copy cannot be deleted alone");
+            return Err(Refusal::conflict(message, "leave out --on to delete both copies"));
+        }
         let is_selected = |node: &NodeId| only.is_none_or(|only| only == *node);
         // On a node with a pending rename, this name still refers to the data that was set aside.
         let is_renaming = |node: &NodeId| ledger.volumes.new_name(&key, *node).is_some();
@@ -94,9 +105,13 @@ impl<'a> Removal<'a> {
         answers.found.retain(|(_, found)| !found.names.is_empty());
 
         let mut recorded = None;
+        let mut discarded_on = None;
         if let Some(record) = ledger.volumes.get(&key).filter(|record| is_selected(&record.copy.node)) {
             let node = &record.node_name;
-            if let Some((_, why)) = answers.missing.iter().find(|(silent, _)| silent == node) {
+            discarded_on = deletes_whole_mirror(record, &of, &answers)?.then_some(record.copy.node);
+            if let Some((_, why)) = answers.missing.iter().find(|(silent, _)| silent == node)
+                && discarded_on.is_none()
+            {
                 let message = format!(
                     "cannot reach {node}, which has {} ({why}); nothing was deleted",
                     describe_selector(&of)
@@ -106,7 +121,7 @@ impl<'a> Removal<'a> {
                 );
                 return Err(Refusal::new(ErrorCode::Unreachable, message, Some(&hint)));
             }
-            if record.renaming && ledger.roster.contains_key(&record.copy.node) {
+            if record.renaming && discarded_on.is_none() && ledger.roster.contains_key(&record.copy.node) {
                 let message = format_args!("{node} is still renaming the volumes of {key}");
                 return Err(Refusal::conflict(message, "repeat the command in a moment"));
             }
@@ -121,7 +136,7 @@ impl<'a> Removal<'a> {
                 );
                 return Err(Refusal::conflict(message, &hint));
             }
-            recorded = (!names.is_empty()).then_some((record.copy.node, names));
+            recorded = (!names.is_empty() || discarded_on.is_some()).then_some((record.copy.node, names));
         }
         if answers.found.is_empty() && recorded.is_none() {
             return Err(no_volumes_error(&of, on, &answers.missing));
@@ -129,7 +144,7 @@ impl<'a> Removal<'a> {
         let outside_cell =
             ledger.volumes.get(&key).filter(|record| !ledger.roster.contains_key(&record.copy.node));
         let name_outside_cell = outside_cell.map(|record| record.node_name.clone());
-        Ok(Removal { local_volumes, cx, of, answers, recorded, name_outside_cell })
+        Ok(Removal { local_volumes, cx, of, answers, recorded, name_outside_cell, discarded_on })
     }
 
     /// What [`Self::carry_out`] would delete.
@@ -140,7 +155,8 @@ impl<'a> Removal<'a> {
     /// Deletes the volumes on their nodes, and then their record.
     pub(crate) async fn carry_out(mut self) -> Result<VolumesRemoved, Refusal> {
         let cx = self.cx;
-        let nodes = self.answers.found.iter().map(|(node, _)| *node).collect();
+        let nodes = self.answers.found.iter().map(|(node, _)| *node);
+        let nodes = nodes.filter(|node| Some(*node) != self.discarded_on).collect();
         let done = ask(self.local_volumes, nodes, &self.of, true).await.map_err(for_client)?;
         for (node, found) in &done.found {
             let names = found.names.join(", ");
@@ -153,9 +169,15 @@ impl<'a> Removal<'a> {
             let hint = Some("covey volume ls shows what is left; repeat the command to delete it");
             return Err(Refusal::new(ErrorCode::Unreachable, message, hint));
         }
-        self.answers.found = done.found;
+        self.answers.found.retain(|(node, _)| Some(*node) == self.discarded_on);
+        self.answers.found.extend(done.found);
         for (node, found) in self.by_node() {
             self.forget(node, found.names.into_iter().collect()).await?;
+        }
+        if self.discarded_on.is_some() {
+            let by = cx.stamp.principal.name();
+            let text = format!("{by} removed all copies of {}", describe_selector(&self.of));
+            cx.record(of_job("volume_removed", &self.of.job, text));
         }
         Ok(self.document(true))
     }
@@ -211,6 +233,33 @@ impl<'a> Removal<'a> {
             index: self.of.index,
             changed,
             freed_bytes,
+        }
+    }
+}
+
+/// Whether the selection covers all volumes of a mirror.
+///
+/// # Errors
+/// Fails if a single volume cannot be deleted safely now.
+fn deletes_whole_mirror(
+    record: &VolumeRecord,
+    of: &VolumeSelector,
+    answers: &Answers,
+) -> Result<bool, Refusal> {
+    let names = &record.copy.names;
+    match &of.name {
+        _ if record.mirror.is_none() => Ok(false),
+        None => Ok(true),
+        Some(name) if !names.contains(name) => Ok(false),
+        Some(_) if names.len() == 1 => Ok(true),
+        Some(_) if answers.found.iter().any(|(node, _)| *node == record.copy.node) => Ok(false),
+        Some(_) => {
+            let message = format_args!(
+                "{} is not mounted on {}; nothing was deleted",
+                describe_selector(of),
+                record.node_name
+            );
+            Err(Refusal::conflict(message, "repeat the command later, or delete all volumes of the task"))
         }
     }
 }

@@ -359,8 +359,13 @@ impl Volumes {
         }
     }
 
-    /// Returns what a tenant's pool holds and may hold. Performs blocking I/O.
+    /// Returns what a tenant's pool and their copies of mirrored volumes hold, and may hold. Performs blocking I/O.
     pub(crate) fn pool_use(&self, owner: &str, ceilings: NodeCeilings) -> io::Result<CeilingUse> {
+        let pool = self.use_without_mirrors(owner, ceilings)?;
+        Ok(CeilingUse { used: pool.used.saturating_add(self.mirror_bytes(owner)), ..pool })
+    }
+
+    pub(crate) fn use_without_mirrors(&self, owner: &str, ceilings: NodeCeilings) -> io::Result<CeilingUse> {
         private_files::create_directory(&self.root)?;
         let limit = self.ceiling_bytes(Some(ceilings))?;
         let pool = self.pool(owner);
@@ -446,7 +451,12 @@ impl Volumes {
             let pool = self.pool(&owner);
             let Ok(guard) = self.locks.of(pool.path()).try_read_owned() else { continue };
             // This fails if the pool is not mounted, and then it cannot take more space.
-            let Ok(measured) = Measured::new(&owner, &pool, &resizes) else { continue };
+            let Ok(mut measured) = Measured::new(&owner, &pool, &resizes) else { continue };
+            // The record of a resize has the lowered ceiling already. A project with a limit of 0 would be unlimited.
+            if !matches!(measured.control, Control::Resizing { .. }) {
+                let left = measured.usage.ceiling.saturating_sub(self.mirror_bytes(&owner));
+                measured.usage.ceiling = left.max(STEP_BYTES);
+            }
             guards.push(guard);
             pools.push(measured);
         }
@@ -493,13 +503,13 @@ impl Volumes {
         fair_share(room, &usages)
     }
 
-    /// The most data that an owner's pool can contain now, in bytes, or `None` if the owner has no pool. The caller
+    /// The most data that an owner's pool and mirrors can contain now, in bytes, or `None` if the owner has no pool. The caller
     /// must hold the pool. Performs blocking I/O.
     pub fn pool_capacity(&self, owner: &str) -> Option<u64> {
         let pool = self.pool(owner);
         let resizes = locked(&self.locks.balancing);
         let used = Measured::new(owner, &pool, &resizes).map_or(0, |measured| measured.usage.used);
-        ceiling_of(&pool).map(|ceiling| ceiling.max(used))
+        ceiling_of(&pool).map(|ceiling| ceiling.max(used.saturating_add(self.mirror_bytes(owner))))
     }
 }
 

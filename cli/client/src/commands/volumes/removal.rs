@@ -1,6 +1,8 @@
 //! The commands that delete volumes: `volume rm`, `volume prune`, and `--volumes` of `rm` and `stack rm`. Each lists what will be
 //! deleted, and asks first.
 
+use std::collections::BTreeSet;
+
 use api::{
     JobName, calls,
     documents::{
@@ -49,18 +51,22 @@ pub(crate) async fn remove(
 pub(crate) async fn prune(owner: Option<String>, yes: bool, session: &Session) -> Result<(), Failure> {
     let owner = owner.as_deref().unwrap_or(current_user());
     let mut unused = Vec::new();
+    let mut partial = BTreeSet::new();
     for mut item in list(session).await?.into_iter().filter(|item| item.volumes.owner == owner) {
         if item.unused.is_empty() {
             continue;
         }
-        if is_out_of_reach(&item) {
+        if is_out_of_reach(&item, item.unused == item.volumes.names) {
             say!("{}", output::volumes_out_of_reach(&item));
             continue;
+        }
+        if item.unused != item.volumes.names {
+            partial.insert(unused.len());
         }
         item.volumes.names.clone_from(&item.unused);
         unused.push(item);
     }
-    let removed = Removal::confirmed(unused, yes)?.carry_out(session).await?;
+    let removed = Removal { partial, ..Removal::confirmed(unused, yes)? }.carry_out(session).await?;
     let text = match removed.is_empty() {
         true => "no unused volumes".to_owned(),
         false => removed.iter().map(output::volumes_removed).collect(),
@@ -68,8 +74,10 @@ pub(crate) async fn prune(owner: Option<String>, yes: bool, session: &Session) -
     session.out.print_either(&json!({"items": removed}), &text)
 }
 
-fn is_out_of_reach(item: &Volumes) -> bool {
-    !item.state.is(NodeState::Alive) && !item.outside_cell
+/// Deleting all volumes of a mirror needs none of its nodes.
+fn is_out_of_reach(item: &Volumes, deletes_all: bool) -> bool {
+    let needs_node = !deletes_all || item.mirror.is_none();
+    needs_node && !item.state.is(NodeState::Alive) && !item.outside_cell
 }
 
 /// Lists all volumes in the cell.
@@ -87,7 +95,11 @@ async fn list(session: &Session) -> Result<Vec<Volumes>, Failure> {
 
 /// Volumes whose deletion the user has confirmed.
 #[derive(Default)]
-pub(crate) struct Removal(Vec<Volumes>);
+pub(crate) struct Removal {
+    items: Vec<Volumes>,
+    /// The positions of the items that list only some of their task's volumes.
+    partial: BTreeSet<usize>,
+}
 
 impl Removal {
     /// Selects the volumes of `jobs` and of `stacks`, and asks the user to confirm their deletion.
@@ -112,7 +124,7 @@ impl Removal {
                 || stacks.iter().any(|stack| is_owner(stack) && item.stack.as_ref() == Some(&stack.name))
         };
         let selected: Vec<Volumes> = list(session).await?.into_iter().filter(is_selected).collect();
-        if let Some(item) = selected.iter().find(|item| is_out_of_reach(item)) {
+        if let Some(item) = selected.iter().find(|item| is_out_of_reach(item, true)) {
             let hint = "repeat the command when the node is back, or without --volumes";
             return Err(Failure::new(ErrorCode::Unreachable, output::volumes_out_of_reach(item), Some(hint)));
         }
@@ -125,23 +137,24 @@ impl Removal {
             say!("{}", anstream::adapter::strip_str(table.trim_end()));
             confirm(QUESTION)?;
         }
-        Ok(Removal(items))
+        Ok(Removal { items, partial: BTreeSet::new() })
     }
 
     /// Deletes exactly the volumes that were listed.
     pub(crate) async fn carry_out(self, session: &Session) -> Result<Vec<VolumesRemoved>, Failure> {
         let mut removed = Vec::new();
-        for Volumes { volumes, node, outside_cell, .. } in self.0 {
+        for (position, Volumes { volumes, node, outside_cell, mirror, .. }) in
+            self.items.into_iter().enumerate()
+        {
             let job = JobName { owner: Some(volumes.owner), name: volumes.job };
-            for name in volumes.names {
-                let on = (!outside_cell).then(|| node.clone());
-                let call = calls::RemoveVolumes {
-                    job: job.clone(),
-                    index: volumes.index,
-                    name: Some(name),
-                    on,
-                    dry_run: false,
-                };
+            let names = match mirror.is_some() && !self.partial.contains(&position) {
+                true => vec![None],
+                false => volumes.names.into_iter().map(Some).collect(),
+            };
+            for name in names {
+                let on = (!outside_cell && mirror.is_none()).then(|| node.clone());
+                let call =
+                    calls::RemoveVolumes { job: job.clone(), index: volumes.index, name, on, dry_run: false };
                 removed.push(session.read(call).await?);
             }
         }
