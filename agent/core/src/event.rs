@@ -12,6 +12,7 @@ use api::EventRecord;
 use model::{
     ids::{Activation, BadId, Generation, JobKey, TaskKey, Version},
     job::{Band, Check, Health},
+    mirror::CopyReport,
     network::NodeNetwork,
     node::{FailureRecord, IndexVolumes, NodeFinding},
     resources::Resources,
@@ -111,6 +112,11 @@ pub enum Event {
     ImagesChanged(BTreeSet<String>),
     /// The volumes that the node has, as in `NodeInfo`.
     VolumesChanged(BTreeMap<String, BTreeMap<u32, IndexVolumes>>),
+    /// The node's copies of mirrored disk images, and why it cannot hold any, as in `NodeInfo`.
+    MirrorsChanged {
+        copies: Vec<CopyReport>,
+        obstacle: Option<String>,
+    },
     /// The results of the node's self-check, as in `NodeInfo`.
     FindingsChanged(Vec<NodeFinding>),
     /// The node's capacity changed.

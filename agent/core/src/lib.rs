@@ -21,6 +21,7 @@ pub mod eviction;
 pub mod explain;
 pub mod fair;
 pub mod metrics;
+pub mod mirrors;
 pub mod node;
 pub mod place;
 pub mod record;

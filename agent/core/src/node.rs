@@ -211,6 +211,10 @@ impl NodeCore {
             Event::BandPressureMeasured(strain) => self.band_pressure = strain,
             Event::ImagesChanged(images) => self.set_info(|node| &mut node.images, images),
             Event::VolumesChanged(volumes) => self.set_info(|node| &mut node.volumes, volumes),
+            Event::MirrorsChanged { copies, obstacle } => {
+                self.set_info(|node| &mut node.mirrors, copies);
+                self.set_info(|node| &mut node.mirror_obstacle, obstacle);
+            }
             Event::FindingsChanged(findings) => self.set_info(|node| &mut node.findings, findings),
             Event::DevicesChanged(devices) => self.on_devices_changed(devices),
             Event::CapacityChanged(mut capacity) => {

@@ -210,6 +210,7 @@ impl Discovery {
     async fn update(&mut self, services: &LocalServices, peers: &Arc<Peers>) {
         self.is_needed |= !services.tasks.is_empty() || services.list.iter().next().is_some();
         self.is_needed = self.is_needed || self.containers.cell.state().needs_relays();
+        self.is_needed = self.is_needed || self.containers.cell.state().volumes.mirrors().next().is_some();
         if self.retry.take_if(|at| *at <= Instant::now()).is_some() {
             self.resolver.take_if(|resolver| resolver.is_err());
         }

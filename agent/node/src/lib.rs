@@ -18,6 +18,7 @@ pub mod logs;
 pub mod machine;
 pub mod measure;
 pub mod metrics;
+pub mod mirrors;
 pub mod network;
 pub mod orphans;
 pub mod recording;

@@ -190,6 +190,10 @@ fn end_one(found: &Found) -> Result<(), String> {
     // The mesh is not looked up by its directory, which may belong to another node by now.
     remove_network(found.orphan.node)?;
     let data = Path::new(&found.orphan.dir);
+    // The mirror processes have ended with the cgroups. If the directory has a new node, the mounts may be that node's.
+    if holder(data, true) == Home::Gone && !data.join(THROW_AWAY).exists() {
+        crate::mirrors::abort_all(data).map_err(|error| format!("cannot unmount its mirrors: {error}"))?;
+    }
     match throw_away::is_left(data) {
         true => {
             throw_away::delete(data).map_err(|error| format!("cannot delete {}: {error}", data.display()))

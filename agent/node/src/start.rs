@@ -75,6 +75,7 @@ fn start_storage(supervisor: &Supervisor, handles: &Handles, containers: &Arc<Co
     let Handles { node, cell, journal, .. } = handles;
     let storage = &containers.storage;
     supervisor.spawn("volume reports", volumes::report(storage.volumes.clone(), node.clone()));
+    supervisor.spawn("mirrors", containers.mirrors.clone().run());
     let renamer = volumes::Renamer {
         volumes: storage.volumes.clone(),
         bundles: containers.bundles.clone(),

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use agent_control::errors::no_quorum;
 use agent_core::explain::documents;
 use agent_member::{cell::Cell, handles::Handles, journal::Journal, node_handle::NodeHandle};
+use agent_node::mirrors::Mirrors;
 use api::calls;
 use oci::cgroup::Tree;
 use tokio::sync::Notify;
@@ -31,17 +32,19 @@ pub(crate) struct Nodes {
     journal: Journal,
     node: NodeHandle,
     tree: Tree,
+    mirrors: Mirrors,
     /// Notified when this node has left the cell. The agent then stops and ends all remaining containers.
     left: Arc<Notify>,
 }
 
 impl Nodes {
-    pub(crate) fn new(handles: &Handles, tree: Tree, left: Arc<Notify>) -> Self {
+    pub(crate) fn new(handles: &Handles, tree: Tree, mirrors: Mirrors, left: Arc<Notify>) -> Self {
         Nodes {
             cell: handles.cell.clone(),
             journal: handles.journal.clone(),
             node: handles.node.clone(),
             tree,
+            mirrors,
             left,
         }
     }

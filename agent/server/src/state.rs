@@ -76,7 +76,7 @@ impl Server {
             node: handles.node.clone(),
             uploads: Uploads::new(images.clone()),
             tasks: Tasks::new(handles, containers.clone()),
-            nodes: Nodes::new(handles, containers.tree.clone(), left),
+            nodes: Nodes::new(handles, containers.tree.clone(), containers.mirrors.clone(), left),
             statements: Statements::new(queries.clone(), containers.tree.clone()),
             exporter: Arc::new(Exporter {
                 common: common.clone(),

@@ -29,6 +29,7 @@ use agent_node::{
     machine::{self, labels},
     measure,
     metrics::task_metrics::Scraper,
+    mirrors::{self, Mirrors},
     network::{status::NetworkStatus, task_dns::TaskDns},
     retained_files::RetainedFiles,
     runner::{Containers, Runner, Storage, TaskFiles},
@@ -86,6 +87,8 @@ pub(super) fn assemble(config: &Config, opened: &mut Opened) -> Result<Agent, Ag
     let containers = containers(config, opened, images, files)?;
     info.network = blocks::examine(&containers);
     info.volumes = containers.storage.volumes.list();
+    info.mirrors = containers.mirrors.reports();
+    info.mirror_obstacle = containers.mirrors.obstacle();
     info.failures = take(&mut opened.state.failures);
 
     let runner = Runner::new(containers.clone(), opened.node.clone(), opened.journal.clone());
@@ -233,7 +236,7 @@ fn node_access(config: &Config) -> NodeAccess {
 
 fn containers(
     config: &Config,
-    Opened { dir, identity, cell, tree, store, mesh, warnings, .. }: &mut Opened,
+    Opened { dir, identity, cell, tree, store, mesh, node, journal, warnings, .. }: &mut Opened,
     images: Images,
     files: TaskFiles,
 ) -> Result<Arc<Containers>, AgentError> {
@@ -249,6 +252,19 @@ fn containers(
     }
     let volumes = Volumes::new(dir.join("volumes"));
     warnings.extend(volumes.mount_all());
+    let parts = mirrors::Parts {
+        data: dir.path().to_path_buf(),
+        exe: config.exe.clone(),
+        bundles: bundles.clone(),
+        tree: tree.clone(),
+        cell: cell.clone(),
+        mesh: mesh.clone(),
+        node: node.clone(),
+        journal: journal.clone(),
+        volumes: volumes.clone(),
+        images: images.clone(),
+    };
+    let mirrors = Mirrors::open(parts).map_err(io_error("list the mirrors in", dir.path()))?;
     let server = ForkServer::start(&config.exe, tree).map_err(|e| AgentError::ForkServer(Box::new(e)))?;
     let storage = Storage {
         images,
@@ -279,6 +295,7 @@ fn containers(
         idmaps: idmaps.map_err(|error| error.to_string()),
         store: store.clone(),
         storage,
+        mirrors,
         is_agent_ending: Default::default(),
     }))
 }

@@ -111,6 +111,11 @@ impl Running {
         let ledger = &cell.ledger;
         let is_shutting_down = timeout(USAGE_WRITE_TIMEOUT, node.read(|core| core.is_shutting_down())).await;
         end.record(journal, is_shutting_down == Ok(Some(true)));
+        let stays = !matches!(end, End::Left | End::DuplicateNode(_)) && !dev;
+        if !stays || is_shutting_down == Ok(Some(true)) {
+            // The last flushes may need the ledger and the mesh.
+            containers.mirrors.shut_down().await;
+        }
         // Estimates are saved periodically, so a timeout loses only the latest changes.
         let _ = timeout(USAGE_WRITE_TIMEOUT, measure::learned::save_now(node, store)).await;
         // The usage history is saved periodically, so a timeout loses only the latest samples.
@@ -122,7 +127,6 @@ impl Running {
         let _ = timeout(WRITE_TIMEOUT, ledger.shutdown()).await;
         // A timeout loses at most the history entries that are not written yet.
         let _ = timeout(WRITE_TIMEOUT, journal.history().close()).await;
-        let stays = !matches!(end, End::Left | End::DuplicateNode(_)) && !dev;
         if let End::Left = end {
             // If the announcement fails, the other nodes detect that this one is gone.
             let _ = spawn_blocking(move || driver.leave()).await;

@@ -4,6 +4,7 @@
 use std::{
     net::{SocketAddr, UdpSocket},
     path::Path,
+    time::Duration,
 };
 
 use agent_member::{
@@ -11,7 +12,7 @@ use agent_member::{
     identity::Identity,
     join,
 };
-use agent_node::{network::mesh, orphans, runner::TaskFiles};
+use agent_node::{mirrors, network::mesh, orphans, runner::TaskFiles};
 use gossip::{token::Token, transport::Invitation};
 use oci::{
     bundle::{Bundle, bundles_in},
@@ -84,8 +85,13 @@ pub fn end_tasks(dir: &DataDir) -> Result<usize, String> {
         return Ok(0);
     };
     let runs = live_runs(dir);
-    if let Some(cgroups) = OtherNode::find(&node.to_string()) {
-        cgroups.terminate(orphans::GRACE_PERIOD).map_err(|error| error.to_string())?;
+    let cgroups = OtherNode::find(&node.to_string());
+    if let Some(cgroups) = &cgroups {
+        cgroups.stop_containers(orphans::GRACE_PERIOD);
+    }
+    let stopped = mirrors::stop_all(dir.path());
+    if let Some(cgroups) = &cgroups {
+        cgroups.terminate(Duration::ZERO).map_err(|error| error.to_string())?;
     }
     // Remove the exit records, because a batch task that exits with code 0 on SIGTERM has not succeeded.
     let removed =
@@ -94,5 +100,6 @@ pub fn end_tasks(dir: &DataDir) -> Result<usize, String> {
     mesh::stop(dir.path());
     orphans::remove_network(node)?;
     duplicate_node::EpochFile::remove(node);
+    stopped.map_err(|error| format!("cannot stop the mirrors: {error}"))?;
     Ok(runs.len())
 }

@@ -125,6 +125,7 @@ impl Agent {
             images: storage.images.clone(),
             upgrades: upgrades.clone(),
             backups,
+            mirrors: containers.mirrors.clone(),
             recovery,
             workers: Workers::new(&handles, storage.images.clone()),
             reach_reports: reach::ReachReports::default(),

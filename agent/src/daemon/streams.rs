@@ -23,7 +23,7 @@ use agent_member::{
     secrets::SecretRequest,
     session::{self, AgentEnd},
 };
-use agent_node::recording;
+use agent_node::{mirrors::Mirrors, recording};
 use agent_server::{
     Server, dispatch,
     nodes::workers::{self, Workers},
@@ -56,6 +56,7 @@ pub(super) struct Streams {
     pub(super) images: Images,
     pub(super) upgrades: Arc<Upgrades>,
     pub(super) backups: Arc<Backups>,
+    pub(super) mirrors: Mirrors,
     pub(super) recovery: Arc<Recovery>,
     pub(super) workers: Workers,
     pub(super) reach_reports: ReachReports,
@@ -224,6 +225,7 @@ async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, streams: &
         PeerRequest::Backup(request) => return backups::serve(&streams.backups, from, request, stream).await,
         // The remaining requests get a single response message.
         PeerRequest::Worker(request) => workers::answer(&streams.workers, from, request).await,
+        PeerRequest::Mirror(request) => streams.mirrors.answer(from, request).await.map(PeerResponse::Mirror),
         PeerRequest::Latency => Ok(PeerResponse::Latency(voter_speed::own_latency(cell))),
         PeerRequest::Recovery(request) => recovery::answer(&streams.recovery, from, request).await,
         PeerRequest::Upgrade(UpgradeRequest::Switch { id }) => Ok(PeerResponse::Switch(upgrades.switch(id))),

@@ -75,6 +75,17 @@ impl OtherNode {
     /// Stops the node's containers with SIGTERM, followed by SIGKILL after `grace`, and removes its cgroups.
     /// Only use this if the node's agent is gone for good.
     pub fn terminate(&self, grace: Duration) -> Result<(), Error> {
+        self.stop_containers(grace);
+        // A process that waits for a mirror's flush dies only after the mirror process, which is among the shims.
+        let killed = self.kill(OtherNode::processes);
+        // Kill any remaining waiters, and the DNS responder and the mesh, which outlive their agent.
+        self.kill(OtherNode::shims)?;
+        killed.or_else(|_| self.kill(OtherNode::processes))?;
+        self.dirs.iter().try_for_each(|dir| remove_tree(dir))
+    }
+
+    /// Sends SIGTERM to the containers, and waits up to `grace` for them to end.
+    pub fn stop_containers(&self, grace: Duration) {
         let inits = self.shims().into_iter().flat_map(children);
         for init in inits.filter_map(|pid| Process::from_pid(pid)?.open_pidfd().ok()?) {
             // A process that misses the signal is killed after the grace period.
@@ -84,10 +95,6 @@ impl OtherNode {
         while Instant::now() < until && !self.processes().is_empty() {
             std::thread::sleep(POLL_INTERVAL);
         }
-        self.kill(OtherNode::processes)?;
-        // Kill any remaining waiters, and the DNS responder and the mesh, which outlive their agent.
-        self.kill(OtherNode::shims)?;
-        self.dirs.iter().try_for_each(|dir| remove_tree(dir))
     }
 
     /// Kill the processes of this list until it is empty.

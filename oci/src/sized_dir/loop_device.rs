@@ -48,6 +48,11 @@ pub(super) struct LoopDevice {
 }
 
 impl LoopDevice {
+    /// Opens a device that is attached already.
+    pub(super) fn open(path: PathBuf) -> io::Result<LoopDevice> {
+        Ok(LoopDevice { file: File::open(&path)?, path })
+    }
+
     /// Makes the device as large as its file is now.
     pub(super) fn update_size(&self) -> io::Result<()> {
         // SAFETY: the request has no argument.

@@ -110,7 +110,7 @@ pub fn failed_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// The number of errors in an ext4 file system since its last check. The mount flags would not do, because recent
 /// kernels still report a failed file system as writable.
-fn error_count(path: &Path) -> Option<u64> {
+pub(super) fn error_count(path: &Path) -> Option<u64> {
     let device = path.metadata().ok()?.dev();
     let link = fs::read_link(format!("/sys/dev/block/{}:{}", major(device), minor(device))).ok()?;
     let file = Path::new("/sys/fs/ext4").join(link.file_name()?).join("errors_count");

@@ -67,6 +67,7 @@ pub(super) fn is_left(data: &Path) -> bool {
 
 /// Deletes the data directory and the temporary directory around it. No container may run in it.
 pub(super) fn delete(data: &Path) -> io::Result<()> {
+    crate::mirrors::abort_all(data)?;
     oci::sized_dir::unmount_images_below(&data.join("volumes"))?;
     let mounts = fs::read_to_string("/proc/self/mountinfo")?;
     if mounts.contains(&format!(" {}/", data.display())) {

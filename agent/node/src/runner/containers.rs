@@ -24,6 +24,7 @@ use tokio::{sync::Notify, task::spawn_blocking};
 use crate::{
     logs::RetainedLogs,
     machine::is_disk_short,
+    mirrors::Mirrors,
     network::{status::NetworkStatus, task_dns::TaskDns},
     retained_files::RetainedFiles,
     volumes::{Volumes, anonymous::AnonymousVolumes},
@@ -65,6 +66,7 @@ pub struct Containers {
     /// Assigns a number to each job owner, from which the owner's user namespace range is derived.
     pub store: Store,
     pub storage: Storage,
+    pub mirrors: Mirrors,
     /// The agent has received SIGTERM, and leaves the exits of containers to the next agent
     /// (PROTOCOL interrupted-exit).
     pub is_agent_ending: AtomicBool,
@@ -89,14 +91,15 @@ impl Containers {
     }
 
     /// Whether any task needs the node's network while the agent is down. A sleeping task has no container, but
-    /// its clients must wait instead of being refused.
+    /// its clients must wait instead of being refused. A task on another node needs its secondary here.
     pub fn has_tasks(&self) -> bool {
         let has_sleepers = self.network.sleepers.borrow().as_ref().is_some_and(|all| !all.is_empty());
-        has_sleepers || !self.tree.list().is_empty()
+        has_sleepers || !self.tree.list().is_empty() || self.mirrors.has_processes()
     }
 
     /// Kills the run's remaining processes, removes its cgroup and bundle, and retains its logs and files.
     pub(super) fn remove(&self, run: RunId, outcome: RunOutcome) -> Result<(), String> {
+        self.mirrors.expect_exit(&self.bundle(run));
         self.deadlines.forget(run);
         self.identities.end(run);
         self.remove_run(run, outcome)?;

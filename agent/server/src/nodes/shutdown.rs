@@ -37,6 +37,10 @@ pub(crate) async fn shut_down(nodes: &Nodes, out: &mut Out) -> Result<ShutDown, 
     }
     wait_until(nodes, RECORD_TIMEOUT, |progress| progress.is_recorded).await?;
     let allowance = nodes.cell.commit_allowance();
+    nodes.mirrors.shut_down().await;
+    let promoted = nodes.cell.wait_until(|| !nodes.mirrors.awaits_promotion());
+    // After a timeout, the secondaries take over when this node is declared dead.
+    let _ = tokio::time::timeout(PLACER_TIMEOUT + allowance, promoted).await;
     wait_until(nodes, PLACER_TIMEOUT + allowance, |progress| !progress.awaits_placer).await?;
     // Copy the history now, or nobody could see why the tasks ended until this node is back.
     let copied = recording::copy_now(nodes.journal.history(), &nodes.cell);

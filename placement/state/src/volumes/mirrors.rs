@@ -24,7 +24,7 @@ pub const MAX_MIRRORS: usize = 1_000;
 pub const MAX_TENANT_MIRRORS: usize = 32;
 
 /// The disk image that holds the named volumes of one task.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Mirror {
     pub id: MirrorId,
     pub pair: Pair,

@@ -9,7 +9,7 @@ use oci::bundle::Bundle;
 use tokio::task::spawn_blocking;
 
 use super::MAINTENANCE_INTERVAL;
-use crate::{runner::Containers, volumes::FailedDir};
+use crate::{mirrors, runner::Containers, volumes::FailedDir};
 
 /// Exists in the bundle of a run that was killed for a repair.
 const KILLED_MARKER: &str = "killed-for-repair";
@@ -64,12 +64,19 @@ impl Containers {
 
 /// The exit of a run that was killed for a repair, which does not count against its task. `None` for other runs.
 pub(in crate::runner) fn exit_for_repair(bundle: &Bundle) -> Option<ContainerExit> {
-    if !bundle.dir().join(KILLED_MARKER).exists() || bundle.has_lost_lease() {
+    let reason = if bundle.dir().join(KILLED_MARKER).exists() {
+        "killed to repair the file system with its data"
+    } else if mirrors::was_killed(bundle) {
+        "killed because its mirrored volumes became unavailable on this node"
+    } else {
+        return None;
+    };
+    if bundle.has_lost_lease() {
         return None;
     }
     let record = bundle.exit_record().ok()?.filter(|record| record.code != Some(0))?;
     Some(ContainerExit {
-        reason: Some("killed to repair the file system with its data".to_owned()),
+        reason: Some(reason.to_owned()),
         log_bytes_lost: record.log_bytes_lost,
         ..ContainerExit::without_record(record.finished_at_ms)
     })

@@ -1,0 +1,101 @@
+#![allow(clippy::unwrap_used)]
+
+use super::*;
+
+const ME: NodeId = NodeId(1);
+const OTHER: NodeId = NodeId(2);
+const PAIR: Pair = Pair {
+    primary: ME,
+    secondary: Some(OTHER),
+    epoch: Epoch(5),
+    in_sync: true,
+    revision: 7,
+    in_doubt: false,
+};
+const SWAPPED: Pair = Pair { primary: OTHER, secondary: Some(ME), ..PAIR };
+const STOPPED: CopyFacts = CopyFacts {
+    me: ME,
+    pair: Some(PAIR),
+    is_discarded: false,
+    is_renamed: false,
+    is_handing_over: false,
+    is_shutting_down: false,
+    is_registered: false,
+    epoch: PAIR.epoch,
+    image: DiskImage::Consistent,
+    has_failed: false,
+    process: None,
+    mount: Mount::Absent,
+};
+const SERVING: CopyFacts = CopyFacts { process: Some(Process::Primary), mount: Mount::Working, ..STOPPED };
+const RECEIVING: CopyFacts = CopyFacts {
+    pair: Some(SWAPPED),
+    process: Some(Process::Secondary { is_connected: true, has_old_address: false }),
+    ..STOPPED
+};
+
+#[test]
+fn an_old_or_missing_ledger_disturbs_no_copy() {
+    for pair in [None, Some(Pair::new(ME)), Some(Pair::new(OTHER))] {
+        for facts in [SERVING, RECEIVING, STOPPED] {
+            assert_eq!(CopyFacts { pair, ..facts }.next_step(), None);
+        }
+    }
+    assert_eq!(CopyFacts { pair: Some(Pair { secondary: None, ..SWAPPED }), ..RECEIVING }.next_step(), None);
+}
+
+#[test]
+fn a_primary_that_has_ended_loses_its_runs_and_needs_a_new_epoch() {
+    assert_eq!(CopyFacts { process: None, pair: None, ..SERVING }.next_step(), Some(Step::Abort));
+    assert_eq!(STOPPED.next_step(), Some(Step::Restart { revision: 7 }));
+    let pair = PAIR.changed(7, PairChange::Restart);
+    assert_eq!(CopyFacts { pair, ..STOPPED }.next_step(), pair.map(Step::StartPrimary));
+}
+
+#[test]
+fn a_promotion_replaces_both_processes() {
+    let pair = PAIR.changed(7, PairChange::Promote);
+    assert_eq!(CopyFacts { pair, ..SERVING }.next_step(), Some(Step::Abort));
+    assert_eq!(CopyFacts { pair, ..STOPPED }.next_step(), Some(Step::StartSecondary));
+    let pair = SWAPPED.changed(7, PairChange::Promote);
+    assert_eq!(CopyFacts { pair, ..RECEIVING }.next_step(), Some(Step::Release));
+    assert_eq!(CopyFacts { pair, ..STOPPED }.next_step(), pair.map(Step::StartPrimary));
+}
+
+#[test]
+fn a_failed_primary_retries_only_if_no_failover_is_possible() {
+    let failed = CopyFacts { has_failed: true, ..STOPPED };
+    assert_eq!((failed.next_step(), failed.state()), (None, CopyState::Failed));
+    let pair = PAIR.changed(7, PairChange::MarkOutOfSync);
+    assert_eq!(CopyFacts { pair, ..failed }.next_step(), Some(Step::Restart { revision: 8 }));
+}
+
+#[test]
+fn only_a_secondary_gets_an_empty_disk_image() {
+    let missing = CopyFacts { image: DiskImage::Missing, epoch: Epoch(0), ..STOPPED };
+    assert_eq!((missing.next_step(), missing.state()), (None, CopyState::Failed));
+    assert_eq!(CopyFacts { pair: Some(SWAPPED), ..missing }.next_step(), Some(Step::Allocate));
+}
+
+#[test]
+fn a_handover_releases_the_copy_and_waits() {
+    assert_eq!(CopyFacts { is_handing_over: true, ..SERVING }.next_step(), Some(Step::Release));
+    let released = CopyFacts { is_handing_over: true, ..STOPPED };
+    assert_eq!((released.next_step(), released.state()), (None, CopyState::Released));
+}
+
+#[test]
+fn after_a_recovery_no_primary_starts_or_stops() {
+    for facts in [SERVING, STOPPED] {
+        assert_eq!(CopyFacts { pair: Some(PAIR.recovered()), ..facts }.next_step(), None);
+    }
+}
+
+#[test]
+fn only_the_primary_changes_the_pair_and_it_cannot_promote() {
+    let ask = |sender, revision, change| admit(sender, &MirrorChange::Pair { revision, change }, Some(PAIR));
+    assert_eq!(ask(ME, 7, PairChange::MarkOutOfSync), Admission::Propose);
+    assert_eq!(ask(OTHER, 7, PairChange::MarkInSync), Admission::Refuse);
+    assert_eq!(ask(OTHER, 4, PairChange::MarkOutOfSync), Admission::Outdated);
+    assert_eq!(ask(ME, 7, PairChange::Promote), Admission::Refuse);
+}

@@ -1,0 +1,57 @@
+//! What the agent stores beside each copy, so that it knows the copy's volumes without the ledger.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write as _},
+    path::Path,
+};
+
+use host::private_files;
+use model::{mirror::Epoch, volume::VolumeKey};
+use oci_image::os::if_found;
+use serde::{Deserialize, Serialize};
+
+const NOTE_FILE: &str = "note.json";
+
+/// The volumes that a copy holds, and how far their conversion has come.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Note {
+    pub(crate) key: VolumeKey,
+    pub(crate) stage: Stage,
+}
+
+/// The stages of a conversion (PROTOCOL mirror-conversion). A mirror process starts only in the stage `Mirrored`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Stage {
+    /// The disk image is incomplete, and the ledger has not heard of it.
+    Building,
+    /// The disk image is complete, and the ledger may have recorded it. The plain files may still exist.
+    Built,
+    /// No conversion is in progress.
+    Mirrored,
+    /// The files are in a staging directory, and the ledger may have removed the mirror.
+    Extracted {
+        /// The epoch in which the files were staged. In any later one, they may be outdated.
+        epoch: Epoch,
+    },
+}
+
+impl Note {
+    pub(super) fn read(dir: &Path) -> io::Result<Option<Note>> {
+        let Some(bytes) = if_found(fs::read(dir.join(NOTE_FILE)))? else { return Ok(None) };
+        Ok(Some(serde_json::from_slice(&bytes)?))
+    }
+
+    /// Writes the note atomically and durably, and creates the copy's directory if necessary.
+    pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
+        private_files::create_directory(dir)?;
+        let path = dir.join(NOTE_FILE);
+        let temporary = path.with_added_extension("tmp");
+        let mut file = File::create(&temporary)?;
+        file.write_all(&serde_json::to_vec(self)?)?;
+        file.sync_all()?;
+        fs::rename(temporary, path)?;
+        dir.ancestors().take(3).try_for_each(|dir| File::open(dir)?.sync_all())
+    }
+}
