@@ -142,3 +142,16 @@ fn a_connection_to_another_node_than_the_secondary_is_not_used() {
     world.drive(0, |core| core.connected(LinkId(99), NodeId(2)));
     assert_ne!(world.drive(0, |core| core.link()).flatten(), Some(LinkId(99)));
 }
+
+#[test]
+fn after_a_recovery_the_secondary_is_untouched_until_the_primary_is_confirmed() {
+    let mut world = in_sync();
+    let before = world.medium(1).cached.clone();
+    world.ledger.push(world.pair().recovered());
+    world.run_tick();
+    commit(&mut world);
+    assert_eq!(world.medium(1).cached, before);
+    world.change(PairChange::Confirm);
+    run_until(&mut world, |world| world.pair().in_sync);
+    assert!(world.copies_are_equal());
+}
