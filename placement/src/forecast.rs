@@ -4,6 +4,7 @@
 //! The simulated nodes accept every order and are equally fast. New tasks become ready and use their full
 //! limits. Tasks that are failing keep failing, no task exits on its own, and no time passes.
 
+mod mirrors;
 mod nodes;
 
 use alloc::{collections::BTreeSet, sync::Arc, vec::Vec};
@@ -117,6 +118,9 @@ impl Forecast {
                     nodes::set_ready(&mut self.view, node, key, true);
                     planner.node_changed(node);
                 }
+                continue;
+            }
+            if plan.is_empty() && self.advance_mirrors() {
                 continue;
             }
             if plan.is_empty() {

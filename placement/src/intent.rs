@@ -4,6 +4,7 @@ mod after;
 mod changes;
 mod finished;
 mod indexes;
+mod mirrors;
 mod sizing;
 mod system;
 pub(crate) mod variants;
@@ -29,6 +30,8 @@ use model::{
 
 use self::changes::changes;
 
+pub use self::mirrors::{MirrorIndex, Mirrored};
+
 /// The reason given for leaving a task alone when its job was lost in a recovery.
 pub const HELD: &str = "held after a recovery: see `covey doctor`";
 
@@ -52,6 +55,8 @@ pub struct Intent {
     pub recoveries: Arc<Recoveries>,
     /// Which node has the volumes of each task.
     pub volumes: Volumes,
+    /// Derived from `volumes` and `jobs` by [`Intent::read`] and [`Intent::update`].
+    pub mirrors: Arc<MirrorIndex>,
 }
 
 /// A job's record and its parsed document.
@@ -117,6 +122,7 @@ impl Intent {
         let jobs = ledger.jobs.iter().map(read).collect();
         let mut intent = Intent::from_jobs(0, 0, jobs);
         intent.read_cell(ledger);
+        intent.mirrors = Arc::new(MirrorIndex::new(&intent));
         intent
     }
 
@@ -140,6 +146,9 @@ impl Intent {
         let jobs: Vec<_> = changes.iter().filter_map(read).collect();
         changes.iter().for_each(|(key, ..)| drop(self.remove(key)));
         jobs.into_iter().for_each(|job| self.insert(job));
+        if ledger.volumes.differs_from(&before.volumes) || !changes.is_empty() && !self.mirrors.is_empty() {
+            self.mirrors = Arc::new(MirrorIndex::new(self));
+        }
         changes.into_iter().map(|(key, ..)| key.clone()).collect()
     }
 

@@ -14,6 +14,7 @@ pub mod feasible;
 pub mod forecast;
 pub mod image_volumes;
 pub mod intent;
+pub mod mirrors;
 pub mod plan;
 mod search;
 pub mod simulate;

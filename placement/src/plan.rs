@@ -14,6 +14,7 @@ mod directory;
 mod disruption;
 mod freeze;
 mod max_per;
+mod mirrors;
 mod missing;
 pub(crate) mod moves;
 mod pending;

@@ -16,7 +16,11 @@ use ledger::{Holder, IndexName, Update};
 use model::{
     capacity::FreeCapacity,
     ids::{Generation, JobKey, NodeId, TaskKey, Uid, Version},
-    job::{Band, Kind},
+    job::{
+        Band, Kind,
+        eligibility::{ROLE, WORKER},
+    },
+    mirror::{CopyReport, MirrorId},
     node::{Allocations, NodeFinding, NodeInfo, SLOW_NODE},
     preemption::Victim,
     resources::Resources,
@@ -335,6 +339,23 @@ impl NodeView {
     /// Whether the node's last report said that its machine is shutting down.
     pub fn is_shutting_down(&self) -> bool {
         self.info.as_ref().is_some_and(|info| info.shutting_down)
+    }
+
+    pub(crate) fn is_worker(&self) -> bool {
+        self.label(ROLE) == Some(WORKER)
+    }
+
+    /// Why the node cannot hold a copy of mirrored volumes.
+    pub fn mirror_obstacle(&self) -> Option<&str> {
+        if self.is_worker() {
+            return Some("workers never hold copies");
+        }
+        self.info.as_ref()?.mirror_obstacle.as_deref()
+    }
+
+    /// The node's last report about its copy of a mirror.
+    pub fn mirror_copy(&self, id: MirrorId) -> Option<&CopyReport> {
+        self.info.as_ref()?.mirrors.iter().find(|copy| copy.id == id)
     }
 
     /// Whether the node's drain deadline has passed.

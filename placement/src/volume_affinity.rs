@@ -19,7 +19,11 @@ use model::{
     volume::{Unavailability, UnavailableVolume, VolumeKey},
 };
 
-use crate::view::{NodeStatus, NodeView, View};
+use crate::{
+    intent::Mirrored,
+    mirrors::{self, Access},
+    view::{NodeStatus, NodeView, View},
+};
 
 /// What the placer knows about the volumes of one task.
 pub struct KnownVolumes<'a> {
@@ -48,6 +52,24 @@ pub fn reported<'a>(node: &'a NodeView, key: &VolumeKey) -> Option<&'a IndexVolu
     node.info.as_ref()?.volumes.get(&key.job.to_string())?.get(&key.index)
 }
 
+/// Whether reported volumes are a copy in their own right. The ledger alone says where mirrored volumes are, so
+/// what a former primary still reports is neither newer nor outdated.
+fn counts(records: &Volumes, key: &VolumeKey, id: NodeId, node: &NodeView, held: &IndexVolumes) -> bool {
+    match (records.get(key), held.mirror) {
+        (Some(record), Some(mirror)) => {
+            record.copy.node == id && record.mirror.as_ref().is_none_or(|own| own.id == mirror)
+        }
+        (Some(record), None) => record.mirror.is_none() || !held.names.is_empty(),
+        // A recovery has lost the record. The task must not start elsewhere with empty volumes.
+        (None, Some(mirror)) => {
+            records.mirror(mirror).is_none()
+                && !records.is_discarded(id, mirror)
+                && node.mirror_copy(mirror).is_some()
+        }
+        (None, None) => true,
+    }
+}
+
 impl<'a> KnownVolumes<'a> {
     /// Collects what is known about a task's volumes. `nodes` must include every node that reports them.
     pub fn new(
@@ -57,7 +79,8 @@ impl<'a> KnownVolumes<'a> {
         nodes: impl IntoIterator<Item = NodeId>,
     ) -> KnownVolumes<'a> {
         let copy = |node| {
-            let held = reported(view.nodes.get(&node)?, key)?;
+            let reporter = view.nodes.get(&node)?;
+            let held = reported(reporter, key).filter(|held| counts(records, key, node, reporter, held))?;
             Some(VolumeCopy { node, generation: held.generation, names: held.names.clone() })
         };
         let nodes = nodes.into_iter().filter(|node| records.new_name(key, *node).is_none());
@@ -74,7 +97,7 @@ impl<'a> KnownVolumes<'a> {
             recorded.names.extend(seen.names.iter().cloned());
         }
         // A machine that was removed and has joined again is a new node, with the same volumes.
-        let was_removed = !self.view.nodes.contains_key(&recorded.node);
+        let was_removed = record.mirror.is_none() && !self.view.nodes.contains_key(&recorded.node);
         let is_newer = |copy: &&VolumeCopy| was_removed || copy.generation > recorded.generation;
         Some(newest.filter(is_newer).cloned().unwrap_or(recorded))
     }
@@ -84,7 +107,7 @@ impl<'a> KnownVolumes<'a> {
     }
 
     /// Where a task with this container may start.
-    pub(crate) fn affinity(&self, container: &Container) -> Affinity {
+    pub(crate) fn affinity(&self, container: &Container, mirrored: Option<&Mirrored>) -> Affinity {
         let current = self.current();
         if let Some(obstacle) = self.held_by_other_service(container, current.as_ref()) {
             return Affinity::Wait(obstacle);
@@ -106,6 +129,25 @@ impl<'a> KnownVolumes<'a> {
         let wait = |volume| {
             Affinity::Wait(Obstacle::on(Infeasible::VolumeUnavailable(Box::new(volume)), &node_name))
         };
+        let at_home = || {
+            Affinity::Node(current.node, Obstacle::on(Infeasible::Volume { volume: name.into() }, &node_name))
+        };
+        if let Some(mirrored) = mirrored.filter(|it| it.mirror.pair.primary == current.node) {
+            let moving = |verb: &str, to| {
+                let text = format!(
+                    "its volumes are {verb} from {node_name} to {}",
+                    mirrors::node_name(self.view, to)
+                );
+                Affinity::Wait(Obstacle::on(Infeasible::Handover(text), &node_name))
+            };
+            let target = mirrored.mirror.pair.secondary.filter(|_| mirrored.mirror.handing_over);
+            return match (mirrors::access(mirrored, self.view), target) {
+                (Access::Unavailable(cause), _) => wait(unavailable(name, cause)),
+                (_, Some(to)) => moving("being handed over", to),
+                (Access::Failover(to), None) => moving("failing over", to),
+                (Access::Primary, None) => at_home(),
+            };
+        }
         // Other tasks may keep volumes in the same place, and this task cannot give those up.
         let may_start_empty =
             !container.waits_for_node() && current.names.iter().all(|name| container.is_cache(name));
@@ -139,7 +181,7 @@ impl<'a> KnownVolumes<'a> {
                 return wait(unavailable(name, Unavailability::Missing));
             }
         }
-        Affinity::Node(current.node, Obstacle::on(Infeasible::Volume { volume: name.into() }, &node_name))
+        at_home()
     }
 
     /// A volume of a stack exists only once. If another service has it, this task must not create a second, empty one.

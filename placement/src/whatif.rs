@@ -2,6 +2,7 @@
 //! the change.
 
 pub mod more;
+mod volumes;
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -30,7 +31,10 @@ use crate::{
     view::{NodeStatus, NodeView, View},
 };
 
-pub use self::more::{More, more};
+pub use self::{
+    more::{More, more},
+    volumes::{VolumeOutcome, VolumeRisk},
+};
 
 /// Maximum number of nodes that one query can add.
 pub const MAX_NEW_NODES: u32 = 1_000;
@@ -101,6 +105,9 @@ pub struct WhatIf {
     pub pending: usize,
     /// Whether the cell would lose its quorum. Nothing is placed until the quorum is back.
     pub loses_quorum: bool,
+    /// The volumes that have a copy on a crashed node, worst outcomes first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<VolumeOutcome>,
 }
 
 /// Predicts the effect of a scenario. The caller must set `loses_quorum`, because a forecast does not know
@@ -112,6 +119,11 @@ pub fn whatif(mut before: Forecast, scenario: &Scenario, has_time: HasTime<'_>) 
     if let Scenario::Commands(commands) = scenario {
         commands.iter().for_each(|command| hold_update(&mut before, command));
     }
+    let mut volumes = match scenario {
+        Scenario::Crash(nodes) => volumes::after_crash(&before, nodes),
+        _ => Vec::new(),
+    };
+    volumes.truncate(MAX_LISTED_TASKS);
     let old_rest = match scenario {
         Scenario::AsItIs => Plan::default(),
         _ => before.settle(has_time, |_| ()).ok_or_else(out_of_time)?,
@@ -183,7 +195,14 @@ pub fn whatif(mut before: Forecast, scenario: &Scenario, has_time: HasTime<'_>) 
     };
     let omitted = tasks.len().saturating_sub(MAX_LISTED_TASKS);
     tasks.truncate(MAX_LISTED_TASKS);
-    Ok(WhatIf { tasks, omitted, pending_before, pending: rest.pending.lacking_place(), loses_quorum: false })
+    Ok(WhatIf {
+        tasks,
+        omitted,
+        pending_before,
+        pending: rest.pending.lacking_place(),
+        loses_quorum: false,
+        volumes,
+    })
 }
 
 /// Pauses the update that a command controls, so that the command is compared with the update as it is now.
@@ -270,7 +289,15 @@ fn empty_node(view: &View, like: Option<NodeId>) -> Result<NodeView, Refusal> {
         label != "node" && nodes.iter().all(|(node, _)| node.label(label) == Some(value))
     });
     let (images, volumes, failures) = Default::default();
-    let info = NodeInfo { labels, images, volumes, failures, network: Default::default(), ..(*info).clone() };
+    let info = NodeInfo {
+        labels,
+        images,
+        volumes,
+        failures,
+        mirrors: Vec::new(),
+        network: Default::default(),
+        ..(*info).clone()
+    };
     let kept = model.allocations.predicted.as_ref().map(|predicted| predicted.kept.clone());
     let predicted = kept.map(|kept| PredictedUsage { kept, ..PredictedUsage::default() });
     let allocations = Allocations { predicted, ..Allocations::default() };

@@ -18,6 +18,7 @@ mod jobs;
 mod leaderless;
 pub mod lease;
 mod link;
+mod mirrors;
 pub mod node_liveness;
 mod preview;
 mod profiles;
@@ -61,6 +62,7 @@ pub(crate) use self::status::update_status::needs_approval;
 pub use estimate::count::INTERVAL_MS as LOAD_INTERVAL_MS;
 pub use leaderless::self_report;
 pub use link::{MAX_OPENING_SESSIONS, MIN_SUSPICION_MS};
+pub use mirrors::mirror_events;
 pub use preview::preview_jobs;
 
 /// The inputs of the placer.
@@ -200,6 +202,7 @@ struct Active {
     returns: rebalance::Returns,
     singletons: strict::Singletons,
     volumes: volumes::VolumeBookkeeping,
+    mirrors: mirrors::MirrorBookkeeping,
     workers: workers::Workers,
     /// The actions of the events that are being handled.
     out: Vec<PlacerAction>,
@@ -296,6 +299,7 @@ impl PlacerCore {
             active.replan(now);
             active.services.changed = true;
         }
+        active.review_mirrors(now, effect == Effect::Replan);
         active.grant_leases(now);
         active.propose_timed(now);
         active.review_sizes(now);

@@ -14,6 +14,7 @@ use std::{
 use agent_core::place::{
     MAX_OPENING_SESSIONS, PlacerAction, PlacerConfig, PlacerCore, PlacerEvent,
     lease::{LeaderObservation, LeaseStep, PlacerLease},
+    mirror_events,
     node_liveness::NodeLiveness,
 };
 use agent_member::{
@@ -225,11 +226,28 @@ impl PlacerLoop {
         let begun = Instant::now();
         let ledger = self.cell.state();
         let has_new_roster = !ledger.roster.changes_since(&self.roster).is_empty();
+        if let Some(before) = self.core.ledger().filter(|before| ledger.volumes.differs_from(&before.volumes))
+        {
+            mirror_events(&before, &ledger).into_iter().for_each(|event| self.journal.add(event));
+            self.update_round_trips();
+        }
         self.event(PlacerEvent::Ledger(ledger)).await;
         if has_new_roster {
             self.update_liveness().await;
         }
         self.next_ledger = Instant::now() + plan_pause(begun);
+    }
+
+    /// Tells the core how far away the nodes are, if it has secondaries to place.
+    fn update_round_trips(&mut self) {
+        let ledger = self.cell.state();
+        if ledger.volumes.mirrors().next().is_some() {
+            let measured = ledger
+                .roster
+                .keys()
+                .filter_map(|node| Some((*node, self.cell.notable_round_trip_us(*node)?)));
+            self.core.set_round_trips(measured.collect());
+        }
     }
 
     /// Handles a batch of messages. All reports in the batch share one plan, and reads see its result.
@@ -301,6 +319,7 @@ impl PlacerLoop {
                 self.unreached.extend(ledger.roster.keys());
                 self.core.set_gather_timeout(gather_timeout_ms(&self.cell));
                 self.event(PlacerEvent::Activated { activation, ledger }).await;
+                self.update_round_trips();
                 if let Some(known) = self.own.read(|core| core.local_services()).await {
                     self.event(PlacerEvent::EarlierServices((*known.list).clone())).await;
                 }

@@ -17,6 +17,7 @@ use crate::{
     ids::Generation,
     image::Architecture,
     job::{eligibility::ROLE, quantity::format_duration},
+    resources::DISK,
     sizing::MAX_UNMEASURED_TASKS,
     volume::UnavailableVolume,
 };
@@ -208,6 +209,18 @@ pub enum Infeasible {
     },
     /// The node has not renamed the volumes yet.
     RenamingVolumes,
+    /// The node cannot hold a copy of mirrored volumes, for the given reason.
+    CannotMirror(String),
+    /// The node's disk has no room for a disk image of this size.
+    NoRoomForDiskImage {
+        bytes: u64,
+    },
+    /// The task would fit on the node, but the room is taken by disk images or kept for a failover.
+    ReservedForMirrors,
+    /// The task waits while its mirrored volumes get another primary. The string describes the present step.
+    Handover(String),
+    /// The task's mirrored volumes cannot leave their node. The string explains why.
+    NoHandover(String),
     /// The current copy must stay up, because at most `limit` of the job's tasks may be down at once and
     /// `index` already is.
     DisruptionLimit {
@@ -266,6 +279,7 @@ impl Infeasible {
                 | Infeasible::Lease { .. }
                 | Infeasible::RecordingCompletion
                 | Infeasible::GangWaits(_)
+                | Infeasible::Handover(_)
                 | Infeasible::Untried
                 | Infeasible::Unmeasured
                 | Infeasible::Parallelism { .. }
@@ -423,7 +437,16 @@ impl fmt::Display for Obstacle {
             Infeasible::RenamingVolumes => {
                 write!(f, "{nodes} {has} not finished renaming the task's volumes")
             }
-            Infeasible::GangWaits(text) => f.write_str(text),
+            Infeasible::CannotMirror(why) => {
+                write!(f, "{nodes} cannot hold volumes with `copies = 2`: {why}")
+            }
+            Infeasible::NoRoomForDiskImage { bytes } => self.no_room_for_image(f, *bytes),
+            Infeasible::ReservedForMirrors => {
+                write!(f, "the free room on {nodes} is reserved for mirrored volumes and their failover")
+            }
+            Infeasible::GangWaits(text) | Infeasible::Handover(text) | Infeasible::NoHandover(text) => {
+                f.write_str(text)
+            }
             Infeasible::RecordingCompletion => f.write_str("its completion is being recorded"),
             Infeasible::OlderJob => write!(f, "an older job of this name has not ended on {nodes} yet"),
             Infeasible::MayFinish => write!(f, "it has until the deadline of the drain to finish on {nodes}"),
@@ -456,6 +479,11 @@ impl Obstacle {
 
     fn no_variant(&self, f: &mut fmt::Formatter<'_>, of: Architecture) -> fmt::Result {
         write!(f, "its image has no variant for {}, the architecture of {}", of.name(), self.names())
+    }
+
+    fn no_room_for_image(&self, f: &mut fmt::Formatter<'_>, bytes: u64) -> fmt::Result {
+        let size = format_amount(DISK, bytes);
+        write!(f, "disk: its mirrored volumes need {size}, which is not free on {}", self.names())
     }
 
     fn unheard(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -30,6 +30,14 @@ pub enum Unavailability {
     Missing,
     /// The job was restored from a snapshot, and its volumes were not.
     NotRestored,
+    /// The primary of mirrored volumes is gone or has failed, and only an out-of-sync copy is left.
+    OutOfSync,
+    /// The primary of mirrored volumes has failed, and no other copy can take over.
+    CopyFailed,
+    /// After a recovery of the cell, it is not known which copy of mirrored volumes is newer.
+    InDoubt,
+    /// The volumes are mirrored, but a failover would leave other data of the task, its sidecars or its alloc behind.
+    PartlyMirrored,
 }
 
 /// One way to end the wait for a volume.
@@ -46,6 +54,16 @@ impl UnavailableVolume {
         let UnavailableVolume { key, node, .. } = self;
         let way = |command: String, text: String| WayOut { command, text };
         let wait = match self.cause {
+            Unavailability::OutOfSync | Unavailability::PartlyMirrored | Unavailability::CopyFailed => {
+                Some(way(
+                    "covey volume ls".into(),
+                    format!("bring back {node} or its disk: the task then continues with all its data"),
+                ))
+            }
+            Unavailability::InDoubt => Some(way(
+                "covey volume ls".into(),
+                "start the nodes of both copies, so that covey can compare them".into(),
+            )),
             Unavailability::NodeGone => Some(way(
                 format!("covey events --about {node}"),
                 format!("wait for {node}, or start it again: the task then continues with its data"),
@@ -55,6 +73,21 @@ impl UnavailableVolume {
                 format!("check that the disk with the volumes of {node} is mounted: the task then continues"),
             )),
             Unavailability::NodeRemoved | Unavailability::NotRestored => None,
+        };
+        let promote = match self.cause {
+            Unavailability::OutOfSync => Some(way(
+                format!("covey volume promote {key} --accept-loss"),
+                "continue with the other copy, and lose what was written since it fell out of sync".into(),
+            )),
+            Unavailability::PartlyMirrored => Some(way(
+                format!("covey volume promote {key} --accept-loss"),
+                "continue with the other copy, without the data that is not mirrored".into(),
+            )),
+            Unavailability::InDoubt => Some(way(
+                format!("covey volume promote {key} --on NODE --accept-loss"),
+                "continue with the copy on that node, and lose what only the other copy has".into(),
+            )),
+            _ => None,
         };
         let restore = way(
             format!("covey volume restore {key}"),
@@ -70,7 +103,11 @@ impl UnavailableVolume {
             },
         );
         let can_have_backup = self.name != STAY_VOLUME;
-        wait.into_iter().chain(can_have_backup.then_some(restore)).chain([start_empty]).collect()
+        wait.into_iter()
+            .chain(promote)
+            .chain(can_have_backup.then_some(restore))
+            .chain([start_empty])
+            .collect()
     }
 }
 
@@ -84,6 +121,16 @@ impl fmt::Display for UnavailableVolume {
         match self.cause {
             Unavailability::NodeGone => write!(f, " is on {node}, which is gone"),
             Unavailability::NodeRemoved => write!(f, " is on {node}, which was removed from the cell"),
+            Unavailability::OutOfSync => {
+                write!(f, " is unavailable on {node}, and the other copy is out of sync")
+            }
+            Unavailability::CopyFailed => write!(f, " has failed on {node}, and no other copy can take over"),
+            Unavailability::InDoubt => {
+                write!(f, " may have a newer copy than the one on {node}, because the cell was recovered")
+            }
+            Unavailability::PartlyMirrored => {
+                write!(f, " cannot fail over, because the task also depends on unmirrored data on {node}")
+            }
             Unavailability::Missing => write!(f, " is missing on {node}"),
             Unavailability::NotRestored => f.write_str(" has not been restored"),
         }

@@ -27,6 +27,7 @@ use super::{
     Pending, Plan, PlannedOffer,
     copies::{Cell, Copy},
     disruption::DownCause,
+    mirrors::MirrorRules,
     settle::JobProgress,
     volumes,
 };
@@ -98,6 +99,7 @@ pub(super) fn node_of_successor(
             &free_in(alloc.node, alloc.report, Some(copy.report)),
             &job.template(index).request,
         )?;
+        check_disk_image(now, job, index, alloc.id, table)?;
         // The successor may have the ports of the copy that it replaces.
         let released = table.row_of(copy.id).map(|row| (row, table.release(row, copy.report)));
         let reserved = reserve_network(job, index, alloc.id, table);
@@ -106,6 +108,20 @@ pub(super) fn node_of_successor(
         }
         reserved.map(|()| alloc.id)
     }))
+}
+
+/// Checks that the node of an alloc can hold the disk image that a task with mirrored volumes creates.
+fn check_disk_image(
+    now: &JobProgress<'_>,
+    job: &Job,
+    index: u32,
+    node: NodeId,
+    table: &Table,
+) -> Result<(), Obstacle> {
+    let Some(row) = table.row_of(node) else { return Ok(()) };
+    let nothing = table.demand(job.band, &Resources::default());
+    let obstacle = MirrorRules::new(now.cell, now.wanted, index).obstacle_to_image(table, row, &nothing);
+    obstacle.map_or(Ok(()), |reason| Err(Obstacle::on(reason, &table.rows[row].name)))
 }
 
 /// Checks that the node of an alloc has the network that a task needs, and reserves the task's host ports.
@@ -245,6 +261,7 @@ fn offer(
     if volumes::renaming_nodes(now.cell, now.wanted, index).contains(&id) {
         return Err(Obstacle::on(Infeasible::RenamingVolumes, &node.name));
     }
+    check_disk_image(now, job, index, id, table)?;
     reserve_network(job, index, id, table)?;
     free.sub(&spec.request);
     if let Some(link) = &mut spec.alloc {

@@ -13,7 +13,9 @@ use model::{
 };
 
 use self::{queue::Waiting, reserve::Reservations};
-use super::{Pending, Plan, PlannedOffer, disruption::DownCause, request::Request, settle::JobProgress};
+use super::{
+    Pending, Plan, PlannedOffer, disruption::DownCause, mirrors, request::Request, settle::JobProgress,
+};
 use crate::{
     search::{Nodes, Place},
     table::Account,
@@ -219,6 +221,12 @@ impl<'a> Chooser<'_, 'a> {
         if waiting.is_gang {
             // A new attempt must not hold up a drain.
             return None;
+        }
+        if let Some(home) = mirrors::home(self.jobs[waiting.at].cell, key) {
+            // The primary is needed until its handover, so the task may as well run there.
+            let is_up = view.nodes.get(&home).is_some_and(|node| !node.is_shutting_down());
+            let row = self.nodes.table.row_of(home).filter(|_| is_up)?;
+            return request.on_row(row, Some(Infeasible::Draining), self.nodes);
         }
         let left = view.moving.get(&key).filter(|_| !view.preempted.contains(&key))?;
         let node = view.nodes.get(left)?;

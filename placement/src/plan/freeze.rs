@@ -13,6 +13,7 @@ use super::{
     Plan,
     copies::{Cell, Copy},
     directory::Locations,
+    mirrors,
     settle::JobProgress,
     updates::start_first,
 };
@@ -29,6 +30,7 @@ pub(super) fn holds_placement(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -
         && !is_asked(wanted, index)
         && !cell.view.moving.contains_key(&wanted.task(index))
         && !wanted.is_system()
+        && mirrors::home(cell, wanted.task(index)).is_none()
         && wanted.job_of(index).is_ok_and(|job| job.alloc.is_none())
 }
 

@@ -76,6 +76,7 @@ fn exceptions(now: &JobProgress<'_>, indexes: &Range<u32>) -> BTreeSet<u32> {
         (first == 0 && wanted.template(0).is_some_and(|task| task.container.volumes_of.is_some()))
             .then_some(0),
     );
+    all.extend(now.cell.intent.mirrors.indexes(keys()));
     all.extend(volumes::indexes_with_data(now.cell, wanted, indexes));
     all
 }

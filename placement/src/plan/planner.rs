@@ -27,7 +27,7 @@ use super::{
     updates::{in_place, replace, update_step},
 };
 use crate::{
-    intent::{DesiredJob, Intent},
+    intent::{DesiredJob, Intent, MirrorIndex},
     search::Nodes,
     view::View,
 };
@@ -47,6 +47,8 @@ pub struct Planner {
     open: BTreeMap<Arc<JobKey>, OpenJob>,
     /// Whether all nodes had reported. Every job depends on that.
     all_reported: bool,
+    /// The mirrors of the last plan. The planner finds their changes by itself.
+    mirrors: Arc<MirrorIndex>,
 }
 
 /// A job name that the next plan must consider.
@@ -162,6 +164,12 @@ impl Planner {
                 open.indexes.insert(index);
                 open.has_moved |= has_moved;
             });
+        }
+        if !Arc::ptr_eq(&self.mirrors, &intent.mirrors) {
+            let earlier = core::mem::replace(&mut self.mirrors, intent.mirrors.clone());
+            let jobs =
+                earlier.jobs_changed_in(&intent.mirrors).chain(intent.mirrors.jobs_changed_in(&earlier));
+            jobs.for_each(|job| self.job_changed(job));
         }
         self.system.nodes_changed(&changed);
         self.nodes.take_if(|nodes| !nodes.table.update(view, &changed));

@@ -13,6 +13,7 @@ use model::{
 
 use super::{
     disruption,
+    mirrors::MirrorRules,
     moves::{
         common_failure::{CommonFailure, is_crash},
         node_avoidance,
@@ -38,6 +39,9 @@ pub(crate) struct Request<'a> {
     unmeasured: Option<BTreeMap<usize, usize>>,
     /// Whether each node on which the job has not failed yet is preferred for only one task.
     tries_nodes: bool,
+    mirrors: MirrorRules<'a>,
+    /// Whether the task is free to go to any node. Only then does it leave alone the room that mirrors need.
+    has_choice: bool,
     pub(super) spec: Arc<TaskSpec>,
     pub(super) search: Search,
     /// A remark for the owner if the task starts without its data.
@@ -99,6 +103,8 @@ impl<'a> Request<'a> {
             full,
             unmeasured: None,
             tries_nodes: false,
+            mirrors: MirrorRules::new(cell, wanted, index),
+            has_choice: true,
             spec,
             search,
             data_loss,
@@ -108,6 +114,7 @@ impl<'a> Request<'a> {
         let located = |id| table.row_of(id).zip(cell.view.nodes.get(&id));
 
         request.limit_scope(now, table);
+        request.has_choice = request.scope.is_none();
         if let Some(row) = failed_on {
             request.scope.get_or_insert_with(|| RowSet::all(table)).remove(table.place(row));
         }
@@ -265,6 +272,10 @@ impl<'a> Request<'a> {
         });
         loop {
             let place = nodes.best(&mut self.search, spread)?;
+            if let Some(reason) = self.mirror_obstacle(&nodes.table, place.row) {
+                self.exclude(&nodes.table, RowSet::of(&nodes.table, [place.row]), reason);
+                continue;
+            }
             if now.cell.intent.freeze.is_some() && !place.victims.is_empty() {
                 self.obstacles.push(Obstacle::everywhere(Infeasible::Frozen(FrozenStep::Preemption)));
                 return None;
@@ -280,10 +291,18 @@ impl<'a> Request<'a> {
                 let is_spared = |job| job == own || disruption::is_gang(cell, job);
                 let other =
                     other.filter(|other| !other.victims.iter().any(|victim| is_spared(victim.key.uid)));
+                let other = other.filter(|other| self.mirror_obstacle(&nodes.table, other.row).is_none());
                 return Some(other.unwrap_or(place));
             }
             self.search.only(&nodes.table).remove(nodes.table.place(place.row));
         }
+    }
+
+    /// Few rows are affected by mirrors, so only the row that a search has found is checked.
+    fn mirror_obstacle(&self, table: &Table, row: usize) -> Option<Infeasible> {
+        let demand = self.search.demand();
+        let to_task = || self.mirrors.obstacle_to_task(table, row, demand).filter(|_| self.has_choice);
+        self.mirrors.obstacle_to_image(table, row, demand).or_else(to_task)
     }
 
     /// Returns a place on this row if the task is allowed and fits there. The node must be available or, if
@@ -291,7 +310,8 @@ impl<'a> Request<'a> {
     pub(super) fn on_row(&mut self, row: usize, but: Option<Infeasible>, nodes: &mut Nodes) -> Option<Place> {
         let demand = self.search.demand();
         let fits = nodes.table.rows[row].unavailable[demand.side] == but
-            && nodes.table.shortage(row, demand).is_none();
+            && nodes.table.shortage(row, demand).is_none()
+            && self.mirrors.obstacle_to_image(&nodes.table, row, demand).is_none();
         (fits && nodes.allows(&mut self.search, row)).then(|| Place { row, victims: Vec::new() })
     }
 
@@ -300,6 +320,7 @@ impl<'a> Request<'a> {
         nodes.charge_victims(place);
         nodes.table.claim(place.row, &place.victims);
         nodes.table.allocate(place.row, self.search.demand());
+        self.mirrors.take(&mut nodes.table, place.row);
         now.placed.push(place.row);
         if self.tries_nodes {
             self.search.avoid(&nodes.table, place.row);

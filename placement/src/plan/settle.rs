@@ -1,5 +1,6 @@
 //! Decides what happens to existing copies, and which indexes have none.
 
+mod displaced;
 mod gang;
 
 use alloc::{format, string::ToString, vec::Vec};
@@ -21,7 +22,7 @@ use super::{
     directory::Locations,
     disruption::{self, Disruptions, DownCause},
     max_per::Occupancy,
-    missing,
+    mirrors, missing,
     moves::{common_failure::CommonFailure, node_avoidance, overflow, shutdown, slow_nodes},
     planner::OpenJob,
     sidecars,
@@ -251,7 +252,14 @@ fn settle_name<'a>(
     let mut copies = of_name.iter().flat_map(|(_, here)| &here.copies);
     let has_ended = copies.any(|copy| copy.has_ended() && !now.wanted.stays_finished(copy.report));
     let is_unrecorded = now.finished.last().is_some_and(|run| run.index == index);
-    has_ended || is_unrecorded || of_name.len() > 1 || now.down.contains(index) || now.listed() > listed
+    let mut nodes = of_name.iter().flat_map(|(_, here)| &here.copies).map(|copy| copy.id);
+    let may_be_displaced = nodes.any(|node| mirrors::is_unsettled(now.cell, key, node));
+    has_ended
+        || is_unrecorded
+        || may_be_displaced
+        || of_name.len() > 1
+        || now.down.contains(index)
+        || now.listed() > listed
 }
 
 /// Handles an index that should run and has copies or offers. Returns why it is pending, if it is.
@@ -268,6 +276,9 @@ fn settle_index<'a>(
         end_others(key, here, None, "it has succeeded", plan);
         complete(key, here, success, now.cell, plan);
         return None;
+    }
+    if let Some(displaced) = displaced::end(now, key, here, plan) {
+        return displaced.obstacle;
     }
     let newest_copy = here.copies.iter().max_by_key(|c| c.report.generation);
     // A successor that was offered beside a copy does not replace it yet.

@@ -24,7 +24,9 @@ pub(super) fn affinity(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Affin
     let mut tasks = jobs_in_alloc_set(cell, wanted).map(|job| task_affinity(cell, job, index));
     let follows = |affinity: &Affinity| match affinity {
         Affinity::Node(..) => true,
-        Affinity::Wait(obstacle) => matches!(obstacle.reason, Infeasible::VolumeUnavailable(_)),
+        Affinity::Wait(obstacle) => {
+            matches!(obstacle.reason, Infeasible::VolumeUnavailable(_) | Infeasible::Handover(_))
+        }
         Affinity::Anywhere | Affinity::StartEmpty(_) => false,
     };
     tasks.find(follows).unwrap_or(Affinity::Anywhere)
@@ -37,7 +39,8 @@ fn task_affinity(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Affinity {
     };
     let key = container.volume_key(&wanted.key, index);
     let nodes = cell.directory.volumes.get((key.job.to_string(), key.index));
-    match KnownVolumes::new(&key, &cell.intent.volumes, cell.view, nodes).affinity(container) {
+    let mirrored = cell.intent.mirrors.get(&key);
+    match KnownVolumes::new(&key, &cell.intent.volumes, cell.view, nodes).affinity(container, mirrored) {
         // Only one task chooses the node of shared volumes (PROTOCOL shared-volumes).
         Affinity::Anywhere | Affinity::StartEmpty(_)
             if key.job != wanted.key.base() || key.index != index =>
@@ -81,12 +84,15 @@ pub(super) fn indexes_with_data(cell: Cell<'_>, wanted: &DesiredJob, indexes: &R
     found
 }
 
-fn is_alloc_set(wanted: &DesiredJob) -> bool {
+pub(super) fn is_alloc_set(wanted: &DesiredJob) -> bool {
     wanted.job.as_ref().is_ok_and(|job| job.kind == Kind::Alloc)
 }
 
 /// The jobs that run in an alloc set.
-fn jobs_in_alloc_set<'a>(cell: Cell<'a>, set: &'a DesiredJob) -> impl Iterator<Item = &'a DesiredJob> {
+pub(super) fn jobs_in_alloc_set<'a>(
+    cell: Cell<'a>,
+    set: &'a DesiredJob,
+) -> impl Iterator<Item = &'a DesiredJob> {
     let first = JobKey { owner: set.key.owner.clone(), name: Default::default() };
     let of_owner = cell.intent.jobs.range(first..).take_while(|(key, _)| key.owner == set.key.owner);
     of_owner.map(|(_, job)| &**job).filter(|wanted| {

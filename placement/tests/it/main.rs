@@ -10,6 +10,7 @@ mod generated;
 mod golden;
 mod image_volumes;
 mod jobs;
+mod mirrors;
 mod node_formats;
 mod planner;
 mod shared_map;

@@ -1,3 +1,3 @@
 //! The output of `covey whatif`.
 
-pub use placement::whatif::{More, Outcome, TaskOutcome, WhatIf};
+pub use placement::whatif::{More, Outcome, TaskOutcome, VolumeOutcome, VolumeRisk, WhatIf};

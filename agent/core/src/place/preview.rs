@@ -67,6 +67,7 @@ fn preview_job(cell: &Forecast, ledger: &Ledger, job: &JobKey) -> Result<JobDiff
     jobs.insert(job.clone(), Arc::new(DesiredJob::read(job, &Arc::new(after))));
     let mut next = Intent::from_jobs(cell.intent.cell, ledger.applied, jobs);
     next.freeze.clone_from(&ledger.freeze);
+    next.mirrors = cell.intent.mirrors.clone();
     Ok(JobDiff {
         job: job.name.clone(),
         owner: job.owner.clone(),

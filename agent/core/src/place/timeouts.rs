@@ -106,6 +106,7 @@ impl Active {
             self.workers.due(),
             self.rebalancing_due(),
             self.volumes.due(),
+            self.mirrors.due_ms,
             self.sizes.due(),
         ];
         let single = [gathered, updates, self.timers.wake_ms, self.brake_due()].into_iter().chain(parts);

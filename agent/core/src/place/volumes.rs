@@ -211,7 +211,11 @@ impl Active {
             return Some(self.make_current(key, current, stack));
         }
         let record = record?;
-        let is_absent = node.status == NodeStatus::Live && !record.renaming && reported(node, key).is_none();
+        // A primary reports mirrored volumes only while they are mounted.
+        let is_absent = record.mirror.is_none()
+            && node.status == NodeStatus::Live
+            && !record.renaming
+            && reported(node, key).is_none();
         let is_unused = job.is_none_or(|wanted| wanted.record.is_ended());
         if is_absent && is_unused && (current.names.is_empty() || record.set_aside_from.is_some()) {
             return Some(VolumeChange::Forget);

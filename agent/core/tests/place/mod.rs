@@ -4,6 +4,7 @@
 mod cell;
 mod large_fail_over;
 mod large_update;
+mod mirrors;
 mod models;
 mod profiles;
 mod recoveries;

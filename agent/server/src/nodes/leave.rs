@@ -61,6 +61,7 @@ pub(crate) async fn leave(
     let drain = |leaves| calls::Drain { node: me.to_string(), on: true, leaves, deadline_ms: None };
     submit_part(cx, "drain", drain(false)).await?;
     let left = wait_until_empty(nodes, patience, "tasks have moved to other nodes", out.frames).await?;
+    wait_for_mirrors(cx.cell, patience.is_some(), out.frames).await?;
     // The vote is given up only after the drain: while tasks cannot move, the node stays in the cell and
     // votes.
     submit_part(cx, "vote", drain(true)).await?;
@@ -133,6 +134,29 @@ async fn wait_until_empty(
         }
         if left == 0 || patience.is_some_and(|patience| begun.elapsed() >= patience) {
             return Ok(left);
+        }
+        sleep(COUNT_INTERVAL).await;
+    }
+}
+
+/// Waits until this node is no longer the primary of any mirrored volumes (PROTOCOL mirror-handover). With a deadline, an
+/// in-sync secondary is enough, because it takes over when this node is removed.
+async fn wait_for_mirrors(cell: &Cell, has_deadline: bool, out: &mut Out) -> Result<(), Stopped> {
+    let is_needed =
+        |mirror: &ledger::Mirror| mirror.pair.primary == cell.me() && !(has_deadline && mirror.pair.in_sync);
+    let mut total = 0;
+    let mut said = None;
+    let mut said_at = Instant::now();
+    loop {
+        let left = cell.state().volumes.mirrors().filter(|(_, mirror)| is_needed(mirror)).count() as u64;
+        if left == 0 {
+            return Ok(());
+        }
+        total = left.max(total);
+        if said.replace(left) != Some(left) || said_at.elapsed() >= NO_PROGRESS_TIMEOUT {
+            said_at = Instant::now();
+            let what = "mirrored volumes are handed over; `covey nodes` says what the others wait for";
+            out.progress(what, total - left, total).await?;
         }
         sleep(COUNT_INTERVAL).await;
     }

@@ -17,12 +17,12 @@ const KINDS = {
   failing: 'failed start_failed successor_failed gate_failed oom_kill volume_lost store_failed disk_full agent_failed '
     + 'placer_failed duplicate_node device_lost',
   gone: 'node_gone',
-  unhealthy: 'unhealthy over_disk log_lost disk_short warning',
+  unhealthy: 'unhealthy over_disk log_lost disk_short warning volume_degraded volume_failover',
   pending: 'evicted preempted gang_stopped update_paused schedule_paused',
   updating: 'submitted scaled restarted moved update_resumed update_promoted taken_back drain triggered '
-    + 'schedule_resumed',
+    + 'schedule_resumed volume_handover volume_resync',
   stopped: 'stopped deleted node_removed agent_stopped',
-  info: 'labelled undrain cell_set quota_set placer device_found',
+  info: 'labelled undrain cell_set quota_set placer device_found volume_in_sync',
   running: 'node_alive woke',
   sleeping: 'sleeping',
 };

@@ -70,10 +70,14 @@ pub(crate) fn drain_notes(node: &str, drain: &Drain) -> String {
         let name = full_name(&task.owner, &task.job, Some(task.index));
         format!("{name} cannot leave {node} yet: {}", printable(&task.text))
     });
+    let except = match drain.blocked.iter().any(|task| task.mirrored) {
+        true => ", unless its mirrored volumes cannot be handed over yet",
+        false => "",
+    };
     let deadline = drain
         .deadline
         .iter()
-        .map(|time| format!("any task still on {node} is stopped at {}", printable(time)));
+        .map(|time| format!("any task still on {node} is stopped at {}{except}", printable(time)));
     blocked.chain(deadline).map(|line| paragraph(&line)).collect()
 }
 

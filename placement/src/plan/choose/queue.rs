@@ -8,7 +8,7 @@ use model::{
     job::{Band, Kind},
 };
 
-use crate::plan::settle::JobProgress;
+use crate::plan::{mirrors, settle::JobProgress};
 
 /// Identifies the tasks that compete with each other as equals. The lower queue chooses first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,6 +62,8 @@ pub(super) fn all_waiting(jobs: &[JobProgress<'_>]) -> Vec<Waiting> {
             }
             let is_new = !has_ended && !now.cell.view.moving.contains_key(&now.wanted.task(indexes.start));
             let is_new = is_new && now.wanted.node_of(indexes.start).is_none();
+            // A task that follows its mirrored volumes has no choice either, and the brake must not delay a failover.
+            let is_new = is_new && mirrors::home(now.cell, now.wanted.task(indexes.start)).is_none();
             // Otherwise a gang could skip the queue again and again, just by failing.
             let is_new = is_new || is_gang;
             all.push(Waiting {

@@ -23,7 +23,7 @@ use model::{
 use super::{JobProgress, end_unwanted, forget, stop};
 use crate::{
     intent::{DesiredJob, Verdict},
-    plan::{Pending, Plan, copies::Copy, missing, planner::OpenJob},
+    plan::{Pending, Plan, copies::Copy, mirrors, missing, planner::OpenJob},
     view::OpenUpdate,
 };
 
@@ -86,7 +86,9 @@ pub(super) fn settle(now: &mut JobProgress<'_>, open: &mut OpenJob, plan: &mut P
     }
 
     let is_undisturbed = is_known && now.gang_step.is_none() && gang.leftovers.is_empty();
-    let runs = gang.members.values().all(|copy| has_started(copy) && !copy.node.draining);
+    let runs = gang.members.values().all(|copy| {
+        has_started(copy) && !copy.node.draining && !mirrors::is_unsettled(now.cell, copy.report.key, copy.id)
+    });
     if is_undisturbed && runs && now.listed() == 0 && plan.commands() == commands {
         open.indexes.clear();
     }
@@ -154,6 +156,11 @@ impl<'a> Gang<'a> {
             requested.or_else(|| members().find_map(|copy| interruption(copy, now.cell.view.wall_ms)))
         {
             return Some(end);
+        }
+        for (&index, copy) in self.members.iter().filter(|(_, copy)| !copy.has_ended()) {
+            if let Some(why) = mirrors::reason_to_leave(now.cell, wanted, index, copy.id) {
+                return Some(GangEnd::Interrupted { index, node: copy.node.name.clone(), why });
+            }
         }
         if let Some(index) = absent {
             return Some(

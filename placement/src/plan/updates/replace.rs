@@ -19,6 +19,7 @@ use crate::{
         budgets::Budgets,
         copies::Copy,
         disruption::{DownCause, Purpose},
+        mirrors,
         moves::{node_avoidance, shutdown},
         request::Request,
         settle::JobProgress,
@@ -113,13 +114,16 @@ fn replace_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, p
     let key = copy.report.key;
     let generation = copy.report.generation;
     let wanted = now.wanted;
-    if copy.node.is_overdue(now.cell.view.wall_ms) {
+    // Stopping the task at the deadline would not free a node that has the only in-sync copy of its volumes.
+    let handover = mirrors::awaited_handover(now.cell, copy);
+    let is_overdue = copy.node.is_overdue(now.cell.view.wall_ms);
+    if is_overdue && handover.is_none() {
         now.down.add(key.index, DownCause::Ordered);
         let reason = format!("the deadline of the drain of {} has passed", copy.node.name);
         return plan.stops.push(PlannedStop { node: copy.id, key, generation, reason, if_down: false });
     }
-    plan.wake_ms = plan.wake_ms.into_iter().chain(copy.node.drain_deadline_ms).min();
-    if may_finish(now, copy) {
+    plan.wake_ms = plan.wake_ms.into_iter().chain(copy.node.drain_deadline_ms.filter(|_| !is_overdue)).min();
+    if !is_overdue && may_finish(now, copy) {
         return plan.block(key, Obstacle::on(Infeasible::MayFinish, &copy.node.name));
     }
     let if_down = !copy.report.ready;
@@ -129,8 +133,9 @@ fn replace_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, p
     if blocker.is_none() && start_beside(now, copy, nodes, plan) {
         return;
     }
-    let stuck = match blocker {
-        Some(index) => {
+    let stuck = match (handover, blocker) {
+        (Some(obstacle), _) => Err(Arc::new(Vec::from([obstacle]))),
+        (None, Some(index)) => {
             let pending = plan.pending.get(&wanted.task(index)).filter(|pending| !pending.unknown);
             let has_no_place =
                 pending.is_some_and(|task| task.obstacles.iter().any(|why| !why.reason.is_passing()));
@@ -140,7 +145,7 @@ fn replace_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, p
             };
             Err(Arc::new(Vec::from([Obstacle::on(reason, &copy.node.name)])))
         }
-        None => reserve_for_successor(now, copy, Target::HereFirst, nodes),
+        (None, None) => reserve_for_successor(now, copy, Target::HereFirst, nodes),
     };
     match stuck {
         Ok(place) => {

@@ -247,7 +247,9 @@ impl Cell<'_> {
             let command = format!("covey volume move {}/{} NODE", copy.job, copy.key.index);
             found.fix(command, "moves the task with its data");
         }
-        if node.drain_deadline_ms.is_none() {
+        if matches!(why.reason, Infeasible::NoHandover(_)) {
+            found.fix("covey volume ls", "shows the state of both copies");
+        } else if node.drain_deadline_ms.is_none() {
             found.fix(
                 format!("covey drain {} --deadline 10m", node.name),
                 "stops the tasks that have not moved by then",

@@ -1,19 +1,34 @@
 //! The progress of a node's drain.
 
 use api::documents::node::{BlockedTask, Drain};
-use model::{ids::NodeId, obstacle::Obstacle};
+use model::{
+    ids::{JobKey, NodeId},
+    obstacle::Obstacle,
+};
+use placement::mirrors::drain_blockers;
 
-use crate::{place::PlacerCore, text::rfc3339};
+use crate::{
+    place::{Active, PlacerCore},
+    text::rfc3339,
+};
 
 /// The maximum number of blocking jobs listed for one node.
 const MAX_BLOCKERS: usize = 10;
+
+impl Active {
+    /// Whether mirrored volumes still need the node, so that its drain is not complete (PROTOCOL mirror-handover).
+    pub(super) fn has_needed_copies(&self, id: NodeId) -> bool {
+        drain_blockers(&self.intent, &self.view, id).next().is_some()
+    }
+}
 
 impl PlacerCore {
     /// Lists one task of each job that cannot leave the node yet, with the reason. Tasks that are merely
     /// waiting for their turn come last. Returns `None` if the node is not draining, or if this node is not
     /// the placer.
     pub fn drain_status(&self, id: NodeId) -> Option<Drain> {
-        let node = self.view()?.1.nodes.get(&id).filter(|node| node.draining)?;
+        let (intent, view) = self.view()?;
+        let node = view.nodes.get(&id).filter(|node| node.draining)?;
         let blocked = &self.plan()?.blocked;
         let mut copies: Vec<_> =
             node.tasks.values().filter_map(|copy| Some((copy, blocked.get(&copy.key)?))).collect();
@@ -27,8 +42,17 @@ impl PlacerCore {
             let texts: Vec<String> = obstacles.iter().filter(is_news).map(Obstacle::text).collect();
             let job = copy.job.name.clone();
             let owner = copy.job.owner.clone();
-            BlockedTask { job, owner, index: copy.key.index, text: texts.join("; ") }
+            BlockedTask { job, owner, index: copy.key.index, text: texts.join("; "), mirrored: false }
         });
-        Some(Drain { deadline: node.drain_deadline_ms.map(rfc3339), blocked: blocked.collect() })
+        let mut blocked: Vec<BlockedTask> = blocked.collect();
+        for (key, text) in drain_blockers(intent, view, id).take(MAX_BLOCKERS) {
+            let JobKey { owner, name: job } = key.job.clone();
+            match blocked.iter_mut().find(|task| task.owner == owner && task.job == job) {
+                Some(task) => task.mirrored = true,
+                None => blocked.push(BlockedTask { job, owner, index: key.index, text, mirrored: true }),
+            }
+        }
+        blocked.truncate(MAX_BLOCKERS);
+        Some(Drain { deadline: node.drain_deadline_ms.map(rfc3339), blocked })
     }
 }

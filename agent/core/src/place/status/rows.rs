@@ -149,7 +149,10 @@ impl PlacerCore {
             short: node.allocations.reserved_for_prod.clone(),
             tasks,
             drain: self.drain_status(id),
-            is_empty: node.status != NodeStatus::NotReported && node.offers.is_empty() && tasks == 0,
+            is_empty: node.status != NodeStatus::NotReported
+                && node.offers.is_empty()
+                && tasks == 0
+                && !(node.draining && active.has_needed_copies(id)),
         })
     }
 

@@ -112,17 +112,20 @@ fn drain_started_text(done: &Drained, moves_volumes: bool, waits: bool) -> Strin
     let name = printable(&done.name);
     let mut text = match done.changed {
         true if moves_volumes => format!("draining {name}: its remaining tasks move to other nodes\n"),
-        true if done.drain.iter().flat_map(|drain| &drain.blocked).any(|task| task.mirrored) => {
-            format!("draining {name}: its tasks move to other nodes, except tasks that have unmirrored volumes on it\n")
-        }
         true => {
-            format!("draining {name}: its tasks move to other nodes, except tasks with unmirrored volumes on it\n")
+            format!(
+                "draining {name}: its tasks move to other nodes, except tasks with unmirrored volumes on it\n"
+            )
         }
         false => format!("{name} is already draining\n"),
     };
     text.extend(done.next_loss.iter().map(|next_loss| format!("note: {}\n", printable(next_loss))));
     text.extend(done.drain.iter().map(|drain| drain_notes(&done.name, drain)));
-    if done.drain.as_ref().is_some_and(|drain| drain.deadline.is_none() && drain.blocked.iter().any(|task| !task.mirrored)) {
+    if done
+        .drain
+        .as_ref()
+        .is_some_and(|drain| drain.deadline.is_none() && drain.blocked.iter().any(|task| !task.mirrored))
+    {
         if !moves_volumes {
             text += &format!(
                 "`covey drain {name} --move-volumes` also moves the tasks that have volumes, with their data\n"

@@ -2,7 +2,7 @@
 
 use api::documents::{
     Single,
-    whatif::{More, Outcome, TaskOutcome, WhatIf},
+    whatif::{More, Outcome, TaskOutcome, VolumeOutcome, WhatIf},
 };
 
 use crate::output::{
@@ -42,8 +42,23 @@ pub(crate) fn whatif(Single { coverage, document: answer }: &Single<WhatIf>) -> 
         let others = if same.len() > 1 { format!(" and {} more", same.len() - 1) } else { String::new() };
         out += &paragraph(&format!("{}{others}: {}", name(&same[0]), printable(&same[0].text)));
     }
+    out += &volumes(&answer.volumes);
     out + &format!("pending tasks in the cell: {} now, {} then\n", answer.pending_before, answer.pending)
         + &notes(coverage)
+}
+
+/// Says which data would be at risk, fail over or be degraded.
+fn volumes(all: &[VolumeOutcome]) -> String {
+    let line = |volume: &VolumeOutcome| {
+        let name = full_name(&volume.owner, &volume.job, Some(volume.index));
+        let change = text(&volume.change).replace('_', " ");
+        paragraph(&format!("data of {name}: {change}: {}", printable(&volume.text)))
+    };
+    let mut out: String = all.iter().take(MAX_ROWS).map(line).collect();
+    if all.len() > MAX_ROWS {
+        out += &format!("and the data of {} more tasks; --json lists them\n", all.len() - MAX_ROWS);
+    }
+    out
 }
 
 pub(crate) fn more(Single { coverage, document: answer }: &Single<More>) -> String {

@@ -1,0 +1,124 @@
+//! The state of a mirror as users see it.
+
+use alloc::{
+    format,
+    string::{String, ToString},
+};
+
+use ledger::Mirror;
+use model::{ids::NodeId, mirror::CopyState};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{is_lost, live_copy, live_node};
+use crate::view::{NodeStatus, View};
+
+/// Whether mirrored volumes would survive the loss of their primary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum MirrorState {
+    /// Both copies have every acknowledged write.
+    InSync,
+    /// The secondary is catching up. There is no failover until it has finished.
+    Resyncing,
+    /// At most one copy is usable.
+    Degraded,
+}
+
+/// What `volume ls`, `why`, `doctor`, the page and alerts say about a mirror.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MirrorHealth {
+    pub state: MirrorState,
+    /// The name of the primary's node.
+    pub primary: String,
+    /// The name of the secondary's node.
+    pub secondary: Option<String>,
+    /// Only set while the state is `Resyncing`.
+    pub resync_percent: Option<u8>,
+    pub size_bytes: u64,
+    pub used_percent: Option<u8>,
+    /// Why the mirror is degraded. In another state it is a lesser problem, such as a disk image that cannot grow.
+    pub reason: Option<String>,
+}
+
+/// Combines the ledger's record of a mirror with what its nodes report.
+pub fn health(mirror: &Mirror, view: &View) -> MirrorHealth {
+    let pair = &mirror.pair;
+    let primary = live_copy(view, pair.primary, mirror.id);
+    let progress = primary.and_then(|copy| copy.resync_percent);
+    let problem = [pair.primary].into_iter().chain(pair.secondary).find_map(|node| {
+        let problem = live_copy(view, node, mirror.id)?.problem.as_ref()?;
+        Some(format!("{}: {problem}", node_name(view, node)))
+    });
+    let (state, reason) = match defect(mirror, view) {
+        Some(defect) => (MirrorState::Degraded, Some(defect)),
+        None if pair.in_sync => (MirrorState::InSync, problem),
+        None if progress.is_some() => (MirrorState::Resyncing, problem),
+        None => (MirrorState::Degraded, problem.or_else(|| Some("the resync has not started yet".into()))),
+    };
+    MirrorHealth {
+        state,
+        primary: node_name(view, pair.primary),
+        secondary: pair.secondary.map(|node| node_name(view, node)),
+        resync_percent: progress.filter(|_| state == MirrorState::Resyncing),
+        size_bytes: primary.map(|copy| copy.bytes).filter(|bytes| *bytes > 0).unwrap_or(mirror.bytes),
+        used_percent: primary.and_then(|copy| copy.used_percent),
+        reason,
+    }
+}
+
+/// The name of a node, or its id if it was removed.
+pub fn node_name(view: &View, node: NodeId) -> String {
+    view.nodes.get(&node).map_or_else(|| node.to_string(), |node| node.name.clone())
+}
+
+/// Why the copies cannot be in sync at present.
+fn defect(mirror: &Mirror, view: &View) -> Option<String> {
+    let pair = &mirror.pair;
+    if let Some(defect) = copy_defect(mirror, view, pair.primary, "primary") {
+        return Some(defect);
+    }
+    if pair.in_doubt {
+        return Some("it is not known which copy is newer, because the cell was recovered".into());
+    }
+    let Some(secondary) = pair.secondary else { return Some(why_no_secondary(mirror, view)) };
+    copy_defect(mirror, view, secondary, "secondary").or_else(|| {
+        let is_usable = live_copy(view, secondary, mirror.id).is_some_and(|copy| copy.consistent);
+        (pair.in_sync && !is_usable)
+            .then(|| format!("{} has not reported a complete copy", node_name(view, secondary)))
+    })
+}
+
+fn copy_defect(mirror: &Mirror, view: &View, id: NodeId, role: &str) -> Option<String> {
+    let Some(node) = view.nodes.get(&id) else {
+        return Some(format!("the {role}'s node was removed from the cell"));
+    };
+    let name = &node.name;
+    match node.status {
+        NodeStatus::Gone => return Some(format!("the {role}'s node {name} is gone")),
+        NodeStatus::Live => {}
+        _ => return Some(format!("the {role}'s node {name} has no connection to the placer")),
+    }
+    let copy = live_copy(view, id, mirror.id);
+    if let Some(copy) = copy.filter(|copy| copy.state == CopyState::Failed) {
+        let problem = copy.problem.as_deref().unwrap_or("its disk image is unusable");
+        return Some(format!("the {role} on {name} has failed: {problem}"));
+    }
+    let is_working = copy.is_some_and(|copy| copy.state != CopyState::Idle);
+    let obstacle = live_node(view, id)?.mirror_obstacle().filter(|_| !is_working)?;
+    Some(format!("{name} cannot hold a copy: {obstacle}"))
+}
+
+fn why_no_secondary(mirror: &Mirror, view: &View) -> String {
+    let others = view.nodes.iter().filter(|(id, _)| **id != mirror.pair.primary && !is_lost(view, **id));
+    let mut others = others.map(|(_, node)| node);
+    if others.clone().any(|node| node.mirror_obstacle().is_none()) {
+        return "there is no second copy: it needs another node that fits the job's constraints, \
+                and has room for the task and its disk image"
+            .into();
+    }
+    match others.find_map(|node| Some((&node.name, node.mirror_obstacle()?))) {
+        Some((name, obstacle)) => format!("there is no second copy: {name} cannot hold one: {obstacle}"),
+        None => "there is no second copy: the cell has no other running node".into(),
+    }
+}
