@@ -12,12 +12,15 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::{Error, Result};
+use crate::{Error, Result, wait};
 
 /// Where the hierarchies are mounted.
 const MOUNTINFO: &str = "/proc/self/mountinfo";
 /// How long killed processes may take to end on a busy machine.
 const KILL_TIMEOUT: Duration = Duration::from_secs(30);
+/// A process that waits for a frozen FUSE server never freezes. It cannot return to user space either, so it is safe
+/// to stop waiting for it.
+const FREEZE_TIMEOUT: Duration = Duration::from_millis(200);
 /// The kernel's default period for CPU quotas, in microseconds.
 const PERIOD_US: u64 = 100_000;
 
@@ -173,10 +176,8 @@ impl Cgroups {
         let until = Instant::now() + KILL_TIMEOUT;
         for state in &freezers {
             fs::write(state, "FROZEN").map_err(Error::file("write", state))?;
-            while !fs::read_to_string(state).is_ok_and(|now| now.trim() == "FROZEN") && Instant::now() < until
-            {
-                sleep(Duration::from_millis(1));
-            }
+            let is_frozen = || fs::read_to_string(state).is_ok_and(|now| now.trim() == "FROZEN");
+            wait::within(FREEZE_TIMEOUT, wait::KERNEL_POLL_INTERVAL, is_frozen);
         }
         let mut left = self.processes();
         while !left.is_empty() {

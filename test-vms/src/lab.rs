@@ -140,7 +140,7 @@ impl Lab {
         };
         let cgroups = Cgroups::find(&host::lab_cgroup(name))?;
         let found = lock.is_some() || cgroups.exists();
-        cgroups.kill_and_remove().map_err(Error::context(format!("remove lab `{name}`")))?;
+        namespaces::destroy(&cgroups).map_err(Error::context(format!("remove lab `{name}`")))?;
         host::wait_disk_released(files.dir())?;
         if lock.is_some() {
             fs::remove_dir_all(files.dir()).map_err(Error::file("remove", files.dir()))?;

@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use super::namespaces::{Kind, Namespaces};
+use super::namespaces::{Kind, Namespaces, destroy};
 use super::state::{Files, Limits};
 use super::{Error, Result, emulator};
 use crate::cgroups::Cgroups;
@@ -91,7 +91,7 @@ impl RunningHost {
     /// Kills all processes simultaneously, which ends the namespaces, and removes the cgroups. Returns when the disk is
     /// released.
     pub(super) fn power_off(&self) -> Result<()> {
-        self.cgroups.kill_and_remove().map_err(Error::context(format!("power host `{}` off", self.name)))?;
+        destroy(&self.cgroups).map_err(Error::context(format!("power host `{}` off", self.name)))?;
         wait_disk_released(&self.dir)
     }
 

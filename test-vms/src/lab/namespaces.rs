@@ -3,6 +3,7 @@
 //! devices, and nothing of them was ever visible on the machine itself.
 
 use std::ffi::OsStr;
+use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, FromRawFd, OwnedFd};
 use std::os::unix::process::CommandExt;
@@ -12,7 +13,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::unistd::{ForkResult, fork, sethostname, setsid, write};
 
-use crate::cgroups::Cgroups;
+use crate::cgroups::{Cgroups, processes_in};
 use crate::threads::in_network;
 use crate::{Error, Result};
 
@@ -100,6 +101,17 @@ impl Namespaces {
     pub(super) fn run_in_network<T: Send>(&self, act: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         in_network(self.holder().ok_or_else(no_holder)?, act)
     }
+}
+
+/// Kills all processes in `cgroups` and removes the cgroups. The hosts' mount namespaces end only after that.
+///
+/// The last process of a mount namespace unmounts its file systems before it closes its files. If that process were
+/// the mirror of a volume, the unmount would wait forever for the mirror's own FUSE connection.
+pub(super) fn destroy(cgroups: &Cgroups) -> Result<()> {
+    let holders = processes_in(cgroups.descendants().into_iter().filter(|dir| dir.ends_with(HOLDER_CGROUP)));
+    let _mount_namespaces: Vec<File> =
+        holders.iter().filter_map(|pid| File::open(format!("/proc/{pid}/ns/mnt")).ok()).collect();
+    cgroups.kill_and_remove()
 }
 
 fn no_holder() -> Error {
