@@ -43,17 +43,22 @@ pub fn redis_image() -> ImageLayout {
     ImageBuilder::new("redis:7", config).dir(&base()).dir(&app).dir(entry.path()).finish()
 }
 
-/// Builds a Postgres image. Its entry point starts as root, creates a database in a volume, and then switches
-/// to another user.
-pub fn postgres_image() -> ImageLayout {
-    let app = layer("postgresql", |root| {
+/// The files of Postgres and of its client programs.
+pub fn postgres_layer() -> PathBuf {
+    layer("postgresql", |root| {
         // The version depends on the Debian release.
         let versions = root.join("usr/lib/postgresql");
         let version = fs::read_dir(&versions).unwrap().next().unwrap().unwrap().file_name();
         symlink(version, versions.join("own")).unwrap();
         add_user(root, "postgres", 105, "/var/lib/postgresql");
         owned_dir(root, "/var/run/postgresql", 105);
-    });
+    })
+}
+
+/// Builds a Postgres image. Its entry point starts as root, creates a database in a volume, and then switches
+/// to another user.
+pub fn postgres_image() -> ImageLayout {
+    let app = postgres_layer();
     // The script gets its own layer, because the package layer is cached.
     let entry = tempfile::tempdir().unwrap();
     write_script(

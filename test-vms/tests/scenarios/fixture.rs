@@ -107,6 +107,15 @@ impl Cell {
         Self::create(adjusted, story, hosts, TIMEOUT)
     }
 
+    /// Creates a cell whose agents have the variables in `environment`, which consists of `NAME=value` lines.
+    pub(crate) fn with_environment(story: &str, hosts: u32, environment: &str) -> Self {
+        let cell = Self::without_agents(LabConfig::new, story, hosts, TIMEOUT);
+        for host in cell.hosts().unwrap() {
+            fs::write(cell.dir(&host).join("agent.env"), environment).unwrap();
+        }
+        cell.formed()
+    }
+
     /// Creates a cell whose hosts are virtual machines.
     pub(crate) fn with_vms(story: &str, hosts: u32) -> Self {
         Self::create(LabConfig::with_vms, story, hosts, VM_TIMEOUT)

@@ -14,6 +14,7 @@ mod book;
 mod distant;
 mod image;
 mod long;
+mod mirrors;
 mod page;
 mod programs;
 mod proxy;
