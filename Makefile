@@ -113,7 +113,7 @@ test-deb: deb
 test-programs:
 	$(needs) test
 	$(needs) build
-	cargo build --locked --workspace --tests --example shim --example responder --example mesh_process --example hello
+	cargo build --locked --workspace --tests --example shim --example responder --example mesh_process --example mirror_process --example hello
 
 # Nothing follows the test runner's summary, which scripts read.
 test: test-programs

@@ -1,5 +1,5 @@
 //! The `covey` binary. It is the command-line client, the agent, the containers' shim and supervisor, the tasks'
-//! DNS responder, the mesh, and (under the name `hello`) the test server of the image `hello:1`.
+//! DNS responder, the mesh, the mirror, and (under the name `hello`) the test server of the image `hello:1`.
 
 use std::{env, ffi::OsStr, path::Path, process::ExitCode};
 
@@ -20,6 +20,7 @@ fn main() -> ExitCode {
         Some("shim") => oci::shim::main(env::args_os().skip(2)),
         Some(names::SUBCOMMAND) => names::main(env::args_os().skip(2)),
         Some(mesh::SUBCOMMAND) => mesh::main(env::args_os().skip(2)),
+        Some(mirror::SUBCOMMAND) => mirror::main(env::args_os().skip(2)),
         Some(render::child::SUBCOMMAND) => render::child::main(),
         Some(query::child::SUBCOMMAND) => query::child::main(),
         Some(backup::child::SUBCOMMAND) => backup::child::main(),

@@ -47,6 +47,16 @@ impl Sandbox<'_> {
     }
 }
 
+/// Tells the kernel that writes to a mirrored volume pass through this process, so that its allocations never wait
+/// for those writes. Threads and children inherit this. Call it before entering a sandbox.
+///
+/// Does nothing without `CAP_SYS_RESOURCE`, which a node inside a container may lack.
+pub fn become_io_flusher() {
+    const PR_SET_IO_FLUSHER: libc::c_int = 57;
+    // SAFETY: the call takes no pointers.
+    unsafe { libc::prctl(PR_SET_IO_FLUSHER, 1_usize, 0_usize, 0_usize, 0_usize) };
+}
+
 fn failed<E: Display>(what: &'static str) -> impl FnOnce(E) -> io::Error {
     move |why| io::Error::other(format!("cannot {what}: {why}"))
 }

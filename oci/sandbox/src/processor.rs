@@ -19,6 +19,7 @@ mod native {
         libc::SYS_rename,
         libc::SYS_renameat,
         libc::SYS_sync_file_range,
+        libc::SYS_fadvise64,
     ];
     pub(crate) const RESTORE_FILES: &[c_long] =
         &[libc::SYS_link, libc::SYS_symlink, libc::SYS_mknod, libc::SYS_chmod, libc::SYS_lchown];
@@ -30,14 +31,15 @@ mod native {
 mod native {
     use libc::c_long;
 
-    /// The crate `libc` does not define these two for every C library.
+    /// The crate `libc` does not define these for every C library.
     const RENAMEAT: c_long = 38;
     const SYNC_FILE_RANGE: c_long = 84;
+    const FADVISE64: c_long = 223;
 
     pub(crate) const OPEN: Option<c_long> = None;
     pub(crate) const BASIC: &[c_long] = &[];
     pub(crate) const READ_FILES: &[c_long] = &[];
-    pub(crate) const WRITE_FILES: &[c_long] = &[RENAMEAT, SYNC_FILE_RANGE];
+    pub(crate) const WRITE_FILES: &[c_long] = &[RENAMEAT, SYNC_FILE_RANGE, FADVISE64];
     pub(crate) const RESTORE_FILES: &[c_long] = &[];
     pub(crate) const EVENT_LOOP: &[c_long] = &[];
     pub(crate) const SUPERVISE: &[c_long] = &[];

@@ -1,0 +1,106 @@
+//! The process's side of the control socket, which only root can open.
+
+use std::{
+    io,
+    os::unix::net::{UnixListener, UnixStream},
+    sync::Arc,
+    thread,
+    time::{Duration, Instant},
+};
+
+use parking_lot::{Condvar, Mutex};
+
+use crate::{
+    exit, files,
+    orders::{Call, End, Orders, Response, Status},
+};
+
+const MAX_CALLS: usize = 16;
+const MAX_WAIT: Duration = Duration::from_secs(1);
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause after `accept` has failed, which means that the node is short of memory or descriptors.
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// A primary or a secondary. Each method publishes its effect before it returns.
+pub(crate) trait Controlled: Send + Sync {
+    fn published(&self) -> &Published;
+    fn update(&self, orders: &Orders);
+    fn verify(&self) -> Result<(), String>;
+    /// Flushes the copy, and accepts no more writes.
+    fn stop(&self) -> Result<(), String>;
+}
+
+/// The latest status, which the agent can read without waiting for the disk.
+pub(crate) struct Published {
+    status: Mutex<Status>,
+    changed: Condvar,
+    last_call: Mutex<Instant>,
+}
+
+impl Published {
+    pub(crate) fn new(status: Status) -> Published {
+        Published { status: status.into(), changed: Condvar::new(), last_call: Instant::now().into() }
+    }
+
+    pub(crate) fn set(&self, status: Status) {
+        let mut current = self.status.lock();
+        if *current != status {
+            *current = status;
+            self.changed.notify_all();
+        }
+    }
+
+    /// When an agent last made a call.
+    pub(crate) fn last_call(&self) -> Instant {
+        *self.last_call.lock()
+    }
+}
+
+pub(crate) fn serve(listener: &UnixListener, copy: &Arc<dyn Controlled>) -> ! {
+    let calls = Arc::new(());
+    loop {
+        let Ok((stream, _)) = listener.accept() else {
+            thread::sleep(ACCEPT_PAUSE);
+            continue;
+        };
+        *copy.published().last_call.lock() = Instant::now();
+        if Arc::strong_count(&calls) <= MAX_CALLS {
+            let slot = calls.clone();
+            let copy = copy.clone();
+            // After any failure, the agent sees a closed connection.
+            let _ = thread::Builder::new().spawn(move || {
+                let _slot = slot;
+                respond(&stream, &*copy)
+            });
+        }
+    }
+}
+
+fn respond(stream: &UnixStream, copy: &dyn Controlled) -> io::Result<()> {
+    stream.set_read_timeout(Some(READ_TIMEOUT))?;
+    let call = files::read_line(stream)?;
+    let response = handle(&call, copy);
+    let sent = files::write_line(stream, &response);
+    if call == Call::Stop && response.is_ok() {
+        exit::now(&End::Stopped);
+    }
+    sent
+}
+
+fn handle(call: &Call, copy: &dyn Controlled) -> Response {
+    let Published { status, changed, .. } = copy.published();
+    match call {
+        Call::Status => {}
+        Call::Update(orders) => copy.update(orders),
+        Call::Wait(known) => {
+            changed.wait_while_for(&mut status.lock(), |status| status == known, MAX_WAIT);
+        }
+        Call::Verify => copy.verify()?,
+        Call::Stop => {
+            copy.stop()?;
+            exit::record(&End::Stopped);
+        }
+        Call::Abort => exit::now(&End::Aborted),
+    }
+    Ok(status.lock().clone())
+}

@@ -1,0 +1,251 @@
+//! The primary's threads, which share the protocol's state behind one lock.
+//!
+//! A commit is never handed from one thread to another. The FUSE thread that gets the flush sends it together with
+//! the queued writes, and then syncs the local disk. Meanwhile the connection's thread waits for the secondary.
+//! Whichever finishes last responds to the kernel. No thread waits for the network while it holds the lock.
+
+mod connection;
+mod served;
+
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io,
+    sync::{Arc, OnceLock},
+    thread,
+    time::{Duration, Instant},
+};
+
+use fuser::{Errno, Notifier, ReplyEmpty};
+use mirror_core::{
+    Action, FlushId, PairChange, PairRequest, Primary, SILENCE_MS, TICK_MS, VerificationState,
+};
+use model::ids::NodeId;
+use parking_lot::{Condvar, Mutex};
+
+use self::connection::Connection;
+pub(crate) use self::served::mount;
+use crate::{
+    control::{Controlled, Published},
+    disk::{Disk, Storage},
+    exit,
+    orders::{End, Endpoint, Orders, Request, Role, Status, Verification},
+};
+
+/// How long a flush waits for the ledger while no agent calls. The agent itself may be stuck behind that flush.
+const ABANDONED_AFTER: Duration = Duration::from_secs(30);
+/// The kernel releases a loop device a moment after the unmount.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+struct Shell {
+    state: Mutex<State>,
+    /// Wakes a write that waits for room, and a stop.
+    progress: Condvar,
+    /// The socket has not taken all that is due.
+    backlog: Condvar,
+    /// There is another endpoint or pair.
+    new_orders: Condvar,
+    disk: Arc<Disk>,
+    notifier: OnceLock<Notifier>,
+    published: Published,
+}
+
+struct State {
+    core: Primary<Storage>,
+    role: Role,
+    endpoint: Option<(NodeId, Endpoint)>,
+    connection: Option<Connection>,
+    flushes: BTreeMap<FlushId, ReplyEmpty>,
+    last_flush: FlushId,
+    needs_sync: bool,
+    /// How often the served file is open.
+    users: usize,
+    published_request: Option<PairRequest>,
+    connect_problem: Option<String>,
+    grow_problem: Option<String>,
+}
+
+/// Serves the FUSE `device` that [`mount`] has returned.
+pub(crate) fn start(
+    core: Primary<Storage>,
+    disk: Arc<Disk>,
+    device: File,
+) -> io::Result<Arc<dyn Controlled>> {
+    let state = State {
+        role: Role::Primary { pair: core.pair() },
+        core,
+        endpoint: None,
+        connection: None,
+        flushes: BTreeMap::new(),
+        last_flush: FlushId(0),
+        needs_sync: false,
+        users: 0,
+        published_request: None,
+        connect_problem: None,
+        grow_problem: None,
+    };
+    let shell = Arc::new(Shell {
+        published: Published::new(state.status()),
+        state: state.into(),
+        progress: Condvar::new(),
+        backlog: Condvar::new(),
+        new_orders: Condvar::new(),
+        disk,
+        notifier: OnceLock::new(),
+    });
+    served::start(&shell, device)?;
+    for work in [Shell::keep_time, Shell::keep_connected, Shell::send_backlog] {
+        let shell = shell.clone();
+        exit::spawn_essential(move || work(&shell))?;
+    }
+    Ok(shell)
+}
+
+impl State {
+    fn status(&self) -> Status {
+        let stored = self.core.stored();
+        let problem = self.grow_problem.as_ref().or(self.connect_problem.as_ref()).cloned();
+        Status {
+            role: self.role,
+            epoch: stored.epoch,
+            consistent: stored.consistent,
+            bytes: self.core.bytes(),
+            request: self.core.request().map(|PairRequest { revision, change }| Request { revision, change }),
+            endpoint: None,
+            connected: self.core.link().is_some(),
+            resync_percent: self.core.resync_percent(),
+            verification: self.core.verification().map(summary),
+            problem: problem.or_else(|| self.core.problem().map(|problem| problem.to_string())),
+        }
+    }
+
+    fn carry_out(&mut self, action: Action) {
+        match action {
+            Action::Send(link, request) => {
+                if let Some(connection) = self.connection.as_mut().filter(|connection| connection.id == link)
+                {
+                    connection.queue(request);
+                }
+            }
+            Action::Close(link) => drop(self.connection.take_if(|connection| connection.id == link)),
+            Action::Sync => self.needs_sync = true,
+            Action::FlushDone(id) => {
+                if let Some(reply) = self.flushes.remove(&id) {
+                    reply.ok();
+                }
+            }
+            Action::FlushFailed(id) => {
+                if let Some(reply) = self.flushes.remove(&id) {
+                    reply.error(Errno::EIO);
+                }
+            }
+        }
+    }
+
+    fn flush_waits_for_ledger(&self) -> bool {
+        self.core.has_waiting_flush()
+            && self.core.request().is_some_and(|request| request.change == PairChange::MarkOutOfSync)
+    }
+}
+
+fn summary(verification: mirror_core::Verification) -> Verification {
+    let percent = (verification.compared_chunks * 100 / verification.total_chunks.max(1)) as u8;
+    match verification.state {
+        VerificationState::Running => Verification::Running { percent },
+        VerificationState::Finished => Verification::Done { differing_blocks: verification.differing_chunks },
+        VerificationState::Interrupted => Verification::Interrupted,
+    }
+}
+
+impl Shell {
+    /// Does what the protocol has decided. This follows each call of the core, before the lock is released.
+    fn settle(&self, state: &mut State) {
+        match state.core.end() {
+            Some(mirror_core::End::Deposed) => exit::now(&End::Deposed),
+            Some(mirror_core::End::Disk(error)) => exit::now(&End::DiskError(error.to_string())),
+            Some(mirror_core::End::Stopped) | None => {}
+        }
+        while let Some(action) = state.core.next_action() {
+            state.carry_out(action);
+        }
+        if let Some(connection) = &mut state.connection {
+            connection.send();
+            if connection.has_backlog() {
+                self.backlog.notify_one();
+            }
+        }
+        // Flushes may wait for the request. The rest of the status can wait for the next tick.
+        if state.core.request() != state.published_request {
+            self.publish(state);
+        }
+        self.progress.notify_all();
+    }
+
+    fn publish(&self, state: &mut State) {
+        state.published_request = state.core.request();
+        self.published.set(state.status());
+    }
+
+    fn keep_time(&self) -> ! {
+        let started = Instant::now();
+        let mut waiting_since = started;
+        loop {
+            thread::sleep(Duration::from_millis(TICK_MS));
+            let mut state = self.state.lock();
+            state.core.tick(started.elapsed().as_millis() as u64);
+            self.settle(&mut state);
+            self.publish(&mut state);
+            if !state.flush_waits_for_ledger() {
+                waiting_since = Instant::now();
+            } else if waiting_since.max(self.published.last_call()).elapsed() >= ABANDONED_AFTER {
+                exit::now(&End::Abandoned);
+            }
+        }
+    }
+}
+
+impl Controlled for Shell {
+    fn published(&self) -> &Published {
+        &self.published
+    }
+
+    fn update(&self, orders: &Orders) {
+        let mut state = self.state.lock();
+        let target = state.target();
+        let bytes = state.core.bytes();
+        state.core.observe(orders.pair);
+        state.endpoint = orders.endpoint.or(state.endpoint);
+        state.grow_problem = state.core.grow(orders.bytes).err().map(|error| error.to_string());
+        if state.core.bytes() != bytes {
+            self.announce_size();
+        }
+        if state.target() != target {
+            state.connect_problem = None;
+            self.new_orders.notify_one();
+        }
+        self.settle(&mut state);
+        self.publish(&mut state);
+    }
+
+    fn verify(&self) -> Result<(), String> {
+        let mut state = self.state.lock();
+        let has_started = state.core.verify();
+        self.settle(&mut state);
+        self.publish(&mut state);
+        has_started.then_some(()).ok_or_else(|| "the secondary is not in sync".into())
+    }
+
+    fn stop(&self) -> Result<(), String> {
+        let mut state = self.state.lock();
+        self.progress.wait_while_for(&mut state, |state| state.users > 0, RELEASE_TIMEOUT);
+        if state.users > 0 {
+            return Err("the disk image is still in use".into());
+        }
+        state.core.stop();
+        self.settle(&mut state);
+        // Without the secondary's response, the next primary merely has to compare the copies.
+        let timeout = Duration::from_millis(SILENCE_MS);
+        self.progress.wait_while_for(&mut state, |state| state.core.end().is_none(), timeout);
+        Ok(())
+    }
+}
