@@ -135,7 +135,7 @@ fn an_abort_fails_a_waiting_flush() {
 
 #[testing::needs(root)]
 #[test]
-#[ignore = "slow: waits for a timeout of 30 seconds"]
+#[ignore = "slow: run by make long"]
 fn a_flush_does_not_wait_for_an_agent_for_ever() {
     let world = World::new().running();
     signal(&world.secondary(), Signal::SIGKILL);
