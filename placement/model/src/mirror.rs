@@ -18,7 +18,19 @@ pub struct MirrorId(pub u64);
 
 /// Identifies one run of a primary. A later run has a higher epoch, and no run has the default.
 #[derive(
-    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema, Display,
+    Debug,
+    Clone,
+    Copy,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    Display,
 )]
 pub struct Epoch(pub u64);
 

@@ -101,7 +101,9 @@ pub(crate) enum Volume {
     /// A copy that is in sync takes over automatically. Use this command only if the primary is lost for good, or if covey cannot
     /// tell which copy is newer after a recovery. The writes that the copy has missed are lost: if the former primary returns, its
     /// newer data is overwritten. Without --accept-loss, the command shows the copy's age and changes nothing.
-    #[command(after_help = "Examples:\n  covey volume promote db/0\n  covey volume promote db/0 --accept-loss")]
+    #[command(
+        after_help = "Examples:\n  covey volume promote db/0\n  covey volume promote db/0 --accept-loss"
+    )]
     #[command(args = effect_options())]
     Promote {
         /// The task

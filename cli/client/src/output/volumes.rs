@@ -29,7 +29,9 @@ pub(crate) fn volumes(list: &List<Volumes>) -> String {
             false if item.outside_cell => "not in the cell".to_owned(),
             false => format!("{} ({})", text(&item.node), text(&item.state)),
         })
-        .column_if(has_mirrors, "SECONDARY", |item| optional(item.mirror.as_ref().and_then(|mirror| mirror.secondary.as_ref())))
+        .column_if(has_mirrors, "SECONDARY", |item| {
+            optional(item.mirror.as_ref().and_then(|mirror| mirror.secondary.as_ref()))
+        })
         .column_if(has_mirrors, "MIRROR", |item| optional(item.mirror.as_ref().map(mirrors::short_state)))
         .column("STATUS", status);
     let remarks: String = list.items.iter().filter_map(mirror_remark).collect();
