@@ -31,6 +31,8 @@ pub struct CopyFacts {
     pub image: DiskImage,
     /// The disk has returned an error, and has not proved itself since.
     pub has_failed: bool,
+    /// All attempts to mount have failed for a while.
+    pub cannot_mount: bool,
     pub process: Option<Process>,
     pub mount: Mount,
 }
@@ -166,6 +168,8 @@ impl CopyFacts {
             Some(Process::Primary) if matches!(self.mount, Mount::Working | Mount::TooSmall) => {
                 CopyState::Serving
             }
+            // The process continues, because a failover needs it to bring the secondary in sync.
+            Some(Process::Primary) if self.cannot_mount => CopyState::Failed,
             Some(Process::Primary) => CopyState::Idle,
             _ if self.has_failed => CopyState::Failed,
             Some(Process::Secondary { .. }) => CopyState::Receiving,

@@ -140,7 +140,7 @@ impl Mirrors {
 
     /// The copies as the node reports them.
     pub fn reports(&self) -> Vec<CopyReport> {
-        self.slots().iter().filter_map(|slot| slot.state().report.clone()).collect()
+        self.slots().iter().filter_map(|slot| slot.state().current_report()).collect()
     }
 
     /// Checks why this node cannot hold copies. Blocks briefly.
@@ -162,7 +162,7 @@ impl Mirrors {
 
     /// Why a copy does not work as it should.
     pub(crate) fn problem(&self, id: MirrorId) -> Option<String> {
-        self.find(id)?.state().report.as_ref()?.problem.clone()
+        self.find(id)?.state().current_report()?.problem
     }
 
     /// Waits until tasks can use a copy. If the file system can only grow while it is unused, it grows now.

@@ -42,12 +42,19 @@ impl Published {
         Published { status: status.into(), changed: Condvar::new(), last_call: Instant::now().into() }
     }
 
-    pub(crate) fn set(&self, status: Status) {
+    /// Replaces everything except `stalled`.
+    pub(crate) fn set(&self, mut status: Status) {
         let mut current = self.status.lock();
+        status.stalled = current.stalled;
         if *current != status {
             *current = status;
             self.changed.notify_all();
         }
+    }
+
+    /// The agent sees this at the end of its long poll.
+    pub(crate) fn set_stalled(&self, stalled: bool) {
+        self.status.lock().stalled = stalled;
     }
 
     /// When an agent last made a call.

@@ -13,6 +13,7 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
+    time::{Duration, Instant},
 };
 
 use mirror_core::{DiskError, Stored};
@@ -41,6 +42,37 @@ pub(crate) struct Disk {
     /// Whether a flush has failed. The kernel reports a lost write only once, so flushes take turns.
     has_failed: Mutex<bool>,
     volatile: Option<Mutex<Volatile>>,
+    pub(crate) operations: Operations,
+}
+
+/// When each unfinished operation on a disk began. A thread has at most one.
+#[derive(Default)]
+pub(crate) struct Operations(Mutex<Vec<Instant>>);
+
+struct Operation<'a> {
+    all: &'a Operations,
+    begun: Instant,
+}
+
+impl Operations {
+    fn begin(&self) -> Operation<'_> {
+        let begun = Instant::now();
+        self.0.lock().push(begun);
+        Operation { all: self, begun }
+    }
+
+    pub(crate) fn any_older_than(&self, age: Duration) -> bool {
+        self.0.lock().iter().any(|begun| begun.elapsed() >= age)
+    }
+}
+
+impl Drop for Operation<'_> {
+    fn drop(&mut self) {
+        let mut all = self.all.0.lock();
+        if let Some(position) = all.iter().position(|begun| *begun == self.begun) {
+            all.swap_remove(position);
+        }
+    }
 }
 
 /// The unflushed writes of a process with the test hook, oldest first.
@@ -96,6 +128,7 @@ impl Disk {
             cached_bytes: 0.into(),
             has_failed: false.into(),
             volatile: drops_unflushed.then(Mutex::default),
+            operations: Operations::default(),
         };
         // The cache may hold writes of the last process that the disk lacks. A resync must compare what is durable.
         disk.flush()?;
@@ -137,6 +170,7 @@ impl Disk {
     }
 
     pub(crate) fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        let _operation = self.operations.begin();
         self.cached_bytes.fetch_add(buffer.len() as u64, Ordering::Relaxed);
         let Some(volatile) = &self.volatile else { return self.file.read_exact_at(buffer, offset) };
         let volatile = volatile.lock();
@@ -151,6 +185,7 @@ impl Disk {
     }
 
     pub(crate) fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        let _operation = self.operations.begin();
         self.cached_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
         let Some(volatile) = &self.volatile else { return self.file.write_all_at(data, offset) };
         let mut volatile = volatile.lock();
@@ -160,6 +195,7 @@ impl Disk {
     }
 
     pub(crate) fn flush(&self) -> io::Result<()> {
+        let _operation = self.operations.begin();
         let mut has_failed = self.has_failed.lock();
         if *has_failed {
             return Err(Errno::EIO.into());
@@ -175,6 +211,7 @@ impl Disk {
 
     /// Whether the range is known to be zeros without reading it.
     pub(crate) fn is_hole(&self, offset: u64, length: usize) -> bool {
+        let _operation = self.operations.begin();
         let volatile = self.volatile.as_ref().map(Mutex::lock);
         if volatile.as_ref().is_some_and(|volatile| volatile.overlapping(offset, length).next().is_some()) {
             return false;
@@ -196,6 +233,7 @@ impl Disk {
     }
 
     fn advise(&self, advice: PosixFadviseAdvice) {
+        let _operation = self.operations.begin();
         // A file system may ignore advice.
         let _ = posix_fadvise(self.file.as_raw_fd(), 0, 0, advice);
     }
@@ -244,5 +282,20 @@ impl mirror_core::Disk for Storage {
         let mut hash = [0; 32];
         hash.copy_from_slice(digest(&SHA256, data).as_ref());
         hash
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_finished_read_does_not_hide_a_hanging_flush() {
+        let operations = Operations::default();
+        let flush = operations.begin();
+        drop(operations.begin());
+        assert!(operations.any_older_than(Duration::ZERO));
+        drop(flush);
+        assert!(!operations.any_older_than(Duration::ZERO));
     }
 }

@@ -51,6 +51,7 @@ fn the_control_socket_keeps_its_format() {
         role: Role::Primary { pair },
         epoch: Epoch(7),
         consistent: true,
+        stalled: false,
         bytes: 4096,
         request: Some(orders::Request { revision: 9, change: PairChange::MarkInSync }),
         endpoint: Some(endpoint),

@@ -59,6 +59,8 @@ pub struct Status {
     pub role: Role,
     pub epoch: Epoch,
     pub consistent: bool,
+    /// Whether an operation on a primary's own disk hangs.
+    pub stalled: bool,
     /// The size of the disk image. Once a primary's has grown, the agent grows the loop device and the file system.
     pub bytes: u64,
     /// The agent proposes this for as long as it is set.

@@ -36,6 +36,9 @@ use crate::{
 const ABANDONED_AFTER: Duration = Duration::from_secs(30);
 /// The kernel releases a loop device a moment after the unmount.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A disk counts as hanging once a single operation has taken this long.
+const STALLED_AFTER: Duration = Duration::from_secs(30);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 struct Shell {
     state: Mutex<State>,
@@ -94,7 +97,7 @@ pub(crate) fn start(
         notifier: OnceLock::new(),
     });
     served::start(&shell, device)?;
-    for work in [Shell::keep_time, Shell::keep_connected, Shell::send_backlog] {
+    for work in [Shell::keep_time, Shell::keep_connected, Shell::send_backlog, Shell::watch_disk] {
         let shell = shell.clone();
         exit::spawn_essential(move || work(&shell))?;
     }
@@ -109,6 +112,7 @@ impl State {
             role: self.role,
             epoch: stored.epoch,
             consistent: stored.consistent,
+            stalled: false,
             bytes: self.core.bytes(),
             request: self.core.request().map(|PairRequest { revision, change }| Request { revision, change }),
             endpoint: None,
@@ -184,6 +188,14 @@ impl Shell {
     fn publish(&self, state: &mut State) {
         state.published_request = state.core.request();
         self.published.set(state.status());
+    }
+
+    /// Avoids the lock, which a hanging write holds. The process continues, because its copy may be the only one.
+    fn watch_disk(&self) -> ! {
+        loop {
+            thread::sleep(STALL_CHECK_INTERVAL);
+            self.published.set_stalled(self.disk.operations.any_older_than(STALLED_AFTER));
+        }
     }
 
     fn keep_time(&self) -> ! {

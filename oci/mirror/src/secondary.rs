@@ -51,6 +51,7 @@ impl State {
             role: Role::Secondary { address: endpoint.address.ip() },
             epoch: stored.epoch,
             consistent: stored.consistent,
+            stalled: false,
             bytes: self.core.bytes(),
             request: None,
             endpoint: Some(endpoint),

@@ -1,9 +1,13 @@
 //! Loop devices, which present a file as a disk. See loop(4). A flush of the device is an `fsync` of the file.
 
 use std::{
+    ffi::OsStr,
     fs::{self, File},
     io,
-    os::{fd::AsRawFd as _, unix::fs::MetadataExt as _},
+    os::{
+        fd::AsRawFd as _,
+        unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
+    },
     path::{Path, PathBuf},
 };
 
@@ -92,8 +96,14 @@ pub(super) fn attach(image: &File) -> io::Result<Option<LoopDevice>> {
 
 /// Finds the device that is attached to `image`.
 pub(super) fn find(image: &File) -> io::Result<Option<LoopDevice>> {
+    let image_path = fs::read_link(format!("/proc/self/fd/{}", image.as_raw_fd()))?;
     let image = image.metadata()?;
-    for entry in fs::read_dir("/sys/block")?.flatten().filter(|entry| entry.path().join("loop").exists()) {
+    for entry in fs::read_dir("/sys/block")?.flatten() {
+        // The request below calls `stat` on the device's file, which would wait for an unrelated mirror that hangs.
+        let backing = fs::read(entry.path().join("loop/backing_file")).unwrap_or_default();
+        if !may_be_same_file(&image_path, Path::new(OsStr::from_bytes(backing.trim_ascii_end()))) {
+            continue;
+        }
         let path = Path::new("/dev").join(entry.file_name());
         let Ok(file) = File::open(&path) else { continue };
         let mut info = Info::default();
@@ -104,4 +114,24 @@ pub(super) fn find(image: &File) -> io::Result<Option<LoopDevice>> {
         }
     }
     Ok(None)
+}
+
+/// Compares the ends of two paths. The kernel omits the start of a path whose mount has been detached.
+fn may_be_same_file(image: &Path, backing: &Path) -> bool {
+    let mut names =
+        image.ancestors().zip(backing.ancestors()).map_while(|(a, b)| a.file_name().zip(b.file_name()));
+    backing.file_name().is_some() && names.all(|(a, b)| a == b)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_devices_of_other_files_are_not_queried() {
+        let backings = ["/data/1/served", "/1/served", "/data/2/served", "/", ""];
+        let queried =
+            backings.map(|backing| may_be_same_file(Path::new("/data/1/served"), Path::new(backing)));
+        assert_eq!(queried, [true, true, false, false, false]);
+    }
 }

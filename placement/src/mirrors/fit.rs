@@ -1,6 +1,10 @@
 //! Whether a node suits a copy, and the tasks that would follow it there (PROTOCOL mirror-placement).
 
-use alloc::{collections::BTreeMap, string::String, vec::Vec};
+use alloc::{
+    collections::BTreeMap,
+    string::{String, ToString},
+    vec::Vec,
+};
 
 use model::{
     ids::{NodeId, TaskKey},
@@ -108,7 +112,8 @@ impl<'a> Needs<'a> {
         }
         let failed = node.mirror_copy(self.mirrored.mirror.id).filter(|copy| copy.state == CopyState::Failed);
         let failure = failed.map(|copy| copy.problem.as_deref().unwrap_or("its disk image has failed"));
-        if let Some(why) = node.mirror_obstacle().or(failure) {
+        let old_volumes = self.has_old_volumes(id, node).then_some("it still has older volumes of this task");
+        if let Some(why) = node.mirror_obstacle().or(failure).or(old_volumes) {
             return Some(Infeasible::CannotMirror(why.into()));
         }
         unmet(self.mirrored, self.intent, node).or_else(|| {
@@ -121,6 +126,15 @@ impl<'a> Needs<'a> {
             let limit = self.limits.iter().find(is_reached)?;
             Some(Infeasible::MaxPer { label: limit.label.clone(), most: limit.most })
         })
+    }
+
+    /// Whether plain volumes occupy the mount point. The placer sets them aside, but only on nodes other than the primary's.
+    fn has_old_volumes(&self, id: NodeId, node: &NodeView) -> bool {
+        let key = &self.mirrored.key;
+        let held =
+            node.info.as_ref().and_then(|info| info.volumes.get(&key.job.to_string())?.get(&key.index));
+        id != self.mirrored.mirror.pair.primary
+            && held.is_some_and(|held| held.mirror.is_none() && !held.names.is_empty())
     }
 
     /// Why the node cannot become the secondary.

@@ -24,6 +24,7 @@ const STOPPED: CopyFacts = CopyFacts {
     epoch: PAIR.epoch,
     image: DiskImage::Consistent,
     has_failed: false,
+    cannot_mount: false,
     process: None,
     mount: Mount::Absent,
 };
@@ -68,6 +69,12 @@ fn a_failed_primary_retries_only_if_no_failover_is_possible() {
     assert_eq!((failed.next_step(), failed.state()), (None, CopyState::Failed));
     let pair = PAIR.changed(7, PairChange::MarkOutOfSync);
     assert_eq!(CopyFacts { pair, ..failed }.next_step(), Some(Step::Restart { revision: 8 }));
+}
+
+#[test]
+fn a_primary_that_cannot_mount_allows_a_failover_and_keeps_trying() {
+    let stuck = CopyFacts { cannot_mount: true, mount: Mount::Absent, ..SERVING };
+    assert_eq!((stuck.next_step(), stuck.state()), (Some(Step::Mount), CopyState::Failed));
 }
 
 #[test]

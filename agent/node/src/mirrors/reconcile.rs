@@ -30,6 +30,8 @@ const RESTART_INTERVAL: Duration = Duration::from_secs(1);
 const FAILURE_PAUSE: Duration = Duration::from_secs(5);
 /// A secondary that is not in sync again counts as failed for this long, so that repeated errors look like one.
 const FAILURE_MEMORY: Duration = Duration::from_secs(30);
+/// A primary that cannot mount for this long counts as failed, although it keeps trying.
+const MOUNT_PATIENCE: Duration = Duration::from_secs(30);
 const MAX_PROBLEM_CHARS: usize = 300;
 
 /// Delays the repetition of a step, but never a different step.
@@ -56,6 +58,7 @@ impl Pacing {
     fn reset(&mut self, slot: &Slot) {
         self.retry.reset();
         self.failed = None;
+        slot.state().mount_failing_since = None;
         slot.set(|state| &mut state.step_problem, None);
     }
 
@@ -69,6 +72,9 @@ impl Pacing {
             ErrorKind::PermissionDenied if step == Step::Grow => MAX_RETRY_INTERVAL,
             _ => self.retry.failed(&error),
         };
+        if step == Step::Mount {
+            slot.state().mount_failing_since.get_or_insert_with(Instant::now);
+        }
         self.failed = Some(step);
         self.retry_at = Instant::now() + pause;
         slot.state().step_problem = Some(error.to_string());
@@ -204,6 +210,7 @@ impl Mirrors {
             },
         });
         let registered = key.as_ref().and_then(|key| self.volumes.mirrored(key));
+        let mount_failing_since = slot.state().mount_failing_since;
         CopyFacts {
             me,
             pair,
@@ -215,6 +222,7 @@ impl Mirrors {
             epoch,
             image,
             has_failed: update_failure(slot, process, pair.is_some_and(|pair| pair.in_sync)),
+            cannot_mount: mount_failing_since.is_some_and(|since| since.elapsed() >= MOUNT_PATIENCE),
             process,
             mount,
         }
@@ -287,7 +295,8 @@ fn problem(slot: &Slot, facts: &CopyFacts, status: Option<Status>) -> Option<Str
     let state = slot.state();
     let problems = [
         state.failure.as_ref().map(|failure| failure.text.clone()),
-        (facts.state() == CopyState::Failed).then(|| "the disk image is missing or incomplete".to_owned()),
+        (facts.state() == CopyState::Failed && !facts.cannot_mount)
+            .then(|| "the disk image is missing or incomplete".to_owned()),
         state.step_problem.clone(),
         state.size_problem.clone(),
         status.and_then(|status| status.problem),

@@ -11,7 +11,7 @@ use host::sync::locked;
 use mirror::{Orders, Request, Role};
 use mirror_core::{Pair, PairChange};
 use oci::bundle::Bundle;
-use tokio::time::sleep;
+use tokio::{sync::Notify, time::sleep};
 
 use super::{Mirrors, blocking, slot::Slot};
 
@@ -27,7 +27,7 @@ impl Mirrors {
     /// Never returns.
     pub(super) async fn relay(&self, slot: &Arc<Slot>) {
         tokio::join!(
-            watch_status(slot),
+            watch_status(slot, &self.shared.changed),
             self.send_orders(slot),
             self.forward_requests(slot),
             self.find_secondary(slot),
@@ -142,7 +142,7 @@ fn request(slot: &Slot) -> Option<Request> {
 }
 
 /// Follows the status with long polls, which also end at once when the process does.
-async fn watch_status(slot: &Slot) {
+async fn watch_status(slot: &Slot, report_changed: &Notify) {
     let mut changes = slot.changes();
     let mut failing_since: Option<Instant> = None;
     loop {
@@ -154,7 +154,11 @@ async fn watch_status(slot: &Slot) {
         });
         if let Ok(status) = poll.await {
             failing_since = None;
+            let report = slot.state().current_report();
             slot.set(|state| &mut state.status, status);
+            if slot.state().current_report() != report {
+                report_changed.notify_one();
+            }
             if slot.status().is_none() {
                 changes.wait(IDLE_INTERVAL).await;
             }

@@ -11,7 +11,7 @@ use ledger::Mirror;
 use mirror::{CopyDir, End, Endpoint, Status};
 use model::{
     ids::NodeId,
-    mirror::{CopyReport, MirrorId},
+    mirror::{CopyReport, CopyState, MirrorId},
     volume::VolumeKey,
 };
 use oci::sized_dir::mirrored::MirroredFs;
@@ -52,11 +52,25 @@ pub(super) struct State {
     pub(super) grown_bytes: u64,
     /// When a start last failed to grow the file system.
     pub(super) growth_failed_at: Option<Instant>,
+    /// Since when every attempt to mount has failed.
+    pub(super) mount_failing_since: Option<Instant>,
     pub(super) failure: Option<Failure>,
     /// The end of the last process, if `failure` has accounted for it.
     pub(super) last_end: Option<End>,
     pub(super) step_problem: Option<String>,
     pub(super) size_problem: Option<String>,
+}
+
+impl State {
+    /// The reconciler's last report, unless the disk hangs. The reconciler may then be waiting for that disk too.
+    pub(super) fn current_report(&self) -> Option<CopyReport> {
+        let mut report = self.report.clone()?;
+        if self.status.as_ref().is_some_and(|status| status.stalled) {
+            report.state = CopyState::Failed;
+            report.problem = Some("its disk does not respond".to_owned());
+        }
+        Some(report)
+    }
 }
 
 /// An error that makes the copy unusable.

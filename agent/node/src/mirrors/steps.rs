@@ -180,10 +180,15 @@ impl CopyGuard {
     fn mount(&self) -> io::Result<()> {
         let mirrors = &self.mirrors;
         let key = self.slot.key().ok_or_else(|| waiting("the name of the volumes is not known yet"))?;
+        // The placer would mistake the mirror for the old volumes, and never finish their rename.
+        if mirrors.cell.state().volumes.new_name(&key, mirrors.cell.me()).is_some() {
+            return Err(waiting("older volumes of the same name are being set aside"));
+        }
         let ceilings = mirrors.cell.state().node_ceilings(&key.job.owner);
         let point = mirrors.volumes.mirror_mount_point(&key, self.id(), ceilings, &mirrors.bundles)?;
         self.slot.state().grown_bytes = 0;
-        self.slot.file_system.mount(&point.path)
+        let mounted = self.slot.file_system.mount(&point.path);
+        mounted.map_err(|error| io::Error::other(format!("cannot mount the disk image: {error}")))
     }
 
     /// Keeps new users away from the mounted volumes, and fails if they have any.

@@ -116,6 +116,11 @@ impl Volumes {
             if !subdirectories(&path).is_empty() {
                 return Err(io::Error::other(format!("{} contains other volumes", path.display())));
             }
+            // What plain volumes have left behind would prevent the mount.
+            super::remove::delete_removed(&path)?;
+            for name in [super::LAST_USE_FILE, super::moves::ARRIVED_FILE] {
+                if_found(fs::remove_file(path.join(name)))?;
+            }
             private_files::create_directory(&path)?;
             if !is_marked(&path) {
                 File::create(dir.mirror_marker())?;

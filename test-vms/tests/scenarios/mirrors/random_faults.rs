@@ -6,13 +6,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use test_vms::{random::Random, threads::in_parallel, wait::within};
+use test_vms::{random::Random, threads::in_parallel};
 
 use super::{MirrorCell, NODES, Roles, database::Database};
 use crate::scenarios::long::{rounds, setting};
 
-/// A long fault ends after this time even if the database has not resumed.
-const LONG_FAULT: Duration = Duration::from_secs(15);
 /// Short faults end around the time at which the cell reacts to them.
 const SHORT_FAULT_MS: u64 = 3000;
 /// A full resync would hide earlier differences, so the copies are also compared between faults.
@@ -70,8 +68,8 @@ impl Fault {
         Self { action, target, during_resync, length }
     }
 
-    /// Begins the fault, waits, and ends it. Returns whether it should have caused a failover.
-    fn inject(self, database: &Database, roles: &Roles) -> bool {
+    /// Begins the fault, waits, and ends it. The database must resume during a long fault.
+    fn inject(self, database: &Database, roles: &Roles) {
         let cell = &database.cell;
         let nodes = match self.target {
             Target::Primary => vec![roles.primary.clone()],
@@ -79,6 +77,10 @@ impl Fault {
             Target::Both => vec![roles.secondary.clone(), roles.primary.clone()],
             Target::Placer => vec![cell.placer(&roles.third)],
         };
+        if self.length.is_none() {
+            // On a busy machine, the secondary may have fallen out of sync since the last round.
+            cell.wait_state(&roles.third, "in_sync");
+        }
         nodes.iter().for_each(|node| self.begin(database, roles, node));
         let begun = Instant::now();
         let loses_primary = nodes.contains(&roles.primary)
@@ -87,9 +89,7 @@ impl Fault {
             sleep(length);
         } else {
             let servers = if loses_primary { vec![roles.secondary.as_str()] } else { NODES.to_vec() };
-            within(LONG_FAULT, Duration::from_millis(20), || {
-                database.first_commit(&servers, begun).is_some()
-            });
+            database.wait_commit(&servers, begun);
         }
         for node in &nodes {
             match self.action {
@@ -99,7 +99,6 @@ impl Fault {
                 Action::KillMirror | Action::KillMesh => {}
             }
         }
-        loses_primary && self.length.is_none()
     }
 
     fn begin(self, database: &Database, roles: &Roles, node: &str) {
@@ -130,7 +129,6 @@ fn begin_resync(database: &Database, roles: &Roles) -> bool {
 
 #[derive(Debug)]
 struct Outcome {
-    failover_expected: bool,
     failed_over: bool,
     hit_resync: bool,
 }
@@ -157,7 +155,7 @@ fn run_cell(number: usize, faults: &[Fault], has_failed: &AtomicBool) -> Vec<Out
         println!("{round}: {fault:?}, {roles:?}");
         let begun = Instant::now();
         let hit_resync = fault.during_resync && begin_resync(&database, &roles);
-        let failover_expected = fault.inject(&database, &roles);
+        fault.inject(&database, &roles);
         if fault.during_resync {
             database.cell.set_bandwidth(&roles.secondary, 0).unwrap();
         }
@@ -167,7 +165,7 @@ fn run_cell(number: usize, faults: &[Fault], has_failed: &AtomicBool) -> Vec<Out
         }
         let next = database.settle();
         let failed_over = database.first_commit(&[&roles.secondary], begun).is_some();
-        let outcome = Outcome { failover_expected, failed_over, hit_resync };
+        let outcome = Outcome { failed_over, hit_resync };
         let pause = database.writers.history().longest_pause(begun);
         println!("{round}: ok after {:.1?}, pause {pause:.1?}, {outcome:?}", begun.elapsed());
         outcomes.push(outcome);
@@ -194,11 +192,8 @@ fn no_acknowledged_row_is_lost_in_random_faults() {
 
     let count = |counts: fn(&Outcome) -> bool| outcomes.iter().flatten().filter(|it| counts(it)).count();
     let failovers = count(|outcome| outcome.failed_over);
-    let missed = count(|outcome| outcome.failover_expected && !outcome.failed_over);
     let resyncs = count(|outcome| outcome.hit_resync);
-    println!("{} faults, {resyncs} during a resync; {failovers} failovers, {missed} missed", faults.len());
-    // On a busy machine, a secondary can fall out of sync just before the fault.
-    assert!(missed * 4 <= failovers, "too many faults caused no failover");
+    println!("{} faults, {resyncs} during a resync; {failovers} failovers", faults.len());
     assert!(
         faults.len() < REPRESENTATIVE_ROUNDS || (failovers > 0 && resyncs > 0),
         "the faults were too mild"
