@@ -46,8 +46,6 @@ use crate::{network::mesh::MeshHandle, volumes::Volumes};
 const DIRECTORY: &str = "mirrors";
 /// How often a node that cannot hold copies checks again.
 const OBSTACLE_INTERVAL: Duration = Duration::from_secs(30);
-/// How long starts accept the old size after a failed growth, which would otherwise hold them up again and again.
-const GROWTH_PAUSE: Duration = Duration::from_secs(10);
 
 /// What the mirrors need from the rest of the agent.
 pub struct Parts {
@@ -138,6 +136,15 @@ impl Mirrors {
         self.slots().iter().filter_map(|slot| Some((slot.id, slot.note()?))).collect()
     }
 
+    /// Maps the path of each consistent disk image to the task whose volumes it holds.
+    pub fn disk_images(&self) -> BTreeMap<String, String> {
+        let consistent = self.reports().into_iter().filter(|report| report.consistent);
+        let slots = consistent.filter_map(|report| self.find(report.id));
+        slots
+            .filter_map(|slot| Some((slot.dir.image().display().to_string(), slot.key()?.to_string())))
+            .collect()
+    }
+
     /// The copies as the node reports them.
     pub fn reports(&self) -> Vec<CopyReport> {
         self.slots().iter().filter_map(|slot| slot.state().current_report()).collect()
@@ -163,21 +170,6 @@ impl Mirrors {
     /// Why a copy does not work as it should.
     pub(crate) fn problem(&self, id: MirrorId) -> Option<String> {
         self.find(id)?.state().current_report()?.problem
-    }
-
-    /// Waits until tasks can use a copy. If the file system can only grow while it is unused, it grows now.
-    pub(crate) async fn wait_until_mounted(&self, id: MirrorId) {
-        let slot = self.slot(id);
-        slot.wait_until_mounted().await;
-        let wanted_bytes = self.record(&slot).map_or(0, |record| record.mirror.bytes);
-        let has_just_failed = slot.state().growth_failed_at.is_some_and(|at| at.elapsed() < GROWTH_PAUSE);
-        if slot.state().grown_bytes < wanted_bytes && !has_just_failed {
-            let copy = self.lock(id).await;
-            if let Err(error) = blocking(move || copy.grow_before_start()).await {
-                tracing::warn!("cannot grow the disk image {id}: {error}");
-            }
-            slot.wait_until_mounted().await;
-        }
     }
 
     /// Takes exclusive access to a copy, which need not exist yet.

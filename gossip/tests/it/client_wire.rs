@@ -197,7 +197,7 @@ fn about_images_secrets_and_alerts() -> Vec<Call> {
         Call::from(calls::StartEmpty { job: name(), index: 2 }),
         Call::from(calls::ShowMirror { job: name(), index: 2 }),
         Call::from(calls::SetMirrorTarget { job: name(), index: 2, to: "n2".into() }),
-        Call::from(calls::VerifyVolumes { job: name(), index: 2 }),
+        Call::from(calls::VerifyVolumes { job: name(), index: 2, repair: true }),
         Call::from(calls::PromoteCopy { job: name(), index: 2, on: Some("n2".into()), accept_loss: true }),
         Call::from(calls::ListDomains {}),
         Call::from(calls::ListSecrets {}),

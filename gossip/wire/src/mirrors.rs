@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum MirrorRequest {
-    /// The primary's node asks the placer to propose a step. The response is `Changed`.
+    /// The primary's node asks the placer to propose a step. The response is `Changed` or `Rejected`.
     Change(MirrorStep),
     /// The primary's node asks the secondary's node where to connect. The response is `Endpoint`.
     Endpoint { id: MirrorId },
     /// Asks the primary's node how far the comparison of the copies is. With `start`, the node first begins
-    /// a new comparison. The response is `Verification`.
-    Verify { id: MirrorId, start: bool },
+    /// a new comparison, after which `repair` overwrites a secondary that differs. The response is `Verification`.
+    Verify { id: MirrorId, start: bool, repair: bool },
 }
 
 /// The response to a [`MirrorRequest`].
@@ -27,6 +27,8 @@ pub enum MirrorResponse {
     /// The step is committed. It may have come too late to take effect, so this is the mirror as the placer's
     /// ledger has it afterwards. The sender's own ledger may lag, because its source may be the node that hangs.
     Changed(Option<Box<Mirror>>),
+    /// The ledger has rejected a `Create` for this reason. After a refusal, the outcome would be unknown.
+    Rejected(String),
     Endpoint(Endpoint),
     Verification(Verification),
 }

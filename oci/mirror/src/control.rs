@@ -25,7 +25,7 @@ pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) trait Controlled: Send + Sync {
     fn published(&self) -> &Published;
     fn update(&self, orders: &Orders);
-    fn verify(&self) -> Result<(), String>;
+    fn verify(&self, repair: bool) -> Result<(), String>;
     /// Flushes the copy, and accepts no more writes.
     fn stop(&self) -> Result<(), String>;
 }
@@ -102,7 +102,7 @@ fn handle(call: &Call, copy: &dyn Controlled) -> Response {
         Call::Wait(known) => {
             changed.wait_while_for(&mut status.lock(), |status| status == known, MAX_WAIT);
         }
-        Call::Verify => copy.verify()?,
+        Call::Verify { repair } => copy.verify(*repair)?,
         Call::Stop => {
             copy.stop()?;
             exit::record(&End::Stopped);

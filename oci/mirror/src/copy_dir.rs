@@ -147,8 +147,9 @@ impl CopyDir {
     }
 
     /// Makes a primary compare the copies, unless it is doing so. Fails if the secondary is not in sync.
-    pub fn verify(&self) -> io::Result<Status> {
-        self.call(&Call::Verify, CALL_TIMEOUT)
+    /// With `repair`, a secondary that differs is overwritten.
+    pub fn verify(&self, repair: bool) -> io::Result<Status> {
+        self.call(&Call::Verify { repair }, CALL_TIMEOUT)
     }
 
     /// Flushes and ends the process, if there is one. A primary first waits a few seconds until nothing has the served

@@ -66,7 +66,7 @@ fn the_control_socket_keeps_its_format() {
             Call::Status,
             Call::Update(orders),
             Call::Wait(status.clone()),
-            Call::Verify,
+            Call::Verify { repair: true },
             Call::Stop,
             Call::Abort,
         ]),

@@ -116,7 +116,7 @@ pub(crate) enum Call {
     Status,
     Update(Orders),
     Wait(Status),
-    Verify,
+    Verify { repair: bool },
     Stop,
     Abort,
 }

@@ -239,9 +239,9 @@ impl Controlled for Shell {
         self.publish(&mut state);
     }
 
-    fn verify(&self) -> Result<(), String> {
+    fn verify(&self, repair: bool) -> Result<(), String> {
         let mut state = self.state.lock();
-        let has_started = state.core.verify();
+        let has_started = state.core.verify(repair);
         self.settle(&mut state);
         self.publish(&mut state);
         has_started.then_some(()).ok_or_else(|| "the secondary is not in sync".into())

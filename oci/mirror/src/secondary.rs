@@ -186,7 +186,7 @@ impl Controlled for Shell {
 
     fn update(&self, _: &Orders) {}
 
-    fn verify(&self) -> Result<(), String> {
+    fn verify(&self, _repair: bool) -> Result<(), String> {
         Err("only the primary can compare the copies".into())
     }
 

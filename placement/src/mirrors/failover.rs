@@ -1,14 +1,20 @@
 //! Decides whether the primary can be used, and whether the secondary replaces it.
 
+use alloc::{format, string::String};
+
 use ledger::Mirror;
 use model::{
     ids::NodeId,
     mirror::{CopyReport, CopyState},
+    obstacle::Obstacle,
     task::State,
     volume::Unavailability,
 };
 
-use super::{has_state, is_lost, live_copy, live_node};
+use super::{
+    fit::{Claim, Needs},
+    has_state, is_lost, live_copy, live_node, node_name,
+};
 use crate::{
     intent::{Intent, Mirrored},
     view::View,
@@ -84,6 +90,25 @@ fn has_stepped_back(mirrored: &Mirrored, view: &View) -> bool {
     }
 }
 
+/// Says why the tasks could not start on the secondary's node.
+pub(crate) fn start_problem(mirrored: &Mirrored, intent: &Intent, view: &View) -> Option<String> {
+    let node = mirrored.mirror.pair.secondary?;
+    let reason = Needs::new(mirrored, intent, view).obstacle_to_start(node, &Claim::default())?;
+    let name = node_name(view, node);
+    Some(format!("a failover could not start the task on {name}: {}", Obstacle::on(reason, &name)))
+}
+
+/// Why a failover that is due should wait for the primary's node, where the tasks could start without a resync.
+pub(crate) fn reason_to_delay(mirrored: &Mirrored, intent: &Intent, view: &View) -> Option<String> {
+    let primary = mirrored.mirror.pair.primary;
+    let may_return = view.nodes.get(&primary)?.is_shutting_down() || is_lost(view, primary);
+    if !may_return || mirrored.mirror.handing_over || !matches!(access(mirrored, view), Access::Failover(_)) {
+        return None;
+    }
+    let problem = start_problem(mirrored, intent, view)?;
+    Some(format!("it waits for {}, because {problem}", node_name(view, primary)))
+}
+
 /// Whether a freeze holds back the failover. Operators freeze a cell when nodes may only seem to be gone, and a promotion
 /// would end a task that is still running. A user's command for the task overrides that, as it does for any placement.
 pub(crate) fn is_frozen(mirrored: &Mirrored, intent: &Intent, view: &View) -> bool {
@@ -102,16 +127,21 @@ pub(crate) fn is_frozen(mirrored: &Mirrored, intent: &Intent, view: &View) -> bo
 }
 
 /// Whether the reports prove that the recovery has lost no promotion (PROTOCOL mirror-after-recovery).
-pub(super) fn can_confirm(mirror: &Mirror, view: &View) -> bool {
+pub(super) fn can_confirm(mirror: &Mirror, intent: &Intent, view: &View) -> bool {
     let pair = &mirror.pair;
     let Some(primary) = live_copy(view, pair.primary, mirror.id).filter(|copy| is_intact(copy)) else {
         return false;
     };
+    // The lost entries may have given a copy to any full node.
+    let is_silent = |node: &NodeId| live_node(view, *node).is_none() && !intent.recoveries.off.contains(node);
+    if view.nodes.iter().any(|(id, node)| !node.is_worker() && is_silent(id)) {
+        return false;
+    }
     let mut copies = view.nodes.values().filter_map(|node| node.mirror_copy(mirror.id));
     let is_accounted_for = |secondary: NodeId| match live_copy(view, secondary, mirror.id) {
         // A failed copy may be unable to read its epoch.
         Some(copy) => copy.state != CopyState::Failed || copy.epoch == pair.epoch,
-        None => primary.state == CopyState::Serving && !view.nodes.contains_key(&secondary),
+        None => primary.state == CopyState::Serving && is_lost(view, secondary),
     };
     copies.all(|copy| copy.epoch <= pair.epoch) && pair.secondary.is_none_or(is_accounted_for)
 }

@@ -1,17 +1,22 @@
 //! The state of a mirror as users see it.
 
 use alloc::{
+    collections::BTreeMap,
     format,
     string::{String, ToString},
+    vec::Vec,
 };
 
 use ledger::Mirror;
-use model::{ids::NodeId, mirror::CopyState};
+use model::{ids::NodeId, job::quantity::format_bytes, mirror::CopyState};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{is_lost, live_copy, live_node};
-use crate::view::{NodeStatus, View};
+use super::{fit::Needs, is_lost, live_copy, live_node, standby, start_problem};
+use crate::{
+    intent::{Intent, Mirrored},
+    view::{NodeStatus, View},
+};
 
 /// Whether mirrored volumes would survive the loss of their primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -42,7 +47,7 @@ pub struct MirrorHealth {
 }
 
 /// Combines the ledger's record of a mirror with what its nodes report.
-pub fn health(mirror: &Mirror, view: &View) -> MirrorHealth {
+pub fn health(mirror: &Mirror, intent: &Intent, view: &View) -> MirrorHealth {
     let pair = &mirror.pair;
     let primary = live_copy(view, pair.primary, mirror.id);
     let progress = primary.and_then(|copy| copy.resync_percent);
@@ -52,7 +57,13 @@ pub fn health(mirror: &Mirror, view: &View) -> MirrorHealth {
     });
     let (state, reason) = match defect(mirror, view) {
         Some(defect) => (MirrorState::Degraded, Some(defect)),
-        None if pair.in_sync => (MirrorState::InSync, problem),
+        None if pair.in_sync => {
+            let mirrored = intent.volumes.mirror(mirror.id).and_then(|(key, _)| intent.mirrors.get(key));
+            let failover = mirrored.and_then(|it| failover_problem(it, intent, view));
+            let growth = mirrored.and_then(|it| growth_problem(it, intent, view));
+            let all: Vec<String> = [failover, growth, problem].into_iter().flatten().collect();
+            (MirrorState::InSync, (!all.is_empty()).then(|| all.join("; ")))
+        }
         None if progress.is_some() => (MirrorState::Resyncing, problem),
         None => (MirrorState::Degraded, problem.or_else(|| Some("the resync has not started yet".into()))),
     };
@@ -67,6 +78,28 @@ pub fn health(mirror: &Mirror, view: &View) -> MirrorHealth {
     }
 }
 
+/// Why the tasks would stay down after the loss of the primary, although the copies are in sync.
+fn failover_problem(mirrored: &Mirrored, intent: &Intent, view: &View) -> Option<String> {
+    let node = view.nodes.get(&mirrored.mirror.pair.secondary?)?;
+    let why: String = if mirrored.is_pinned {
+        "the task also depends on unmirrored data".into()
+    } else if standby(&mirrored.mirror, view).is_none() {
+        format!("{} cannot take over: {}", node.name, node.mirror_obstacle().unwrap_or("it is shutting down"))
+    } else if intent.freeze.is_some() {
+        "the cell is frozen".into()
+    } else {
+        return start_problem(mirrored, intent, view);
+    };
+    Some(format!("there is no failover, because {why}"))
+}
+
+fn growth_problem(mirrored: &Mirrored, intent: &Intent, view: &View) -> Option<String> {
+    let needs = Needs::new(mirrored, intent, view);
+    let size = format_bytes(needs.larger_size()?);
+    let node = node_name(view, needs.blocker_of_growth(&BTreeMap::new())?);
+    Some(format!("they cannot grow to {size} until {node} has more free disk space"))
+}
+
 /// The name of a node, or its id if it was removed.
 pub fn node_name(view: &View, node: NodeId) -> String {
     view.nodes.get(&node).map_or_else(|| node.to_string(), |node| node.name.clone())
@@ -79,7 +112,8 @@ fn defect(mirror: &Mirror, view: &View) -> Option<String> {
         return Some(defect);
     }
     if pair.in_doubt {
-        return Some("it is not known which copy is newer, because the cell was recovered".into());
+        return Some("it is not known which copy is newer, because the cell was recovered; writes may wait until each \
+             node is back or declared off with `covey cell recover --off`".into());
     }
     let Some(secondary) = pair.secondary else { return Some(why_no_secondary(mirror, view)) };
     copy_defect(mirror, view, secondary, "secondary").or_else(|| {
@@ -114,7 +148,7 @@ fn why_no_secondary(mirror: &Mirror, view: &View) -> String {
     let mut others = others.map(|(_, node)| node);
     if others.clone().any(|node| node.mirror_obstacle().is_none()) {
         return "there is no second copy: it needs another node that fits the job's constraints, \
-                and has room for the task and its disk image"
+                and has room for the disk image"
             .into();
     }
     match others.find_map(|node| Some((&node.name, node.mirror_obstacle()?))) {

@@ -15,10 +15,10 @@ use model::{
 
 use super::{
     Access, access,
-    failover::can_confirm,
+    failover::{can_confirm, reason_to_delay},
     fit::{Claim, Needs},
     handover, has_state, is_frozen, live_node,
-    secondary::{Choice, patience_ms},
+    secondary::{Choice, REBUILD_AFTER_MS, patience_ms},
     standby,
 };
 use crate::{
@@ -45,6 +45,9 @@ pub struct Reviewer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Wait {
     Secondary(NodeId),
+    /// The secondary works, but its node could not start the tasks.
+    Room(NodeId),
+    Failover,
     Release,
     NextHandover,
 }
@@ -125,14 +128,18 @@ impl Round<'_> {
         }
         // A promotion concerns only two nodes, so it does not wait for the reports of the others.
         if matches!(access(mirrored, self.view), Access::Failover(_)) {
-            return (!is_frozen(mirrored, self.intent, self.view))
+            // In the end the promotion is needed anyway, because only a primary can build another copy.
+            let is_delayed = reason_to_delay(mirrored, self.intent, self.view).is_some()
+                && self.waited_ms(mirror.id, Wait::Failover) < REBUILD_AFTER_MS;
+            return (!is_delayed && !is_frozen(mirrored, self.intent, self.view))
                 .then(|| change_pair(mirrored, PairChange::Promote));
         }
         if !self.all_reported {
             return None;
         }
         if mirror.pair.in_doubt {
-            return can_confirm(mirror, self.view).then(|| change_pair(mirrored, PairChange::Confirm));
+            return can_confirm(mirror, self.intent, self.view)
+                .then(|| change_pair(mirrored, PairChange::Confirm));
         }
         let needs = Needs::new(mirrored, self.intent, self.view);
         let should_move = !is_paused && handover::is_wanted(mirrored, self.intent, self.view);
@@ -148,11 +155,11 @@ impl Round<'_> {
         let change = match mirror.move_to {
             Some(_) if !should_move => Some(MirrorChange::MoveTo(None)),
             Some(target) => self.prepare_move(&needs, target),
-            None => self.replace_secondary(&needs, should_move),
+            None => self.replace_secondary(&needs, should_move).or_else(|| self.improve_secondary(&needs)),
         };
         change
             .or_else(|| should_move.then(|| self.begin_handover(&needs)).flatten())
-            .or_else(|| self.grow(mirrored))
+            .or_else(|| self.grow(&needs))
     }
 
     /// Begins or renews a wait, and returns how long it has lasted.
@@ -166,9 +173,26 @@ impl Round<'_> {
         self.claims.get(&node).cloned().unwrap_or_default()
     }
 
-    fn grow(&self, mirrored: &Mirrored) -> Option<MirrorChange> {
-        let holder = self.intent.jobs.get(&mirrored.key.job)?.template(mirrored.key.index)?;
-        holder.container.mirror_bytes().filter(|bytes| *bytes > mirrored.mirror.bytes).map(MirrorChange::Grow)
+    /// A copy that cannot grow would fall out of sync, so both nodes need the room first.
+    fn grow(&mut self, needs: &Needs<'_>) -> Option<MirrorChange> {
+        let mirror = &needs.mirrored.mirror;
+        let bytes = needs.larger_size().filter(|_| needs.blocker_of_growth(&self.claims).is_none())?;
+        for node in mirror.holders() {
+            let claim = self.claims.entry(node).or_default();
+            claim.image_bytes = claim.image_bytes.saturating_add(bytes - mirror.bytes);
+        }
+        Some(MirrorChange::Grow(bytes))
+    }
+
+    /// Replaces a secondary whose node could not start the tasks, but only with one that could.
+    fn improve_secondary(&mut self, needs: &Needs<'_>) -> Option<MirrorChange> {
+        let mirror = &needs.mirrored.mirror;
+        let present = mirror.pair.secondary.filter(|_| self.intent.freeze.is_none())?;
+        needs.obstacle_to_start(present, &Claim::default())?;
+        if self.waited_ms(mirror.id, Wait::Room(present)) < REBUILD_AFTER_MS {
+            return None;
+        }
+        self.replace_secondary(needs, true)
     }
 
     /// Makes the target of a move the secondary, or calls off a move that cannot succeed.

@@ -499,7 +499,7 @@ fn mirrors() {
     let update = VolumeUpdate { key: key.clone(), revision: None, change };
     world.entry(Command::Volumes(VolumeStep::Update(vec![update])));
     let changes = [
-        MirrorChange::Create { node: NodeId(2), bytes: 1 << 30 },
+        MirrorChange::Create { node: NodeId(2), bytes: 1 << 30, as_of: 9 },
         MirrorChange::Pair { revision: 1, change: PairChange::SetSecondary(NodeId(1)) },
         MirrorChange::Pair { revision: 2, change: PairChange::SetSecondary(NodeId(3)) },
         MirrorChange::Pair { revision: 3, change: PairChange::MarkInSync },

@@ -16,7 +16,7 @@ use model::{
 };
 use placement::{
     intent::Intent,
-    mirrors::Reviewer,
+    mirrors::{MirrorHealth, Reviewer, health},
     plan::{Plan, Planner},
     view::View,
 };
@@ -78,7 +78,7 @@ impl Cell {
             change: VolumeChange::Current { copy, stack: None },
         };
         self.world.entry(Command::Volumes(VolumeStep::Update(vec![update])));
-        self.change(index, MirrorChange::Create { node: NodeId(node), bytes: 4 * G });
+        self.change(index, MirrorChange::Create { node: NodeId(node), bytes: 4 * G, as_of: u64::MAX });
         self.report(index, node, CopyState::Serving);
     }
 
@@ -90,6 +90,10 @@ impl Cell {
 
     fn mirror(&self, index: u32) -> &Mirror {
         self.world.ledger.volumes.mirror(MirrorId(index.into())).unwrap().1
+    }
+
+    fn health(&self) -> MirrorHealth {
+        health(self.mirror(0), &self.world.intent(), &self.world.view)
     }
 
     fn change(&mut self, index: u32, change: MirrorChange) {

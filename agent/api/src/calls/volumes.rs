@@ -146,10 +146,13 @@ calls! {
     pub struct VerifyVolumes {
         job: JobName,
         index: u32,
+        /// If the copies differ, overwrite the secondary with the primary's data.
+        #[serde(default)]
+        repair: bool,
     } -> VolumesVerified {
         route: Direct,
         verb: Verb::new("volume verify", Need::Change, Audited::AtStart),
-        action: |call, action| action.entering(&call.job, call.index),
+        action: |call, action| action.entering(&call.job, call.index).flag("--repair", call.repair),
     }
 
     /// Makes an out-of-sync copy of a task's mirrored volumes the primary.

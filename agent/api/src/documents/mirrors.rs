@@ -81,6 +81,8 @@ pub struct VolumesVerified {
     pub identical: bool,
     /// The total size of the blocks that differ.
     pub differing_bytes: u64,
+    /// Whether the secondary is being overwritten with the primary's data.
+    pub repairing: bool,
 }
 
 /// The output of `covey volume promote`.

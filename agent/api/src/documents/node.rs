@@ -231,6 +231,8 @@ pub struct Left {
     pub name: String,
     /// The number of tasks that were stopped with the agent because they had not moved by the deadline.
     pub ended: usize,
+    /// The copies of mirrored volumes that stay on the machine. Maps the path of each ext4 disk image to its task.
+    pub disk_images: BTreeMap<String, String>,
 }
 
 /// The output of `covey node shutdown`.

@@ -45,7 +45,7 @@ fn in_sync() -> Ledger {
         Command::Admit { node: SECONDARY, name: "n2".into() },
         Command::Submit { job: key().job, document, images, expect: Expect::Any, again: false, force: false },
         Command::Volumes(VolumeStep::Update(vec![record])),
-        step(MirrorChange::Create { node: PRIMARY, bytes: 4 << 30 }),
+        step(MirrorChange::Create { node: PRIMARY, bytes: 4 << 30, as_of: u64::MAX }),
         step(MirrorChange::Pair { revision: 1, change: PairChange::SetSecondary(SECONDARY) }),
         step(MirrorChange::Pair { revision: 2, change: PairChange::MarkInSync }),
         Command::Activate { node: SECONDARY },

@@ -45,6 +45,17 @@ pub(super) async fn roll_forward(mirrors: &Mirrors, copy: &CopyGuard) -> io::Res
     }
 }
 
+/// Deletes the files that an earlier agent has staged, but has not noted or has given up.
+pub(super) async fn delete_abandoned(mirrors: &Mirrors, copy: CopyGuard) -> io::Result<()> {
+    let Some(Note { key, stage: Stage::Mirrored }) = copy.note() else { return Ok(()) };
+    // The files could belong to another copy with the same name.
+    if mirrors.notes().iter().any(|(id, note)| *id != copy.id() && note.key == key) {
+        return Ok(());
+    }
+    let conversion = Conversion { mirrors: mirrors.clone(), copy, key };
+    conversion.blocking(|it| it.mirrors.volumes.delete_staged(&it.key)).await
+}
+
 /// A locked copy, and the index whose directory has or gets the plain files.
 #[derive(Clone)]
 struct Conversion {

@@ -103,6 +103,12 @@ impl Mirrors {
 
     /// Runs until the copy neither exists nor should exist.
     pub(super) async fn reconcile(&self, slot: &Arc<Slot>) {
+        if let Err(error) = conversion::delete_abandoned(self, self.lock(slot.id).await).await {
+            tracing::warn!(
+                "cannot delete the files that were copied out of the disk image {}: {error}",
+                slot.id
+            );
+        }
         let what = format!("cannot maintain the mirrored disk image {}", slot.id);
         let retry = Retry::urgent(&self.journal, what, RETRY_INTERVAL).up_to(MAX_RETRY_INTERVAL);
         let mut pacing = Pacing { retry, failed: None, retry_at: Instant::now(), restart_at: Instant::now() };

@@ -66,8 +66,9 @@ impl Mirrors {
     async fn forward_requests(&self, slot: &Slot) {
         let mut changes = slot.changes();
         loop {
-            let is_open =
-                |request: &Request| self.pair(slot).is_none_or(|pair| pair.revision <= request.revision);
+            let is_open = |request: &Request| {
+                self.pair(slot).is_none_or(|pair| pair.revision <= request.revision && !pair.in_doubt)
+            };
             let Some(Request { revision, change }) = request(slot).filter(is_open) else {
                 changes.wait(IDLE_INTERVAL).await;
                 continue;

@@ -130,8 +130,8 @@ impl Mirrors {
         match request {
             MirrorRequest::Change(step) => self.commit(from, step).await,
             MirrorRequest::Endpoint { id } => self.endpoint(from, id).await.map(MirrorResponse::Endpoint),
-            MirrorRequest::Verify { id, start } => {
-                self.verify(id, start).await.map(MirrorResponse::Verification)
+            MirrorRequest::Verify { id, start, repair } => {
+                self.verify(id, start, repair).await.map(MirrorResponse::Verification)
             }
         }
     }
@@ -147,10 +147,12 @@ impl Mirrors {
         match admit(from, &step.change, known.map(|(_, mirror)| mirror.pair)) {
             Admission::Propose => {
                 // The sender of a rejected `Create` must learn for certain that there is no mirror.
-                if let Err(refusal) = self.cell.commit(Command::Mirror(step), Refusal::failed).await
-                    && refusal.code != ErrorCode::Conflict
-                {
-                    return Err(refusal);
+                if let Err(refusal) = self.cell.commit(Command::Mirror(step), Refusal::failed).await {
+                    if refusal.code != ErrorCode::Conflict {
+                        return Err(refusal);
+                    }
+                    let hint = refusal.hint.map(|hint| format!("; {hint}")).unwrap_or_default();
+                    return Ok(MirrorResponse::Rejected(format!("{}{hint}", refusal.message)));
                 }
             }
             Admission::Outdated => {}
@@ -179,8 +181,8 @@ impl Mirrors {
         Ok(Endpoint { address: endpoint.address, secret: endpoint.secret })
     }
 
-    async fn verify(&self, id: MirrorId, start: bool) -> Result<Verification, Refusal> {
-        let status = self.call(id, if start { CopyDir::verify } else { CopyDir::status }).await?;
+    async fn verify(&self, id: MirrorId, start: bool, repair: bool) -> Result<Verification, Refusal> {
+        let status = self.call(id, move |dir| if start { dir.verify(repair) } else { dir.status() }).await?;
         match status.verification {
             Some(mirror::Verification::Running { percent }) => Ok(Verification::Running { percent }),
             Some(mirror::Verification::Done { differing_blocks }) => Ok(Verification::Finished {
@@ -192,7 +194,11 @@ impl Mirrors {
         }
     }
 
-    async fn call(&self, id: MirrorId, call: fn(&CopyDir) -> io::Result<Status>) -> Result<Status, Refusal> {
+    async fn call(
+        &self,
+        id: MirrorId,
+        call: impl FnOnce(&CopyDir) -> io::Result<Status> + Send + 'static,
+    ) -> Result<Status, Refusal> {
         let Some(slot) = self.find(id).filter(|slot| slot.status().is_some()) else {
             let name = self.cell.own_name();
             return Err(Refusal::failed(format!(

@@ -53,7 +53,7 @@ pub(crate) async fn leave(
     if cx.identity.identity().removed.is_some() {
         // The cell has already removed this node: only its tasks have to end.
         let left = wait_until_empty(nodes, patience, "tasks have ended", out.frames).await?;
-        out.respond(Left { id: me, name, ended: left }).await?;
+        out.respond(Left { id: me, name, ended: left, disk_images: nodes.mirrors.disk_images() }).await?;
         nodes.left.notify_one();
         return Ok(());
     }
@@ -80,7 +80,7 @@ pub(crate) async fn leave(
         cx.identity.set_leaving(false);
         return Err(refusal.into());
     }
-    out.respond(Left { id: me, name, ended: left }).await?;
+    out.respond(Left { id: me, name, ended: left, disk_images: nodes.mirrors.disk_images() }).await?;
     nodes.left.notify_one();
     Ok(())
 }

@@ -43,9 +43,11 @@ pub(super) fn volumes() -> Vec<Route> {
         route!(GET "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/mirror", "Shows the state of a task's mirrored volumes",
             () -> Single<TaskMirror>,
             |c| calls::ShowMirror { job: c.job()?, index: c.path("index")? }),
-        route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/verify", "Compares the two copies of a task's mirrored volumes",
-            () -> VolumesVerified,
-            |c| calls::VerifyVolumes { job: c.job()?, index: c.path("index")? }),
+        route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/verify", "Compares the two copies of a task's mirrored volumes", (
+            /// If the copies differ, overwrite the secondary with the primary's data.
+            repair: bool = false,
+        ) -> VolumesVerified,
+            |c| calls::VerifyVolumes { job: c.job()?, index: c.path("index")?, repair }),
         route!(POST "/v1/jobs/{owner}/{name}/tasks/{index}/volumes/promote", "Makes an out-of-sync copy of mirrored volumes the primary", (
             /// The node of the copy. Required if several copies are usable.
             on: Option<String>,

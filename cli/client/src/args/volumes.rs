@@ -89,12 +89,15 @@ pub(crate) enum Volume {
     /// Compare the two copies of a task's mirrored volumes
     ///
     /// Reads both copies in full while the task keeps running. The copies must be in sync. The exit code is 0 only if they are
-    /// identical.
+    /// identical. Without --repair, the command changes nothing.
     #[command(after_help = "Example: covey volume verify db/0")]
     Verify {
         /// The task
         #[arg(value_name = "JOB/INDEX")]
         task: TaskName,
+        /// If the copies differ, overwrite the secondary with the primary's data
+        #[arg(long)]
+        repair: bool,
     },
     /// Run a task on an out-of-sync copy of its mirrored volumes
     ///

@@ -32,7 +32,7 @@ pub(super) async fn volume(args: Volume, session: &Session) -> Result<(), Failur
             session.show(call, output::volumes_restored).await
         }
         Volume::Move { task, to } => progress::move_volumes(task, to, session).await,
-        Volume::Verify { task } => progress::verify(task, session).await,
+        Volume::Verify { task, repair } => progress::verify(task, repair, session).await,
         Volume::Promote { task, on, accept_loss } => {
             let call = calls::PromoteCopy { job: task.job, index: task.index, on, accept_loss };
             session.show(call, output::volumes::mirrors::promoted).await
@@ -109,7 +109,7 @@ pub(super) fn describe(args: &Volume) -> String {
         Volume::Backups { task } => format!("list the backups of {task}"),
         Volume::Restore { task, .. } => format!("restore the volumes of {task}"),
         Volume::Move { task, to } => format!("move {task} to {to}"),
-        Volume::Verify { task } => format!("verify the volumes of {task}"),
+        Volume::Verify { task, .. } => format!("verify the volumes of {task}"),
         Volume::Promote { task, .. } => format!("promote a copy of {task}"),
         Volume::Files { volume, .. } => format!("list the files in {volume}"),
         Volume::RmFiles { volume, .. } => format!("delete files in {volume}"),

@@ -66,7 +66,7 @@ const FORBIDDEN: &str = r#"
 {"backup": {"step": {"job": JOB, "index": 0, "step": "look"}}}
 {"mirror": {"change": {"key": {"job": JOB, "index": 0}, "id": 1, "change": {"remove": {"revision": 1}}}}}
 {"mirror": {"endpoint": {"id": 1}}}
-{"mirror": {"verify": {"id": 1, "start": true}}}
+{"mirror": {"verify": {"id": 1, "start": true, "repair": true}}}
 {"monitoring": {"metrics": {"task": TASK}}}
 {"monitoring": "figures"}
 {"monitoring": {"take_alerts": {}}}

@@ -56,10 +56,10 @@ impl Pair {
         }
         let next = Pair { revision: self.revision + 1, in_sync: false, ..*self };
         match change {
-            PairChange::MarkOutOfSync => Some(next),
             PairChange::Confirm => self.in_doubt.then_some(Pair { in_doubt: false, ..next }),
             PairChange::ForcePrimary(node) => Some(Pair { in_doubt: false, ..next.with_primary(node) }),
             _ if self.in_doubt => None,
+            PairChange::MarkOutOfSync => Some(next),
             PairChange::MarkInSync => self.secondary.map(|_| Pair { in_sync: true, ..next }),
             PairChange::Restart => Some(next.with_primary(self.primary)),
             // PROTOCOL promote-in-sync

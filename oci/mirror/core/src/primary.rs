@@ -47,6 +47,8 @@ pub struct Primary<D> {
     /// The serial of the last baseline.
     serial: u64,
     verification: Option<Verification>,
+    /// Whether a difference that the running verification finds leads to a resync.
+    repairs: bool,
     stopping: bool,
     end: Option<End>,
     actions: VecDeque<Action>,
@@ -82,6 +84,7 @@ impl<D: Disk> Primary<D> {
             differences: Differences::none_from(seal),
             serial: 0,
             verification: None,
+            repairs: false,
             stopping: false,
             end: None,
             actions: VecDeque::new(),
@@ -118,7 +121,7 @@ impl<D: Disk> Primary<D> {
         if self.promised_at.is_none() || !self.is_serving() {
             return None;
         }
-        let change = if self.gave_up || self.differences.baseline.is_none() {
+        let change = if self.gave_up || self.pair.in_doubt || self.differences.baseline.is_none() {
             PairChange::MarkOutOfSync
         } else if self.pair.in_sync {
             return None;
@@ -137,7 +140,9 @@ impl<D: Disk> Primary<D> {
             return self.finish(End::Deposed);
         }
         // PROTOCOL ask-before-alone. At a later revision, no delayed `MarkInSync` can succeed.
-        let released = self.promised_at.take_if(|at| !pair.in_sync && pair.revision > *at).is_some();
+        // PROTOCOL mirror-after-recovery. A pair in doubt may hide that the secondary was promoted.
+        let may_go_alone = !pair.in_sync && !pair.in_doubt;
+        let released = self.promised_at.take_if(|at| may_go_alone && pair.revision > *at).is_some();
         if released || pair.in_doubt || pair.secondary != self.pair.secondary {
             self.close_link();
         }

@@ -186,7 +186,7 @@ impl World {
     }
 
     pub(crate) fn differing_blocks(&self) -> u64 {
-        self.primary().verify().unwrap();
+        self.primary().verify(true).unwrap();
         match self
             .wait_for(|status| !matches!(status.verification, Some(Verification::Running { .. })))
             .verification

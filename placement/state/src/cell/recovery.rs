@@ -66,6 +66,9 @@ pub struct Recoveries {
     /// All recoveries, oldest first.
     pub list: Vec<Recovery>,
     pub unheard: BTreeSet<NodeId>,
+    /// The nodes that an operator has declared off in or since the last recovery.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub off: BTreeSet<NodeId>,
     /// Changes that wait for an operator, by their names.
     pub held: BTreeMap<String, Arc<Held>>,
     /// The digests of the changes that were adopted or dropped.
@@ -173,6 +176,7 @@ impl Ledger {
         recoveries.known_jobs.extend(uids.filter(|uid| uid.cell == from && uid.index > committed.applied));
         recoveries.unheard.extend(self.roster.keys());
         recoveries.unheard.retain(|node| *node != by && !off.contains(node));
+        recoveries.off.clone_from(off);
         if let Some(cell) = &mut new.cell {
             cell.generation = number;
         }
@@ -194,7 +198,8 @@ impl Ledger {
         let changed = match step {
             RecoveryStep::Returned(node) => Arc::make_mut(&mut self.recoveries).unheard.remove(node),
             RecoveryStep::Off(nodes) => {
-                let unheard = &mut Arc::make_mut(&mut self.recoveries).unheard;
+                let Recoveries { unheard, off, .. } = Arc::make_mut(&mut self.recoveries);
+                off.extend(nodes.intersection(unheard));
                 nodes.iter().filter(|node| unheard.remove(node)).count() > 0
             }
             RecoveryStep::Hold(held) => self.hold(held)?,

@@ -61,7 +61,8 @@ pub struct MirrorStep {
 #[serde(rename_all = "snake_case")]
 pub enum MirrorChange {
     /// The node with the volumes has built a disk image from them (PROTOCOL mirror-conversion).
-    Create { node: NodeId, bytes: u64 },
+    /// It fails if their record has changed after the ledger index `as_of`.
+    Create { node: NodeId, bytes: u64, as_of: u64 },
     /// The primary's node has copied the files out of the disk image, at this revision of the pair.
     Remove { revision: u64 },
     /// Changes the pair, if it still has this revision.

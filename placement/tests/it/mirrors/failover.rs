@@ -7,7 +7,7 @@ use model::{
     node::IndexVolumes,
 };
 use placement::{
-    mirrors::{MirrorState, REBUILD_AFTER_MS, health},
+    mirrors::{MirrorState, REBUILD_AFTER_MS},
     view::{Brake, NodeStatus},
     whatif::{Scenario, VolumeRisk, whatif},
 };
@@ -40,9 +40,9 @@ fn only_an_intact_secondary_on_a_working_node_is_promoted() {
     ];
     for defect in defects {
         let mut cell = Cell::in_sync(json!({}));
-        assert_eq!(health(cell.mirror(0), &cell.world.view).state, MirrorState::InSync);
+        assert_eq!(cell.health().state, MirrorState::InSync);
         defect(&mut cell);
-        assert_eq!(health(cell.mirror(0), &cell.world.view).state, MirrorState::Degraded);
+        assert_eq!(cell.health().state, MirrorState::Degraded);
         cell.world.node(1).status = NodeStatus::Gone;
         assert_eq!(cell.review(), "");
         cell.world.view.now_ms += REBUILD_AFTER_MS;
@@ -113,6 +113,7 @@ fn no_failover_leaves_the_data_of_a_sidecar_behind() {
         json!({"task.sidecar_of": "db", "task.volumes": [{"name": "logs", "path": "/l"}]}),
     );
     let _ = record(&mut cell.world, "side", 1, &["logs"], None);
+    assert!(cell.health().reason.unwrap().contains("no failover"));
     cell.world.node(1).status = NodeStatus::Gone;
     assert_eq!(cell.review(), "");
     assert!(cell.why_pending("db").contains("unmirrored data on n1"));
@@ -142,6 +143,19 @@ fn after_a_recovery_the_primary_is_confirmed_only_if_no_copy_is_newer() {
     assert_eq!(cell.review(), "");
     cell.report(0, 2, CopyState::Idle);
     assert_eq!(cell.review(), "Confirm");
+}
+
+#[test]
+fn after_a_recovery_each_node_must_report_or_be_declared_off() {
+    for silent in [2, 3] {
+        let mut cell = Cell::in_sync(json!({}));
+        let ledger = &cell.world.ledger;
+        cell.world.ledger = ledger.recovered(ledger, 2, NodeId(1), &Default::default(), 0);
+        cell.world.node(silent).status = NodeStatus::Gone;
+        assert_eq!(cell.review(), "");
+        cell.world.entry(Command::Recovery(ledger::RecoveryStep::Off([NodeId(silent)].into())));
+        assert_eq!(cell.review(), "Confirm");
+    }
 }
 
 #[test]

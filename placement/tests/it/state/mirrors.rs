@@ -14,7 +14,7 @@ const ID: MirrorId = MirrorId(7);
 const SPARE: NodeId = NodeId(1);
 const PRIMARY: NodeId = NodeId(2);
 const SECONDARY: NodeId = NodeId(3);
-const CREATE: MirrorChange = MirrorChange::Create { node: PRIMARY, bytes: 2 << 30 };
+const CREATE: MirrorChange = MirrorChange::Create { node: PRIMARY, bytes: 2 << 30, as_of: u64::MAX };
 
 fn key(name: &str) -> VolumeKey {
     VolumeKey { job: job("ann", name), index: 0 }
@@ -204,6 +204,16 @@ fn a_task_that_stays_on_its_node_cannot_share_mirrored_volumes() {
     world.submit("ann", "db", sized(&["1GiB"]));
     let keys = json!({"task.volumes_of": "db", "task.volumes": [{"host": "/a", "path": "/a", "stay": true}]});
     assert!(refusal(&mut world, run("ann", "dump", keys)).contains("`stay`"));
+}
+
+#[test]
+fn a_delayed_create_does_not_bring_back_a_removed_mirror() {
+    let mut world = in_sync();
+    let delayed = MirrorChange::Create { node: PRIMARY, bytes: 1, as_of: world.ledger.applied };
+    world.entry(command(MirrorChange::Remove { revision: mirror(&world).pair.revision }));
+    world.entry(command(MirrorChange::Discarded(PRIMARY)));
+    world.entry(command(MirrorChange::Discarded(SECONDARY)));
+    assert!(refusal(&mut world, command(delayed)).contains("changed"));
 }
 
 #[test]

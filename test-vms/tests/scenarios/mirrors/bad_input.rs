@@ -64,10 +64,27 @@ fn a_recovery_from_an_old_ledger_promotes_nothing() {
     assert_task_waits(&cell, &roles);
 
     cell.boot(&roles.primary, None).unwrap();
-    assert_eq!(cell.notes_on(&roles.primary), "first second");
     cell.boot(&roles.third, None).unwrap();
+    assert_eq!(cell.notes_on(&roles.primary), "first second");
     cell.wait_in_sync();
     cell.verify();
+}
+
+#[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
+#[test]
+fn the_last_node_continues_once_the_others_are_declared_off() {
+    let cell = MirrorCell::lossy("mirror-last");
+    let roles = cell.start_notes();
+    cell.wait_recoverable(&roles.primary);
+    cell.crash(&roles.third).unwrap();
+    cell.crash(&roles.secondary).unwrap();
+    let off = format!("{},{}", roles.secondary, roles.third);
+    let recover = ["cell", "recover", "--yes", "--off", &off];
+    cell.wait("the cell is recovered", || Ok(cell.covey(&roles.primary, &recover)?));
+    cell.notes_on(&roles.primary);
+    cell.add_note(&roles.primary, "second").unwrap();
+    assert_eq!(cell.notes_on(&roles.primary), "first second");
 }
 
 #[testing::needs(root, tools)]

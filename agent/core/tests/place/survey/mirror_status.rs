@@ -52,7 +52,7 @@ fn single_node() -> Cell {
         node.info.mirrors = vec![copy(CopyState::Serving)];
     });
     assert!(matches!(mirrors::issues(&cell.core)[..], [MirrorIssue::UnknownCopy { id: ID, .. }]));
-    cell.entry(step(MirrorChange::Create { node: PRIMARY, bytes: BYTES }));
+    cell.entry(step(MirrorChange::Create { node: PRIMARY, bytes: BYTES, as_of: u64::MAX }));
     cell
 }
 

@@ -60,6 +60,23 @@ impl Conversion {
         mirrors.copy_dir(id).allocate(bytes)
     }
 
+    /// Returns the reason if the ledger rejects the mirror for good.
+    async fn propose_creation(&self, bytes: u64) -> io::Result<Option<String>> {
+        let cell = &self.mirrors.cell;
+        loop {
+            let as_of = cell.state().applied;
+            let change = MirrorChange::Create { node: cell.me(), bytes, as_of };
+            let step = MirrorStep { key: self.key.clone(), id: self.copy.id(), change };
+            let response = self.mirrors.propose(step).await.map_err(io::Error::other)?;
+            let MirrorResponse::Rejected(why) = response else { return Ok(None) };
+            // The request may merely have crossed an update of the record.
+            self.mirrors.await_current_ledger().await.map_err(io::Error::other)?;
+            if cell.state().volumes.get(&self.key).is_none_or(|record| record.revision <= as_of) {
+                return Ok(Some(why));
+            }
+        }
+    }
+
     /// Proposes the mirror. Then deletes the plain files if the ledger has it, or the disk image if the ledger rejects it.
     pub(super) async fn record_mirror(&self) -> io::Result<()> {
         let id = self.copy.id();
@@ -69,12 +86,9 @@ impl Conversion {
         };
         if !is_recorded(&self.mirrors.cell.state()) {
             let bytes = self.blocking(move |it| it.mirrors.copy_dir(id).image().metadata()).await?.len();
-            let step = MirrorStep { key: self.key.clone(), id, change: MirrorChange::Create { node, bytes } };
-            if self.mirrors.propose(step).await.map_err(io::Error::other)? == MirrorResponse::Changed(None) {
+            if let Some(why) = self.propose_creation(bytes).await? {
                 self.blocking(Conversion::delete_copy).await?;
-                return Err(io::Error::other(
-                    "they no longer belong to this node, or the limit on mirrored volumes is reached; see `covey volume ls`",
-                ));
+                return Err(io::Error::other(why));
             }
             self.wait_for_ledger(is_recorded).await?;
         }

@@ -81,11 +81,15 @@ impl Mirrors {
         let conversion = Conversion { mirrors: self.clone(), copy: self.lock(id).await, key };
         let epoch = conversion.removable_epoch()?;
         let noted = conversion.blocking(move |it| {
-            if let Err(error) = stage(it).and_then(|()| it.copy.release()) {
+            let extracted = Stage::Extracted { epoch };
+            let noted = stage(it).and_then(|()| it.copy.release()).and_then(|()| it.set_stage(extracted));
+            // A note can be in place although its flush has failed. If it cannot be read, the files are kept.
+            let is_abandoned = |note: Option<Note>| note.is_none_or(|note| note.stage != extracted);
+            if noted.is_err() && Note::read(&it.mirrors.dir(id)).is_ok_and(is_abandoned) {
                 it.mirrors.volumes.set_mirror_mounted(id, it.mirrors.is_mounted(id));
-                return it.mirrors.volumes.delete_staged(&it.key).and(Err(error));
+                it.mirrors.volumes.delete_staged(&it.key)?;
             }
-            it.set_stage(Stage::Extracted { epoch })
+            noted
         });
         noted.await?;
         match conversion.remove_mirror(epoch).await {
@@ -164,6 +168,9 @@ impl Conversion {
             let Some((key, mirror)) = ledger.volumes.mirror(id) else { return Ok(Removal::Done) };
             if mirror.pair.epoch > staged_in {
                 return Ok(Removal::Deposed);
+            }
+            if mirror.pair.in_doubt {
+                break;
             }
             // No primary starts in this stage, so the files are still current at a later revision.
             let change = MirrorChange::Remove { revision: mirror.pair.revision };

@@ -46,7 +46,8 @@ impl DirectHandler for calls::VerifyVolumes {
         let record = mirrors::find(&cx.ledger().volumes, &key)?.clone();
         let mut start = true;
         loop {
-            match ask(cx, local, record.pair.primary, MirrorRequest::Verify { id: record.id, start }).await? {
+            let request = MirrorRequest::Verify { id: record.id, start, repair: self.repair };
+            match ask(cx, local, record.pair.primary, request).await? {
                 Verification::Running { percent } => {
                     client
                         .out
@@ -54,7 +55,9 @@ impl DirectHandler for calls::VerifyVolumes {
                         .await?;
                 }
                 Verification::Finished { differing_bytes } => {
-                    return Ok(VolumesVerified { mirror, identical: differing_bytes == 0, differing_bytes });
+                    let identical = differing_bytes == 0;
+                    let repairing = self.repair && !identical;
+                    return Ok(VolumesVerified { mirror, identical, differing_bytes, repairing });
                 }
             }
             start = false;

@@ -153,7 +153,18 @@ pub(crate) async fn leave(args: cell::Leave, session: &Session) -> Result<(), Fa
             1 => "; 1 task could not move and was stopped".to_owned(),
             n => format!("; {n} tasks could not move and were stopped"),
         };
-        format!("{} has left the cell; its agent is stopping{ended}", printable(&done.name))
+        let mut lines =
+            vec![format!("{} has left the cell; its agent is stopping{ended}", printable(&done.name))];
+        for (path, task) in &done.disk_images {
+            lines.push(format!("a copy of the volumes of {} stays in {}", printable(task), printable(path)));
+        }
+        if !done.disk_images.is_empty() {
+            lines.push(
+                "to read one once the agent has stopped: cp FILE copy.img && mount -o loop copy.img /mnt"
+                    .into(),
+            );
+        }
+        lines.join("\n")
     })
 }
 

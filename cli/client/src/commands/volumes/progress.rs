@@ -19,8 +19,8 @@ pub(super) async fn move_volumes(task: TaskName, to: String, session: &Session) 
     session.out.print(&ask(call.into(), goes_on, &hint, session).await?, output::volumes_moved)
 }
 
-pub(super) async fn verify(task: TaskName, session: &Session) -> Result<(), Failure> {
-    let call = calls::VerifyVolumes { job: task.job, index: task.index };
+pub(super) async fn verify(task: TaskName, repair: bool, session: &Session) -> Result<(), Failure> {
+    let call = calls::VerifyVolumes { job: task.job, index: task.index, repair };
     let goes_on = "the comparison continues in the background";
     let response = ask(call.into(), goes_on, "repeat the command to get a result", session).await?;
     session.out.print(&response, output::volumes::mirrors::verified)?;

@@ -32,7 +32,8 @@ pub(crate) fn recovered(done: &Recovered) -> String {
     );
     if !done.unheard.is_empty() {
         all.push_str(match done.generation {
-            Some(_) => "Strict singletons wait for the unreachable nodes. If they are off: covey recover --off NODE,…\n",
+            Some(_) => "Strict singletons wait for the unreachable nodes. If they are off: covey recover --off NODE,…\n\
+                        Writes to mirrored volumes can wait for them too.\n",
             None => "If the unreachable nodes still run behind a network partition, tasks run twice until it ends.\n",
         });
     }

@@ -53,8 +53,13 @@ pub(crate) fn verified(done: &VolumesVerified) -> String {
     if done.identical {
         return paragraph(&format!("{copies} are identical ({size})"));
     }
-    paragraph(&format!("{copies} differ in {} of {size}", bytes(done.differing_bytes)))
-        + "covey cannot tell which copy is damaged; check the task's data and the disks of both nodes\n"
+    let next = if done.repairing {
+        "covey is overwriting the secondary with the primary's data; `covey volume ls` shows the progress"
+    } else {
+        "nothing was changed, because covey cannot tell which copy is damaged; if the task's data is intact, \
+         add --repair to overwrite the secondary"
+    };
+    paragraph(&format!("{copies} differ in {} of {size}", bytes(done.differing_bytes))) + &paragraph(next)
 }
 
 /// The result of `volume promote`.
@@ -81,6 +86,17 @@ mod tests {
             ..Volumes::default()
         };
         crate::output::volumes(&List { items: vec![item], ..List::default() })
+    }
+
+    #[test]
+    fn long_node_names_do_not_make_the_list_too_wide() {
+        let secondary = Some("b".repeat(40));
+        let mirror =
+            Some(MirrorStatus { state: MirrorState::InSync.into(), secondary, ..MirrorStatus::default() });
+        let item =
+            Volumes { node: "a".repeat(40), state: NodeState::Alive.into(), mirror, ..Volumes::default() };
+        let shown = crate::output::volumes(&List { items: vec![item], ..List::default() });
+        assert!(shown.lines().all(|line| line.len() <= 100) && shown.contains("in sync"), "{shown}");
     }
 
     #[test]

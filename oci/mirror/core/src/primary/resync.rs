@@ -56,11 +56,12 @@ impl<D: Disk> Primary<D> {
 
     /// Starts to compare the copies, unless that is under way. Returns `false` if they are not connected and in sync.
     ///
-    /// If they differ, the secondary is resynced, but only after the primary has read its whole disk image without
-    /// an error and the ledger has marked the secondary as out of sync.
-    pub fn verify(&mut self) -> bool {
+    /// With `repair`, a secondary that differs is resynced, but only after the primary has read its whole disk image
+    /// without an error and the ledger has marked the secondary as out of sync.
+    pub fn verify(&mut self, repair: bool) -> bool {
         let in_sync = self.pair.in_sync && self.request().is_none();
         let possible = in_sync && self.is_serving() && self.phase() == Some(Phase::Live);
+        self.repairs = repair || (self.repairs && self.running_verification().is_some());
         if possible && self.running_verification().is_none() {
             self.verification = Some(Verification {
                 state: VerificationState::Running,
@@ -187,7 +188,7 @@ impl<D: Disk> Primary<D> {
         verification.differing_chunks += differing.count() as u64;
         if verification.compared_chunks == verification.total_chunks {
             verification.state = VerificationState::Finished;
-            if verification.differing_chunks > 0 {
+            if verification.differing_chunks > 0 && self.repairs {
                 self.differences.baseline = None;
             }
         }

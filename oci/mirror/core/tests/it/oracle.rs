@@ -53,7 +53,7 @@ impl Oracle {
         run
     }
 
-    pub(crate) fn is_replaced(&self, run: usize) -> bool {
+    fn is_replaced(&self, run: usize) -> bool {
         run + 1 < self.runs.len()
     }
 

@@ -114,11 +114,18 @@ fn a_clean_handover_needs_no_comparison() {
 }
 
 #[test]
-fn a_verification_reports_and_repairs_a_difference() {
+fn a_verification_repairs_a_difference_only_on_request() {
     let mut world = in_sync();
     world.medium(1).durable[17] = 0;
     world.medium(1).drop_clean_pages();
-    assert_eq!(world.drive(0, Primary::verify), Some(true));
+    assert_eq!(world.drive(0, |core| core.verify(false)), Some(true));
+    for _ in 0..40 {
+        world.run_tick();
+    }
+    assert_eq!(world.drive(0, |core| core.verification()).flatten().unwrap().differing_chunks, 1);
+    assert!(world.pair().in_sync && !world.copies_are_equal());
+
+    assert_eq!(world.drive(0, |core| core.verify(true)), Some(true));
     run_until(&mut world, |world| !world.pair().in_sync);
     run_until(&mut world, |world| world.pair().in_sync);
     let result = world.drive(0, |core| core.verification()).flatten().unwrap();
@@ -144,14 +151,19 @@ fn a_connection_to_another_node_than_the_secondary_is_not_used() {
 }
 
 #[test]
-fn after_a_recovery_the_secondary_is_untouched_until_the_primary_is_confirmed() {
+fn after_a_recovery_flushes_and_the_resync_wait_until_the_primary_is_confirmed() {
     let mut world = in_sync();
     let before = world.medium(1).cached.clone();
     world.ledger.push(world.pair().recovered());
     world.run_tick();
-    commit(&mut world);
+    world.write(0, 0, 1);
+    world.flush(0);
+    for _ in 0..40 {
+        world.run_tick();
+    }
+    assert_eq!(world.oracle.acknowledged, 0);
     assert_eq!(world.medium(1).cached, before);
     world.change(PairChange::Confirm);
-    run_until(&mut world, |world| world.pair().in_sync);
+    run_until(&mut world, |world| world.pair().in_sync && world.oracle.acknowledged > 0);
     assert!(world.copies_are_equal());
 }

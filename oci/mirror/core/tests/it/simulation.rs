@@ -171,7 +171,7 @@ impl Simulation {
             Fault::NewSecondary => world.change(PairChange::SetSecondary(id)),
             Fault::Stop => _ = world.drive(node, Primary::stop),
             Fault::Grow => world.grow(node, 1 + dice.below(6)),
-            Fault::Verify => _ = world.drive(node, Primary::verify),
+            Fault::Verify => _ = world.drive(node, |core| core.verify(true)),
             Fault::Recovery => self.recover(),
         }
     }
@@ -190,11 +190,6 @@ impl Simulation {
         self.recovered_at = world.ledger.len() - 1;
         for node in &mut world.nodes {
             node.view = self.recovered_at;
-            // The limit of the guarantee: if the recovery loses a failover, and the old primary has not heard of it
-            // either, that primary continues alone. Its node must not be the one on which the user recovers.
-            node.primary.take_if(|serving| {
-                world.oracle.is_replaced(serving.run) && serving.core.pair().epoch == kept.epoch
-            });
         }
     }
 

@@ -42,8 +42,8 @@ impl Ledger {
             (MirrorChange::Create { .. }, _) if self.volumes.mirror(step.id).is_some() => {
                 return Ok(UNCHANGED);
             }
-            (MirrorChange::Create { node, bytes }, _) => {
-                self.check_new_mirror(step, node)?;
+            (MirrorChange::Create { node, bytes, as_of }, _) => {
+                self.check_new_mirror(step, node, as_of)?;
                 Some(new_mirror(step.id, node, bytes, at.ms))
             }
             (_, None) => return Err(MirrorReason::NotMirrored { key: key.clone() }),
@@ -80,13 +80,13 @@ impl Ledger {
         if self.ceilings_of(owner).is_some() { MAX_TENANT_MIRRORS } else { MAX_MIRRORS }
     }
 
-    fn check_new_mirror(&self, step: &MirrorStep, node: NodeId) -> Result<(), MirrorReason> {
+    fn check_new_mirror(&self, step: &MirrorStep, node: NodeId, as_of: u64) -> Result<(), MirrorReason> {
         let MirrorStep { key, id, .. } = step;
         self.check_may_hold_copies(node)?;
-        let record = self.volumes.get(key);
+        // A late repetition of the request must not bring back a mirror that has ended.
+        let record = self.volumes.get(key).filter(|record| record.revision <= as_of);
         let has_plain_volumes =
             record.is_some_and(|record| record.copy.node == node && record.mirror.is_none());
-        // A late repetition of the request must not bring back a mirror that has ended.
         if !has_plain_volumes || self.volumes.discards().any(|(_, discarded)| discarded == *id) {
             return Err(MirrorReason::Changed { key: key.clone() });
         }
