@@ -18,7 +18,7 @@ use model::{
 use crate::view::{NodeStatus, NodeView, View};
 
 pub(crate) use self::{
-    failover::{Access, access, is_frozen, standby},
+    failover::{Access, access, is_frozen, reason_to_delay, standby, start_problem},
     fit::{image_bytes_on, reserved_on},
     handover::{drain_obstacle, is_wanted as wants_handover},
 };

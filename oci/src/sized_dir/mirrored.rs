@@ -1,7 +1,7 @@
 //! The ext4 file system in a mirrored disk image. Everything here blocks.
 //!
 //! Once the disk image has a second copy, all writes must pass through the file that the mirror process serves.
-//! That includes those of `e2fsck` and `resize2fs`.
+//! That includes those of `e2fsck`.
 
 use std::{
     fs::{self, File},
@@ -154,7 +154,7 @@ impl MirroredFs {
     }
 
     /// Grows the mounted file system to `bytes`, the size of the served file. Fails with `PermissionDenied` if the
-    /// process lacks `CAP_SYS_RESOURCE`; [`MirroredFs::grow_offline`] then works.
+    /// process lacks `CAP_SYS_RESOURCE`. `resize2fs` is no substitute: it has no journal, so a crash could damage both copies.
     pub fn grow(&self, bytes: u64) -> io::Result<()> {
         let root = File::open(self.require_mount_point()?)?;
         let device = LoopDevice::open(fs::read_link(self.device_link()?)?)?;
@@ -172,16 +172,6 @@ impl MirroredFs {
         let blocks: u64 = bytes / BLOCK_BYTES;
         // SAFETY: the request reads one `u64`, which outlives the call.
         done(unsafe { libc::ioctl(root.as_raw_fd(), EXT4_IOC_RESIZE_FS, &raw const blocks) })
-    }
-
-    /// Unmounts the file system, grows it, and mounts it again. Nothing may use it meanwhile.
-    pub fn grow_offline(&self) -> io::Result<()> {
-        let point = self.require_mount_point()?;
-        let device = LoopDevice::open(fs::read_link(self.device_link()?)?)?;
-        flush(&point)?;
-        unmount_and_check(&device, &point)?;
-        run(program("resize2fs").arg(&device.path), 0)?;
-        self.mount_link(&point)
     }
 }
 
@@ -206,7 +196,7 @@ pub fn unmount_copies_below(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The programs open the device exclusively, so the next agent cannot mount it while they still run.
+/// `e2fsck` opens the device exclusively, so the next agent cannot mount it during the check.
 fn unmount_and_check(device: &LoopDevice, point: &Path) -> io::Result<()> {
     detach(point)?;
     wait_for_image(|| match File::options().read(true).custom_flags(libc::O_EXCL).open(&device.path) {

@@ -27,7 +27,7 @@ pub(crate) fn image_bytes_on(intent: &Intent, node: NodeId) -> u64 {
     intent.mirrors.on_node(node).map(|mirrored| mirrored.mirror.bytes).fold(0, u64::saturating_add)
 }
 
-fn has_task(node: &NodeView, task: &TaskKey) -> bool {
+pub(super) fn has_task(node: &NodeView, task: &TaskKey) -> bool {
     node.offers.contains_key(task) || node.tasks.get(task).is_some_and(|copy| copy.state.holds_resources())
 }
 
@@ -45,7 +45,10 @@ pub(crate) fn reserved_on(
     let absent = tasks.into_iter().filter(|(key, task)| {
         task.band.is_prod() && !has_task(node, key) && except.is_none_or(|own| !own.tasks.contains_key(key))
     });
-    absent.map(|(_, task)| &task.request).sum()
+    // Keeping only a part of the room would block other tasks in vain.
+    let free = node.free_capacity();
+    let requests = absent.map(|(_, task)| &task.request);
+    requests.filter(|request| free.first_shortage(Band::Production, request).is_none()).sum()
 }
 
 /// Why these mirrored volumes and their tasks cannot move to a node.
@@ -116,38 +119,34 @@ impl<'a> Needs<'a> {
         if let Some(why) = node.mirror_obstacle().or(failure).or(old_volumes) {
             return Some(Infeasible::CannotMirror(why.into()));
         }
-        unmet(self.mirrored, self.intent, node).or_else(|| {
-            let is_reached = |limit: &&Limit<'_>| {
-                limit
-                    .others
-                    .get(&node.label(limit.label))
-                    .is_some_and(|others| *others >= limit.most as usize)
-            };
-            let limit = self.limits.iter().find(is_reached)?;
-            Some(Infeasible::MaxPer { label: limit.label.clone(), most: limit.most })
-        })
+        unmet(self.mirrored, self.intent, node)
     }
 
-    /// Whether plain volumes occupy the mount point. The placer sets them aside, but only on nodes other than the primary's.
-    fn has_old_volumes(&self, id: NodeId, node: &NodeView) -> bool {
-        let key = &self.mirrored.key;
-        let held =
-            node.info.as_ref().and_then(|info| info.volumes.get(&key.job.to_string())?.get(&key.index));
-        id != self.mirrored.mirror.pair.primary
-            && held.is_some_and(|held| held.mirror.is_none() && !held.names.is_empty())
+    fn reached_limit(&self, id: NodeId) -> Option<Infeasible> {
+        let node = self.view.nodes.get(&id)?;
+        let limit = self.limits.iter().find(|limit| {
+            limit.others.get(&node.label(limit.label)).is_some_and(|others| *others >= limit.most as usize)
+        })?;
+        Some(Infeasible::MaxPer { label: limit.label.clone(), most: limit.most })
     }
 
     /// Why the node cannot become the secondary.
     pub(super) fn obstacle_to_copy(&self, id: NodeId, claim: &Claim) -> Option<Infeasible> {
-        self.obstacle_to_role(id)
-            .or_else(|| self.lack_of_disk(id, claim))
+        self.obstacle_to_role(id).or_else(|| self.lack_of_disk(id, claim))
+    }
+
+    /// Why the tasks could not start if the node were the primary.
+    pub(super) fn obstacle_to_start(&self, id: NodeId, claim: &Claim) -> Option<Infeasible> {
+        unmet(self.mirrored, self.intent, self.view.nodes.get(&id)?)
+            .or_else(|| self.reached_limit(id))
             .or_else(|| self.lack_of_room(id, claim, |band| band.is_prod()))
+            .or_else(|| self.taken_port(id))
     }
 
     /// Why the node cannot become the primary and run the tasks now.
     pub(super) fn obstacle_to_handover(&self, id: NodeId, claim: &Claim) -> Option<Infeasible> {
-        self.obstacle_to_role(id)
-            .or_else(|| self.lack_of_disk(id, claim))
+        self.obstacle_to_copy(id, claim)
+            .or_else(|| self.reached_limit(id))
             .or_else(|| self.lack_of_room(id, claim, |_| true))
             .or_else(|| self.taken_port(id))
     }
@@ -156,15 +155,34 @@ impl<'a> Needs<'a> {
         if self.mirrored.mirror.holders().any(|node| node == id) {
             return None;
         }
+        let bytes = self.mirrored.mirror.bytes;
+        (self.free_disk(id, claim)? < bytes).then_some(Infeasible::NoRoomForDiskImage { bytes })
+    }
+
+    /// The size that the job asks for, if the disk image is smaller.
+    pub(super) fn larger_size(&self) -> Option<u64> {
+        let key = &self.mirrored.key;
+        let holder = self.intent.jobs.get(&key.job)?.template(key.index)?;
+        holder.container.mirror_bytes().filter(|bytes| *bytes > self.mirrored.mirror.bytes)
+    }
+
+    /// A node of the pair whose disk has no room for the larger size.
+    pub(super) fn blocker_of_growth(&self, claims: &BTreeMap<NodeId, Claim>) -> Option<NodeId> {
+        let mirror = &self.mirrored.mirror;
+        let more = self.larger_size()? - mirror.bytes;
+        [mirror.pair.primary].into_iter().chain(mirror.pair.secondary).find(|id| {
+            let claim = claims.get(id).cloned().unwrap_or_default();
+            self.free_disk(*id, &claim).is_some_and(|free| free < more)
+        })
+    }
+
+    fn free_disk(&self, id: NodeId, claim: &Claim) -> Option<u64> {
         let node = self.view.nodes.get(&id)?;
         // A node that cannot measure its disk reports no capacity. It finds out when it allocates the disk image.
         node.info.as_ref()?.capacity.0.get(DISK)?;
         // Under disk pressure, a node has nothing available for this band.
         let available = node.free_capacity().available(Band::Batch, DISK);
-        let free =
-            available.saturating_sub(image_bytes_on(self.intent, id)).saturating_sub(claim.image_bytes);
-        let bytes = self.mirrored.mirror.bytes;
-        (free < bytes).then_some(Infeasible::NoRoomForDiskImage { bytes })
+        Some(available.saturating_sub(image_bytes_on(self.intent, id)).saturating_sub(claim.image_bytes))
     }
 
     /// The tasks of the bands that are `due` need room now. For the others it is enough that the node is large enough.
@@ -173,8 +191,9 @@ impl<'a> Needs<'a> {
         let capacity = &node.info.as_ref()?.capacity;
         let mut free = node.free_capacity();
         free.allocate(Band::Production, &claim.room);
-        let is_secondary = self.mirrored.mirror.pair.secondary == Some(id);
-        if !is_secondary && self.mirrored.tasks.values().any(|task| task.band.is_prod()) {
+        let pair = &self.mirrored.mirror.pair;
+        let has_role = pair.primary == id || pair.secondary == Some(id);
+        if !has_role && self.mirrored.tasks.values().any(|task| task.band.is_prod()) {
             free.allocate(Band::Production, &reserved_on(self.intent, id, node, Some(self.mirrored)));
         }
         for (_, task) in self.mirrored.tasks.iter().filter(|(key, _)| !has_task(node, key)) {

@@ -13,7 +13,7 @@ use model::{
 
 use super::{
     MirrorState,
-    fit::{Claim, Needs, unmet},
+    fit::{Claim, Needs, has_task, unmet},
     has_state, health, node_name, standby,
 };
 use crate::{
@@ -30,7 +30,16 @@ pub(crate) fn is_wanted(mirrored: &Mirrored, intent: &Intent, view: &View) -> bo
     node.draining
         || mirrored.mirror.move_to.is_some()
         || may_move && (node.is_worker() || unmet(mirrored, intent, node).is_some())
+        || may_move && is_stranded(mirrored, intent, view, node)
         || follows_sibling(mirrored, intent, view)
+}
+
+/// Whether a failover has left the volumes on a node where their tasks cannot start.
+fn is_stranded(mirrored: &Mirrored, intent: &Intent, view: &View, node: &NodeView) -> bool {
+    let primary = mirrored.mirror.pair.primary;
+    mirrored.tasks.values().any(|task| !task.request.0.is_empty())
+        && !mirrored.tasks.keys().any(|task| has_task(node, task))
+        && Needs::new(mirrored, intent, view).obstacle_to_start(primary, &Claim::default()).is_some()
 }
 
 /// Whether a mirror that shares a task with this one has its primary where this one has its secondary.
@@ -49,7 +58,7 @@ pub(super) fn obstacle(needs: &Needs<'_>, claim: &Claim, leaving: &BTreeSet<Mirr
     let mirror = &mirrored.mirror;
     let primary = node_name(view, mirror.pair.primary);
     let Some(target) = standby(mirror, view) else {
-        let health = health(mirror, view);
+        let health = health(mirror, needs.intent, view);
         let only = format!("{primary} has the only in-sync copy of its volumes");
         return Some(match (health.state, health.secondary, health.reason) {
             (MirrorState::Resyncing, Some(secondary), _) => {

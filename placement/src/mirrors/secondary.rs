@@ -20,6 +20,8 @@ const DISTANCE_STEP_US: u64 = 5_000;
 /// How good a node is for the second copy. Ranks compare field by field, and lower is better.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
+    /// Such a node is the last resort: it protects the data, but does not keep the tasks running.
+    cannot_start_tasks: bool,
     /// Mirrors that share a task can only fail over together.
     is_apart_from_siblings: bool,
     distance: u64,
@@ -36,7 +38,7 @@ struct Rank {
 pub(super) struct Choice<'a> {
     pub(super) claims: &'a BTreeMap<NodeId, Claim>,
     pub(super) round_trips_us: &'a BTreeMap<NodeId, u64>,
-    /// The tasks are to move to the node as soon as it is in sync.
+    /// Only nodes that could run the tasks now are considered.
     pub(super) for_handover: bool,
 }
 
@@ -67,6 +69,7 @@ impl Choice<'_> {
             jobs.flat_map(|job| &job.prefer).filter(|(wish, _)| !satisfies(wish, node.label(&wish.label)));
         let mut siblings = intent.mirrors.siblings(mirrored).map(|sibling| sibling.mirror.pair);
         Some(Rank {
+            cannot_start_tasks: needs.obstacle_to_start(id, &claim).is_some(),
             is_apart_from_siblings: !siblings.any(|pair| pair.primary == id || pair.secondary == Some(id)),
             // The placer knows only its own round trips. Their difference is a lower bound for the one between the nodes.
             distance: round_trip(id).abs_diff(round_trip(mirrored.mirror.pair.primary)) / DISTANCE_STEP_US,

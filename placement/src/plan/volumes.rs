@@ -40,6 +40,9 @@ fn task_affinity(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Affinity {
     let key = container.volume_key(&wanted.key, index);
     let nodes = cell.directory.volumes.get((key.job.to_string(), key.index));
     let mirrored = cell.intent.mirrors.get(&key);
+    if let Some(why) = mirrored.and_then(|it| crate::mirrors::reason_to_delay(it, cell.intent, cell.view)) {
+        return Affinity::Wait(Obstacle::everywhere(Infeasible::Handover(why)));
+    }
     match KnownVolumes::new(&key, &cell.intent.volumes, cell.view, nodes).affinity(container, mirrored) {
         // Only one task chooses the node of shared volumes (PROTOCOL shared-volumes).
         Affinity::Anywhere | Affinity::StartEmpty(_)

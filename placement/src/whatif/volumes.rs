@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     forecast::Forecast,
     intent::Mirrored,
-    mirrors::{Access, access, node_name, standby},
+    mirrors::{Access, access, node_name, standby, start_problem},
 };
 
 /// What happens to the volumes of a task, ordered from worst to best.
@@ -21,7 +21,7 @@ pub enum VolumeRisk {
     AtRisk,
     /// The secondary takes over with every acknowledged write.
     FailsOver,
-    /// The primary continues without its secondary.
+    /// One copy is left, and the primary does not change.
     Degraded,
 }
 
@@ -80,6 +80,8 @@ fn of_mirror(cell: &Forecast, mirrored: &Mirrored, lost: &BTreeSet<NodeId>) -> O
         (VolumeRisk::AtRisk, format!("the copy on {secondary} is {state}"))
     } else if mirrored.is_pinned {
         (VolumeRisk::AtRisk, format!("its tasks also have data on {primary} that is not mirrored"))
+    } else if let Some(problem) = start_problem(mirrored, &cell.intent, &cell.view) {
+        (VolumeRisk::Degraded, format!("{secondary} has every acknowledged write, but {problem}"))
     } else {
         let when = if cell.intent.freeze.is_some() { " when the freeze ends" } else { "" };
         (VolumeRisk::FailsOver, format!("{secondary} takes over{when}, with every acknowledged write"))

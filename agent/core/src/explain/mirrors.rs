@@ -62,8 +62,10 @@ pub fn check_move(intent: &Intent, view: &View, key: &VolumeKey, to: NodeId) -> 
     let has_primary =
         live_copy(view, mirror.pair.primary, mirror.id).is_some_and(|copy| copy.state != CopyState::Failed);
     if !has_primary || mirror.pair.in_doubt {
-        let message =
-            format!("a move needs a working primary, but the volumes are {}", status(mirror, view).summary());
+        let message = format!(
+            "a move needs a working primary, but the volumes are {}",
+            status(mirror, intent, view).summary()
+        );
         return Err(Refusal::conflict(message, &format!("`covey why {key}` shows what to do")));
     }
     if intent.mirrors.get(key).is_some_and(|mirrored| mirrored.is_pinned) {
@@ -81,8 +83,8 @@ pub fn check_move(intent: &Intent, view: &View, key: &VolumeKey, to: NodeId) -> 
 }
 
 /// The state of a mirror as a document.
-pub fn status(mirror: &Mirror, view: &View) -> MirrorStatus {
-    let health = health(mirror, view);
+pub fn status(mirror: &Mirror, intent: &Intent, view: &View) -> MirrorStatus {
+    let health = health(mirror, intent, view);
     MirrorStatus {
         state: health.state.into(),
         primary: health.primary,
@@ -95,34 +97,37 @@ pub fn status(mirror: &Mirror, view: &View) -> MirrorStatus {
     }
 }
 
-fn document(key: &VolumeKey, mirror: &Mirror, view: &View) -> TaskMirror {
+fn document(key: &VolumeKey, mirror: &Mirror, intent: &Intent, view: &View) -> TaskMirror {
     TaskMirror {
         owner: key.job.owner.clone(),
         job: key.job.name.clone(),
         index: key.index,
-        status: status(mirror, view),
+        status: status(mirror, intent, view),
     }
 }
 
 /// The mirrored volumes that a task mounts.
 pub fn of_task(core: &PlacerCore, job: &JobKey, index: u32) -> Option<TaskMirror> {
-    let (_, view) = core.view()?;
+    let (intent, view) = core.view()?;
     let ledger = core.ledger()?;
     let key = holder(&ledger, job, index);
-    Some(document(&key, ledger.volumes.get(&key)?.mirror.as_ref()?, view))
+    Some(document(&key, ledger.volumes.get(&key)?.mirror.as_ref()?, intent, view))
 }
 
 /// The mirrored volumes of a job's tasks, starting with those that need attention.
 pub fn of_job(core: &PlacerCore, job: &JobKey) -> Vec<TaskMirror> {
     let Some((intent, view)) = core.view() else { return Vec::new() };
-    let mut mirrors = all_of_job(&intent.volumes, view, job);
+    let mut mirrors = all_of_job(intent, view, job);
     mirrors.truncate(MAX_OF_JOB);
     mirrors
 }
 
-pub(super) fn all_of_job(volumes: &Volumes, view: &View, job: &JobKey) -> Vec<TaskMirror> {
+pub(super) fn all_of_job(intent: &Intent, view: &View, job: &JobKey) -> Vec<TaskMirror> {
     worst_first(
-        volumes.of_job(job).filter_map(|(key, record)| Some(document(key, record.mirror.as_ref()?, view))),
+        intent
+            .volumes
+            .of_job(job)
+            .filter_map(|(key, record)| Some(document(key, record.mirror.as_ref()?, intent, view))),
     )
 }
 
@@ -134,8 +139,9 @@ fn worst_first(mirrors: impl Iterator<Item = TaskMirror>) -> Vec<TaskMirror> {
 
 /// What the placer contributes to `covey doctor`. Empty on other nodes.
 pub fn issues(core: &PlacerCore) -> Vec<MirrorIssue> {
-    let (Some(ledger), Some((_, view))) = (core.ledger(), core.view()) else { return Vec::new() };
-    let mirrors = worst_first(ledger.volumes.mirrors().map(|(key, mirror)| document(key, mirror, view)));
+    let (Some(ledger), Some((intent, view))) = (core.ledger(), core.view()) else { return Vec::new() };
+    let mirrors =
+        worst_first(ledger.volumes.mirrors().map(|(key, mirror)| document(key, mirror, intent, view)));
     // Most cells have no mirrored volumes, and need not know which nodes could hold them.
     let needs_node = mirrors.iter().any(|it| it.status.state.is(MirrorState::Degraded));
     let mut unfit = Vec::new();

@@ -50,10 +50,6 @@ pub(super) struct State {
     pub(super) allowed_bytes: u64,
     /// The size of the disk image that the file system is known to fill.
     pub(super) grown_bytes: u64,
-    /// When a start last failed to grow the file system.
-    pub(super) growth_failed_at: Option<Instant>,
-    /// Since when every attempt to mount has failed.
-    pub(super) mount_failing_since: Option<Instant>,
     pub(super) failure: Option<Failure>,
     /// The end of the last process, if `failure` has accounted for it.
     pub(super) last_end: Option<End>,
@@ -141,12 +137,6 @@ impl Slot {
 
     pub(super) fn changes(&self) -> Changes {
         Changes(self.changed.subscribe())
-    }
-
-    pub(super) async fn wait_until_mounted(&self) {
-        let mut is_mounted = self.is_mounted.subscribe();
-        // This cannot fail, because `self` has the sender.
-        let _ = is_mounted.wait_for(|is_mounted| *is_mounted).await;
     }
 
     /// Makes a blocking call to the copy's process.

@@ -250,32 +250,13 @@ impl CopyGuard {
     fn grow(&self) -> io::Result<()> {
         let bytes = self.slot.dir.status()?.bytes;
         self.slot.file_system.grow(bytes).map_err(|error| match error.kind() {
-            ErrorKind::PermissionDenied => io::Error::new(
-                error.kind(),
-                "the volumes grow at the task's next start, because the agent lacks CAP_SYS_RESOURCE",
-            ),
+            ErrorKind::PermissionDenied => {
+                io::Error::new(error.kind(), "the volumes cannot grow until the agent has CAP_SYS_RESOURCE")
+            }
             _ => io::Error::other(format!("cannot grow the file system: {error}")),
         })?;
         self.slot.set(|state| &mut state.grown_bytes, bytes);
         Ok(())
-    }
-
-    /// Grows the file system, offline if the kernel refuses to do it online.
-    pub(super) fn grow_before_start(&self) -> io::Result<()> {
-        self.grow_either_way().inspect_err(|_| self.slot.state().growth_failed_at = Some(Instant::now()))
-    }
-
-    fn grow_either_way(&self) -> io::Result<()> {
-        match self.grow() {
-            Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
-            other => return other,
-        }
-        let _alone = self.lock_unused()?;
-        self.mirrors.set_mounted(&self.slot, false);
-        // The reconciler allows new uses again, and mounts the file system if this fails.
-        self.slot.wake();
-        self.slot.file_system.grow_offline()?;
-        self.grow()
     }
 }
 

@@ -22,16 +22,13 @@ use crate::mirrors::Stage;
 
 /// How often a waiting start looks for changes that send no signal.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a start waits for a file system to grow before it checks that the mirror is still the right one.
-const GROWTH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Keeps two starts from converting the same volumes.
 static TURNS: LazyLock<PerKey<Mutex<()>>> = LazyLock::new(PerKey::default);
 
 /// What a start has to do next about its volumes.
 enum Next {
-    StartPlain,
-    Use(MirrorId),
+    Start,
     ToMirrored {
         bytes: u64,
     },
@@ -70,17 +67,9 @@ impl Watched {
             let name = format!("{} {key}", containers.cell.me());
             let turn = TURNS.get(&name, Default::default).lock_owned().await;
             match self.next_step(key, container) {
-                Next::StartPlain => return Ok(()),
+                Next::Start => return Ok(()),
                 Next::ToMirrored { bytes } => self.mirror_volumes(key, container, bytes, turn).await?,
                 Next::ToPlain(id) => self.unmirror_volumes(key, id, turn).await?,
-                Next::Use(id) => {
-                    drop(turn);
-                    // The file system may have to grow first.
-                    tokio::select! {
-                        () = containers.mirrors.wait_until_mounted(id) => return Ok(()),
-                        () = sleep(GROWTH_TIMEOUT) => {}
-                    }
-                }
                 Next::Wait(phase) => {
                     drop(turn);
                     if phase != shown {
@@ -130,7 +119,7 @@ impl Watched {
                 return wait_for("its mirrored volumes to be mounted", mirror.id);
             }
             let wants_plain = container.volumes_of.is_none() && container.mirror_bytes().is_none();
-            return if wants_plain { Next::ToPlain(mirror.id) } else { Next::Use(mirror.id) };
+            return if wants_plain { Next::ToPlain(mirror.id) } else { Next::Start };
         }
         if let Some(local) = local {
             return wait_for("its earlier volumes to be unmounted", local.id);
@@ -139,7 +128,7 @@ impl Watched {
             return Next::Wait("waiting for a placer to confirm where its volumes are".into());
         }
         match container.mirror_bytes() {
-            None => Next::StartPlain,
+            None => Next::Start,
             Some(bytes) if is_here && record.is_some_and(|record| !record.renaming) => {
                 Next::ToMirrored { bytes }
             }

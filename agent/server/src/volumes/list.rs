@@ -30,7 +30,8 @@ impl ReadHandler for calls::ListVolumes {
             let mut statuses = Mirrors::new();
             if let Some((intent, view)) = core.view() {
                 let all = intent.volumes.mirrors();
-                statuses.extend(all.map(|(key, mirror)| (key.clone(), mirrors::status(mirror, view))));
+                statuses
+                    .extend(all.map(|(key, mirror)| (key.clone(), mirrors::status(mirror, intent, view))));
             }
             Box::new(move |seen, coverage| {
                 let nodes: Vec<Node> = rows.iter().map(|row| documents::node(row, seen)).collect();

@@ -12,14 +12,22 @@ use api::documents::{
 
 use super::{
     full_name, joined, notes, optional,
-    table::{RowStyle, Table},
+    table::{RowStyle, Table, WIDTH},
     text,
     units::bytes,
 };
 
 pub(crate) fn volumes(list: &List<Volumes>) -> String {
     let has_mirrors = list.items.iter().any(|item| item.mirror.is_some());
-    let table = Table::new(&list.items)
+    // With long names, sentences below the table replace the columns of mirrors.
+    let is_too_wide = has_mirrors && with_columns(Table::new(&list.items), true).width() > WIDTH;
+    let table = with_columns(Table::fitting(&list.items, !is_too_wide), has_mirrors && !is_too_wide);
+    let remarks: String = list.items.iter().filter_map(|item| mirror_remark(item, is_too_wide)).collect();
+    table.render("no volumes") + &remarks + &notes(&list.coverage)
+}
+
+fn with_columns(table: Table<&Volumes>, has_mirrors: bool) -> Table<&Volumes> {
+    table
         .style(style)
         .column("TASK", task)
         .column("VOLUMES", |item| joined(&item.volumes.names, ", "))
@@ -33,9 +41,7 @@ pub(crate) fn volumes(list: &List<Volumes>) -> String {
             optional(item.mirror.as_ref().and_then(|mirror| mirror.secondary.as_ref()))
         })
         .column_if(has_mirrors, "MIRROR", |item| optional(item.mirror.as_ref().map(mirrors::short_state)))
-        .column("STATUS", status);
-    let remarks: String = list.items.iter().filter_map(mirror_remark).collect();
-    table.render("no volumes") + &remarks + &notes(&list.coverage)
+        .column("STATUS", status)
 }
 
 fn style(item: &Volumes) -> RowStyle {
@@ -47,10 +53,10 @@ fn style(item: &Volumes) -> RowStyle {
 }
 
 /// What does not fit into the table.
-fn mirror_remark(item: &Volumes) -> Option<String> {
+fn mirror_remark(item: &Volumes, lacks_columns: bool) -> Option<String> {
     let mirror = item.mirror.as_ref()?;
     let has_more = mirror.reason.is_some() || mirror.moving_to.is_some() || mirror.is_almost_full();
-    has_more.then(|| mirrors::sentence(&task(item), mirror))
+    (has_more || lacks_columns).then(|| mirrors::sentence(&task(item), mirror))
 }
 
 fn task(item: &Volumes) -> String {

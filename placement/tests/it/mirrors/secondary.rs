@@ -1,8 +1,10 @@
 //! The nodes of the copies, and the room that they take.
 
+use ledger::PairChange;
 use model::{
     ids::NodeId,
     job::eligibility::{ROLE, WORKER},
+    mirror::CopyState,
     resources::DISK,
 };
 use placement::{mirrors::REBUILD_AFTER_MS, view::NodeStatus};
@@ -93,9 +95,52 @@ fn a_new_primary_needs_a_node_that_can_hold_its_disk_image() {
 }
 
 #[test]
-fn a_larger_size_grows_the_disk_image() {
+fn a_larger_size_needs_room_on_both_nodes_and_no_restart() {
     let mut cell = Cell::in_sync(json!({}));
+    cell.info(2).capacity.set(DISK, 4 * G);
     let volumes = json!([{"name": "data", "path": "/data", "copies": 2, "size": "5GiB"}]);
-    cell.world.submit("me", "db", json!({"task.volumes": volumes})).rest();
+    let plans = cell.world.submit("me", "db", json!({"task.volumes": volumes})).rest();
+    assert!(plans.iter().all(|plan| plan.stops.is_empty() && plan.restarts.is_empty()));
+    assert!(cell.health().reason.unwrap().contains("until n2 has more free disk space"));
+    cell.info(2).capacity.set(DISK, 5 * G);
+    cell.review();
     assert_eq!(cell.mirror(0).bytes, 5 * G);
+}
+
+/// Only n1 has room for `db/0`, and n2 is in sync.
+fn crowded() -> Cell {
+    let mut cell = Cell::alone(json!({"band": "production", "task.cpu": 3}));
+    cell.world.submit("me", "big", json!({"band": "production", "count": 2, "task.cpu": 2}));
+    cell.world.run(2, "me", "big", 0);
+    cell.world.run(3, "me", "big", 1);
+    assert_eq!(cell.review(), "secondary n2");
+    cell.resync(0, 2);
+    cell
+}
+
+#[test]
+fn a_secondary_without_room_for_the_task_stays_until_another_node_has_room() {
+    let mut cell = crowded();
+    assert!(cell.health().reason.unwrap().starts_with("a failover could not start the task on n2"));
+    assert_eq!(cell.review(), "");
+    cell.world.view.now_ms += REBUILD_AFTER_MS;
+    assert_eq!(cell.review(), "");
+    cell.world.end(NodeId(3), cell.world.key("me", "big", 1));
+    assert_eq!(cell.review(), "secondary n3");
+}
+
+#[test]
+fn a_failover_without_room_is_delayed_and_later_reversed() {
+    let mut cell = crowded();
+    cell.world.node(1).status = NodeStatus::Gone;
+    cell.world.end(NodeId(1), cell.world.key("me", "db", 0));
+    assert_eq!(cell.review(), "");
+    assert!(cell.why_pending("db").contains("it waits for n1"));
+    cell.world.view.now_ms += REBUILD_AFTER_MS;
+    assert_eq!(cell.review(), "Promote");
+    cell.world.node(1).status = NodeStatus::Live;
+    cell.report(0, 2, CopyState::Serving);
+    cell.report(0, 1, CopyState::Receiving);
+    cell.change_pair(0, PairChange::MarkInSync);
+    assert_eq!(cell.review(), "HandOver(true)");
 }

@@ -78,16 +78,14 @@ fn a_volume_grows_while_mounted_and_takes_200_mib_from_a_task_with_32_mib() {
         assert_io_flusher(&cell, node, cell.mesh_worker_pid(node));
     }
 
-    // Each mount has its own journal thread.
-    let journal_thread = || cell.run_script(&roles.primary, "cat /sys/fs/ext4/loop*/journal_task");
-    let before = journal_thread();
+    let before = cell.wait_task_on(&roles.primary);
     cell.run("h1", &cell.notes_job(", copies = 2, size = '288MiB'"));
     cell.wait("the file system has grown", || {
         let script = format!("df -m --output=avail {} | tail -n 1", cell.mount_point(&roles.primary));
         let free = cell.run_script(&roles.primary, &script);
         if (210..288).contains(&free.trim().parse::<u32>().unwrap()) { Ok(()) } else { Err(free) }
     });
-    assert_eq!(journal_thread(), before, "the file system stays mounted");
+    assert_eq!(cell.wait_task_on(&roles.primary), before, "the task keeps running");
 
     cell.wait_in_sync();
     let begun = Instant::now();

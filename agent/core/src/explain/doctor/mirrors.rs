@@ -51,8 +51,8 @@ fn state(mirror: &TaskMirror) -> Option<Finding> {
             Some(note("volume_resyncing", nodes, text, no_failover, "`covey volume ls` shows the progress"))
         }
         MirrorState::InSync => status.reason.is_some().then(|| {
-            let means = "both copies have all data, but the volumes may not have their full size";
-            note("volume_problem", nodes, text, means, "check the free disk space on both nodes")
+            let means = "both copies have all data, but the volumes may be unable to fail over or to grow";
+            note("volume_problem", nodes, text, means, "`covey nodes` shows the nodes' free resources")
         }),
     }
 }

@@ -67,19 +67,24 @@ fn too_few_nodes(topology: &Topology) -> Option<String> {
     }
 }
 
-/// The placer only measures its own round trips. The difference of two is a lower bound for the round trip between those nodes.
+/// The placer only measures its own round trips. The one between two nodes lies between their difference and their sum.
 fn distance(candidates: &[Candidate]) -> Option<String> {
-    let measured = || candidates.iter().filter_map(|node| Some((node.round_trip_us?, &node.name)));
-    let (near_us, near) = measured().min()?;
-    let (far_us, far) = measured().max()?;
-    let between_us = far_us - near_us;
-    (between_us > MAX_ROUND_TRIP_US).then(|| {
-        format!(
-            "a round trip between {near} and {far} takes at least {} ms; if they hold the two copies, each commit \
-             takes that much longer",
-            between_us / 1000
-        )
-    })
+    let mut measured: Vec<_> =
+        candidates.iter().filter_map(|node| Some((node.round_trip_us?, &node.name))).collect();
+    measured.sort_unstable();
+    let (far_us, far) = measured.pop()?;
+    let (near_us, near) = *measured.first()?;
+    let (next_us, next) = *measured.last()?;
+    let round_trip = if far_us - near_us > MAX_ROUND_TRIP_US {
+        format!("{near} and {far} takes at least {} ms", (far_us - near_us) / 1000)
+    } else if far_us + next_us > MAX_ROUND_TRIP_US {
+        format!("{next} and {far} may take up to {} ms", (far_us + next_us).div_ceil(1000))
+    } else {
+        return None;
+    };
+    Some(format!(
+        "a round trip between {round_trip}; if they hold the two copies, each commit takes that much longer"
+    ))
 }
 
 #[cfg(test)]
@@ -107,6 +112,7 @@ mod tests {
         let warning = |round_trips_us: &[u64]| distance(&cell(round_trips_us).candidates);
         assert!(warning(&[0, 300, 8_000]).is_some_and(|text| text.contains("n0 and n2 takes at least 8 ms")));
         assert_eq!(warning(&[0, 5_000]), None);
-        assert_eq!(warning(&[40_000, 40_300]), None);
+        assert_eq!(warning(&[40_000]), None);
+        assert!(warning(&[40_000, 40_300]).is_some_and(|text| text.contains("may take up to 81 ms")));
     }
 }

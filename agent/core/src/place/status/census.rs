@@ -14,7 +14,7 @@ use model::{
     task::{GateReport, Report, State},
 };
 use placement::{
-    intent::{DesiredJob, Verdict},
+    intent::{DesiredJob, Intent, Verdict},
     plan::{Pending, is_current},
     timed::{self, BlockingRun},
     view::{NodeStatus, NodeView},
@@ -180,9 +180,9 @@ impl Located<'_> {
 }
 
 impl<'a> Census<'a> {
-    /// The ledger's records of the volumes of all jobs.
-    pub(crate) fn volumes(&self) -> &ledger::Volumes {
-        &self.active.intent.volumes
+    /// What the ledger asks for, for all jobs.
+    pub(crate) fn intent(&self) -> &Intent {
+        &self.active.intent
     }
 
     /// For a scheduled run, returns the job that defines the schedule.

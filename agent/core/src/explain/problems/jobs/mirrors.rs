@@ -11,7 +11,7 @@ use crate::explain::mirrors::all_of_job;
 
 impl Job<'_> {
     pub(super) fn mirror_problems(&self) -> [Option<Found>; 2] {
-        let mirrors = all_of_job(self.census.volumes(), self.view, self.key);
+        let mirrors = all_of_job(self.census.intent(), self.view, self.key);
         [self.degraded(&mirrors), self.almost_full(&mirrors)]
     }
 
