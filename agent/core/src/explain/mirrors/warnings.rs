@@ -60,7 +60,7 @@ fn too_few_nodes(topology: &Topology) -> Option<String> {
         )),
         _ if topology.full_nodes == 2 => Some(
             "a cell of two nodes has one voter; if the voter fails, writes to mirrored volumes wait for \
-             `covey cell recover`, so add a third node"
+             `covey cell recover --off`, so add a third node"
                 .into(),
         ),
         _ => None,
