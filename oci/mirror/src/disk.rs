@@ -11,7 +11,7 @@ use std::{
     path::Path,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -41,6 +41,8 @@ pub(crate) struct Disk {
     cached_bytes: AtomicU64,
     /// Whether a flush has failed. The kernel reports a lost write only once, so flushes take turns.
     has_failed: Mutex<bool>,
+    /// Set after each change, and cleared before each flush, so that no flush is skipped wrongly.
+    is_dirty: AtomicBool,
     volatile: Option<Mutex<Volatile>>,
     pub(crate) operations: Operations,
 }
@@ -127,6 +129,7 @@ impl Disk {
             file,
             cached_bytes: 0.into(),
             has_failed: false.into(),
+            is_dirty: true.into(),
             volatile: drops_unflushed.then(Mutex::default),
             operations: Operations::default(),
         };
@@ -166,6 +169,7 @@ impl Disk {
             let before = self.bytes.swap(bytes, Ordering::SeqCst);
             self.file.set_len(bytes).inspect_err(|_| self.bytes.store(before, Ordering::SeqCst))?;
         }
+        self.is_dirty.store(true, Ordering::SeqCst);
         Ok(())
     }
 
@@ -185,6 +189,12 @@ impl Disk {
     }
 
     pub(crate) fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        let written = self.write_to_cache(offset, data);
+        self.is_dirty.store(true, Ordering::SeqCst);
+        written
+    }
+
+    fn write_to_cache(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let _operation = self.operations.begin();
         self.cached_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
         let Some(volatile) = &self.volatile else { return self.file.write_all_at(data, offset) };
@@ -199,6 +209,10 @@ impl Disk {
         let mut has_failed = self.has_failed.lock();
         if *has_failed {
             return Err(Errno::EIO.into());
+        }
+        // After a failover, PostgreSQL flushes a thousand unchanged files, which would take seconds.
+        if !self.is_dirty.swap(false, Ordering::SeqCst) {
+            return Ok(());
         }
         *has_failed = true;
         if let Some(volatile) = &self.volatile {

@@ -4,7 +4,7 @@ use agent_core::place::last_count_change;
 use agent_member::journal::{of_cell, of_job};
 use api::EventRecord;
 use host::{clock, sync::locked};
-use ledger::{Answer, Command, Entry, GangEnd, Ledger, MirrorChange, MirrorStep, PairChange, UpdateStep};
+use ledger::{Answer, Command, Entry, GangEnd, Ledger, UpdateStep};
 use model::ids::NodeId;
 
 use super::PlacerLoop;
@@ -22,7 +22,6 @@ impl PlacerLoop {
         }
         let event = match command {
             Command::Thaw { .. } => Some(of_cell("thawed", "the freeze has expired".into())),
-            Command::Mirror(ref step) => new_role(&self.cell.state(), step),
             _ => self.failed_update(&command).or_else(|| self.ended_attempt(&command)),
         };
         let entry = Entry::new(None, clock::now().wall_ms, command);
@@ -84,19 +83,6 @@ impl PlacerLoop {
         let version = job.record.open_update()?.to.number;
         Some(of_job(kind, &job.key, format!("the update to version {version} {what}: {reason}")))
     }
-}
-
-/// Returns the event to record if the step gives a mirror another primary or secondary.
-fn new_role(ledger: &Ledger, step: &MirrorStep) -> Option<EventRecord> {
-    let MirrorChange::Pair { change, .. } = step.change else { return None };
-    let (key, mirror) = ledger.volumes.mirror(step.id)?;
-    let (kind, role, node) = match change {
-        PairChange::Promote => ("volume_promoted", "primary", mirror.pair.secondary?),
-        PairChange::SetSecondary(node) => ("volume_mirrored", "secondary", node),
-        _ => return None,
-    };
-    let text = format!("{} is now the {role} for the volumes of {key}", ledger.member_name(node));
-    Some(of_job(kind, &key.job, text))
 }
 
 /// Returns an event for each count that an applied entry has changed. The ledger may have granted less than was proposed.

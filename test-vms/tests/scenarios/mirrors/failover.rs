@@ -30,6 +30,15 @@ fn fail_over(database: &Database) -> Duration {
     commit.acknowledged - crashed
 }
 
+/// Makes the next failover include an election.
+fn move_to_placer(database: &Database) {
+    let primary = database.settle().primary;
+    let placer = database.cell.placer(&primary);
+    if placer != primary {
+        database.cell.command(&placer, &format!("volume move db/0 {placer} --timeout 90s"));
+    }
+}
+
 #[testing::needs(root, tools)]
 #[test]
 fn postgres_continues_on_the_secondary_with_every_row() {
@@ -44,7 +53,13 @@ fn postgres_continues_on_the_secondary_with_every_row() {
 #[test]
 fn repeated_failovers_are_timed() {
     let database = Database::start(MirrorCell::new("mirror-timed"));
-    let mut times: Vec<Duration> = (0..rounds(7)).map(|_| fail_over(&database)).collect();
+    let mut times: Vec<Duration> = Vec::new();
+    for round in 0..rounds(7) {
+        if round % 2 == 1 {
+            move_to_placer(&database);
+        }
+        times.push(fail_over(&database));
+    }
     times.sort();
     println!(
         "from the crash to the first commit elsewhere: median {:.1?} of {times:.1?}",
