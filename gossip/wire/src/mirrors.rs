@@ -35,6 +35,7 @@ pub enum MirrorResponse {
 
 /// Where a secondary's process accepts its primary.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(with = "String")]
 pub struct Endpoint {
     /// An address inside the mesh.
     pub address: SocketAddr,
