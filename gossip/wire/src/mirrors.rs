@@ -35,9 +35,9 @@ pub enum MirrorResponse {
 
 /// Where a secondary's process accepts its primary.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(with = "String")]
 pub struct Endpoint {
     /// An address inside the mesh.
+    #[schemars(with = "String")]
     pub address: SocketAddr,
     /// Both processes prove that they know this secret.
     pub secret: [u8; 32],

@@ -122,6 +122,15 @@ impl<'a> Needs<'a> {
         unmet(self.mirrored, self.intent, node)
     }
 
+    /// Whether plain volumes occupy the mount point. The placer sets them aside, but only on nodes other than the primary's.
+    fn has_old_volumes(&self, id: NodeId, node: &NodeView) -> bool {
+        let key = &self.mirrored.key;
+        let held =
+            node.info.as_ref().and_then(|info| info.volumes.get(&key.job.to_string())?.get(&key.index));
+        id != self.mirrored.mirror.pair.primary
+            && held.is_some_and(|held| held.mirror.is_none() && !held.names.is_empty())
+    }
+
     fn reached_limit(&self, id: NodeId) -> Option<Infeasible> {
         let node = self.view.nodes.get(&id)?;
         let limit = self.limits.iter().find(|limit| {

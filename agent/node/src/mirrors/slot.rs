@@ -54,6 +54,8 @@ pub(super) struct State {
     /// The end of the last process, if `failure` has accounted for it.
     pub(super) last_end: Option<End>,
     pub(super) step_problem: Option<String>,
+    /// When the first of the failed attempts to mount was made.
+    pub(super) mount_failing_since: Option<Instant>,
     pub(super) size_problem: Option<String>,
 }
 
