@@ -105,6 +105,10 @@ async fn execute(
     let access = authorization::Access::new(&server.common.cell, &client, &request.call, &action);
     let checked = access.check().await;
     let mut entry = audit::PendingEntry::new(&server.audit, &client, &action);
+    // The placer checks the rights for a change, so it is too early to record one as allowed.
+    if request.call.metadata().route == Kind::Change {
+        entry.defer();
+    }
     let cx = Context::new(&server.common, request, stamp);
     let mut result = match checked.and_then(|()| entry.begin()) {
         Ok(()) => tokio::select! {

@@ -38,6 +38,13 @@ impl<'a> PendingEntry<'a> {
         PendingEntry { audit, audited: action.verb.audited(), report }
     }
 
+    /// Records the request only when its outcome is known, even if its verb is audited at the start.
+    pub(crate) fn defer(&mut self) {
+        if self.audited == Audited::AtStart {
+            self.audited = Audited::AtEnd;
+        }
+    }
+
     /// Called once the request is authorized. Refuses the request if it cannot be recorded.
     pub(crate) fn begin(&mut self) -> Result<(), Refusal> {
         if self.audited != Audited::IfDenied {
