@@ -3,6 +3,8 @@
 pub mod promotion;
 pub mod warnings;
 
+use std::collections::BTreeSet;
+
 use api::documents::mirrors::{MirrorState, MirrorStatus, TaskMirror};
 use ledger::{Ledger, Mirror, Volumes};
 use model::{
@@ -114,10 +116,17 @@ pub fn of_task(core: &PlacerCore, job: &JobKey, index: u32) -> Option<TaskMirror
     Some(document(&key, ledger.volumes.get(&key)?.mirror.as_ref()?, intent, view))
 }
 
-/// The mirrored volumes of a job's tasks, starting with those that need attention.
+/// The mirrored volumes that a job's tasks own or share, starting with those that need attention.
 pub fn of_job(core: &PlacerCore, job: &JobKey) -> Vec<TaskMirror> {
     let Some((intent, view)) = core.view() else { return Vec::new() };
-    let mut mirrors = all_of_job(intent, view, job);
+    let templates = intent.jobs.get(job).into_iter().flat_map(|wanted| wanted.templates());
+    let sharing = templates.filter(|task| task.container.volumes_of.is_some());
+    let holders: BTreeSet<VolumeKey> = sharing.map(|task| task.container.volume_key(job, 0)).collect();
+    let shared = holders
+        .iter()
+        .filter(|key| key.job != *job)
+        .filter_map(|key| Some(document(key, intent.volumes.get(key)?.mirror.as_ref()?, intent, view)));
+    let mut mirrors = worst_first(all_of_job(intent, view, job).into_iter().chain(shared));
     mirrors.truncate(MAX_OF_JOB);
     mirrors
 }
