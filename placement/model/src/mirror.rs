@@ -51,6 +51,8 @@ pub struct CopyReport {
     pub resync_percent: Option<u8>,
     /// Why the copy has failed, cannot grow, or cannot reach the other copy.
     pub problem: Option<String>,
+    /// A container image that a secondary still lacks to run the tasks: its name, and why the fetch fails if it does.
+    pub awaited_image: Option<String>,
 }
 
 /// What a node does with a copy.

@@ -83,6 +83,7 @@ fn report_change(view: &mut View, before: &Mirror, after: &Mirror) {
             used_percent: None,
             resync_percent: None,
             problem: None,
+            awaited_image: None,
         });
     }
 }

@@ -14,7 +14,7 @@ use model::{
 use super::{
     MirrorState,
     fit::{Claim, Needs, has_task, unmet},
-    has_state, health, node_name, standby,
+    has_state, health, live_copy, node_name, standby,
 };
 use crate::{
     intent::{DesiredJob, Intent, Mirrored},
@@ -79,12 +79,27 @@ pub(super) fn obstacle(needs: &Needs<'_>, claim: &Claim, leaving: &BTreeSet<Mirr
     if !has_state(view, mirror.pair.primary, mirror.id, CopyState::Serving) {
         return Some(Infeasible::Handover(format!("its volumes are not mounted on {primary} yet")));
     }
+    if let Some(reason) = wait_for_image(mirrored, view) {
+        return Some(Infeasible::Handover(reason));
+    }
     let node = view.nodes.get(&mirror.pair.primary).filter(|node| !node.is_overdue(view.wall_ms))?;
     let running = mirrored.tasks.keys().filter_map(|task| node.tasks.get(task));
     let mut jobs = BTreeSet::new();
     running
         .filter(|copy| is_up(node, copy) && jobs.insert(copy.key.uid))
         .find_map(|copy| must_stay_up(needs, node, needs.intent.by_uid(copy.key.uid)?, leaving))
+}
+
+/// Why stopping the tasks now would leave them down during a fetch. Tasks that do not run lose nothing, and those
+/// on a node that is past its drain deadline must leave anyway.
+pub(super) fn wait_for_image(mirrored: &Mirrored, view: &View) -> Option<String> {
+    let mirror = &mirrored.mirror;
+    let target = mirror.pair.secondary.filter(|_| !mirror.handing_over)?;
+    let image = live_copy(view, target, mirror.id)?.awaited_image.as_ref()?;
+    let node = view.nodes.get(&mirror.pair.primary).filter(|node| !node.is_overdue(view.wall_ms))?;
+    let runs = mirrored.tasks.keys().filter_map(|task| node.tasks.get(task)).any(|copy| is_up(node, copy));
+    let name = node_name(view, target);
+    runs.then(|| format!("the handover waits until {name} has fetched the container image {image}"))
 }
 
 fn is_up(node: &NodeView, copy: &Report) -> bool {

@@ -12,7 +12,7 @@ use model::{ids::NodeId, job::quantity::format_bytes, mirror::CopyState};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{fit::Needs, is_lost, live_copy, live_node, standby, start_problem};
+use super::{fit::Needs, handover, is_lost, live_copy, live_node, standby, start_problem};
 use crate::{
     intent::{Intent, Mirrored},
     view::{NodeStatus, View},
@@ -61,7 +61,10 @@ pub fn health(mirror: &Mirror, intent: &Intent, view: &View) -> MirrorHealth {
             let mirrored = intent.volumes.mirror(mirror.id).and_then(|(key, _)| intent.mirrors.get(key));
             let failover = mirrored.and_then(|it| failover_problem(it, intent, view));
             let growth = mirrored.and_then(|it| growth_problem(it, intent, view));
-            let all: Vec<String> = [failover, growth, problem].into_iter().flatten().collect();
+            let image = mirrored.and_then(|it| {
+                handover::wait_for_image(it, view).filter(|_| handover::is_wanted(it, intent, view))
+            });
+            let all: Vec<String> = [image, failover, growth, problem].into_iter().flatten().collect();
             (MirrorState::InSync, (!all.is_empty()).then(|| all.join("; ")))
         }
         None if progress.is_some() => (MirrorState::Resyncing, problem),

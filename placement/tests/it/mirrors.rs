@@ -121,6 +121,7 @@ impl Cell {
             used_percent: None,
             resync_percent: None,
             problem: None,
+            awaited_image: None,
         });
         copies.last_mut().unwrap()
     }

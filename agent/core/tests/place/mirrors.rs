@@ -68,6 +68,7 @@ fn a_new_placer_promotes_when_it_gives_up_the_primary_and_repeats_a_lost_proposa
         used_percent: None,
         resync_percent: None,
         problem: None,
+        awaited_image: None,
     });
     let session = SessionId { placer: 1, agent: 1 };
     let message = Box::new(FromAgent { session, number: 0, report: node.full(), profiles: Vec::new() });

@@ -1,15 +1,15 @@
 //! Keeps a job's container images ready on its secondary, so that a failover waits for no registry
-//! (PROTOCOL mirror-placement).
+//! (PROTOCOL mirror-placement). A handover waits until they are (PROTOCOL mirror-handover).
 
-use std::{collections::BTreeMap, future::pending, time::Duration};
+use std::{collections::BTreeSet, future::pending, time::Duration};
 
 use agent_images::{FetchPhase, own_manifest};
 use agent_member::retry::Retry;
-use model::image::Pinned;
+use model::{image::Pinned, job::document::task_tables};
 use oci_image::content::Lease;
 use tokio::time::sleep;
 
-use super::{Mirrors, slot::Slot};
+use super::{Mirrors, reconcile::MAX_PROBLEM_CHARS, slot::Slot};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -17,8 +17,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 struct Wanted {
     /// The owner whose ceiling the images count against.
     tenant: Option<String>,
-    /// The pinned digest of each image, by name.
-    images: BTreeMap<String, String>,
+    /// The name and pinned digest of each image of the jobs that own or share the volumes.
+    images: BTreeSet<(String, String)>,
 }
 
 impl Mirrors {
@@ -41,6 +41,21 @@ impl Mirrors {
         }
     }
 
+    /// Keeps a new agent's first report from allowing a handover before the prefetch has checked the images.
+    pub(super) fn assume_images_missing(&self, slot: &Slot) {
+        let first = self.wanted_images(slot).images.into_iter().next().map(|(name, _)| name);
+        self.report_awaited(slot, first.as_deref());
+    }
+
+    fn report_awaited(&self, slot: &Slot, image: Option<&str>) {
+        let image: Option<String> = image.map(|text| text.chars().take(MAX_PROBLEM_CHARS).collect());
+        let mut state = slot.state();
+        if state.awaited_image != image {
+            state.awaited_image = image;
+            self.shared.changed.notify_one();
+        }
+    }
+
     fn wanted_images(&self, slot: &Slot) -> Wanted {
         let ledger = self.cell.state();
         let found = ledger
@@ -48,11 +63,15 @@ impl Mirrors {
             .mirror(slot.id)
             .filter(|(_, mirror)| mirror.pair.secondary == Some(self.cell.me()));
         let Some((key, _)) = found else { return Wanted::default() };
-        let job = ledger.jobs.get(&key.job).filter(|job| !job.stopped);
-        Wanted {
-            tenant: ledger.node_ceilings(&key.job.owner).map(|_| key.job.owner.clone()),
-            images: job.map(|job| job.images.clone()).unwrap_or_default(),
+        let mut images = BTreeSet::new();
+        for (job, record) in ledger.jobs_of(&key.job.owner).filter(|(_, record)| !record.stopped) {
+            let mut tables = task_tables(&record.document);
+            let shares = key.index == 0 && tables.any(|table| table["volumes_of"] == *key.job.name);
+            if *job == key.job || shares && record.desired_indexes().next().is_some() {
+                images.extend(record.images.clone());
+            }
         }
+        Wanted { tenant: ledger.node_ceilings(&key.job.owner).map(|_| key.job.owner.clone()), images }
     }
 
     /// Provides the images, and protects them from garbage collection until the future is dropped.
@@ -61,17 +80,21 @@ impl Mirrors {
         let mut retry = Retry::new(&self.journal, what, RETRY_INTERVAL);
         let mut lease = self.images.store().lease();
         for (name, pinned) in &wanted.images {
-            while let Err(why) = self.provide_image(wanted, name, Pinned(pinned), &mut lease).await {
+            self.report_awaited(slot, Some(name.as_str()));
+            while let Err(why) = self.provide_image(slot, wanted, name, Pinned(pinned), &mut lease).await {
+                self.report_awaited(slot, Some(format!("{name} ({why})").as_str()));
                 let pause = retry.failed(why);
                 sleep(pause).await;
             }
             retry.reset();
         }
+        self.report_awaited(slot, None);
         pending().await
     }
 
     async fn provide_image(
         &self,
+        slot: &Slot,
         wanted: &Wanted,
         name: &str,
         pinned: Pinned<'_>,
@@ -90,6 +113,10 @@ impl Mirrors {
         let mut phase = charged.fetch(name, digest);
         loop {
             let current = phase.borrow_and_update().clone();
+            if let FetchPhase::Waiting(error) = &current {
+                let why = images.public_text(&error.to_string());
+                self.report_awaited(slot, Some(format!("{name} ({why})").as_str()));
+            }
             match current {
                 FetchPhase::Done(_) => break,
                 FetchPhase::Failed(error) => return Err(images.public_text(&error.to_string())),

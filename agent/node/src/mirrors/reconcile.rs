@@ -32,7 +32,7 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(5);
 const FAILURE_MEMORY: Duration = Duration::from_secs(30);
 /// A primary that cannot mount for this long counts as failed, although it keeps trying.
 const MOUNT_PATIENCE: Duration = Duration::from_secs(30);
-const MAX_PROBLEM_CHARS: usize = 300;
+pub(super) const MAX_PROBLEM_CHARS: usize = 300;
 
 /// Delays the repetition of a step, but never a different step.
 struct Pacing {
@@ -97,6 +97,7 @@ impl Mirrors {
         }
         slot.state().note = note;
         slot.state().has_directory = true;
+        self.assume_images_missing(slot);
         // A process that does not respond must not keep the agent from starting.
         self.observe(slot, slot.dir.status().ok()).map(drop)
     }
@@ -185,6 +186,8 @@ impl Mirrors {
             used_percent: point.filter(|_| is_serving).and_then(|point| mirrored::used_percent(&point)),
             resync_percent: status.as_ref().and_then(|status| status.resync_percent),
             problem: problem(slot, &facts, status),
+            // `State::current_report` adds it.
+            awaited_image: None,
         };
         if stage != Some(Stage::Building) {
             self.publish(slot, report);

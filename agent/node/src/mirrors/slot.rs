@@ -57,12 +57,15 @@ pub(super) struct State {
     /// When the first of the failed attempts to mount was made.
     pub(super) mount_failing_since: Option<Instant>,
     pub(super) size_problem: Option<String>,
+    /// The container image that the prefetch is waiting for.
+    pub(super) awaited_image: Option<String>,
 }
 
 impl State {
     /// The reconciler's last report, unless the disk hangs. The reconciler may then be waiting for that disk too.
     pub(super) fn current_report(&self) -> Option<CopyReport> {
         let mut report = self.report.clone()?;
+        report.awaited_image.clone_from(&self.awaited_image);
         if self.status.as_ref().is_some_and(|status| status.stalled) {
             report.state = CopyState::Failed;
             report.problem = Some("its disk does not respond".to_owned());

@@ -42,6 +42,42 @@ fn a_drain_waits_for_the_only_in_sync_copy_past_its_deadline_and_for_a_stopped_j
     assert_eq!(cell.review(), "HandOver(true)");
 }
 
+/// n1 is drained while n2 fetches the container image.
+fn drained_during_a_fetch() -> Cell {
+    let mut cell = Cell::in_sync(json!({}));
+    cell.report(0, 2, CopyState::Receiving).awaited_image = Some("pg:1".into());
+    assert_eq!(cell.health().reason, None);
+    cell.world.node(1).draining = true;
+    assert_eq!(cell.review(), "");
+    cell
+}
+
+#[test]
+fn a_handover_waits_for_the_container_image() {
+    let mut cell = drained_during_a_fetch();
+    let reason = "until n2 has fetched the container image pg:1";
+    assert_eq!(cell.nodes_of("db"), [1]);
+    assert!(blockers(&cell).contains(reason));
+    assert!(cell.health().reason.is_some_and(|text| text.contains(reason)));
+    cell.report(0, 2, CopyState::Receiving);
+    assert_eq!(cell.review(), "HandOver(true)");
+}
+
+#[test]
+fn a_failover_does_not_wait_for_the_container_image() {
+    let mut cell = drained_during_a_fetch();
+    cell.world.node(1).status = NodeStatus::Gone;
+    assert_eq!(cell.review(), "Promote");
+}
+
+#[test]
+fn a_stopped_job_does_not_wait_for_the_container_image() {
+    let mut cell = drained_during_a_fetch();
+    cell.world.entry(Command::Stop { job: job("me", "db"), index: None });
+    cell.settle();
+    assert_eq!(cell.review(), "HandOver(true)");
+}
+
 #[test]
 fn handovers_share_the_disruption_budget() {
     let mut cell = Cell::of(three());

@@ -39,6 +39,7 @@ fn copy(state: CopyState) -> CopyReport {
         used_percent: None,
         resync_percent: None,
         problem: None,
+        awaited_image: None,
     }
 }
 

@@ -119,7 +119,7 @@ async fn until_primary(
 fn current_step(status: &MirrorStatus, target: &str) -> String {
     if status.secondary.as_deref() != Some(target) {
         format!("waiting until {target} can take a copy")
-    } else if status.state.is(MirrorState::InSync) {
+    } else if status.state.is(MirrorState::InSync) && status.reason.is_none() {
         format!("waiting for the task to stop on {}, so that {target} can take over", status.primary)
     } else {
         format!("the volumes are {}", status.summary())
