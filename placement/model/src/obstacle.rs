@@ -483,7 +483,13 @@ impl Obstacle {
 
     fn no_room_for_image(&self, f: &mut fmt::Formatter<'_>, bytes: u64) -> fmt::Result {
         let size = format_amount(DISK, bytes);
-        write!(f, "disk: its mirrored volumes need {size}, which is not free on {}", self.names())
+        let default = format_amount(DISK, crate::mirror::DEFAULT_VOLUME_BYTES);
+        write!(
+            f,
+            "disk: its mirrored volumes need {size}, which is not free on {}; free some space, or give new \
+             volumes a smaller `size` (the default is {default} each)",
+            self.names()
+        )
     }
 
     fn unheard(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

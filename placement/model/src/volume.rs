@@ -76,16 +76,16 @@ impl UnavailableVolume {
         };
         let promote = match self.cause {
             Unavailability::OutOfSync => Some(way(
-                format!("covey volume promote {key} --accept-loss"),
-                "continue with the other copy, and lose what was written since it fell out of sync".into(),
+                format!("covey volume promote {key}"),
+                "show the other copy's age; with --accept-loss, use it and lose the newer writes".into(),
             )),
             Unavailability::PartlyMirrored => Some(way(
-                format!("covey volume promote {key} --accept-loss"),
-                "continue with the other copy, without the data that is not mirrored".into(),
+                format!("covey volume promote {key}"),
+                "check the other copy; with --accept-loss, use it without the unmirrored data".into(),
             )),
             Unavailability::InDoubt => Some(way(
-                format!("covey volume promote {key} --on NODE --accept-loss"),
-                "continue with the copy on that node, and lose what only the other copy has".into(),
+                format!("covey volume promote {key} --on NODE"),
+                "check that copy; with --accept-loss, use it and lose what only the other has".into(),
             )),
             _ => None,
         };

@@ -103,16 +103,19 @@ fn growth_problem(mirrored: &Mirrored, intent: &Intent, view: &View) -> Option<S
     Some(format!("they cannot grow to {size} until {node} has more free disk space"))
 }
 
-/// The name of a node, or its id if it was removed.
+/// The name of a node, or a description if it was removed.
 pub fn node_name(view: &View, node: NodeId) -> String {
-    view.nodes.get(&node).map_or_else(|| node.to_string(), |node| node.name.clone())
+    view.nodes.get(&node).map_or_else(|| "a removed node".to_string(), |node| node.name.clone())
 }
 
 /// Why the copies cannot be in sync at present.
 fn defect(mirror: &Mirror, view: &View) -> Option<String> {
     let pair = &mirror.pair;
     if let Some(defect) = copy_defect(mirror, view, pair.primary, "primary") {
-        return Some(defect);
+        return Some(match usable_former_copy(mirror, view) {
+            Some(name) => format!("{defect}; {name} has an older copy that `covey volume promote` can use"),
+            None => defect,
+        });
     }
     if pair.in_doubt {
         return Some("it is not known which copy is newer, because the cell was recovered; writes may wait until each \
@@ -123,6 +126,14 @@ fn defect(mirror: &Mirror, view: &View) -> Option<String> {
         let is_usable = live_copy(view, secondary, mirror.id).is_some_and(|copy| copy.consistent);
         (pair.in_sync && !is_usable)
             .then(|| format!("{} has not reported a complete copy", node_name(view, secondary)))
+    })
+}
+
+/// The name of a replaced secondary's node that still has a complete copy.
+fn usable_former_copy(mirror: &Mirror, view: &View) -> Option<String> {
+    mirror.former.keys().find_map(|node| {
+        let copy = live_copy(view, *node, mirror.id)?;
+        (copy.consistent && copy.state != CopyState::Failed).then(|| node_name(view, *node))
     })
 }
 

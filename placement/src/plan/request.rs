@@ -352,6 +352,13 @@ impl<'a> Request<'a> {
         let scope = self.scope.unwrap_or_else(|| RowSet::all(&nodes.table));
         let mut all = nodes.obstacles_on(&mut self.search, &scope);
         self.obstacles.into_iter().for_each(|obstacle| all.merge(obstacle));
-        Arc::new(all.into_list())
+        let mut all = all.into_list();
+        // Summaries show only the first obstacle, and the place of the data does not explain the wait.
+        if all.iter().any(|it| matches!(it.reason, Infeasible::Volume { .. })) {
+            all.sort_by_key(|it| {
+                !matches!(it.reason, Infeasible::NoRoomForDiskImage { .. } | Infeasible::CannotMirror(_))
+            });
+        }
+        Arc::new(all)
     }
 }

@@ -84,6 +84,9 @@ fn of_mirror(cell: &Forecast, mirrored: &Mirrored, lost: &BTreeSet<NodeId>) -> O
         (VolumeRisk::Degraded, format!("{secondary} has every acknowledged write, but {problem}"))
     } else {
         let when = if cell.intent.freeze.is_some() { " when the freeze ends" } else { "" };
-        (VolumeRisk::FailsOver, format!("{secondary} takes over{when}, with every acknowledged write"))
+        (
+            VolumeRisk::FailsOver,
+            format!("the task restarts on {secondary}{when}, with every acknowledged write"),
+        )
     })
 }

@@ -250,9 +250,10 @@ impl CopyGuard {
     fn grow(&self) -> io::Result<()> {
         let bytes = self.slot.dir.status()?.bytes;
         self.slot.file_system.grow(bytes).map_err(|error| match error.kind() {
-            ErrorKind::PermissionDenied => {
-                io::Error::new(error.kind(), "the volumes cannot grow until the agent has CAP_SYS_RESOURCE")
-            }
+            ErrorKind::PermissionDenied => io::Error::new(
+                error.kind(),
+                "the file system keeps its old size until the agent has CAP_SYS_RESOURCE",
+            ),
             _ => io::Error::other(format!("cannot grow the file system: {error}")),
         })?;
         self.slot.set(|state| &mut state.grown_bytes, bytes);

@@ -59,6 +59,8 @@ pub(crate) struct Removal<'a> {
     /// The primary's node, if all volumes of a mirror are deleted. The ledger then has each node discard its copy, so no
     /// node has to be reachable.
     discarded_on: Option<NodeId>,
+    /// The responding nodes that discard a disk image, and what each image holds and occupies.
+    disk_images: Vec<(NodeId, VolumeList)>,
 }
 
 impl<'a> Removal<'a> {
@@ -144,7 +146,20 @@ impl<'a> Removal<'a> {
         let outside_cell =
             ledger.volumes.get(&key).filter(|record| !ledger.roster.contains_key(&record.copy.node));
         let name_outside_cell = outside_cell.map(|record| record.node_name.clone());
-        Ok(Removal { local_volumes, cx, of, answers, recorded, name_outside_cell, discarded_on })
+        let responds = |node: &NodeId| {
+            let name = cx.cell.name(*node);
+            ledger.roster.contains_key(node) && answers.missing.iter().all(|(silent, _)| *silent != name)
+        };
+        let discarded = ledger.volumes.get(&key).filter(|_| discarded_on.is_some());
+        let mut disk_images = Vec::new();
+        if let Some(record) = discarded
+            && let Some(mirror) = &record.mirror
+        {
+            let image =
+                VolumeList { names: record.copy.names.iter().cloned().collect(), bytes: mirror.bytes };
+            disk_images.extend(mirror.holders().filter(responds).map(|node| (node, image.clone())));
+        }
+        Ok(Removal { local_volumes, cx, of, answers, recorded, name_outside_cell, discarded_on, disk_images })
     }
 
     /// What [`Self::carry_out`] would delete.
@@ -222,7 +237,14 @@ impl<'a> Removal<'a> {
             names: found.names,
             freed_bytes: found.bytes,
         };
-        let items: Vec<_> = self.by_node().into_iter().map(item).collect();
+        let mut all = self.by_node();
+        for (node, image) in &self.disk_images {
+            match all.iter_mut().find(|(other, _)| other == node && Some(*node) == self.discarded_on) {
+                Some((_, found)) => found.bytes = image.bytes,
+                None => all.push((*node, image.clone())),
+            }
+        }
+        let items: Vec<_> = all.into_iter().map(item).collect();
         let freed_bytes = items.iter().map(|item| item.freed_bytes).sum();
         let mut missing: Vec<String> = self.answers.missing.iter().map(|(node, _)| node.clone()).collect();
         missing.sort();

@@ -72,8 +72,9 @@ pub(crate) fn volumes(item: &Volumes) -> String {
     lines += &fact("size", known((!item.unreported).then_some(of.bytes), bytes));
     lines += &fact("node", format!("{} ({state})", item.node));
     if let Some(mirror) = &item.mirror {
-        let used = mirror.used_percent.map(|used| format!(", {used} % used")).unwrap_or_default();
-        lines += &fact("capacity", bytes(mirror.size_bytes) + &used);
+        let used =
+            mirror.used_percent.map(|used| format!("; its file system is {used} % full")).unwrap_or_default();
+        lines += &fact("disk", format!("image of {}{used}", bytes(mirror.size_bytes)));
         lines += &fact("mirror", mirror.summary());
         lines.extend(mirror.moving_to.iter().map(|node| fact("moving", format!("to {node}"))));
     }

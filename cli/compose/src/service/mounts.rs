@@ -202,14 +202,24 @@ impl Service<'_> {
         if !is_first_mount || is_mirrored {
             return Ok(name);
         }
-        self.remark(
-            mount.at,
-            format!(
-                "{shown} is stored in the volume `{name}` on one node, so `{}` stays on that node",
-                self.name
-            ),
-        );
+        self.remark(mount.at, format!("{shown} is stored in the volume `{name}`{}", self.on_one_node()));
         Ok(name)
+    }
+
+    /// How the remark about a volume without `copies` ends.
+    fn on_one_node(&self) -> String {
+        format!(" on one node, so `{}` stays on that node", self.name)
+    }
+
+    /// Corrects the remarks about volumes without `copies`, once it is known that they share a disk image.
+    pub(crate) fn remark_on_mirroring(&mut self, is_holder: bool) {
+        let ending = self.on_one_node();
+        let cost = if is_holder { " and adds its `size` (4GiB by default) to both copies" } else { "" };
+        for remark in &mut self.job.remarks {
+            if let Some(start) = remark.text.strip_suffix(ending.as_str()) {
+                remark.text = format!("{start}, which is mirrored too{cost}");
+            }
+        }
     }
 
     fn named(&mut self, mount: &Mount<'_>, name: &str, project: &mut Project<'_>) -> Result {

@@ -51,6 +51,7 @@ pub(super) fn adapt(service: &mut Service<'_>, holder: &str, project: &Project<'
         );
     }
     let is_holder = service.job.name == holder;
+    service.remark_on_mirroring(is_holder);
     let volumes = service.job.document.pointer_mut("/task/volumes").and_then(Value::as_array_mut);
     for volume in volumes.into_iter().flatten().filter_map(Value::as_object_mut) {
         volume.remove("stay");

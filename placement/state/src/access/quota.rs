@@ -455,6 +455,9 @@ impl QuotaReason {
                 if *band != Band::Free {
                     hint.push_str("; `band = \"free\"` needs no quota");
                 }
+                if name == DISK {
+                    hint.push_str("; a volume with `copies = 2` counts twice");
+                }
                 if *is_estimate {
                     let initial = show(INITIAL_REQUEST.get(name));
                     hint = format!(

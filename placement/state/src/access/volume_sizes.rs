@@ -70,6 +70,10 @@ impl Ledger {
             let special = special.filter(|index| **index < old.max_count().min(new.max_count()));
             let special = special.map(|index| (old.template(*index), new.template(*index)));
             for (before, after) in special.chain([(&old.task, &new.task)]) {
+                // The old size may never have been allocated, so `check_image_sizes` looks at the disk image.
+                if before.container.mirror_bytes().is_some() && after.container.mirror_bytes().is_some() {
+                    continue;
+                }
                 let sizes = volume_sizes(after);
                 for (name, was) in volume_sizes(before) {
                     if sizes.get(&name).is_some_and(|size| *size < was) {

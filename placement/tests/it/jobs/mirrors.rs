@@ -29,8 +29,8 @@ fn copies_are_refused_where_they_cannot_work() {
         assert!(error.contains("copies") && error.contains(reason), "{error}");
     };
     for (mut volume, reason) in [
-        (json!({"name": "a", "copies": 0}), "from 1 to 2"),
-        (json!({"name": "a", "copies": 3}), "from 1 to 2"),
+        (json!({"name": "a", "copies": 0}), "must be 1 or 2"),
+        (json!({"name": "a", "copies": 3}), "must be 1 or 2"),
         (json!({"name": "a", "copies": "two"}), "whole number"),
         (json!({"name": "a", "copies": 2, "on_node_loss": "empty"}), "on_node_loss"),
         (json!({"tmpfs": "1MiB", "copies": 2}), "kind of volume"),

@@ -57,7 +57,7 @@ fn why_offers_an_out_of_sync_copy_as_a_way_out() {
     cell.change_pair(0, PairChange::MarkOutOfSync);
     cell.world.node(1).status = NodeStatus::Gone;
     let fixes = cell.world.why("me", "db", Some(0)).fixes;
-    assert!(fixes.iter().any(|fix| fix.command == "covey volume promote me/db/0 --accept-loss"), "{fixes:?}");
+    assert!(fixes.iter().any(|fix| fix.command == "covey volume promote me/db/0"), "{fixes:?}");
 }
 
 #[test]
@@ -90,18 +90,6 @@ fn sidecars_and_tasks_that_share_the_volumes_follow() {
     assert_eq!(["db", "dump", "side"].map(|name| cell.nodes_of(name)), [[1]; 3]);
     cell.change_pair(0, PairChange::Promote);
     assert_eq!(["db", "dump", "side"].map(|name| cell.nodes_of(name)), [[2]; 3]);
-}
-
-#[test]
-fn an_alloc_follows_the_volumes_of_its_task() {
-    let mut cell = Cell::of(three());
-    cell.world.submit("me", "slot", json!({"kind": "alloc", "task": {"cpu": 1, "memory": "1GiB"}}));
-    cell.world.submit("me", "db", database(json!({"alloc": "slot"})));
-    cell.create(0, 1);
-    cell.resync(0, 2);
-    assert_eq!(["slot", "db"].map(|name| cell.nodes_of(name)), [[1]; 2]);
-    cell.change_pair(0, PairChange::Promote);
-    assert_eq!(["slot", "db"].map(|name| cell.nodes_of(name)), [[2]; 2]);
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! The ledger never loses track of a mirrored volume, and discards a copy only when that is safe.
 
 use ledger::{
-    Answer, Command, Mirror, MirrorChange, MirrorStep, PairChange, UpdateVerb, VolumeChange, VolumeCopy,
-    VolumeStep, VolumeUpdate, Volumes, WorkerStep, mirrors::MAX_TENANT_MIRRORS,
+    Answer, Command, Mirror, MirrorChange, MirrorStep, PairChange, UpdateStep, UpdateVerb, VolumeChange,
+    VolumeCopy, VolumeStep, VolumeUpdate, Volumes, WorkerStep, mirrors::MAX_TENANT_MIRRORS,
 };
 use model::{ids::NodeId, mirror::MirrorId, resources::DISK, volume::VolumeKey};
 use serde_json::{Value, json};
@@ -184,18 +184,29 @@ fn sized(sizes: &[&str]) -> Value {
 }
 
 #[test]
-fn both_copies_count_and_only_a_rollback_lowers_a_size() {
+fn both_copies_count_and_only_a_rollback_goes_below_the_disk_image() {
     let mut world = in_sync();
     let smaller = run("ann", "db", sized(&["1GiB", "512MiB"]));
     assert!(refusal(&mut world, smaller.clone()).contains("cannot shrink below 2"));
     world.submit("ann", "db", sized(&["1GiB", "1GiB"]));
-    let demand = world.ledger.jobs.get(&job("ann", "db")).unwrap().demand(3);
+    let first = world.ledger.jobs[&job("ann", "db")].clone();
+    let step = UpdateStep::Passed { version: first.version };
+    world.entry(Command::StepUpdate { uid: first.uid, update: 0, seq: 0, step });
+    let demand = first.demand(3);
     assert_eq!(demand.values().map(|sum| sum.get(DISK)).sum::<u64>(), 4 << 30);
-    assert!(refusal(&mut world, smaller).contains("`logs`"));
+    assert!(refusal(&mut world, smaller).contains("cannot shrink below 2"));
     world.submit("ann", "db", sized(&["2GiB", "1GiB"]));
     world.entry(command(MirrorChange::Grow(3 << 30)));
     world.entry(Command::ControlUpdate { job: job("ann", "db"), verb: UpdateVerb::Rollback { to: None } });
     world.submit("ann", "db", sized(&["1GiB"]));
+}
+
+#[test]
+fn a_size_that_was_never_allocated_can_be_lowered() {
+    for mut world in [three(), in_sync()] {
+        world.submit("ann", "db", sized(&["300GiB", "1GiB"]));
+        assert!(world.ledger.try_command(0, run("ann", "db", sized(&["1GiB", "1GiB"]))).is_ok());
+    }
 }
 
 #[test]

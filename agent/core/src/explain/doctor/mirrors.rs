@@ -52,7 +52,9 @@ fn state(mirror: &TaskMirror) -> Option<Finding> {
         }
         MirrorState::InSync => status.reason.is_some().then(|| {
             let means = "both copies have all data, but the volumes may be unable to fail over or to grow";
-            note("volume_problem", nodes, text, means, "`covey nodes` shows the nodes' free resources")
+            let hint = "make room on a node that lacks it, or lower a `size` that does not fit; \
+                        if an agent lacks a capability, grant it and restart that agent; covey then tries again";
+            note("volume_problem", nodes, text, means, hint)
         }),
     }
 }

@@ -168,6 +168,11 @@ impl Copies<'_> {
         if self.mirror.pair.in_doubt {
             return format!("{age}; any newer data in the other copies will be overwritten");
         }
+        if !self.view.nodes.contains_key(&self.mirror.pair.primary) {
+            return format!(
+                "{age}; promoting it loses all writes since then, which only the removed node has"
+            );
+        }
         let primary = node_name(self.view, self.mirror.pair.primary);
         format!(
             "{age}; promoting it loses all writes since then, and the newer data on {primary} will be overwritten"

@@ -96,6 +96,7 @@ pub(super) fn main_obstacle<'a>(task: &Counted<'a>) -> Option<&'a Obstacle> {
             | Infeasible::Alloc(_)
             | Infeasible::GangTooLarge { .. }
             | Infeasible::NoMatchingNode { .. }
+            | Infeasible::NoRoomForDiskImage { .. }
             | Infeasible::Volume { .. }
             | Infeasible::VolumeUnavailable(_) => 0,
             Infeasible::InsufficientResource { .. } if obstacle.reason.is_permanent() => 1,

@@ -66,7 +66,8 @@ async fn remove(node: String, force: bool, session: &Session) -> Result<(), Fail
         if !done.volumes.is_empty() {
             text += &format!(
                 "\nThese tasks have their volumes on that machine, and do not start without them: {}\n\
-                 `covey why` shows how to restore a backup, or to start with empty volumes.",
+                 `covey why` shows how to restore a backup, or to start with empty volumes.\n\
+                 If a mirrored volume has an older copy, `covey volume promote JOB/INDEX` can use that.",
                 printable(&done.volumes.join(", "))
             );
         }

@@ -35,8 +35,11 @@ pub(crate) fn alerts(all: &Alerts) -> String {
         .column("WHEN", |rule| text(&rule.condition));
     let errors = all.rules.iter().filter_map(|rule| rule.error.as_ref());
     let errors: String = errors.map(|why| format!("note: {}\n", text(why))).collect();
-    let tables =
-        [alerts.render("no alert fires"), rules.render("no rules") + &errors, receivers(&all.receivers)];
+    let no_alerts = match all.receivers.is_empty() {
+        true => "no alert fires, but the built-in rules are not evaluated until the cell has a receiver",
+        false => "no alert fires",
+    };
+    let tables = [alerts.render(no_alerts), rules.render("no rules") + &errors, receivers(&all.receivers)];
     tables.join("\n") + &notes(&all.list.coverage)
 }
 

@@ -52,7 +52,7 @@ fn volumes(all: &[VolumeOutcome]) -> String {
     let line = |volume: &VolumeOutcome| {
         let name = full_name(&volume.owner, &volume.job, Some(volume.index));
         let change = text(&volume.change).replace('_', " ");
-        paragraph(&format!("data of {name}: {change}: {}", printable(&volume.text)))
+        paragraph(&format!("data of {name} ({change}): {}", printable(&volume.text)))
     };
     let mut out: String = all.iter().take(MAX_ROWS).map(line).collect();
     if all.len() > MAX_ROWS {

@@ -207,7 +207,8 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
         let stay = flag("stay", is_host, "it is for `host`")?;
         let is_named = matches!(source, Source::Name(_));
         let is_share = matches!(source, Source::Nfs(_));
-        let read_only = flag("read_only", is_named || is_share, "it is for `name` and `nfs`")?;
+        let read_only =
+            flag("read_only", is_named || is_share, "only a volume with `name` or `nfs` can have this key")?;
         if !is_share {
             table.refuse(
                 &["options", "many_writers"],
@@ -219,13 +220,13 @@ fn volumes(f: &Field<'_>) -> Result<Vec<Volume>, DocumentError> {
             table.refuse(
                 &["subpath", "size", "copies"],
                 "is not for this kind of volume",
-                "it is for `name`",
+                "only a volume with a `name` can have this key",
             )?;
         }
         let subpath = table.get("subpath").map(|f| relative(&f)).transpose()?;
         let size = table.get("size").map(|f| bytes(&f, "10GiB", MIN_VOLUME_BYTES..=MAX_DISK)).transpose()?;
         let no_links = flag("no_links", is_host, "it is for `host`")?;
-        let of_stack = flag("of_stack", is_named, "it is for `name`")?;
+        let of_stack = flag("of_stack", is_named, "only a volume with a `name` can have this key")?;
         let on_node_loss = match table.get("on_node_loss") {
             Some(f) if !is_named => {
                 let hint = "it is for a volume with a `name`, whose data stays on one node";

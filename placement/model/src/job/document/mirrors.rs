@@ -15,6 +15,9 @@ const MIN_MIRRORED_BYTES: u64 = 16 << 20;
 /// Returns whether a named volume of this size has `copies = 2`.
 pub(super) fn is_mirrored(volume: &Table<'_>, size: Option<u64>) -> Result<bool, DocumentError> {
     let Some(copies) = volume.get("copies") else { return Ok(false) };
+    if copies.value.as_i64().is_some_and(|count| !(1..=2).contains(&count)) {
+        return Err(copies.hinted("must be 1 or 2", "`copies = 2` mirrors the volume on a second node"));
+    }
     if copies.integer(1..=2)? == 1 {
         return Ok(false);
     }

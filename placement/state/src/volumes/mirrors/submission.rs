@@ -4,7 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 
 use model::{
     ids::JobKey,
-    job::{Job, document::task_tables},
+    job::{Job, Template, document::task_tables},
 };
 use serde_json::Value;
 
@@ -23,6 +23,12 @@ fn has_copies(document: &Value) -> bool {
 fn pinned_holder(document: &Value) -> Option<&str> {
     let holder = task_tables(document).find_map(|task| task["volumes_of"].as_str())?;
     task_tables(document).flat_map(volumes_in).any(|volume| volume["stay"] == true).then_some(holder)
+}
+
+fn lowers_a_size(before: &Template, after: &Template) -> bool {
+    let old = before.container.mirror_sizes();
+    let new = after.container.mirror_sizes();
+    old.into_iter().any(|(name, was)| new.get(name).is_some_and(|size| *size < was))
 }
 
 impl Ledger {
@@ -53,18 +59,19 @@ impl Ledger {
         Ok(())
     }
 
-    /// Rejects a job that takes over a disk image which is larger than its volumes. An update of a mirrored
-    /// job is compared with that job instead, because a rollback or a removed volume leaves the image larger.
+    /// Rejects a job whose volumes are smaller than their disk image. An update of a mirrored job is only
+    /// checked if it lowers a size, because a rollback or a removed volume leaves the image larger.
     fn check_image_sizes(&self, key: &JobKey, job: &Job) -> Result<(), Rejection> {
-        if self.jobs.get(key).is_some_and(|record| has_copies(&record.document)) {
-            return Ok(());
-        }
+        let old = self.jobs.get(key).filter(|record| has_copies(&record.document));
+        let old = old.and_then(|record| record.job().ok());
         for (held, record) in self.volumes.of_job(key).filter(|(held, _)| held.index < job.max_count()) {
             let Some(mirror) = &record.mirror else { continue };
             let container = &job.template(held.index).container;
-            let mounts_all =
-                record.copy.names.iter().all(|name| container.kept_volumes().any(|own| own == name));
-            if mounts_all && container.mirror_bytes().is_some_and(|bytes| bytes < mirror.bytes) {
+            let needs_check = match &old {
+                Some(old) => lowers_a_size(old.template(held.index), job.template(held.index)),
+                None => record.copy.names.iter().all(|name| container.kept_volumes().any(|own| own == name)),
+            };
+            if needs_check && container.mirror_bytes().is_some_and(|bytes| bytes < mirror.bytes) {
                 return Err(MirrorReason::Smaller { key: held.clone(), bytes: mirror.bytes }.into());
             }
         }
