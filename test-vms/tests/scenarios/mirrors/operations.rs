@@ -113,7 +113,7 @@ fn a_drain_a_move_and_reboots_lose_no_row() {
         cell.command("h1", &format!("undrain {}", roles.primary));
     });
     let moved = timed(&database, "a move to the third node", |roles| {
-        cell.command("h1", &format!("volume move db/0 {} --timeout 90s", roles.third));
+        cell.command("h1", &format!("volume move db/0 {} --wait --timeout 90s", roles.third));
         database.wait_commit(&[&roles.third], Instant::now());
     });
     cell.wait_no_copy(&moved.third);
