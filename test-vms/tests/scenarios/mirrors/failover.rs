@@ -35,7 +35,7 @@ fn move_to_placer(database: &Database) {
     let primary = database.settle().primary;
     let placer = database.cell.placer(&primary);
     if placer != primary {
-        database.cell.command(&placer, &format!("volume move db/0 {placer} --timeout 90s"));
+        database.cell.command(&placer, &format!("volume move db/0 {placer} --wait --timeout 90s"));
     }
 }
 
