@@ -13,8 +13,8 @@ use placement::{
 };
 use serde_json::json;
 
-use super::{Cell, database};
-use crate::{volume_affinity::record, world::three};
+use super::Cell;
+use crate::volume_affinity::record;
 
 #[test]
 fn a_failover_waits_neither_for_other_nodes_nor_for_the_brake() {
