@@ -147,7 +147,7 @@ impl MirroredFs {
         Ok(())
     }
 
-    /// Also detaches the served file, and what an interrupted [`format`] has left.
+    /// Also detaches the served file, and what an interrupted [`format()`] has left.
     pub fn unmount_all(&self) -> io::Result<()> {
         self.unmount()?;
         unmount_below(self.dir())
