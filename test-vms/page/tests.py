@@ -40,6 +40,8 @@ def setUpModule():
     LAB.covey("set", "web", "task.env.NEW=yes")
     # So that the view of h1 has the name of talker, wherever that runs.
     LAB.covey("label", "h1", "mark=talker")
+    # Wider than a phone, as the names of some CPUs are.
+    LAB.covey("label", "h1", "long=" + "x" * 60)
     browser = unittest.enterModuleContext(chromium())
 
 
