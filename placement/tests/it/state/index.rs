@@ -113,7 +113,8 @@ fn a_document_is_parsed_once_whatever_has_versions_and_clones_of_it() {
     drop(parsed_job);
     drop(parsed);
     (0..30).for_each(|version| accept(&mut ledger, submit("web", variables(version))));
-    let clones = vec![ledger.clone(); 3];
+    // On the stack, so that only what a clone allocates is counted, and not the fields of `Ledger`.
+    let clones = [ledger.clone(), ledger.clone(), ledger.clone()];
     let record = &clones[2].jobs[&job("ann", "web")];
     let texts: usize = record.versions.iter().map(|version| version.document.to_string().len()).sum();
     // The rest is for the records of 20 versions and the responses to 30 requests.
