@@ -205,7 +205,7 @@ fn both_copies_count_and_only_a_rollback_goes_below_the_disk_image() {
 fn a_size_that_was_never_allocated_can_be_lowered() {
     for mut world in [three(), in_sync()] {
         world.submit("ann", "db", sized(&["300GiB", "1GiB"]));
-        assert!(world.ledger.try_command(0, run("ann", "db", sized(&["1GiB", "1GiB"]))).is_ok());
+        world.submit("ann", "db", sized(&["1GiB", "1GiB"]));
     }
 }
 
