@@ -20,6 +20,6 @@ pub(crate) use self::windows::*;
 /// output follows this region.
 pub(crate) const PAGE_BYTES: u64 = 4096;
 pub(crate) const MAX_MEMORY_GIB: u64 = 1;
-/// The CPU time limit in seconds. It is higher in debug builds, where the unoptimized interpreter needs about
-/// 3 s to reach the step limit.
-pub(crate) const MAX_CPU_S: u64 = if cfg!(debug_assertions) { 8 } else { 2 };
+/// The CPU time limit in seconds. A loop must reach the step limit first, because that limit is the same on all
+/// machines. On a slow machine this takes 0.4 s, or 6 s with the unoptimized interpreter of a debug build.
+pub(crate) const MAX_CPU_S: u64 = if cfg!(debug_assertions) { 20 } else { 2 };
