@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::prctl;
 use nix::sys::signal::Signal;
+use nix::unistd::setsid;
 
 use crate::error::tail;
 use crate::{Error, Result};
@@ -157,9 +158,14 @@ fn split_status(output: &str) -> Option<(&str, i32)> {
 /// Runs the emulator until it ends or `timeout` has passed.
 fn run_emulator(qemu: &mut Command, timeout: Duration, console: &Path) -> Result<()> {
     qemu.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    // SAFETY: prctl is async-signal-safe and touches nothing of the parent.
+    // SAFETY: setsid and prctl are async-signal-safe and touch nothing of the parent.
     unsafe {
-        qemu.pre_exec(|| Ok(prctl::set_pdeathsig(Signal::SIGKILL)?));
+        qemu.pre_exec(|| {
+            // The kernel divides the CPU among sessions. Each host of a lab has its own, so the emulator would starve if
+            // it shared one with all the other tests.
+            setsid()?;
+            Ok(prctl::set_pdeathsig(Signal::SIGKILL)?)
+        });
     }
     let mut child = qemu.spawn().map_err(Error::context("run qemu"))?;
     let receiver = exit_receiver(&mut child);
