@@ -4,7 +4,7 @@
 mod state_sync;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     io,
     net::{SocketAddr, UdpSocket},
     thread::{self, JoinHandle},
@@ -21,7 +21,7 @@ use tokio::{
 
 use crate::{
     membership::{Distance, Input, InvalidMessage, MemberState, Membership, Output},
-    peer::Peer,
+    peer::{Members, Peer},
     tls::Credentials,
     transport::{BindError, Event, Stream, StreamKind, Transport},
 };
@@ -81,7 +81,7 @@ pub struct Driver {
     /// Membership changes.
     pub events: mpsc::Receiver<MembershipEvent>,
     /// All other members that are alive.
-    pub members: watch::Receiver<BTreeMap<NodeId, Peer>>,
+    pub members: watch::Receiver<Members>,
     /// The live members that are currently suspected.
     pub suspects: watch::Receiver<BTreeSet<NodeId>>,
     /// Rejected connections, and the streams that other nodes have opened, except membership streams.
@@ -106,7 +106,7 @@ pub fn start(settings: Settings) -> Result<Driver, StartError> {
 pub fn start_with_socket(settings: Settings, socket: UdpSocket) -> Result<Driver, StartError> {
     let (commands, command_receiver) = mpsc::unbounded_channel();
     let (changes, change_receiver) = mpsc::channel(MAX_EVENTS);
-    let (members, members_receiver) = watch::channel(BTreeMap::new());
+    let (members, members_receiver) = watch::channel(Members::new());
     let (suspects, suspects_receiver) = watch::channel(BTreeSet::new());
     let (incoming, incoming_receiver) = mpsc::channel(MAX_INCOMING);
     let (ready, is_ready) = std::sync::mpsc::channel();
@@ -182,13 +182,27 @@ impl Drop for Driver {
     }
 }
 
+/// Applies the changes among `outputs`, and returns whether there were any.
+fn update_members(members: &mut Members, outputs: &[Output]) -> bool {
+    let mut has_changed = false;
+    for output in outputs {
+        match output {
+            Output::Up(peer) => members.insert(peer.id, *peer),
+            Output::Down(peer) => members.remove(&peer.id),
+            _ => continue,
+        };
+        has_changed = true;
+    }
+    has_changed
+}
+
 /// The state of the membership thread.
 struct MembershipLoop {
     membership: Membership,
     transport: Transport,
     begun: Instant,
     changes: mpsc::Sender<MembershipEvent>,
-    members: watch::Sender<BTreeMap<NodeId, Peer>>,
+    members: watch::Sender<Members>,
     suspects: watch::Sender<BTreeSet<NodeId>>,
     incoming: mpsc::Sender<Event>,
     /// Results of state syncs.
@@ -272,13 +286,9 @@ impl MembershipLoop {
 
     fn handle(&mut self, input: Input) {
         let outputs = self.membership.handle(input, self.begun.elapsed());
-        let mut changed = false;
+        self.members.send_if_modified(|members| update_members(members, &outputs));
         for output in outputs {
-            changed |= matches!(output, Output::Up(_) | Output::Down(_));
             self.output(output);
-        }
-        if changed {
-            self.members.send_replace(self.membership.members().map(|peer| (peer.id, *peer)).collect());
         }
         if !self.suspects.borrow().iter().eq(self.membership.suspects()) {
             self.suspects.send_replace(self.membership.suspects().copied().collect());

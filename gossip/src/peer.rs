@@ -2,7 +2,7 @@
 
 use std::{fmt, net::SocketAddr};
 
-use model::ids::NodeId;
+use model::{ids::NodeId, shared_map::SharedMap};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +22,9 @@ pub struct Peer {
     #[schemars(with = "String")]
     pub addr: SocketAddr,
 }
+
+/// The live members other than this node. A clone is cheap, and so is finding the changes since a clone.
+pub type Members = SharedMap<NodeId, Peer>;
 
 /// Stands for any node that listens on an address. No real node has this id, since ids are hashes.
 const UNKNOWN_ID: NodeId = NodeId(0);

@@ -55,7 +55,8 @@ impl Images {
             .cell
             .peers
             .members()
-            .into_keys()
+            .keys()
+            .copied()
             .filter(|node| self.inner.cell.is_admitted(*node))
             .collect()
     }

@@ -177,14 +177,14 @@ pub async fn from_others(cell: &Cell, key: &Key, authority: &CellId) -> Result<S
     let question =
         PeerRequest::Renew { public_key: key.public().clone(), authority: Some(authority.clone()) };
     let voters = cell.ledger.voters();
-    let mut alive = cell.peers.members();
-    alive.retain(|node, _| !cell.peers.is_worker(*node));
+    let mut alive = cell.full_nodes_alive();
+    alive.remove(&cell.me());
     // Known voters are asked first. A copy of the ledger may not contain the voters, so other nodes are asked
     // too.
-    let others = cell.placer().into_iter().chain(voters).filter(|node| alive.contains_key(node));
+    let others = cell.placer().into_iter().chain(voters).filter(|node| alive.contains(node));
     let mut asked = BTreeSet::from([cell.me()]);
     let mut failed = CertificateError::Alone;
-    for node in others.chain(alive.keys().copied()) {
+    for node in others.chain(alive.iter().copied()) {
         if asked.len() > MAX_ASKED_NODES || !asked.insert(node) {
             continue;
         }

@@ -13,7 +13,7 @@ use std::{
 use agent_core::{cell::allowance, worker_reports::Belief};
 use gossip::{
     frame::FrameError,
-    peer::Peer,
+    peer::{Members, Peer},
     transport::{ConnectError, Stream, StreamKind, Transport},
 };
 use host::sync::locked;
@@ -80,7 +80,7 @@ impl AskError {
 pub struct Peers {
     me: NodeId,
     transport: Transport,
-    members: watch::Receiver<BTreeMap<NodeId, Peer>>,
+    members: watch::Receiver<Members>,
     suspects: watch::Receiver<BTreeSet<NodeId>>,
     /// The last addresses of nodes, for when they are not alive.
     last: Arc<Mutex<BTreeMap<NodeId, SocketAddr>>>,
@@ -90,7 +90,7 @@ pub struct Peers {
 
 impl Peers {
     /// Creates the handle. `members` tracks the live members other than this node.
-    pub fn new(me: NodeId, transport: Transport, members: watch::Receiver<BTreeMap<NodeId, Peer>>) -> Peers {
+    pub fn new(me: NodeId, transport: Transport, members: watch::Receiver<Members>) -> Peers {
         Peers {
             me,
             transport,
@@ -187,12 +187,12 @@ impl Peers {
     }
 
     /// All other nodes that are alive.
-    pub fn members(&self) -> BTreeMap<NodeId, Peer> {
+    pub fn members(&self) -> Members {
         self.members.borrow().clone()
     }
 
     /// Subscribes to the set of other live nodes.
-    pub fn watch(&self) -> watch::Receiver<BTreeMap<NodeId, Peer>> {
+    pub fn watch(&self) -> watch::Receiver<Members> {
         self.members.clone()
     }
 

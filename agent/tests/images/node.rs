@@ -69,7 +69,7 @@ pub(crate) struct Node {
     pub(crate) requested: Arc<Mutex<BTreeMap<String, u32>>>,
     pub(crate) journal: Journal,
     pub(crate) dir: TempDir,
-    members: watch::Receiver<BTreeMap<NodeId, gossip::peer::Peer>>,
+    members: watch::Receiver<gossip::peer::Members>,
     _driver: Driver,
 }
 

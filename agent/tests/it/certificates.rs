@@ -1,9 +1,6 @@
 //! Two nodes on loopback: one votes and holds the authority, the other's certificate gets old.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, SystemTime},
-};
+use std::time::{Duration, SystemTime};
 
 use agent_member::{
     cell::{Acting, Cell},
@@ -14,15 +11,12 @@ use agent_member::{
     peers::{AskError, Peers},
 };
 use gossip::{
-    peer::Peer,
+    peer::{Members, Peer},
     tls::{Authority, Key, NODE_CERTIFICATE_LIFETIME},
     transport::{Event, StreamKind, Transport},
 };
 use ledger::{Command, Entry};
-use model::{
-    error::ErrorCode,
-    ids::{Activation, NodeId},
-};
+use model::{error::ErrorCode, ids::Activation};
 use raft::LedgerHandle;
 use tempfile::TempDir;
 use tokio::sync::watch;
@@ -36,7 +30,7 @@ struct Node {
     held: IdentityHandle,
     cell: Cell,
     peer: Peer,
-    seen: watch::Sender<BTreeMap<NodeId, Peer>>,
+    seen: watch::Sender<Members>,
 }
 
 impl Node {
@@ -47,7 +41,7 @@ impl Node {
         let listen = "127.0.0.1:0".parse().unwrap();
         let (transport, mut events) = Transport::bind(listen, &identity.credentials().unwrap()).unwrap();
         let peer = Peer::new(identity.node, transport.local_addr().unwrap(), 1);
-        let (seen, members) = watch::channel(BTreeMap::new());
+        let (seen, members) = watch::channel(Members::new());
         let cell = Cell::new(Peers::new(identity.node, transport, members), ledger);
         let serving = cell.clone();
         let keys = held.clone();
@@ -75,7 +69,7 @@ impl Node {
     }
 
     fn sees(&self, other: &Node) {
-        self.seen.send_replace(BTreeMap::from([(other.peer.id, other.peer)]));
+        self.seen.send_replace(Members::from_iter([(other.peer.id, other.peer)]));
     }
 
     fn until(&self) -> SystemTime {
@@ -141,7 +135,7 @@ async fn an_old_certificate_is_renewed_by_a_voter() {
         SystemTime::now() - NODE_CERTIFICATE_LIFETIME * 2,
     );
     one.held.store_certificate(old.unwrap()).unwrap();
-    one.seen.send_replace(BTreeMap::new());
+    one.seen.send_replace(Members::new());
     certificates::renew_if_due(&one.cell, &one.held).await.unwrap();
     assert!(one.until() > SystemTime::now() + NODE_CERTIFICATE_LIFETIME / 2);
 }
@@ -156,7 +150,7 @@ async fn after_weeks_off_a_node_finds_back_by_itself() {
     let refused = two.cell.peers.ask(one.peer.id, &question).await.unwrap_err().to_string();
     assert!(refused.contains("xpired"), "{refused}");
     // The node has seen no member since, and has only their last known addresses.
-    two.seen.send_replace(BTreeMap::new());
+    two.seen.send_replace(Members::new());
     certificates::renew_if_due(&two.cell, &two.held).await.unwrap();
     assert!(two.until() > SystemTime::now() + NODE_CERTIFICATE_LIFETIME / 2);
     two.sees(&one);

@@ -231,7 +231,7 @@ async fn propose(ledger: &LedgerHandle, command: Command) -> Result<Access, Refu
 pub(super) fn members(cell: &Cell) -> Vec<SocketAddr> {
     let ledger = cell.state();
     let mut full: Vec<_> =
-        cell.peers.members().into_values().filter(|peer| !cell.peers.is_worker(peer.id)).collect();
+        cell.peers.members().values().copied().filter(|peer| !cell.peers.is_worker(peer.id)).collect();
     full.sort_by_key(|peer| ledger.is_closed(peer.id));
     full.iter().map(|peer| peer.addr).take(MAX_MEMBER_ADDRESSES).collect()
 }

@@ -253,7 +253,7 @@ impl MeshHandle {
                     .extend(member.network.mesh_key.parse::<PublicKey>().ok().map(|key| (key, *node)));
             }
         }
-        for (node, peer) in cell.peers.members() {
+        for (&node, peer) in &cell.peers.members() {
             let Some(member) = ledger.roster.get(&node) else { continue };
             let Ok(key) = member.network.mesh_key.parse::<PublicKey>() else { continue };
             if status.unanswered.contains(&key) {

@@ -59,9 +59,10 @@ fn send(cell: &Cell, candidates: &[SocketAddr]) -> Result<SocketAddr, Refusal> {
 /// The live member at this address, once this node's ledger knows its name.
 fn member_at(cell: &Cell, address: SocketAddr) -> Option<Invited> {
     let transport = cell.peers.transport();
-    let mut members = cell.peers.members().into_values();
-    let peer =
-        members.find(|peer| peer.addr == address || transport.connected_address(peer.id) == Some(address))?;
+    let members = cell.peers.members();
+    let peer = members
+        .values()
+        .find(|peer| peer.addr == address || transport.connected_address(peer.id) == Some(address))?;
     let name = cell.state().roster.get(&peer.id)?.name.clone();
     Some(Invited { id: peer.id, name, addr: address.to_string() })
 }

@@ -1,15 +1,12 @@
 //! Scripted nodes over loopback, and a node that forwards a request to them.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-};
+use std::sync::{Arc, Mutex};
 
 use agent_member::{cell::Acting, peers::Peers};
 use api::{Call, JobName, PROTOCOL, Request, calls};
 use gossip::{
-    peer::Peer,
+    peer::{Members, Peer},
     tls::{Authority, Credentials, Key},
     transport::{Event, Transport},
 };
@@ -62,7 +59,7 @@ impl Node {
 /// The node that receives the client's request, with the membership that it sees.
 struct Scene {
     cell: Cell,
-    members: watch::Sender<BTreeMap<NodeId, Peer>>,
+    members: watch::Sender<Members>,
     activations: u64,
     _temp: TempDir,
 }
@@ -210,7 +207,7 @@ async fn who_does_not_place_names_who_does() {
     assert_eq!(scene.insist().await.unwrap().unwrap(), done());
     assert_eq!((a.asked().await.0, b.asked().await.0), ("7".into(), "7".into()));
     // A node without a known address cannot be reached.
-    scene.members.send_replace(BTreeMap::new());
+    scene.members.send_replace(Members::new());
     b.now(Does::Refuses(ErrorCode::Unknown("gone".into())));
     assert!(matches!(
         forward_to(&scene.cell, NodeId(1), &stop()).await.map(drop),
