@@ -102,6 +102,10 @@ impl Leadership {
         }
     }
 
+    pub(crate) fn set_cell_size(&self, members: usize) {
+        self.timing.lock().quorum.set_cell_size(members);
+    }
+
     pub(crate) fn lease_age_ms(&self) -> Option<u64> {
         self.timing.lock().lease_age_ms(now_ms())
     }

@@ -6,7 +6,10 @@ mod parsed_jobs;
 use std::{
     collections::VecDeque,
     io::Cursor,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
 };
 
 use ledger::{Answer, CellGeneration, Ledger};
@@ -43,6 +46,8 @@ pub struct LedgerView {
     copy: RwLock<Arc<Ledger>>,
     members: RwLock<StoredMembership<NodeId, EmptyNode>>,
     applied: watch::Sender<u64>,
+    /// The size of the roster, for readers that must not wait while entries are applied.
+    cell_size: AtomicUsize,
     recent: Mutex<Recent>,
     pub(crate) flush_times: Arc<FlushTimes>,
     pub(crate) parsed_jobs: ParsedJobs,
@@ -128,8 +133,14 @@ impl LedgerView {
         }
     }
 
+    pub(crate) fn cell_size(&self) -> usize {
+        self.cell_size.load(Relaxed)
+    }
+
     fn publish_index(&self) {
-        let applied = self.ledger().applied;
+        let ledger = self.ledger();
+        self.cell_size.store(ledger.roster.len(), Relaxed);
+        let applied = ledger.applied;
         self.applied.send_if_modified(|known| std::mem::replace(known, applied) != applied);
     }
 

@@ -266,8 +266,10 @@ fn publish_role(leadership: Arc<Leadership>, setup: &Setup, start: u64) -> JoinH
     let role = setup.role.clone();
     let shown = role.clone();
     let core = raft.clone();
+    let view = setup.view.clone();
     let publish = move |metrics: &Metrics, stalled: bool| {
         let leads = metrics.state == ServerState::Leader;
+        leadership.set_cell_size(view.cell_size());
         leadership.observe(metrics);
         elect_if_sole_voter(&core, metrics);
         // A leader without other voters or learners needs neither heartbeats nor elections.

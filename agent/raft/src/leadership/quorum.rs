@@ -14,6 +14,11 @@ const RENEW_AFTER_MS: u64 = 200;
 pub(super) const RENEWAL_INTERVAL_MS: u64 = 100;
 /// Up to this round trip, the lease is not extended.
 const NEAR_MS: u64 = 50;
+/// Up to this number of members, the cell's size does not extend the lease.
+const MAX_MEMBERS_WITHOUT_MARGIN: usize = 2_000;
+/// Further members extend the lease, because their reports can arrive all at once and delay Raft's messages.
+const MEMBERS_PER_MARGIN_MS: usize = 8;
+const MAX_MARGIN_MS: u64 = 1_000;
 /// A node that has not responded for this long does not count when the distance to a quorum is estimated.
 const ABSENT_MS: u64 = 1_500;
 /// A leader whose messages arrive, but which receives none, would stay leader forever: Raft does not detect
@@ -39,6 +44,8 @@ pub(super) struct Quorum {
     renewed_ms: BTreeMap<NodeId, u64>,
     /// When another voter last called this node, which proves that incoming traffic works.
     pub called_ms: u64,
+    /// The part of the extension that is due to the cell's size.
+    margin_ms: u64,
 }
 
 impl Quorum {
@@ -56,6 +63,11 @@ impl Quorum {
                 self.links.entry(*node).or_default();
             }
         }
+    }
+
+    pub(super) fn set_cell_size(&mut self, members: usize) {
+        let margin_ms = members.saturating_sub(MAX_MEMBERS_WITHOUT_MARGIN) / MEMBERS_PER_MARGIN_MS;
+        self.margin_ms = MAX_MARGIN_MS.min(margin_ms as u64);
     }
 
     /// Records Raft's metrics. `ack_age_ms` is `None` until a quorum has responded, in which case the age counts
@@ -114,9 +126,10 @@ impl Quorum {
         self.of_majority(time_of).unwrap_or(0)
     }
 
-    /// Returns the extension to ask for. It covers the round trip and a few retransmissions.
+    /// Returns the extension to ask for. It covers the round trip, a few retransmissions and the cell's size.
     pub(super) fn extension_ms(&self, now_ms: u64) -> u64 {
-        (6 * self.fastest_ms(now_ms, Link::round_trip_ms).saturating_sub(NEAR_MS)).min(MAX_EXTENSION_MS)
+        let distance_ms = 6 * self.fastest_ms(now_ms, Link::round_trip_ms).saturating_sub(NEAR_MS);
+        (distance_ms + self.margin_ms).min(MAX_EXTENSION_MS)
     }
 
     /// Records that `node` has granted the renewal that this node sent at `sent_ms` as the leader of `vote`.
@@ -156,7 +169,7 @@ impl Quorum {
     pub(super) fn take_due_renewals(&mut self, now_ms: u64) -> Vec<NodeId> {
         let mut due = Vec::new();
         for (node, link) in &mut self.links {
-            if renewal_due_ms(link, self.acked_ms) <= now_ms {
+            if renewal_due_ms(link, self.acked_ms, self.margin_ms) <= now_ms {
                 link.renewal_ms = now_ms;
                 due.push(*node);
             }
@@ -165,13 +178,15 @@ impl Quorum {
     }
 
     pub(super) fn next_renewal_ms(&self) -> Option<u64> {
-        self.links.values().map(|link| renewal_due_ms(link, self.acked_ms)).min()
+        self.links.values().map(|link| renewal_due_ms(link, self.acked_ms, self.margin_ms)).min()
     }
 }
 
 /// A renewal is due if the node is slow to respond, or if the Raft core is too busy to count the responses.
-fn renewal_due_ms(link: &Link, acked_ms: u64) -> u64 {
-    (link.answered_ms.min(acked_ms) + RENEW_AFTER_MS).max(link.renewal_ms + RENEWAL_INTERVAL_MS)
+/// A margin is renewed all the time, because it must have been granted before a burst begins.
+fn renewal_due_ms(link: &Link, acked_ms: u64, margin_ms: u64) -> u64 {
+    let late_ms = if margin_ms > 0 { 0 } else { link.answered_ms.min(acked_ms) + RENEW_AFTER_MS };
+    late_ms.max(link.renewal_ms + RENEWAL_INTERVAL_MS)
 }
 
 #[cfg(test)]
@@ -233,6 +248,18 @@ mod tests {
         respond(&mut quorum, 5, 6_000, 200);
         assert_eq!(quorum.extension_ms(6_200), 0);
         assert_eq!(quorum.extension_ms(7_000), 900, "node 2 no longer responds");
+    }
+
+    #[test]
+    fn only_a_very_large_cell_extends_the_lease_in_advance() {
+        for (members, extension_ms) in [(2_000, 0), (6_000, 500), (50_000, 1_000)] {
+            let mut quorum = leader_of(&[&[1, 2]]);
+            quorum.set_cell_size(members);
+            respond(&mut quorum, 2, 5_000, 1);
+            quorum.observe(Some(vote(1)), Some(1), 5_001);
+            assert_eq!(quorum.extension_ms(5_001), extension_ms);
+            assert_eq!(quorum.take_due_renewals(5_001).is_empty(), extension_ms == 0);
+        }
     }
 
     #[test]
