@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help build client check-clients dist deb release test-deb test test-programs test-slow test-cgroup-v2 test-vm test-arm week demo book picture plot recording bench sim soak fuzz fresh long fmt lint
+.PHONY: help build client check-clients dist deb release test-deb test test-programs test-slow test-cgroup-v2 test-vm test-arm week demo book picture plot recording bench experiments sim soak fuzz fresh long fmt lint
 
 TRIPLE     := $(shell uname -m)-unknown-linux-gnu
 TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
@@ -39,6 +39,7 @@ help:
 	  'make check-clients              check that the client compiles for macOS and Windows' \
 	  'make fmt, make lint             format the code; check the format and the lints' \
 	  'make book                       build the documentation with mdBook into target/book/docs' \
+	  'make experiments [DATA=]        repeat the experiments of the Borg paper, and draw their plots for the book' \
 	  'make bench [NAME=] [COUNT=]     run the benchmarks beside Docker, Swarm, crun and restic; NAME selects among:' \
 	  '                                $(BENCHES)' \
 	  '' \
@@ -184,8 +185,15 @@ recording: build
 # BINARY=target/dist/covey-amd64 measures the binary of the package. The table of docs/performance.md is saved in target/bench.md.
 bench: build
 	$(needs) bench
-	@cargo build --release --locked --workspace --bin covey-bench --example planner --example many_agents --example history_week --example scaling_day
+	@cargo build --release --locked --workspace --bin covey-bench --example cycles --example planner --example many_agents --example history_week --example scaling_day
 	@$(AS_ROOT) env COVEY=$(or $(abspath $(BINARY)),$(COVEY)) $(BUILT)/covey-bench --output target/bench.md $(NAME) $(if $(COUNT),--count $(COUNT))
+
+# Like the benchmarks, this looks for the traces in shared/data, here and in each directory above.
+experiments: build
+	$(needs) experiments
+	@above='$(CURDIR)'; \
+	  while [[ -n "$$above" && ! -d "$$above/shared/data" ]]; do above=$${above%/*}; done; \
+	  $(COVEY) simulate experiments "$(or $(DATA),$$above/shared/data)" --plots docs
 
 # All tests of the pure cores and the simulations, optimised and with many seeds. Some property tests are also larger when they are
 # optimised. A failure prints its seed; SEED=N runs only that seed.

@@ -1,20 +1,23 @@
 //! Time from `covey run --wait` to the running container, with the image present, beside `docker run -d` and `crun run -d`.
 //!
 //! All containers have the host's network, new pid, mount, ipc and uts namespaces, and limits for memory and CPU. crun does less
-//! than the others: it has no daemon, no image, no user namespace and no seccomp filter.
+//! than the others: it has no daemon, no image, no user namespace and no seccomp filter. The like-for-like comparison with
+//! crun is the last row, which measures covey's runtime without the agent.
 
 use std::process::Command;
 use std::time::Instant;
 
-use test_vms::Result;
 use test_vms::jobs::{SMALL_LIMITS, server_job};
 use test_vms::node::Node;
+use test_vms::{Result, binary, scratch};
 
+use crate::examples::Figures;
 use crate::peers::{Crun, Docker, run_silent};
 use crate::report::{Row, Unit, millis};
 use crate::samples::Samples;
 
 const MAX_MS: f64 = 15.0;
+const MAX_RATIO_TO_CRUN: f64 = 1.0;
 
 pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     let node = Node::start()?;
@@ -39,7 +42,20 @@ pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
     Ok(vec![
         row().against(&docker.name, docker_times.median()).at_most(MAX_MS),
         row().against(&crun.name, crun_times.median()),
+        start_and_end(&crun, count)?,
     ])
+}
+
+fn start_and_end(crun: &Crun, count: usize) -> Result<Row> {
+    let files = scratch()?;
+    let covey = binary::covey()?.display().to_string();
+    let dir = files.path().display().to_string();
+    let figures = Figures::of("cycles", &[&covey, &dir, &count.to_string()])?;
+    let what = "a container's start and end, with the host's network";
+    Ok(Row::new(what, figures.get("covey_ms"), Unit::Milliseconds)
+        .against(&crun.name, figures.get("crun_ms"))
+        .ratio_at_most(MAX_RATIO_TO_CRUN)
+        .note("covey's runtime forks from a running server, while crun is executed for each container. Only covey mounts an overlay and keeps logs."))
 }
 
 /// Runs a command that must succeed, and returns its duration in milliseconds.
