@@ -32,6 +32,7 @@ use crate::{
     no_transport, raft_config,
     responses::{ResponseTracker, track_responses},
     rpc::{decode, is_empty},
+    runtime::Ticks,
     status::{MAX_ENTRY_BYTES, ProposeError, Role},
     supervisor::{Halt, RaftSupervisor, Request, Setup},
     voter_set,
@@ -109,6 +110,7 @@ impl LedgerHandle {
             view: Arc::new(LedgerView::new(file.flush_times().clone())),
             role: watch::Sender::new(Role::Follower { leader: None }),
             send: tracked,
+            ticks: Ticks::default(),
             core: watch::Sender::default(),
             generation: watch::Sender::default(),
         };

@@ -24,6 +24,7 @@ use crate::{
     generation,
     leadership::{Leadership, Timing, extends_promises, timed},
     network::RaftTransport,
+    runtime::Ticks,
     state::log_limit::limit_log,
 };
 
@@ -56,6 +57,7 @@ pub(crate) struct Setup {
     pub view: Arc<LedgerView>,
     pub role: watch::Sender<Role>,
     pub send: SendRpc,
+    pub ticks: Ticks,
     /// The current core; `None` while it is broken.
     pub core: watch::Sender<Option<Arc<Leadership>>>,
     /// The cell generation of the log. It changes only while there is no core.
@@ -265,16 +267,13 @@ fn publish_role(leadership: Arc<Leadership>, setup: &Setup, start: u64) -> JoinH
     let mut stalled = setup.file.stalled();
     let role = setup.role.clone();
     let shown = role.clone();
-    let core = raft.clone();
+    let ticks = setup.ticks.clone();
     let view = setup.view.clone();
     let publish = move |metrics: &Metrics, stalled: bool| {
-        let leads = metrics.state == ServerState::Leader;
         leadership.set_cell_size(view.cell_size());
         leadership.observe(metrics);
-        elect_if_sole_voter(&core, metrics);
-        // A leader without other voters or learners needs neither heartbeats nor elections.
-        let is_alone = metrics.membership_config.nodes().all(|(node, _)| *node == metrics.id);
-        core.runtime_config().tick(stalled || !leads || !is_alone);
+        elect_if_sole_voter(&raft, metrics);
+        ticks.enable(stalled || needs_ticks(metrics));
         let new = match metrics.state {
             _ if stalled => Role::Broken,
             ServerState::Leader => Role::Leader { term: metrics.current_term, start },
@@ -284,6 +283,7 @@ fn publish_role(leadership: Arc<Leadership>, setup: &Setup, start: u64) -> JoinH
     };
     // Publish immediately, so that the role is known as soon as the ledger is open.
     publish(&metrics.borrow_and_update(), false);
+    let ticks = setup.ticks.clone();
     tokio::spawn(async move {
         loop {
             select! {
@@ -297,12 +297,21 @@ fn publish_role(leadership: Arc<Leadership>, setup: &Setup, start: u64) -> JoinH
                 // After a stall, the role is restored only by fresh metrics, because the age of the old ones
                 // is unknown.
                 Ok(()) = stalled.changed() => if *stalled.borrow() {
-                    raft.runtime_config().tick(true);
+                    ticks.enable(true);
                     role.send_replace(Role::Broken);
                 },
             }
         }
     })
+}
+
+/// openraft's ticks send a leader's heartbeats, make a removed leader step down, and elect a sole voter.
+fn needs_ticks(metrics: &Metrics) -> bool {
+    let members = &metrics.membership_config;
+    if metrics.state == ServerState::Leader {
+        return members.nodes().any(|(node, _)| *node != metrics.id);
+    }
+    metrics.vote.leader_id.voted_for() == Some(metrics.id) || members.voter_ids().eq([metrics.id])
 }
 
 /// openraft's election timer knows nothing of promises and pre-votes, so only a sole voter uses it.
@@ -325,7 +334,7 @@ async fn start_core(setup: &Setup) -> Result<Arc<Leadership>, ProposeError> {
     let timing = Timing::shared(*node);
     let send = timed(generation::marked(setup.send.clone(), generation), timing.clone());
     let transport = RaftTransport(send.clone());
-    let raft = Raft::new(*node, config.clone(), transport, machine.log(), machine).await;
+    let raft = setup.ticks.control(Raft::new(*node, config.clone(), transport, machine.log(), machine)).await;
     let raft = raft.map_err(|e| reason(file, &e))?;
     wait_until_caught_up(&raft, *node).await.map_err(|e| reason(file, &e))?;
     view.log_bytes.file.get_or_init(|| file.path().to_owned());
