@@ -15,6 +15,7 @@ mod handshakes;
 mod invitation;
 mod links;
 mod mesh_routes;
+mod message;
 mod removed;
 mod round_trips;
 mod silence;
@@ -64,6 +65,7 @@ pub use authorities::{OnRenewal, Renewals};
 pub use error::{BindError, ConnectError, JoinError, Refused};
 pub use invitation::{IgnoredInvitation, Invitation};
 pub use mesh_routes::MeshRoutes;
+pub use message::Call;
 pub use sole_member::{duplicate_at, join, join_from, request};
 pub use stream::{Stream, StreamKind};
 
@@ -300,20 +302,28 @@ impl Transport {
 
     /// Opens a stream to a member.
     pub async fn open(&self, to: Peer, kind: StreamKind) -> Result<Stream, ConnectError> {
+        let connection = self.connection_for_stream(to).await?;
+        Stream::open(&connection, to, kind).await
+    }
+
+    /// Waits until the transport's thread has worked through what other threads have queued for it so far. A sender
+    /// to many nodes calls this between bursts, so that urgent messages find a short queue.
+    pub async fn catch_up(&self) {
+        // This fails only if the transport has stopped.
+        let _ = self.shared.runtime.spawn(async {}).await;
+    }
+
+    /// Like `connection`, for callers outside the runtime.
+    async fn connection_for_stream(&self, to: Peer) -> Result<Connection, ConnectError> {
         let open =
             to.known_id().filter(|node| !self.is_revoked(*node)).and_then(|_| self.shared.links.get(&to));
-        let connection = match open {
-            Some(connection) => {
-                self.repair(to);
-                connection
-            }
-            None => {
-                let transport = self.clone();
-                let connection = self.shared.runtime.spawn(async move { transport.connection(to).await });
-                connection.await.map_err(|_| ConnectError::Stopped)??
-            }
-        };
-        Stream::open(&connection, to, kind).await
+        if let Some(connection) = open {
+            self.repair(to);
+            return Ok(connection);
+        }
+        let transport = self.clone();
+        let connection = self.shared.runtime.spawn(async move { transport.connection(to).await });
+        connection.await.map_err(|_| ConnectError::Stopped)?
     }
 
     /// Closes the connections to a dead node, so that pending requests fail at once.

@@ -14,7 +14,7 @@ use agent_core::{cell::allowance, worker_reports::Belief};
 use gossip::{
     frame::FrameError,
     peer::{Members, Peer},
-    transport::{ConnectError, Stream, StreamKind, Transport},
+    transport::{Call, ConnectError, Stream, StreamKind, Transport},
 };
 use host::sync::locked;
 use model::{
@@ -241,16 +241,26 @@ impl Peers {
 
     /// Opens a new stream to `node`, at its present or last address.
     pub async fn open(&self, node: NodeId, lane: StreamKind) -> Result<Stream, AskError> {
+        let stream = self.transport.open(self.locate(node)?, lane).await?;
+        // The peer's certificate, and hence its role, is known only after connecting.
+        self.check_passage(node, lane.passage(), NOT_FOR_WORKERS)?;
+        Ok(stream)
+    }
+
+    /// Like [`Peers::open`], for a stream that carries a single request.
+    pub async fn call(&self, node: NodeId, kind: StreamKind) -> Result<Call, AskError> {
+        let call = self.transport.call(self.locate(node)?, kind).await?;
+        self.check_passage(node, kind.passage(), NOT_FOR_WORKERS)?;
+        Ok(call)
+    }
+
+    fn locate(&self, node: NodeId) -> Result<Peer, AskError> {
         let here = self.members.borrow().get(&node).copied();
         let last = || locked(&self.last).get(&node).map(|addr| Peer::new(node, *addr, 0));
         let connected = || self.transport.connected_address(node).map(|addr| Peer::new(node, addr, 0));
         let peer = here.or_else(last).or_else(connected);
         // A connection to itself would look like that of a duplicate node.
-        let peer = peer.filter(|_| node != self.me()).ok_or(AskError::Unknown(node))?;
-        let stream = self.transport.open(peer, lane).await?;
-        // The peer's certificate, and hence its role, is known only after connecting.
-        self.check_passage(node, lane.passage(), NOT_FOR_WORKERS)?;
-        Ok(stream)
+        peer.filter(|_| node != self.me()).ok_or(AskError::Unknown(node))
     }
 
     /// Keeps a connection open to each of these nodes that is alive, and calls `then` after each check. Never

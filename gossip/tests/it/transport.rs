@@ -50,6 +50,23 @@ impl Node {
 }
 
 #[tokio::test]
+async fn short_and_long_calls_arrive_whole() {
+    let cell = Cell::new("covey");
+    let a = Node::new(&cell.node("n1"));
+    let mut b = Node::new(&cell.node("n2"));
+    for length in [10, 10_000] {
+        let request = vec![7; length];
+        let call = a.transport.call(b.peer(), StreamKind::Raft).await.unwrap();
+        let mut response = call.send(&request, 1).await.unwrap();
+        let (_, kind, mut stream) = b.stream().await;
+        assert_eq!(kind, StreamKind::Raft);
+        let received = stream.incoming.read_to_end(length).await.unwrap();
+        b.transport.send_last(stream.outgoing, received, 1).await.unwrap();
+        assert_eq!(response.read_to_end(length).await.unwrap(), request);
+    }
+}
+
+#[tokio::test]
 async fn datagrams_and_streams_flow_both_ways_on_one_connection() {
     let cell = Cell::new("covey");
     let mut a = Node::new(&cell.node("n1"));

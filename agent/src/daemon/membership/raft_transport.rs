@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use agent_member::peers::Peers;
+use agent_member::{cell::Cell, peers::Peers};
 use gossip::transport::{Stream, StreamKind};
 use model::ids::NodeId;
-use raft::{LedgerHandle, MAX_RPC_BYTES, SendRpc, VoterUnreachable};
+use raft::{MAX_RPC_BYTES, SendRpc, VoterUnreachable};
 
 /// The priority of Raft streams, which is higher than that of any other stream on the connection.
 const PRIORITY: i32 = 10;
@@ -21,25 +21,18 @@ pub fn ask(peers: Peers) -> SendRpc {
 
 async fn send_rpc(peers: &Peers, node: NodeId, call: &[u8]) -> Result<Vec<u8>, VoterUnreachable> {
     let unreached = |why: String| VoterUnreachable { node, why };
-    let mut stream = peers.open(node, StreamKind::Raft).await.map_err(|e| unreached(e.to_string()))?;
-    // This fails only on a closed stream, which the next write reports.
-    let _ = stream.outgoing.set_priority(PRIORITY);
-    stream.outgoing.write_all(call).await.map_err(|e| unreached(e.to_string()))?;
-    stream.outgoing.finish().map_err(|e| unreached(e.to_string()))?;
-    stream.incoming.read_to_end(MAX_RPC_BYTES).await.map_err(|e| unreached(e.to_string()))
+    let opened = peers.call(node, StreamKind::Raft).await.map_err(|e| unreached(e.to_string()))?;
+    let mut incoming = opened.send(call, PRIORITY).await.map_err(|e| unreached(e.to_string()))?;
+    incoming.read_to_end(MAX_RPC_BYTES).await.map_err(|e| unreached(e.to_string()))
 }
 
 /// Handles a Raft RPC from another voter. On failure, the stream is reset and the other voter retries.
-pub async fn answer(mut stream: Stream, ledger: &LedgerHandle) {
-    // This fails only on a closed stream, where the priority does not matter.
-    let _ = stream.outgoing.set_priority(PRIORITY);
+pub async fn answer(mut stream: Stream, cell: &Cell) {
     let Ok(call) = stream.incoming.read_to_end(MAX_RPC_BYTES).await else { return };
-    match ledger.handle_rpc(&call).await {
+    match cell.ledger.handle_rpc(&call).await {
         Ok(reply) => {
-            if stream.outgoing.write_all(&reply).await.is_ok() {
-                // If the stream is already closed, the other voter retries.
-                let _ = stream.outgoing.finish();
-            }
+            // If the stream is already closed, the other voter retries.
+            let _ = cell.peers.transport().send_last(stream.outgoing, reply, PRIORITY).await;
         }
         Err(error) => {
             tracing::debug!("cannot handle a Raft RPC: {error}");
