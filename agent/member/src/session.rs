@@ -9,11 +9,12 @@ use std::{
 use agent_core::cell::standby::{Base, shorten};
 use api::PROTOCOL;
 use gossip::frame::{self, FrameError};
+use host::ticks::next_tick;
 use model::ids::NodeId;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, split},
     sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
-    time::{sleep, timeout},
+    time::{sleep, timeout_at},
 };
 use wire::{
     FromAgent, Hello, PlacerCommand, SessionId, ToAgent, Welcome,
@@ -24,6 +25,10 @@ use crate::standby::OwnReport;
 
 /// The heartbeat interval of a placer that has nothing else to send. Idle connections time out after 30 s.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+/// Heartbeat timers expire at multiples of this time, so that those of many sessions wake the placer once.
+const HEARTBEAT_RESOLUTION: Duration = Duration::from_millis(100);
+/// No further order is added to a write of this size.
+const MAX_WRITE_BYTES: usize = 64 << 10;
 /// In a large cell, the stream of a session that was replaced is kept for this long
 /// (PROTOCOL paced-failover).
 const REPLACED_STREAM_DELAY: Duration = Duration::from_secs(10);
@@ -165,8 +170,9 @@ pub async fn placer_end<S: AsyncRead + AsyncWrite>(
         } => result,
         result = async {
             loop {
-                match timeout(HEARTBEAT_INTERVAL, outbox.recv()).await {
-                    Ok(Some(order)) => frame::write(&mut write, &order).await?,
+                let due = next_tick(HEARTBEAT_RESOLUTION) + HEARTBEAT_INTERVAL;
+                match timeout_at(due, outbox.recv()).await {
+                    Ok(Some(order)) => write_orders(&mut write, &order, &mut outbox).await?,
                     Ok(None) => return Ok(()),
                     Err(_) if has_reported.swap(false, Relaxed) => {}
                     Err(_) => frame::write(&mut write, &ToAgent::new(session, PlacerCommand::Heartbeat)).await?,
@@ -176,6 +182,22 @@ pub async fn placer_end<S: AsyncRead + AsyncWrite>(
     };
     tell(PlacerEnd::Closed { node, session });
     result
+}
+
+/// Writes an order together with those that wait behind it, so that they share packets.
+async fn write_orders(
+    to: &mut (impl AsyncWrite + Unpin),
+    first: &ToAgent,
+    waiting: &mut UnboundedReceiver<ToAgent>,
+) -> Result<(), FrameError> {
+    let mut bytes = frame::encode(first)?;
+    while bytes.len() < MAX_WRITE_BYTES
+        && let Ok(next) = waiting.try_recv()
+    {
+        bytes.extend(frame::encode(&next)?);
+    }
+    to.write_all(&bytes).await.map_err(FrameError::Broken)?;
+    to.flush().await.map_err(FrameError::Broken)
 }
 
 /// Returns a new random number, which forms one side's half of a session id.

@@ -2,6 +2,7 @@
 //! (`agent_core::place::lease`), it opens a session to the agent of each member, its own included, passes
 //! their messages to the core and executes the core's actions.
 
+mod actions;
 mod propose;
 mod stream;
 
@@ -12,11 +13,12 @@ use std::{
 };
 
 use agent_core::place::{
-    MAX_OPENING_SESSIONS, PlacerAction, PlacerConfig, PlacerCore, PlacerEvent,
+    MAX_OPENING_SESSIONS, PlacerConfig, PlacerCore, PlacerEvent,
     lease::{LeaderObservation, LeaseStep, PlacerLease},
     mirror_events,
     node_liveness::NodeLiveness,
 };
+use agent_core::services::LocalServices;
 use agent_member::{
     cell::{Acting, Cell},
     journal::Journal,
@@ -24,14 +26,10 @@ use agent_member::{
     placer_handle::{PlacerHandle, PlacerMsg},
     retry::Retry,
     session::PlacerEnd,
-    silent_machine,
     standby::is_large,
 };
-use host::{
-    clock,
-    sync::locked,
-    ticks::{instant_at, next_tick},
-};
+use gossip::peer::Members;
+use host::{clock, sync::locked, ticks::next_tick};
 use ledger::{Answer, Command, Member};
 use model::{
     ids::{Activation, NodeId},
@@ -57,6 +55,8 @@ pub struct PlacerLoop {
     cell: Cell,
     /// This node's agent. Its session uses a stream, like that of any other agent.
     own: NodeHandle,
+    /// This node's service list, from which a new placer starts.
+    services: watch::Receiver<LocalServices>,
     journal: Journal,
     inbox: UnboundedReceiver<PlacerMsg>,
     tell: UnboundedSender<PlacerMsg>,
@@ -66,11 +66,13 @@ pub struct PlacerLoop {
     redials: BTreeMap<NodeId, Arc<Mutex<stream::Redial>>>,
     /// Tracks the failures of the activation and of the core's entries.
     commits: Arc<Mutex<Retry>>,
-    /// The roster that `liveness` was last updated with. `unreached` holds the nodes that may need a new
-    /// stream.
+    /// The roster and the live members that `liveness` was last updated with.
     roster: SharedMap<NodeId, Member>,
+    members: Members,
+    /// The nodes that may need a new stream.
     unreached: BTreeSet<NodeId>,
     opening: Arc<Semaphore>,
+    dead_dials: Arc<Semaphore>,
     /// The core receives no new ledger state before this time.
     next_ledger: Instant,
     /// The core receives no messages before this time.
@@ -95,8 +97,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The quorum check interval in a single-node cell, where the node is a quorum by itself.
 const SINGLE_NODE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// The quorum check interval while no quorum responds.
-const NO_QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// Timeout when no timer is set. Its length does not matter.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The maximum number of messages taken from the inbox at once.
@@ -109,6 +109,9 @@ const MAX_PLAN_PAUSE: Duration = Duration::from_millis(100);
 /// In a large cell, messages are delayed by up to this much more while sessions are waiting to be opened,
 /// because each plan then examines all jobs (PROTOCOL paced-failover).
 const OPENING_PAUSE: Duration = Duration::from_millis(500);
+/// The time that each member adds to the shortest pause between two batches of messages. The routine reports of a
+/// large cell would otherwise run the core once each.
+const REPORT_PAUSE_PER_MEMBER: Duration = Duration::from_micros(2);
 /// Reports skip any pause shorter than this, because timers have only millisecond resolution.
 const MIN_REPORT_PAUSE: Duration = Duration::from_millis(3);
 /// The environment variable with which tests shorten the 15 minutes before a service scales down.
@@ -116,7 +119,12 @@ const TEST_SCALE_WINDOW: &str = "COVEY_TEST_SCALE_WINDOW_MS";
 
 impl PlacerLoop {
     /// Creates the loop, and a handle through which other components reach it.
-    pub fn new(cell: Cell, own: NodeHandle, journal: Journal) -> (PlacerLoop, PlacerHandle) {
+    pub fn new(
+        cell: Cell,
+        own: NodeHandle,
+        services: watch::Receiver<LocalServices>,
+        journal: Journal,
+    ) -> (PlacerLoop, PlacerHandle) {
         let (tell, inbox) = unbounded_channel();
         let (changed, seen) = watch::channel(0);
         let handle = PlacerHandle { inbox: tell.clone(), changed: seen };
@@ -127,6 +135,7 @@ impl PlacerLoop {
             liveness: NodeLiveness::default(),
             cell,
             own,
+            services,
             journal,
             inbox,
             tell,
@@ -135,8 +144,10 @@ impl PlacerLoop {
             redials: BTreeMap::new(),
             commits: Arc::new(Mutex::new(commits)),
             roster: SharedMap::new(),
+            members: Members::new(),
             unreached: BTreeSet::new(),
             opening: Arc::new(Semaphore::new(MAX_OPENING_SESSIONS)),
+            dead_dials: Arc::new(Semaphore::new(stream::MAX_DEAD_DIALS)),
             next_ledger: Instant::now(),
             next_messages: Instant::now(),
             attempts: 0,
@@ -282,8 +293,11 @@ impl PlacerLoop {
             self.cell.end_start_wait(|| self.cell.state().roster.keys().all(|node| self.obeys(node)));
         }
         let begun = Instant::now();
-        self.events(events).await;
-        self.next_messages = Instant::now() + plan_pause(begun);
+        if !events.is_empty() {
+            self.events(events).await;
+            let shortest = (REPORT_PAUSE_PER_MEMBER * self.roster.len() as u32).min(MAX_PLAN_PAUSE);
+            self.next_messages = Instant::now() + plan_pause(begun).max(shortest);
+        }
         reads.into_iter().for_each(|read| read(&self.core));
     }
 
@@ -320,21 +334,11 @@ impl PlacerLoop {
                 self.core.set_gather_timeout(gather_timeout_ms(&self.cell));
                 self.event(PlacerEvent::Activated { activation, ledger }).await;
                 self.update_round_trips();
-                if let Some(known) = self.own.read(|core| core.local_services()).await {
-                    self.event(PlacerEvent::EarlierServices((*known.list).clone())).await;
-                }
+                let earlier = (*self.services.borrow().list).clone();
+                self.event(PlacerEvent::EarlierServices(earlier)).await;
                 self.events(self.liveness.member_events()).await;
             }
-            LeaseStep::Deactivate => {
-                // Commands that are still in the streams are dropped with them.
-                for link in std::mem::take(&mut self.sessions).into_values() {
-                    link.task.abort();
-                }
-                self.redials.clear();
-                self.wake = None;
-                self.journal.node("placer", "no longer acts as the placer".to_string());
-                self.handle(vec![PlacerEvent::Deposed]);
-            }
+            LeaseStep::Deactivate => self.deactivate(),
         }
     }
 
@@ -375,12 +379,7 @@ impl PlacerLoop {
 
     /// Updates the liveness of the roster's nodes, and passes changes to the core.
     async fn update_liveness(&mut self) {
-        let ledger = self.cell.state();
-        let alive = self.cell.peers.alive();
-        let events = self.liveness.update(ledger.roster.keys().copied(), &alive, clock::now().mono_ms);
-        self.unreached.extend(ledger.roster.changes_since(&self.roster).into_iter().map(|(node, ..)| node));
-        self.roster = ledger.roster.clone();
-        drop(ledger);
+        let events = self.liveness_changes();
         for event in &events {
             if let PlacerEvent::MemberAlive(node) = *event {
                 // A node that is alive again is contacted at once, not after the last attempt has timed out.
@@ -392,24 +391,27 @@ impl PlacerLoop {
         self.events(events).await;
     }
 
-    async fn event(&mut self, event: PlacerEvent) {
-        self.events(vec![event]).await;
-    }
-
-    /// Passes events to the core. An active placer first waits until a quorum has responded recently, because
-    /// the core must not send commands without one.
-    async fn events(&mut self, events: Vec<PlacerEvent>) {
-        if events.is_empty() {
-            return;
-        }
-        while self.lease.activation().is_some() && !self.lease.is_active(&self.observe_leader()) {
-            if let Some(LeaseStep::Deactivate) = self.lease.update(&self.observe_leader()) {
-                Box::pin(self.step(LeaseStep::Deactivate)).await;
-                return;
+    /// Examines only the nodes that have changed in the roster or in the membership.
+    fn liveness_changes(&mut self) -> Vec<PlacerEvent> {
+        let roster = self.cell.state().roster.clone();
+        let members = self.cell.peers.members();
+        let mut changed: BTreeSet<NodeId> =
+            roster.changes_since(&self.roster).into_iter().map(|(node, ..)| *node).collect();
+        self.unreached.extend(&changed);
+        changed.extend(members.changes_since(&self.members).into_iter().map(|(node, ..)| *node));
+        let now_ms = clock::now().mono_ms;
+        let mut events = Vec::new();
+        for node in changed {
+            if roster.contains_key(&node) {
+                let is_alive = node == self.cell.me() || members.contains_key(&node);
+                events.extend(self.liveness.set(node, is_alive, now_ms));
+            } else {
+                self.liveness.remove(node);
             }
-            tokio::time::sleep(NO_QUORUM_CHECK_INTERVAL).await;
         }
-        self.handle(events);
+        self.roster = roster;
+        self.members = members;
+        events
     }
 
     /// Opens a stream to each member that has none.
@@ -445,35 +447,6 @@ impl PlacerLoop {
                 let link = self.sessions.get_mut(&node)?;
                 link.open.take_if(|(open, _)| *open == session);
                 Some(PlacerEvent::SessionClosed { node, session })
-            }
-        }
-    }
-
-    fn handle(&mut self, events: Vec<PlacerEvent>) {
-        if self.lease.activation().is_some() {
-            silent_machine::probe_dead(&events, &self.cell, &self.tell);
-        }
-        for action in self.core.handle_all(clock::now(), events) {
-            match action {
-                PlacerAction::Send { node, message: order } => {
-                    if let Some(Link { open: Some((session, orders)), .. }) = self.sessions.get(&node)
-                        && *session == order.session
-                    {
-                        // If the session has ended, the core is about to learn that, and the next session
-                        // starts with a full report.
-                        let _ = orders.send(order);
-                    }
-                }
-                PlacerAction::CloseSession { node, session } => {
-                    if let Some(link) = self.sessions.get_mut(&node)
-                        && link.open.take_if(|(open, _)| *open == session).is_some()
-                    {
-                        self.drop_link(node);
-                    }
-                }
-                PlacerAction::Propose(command) => self.propose(command),
-                PlacerAction::ViewChanged => self.changed.send_modify(|n| *n += 1),
-                PlacerAction::SetTimer { mono_ms } => self.wake = Some(instant_at(mono_ms)),
             }
         }
     }

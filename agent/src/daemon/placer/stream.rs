@@ -26,6 +26,9 @@ use crate::daemon::streams::session_stream::SessionStream;
 /// The first pause before another attempt to connect to a node that is not alive. It grows only a little, because
 /// these attempts also notice the end of a partition.
 const DEAD_NODE_RETRY_INTERVAL_MS: u64 = 1_000;
+/// The maximum number of concurrent attempts to connect to nodes that are not alive (PROTOCOL paced-orders). Each
+/// begins a TLS handshake, and retransmits it until it times out.
+pub(super) const MAX_DEAD_DIALS: usize = 32;
 /// Buffer size of the stream to this node's own agent, in bytes.
 const PIPE_BYTES: usize = 64 << 10;
 /// A session holds one of the limited opening slots until its first report arrives, but at most this long
@@ -80,6 +83,7 @@ impl PlacerLoop {
         let hello =
             Hello { protocol: PROTOCOL.to_string(), placer: me, activation, nonce: session::random_nonce() };
         let opening = self.opening.clone();
+        let dead_dials = self.dead_dials.clone();
         let new_retry = || Redial::new(&self.journal);
         let retry = self.redials.entry(node).or_insert_with(|| Arc::new(Mutex::new(new_retry()))).clone();
         async move {
@@ -116,7 +120,10 @@ impl PlacerLoop {
                 });
                 session::placer_end(ours, node, open(), forward).await.map_err(|e| e.to_string())
             } else {
-                match cell.peers.open(node, StreamKind::Session).await {
+                let turn = if cell.peers.is_alive(node) { None } else { dead_dials.acquire().await.ok() };
+                let opened = cell.peers.open(node, StreamKind::Session).await;
+                drop(turn);
+                match opened {
                     Ok(stream) => {
                         let stream = SessionStream::new(stream);
                         session::placer_end(stream, node, open(), forward).await.map_err(|e| e.to_string())
