@@ -34,20 +34,19 @@ const MAX_REPORT_INTERVAL: Duration = Duration::from_secs(16);
 /// Keeps the transport's routes up to date. Never returns.
 pub(crate) async fn follow_routes(cell: Cell) {
     let transport = cell.peers.transport();
-    let mut applied = cell.ledger.applied_index();
     let mut members = cell.peers.watch();
     wait_for_other_machines(&cell).await;
     loop {
-        let size = cell.state().roster.len();
+        let roster = cell.state().roster.clone();
+        let size = roster.len();
         let needs_relays = cell.state().needs_relays();
         transport.set_mesh_routes(routes(&cell, needs_relays));
         let pause = sleep(PAUSE_PER_MEMBER * size as u32);
         let mut changed = std::pin::pin!(async {
             pause.await;
             tokio::select! {
-                Ok(()) = applied.changed() => {}
+                () = cell.wait_until(|| !cell.state().roster.changes_since(&roster).is_empty()) => {}
                 Ok(()) = members.changed() => {}
-                else => std::future::pending::<()>().await,
             }
         });
         loop {

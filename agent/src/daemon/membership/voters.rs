@@ -27,6 +27,8 @@ use super::voter_speed::SharedSpeeds;
 
 /// Interval between checks, much shorter than the timeouts in `placement::voters`.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// A check examines all members. So while the voters need no change, a large cell waits this long for each member.
+const CHECK_INTERVAL_PER_MEMBER: Duration = Duration::from_micros(500);
 /// The check interval in a single-node cell, where a joining node ends the wait early. The candidacy check is
 /// notified of most changes, so it polls at half this interval even with several voters.
 const SINGLE_NODE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -76,11 +78,15 @@ pub(crate) async fn run(
         }
         let levels = about.iter().map(|(id, node)| (*id, node.ledger_level)).collect();
         let alone = cell.is_single_node();
-        let pause = if alone { SINGLE_NODE_CHECK_INTERVAL } else { CHECK_INTERVAL };
         let change = cell
             .ledger
             .voter_set()
             .and_then(|voters| next_voter_change(&ledger, &voters, nodes, &levels, now));
+        let pause = match change {
+            _ if alone => SINGLE_NODE_CHECK_INTERVAL,
+            Some(VoterChange::Step(_)) => CHECK_INTERVAL,
+            _ => CHECK_INTERVAL.max(CHECK_INTERVAL_PER_MEMBER * ledger.roster.len() as u32),
+        };
         let second = second_holder(&ledger, &cell.ledger.voters(), &alive);
         drop(ledger);
         entrusted.take_if(|(node, again)| Some(*node) != second || *again <= Instant::now());
