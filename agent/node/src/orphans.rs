@@ -35,9 +35,11 @@ use self::record::Recorded;
 
 /// The time from SIGTERM to SIGKILL, which matches the default for jobs.
 pub const GRACE_PERIOD: Duration = Duration::from_secs(10);
-/// Interval between searches. It doubles from the first value to the last: the fork server of an agent that
+/// Interval between searches. It grows from the first value to the last: the fork server of an agent that
 /// was just killed ends a moment after it.
 const SEARCH_INTERVALS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(600)];
+/// The interval grows quickly, because a search reads all cgroup directories of the host.
+const SEARCH_INTERVAL_FACTOR: u32 = 8;
 /// How long containers must be orphaned before they are ended automatically: a directory that is gone may be
 /// restored from a backup.
 const MIN_ORPHANED_TIME: Duration = Duration::from_secs(600);
@@ -230,7 +232,7 @@ pub async fn clean_up_periodically(tree: Tree, own: PathBuf, journal: Journal) {
             tracing::warn!("{error}");
         }
         sleep(pause).await;
-        pause = (pause * 2).min(SEARCH_INTERVALS[1]);
+        pause = (pause * SEARCH_INTERVAL_FACTOR).min(SEARCH_INTERVALS[1]);
     }
 }
 

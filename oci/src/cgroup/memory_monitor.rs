@@ -140,13 +140,16 @@ impl Tree {
 
 impl MemoryMonitor {
     /// Read the limits of the cgroups above the tree again: they may have changed.
-    pub fn reload_limits(&mut self, tree: &Tree) {
+    /// Returns whether any limit has changed.
+    pub fn reload_limits(&mut self, tree: &Tree) -> bool {
         let dirs = tree.cgroups_above(if self.names.unified { UNIFIED } else { "memory" });
         let limited = dirs.iter().filter_map(|dir| {
             let limit = read_number(&dir.join(self.names.limit)).filter(|limit| *limit < NO_LIMIT)?;
             Some((limit, UsageFiles::open(self.names, dir)))
         });
-        self.limits_above = limited.collect();
+        let current = limited.collect();
+        let before = std::mem::replace(&mut self.limits_above, current);
+        before.iter().map(|(limit, _)| limit).ne(self.limits_above.iter().map(|(limit, _)| limit))
     }
 
     /// Takes a sample. `capacity` is the memory that the node may use. Up to `protected_cache` bytes of production's active

@@ -27,8 +27,10 @@ use oci::cgroup::{
 use super::{Snapshots, memory_candidates};
 use crate::machine::{capacity, cgroup_band};
 
-/// The interval between updates of the node's capacity and of production's memory protection.
+/// The interval between updates of the node's memory limits and of production's memory protection.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(2);
+/// The capacity comes from dozens of files, so it is read only this often, and when a memory limit has changed.
+const CAPACITY_INTERVAL: Duration = Duration::from_secs(10);
 /// The nice value of the evictor thread, which runs only for microseconds. The membership thread gets it too,
 /// so that an overloaded node does not look dead.
 const NICE: i32 = -10;
@@ -106,6 +108,7 @@ struct MemoryEvictor {
     protected_cache: u64,
     about: NodeMemory,
     capacity: Resources,
+    capacity_read: Option<Instant>,
     updated: Option<Instant>,
     reported_free: Option<u64>,
     /// The last warning, kept to avoid repeating it.
@@ -140,6 +143,7 @@ impl MemoryEvictor {
             prod_cache: 0,
             protected_cache: 0,
             capacity: Resources::default(),
+            capacity_read: None,
             updated: None,
             reported_free: None,
             warning: None,
@@ -218,15 +222,22 @@ impl MemoryEvictor {
         }
     }
 
-    /// Reads the node's capacity again, and protects the memory that production needs.
-    fn update(&mut self) {
-        let first = self.updated.replace(Instant::now()).is_none();
-        self.monitor.reload_limits(&self.parts.tree);
+    fn update_capacity(&mut self) {
+        let first = self.capacity_read.replace(Instant::now()).is_none();
         let capacity = capacity(&self.parts.tree, &self.parts.data, &self.parts.limit);
         let changed = std::mem::replace(&mut self.capacity, capacity.clone()) != capacity;
         self.about.capacity = capacity.get(MEMORY);
         if changed && !first {
             self.parts.node.tell(Event::CapacityChanged(capacity));
+        }
+    }
+
+    /// Reads the node's limits again, and protects the memory that production needs.
+    fn update(&mut self) {
+        self.updated = Some(Instant::now());
+        let has_new_limits = self.monitor.reload_limits(&self.parts.tree);
+        if has_new_limits || self.capacity_read.is_none_or(|at| at.elapsed() >= CAPACITY_INTERVAL) {
+            self.update_capacity();
         }
         let tasks = self.parts.tasks.borrow().clone();
         self.protected_cache = 0;
