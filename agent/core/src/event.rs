@@ -81,6 +81,8 @@ pub enum Event {
         nonce: u64,
     },
     Command(ToAgent),
+    /// A voter has sent changes to the service list (PROTOCOL relayed-services).
+    ServicesPulled(crate::services::feed::Pulled),
     /// The session's stream ended.
     SessionClosed(SessionId),
     /// A `Store` action completed or failed.

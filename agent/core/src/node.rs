@@ -56,7 +56,7 @@ use crate::{
     device::Device,
     event::{Action, Event, RunId, Sleeper, StoreChange, Ticket},
     record::{CopyId, Trial},
-    services::ServiceList,
+    services::{ServiceList, feed::Feed},
 };
 
 pub(crate) use self::task::{BACKOFF_RESET_MS, total_backoff_ms};
@@ -135,6 +135,7 @@ pub struct NodeCore {
     history: History,
     /// All services of the cell, as the placer sent them.
     services: Arc<ServiceList>,
+    feed: Feed,
     /// How many times a placer has reported each node as gone.
     losses: BTreeMap<NodeId, u32>,
     /// The previous copies of strict singletons that left the node in order to restart.
@@ -174,6 +175,7 @@ impl NodeCore {
             slowness: SlownessDetector::default(),
             history: History::default(),
             services: Arc::new(std::mem::take(&mut config.services)),
+            feed: Feed::default(),
             losses: BTreeMap::new(),
             earlier_copies: BTreeMap::new(),
             contact: cut_off::Contact::default(),
@@ -202,6 +204,7 @@ impl NodeCore {
             }
             // Commands from any session but the current one are ignored (PROTOCOL ordered-session).
             Event::Command(_) => {}
+            Event::ServicesPulled(pulled) => self.on_services_pulled(pulled),
             Event::Stored { ticket, result } => self.on_stored(ticket, result),
             Event::Run { run, event: what } => self.on_run(run, what),
             Event::Sleeper { copy, event } => self.on_sleeper(copy, event),
@@ -256,8 +259,7 @@ impl NodeCore {
     fn on_command(&mut self, to: ToAgent) {
         self.contact.heard_ms = self.now.mono_ms;
         if !to.services.is_empty() {
-            to.services.lost_nodes.iter().for_each(|node| *self.losses.entry(*node).or_default() += 1);
-            self.apply_services(to.services);
+            self.on_services_sent(to.services);
         }
         match to.command {
             PlacerCommand::Stop { key, if_down: true, .. }

@@ -1,12 +1,14 @@
 //! The list of services that every node keeps: all jobs, the addresses of their tasks, and who may connect to them.
 //!
-//! The placer sends each node what has changed. When a session opens, the node sends digests of the parts of its list, and
-//! the placer sends only the parts that differ: after a change of placer that is almost nothing.
+//! [`ServiceList`] holds the list and computes its changes, and [`feed`] says how they reach a node. The other modules
+//! derive a node's routes and packet rules from the list.
 
 pub mod backends;
 pub mod distance;
+pub mod feed;
 #[cfg(test)]
 mod fixtures;
+mod list;
 pub mod machines;
 pub mod policy;
 pub mod redirects;
@@ -25,174 +27,15 @@ use model::{
     task::{Report, State},
 };
 use serde::{Deserialize, Serialize};
-use wire::service::{Endpoint, Member, Service, ServiceChanges, TaskChanges};
+use wire::service::{Endpoint, Member, Service};
 
+use self::feed::Feed;
+pub(crate) use self::list::GROWTH_INTERVAL_MS;
+pub use self::list::ServiceList;
 use crate::addresses::TaskAddress;
 
 /// Stands for every port where an address is given with a port.
 pub const ALL_PORTS: u16 = 0;
-/// Number of parts that are compared by digest.
-const PARTS: u32 = 64;
-/// The approximate maximum number of services and endpoints in one message. Each takes 200 bytes, and a job
-/// can have up to 10,000 endpoints.
-const MAX_ENTRIES: usize = 20_000;
-/// A service with this many endpoints gains new ones at most once per [`GROWTH_INTERVAL_MS`]. Otherwise, each
-/// task of a large job that becomes ready would make every node receive all endpoints and rewrite its packet
-/// rules.
-const MANY_ENDPOINTS: usize = 8;
-pub(crate) const GROWTH_INTERVAL_MS: u64 = 100;
-
-/// All services of the cell, by job. Clones share their contents.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ServiceList(BTreeMap<JobKey, Arc<Service>>);
-
-impl ServiceList {
-    pub fn get(&self, job: &JobKey) -> Option<&Arc<Service>> {
-        self.0.get(job)
-    }
-
-    pub fn iter(&self) -> impl Iterator<Item = &Arc<Service>> {
-        self.0.values()
-    }
-
-    /// Applies changes from the placer. Parts that are marked as complete are replaced entirely.
-    pub fn apply(&mut self, changes: ServiceChanges) {
-        let ServiceChanges { changed, tasks, removed, complete, lost_nodes: _ } = changes;
-        if !complete.is_empty() {
-            self.0.retain(|job, _| !complete.contains(&part(job)));
-        }
-        self.0.extend(changed.into_iter().map(|service| (service.job.clone(), Arc::new(service))));
-        for TaskChanges { job, joined, left, ready, unready } in tasks {
-            let Some(service) = self.0.get_mut(&job).map(Arc::make_mut) else { continue };
-            service.members.retain(|member| left.binary_search(member).is_err());
-            service.members.extend(joined);
-            service.members.sort();
-            service.members.dedup();
-            service.endpoints.extend(ready);
-            unready.iter().for_each(|index| _ = service.endpoints.remove(index));
-        }
-        removed.iter().for_each(|job| _ = self.0.remove(job));
-    }
-
-    /// Replaces the contents with `newer`, and returns the changes. Unchanged services keep their `Arc`.
-    pub fn update(&mut self, newer: BTreeMap<JobKey, Service>) -> ServiceChanges {
-        let mut changes = ServiceChanges::default();
-        changes.removed.extend(self.0.keys().filter(|job| !newer.contains_key(job)).cloned());
-        for (job, service) in newer {
-            match self.0.get(&job) {
-                Some(old) if **old == service => {}
-                Some(old) if old.members.len() >= MANY_ENDPOINTS && differs_only_in_tasks(old, &service) => {
-                    changes.tasks.push(task_changes(old, service));
-                }
-                _ => changes.changed.push(service),
-            }
-        }
-        self.apply(changes.clone());
-        changes
-    }
-
-    /// Returns the current version of a large service if `newer` can wait for a moment: it only has other members
-    /// or, if there are many endpoints already, more of them.
-    pub(crate) fn before_growth(&self, newer: &Service) -> Option<&Service> {
-        let old = self.get(&newer.job)?;
-        let can_wait = match old.endpoints.len() >= MANY_ENDPOINTS {
-            true => {
-                old.endpoints.iter().all(|(index, endpoint)| newer.endpoints.get(index) == Some(endpoint))
-            }
-            false => old.members.len() >= MANY_ENDPOINTS && old.endpoints == newer.endpoints,
-        };
-        (can_wait && **old != *newer && differs_only_in_tasks(old, newer)).then_some(old)
-    }
-
-    /// Returns whether `newer` differs from this list at most by additional endpoints of large services.
-    pub fn only_grows_to(&self, newer: &ServiceList) -> bool {
-        let grows =
-            |(old, new): (&Arc<Service>, &Arc<Service>)| old == new || self.before_growth(new).is_some();
-        self.0.keys().eq(newer.0.keys()) && self.iter().zip(newer.iter()).all(grows)
-    }
-
-    /// A digest of each part.
-    pub fn digests(&self) -> Vec<u32> {
-        let mut digests = vec![0u32; PARTS as usize];
-        for (job, service) in &self.0 {
-            let text = serde_json::to_vec(&**service).unwrap_or_default();
-            if let Some(digest) = digests.get_mut(part(job) as usize) {
-                // A sum does not depend on the order.
-                *digest = digest.wrapping_add(fnv1a(&text));
-            }
-        }
-        digests
-    }
-
-    /// Returns the messages that update a node with the given `digests`. `own` has this list's digests, which
-    /// the caller caches because computing them scans the whole list.
-    pub(crate) fn missing(&self, own: &[u32], digests: &[u32]) -> Vec<ServiceChanges> {
-        let entries_of = |service: &Service| {
-            // Two additional ports are no larger than one entry.
-            let endpoints = service.endpoints.values().map(|endpoint| 1 + endpoint.ports.len() / 2);
-            let aliases = service.stack.as_ref().map_or(0, |member| 2 * member.aliases.len());
-            let ports = service.ports.len() + service.published.len() + service.moved_ports.len();
-            let policy =
-                service.allow.len() + service.groups.iter().map(|group| group.networks.len()).sum::<usize>();
-            1 + aliases
-                + 2 * service.domains.len()
-                + policy
-                + (ports + service.members.len()) / 2
-                + endpoints.sum::<usize>()
-        };
-        let mut messages: Vec<ServiceChanges> = Vec::new();
-        let mut entries = 0;
-        for (number, _) in (0..PARTS).zip(own).filter(|(n, own)| digests.get(*n as usize) != Some(*own)) {
-            let services =
-                || self.0.iter().filter(|(job, _)| part(job) == number).map(|(_, service)| service);
-            // Keep a part in a single message if it fits, so that none of its services is temporarily
-            // missing.
-            let whole: usize = services().map(|service| entries_of(service)).sum();
-            let mut last = messages.pop_if(|_| entries + whole <= MAX_ENTRIES).unwrap_or_else(|| {
-                entries = 0;
-                ServiceChanges::default()
-            });
-            last.complete.push(number);
-            for service in services() {
-                if entries > 0 && entries + entries_of(service) > MAX_ENTRIES {
-                    messages.push(std::mem::take(&mut last));
-                    entries = 0;
-                }
-                last.changed.push((**service).clone());
-                entries += entries_of(service);
-            }
-            messages.push(last);
-        }
-        messages
-    }
-}
-
-impl FromIterator<Service> for ServiceList {
-    fn from_iter<I: IntoIterator<Item = Service>>(services: I) -> Self {
-        ServiceList(services.into_iter().map(|service| (service.job.clone(), Arc::new(service))).collect())
-    }
-}
-
-fn differs_only_in_tasks(old: &Service, new: &Service) -> bool {
-    let without_tasks =
-        |service: &Service| Service { members: Vec::new(), endpoints: BTreeMap::new(), ..service.clone() };
-    without_tasks(old) == without_tasks(new)
-}
-
-fn task_changes(old: &Service, mut new: Service) -> TaskChanges {
-    let only_in = |one: &[Member], other: &[Member]| {
-        one.iter().filter(|member| other.binary_search(member).is_err()).copied().collect()
-    };
-    let unready = old.endpoints.keys().filter(|index| !new.endpoints.contains_key(index)).copied().collect();
-    new.endpoints.retain(|index, endpoint| old.endpoints.get(index) != Some(endpoint));
-    TaskChanges {
-        joined: only_in(&new.members, &old.members),
-        left: only_in(&old.members, &new.members),
-        job: new.job,
-        ready: new.endpoints,
-        unready,
-    }
-}
 
 /// A node's view of services: the placer's list, plus fresher information about the node's own tasks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -200,6 +43,7 @@ pub struct LocalServices {
     /// This node.
     pub node: NodeId,
     pub list: Arc<ServiceList>,
+    pub feed: Feed,
     /// The node's own tasks that have a network, by job.
     pub tasks: BTreeMap<JobKey, Vec<OwnTask>>,
     pub blocks: Blocks,
@@ -393,106 +237,4 @@ pub(crate) fn reached(kind: Kind, state: State, is_ready: bool) -> Option<Condit
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredServices {
     pub services: Vec<Service>,
-}
-
-fn part(job: &JobKey) -> u32 {
-    fnv1a(job.to_string().as_bytes()) % PARTS
-}
-
-/// The hash function FNV-1a: the same on all nodes and in all versions. (Fowler, Noll, Vo.)
-fn fnv1a(bytes: &[u8]) -> u32 {
-    bytes.iter().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193))
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use model::ids::{Generation, Version};
-
-    use super::*;
-
-    fn service(name: String, endpoints: u32) -> Service {
-        let endpoint = |n: u32| Endpoint {
-            node: NodeId(u64::MAX - u64::from(n)),
-            generation: Generation { cell: 1, activation: 100, seq: u64::from(n) },
-            version: Version { cell: 1, number: 100 },
-            address: Some(Ipv4Addr::new(10, 100, 100, 100)),
-            ports: [("http".to_string(), 20_000)].into(),
-            since_ms: 1_777_896_000_000,
-        };
-        Service {
-            job: JobKey { owner: "ann".into(), name },
-            address: Some(7),
-            ports: [("http".to_string(), Some(80))].into(),
-            endpoints: (0..endpoints).map(|n| (n, endpoint(n))).collect(),
-            ..Service::default()
-        }
-    }
-
-    #[test]
-    fn only_the_changed_tasks_of_a_large_service_are_sent() {
-        let old = fixtures::service(&Vec::from_iter((2..12).map(|host| (2, host))));
-        let mut new = fixtures::service(&Vec::from_iter((3..13).map(|host| (2, host))));
-        new.endpoints.get_mut(&5).unwrap().since_ms = 1;
-        let mut placer = ServiceList::from_iter([old.clone()]);
-        let mut node = placer.clone();
-        let changes = placer.update([(new.job.clone(), new.clone())].into());
-        let tasks = TaskChanges {
-            job: new.job.clone(),
-            joined: vec![new.members[9]],
-            left: vec![old.members[0]],
-            ready: [5, 12].map(|index| (index, new.endpoints[&index].clone())).into(),
-            unready: vec![2],
-        };
-        assert_eq!(changes, ServiceChanges { tasks: vec![tasks], ..ServiceChanges::default() });
-        node.apply(changes);
-        assert_eq!(node, ServiceList::from_iter([new.clone()]));
-        assert_eq!(node, placer);
-        // Any other change sends the whole service.
-        new.count += 1;
-        assert_eq!(placer.update([(new.job.clone(), new.clone())].into()).changed, [new]);
-    }
-
-    #[test]
-    fn new_tasks_of_a_large_service_can_wait_but_not_its_first_endpoints_or_one_that_leaves() {
-        let with = |members: u8, ready: u32| {
-            let mut service = fixtures::service(&Vec::from_iter((0..members).map(|host| (2, host))));
-            service.endpoints.retain(|index, _| *index < ready);
-            service
-        };
-        let can_wait =
-            |old: Service, new: Service| ServiceList::from_iter([old]).before_growth(&new).is_some();
-        assert!(can_wait(with(8, 0), with(9, 0)));
-        assert!(can_wait(with(9, 8), with(9, 9)));
-        assert!(!can_wait(with(7, 0), with(8, 0)));
-        assert!(!can_wait(with(9, 0), with(9, 1)));
-        assert!(!can_wait(with(9, 9), with(9, 8)));
-    }
-
-    #[test]
-    #[ignore = "slow: run by make long"]
-    fn a_list_of_any_size_is_sent_in_messages_that_are_small_enough() {
-        /// The maximum size of a `gossip` frame.
-        const MAX_BYTES: usize = 8 << 20;
-        let ports: BTreeMap<_, _> = (0..3_200).map(|n| (format!("p{n:062}"), None)).collect();
-        let wide = (0..40).map(|n| Service { ports: ports.clone(), ..service(format!("job{n}"), 0) });
-        let wide: ServiceList = wide.collect();
-        for message in wide.missing(&wide.digests(), &[]) {
-            assert!(serde_json::to_vec(&message).unwrap().len() < MAX_BYTES);
-        }
-        for (jobs, endpoints, most) in [(0, 0, 0), (3_000, 3, 1), (30, 10_000, 30), (200, 1_000, 16)] {
-            let list: ServiceList = (0..jobs).map(|n| service(format!("job{n}"), endpoints)).collect();
-            let mut node: ServiceList =
-                [service("stopped".into(), 1), service("job1".into(), 1)].into_iter().collect();
-            let messages = list.missing(&list.digests(), &node.digests());
-            assert!(messages.len() <= most.max(1), "{jobs} jobs: {} messages", messages.len());
-            for message in messages {
-                let bytes = serde_json::to_vec(&message).unwrap().len();
-                assert!(bytes < MAX_BYTES, "{jobs} jobs of {endpoints} tasks: {bytes} bytes");
-                node.apply(message);
-            }
-            assert!(node == list, "{jobs} jobs of {endpoints} tasks");
-            assert_eq!(list.missing(&list.digests(), &node.digests()), []);
-        }
-    }
 }

@@ -23,6 +23,7 @@ pub mod placer_handle;
 pub mod removed;
 pub mod retry;
 pub mod secrets;
+pub mod service_feed;
 pub mod session;
 pub mod settings;
 pub mod silent_machine;

@@ -50,6 +50,7 @@ pub enum SessionError {
 
 /// An event from the agent's end of a session to the node's loop.
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "nearly all events are orders")]
 pub enum AgentEnd {
     /// A placer wants to open a session. The response and all later messages are sent to `out`.
     Hello {

@@ -96,7 +96,8 @@ pub(super) fn assemble(config: &Config, opened: &mut Opened) -> Result<Agent, Ag
     let found = runner.scan()?;
     let (core, first) = restore_core(config, opened, info.clone(), found);
     let Opened { dir, identity, store, node, addr, cell, journal, warnings, .. } = opened;
-    let (placer, placer_handle) = PlacerLoop::new(cell.clone(), node.clone(), journal.clone());
+    let (placer, placer_handle) =
+        PlacerLoop::new(cell.clone(), node.clone(), published.clone(), journal.clone());
     publish.send_replace(core.local_services());
     let exe = (!config.dev).then(|| config.exe.clone());
     let upgrades = Arc::new(Upgrades::new(dir.path(), exe, cell.clone(), journal.clone(), epoch));

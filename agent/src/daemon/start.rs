@@ -91,8 +91,10 @@ impl Agent {
         );
         supervisor
             .spawn("members file", member_events::persist_addresses(cell.clone(), member_events::path(&dir)));
-        supervisor
-            .spawn("ledger copy", ledger_copy::sync_copy(cell.clone(), copy, node.clone(), journal.clone()));
+        supervisor.spawn(
+            "ledger copy",
+            ledger_copy::sync_copy(cell.clone(), copy, node.clone(), local_services.clone(), journal.clone()),
+        );
         start_membership(supervisor, &handles, &control.upgrades, ends);
 
         agent_control::start(supervisor, &handles, control.clone(), dir.path());
@@ -105,7 +107,7 @@ impl Agent {
             containers: containers.clone(),
             scraper,
             tasks,
-            local_services,
+            local_services: local_services.clone(),
             devices: devices::Sources::new(&config.devices, &config.capacity),
             data: config.data.clone(),
             capacity: config.capacity.clone(),
@@ -121,6 +123,7 @@ impl Agent {
             identity: identity.clone(),
             node: node.clone(),
             placer: handles.placer.clone(),
+            local_services,
             audit,
             images: storage.images.clone(),
             upgrades: upgrades.clone(),

@@ -10,6 +10,7 @@ use agent_control::{
     recovery::{self, Recovery},
     upgrades::{Upgrades, transfer},
 };
+use agent_core::services::LocalServices;
 use agent_images::Images;
 use agent_member::{
     audit::Audit,
@@ -21,6 +22,7 @@ use agent_member::{
     placer_handle::PlacerHandle,
     removed,
     secrets::SecretRequest,
+    service_feed,
     session::{self, AgentEnd},
 };
 use agent_node::{mirrors::Mirrors, recording};
@@ -33,7 +35,7 @@ use api::Reply;
 use gossip::transport::{Event, Refused, Stream, StreamKind};
 use model::{error::Refusal, ids::NodeId};
 use raft::NewerCopy;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tracing::{Instrument, info_span};
 use wire::{
     join::JoinResponse,
@@ -52,6 +54,7 @@ pub(super) struct Streams {
     pub(super) identity: IdentityHandle,
     pub(super) node: NodeHandle,
     pub(super) placer: PlacerHandle,
+    pub(super) local_services: watch::Receiver<LocalServices>,
     pub(super) audit: Audit,
     pub(super) images: Images,
     pub(super) upgrades: Arc<Upgrades>,
@@ -134,7 +137,7 @@ async fn answer(from: NodeId, kind: StreamKind, stream: Stream, streams: Arc<Str
         return;
     }
     match kind {
-        StreamKind::Raft => raft_transport::answer(stream, &cell.ledger).await,
+        StreamKind::Raft => raft_transport::answer(stream, cell).await,
         StreamKind::Session => serve_session(from, stream, &streams).await,
         StreamKind::PeerRequest => serve_peer_request(from, stream, &streams).await,
         StreamKind::Request => {
@@ -207,6 +210,9 @@ async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, streams: &
         }
         PeerRequest::Recovery(RecoveryRequest::Ledger) => {
             return ledger_copy::answer_whole(stream, cell, from).await;
+        }
+        PeerRequest::PullServices(pull) => {
+            return service_feed::answer(stream, cell, from, streams.local_services.clone(), pull).await;
         }
         PeerRequest::KeepReport(report) => {
             // A non-voter drops the stream. The sender retries if this node has become a voter by then.

@@ -92,6 +92,9 @@ pub enum PeerRequest {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         changed_ms: Option<u64>,
     },
+    /// Waits for changes to the service list (PROTOCOL relayed-services). The response is any number of `Services`
+    /// followed by `Done`, or else `NeedsDigests`.
+    PullServices(crate::service::ServicePull),
     /// Asks a voter to keep the sender's standby report for as long as the stream is open
     /// (PROTOCOL standby-reports). There is no response.
     KeepReport(Box<crate::standby::StandbyReport>),
@@ -262,6 +265,9 @@ pub enum PeerResponse {
         text: String,
         last: bool,
     },
+    Services(std::sync::Arc<crate::service::ServiceChanges>),
+    /// The node does not have the changes since the requested position of the service list.
+    NeedsDigests,
     Snapshot(Box<NodeSnapshot>),
     Standing(Standing),
     Pong {

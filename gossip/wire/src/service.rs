@@ -7,7 +7,7 @@ use std::{
 };
 
 use model::{
-    ids::{Generation, JobKey, NodeId, Version},
+    ids::{Activation, Generation, JobKey, NodeId, Version},
     job::{
         network::{Allowed, Group},
         stack::{Condition, Published},
@@ -77,6 +77,24 @@ pub struct Canary {
 }
 
 impl Service {
+    /// Returns a copy without members and endpoints.
+    pub fn header(&self) -> Service {
+        Service {
+            job: self.job.clone(),
+            ports: self.ports.clone(),
+            members: Vec::new(),
+            endpoints: BTreeMap::new(),
+            stack: self.stack.clone(),
+            published: self.published.clone(),
+            domains: self.domains.clone(),
+            moved_ports: self.moved_ports.clone(),
+            groups: self.groups.clone(),
+            allow: self.allow.clone(),
+            reached: self.reached.clone(),
+            ..*self
+        }
+    }
+
     /// Whether the tasks of `group` may connect to this job.
     pub fn admits(&self, group: &Group) -> bool {
         self.groups.iter().any(|own| own.shares_network(group))
@@ -137,13 +155,13 @@ pub struct Endpoint {
     pub since_ms: u64,
 }
 
-/// Changes to the service list, sent by the placer to a node.
+/// Changes to the service list, from the placer or from a voter that relays them.
 #[serde_with::apply(Vec => #[serde(default, skip_serializing_if = "Vec::is_empty")])]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceChanges {
     /// New and changed services, each complete.
     pub changed: Vec<Service>,
-    /// Large services in which only tasks have changed.
+    /// Changes to large services.
     pub tasks: Vec<TaskChanges>,
     pub removed: Vec<JobKey>,
     /// The parts of the list (`agent_core::services`) that `changed` covers completely. Any other service in
@@ -152,12 +170,38 @@ pub struct ServiceChanges {
     /// Nodes declared gone since the last message. Their tasks are started elsewhere, and connections from
     /// them have ended.
     pub lost_nodes: Vec<NodeId>,
+    /// The list's position after this message. `None` in a small cell, and if the next message continues the change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub position: Option<ListPosition>,
+    /// Tells the node to pull further changes (PROTOCOL relayed-services). Such a message contains nothing else.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub relayed: bool,
+}
+
+/// Identifies one state of the service list. A later state has a greater position.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub struct ListPosition {
+    pub activation: Activation,
+    /// Counts the changes within the activation.
+    pub seq: u64,
+}
+
+/// Describes the list of a node that asks for changes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ServicePull {
+    pub position: Option<ListPosition>,
+    /// The digests of the list's parts. They are sent only after the response `NeedsDigests`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub digests: Vec<u32>,
 }
 
 /// The tasks of one service that have changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TaskChanges {
     pub job: JobKey,
+    /// The service without its members and endpoints, if any other field has changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub header: Option<Box<Service>>,
     pub joined: Vec<Member>,
     /// In ascending order.
     pub left: Vec<Member>,

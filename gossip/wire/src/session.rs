@@ -201,7 +201,7 @@ pub enum AgentReport {
         usage: Resources,
         tasks: Vec<Report>,
         /// Digests of the parts of the node's service list, so that the placer only sends the parts that
-        /// differ. Empty if the node keeps no such list.
+        /// differ. Empty if the node pulls the list from a voter.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         services: Vec<u32>,
     },

@@ -4,10 +4,7 @@
 //! away. The node therefore first routes new connections to the job's other tasks. It then waits briefly for
 //! the program to accept the connections that the kernel has queued, and only then sends the signal.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use model::ids::JobKey;
 use wire::service::{Service, ServiceChanges};
@@ -19,7 +16,11 @@ use super::{
 use crate::{
     event::{Action, PortsNeeded},
     record::CopyId,
-    services::{LocalServices, OwnTask, Phase, is_endpoint},
+    services::{
+        LocalServices, OwnTask, Phase, ServiceList,
+        feed::{Feed, Pulled},
+        is_endpoint,
+    },
 };
 
 /// How long a run continues after new connections have been routed elsewhere.
@@ -74,6 +75,7 @@ impl NodeCore {
         LocalServices {
             node: self.config.node.id,
             list: self.services.clone(),
+            feed: self.feed.clone(),
             tasks,
             blocks: self.config.addresses.blocks().clone(),
             losses: self.losses.clone(),
@@ -125,17 +127,34 @@ impl NodeCore {
         self.out.push(Action::AwaitPorts { run: copy.run(run.number), ports, needed });
     }
 
-    /// Applies changes to the service list, and restarts the affected port checks. A task may have started
-    /// before the node knew which of its ports are published.
-    pub(crate) fn apply_services(&mut self, changes: ServiceChanges) {
-        let publishes_others = |new: &&Service| {
-            let old = self.services.get(&new.job).map(|old| public_ports(old));
-            new.stack.is_some() && old.unwrap_or_default() != public_ports(new)
+    pub(crate) fn on_services_sent(&mut self, message: ServiceChanges) {
+        self.count_losses(&message);
+        self.change_services(|feed, list| feed.apply_sent(list, message));
+    }
+
+    pub(crate) fn on_services_pulled(&mut self, pulled: Pulled) {
+        if self.feed.accepts(&pulled) {
+            pulled.messages.iter().for_each(|message| self.count_losses(message));
+            self.change_services(|feed, list| feed.apply_pulled(list, pulled));
+        }
+    }
+
+    fn count_losses(&mut self, message: &ServiceChanges) {
+        message.lost_nodes.iter().for_each(|node| *self.losses.entry(*node).or_default() += 1);
+    }
+
+    /// Changes the service list, and restarts the affected port checks. A task may have started before the node
+    /// knew which of its ports are published.
+    fn change_services(&mut self, change: impl FnOnce(&mut Feed, &mut ServiceList)) {
+        let before = self.services.clone();
+        change(&mut self.feed, Arc::make_mut(&mut self.services));
+        let publishes_others = |job: &JobKey| {
+            let old = before.get(job).map(|old| public_ports(old)).unwrap_or_default();
+            self.services.get(job).is_some_and(|new| new.stack.is_some() && old != public_ports(new))
         };
-        let jobs: BTreeSet<_> = changes.changed.iter().filter(publishes_others).map(|new| &new.job).collect();
-        let waiting = self
-            .copies_where(|task| jobs.contains(&task.record.spec.job) && task.is_running() && !task.ready());
-        Arc::make_mut(&mut self.services).apply(changes);
+        let waiting = self.copies_where(|task| {
+            task.is_running() && !task.ready() && publishes_others(&task.record.spec.job)
+        });
         waiting.into_iter().for_each(|copy| self.await_ports(copy));
     }
 

@@ -152,7 +152,7 @@ impl NodeCore {
             allocations: self.allocations(),
             usage: self.usage(),
             tasks,
-            services: self.services.digests(),
+            services: self.feed.open_session(&self.services, hello.placer == self.config.node.id),
         };
         self.send(news);
         let text = format!("the placer {} opened a session", hello.placer);

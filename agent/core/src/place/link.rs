@@ -34,10 +34,6 @@ pub(super) struct Link {
     pub(super) traffic_ms: u64,
     /// The monotonic time of the oldest unanswered offer.
     pub(super) offered_ms: Option<u64>,
-    /// Digests of the node's list of services, until they are compared.
-    pub(super) service_digests: Option<Vec<u32>>,
-    /// The node has all services, and gets their changes.
-    pub(super) has_services: bool,
 }
 
 impl Link {

@@ -121,19 +121,24 @@ impl Policy {
             self.replace(Part::Machines, addresses.copied().map(Entry::Machine).collect(), &mut changes);
         }
         let changed_groups = self.update_groups(now_ms);
-        let has_new_list = !Arc::ptr_eq(&before.list, &local.list);
+        let relisted: Vec<_> = local.list.changed_jobs(&before.list).collect();
+        let affects_workers = relisted
+            .iter()
+            .flat_map(|job| before.list.hosts(job).chain(local.list.hosts(job)))
+            .any(|node| self.workers.contains_key(&node));
         let has_new_clients =
-            (affects_all || has_new_list) && self.update_workers() || !changed_groups.is_empty();
+            (affects_all || affects_workers) && self.update_workers() || !changed_groups.is_empty();
 
         let mut affected = local.changed_jobs(&before);
         affected.extend(local.tasks.keys().filter(|_| affects_all || has_new_clients));
-        affected.extend(before.list.iter().map(|old| &old.job).filter(|job| local.list.get(job).is_none()));
-        for service in local.list.iter() {
-            let is_same = before.list.get(&service.job).is_some_and(|old| Arc::ptr_eq(old, service));
-            let has_other_clients =
-                changed_groups.iter().any(|group| service.admits(group) || is_proxy(service));
-            if affects_all || !is_same || has_other_clients {
-                affected.insert(&service.job);
+        affected.extend(relisted);
+        if affects_all || !changed_groups.is_empty() {
+            for service in local.list.iter() {
+                if affects_all
+                    || changed_groups.iter().any(|group| service.admits(group) || is_proxy(service))
+                {
+                    affected.insert(&service.job);
+                }
             }
         }
         for job in affected {

@@ -14,8 +14,9 @@ use model::{
 use wire::service::Service;
 
 use super::{
-    ALL_PORTS, GROWTH_INTERVAL_MS, LocalServices, MANY_ENDPOINTS, Peers,
+    ALL_PORTS, GROWTH_INTERVAL_MS, LocalServices, Peers,
     distance::Radius,
+    list::MANY_ENDPOINTS,
     machines::{domain_ports, is_proxy},
 };
 
@@ -129,18 +130,17 @@ impl Routes {
         let announced =
             local.losses.iter().filter(|(node, times)| self.local.losses.get(node) != Some(times));
         lost.extend(announced.map(|(node, _)| *node).filter(is_dead));
-        if !Arc::ptr_eq(&local.list, &self.local.list) && peers.values().any(|peer| !peer.alive) {
-            let dead_hosts = |local: &LocalServices| -> BTreeSet<NodeId> {
-                local
-                    .list
-                    .iter()
-                    .flat_map(|service| &service.members)
-                    .map(|member| member.node)
-                    .filter(is_dead)
-                    .collect()
-            };
-            lost.extend(dead_hosts(&self.local).difference(&dead_hosts(local)));
+        let mut vacated = BTreeSet::new();
+        for job in local.list.changed_jobs(&self.local.list) {
+            let mut hosts: BTreeSet<NodeId> = self.local.list.hosts(job).filter(is_dead).collect();
+            local.list.hosts(job).for_each(|node| _ = hosts.remove(&node));
+            vacated.extend(hosts);
         }
+        if !vacated.is_empty() {
+            let members = local.list.iter().flat_map(|service| &service.members);
+            members.for_each(|member| _ = vacated.remove(&member.node));
+        }
+        lost.extend(vacated);
         lost.remove(&local.node);
         let blocks = |node| Some((node, peers.get(&node).or(self.peers.get(&node))?.blocks.clone()));
         lost.into_iter().filter_map(blocks).collect()

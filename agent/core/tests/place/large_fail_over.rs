@@ -14,7 +14,7 @@ use model::{
 use placement::view::NodeStatus;
 use serde_json::json;
 use wire::{
-    FromAgent, SessionId,
+    AgentReport, FromAgent, PlacerCommand, SessionId,
     service::{Endpoint, Service},
 };
 
@@ -33,21 +33,67 @@ fn activated(nodes: usize, more: Option<Command>) -> PlacerEvent {
     PlacerEvent::Activated { activation: ledger.activation, ledger: Arc::new(ledger) }
 }
 
+fn web() -> JobKey {
+    JobKey { owner: "ann".into(), name: "web".into() }
+}
+
+fn submit(job: &JobKey) -> Command {
+    let document = json!({"name": "web", "band": "batch", "task": {"image": "hello:1", "cpu": "1", "memory": "1GiB", "ports": ["http"]}});
+    let images = [("hello:1".to_string(), format!("sha256:{}", "0".repeat(64)))].into();
+    Command::Submit { job: job.clone(), document, images, expect: Expect::Any, again: false, force: false }
+}
+
+/// Returns the receivers and the sizes of the changes to the service list when the first task becomes ready.
+fn messages_for_one_task(nodes: usize) -> Vec<(NodeId, usize)> {
+    let session = SessionId { placer: 1, agent: 1 };
+    let report = |node, number, report| {
+        let message = Box::new(FromAgent { session, number, report, profiles: Vec::new() });
+        PlacerEvent::Report { node, message }
+    };
+    let host = NodeId(2);
+    let model =
+        |node: NodeId| NodeModel::new(node, &format!("n{}", node.0), if node == host { 4 } else { 0 }, 4);
+    let mut events = vec![activated(nodes, Some(submit(&web())))];
+    for node in (1..=nodes as u64).map(NodeId) {
+        events.extend([PlacerEvent::SessionOpened { node, session }, report(node, 0, model(node).full())]);
+    }
+    let mut core = PlacerCore::new(PlacerConfig { checks_plans: true, ..PlacerConfig::default() });
+    let mut model = model(host);
+    for action in core.handle_all(Now { mono_ms: 1, wall_ms: 1 }, events) {
+        if let PlacerAction::Send { message, .. } = action
+            && let PlacerCommand::Offer(offer) = message.command
+        {
+            model.offers.insert(offer.key, *offer);
+        }
+    }
+    let key = model.key(&web(), 0).unwrap();
+    let accepted = report(host, 1, model.accepted(key).unwrap());
+    model.becomes(key, &["running"]);
+    let running = report(host, 2, AgentReport::Delta(model.delta(&[key])));
+    let actions = core.handle_all(Now { mono_ms: 1_000, wall_ms: 1_000 }, [accepted, running]);
+    let sizes = actions.into_iter().filter_map(|action| match action {
+        PlacerAction::Send { node, message } if !message.services.is_empty() => {
+            Some((node, serde_json::to_vec(&message.services).unwrap().len()))
+        }
+        _ => None,
+    });
+    sizes.collect()
+}
+
+/// PROTOCOL relayed-services.
+#[test]
+fn the_placer_of_a_large_cell_sends_a_changed_task_only_to_its_own_node() {
+    assert_eq!(messages_for_one_task(5).len(), 5);
+    let sent = messages_for_one_task(256);
+    assert!(matches!(sent[..], [(NodeId(1), _)]), "{sent:?}");
+    assert_eq!(messages_for_one_task(900), sent);
+}
+
 /// PROTOCOL service-list. The list is made anew only every 0.3 ms for each node, and the first reports arrive
 /// sooner.
 #[test]
 fn the_first_nodes_of_a_large_cell_keep_the_endpoints_on_those_that_have_not_reported() {
-    let job = JobKey { owner: "ann".into(), name: "web".into() };
-    let document = json!({"name": "web", "band": "batch", "task": {"image": "hello:1", "cpu": "1", "memory": "1GiB", "ports": ["http"]}});
-    let images = [("hello:1".to_string(), format!("sha256:{}", "0".repeat(64)))].into();
-    let submit = Command::Submit {
-        job: job.clone(),
-        document,
-        images,
-        expect: Expect::Any,
-        again: false,
-        force: false,
-    };
+    let job = web();
     let generation = Generation::default();
     let version = Version { cell: 1, number: 1 };
     let endpoint = Endpoint {
@@ -70,7 +116,7 @@ fn the_first_nodes_of_a_large_cell_keep_the_endpoints_on_those_that_have_not_rep
     let report = NodeModel::new(node, "n1", 1, 1).full();
     let message = Box::new(FromAgent { session, number: 0, report, profiles: Vec::new() });
     let events = [
-        activated(1_000, Some(submit)),
+        activated(1_000, Some(submit(&web()))),
         PlacerEvent::EarlierServices([earlier].into_iter().collect()),
         PlacerEvent::SessionOpened { node, session },
         PlacerEvent::Report { node, message },

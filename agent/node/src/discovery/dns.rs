@@ -352,7 +352,8 @@ fn has_proxy(services: &LocalServices) -> bool {
 /// Whether a ready task on the host network has left. Another owner's task can get its port at once, whereas a
 /// private address rests for an hour.
 fn frees_host_port(written: &LocalServices, services: &LocalServices) -> bool {
-    written.list.iter().filter(|old| old.host_network).any(|old| {
+    let changed = services.list.changed_jobs(&written.list).filter_map(|job| written.list.get(job));
+    changed.filter(|old| old.host_network).any(|old| {
         let new = services.list.get(&old.job);
         old.endpoints.iter().any(|(index, task)| new.and_then(|new| new.endpoints.get(index)) != Some(task))
     })

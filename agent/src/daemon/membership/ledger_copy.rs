@@ -6,14 +6,18 @@ use std::{
     time::Duration,
 };
 
-use agent_core::cell::{
-    copy_sources::{CopySources, answer_delay, fail_over_delay, pull_delay},
-    standby::standby_report,
-    voters::copy_source,
+use agent_core::{
+    cell::{
+        copy_sources::{CopySources, answer_delay, fail_over_delay, pull_delay},
+        standby::standby_report,
+        voters::copy_source,
+    },
+    event::Event,
+    services::{LocalServices, feed::Sources},
 };
 use agent_member::{
-    cell::Cell, journal::Journal, node_handle::NodeHandle, peers::AskError, retry::Retry, session,
-    standby::is_large,
+    cell::Cell, journal::Journal, node_handle::NodeHandle, peers::AskError, retry::Retry, service_feed,
+    session, standby::is_large,
 };
 use gossip::transport::Stream;
 use host::sync::locked;
@@ -56,8 +60,14 @@ enum PullError {
 ///
 /// Also keeps a connection to each voter, so that the next placer needs no handshakes
 /// (PROTOCOL voter-connections), and in a large cell leaves a standby report with the voters
-/// (PROTOCOL standby-reports).
-pub(crate) async fn sync_copy(cell: Cell, copy: LedgerCopy, node: NodeHandle, journal: Journal) {
+/// (PROTOCOL standby-reports) and pulls the service list from them (PROTOCOL relayed-services).
+pub(crate) async fn sync_copy(
+    cell: Cell,
+    copy: LedgerCopy,
+    node: NodeHandle,
+    services: watch::Receiver<LocalServices>,
+    journal: Journal,
+) {
     let sources = watch::Sender::new(CopySources::default());
     let voters = || sources.borrow().voters() | &cell.ledger.voters();
     let leave_report = |mut voters: BTreeSet<NodeId>| {
@@ -67,7 +77,20 @@ pub(crate) async fn sync_copy(cell: Cell, copy: LedgerCopy, node: NodeHandle, jo
         let read = node.read(|core| standby_report(core.node_info().clone(), core.reports()));
         cell.own_report.refresh(&cell.peers, voters, read)
     };
+    let service_sources = || {
+        // Raft's list of voters is out of date on a node that has lost its vote.
+        let mut voters = cell.ledger.voters();
+        if !voters.contains(&cell.me()) {
+            voters.clone_from(sources.borrow().voters());
+            voters.retain(|voter| {
+                *voter != cell.me() && cell.peers.is_alive(*voter) && cell.is_in_reach(*voter)
+            });
+        }
+        Sources { placer: cell.placer(), voters, members: cell.state().roster.len() }
+    };
+    let apply = |pulled| node.tell(Event::ServicesPulled(pulled));
     tokio::select! {
+        () = service_feed::follow(&cell.peers, services, service_sources, apply) => {}
         () = pull_all(&cell, copy, &sources, &journal) => {}
         () = cell.peers.keep_connected(voters, || is_large(&cell.state()), leave_report) => {}
     }

@@ -300,6 +300,7 @@ fn requests(attacker: &Attacker, n1: &Node<'_>, public_key: &Value, layer: &str)
         "store_daily_sums",
         "store_history",
         "keep_report",
+        "pull_services",
         "log_headers",
     ]);
     tried.extend(forbidden.iter().filter_map(|request| {

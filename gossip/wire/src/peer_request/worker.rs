@@ -79,6 +79,7 @@ impl PeerRequest {
             | PeerRequest::Secret { .. }
             | PeerRequest::LogHeaders { .. }
             | PeerRequest::KeepReport(_)
+            | PeerRequest::PullServices(_)
             | PeerRequest::PublishReach(_)
             | PeerRequest::StoreHistory(_)
             | PeerRequest::StoreDailySums(_) => FromWorker,
