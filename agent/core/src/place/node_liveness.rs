@@ -36,20 +36,26 @@ impl NodeLiveness {
         alive: &BTreeSet<NodeId>,
         mono_ms: u64,
     ) -> Vec<PlacerEvent> {
-        let mut before = std::mem::take(&mut self.seen);
-        let mut news = Vec::new();
-        for id in roster {
-            let alive = alive.contains(&id);
-            let known = before.remove(&id);
-            let same = known.filter(|known| known.alive == alive);
-            let was_here = alive || known.is_some_and(|known| known.was_here);
-            let now = same.unwrap_or(Verdict { alive, since_ms: mono_ms, was_here });
-            if same.is_none() {
-                news.extend(verdict(id, now));
-            }
-            self.seen.insert(id, now);
+        let roster: BTreeSet<NodeId> = roster.into_iter().collect();
+        self.seen.retain(|id, _| roster.contains(id));
+        roster.into_iter().filter_map(|id| self.set(id, alive.contains(&id), mono_ms)).collect()
+    }
+
+    /// Notes whether one node of the roster is alive. Returns an event for the placer's core if that is news.
+    pub fn set(&mut self, id: NodeId, alive: bool, mono_ms: u64) -> Option<PlacerEvent> {
+        let known = self.seen.get(&id).copied();
+        if known.is_some_and(|known| known.alive == alive) {
+            return None;
         }
-        news
+        let was_here = alive || known.is_some_and(|known| known.was_here);
+        let new = Verdict { alive, since_ms: mono_ms, was_here };
+        self.seen.insert(id, new);
+        verdict(id, new)
+    }
+
+    /// Forgets a node that has left the roster.
+    pub fn remove(&mut self, id: NodeId) {
+        self.seen.remove(&id);
     }
 
     /// Returns the initial events for a newly activated placer core, which otherwise assumes that all members
