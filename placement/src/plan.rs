@@ -25,6 +25,7 @@ mod settle;
 mod sidecars;
 mod strict;
 pub mod system;
+mod unknown;
 pub(crate) mod updates;
 mod volumes;
 

@@ -39,7 +39,7 @@ pub struct View {
     pub wall_ms: u64,
     pub nodes: BTreeMap<NodeId, NodeView>,
     /// Names of jobs that are older than this placer. Their indexes may be running on a node that has not reported yet
-    /// (PROTOCOL wait-for-reports).
+    /// (PROTOCOL wait-for-reports). The set must not change during the life of a planner.
     pub older_jobs: BTreeSet<JobKey>,
     /// Some live members have not reported yet. Nothing is placed until they have, since otherwise the first nodes to
     /// report would get all tasks.

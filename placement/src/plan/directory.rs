@@ -122,6 +122,10 @@ impl<K: Ord + Clone> NodesBy<K> {
         }
     }
 
+    pub(super) fn pairs(&self) -> impl Iterator<Item = &(K, NodeId)> {
+        self.pairs.iter()
+    }
+
     pub(super) fn range(&self, keys: RangeInclusive<K>) -> impl Iterator<Item = &(K, NodeId)> + Clone {
         let (first, last) = keys.into_inner();
         self.pairs.range((first, NodeId(0))..=(last, NodeId(u64::MAX)))

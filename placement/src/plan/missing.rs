@@ -7,8 +7,8 @@ use core::ops::Range;
 use model::obstacle::{FrozenStep, Infeasible, Obstacle};
 
 use super::{
-    Pending, Plan, dependencies, disruption::DownCause, freeze, settle::JobProgress, sidecars, strict,
-    updates::update_step::waits_for, volumes,
+    Pending, Plan, copies::Cell, dependencies, disruption::DownCause, freeze, settle::JobProgress, sidecars,
+    strict, updates::update_step::waits_for, volumes,
 };
 
 /// Splits the indexes into ranges of equivalent ones, and either queues each range for placement or marks it
@@ -87,11 +87,6 @@ fn must_wait(now: &mut JobProgress<'_>, index: u32) -> Option<Pending> {
     let cell = now.cell;
     let key = now.wanted.task(index);
     let everywhere = |reason| Some(Pending::because(Obstacle::everywhere(reason)));
-    let unheard = |reason| {
-        let silent = &cell.directory.not_reported;
-        let names = silent.iter().filter_map(|id| Some(cell.view.nodes.get(id)?.name.as_str()));
-        Pending::because(Obstacle::on_many(reason, names, silent.len()))
-    };
     if cell.view.completing.contains(&key) {
         // The task's record may already be deleted, but the proposed completion can still be applied.
         everywhere(Infeasible::RecordingCompletion)
@@ -102,14 +97,14 @@ fn must_wait(now: &mut JobProgress<'_>, index: u32) -> Option<Pending> {
         now.down.add(index, DownCause::Ordered);
         Some(match cell.knows_copies(wanted) {
             true => Pending::because(obstacle),
-            false => Pending { unknown: true, ..unheard(Infeasible::MayRunThere) },
+            false => may_run_elsewhere(cell),
         })
     } else if wanted.is_untried(index) && !wanted.is_system() && !cell.view.moving.contains_key(&key) {
         // The task's node was lost, possibly because of the new version.
         now.down.add(index, DownCause::Ordered);
         everywhere(Infeasible::Untried)
     } else if !cell.knows_copies(wanted) {
-        Some(Pending { unknown: true, ..unheard(Infeasible::MayRunThere) })
+        Some(may_run_elsewhere(cell))
     } else if let Some(obstacle) = volumes::being_renamed(cell, wanted, index) {
         now.down.add(index, DownCause::Ordered);
         Some(Pending::because(obstacle))
@@ -120,6 +115,17 @@ fn must_wait(now: &mut JobProgress<'_>, index: u32) -> Option<Pending> {
         now.down.add(index, DownCause::Unplaced);
         everywhere(reason)
     } else {
-        cell.view.gathering.then(|| unheard(Infeasible::NotReported))
+        cell.view.gathering.then(|| unheard(cell, Infeasible::NotReported))
     }
+}
+
+/// Why a task waits while it may be running on a node that has not reported yet.
+pub(super) fn may_run_elsewhere(cell: Cell<'_>) -> Pending {
+    Pending { unknown: true, ..unheard(cell, Infeasible::MayRunThere) }
+}
+
+fn unheard(cell: Cell<'_>, reason: Infeasible) -> Pending {
+    let silent = &cell.directory.not_reported;
+    let names = silent.iter().filter_map(|id| Some(cell.view.nodes.get(id)?.name.as_str()));
+    Pending::because(Obstacle::on_many(reason, names, silent.len()))
 }

@@ -7,6 +7,7 @@ use core::ops::Range;
 use model::{
     ids::{TaskKey, Uid},
     obstacle::{Infeasible, Obstacle},
+    shared_map::SharedMap,
 };
 
 /// Why a task has not been placed.
@@ -35,12 +36,30 @@ impl Pending {
 pub struct PendingTasks {
     /// Keyed by the first task of each range. The value holds the range's exclusive end.
     ranges: BTreeMap<TaskKey, (u32, Pending)>,
+    unknown: Option<Unknown>,
+}
+
+/// Further tasks, which all wait for the same reports. The planner shares their sorted ranges between plans.
+#[derive(Debug, Clone, PartialEq)]
+struct Unknown {
+    ranges: SharedMap<Uid, Vec<Range<u32>>>,
+    why: Pending,
 }
 
 impl PendingTasks {
     /// Marks a range of indexes as pending. It must not overlap an existing range.
     pub(super) fn insert(&mut self, uid: Uid, indexes: Range<u32>, pending: Pending) {
         self.ranges.insert(TaskKey { uid, index: indexes.start }, (indexes.end, pending));
+    }
+
+    /// Marks these ranges as pending for one reason. There must be at least one, and none may overlap another range.
+    pub(super) fn set_unknown(&mut self, ranges: SharedMap<Uid, Vec<Range<u32>>>, why: Pending) {
+        self.unknown = Some(Unknown { ranges, why });
+    }
+
+    fn unknown_of(&self, uid: Uid) -> Option<(&[Range<u32>], &Pending)> {
+        let Unknown { ranges, why } = self.unknown.as_ref()?;
+        Some((ranges.get(&uid)?.as_slice(), why))
     }
 
     /// Returns why a task is pending, or `None` if it is not.
@@ -50,6 +69,12 @@ impl PendingTasks {
 
     /// Returns the exclusive end of the range that contains the task, and why that range is pending.
     pub(super) fn range_with(&self, key: &TaskKey) -> Option<(u32, &Pending)> {
+        if let Some((ranges, why)) = self.unknown_of(key.uid)
+            && let Some(indexes) = ranges.get(ranges.partition_point(|indexes| indexes.end <= key.index))
+            && indexes.contains(&key.index)
+        {
+            return Some((indexes.end, why));
+        }
         let (first, (end, pending)) = self.ranges.range(..=key).next_back()?;
         (first.uid == key.uid && key.index < *end).then_some((*end, pending))
     }
@@ -75,22 +100,45 @@ impl PendingTasks {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.ranges.is_empty()
+        self.ranges.is_empty() && self.unknown.is_none()
     }
 
     /// Iterates over ranges of indexes that belong to one job and share their obstacles.
     pub fn ranges(&self) -> impl Iterator<Item = (Uid, Range<u32>, &Pending)> {
-        self.ranges.iter().map(|(first, (end, pending))| (first.uid, first.index..*end, pending))
+        let known = self.ranges.iter().map(|(first, (end, pending))| (first.uid, first.index..*end, pending));
+        let unknown = self.unknown.iter().flat_map(|Unknown { ranges, why }| {
+            ranges
+                .iter()
+                .flat_map(move |(uid, all)| all.iter().map(move |indexes| (*uid, indexes.clone(), why)))
+        });
+        merge(known, unknown, |(uid, indexes, _)| (*uid, indexes.start))
     }
 
     /// Iterates over the pending ranges of one job.
     pub fn ranges_of(&self, uid: Uid) -> impl Iterator<Item = (Range<u32>, &Pending)> {
         let ranges = self.ranges.range(TaskKey { uid, index: 0 }..=TaskKey { uid, index: u32::MAX });
-        ranges.map(|(first, (end, pending))| (first.index..*end, pending))
+        let known = ranges.map(|(first, (end, pending))| (first.index..*end, pending));
+        let unknown = self.unknown_of(uid).into_iter();
+        let unknown = unknown.flat_map(|(all, why)| all.iter().map(move |indexes| (indexes.clone(), why)));
+        merge(known, unknown, |(indexes, _)| indexes.start)
     }
 
     /// Iterates over every pending task individually.
     pub fn keys(&self) -> impl Iterator<Item = TaskKey> {
         self.ranges().flat_map(|(uid, indexes, _)| indexes.map(move |index| TaskKey { uid, index }))
     }
+}
+
+/// Merges two iterators that are sorted by `key`.
+fn merge<T, K: Ord>(
+    left: impl Iterator<Item = T>,
+    right: impl Iterator<Item = T>,
+    key: impl Fn(&T) -> K,
+) -> impl Iterator<Item = T> {
+    let mut left = left.peekable();
+    let mut right = right.peekable();
+    core::iter::from_fn(move || {
+        let bound = right.peek().map(&key);
+        left.next_if(|item| bound.is_none_or(|bound| key(item) <= bound)).or_else(|| right.next())
+    })
 }

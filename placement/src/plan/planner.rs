@@ -10,7 +10,10 @@ use alloc::{
 };
 use core::ops::Range;
 
-use model::ids::{JobKey, NodeId, TaskKey, Uid};
+use model::{
+    ids::{JobKey, NodeId, TaskKey, Uid},
+    volume::VolumeKey,
+};
 
 use super::{
     Plan, allocs,
@@ -24,6 +27,7 @@ use super::{
     preempt,
     settle::{self, JobProgress},
     system::{self, SystemJobs},
+    unknown::UnknownTasks,
     updates::{in_place, replace, update_step},
 };
 use crate::{
@@ -45,6 +49,7 @@ pub struct Planner {
     /// however many nodes have joined.
     nodes: Option<Nodes>,
     open: BTreeMap<Arc<JobKey>, OpenJob>,
+    unknown: UnknownTasks,
     /// Whether all nodes had reported. Every job depends on that.
     all_reported: bool,
     /// The mirrors of the last plan. The planner finds their changes by itself.
@@ -89,11 +94,15 @@ impl Planner {
             if open.has_changed {
                 self.system.job_changed(name, wanted, view);
             }
-            open.update(wanted, locations);
+            if open.has_changed || open.has_moved {
+                open.update(wanted, locations);
+                self.unknown.update(cell, name, wanted, &mut open.missing);
+            }
             jobs.extend(settle::settle(cell, wanted, locations, open, &mut plan));
             let is_busy = |wanted: &DesiredJob| wanted.job.is_err() || update_step::has_steps(wanted);
             !open.indexes.is_empty() || !open.missing.is_empty() || wanted.is_some_and(is_busy)
         });
+        self.unknown.add_to(&mut plan, cell);
         let node_changes = self.system.changes(intent, view);
         if intent.freeze.is_some() {
             freeze::hold_copies(&mut jobs, &mut plan);
@@ -143,6 +152,22 @@ impl Planner {
         self.directory.failures.get(job)
     }
 
+    /// The nodes that are gone, as of the last plan. [`Self::locations`] leaves them out.
+    pub fn gone_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.directory.gone.iter().copied()
+    }
+
+    /// Whether every node had reported or was gone at the last plan. Unlike [`View::all_reported`], this scans nothing.
+    pub fn all_reported(&self) -> bool {
+        self.all_reported
+    }
+
+    /// The volumes that each node has reported, as of the last plan.
+    pub fn reported_volumes(&self) -> impl Iterator<Item = (VolumeKey, NodeId)> {
+        let pairs = self.directory.volumes.pairs();
+        pairs.filter_map(|((job, index), id)| Some((VolumeKey::reported(job, *index)?, *id)))
+    }
+
     /// Brings the caches up to date and returns the inputs of a plan.
     pub(super) fn prepare<'a>(&'a mut self, intent: &'a Intent, view: &'a View) -> (Cell<'a>, &'a mut Nodes) {
         self.read_changes(intent, view);
@@ -187,9 +212,7 @@ impl OpenJob {
         if self.has_changed {
             self.indexes = present().collect();
         }
-        if self.has_changed || self.has_moved {
-            self.missing = wanted.map(|wanted| wanted.indexes_without(present())).unwrap_or_default();
-        }
+        self.missing = wanted.map(|wanted| wanted.indexes_without(present())).unwrap_or_default();
         self.has_changed = false;
         self.has_moved = false;
     }
