@@ -4,7 +4,14 @@ mod gang;
 mod queue;
 mod reserve;
 
-use alloc::{boxed::Box, collections::BinaryHeap, format, string::String, sync::Arc, vec::Vec};
+use alloc::{
+    boxed::Box,
+    collections::{BTreeMap, BinaryHeap},
+    format,
+    string::String,
+    sync::Arc,
+    vec::Vec,
+};
 use core::cmp::Reverse;
 
 use model::{
@@ -15,11 +22,13 @@ use model::{
 use self::{queue::Waiting, reserve::Reservations};
 use super::{
     Pending, Plan, PlannedOffer, disruption::DownCause, mirrors, request::Request, settle::JobProgress,
+    volumes,
 };
 use crate::{
     search::{Nodes, Place},
     table::Account,
     view::View,
+    volume_affinity::Affinity,
 };
 
 /// Why a task gets no node.
@@ -31,6 +40,8 @@ struct Chooser<'p, 'a> {
     nodes: &'p mut Nodes,
     plan: &'p mut Plan,
     reservations: Reservations,
+    /// The jobs that had a place for a task when the brake stopped them, by their position in `jobs`.
+    braked: BTreeMap<usize, Reasons>,
 }
 
 /// One owner's part of a queue.
@@ -58,7 +69,8 @@ struct Turn {
 pub(super) fn choose(jobs: &mut [JobProgress<'_>], nodes: &mut Nodes, plan: &mut Plan) {
     let Some(view) = jobs.first().map(|now| now.cell.view) else { return };
     let mut all = queue::all_waiting(jobs);
-    let mut chooser = Chooser { view, jobs, nodes, plan, reservations: Reservations::default() };
+    let mut chooser =
+        Chooser { view, jobs, nodes, plan, reservations: Reservations::default(), braked: BTreeMap::new() };
     for of_priority in all.chunk_by_mut(|a, b| a.queue.priority == b.queue.priority) {
         // These tasks may use the room that is reserved for higher priorities, because they can be evicted from it.
         if !of_priority[0].band.is_prod() {
@@ -169,6 +181,10 @@ impl<'a> Chooser<'_, 'a> {
         account: Account,
         kept: &mut Option<Box<Request<'a>>>,
     ) -> Result<(), Reasons> {
+        // After a mass loss, thousands of tasks wait for the brake. One search for each job is enough.
+        if let Some(reasons) = self.braked.get(&waiting.at).filter(|_| self.is_like_siblings(waiting)) {
+            return Err(reasons.clone());
+        }
         let index = waiting.indexes.start;
         let mut request = match kept.take() {
             Some(request) => request,
@@ -177,7 +193,10 @@ impl<'a> Chooser<'_, 'a> {
         let Some(place) = self.find(waiting, index, &mut request) else {
             return Err(request.into_obstacles(self.nodes));
         };
-        self.pass_brake(waiting, 1)?;
+        if let Err(reasons) = self.pass_brake(waiting, 1) {
+            self.braked.insert(waiting.at, reasons.clone());
+            return Err(reasons);
+        }
         request.take(&place, &mut self.jobs[waiting.at], self.nodes);
         if !self.view.skips_fairness {
             self.nodes.table.charge(place.row, account, request.search.demand());
@@ -192,6 +211,15 @@ impl<'a> Chooser<'_, 'a> {
         }
         *kept = Some(request);
         Ok(())
+    }
+
+    /// Whether the range is subject to the brake, and has no template or data of its own that could be its real obstacle.
+    fn is_like_siblings(&self, waiting: &Waiting) -> bool {
+        let JobProgress { cell, wanted, .. } = self.jobs[waiting.at];
+        waiting.queue.is_new
+            && wanted.record.open_update().is_none()
+            && wanted.versions().all(|job| job.overrides.is_empty())
+            && matches!(volumes::affinity(cell, wanted, waiting.indexes.start), Affinity::Anywhere)
     }
 
     fn request(&mut self, waiting: &Waiting, index: u32) -> Result<Request<'a>, Reasons> {
