@@ -211,7 +211,11 @@ impl JobRecord {
             return count > 0 && succeeded.saturating_add(failed) == count;
         }
         let count = self.count();
-        self.is_batch() && count > 0 && self.finished.range(..count).count() == count as usize
+        // The length spares a running job the scan of its completions.
+        self.finished.len() >= count as usize
+            && self.is_batch()
+            && count > 0
+            && self.finished.range(..count).count() == count as usize
     }
 
     /// Whether the job is stopped or finished. Submitting its name again then creates a job with a new uid

@@ -179,7 +179,7 @@ impl Ledger {
         let group =
             self.jobs.get(job).and_then(|record| record.update.as_ref()).map_or(0, |update| update.group);
         let mut open = self.jobs.values().filter_map(|record| record.open_update());
-        if open.any(|update| update.group == group) { group } else { 0 }
+        if group != 0 && open.any(|update| update.group == group) { group } else { 0 }
     }
 
     /// After `job` has rolled back, rolls back the other updates in its group. Does nothing if `group` is 0,
