@@ -20,6 +20,7 @@ pub mod lease;
 mod link;
 mod mirrors;
 pub mod node_liveness;
+mod node_times;
 mod preview;
 mod profiles;
 mod rebalance;
@@ -135,7 +136,7 @@ pub struct PlacerConfig {
     pub gather_timeout_ms: u64,
     /// An autoscaled service keeps the highest count that it has needed within this time (PROTOCOL scale-down).
     pub scale_window_ms: u64,
-    /// For tests: panics if a plan differs from the one made from scratch.
+    /// For tests: panics if a plan or the service list differs from the one made from scratch.
     pub checks_plans: bool,
 }
 
@@ -173,8 +174,13 @@ struct Active {
     view: View,
     planner: Planner,
     plan: Plan,
-    /// The nodes that have changed, or that have a deadline or a refusal. Only these are looked at after each event.
+    /// The nodes that have changed or reached their deadline in this step, and those that have a refusal. Only these are
+    /// looked at after each event.
     watched: BTreeSet<NodeId>,
+    /// When each silent node must be watched again. Its real deadline may have become later since.
+    deadlines: node_times::NodeTimes,
+    /// The members that are not known to be dead, and whose first report is still missing.
+    awaited: BTreeSet<NodeId>,
     /// Sequence number of the next generation (PROTOCOL generations).
     seq: u64,
     links: BTreeMap<NodeId, Link>,
@@ -362,9 +368,13 @@ impl Active {
     fn apply_ledger(&mut self, ledger: Arc<Ledger>, now: Now) {
         let changed = self.intent.update(&self.ledger, &ledger);
         changed.iter().for_each(|job| self.planner.job_changed(job));
+        changed.iter().for_each(|job| self.services.job_changed(job, &self.intent));
         self.volumes.has_news |= ledger.volumes.differs_from(&self.ledger.volumes)
             || !changed.is_empty() && !ledger.volumes.is_empty();
-        self.config.lost_after_ms = ledger.settings.lost_after_ms;
+        if self.config.lost_after_ms != ledger.settings.lost_after_ms {
+            self.config.lost_after_ms = ledger.settings.lost_after_ms;
+            self.watched.extend(self.deadlines.take_until(u64::MAX));
+        }
         self.apply_roster(&ledger, now);
         self.apply_upgrade(&ledger);
         let intent = &self.intent;
@@ -405,8 +415,9 @@ impl Active {
             }
         });
         for id in &self.watched {
-            if let Some(node) = self.view.nodes.get_mut(id).filter(|node| !node.refusals.is_empty()) {
-                node.refusals.retain(|key, _| counts(key));
+            if let Some(node) = self.view.nodes.get_mut(id)
+                && node.refusals.extract_if(.., |key, _| !counts(key)).count() > 0
+            {
                 self.planner.node_changed(*id);
             }
         }
@@ -422,7 +433,9 @@ impl Active {
             let Some(member) = member else {
                 self.view.nodes.remove(id).inspect(|node| self.last.save_all(*id, node));
                 self.links.remove(id);
+                self.watched.insert(*id);
                 self.returns.forget(*id);
+                self.services.node_changed(*id);
                 self.planner.node_changed(*id);
                 continue;
             };
@@ -456,14 +469,18 @@ impl Active {
         }
     }
 
-    /// Must be called for each change of a node's view or link.
+    /// Must be called for each change of a node's view or link, except for measurements that no plan depends on.
     fn node_changed(&mut self, id: NodeId) {
         self.planner.node_changed(id);
+        self.services.node_changed(id);
         self.watched.insert(id);
     }
 
-    fn watched(&self) -> impl Iterator<Item = (&NodeView, &Link)> {
-        self.watched.iter().filter_map(|id| self.view.nodes.get(id).zip(self.links.get(id)))
+    /// The nodes that may list a copy of the job, including those that are gone.
+    fn nodes_of(&self, job: &JobKey) -> Vec<(&NodeId, &NodeView)> {
+        let present = self.planner.locations(job).map(|(_, id)| id);
+        let ids: BTreeSet<NodeId> = present.chain(self.planner.gone_nodes()).collect();
+        ids.iter().filter_map(|id| self.view.nodes.get_key_value(id)).collect()
     }
 
     fn set_member_dead(&mut self, node: NodeId, dead_ms: Option<u64>) {

@@ -34,7 +34,12 @@ impl Losses {
 impl Active {
     /// Turns the brake on or off, and refills its budget. Returns whether a new plan is needed.
     pub(super) fn update_brake(&mut self, now: Now) -> bool {
-        if self.view.brake.is_some() && now.mono_ms < self.losses.refill_ms {
+        let settings = self.ledger.settings.node_loss;
+        let is_due = match self.view.brake {
+            Some(_) => now.mono_ms >= self.losses.refill_ms,
+            None => self.losses.at_ms.len() as u32 >= settings.brake_nodes(),
+        };
+        if !is_due {
             return false;
         }
         // Losses do not expire while tasks are waiting, because those tasks would then all start at once.
@@ -43,7 +48,6 @@ impl Active {
             self.view.nodes.get(id).is_some_and(|node| node.status == NodeStatus::Gone)
                 && (is_in_use || now.mono_ms < *at_ms + LOSS_WINDOW_MS)
         });
-        let settings = self.ledger.settings.node_loss;
         let nodes = self.losses.at_ms.len() as u32;
         let rate = settings.brake_rate();
         let brake = Brake { nodes, rate, left: rate, applied: self.losses.applied };

@@ -1,7 +1,7 @@
 //! Triggers rebalancing once a node that is new, or was gone or drained, has been available for `rebalance-after`
 //! (PROTOCOL rebalance). The planner chooses the moves.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use ledger::{Command, Ledger};
 use model::{
@@ -10,7 +10,7 @@ use model::{
 };
 use placement::{plan::can_be_rebalanced, view::NodeStatus};
 
-use super::{Active, PlacerAction, timeouts::PROPOSAL_RETRY_INTERVAL_MS};
+use super::{Active, PlacerAction, node_times::NodeTimes, timeouts::PROPOSAL_RETRY_INTERVAL_MS};
 
 /// The number of jobs handed to the planner per interval, so that no single plan examines all tasks of a
 /// large cell.
@@ -23,7 +23,7 @@ pub(super) struct Returns {
     /// Nodes that are new, or were gone or drained, and are not available yet.
     away: BTreeSet<NodeId>,
     /// The time since which each returned node has been continuously available.
-    back_ms: BTreeMap<NodeId, u64>,
+    back_ms: NodeTimes,
     /// The jobs not yet handed to the planner. The next batch is due at `next_ms`.
     backlog: Vec<JobKey>,
     next_ms: u64,
@@ -35,8 +35,11 @@ impl Returns {
     /// If the previous placer left rebalancing unfinished, resumes it by treating this placer's own node as
     /// just returned.
     pub(super) fn new(ledger: &Ledger, now: Now) -> Returns {
-        let own = ledger.placer.filter(|_| ledger.rebalancing);
-        Returns { back_ms: own.map(|id| (id, now.mono_ms)).into_iter().collect(), ..Returns::default() }
+        let mut returns = Returns::default();
+        if let Some(own) = ledger.placer.filter(|_| ledger.rebalancing) {
+            returns.back_ms.set(own, Some(now.mono_ms));
+        }
+        returns
     }
 
     /// Forgets a node that was removed from the cell.
@@ -60,13 +63,15 @@ impl Active {
         for (id, node) in self.watched.iter().filter_map(|id| self.view.nodes.get_key_value(id)) {
             let is_emptied = node.draining || node.is_shutting_down();
             if node.status == NodeStatus::Live && !is_emptied {
-                back_ms.extend(away.take(id).map(|id| (id, now.mono_ms)));
-            } else if back_ms.remove(id).is_some() || is_emptied || node.status == NodeStatus::Gone {
+                if away.remove(id) {
+                    back_ms.set(*id, Some(now.mono_ms));
+                }
+            } else if back_ms.set(*id, None).is_some() || is_emptied || node.status == NodeStatus::Gone {
                 away.insert(*id);
             }
         }
         let after_ms = self.ledger.settings.node_loss.rebalance_after_ms();
-        if back_ms.extract_if(.., |_, since_ms| since_ms.saturating_add(after_ms) <= now.mono_ms).count() > 0
+        if now.mono_ms.checked_sub(after_ms).is_some_and(|since_ms| !back_ms.take_until(since_ms).is_empty())
         {
             *backlog = self.intent.jobs.keys().cloned().collect();
         }
@@ -82,7 +87,8 @@ impl Active {
     /// failover, because a returning voter often causes an election.
     pub(super) fn mark_rebalancing(&mut self, now: Now) {
         let Returns { away, back_ms, backlog, again_ms, .. } = &mut self.returns;
-        let is_open = away.len() + back_ms.len() + backlog.len() + self.view.rebalancing.len() > 0;
+        let is_open =
+            back_ms.earliest().is_some() || away.len() + backlog.len() + self.view.rebalancing.len() > 0;
         if is_open == self.ledger.rebalancing {
             *again_ms = None;
         } else if again_ms.is_none_or(|at| at <= now.mono_ms) {
@@ -93,8 +99,9 @@ impl Active {
 
     pub(super) fn rebalancing_due(&self) -> Option<u64> {
         let after_ms = self.ledger.settings.node_loss.rebalance_after_ms();
-        let back = self.returns.back_ms.values().map(|since_ms| since_ms.saturating_add(after_ms));
-        back.chain(self.returns.backlog.first().map(|_| self.returns.next_ms))
+        let back = self.returns.back_ms.earliest().map(|since_ms| since_ms.saturating_add(after_ms));
+        back.into_iter()
+            .chain(self.returns.backlog.first().map(|_| self.returns.next_ms))
             .chain(self.returns.again_ms)
             .min()
     }

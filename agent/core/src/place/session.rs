@@ -37,8 +37,7 @@ impl Active {
         link.next = 0;
         link.heard_ms = now.mono_ms;
         link.traffic_ms = now.mono_ms;
-        link.service_digests = None;
-        link.has_services = false;
+        self.services.unsubscribe(id);
         if let Some(before) = before.filter(|before| *before != session) {
             self.out.push(PlacerAction::CloseSession { node: id, session: before });
         }
@@ -77,7 +76,7 @@ impl Active {
     }
 
     pub(super) fn on_report(&mut self, id: NodeId, mut from: FromAgent, now: Now) -> Effect {
-        self.node_changed(id);
+        self.watched.insert(id);
         let Some(link) = self.links.get_mut(&id).filter(|_| self.view.nodes.contains_key(&id)) else {
             return Effect::Nothing;
         };
@@ -109,6 +108,8 @@ impl Active {
                 !self.ledger.volumes.is_empty() || info.is_some_and(|info| !info.volumes.is_empty());
         }
         if effect == Effect::Replan {
+            // Every node reports its usage all the time. If those reports counted, the next plan would read all nodes.
+            self.node_changed(id);
             self.update_last_reports(id);
             self.update_moving(id);
         }
@@ -123,7 +124,7 @@ impl Active {
         self.last.save_before(id, node, &report);
         let effect = match report {
             AgentReport::Full { node: info, allocations, usage, tasks, services } => {
-                link.service_digests = Some(services).filter(|digests| !digests.is_empty());
+                self.services.subscribe(id, services);
                 node.info = Some(info.sanitized(now.wall_ms));
                 node.allocations = allocations;
                 node.usage = usage;
@@ -275,13 +276,19 @@ fn apply_delta(node: &mut NodeView, delta: Delta, now: Now) -> Effect {
         let offered = node.offers.get(&key).map(|o| o.generation);
         remove_if(&mut node.stops, key, |stop| offered.is_none_or(|offered| offered > *stop));
     }
+    let open_before = open_items(node);
     for report in delta.tasks {
-        if node.tasks.get(&report.key).is_none_or(|before| differs(before, &report)) {
+        if node.tasks.get_mut(&report.key).is_none_or(|before| differs_beyond_usage(before, &report)) {
             effect = Effect::Replan;
         }
         apply_task_report(node, report, now);
     }
-    effect
+    if open_items(node) == open_before { effect } else { Effect::Replan }
+}
+
+/// Counts the commands and refusals that even an unchanged report of a task can end.
+fn open_items(node: &NodeView) -> usize {
+    node.offers.len() + node.stops.len() + node.sent_updates.len() + node.refusals.len()
 }
 
 fn apply_task_report(node: &mut NodeView, report: Report, now: Now) {
@@ -335,15 +342,16 @@ fn is_pending_stop(report: &Report, stop: Generation) -> bool {
     report.generation <= stop && !report.state.is_final()
 }
 
-/// Compares two reports, ignoring measurements that change constantly and do not affect placement.
-fn differs(before: &Report, after: &Report) -> bool {
-    let bare = |r: &Report| {
-        let mut r = r.clone();
-        (r.usage, r.reservation, r.pressure, r.oom_kills) = Default::default();
-        r.sizing.recommended.iter_mut().for_each(|recommended| recommended.peak = Default::default());
-        r
-    };
-    bare(before) != bare(after)
+/// Compares two reports, ignoring measurements that change constantly and do not affect placement. It overwrites them in
+/// `before`, which is about to be replaced, because that is much cheaper than cloning both reports.
+fn differs_beyond_usage(before: &mut Report, after: &Report) -> bool {
+    before.usage.clone_from(&after.usage);
+    before.pressure.clone_from(&after.pressure);
+    before.oom_kills.clone_from(&after.oom_kills);
+    if let Some((old, new)) = before.sizing.recommended.as_mut().zip(after.sizing.recommended) {
+        old.peak = new.peak;
+    }
+    *before != *after
 }
 
 fn on_refused(node: &mut NodeView, key: TaskKey, generation: Generation, refused: &OfferRefusal, now: Now) {

@@ -158,7 +158,7 @@ impl Active {
         let mut new = present.chain(ended).reduce(Recommendation::merge)?;
         let Some(stored) = wanted.record.measured else { return Some(new) };
         new.is_measured |= stored.recommended.is_measured;
-        if !self.view.all_reported() {
+        if !self.planner.all_reported() {
             // The largest task may be on a node that has not reported yet.
             new = new.merge(stored.recommended);
         }

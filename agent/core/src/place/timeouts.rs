@@ -13,6 +13,7 @@ impl Active {
     /// Applies all timeouts that have passed. Returns whether a new plan is needed.
     pub(super) fn expire(&mut self, now: Now) -> bool {
         let mut changed = false;
+        self.watched.extend(self.deadlines.take_until(now.mono_ms));
         for id in &self.watched {
             let Some((node, link)) = self.view.nodes.get_mut(id).zip(self.links.get_mut(id)) else {
                 continue;
@@ -22,6 +23,7 @@ impl Active {
             }
             changed = true;
             self.planner.node_changed(*id);
+            self.services.node_changed(*id);
             if let Some(session) = link.session.take() {
                 // The node is not reporting or not responding to offers. A new session will show its state.
                 self.out.push(PlacerAction::CloseSession { node: *id, session });
@@ -40,6 +42,7 @@ impl Active {
             node.offers.clear();
             link.offered_ms = None;
         }
+        self.update_awaited();
         let gathering = self.gathers_until().is_some_and(|until| until > now.mono_ms);
         changed |= std::mem::replace(&mut self.view.gathering, gathering) && !gathering;
         changed |= self.update_brake(now);
@@ -51,12 +54,22 @@ impl Active {
         changed || updates || self.refusals().any(|until| self.wake.is_none() && due(&until))
     }
 
+    fn update_awaited(&mut self) {
+        for id in &self.watched {
+            let is_awaited =
+                self.view.nodes.get(id).is_some_and(|node| node.status == NodeStatus::NotReported)
+                    && self.links.get(id).is_some_and(|link| link.dead_ms.is_none());
+            if is_awaited {
+                self.awaited.insert(*id);
+            } else {
+                self.awaited.remove(id);
+            }
+        }
+    }
+
     /// Returns when the wait for first reports ends, or `None` if all live members have reported.
     fn gathers_until(&self) -> Option<u64> {
-        let missing = self
-            .watched()
-            .any(|(node, link)| node.status == NodeStatus::NotReported && link.dead_ms.is_none());
-        missing.then(|| self.since_ms.saturating_add(self.config.gather_timeout_ms))
+        (!self.awaited.is_empty()).then(|| self.since_ms.saturating_add(self.config.gather_timeout_ms))
     }
 
     fn propose_again(&mut self, now: Now) {
@@ -83,18 +96,19 @@ impl Active {
             let all = pending.into_iter().chain(self.plan.blocked.get(key));
             all.flat_map(|o| o.iter()).any(|o| refused(&o.reason))
         };
-        let refusals = self.watched().flat_map(|(node, _)| &node.refusals);
+        let refusals =
+            self.watched.iter().filter_map(|id| self.view.nodes.get(id)).flat_map(|node| &node.refusals);
         refusals.filter(move |(key, _)| waits(key)).map(|(_, r)| r.until_ms)
     }
 
     pub(super) fn schedule_timer(&mut self, now: Now) {
         self.watched.retain(|id| {
             let known = self.view.nodes.get(id).zip(self.links.get(id));
-            known.is_some_and(|(node, link)| {
-                !node.refusals.is_empty() || link.deadline(node, &self.config, self.turn_ms).is_some()
-            })
+            self.deadlines
+                .set(*id, known.and_then(|(node, link)| link.deadline(node, &self.config, self.turn_ms)));
+            known.is_some_and(|(node, _)| !node.refusals.is_empty())
         });
-        let nodes = self.watched().filter_map(|(node, link)| link.deadline(node, &self.config, self.turn_ms));
+        let nodes = self.deadlines.earliest().into_iter();
         let gathered = self.gathers_until().filter(|_| self.view.gathering);
         // The deadlines of updates are wall time, since they are in the ledger.
         let updates = self.plan.wake_ms.map(|wall_ms| now.mono_ms + wall_ms.saturating_sub(now.wall_ms));

@@ -21,7 +21,7 @@ use wire::{Offer, PlacerCommand, SessionId};
 use super::{Active, PlacerAction, PlacerCore, timeouts::PROPOSAL_RETRY_INTERVAL_MS};
 
 const MAX_UPDATES_PER_ENTRY: usize = 200;
-/// A review scans all nodes and volumes. The next review is delayed by one millisecond per this many items.
+/// A review scans all volumes. The next review is delayed by one millisecond per this many items.
 const REVIEWED_PER_PAUSE_MS: usize = 10;
 
 /// The placer's state for the records of volumes. Times are monotonic.
@@ -121,11 +121,10 @@ impl Active {
         let mut updates: Vec<VolumeUpdate> = self.volumes.held.iter().map(|held| self.claim(held)).collect();
         if self.volumes.has_news && self.volumes.next_review_ms <= now.mono_ms {
             let holders = self.reported_holders();
-            let size = self.view.nodes.len() + holders.len();
             self.volumes.has_news = false;
-            self.volumes.next_review_ms = now.mono_ms + (size / REVIEWED_PER_PAUSE_MS) as u64;
+            self.volumes.next_review_ms = now.mono_ms + (holders.len() / REVIEWED_PER_PAUSE_MS) as u64;
             // Only all reports together show which copy is the newest.
-            if self.view.all_reported() {
+            if self.planner.all_reported() {
                 updates.extend(holders.into_iter().filter_map(|(key, nodes)| self.review(key, nodes)));
             }
         }
@@ -162,12 +161,8 @@ impl Active {
     fn reported_holders(&self) -> BTreeMap<VolumeKey, Vec<NodeId>> {
         let mut holders: BTreeMap<VolumeKey, Vec<NodeId>> =
             self.ledger.volumes.iter().map(|(key, _)| (key.clone(), Vec::new())).collect();
-        for (id, node) in &self.view.nodes {
-            for (job, indexes) in node.info.iter().flat_map(|info| &info.volumes) {
-                for key in indexes.keys().filter_map(|index| VolumeKey::reported(job, *index)) {
-                    holders.entry(key).or_default().push(*id);
-                }
-            }
+        for (key, id) in self.planner.reported_volumes() {
+            holders.entry(key).or_default().push(id);
         }
         holders
     }

@@ -2,6 +2,7 @@
 //! node cores.
 
 mod cell;
+mod costs;
 mod large_fail_over;
 mod large_update;
 mod mirrors;

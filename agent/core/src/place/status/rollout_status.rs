@@ -38,9 +38,9 @@ impl PlacerCore {
 
     /// Whether a task of the job is starting. This costs much less than [`Self::rollout_status`].
     pub fn is_starting(&self, job: &JobKey) -> bool {
-        let nodes = self.active.iter().flat_map(|active| active.view.nodes.values());
+        let nodes = self.active.iter().flat_map(|active| active.nodes_of(job));
         nodes
-            .flat_map(|node| node.tasks.values())
+            .flat_map(|(_, node)| node.tasks.values())
             .any(|task| task.state == State::Starting && task.job == *job)
     }
 }
@@ -142,7 +142,8 @@ impl Active {
     /// The first of these tasks that failed several times in a row with the current version. It is still restarted, maybe on
     /// another node, but `run --wait` should not wait for that.
     fn repeated_failure(&self, wanted: &DesiredJob, open: &[&TaskRow]) -> Option<String> {
-        let all = self.view.nodes.values().filter_map(|node| Some((&node.name, node.info.as_ref()?)));
+        let nodes = self.planner.nodes_with_failures(wanted.uid()).filter_map(|id| self.view.nodes.get(&id));
+        let all = nodes.filter_map(|node| Some((&node.name, node.info.as_ref()?)));
         let mut all = all.flat_map(|(name, info)| info.failures.iter().map(move |bad| (name, bad)));
         let (node, bad) = all.find(|(_, bad)| {
             !bad.reclaimed
@@ -174,7 +175,8 @@ impl Active {
 
     /// Number of unfinished copies of jobs with this name, on nodes that are not gone.
     fn copies_of(&self, wanted: &DesiredJob) -> usize {
-        let nodes = self.view.nodes.values().filter(|n| n.status != placement::view::NodeStatus::Gone);
+        let nodes = self.nodes_of(&wanted.key).into_iter().map(|(_, node)| node);
+        let nodes = nodes.filter(|n| n.status != placement::view::NodeStatus::Gone);
         let copies = nodes.flat_map(|n| n.tasks.values()).filter(|t| !is_suspended(wanted, t.key));
         copies.filter(|t| t.job == wanted.key && !t.state.is_final()).count()
     }

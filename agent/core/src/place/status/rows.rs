@@ -1,6 +1,6 @@
 //! The lists of tasks and nodes for users.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Bound};
 
 use api::documents::task::Condition;
 use model::{
@@ -168,7 +168,7 @@ impl PlacerCore {
 impl Active {
     pub(crate) fn task_rows(&self, only: Option<&JobKey>) -> Vec<TaskRow> {
         let mut newest: BTreeMap<(&JobKey, u32), Located<'_>> = BTreeMap::new();
-        for (id, node) in &self.view.nodes {
+        for (id, node) in only.map_or_else(|| self.view.nodes.iter().collect(), |job| self.nodes_of(job)) {
             for report in node.tasks.values().filter(|r| only.is_none_or(|job| r.job == *job)) {
                 let seen = Located { id: *id, node, report };
                 let order = |s: &Located<'_>| (s.report.key.uid, s.report.generation);
@@ -180,7 +180,8 @@ impl Active {
         }
         let mut rows: BTreeMap<(JobKey, u32), TaskRow> = BTreeMap::new();
         let mut rows_left = MAX_ROWS_WITHOUT_COPY;
-        for wanted in self.intent.jobs.values().filter(|w| only.is_none_or(|job| w.key == *job)) {
+        let names = only.map_or(Bound::Unbounded, Bound::Included);
+        for (_, wanted) in self.intent.jobs.range::<JobKey, _>((names, names)) {
             let record = &wanted.record;
             let failures = self.failures(wanted);
             let listed = if record.stopped || record.schedule.is_some() { 0 } else { record.count() };
