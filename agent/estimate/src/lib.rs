@@ -25,6 +25,7 @@ pub mod replay;
 pub mod request;
 mod saved_state;
 mod series;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 mod trace;
@@ -37,6 +38,7 @@ pub use self::{
     profile::{JobProfile, MEMORY_WINDOW_MS, UsualUsage},
     replay::{MAX_VIOLATION_RATE, PolicyScore, Replay, replay},
     saved_state::{EstimatorClock, ReadStateError, SavedState},
+    snapshot::{EstimatedTask, final_reservations},
     trace::{Trace, TraceError, TraceRow},
 };
 
