@@ -40,7 +40,7 @@ help:
 	  'make fmt, make lint             format the code; check the format and the lints' \
 	  'make book                       build the documentation with mdBook into target/book/docs' \
 	  'make experiments [DATA=]        repeat the experiments of the Borg paper, and draw their plots for the book' \
-	  'make bench [NAME=] [COUNT=]     run the benchmarks beside Docker, Swarm, crun and restic; NAME selects among:' \
+	  'make bench [NAME=] [COUNT=]     run the benchmarks beside Nomad, Kubernetes, Docker, crun and restic; NAME selects among:' \
 	  '                                $(BENCHES)' \
 	  '' \
 	  'make long                       run the slow tests, which takes hours. You can run each part alone:' \
@@ -57,7 +57,7 @@ help:
 	  'make fuzz [SECONDS=60]          run each fuzz target for that long' \
 	  'make picture, plot, recording   make the README'\''s picture and plot, and the recording in the book'
 
-BENCHES := submit idle many logs history render cell-submit cell-crash cell-placer compose sizing names mesh pull backup beside hog reclaimed forecast scaling placement packing submissions agents
+BENCHES := submit idle many logs history render nomad-1 nomad-5 nomad-faults compose sizing names mesh pull backup beside hog reclaimed forecast scaling placement packing submissions scale
 
 build:
 	$(needs) build

@@ -4,6 +4,7 @@
 mod baseline;
 mod cell;
 pub mod compact;
+pub mod experiments;
 
 use alloc::{collections::BTreeMap, format, string::String, vec, vec::Vec};
 use core::str::FromStr;

@@ -87,6 +87,7 @@ pub(crate) fn run(cli: Cli, out: &Output) -> Result<(), Failure> {
         ))?,
         Verb::Report(Report::Simulate(Simulate::Overcommit(args))) => simulate::overcommit(&args, out),
         Verb::Report(Report::Simulate(Simulate::Placement(args))) => simulate::placement(&args, out),
+        Verb::Report(Report::Simulate(Simulate::Experiments(args))) => simulate::experiments(&args, out),
         Verb::Cell(Cell::Context(args::cell::Context::Ls)) => context::list(out),
         Verb::Cell(Cell::Context(args::cell::Context::Use { name })) => context::select(&name, out),
         verb => {
@@ -426,5 +427,6 @@ fn describe_report(verb: &Report) -> String {
         Report::Audit(_) => "show the audit log".into(),
         Report::Simulate(Simulate::Overcommit(_)) => "simulate overcommit".into(),
         Report::Simulate(Simulate::Placement(_)) => "simulate placement".into(),
+        Report::Simulate(Simulate::Experiments(_)) => "simulate experiments".into(),
     }
 }

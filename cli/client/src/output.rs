@@ -4,6 +4,7 @@ pub(crate) mod access;
 pub(crate) mod backups;
 pub(crate) mod cell;
 pub(crate) mod details;
+pub(crate) mod experiments;
 mod grid;
 pub(crate) mod images;
 pub(crate) mod jobs;

@@ -12,5 +12,6 @@ mod run;
 mod secret_prompt;
 mod show;
 mod simulate;
+mod simulate_experiments;
 mod simulate_placement;
 mod wait;

@@ -32,28 +32,40 @@ pub fn compact(
     seed: u64,
     progress: &mut dyn FnMut(),
 ) -> Option<Compaction> {
-    let may_wait = tasks.len() * MAX_PENDING_PERMILLE / 1000;
+    let may_wait = max_pending(tasks);
+    let volume = total_demand(tasks.iter().map(|task| &task.limit), may_wait);
+    let order = shuffled(nodes.len(), seed);
+    search(nodes, tasks, &volume, &order, |cell| place(cell, tasks, policy, progress).pending() <= may_wait)
+}
+
+/// Searches for the smallest cell that has a capacity of at least `volume` and that `is_enough` accepts. The
+/// result describes the last cell that was accepted. Nodes are removed from the end of `order`.
+pub(super) fn search(
+    nodes: &[Node],
+    tasks: &[Task],
+    volume: &Resources,
+    order: &[usize],
+    mut is_enough: impl FnMut(&[Node]) -> bool,
+) -> Option<Compaction> {
+    let may_wait = max_pending(tasks);
     let is_too_large =
         |task: &&Task| nodes.iter().all(|node| node.capacity.first_shortage(&task.limit).is_some());
     if nodes.is_empty() || tasks.iter().filter(is_too_large).nth(may_wait).is_some() {
         return None;
     }
-    let mut order: Vec<usize> = (0..nodes.len()).collect();
-    order.sort_by_cached_key(|at| Sha256::digest([seed.to_le_bytes(), (*at as u64).to_le_bytes()].concat()));
     // The clones are removed before the cell itself.
     let kept = |count: usize| order.iter().cycle().take(count).copied();
 
-    let volume = total_demand(tasks, may_wait);
     let mut capacity = Resources::default();
     let lower_bound = 1 + kept(MAX_NODES).position(|at| {
         capacity.add(&nodes[at].capacity);
-        capacity.first_shortage(&volume).is_none()
+        capacity.first_shortage(volume).is_none()
     })?;
     let mut fits = |count: usize| {
         let mut kept: Vec<usize> = kept(count).collect();
         kept.sort_unstable();
         let cell: Vec<Node> = kept.into_iter().map(|at| nodes[at].clone()).collect();
-        place(&cell, tasks, policy, progress).pending() <= may_wait
+        is_enough(&cell)
     };
     let mut too_few = lower_bound - 1;
     let mut enough = lower_bound + lower_bound / 8;
@@ -68,11 +80,26 @@ pub fn compact(
     Some(Compaction { nodes_needed: enough, lower_bound })
 }
 
+/// Returns how many of the tasks may stay pending.
+pub(super) fn max_pending(tasks: &[Task]) -> usize {
+    tasks.len() * MAX_PENDING_PERMILLE / 1000
+}
+
+/// Returns the numbers below `count` in a random order that depends only on `seed`.
+pub(super) fn shuffled(count: usize, seed: u64) -> Vec<usize> {
+    let mut order: Vec<usize> = (0..count).collect();
+    order.sort_by_cached_key(|at| Sha256::digest([seed.to_le_bytes(), (*at as u64).to_le_bytes()].concat()));
+    order
+}
+
 /// Returns the total demand for each resource, leaving out its `may_wait` largest requests.
-fn total_demand(tasks: &[Task], may_wait: usize) -> Resources {
-    let mut volume: Resources = tasks.iter().map(|task| &task.limit).sum();
+pub(super) fn total_demand<'a>(
+    requests: impl Iterator<Item = &'a Resources> + Clone,
+    may_wait: usize,
+) -> Resources {
+    let mut volume: Resources = requests.clone().sum();
     for (name, all) in &mut volume.0 {
-        let mut amounts: Vec<u64> = tasks.iter().map(|task| task.limit.get(name)).collect();
+        let mut amounts: Vec<u64> = requests.clone().map(|request| request.get(name)).collect();
         amounts.sort_unstable();
         *all = amounts.into_iter().rev().skip(may_wait).fold(0, u64::saturating_add);
     }

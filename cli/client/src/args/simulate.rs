@@ -12,6 +12,36 @@ use crate::values::times::DurationArg;
 pub(crate) enum Simulate {
     Overcommit(Overcommit),
     Placement(Placement),
+    Experiments(Experiments),
+}
+
+/// Repeat the experiments of the Borg paper on public traces
+///
+/// Measures how many more machines a workload needs with separate cells for production and batch, with requests
+/// rounded up to powers of two, without reclamation, and with best fit. Each trial removes machines in a random
+/// order for as long as 99.8 % of the tasks fit. The same input always gives the same results.
+///
+/// The directory must contain openb/nodes.csv and openb/tasks.csv in the format of `covey report simulate
+/// placement`, and bitbrains-14-days.csv in the format of `covey report simulate overcommit`. If xz is installed,
+/// bitbrains-14-days.csv.xz works too.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  covey report simulate experiments traces\n  covey report simulate experiments traces \
+                        --trials 3 --plots plots"
+)]
+pub(crate) struct Experiments {
+    /// Directory with the traces
+    #[arg(value_name = "DIR")]
+    pub(crate) dir: PathBuf,
+    /// Number of trials for each experiment and cell
+    #[arg(long, value_name = "N", default_value = "11", value_parser = clap::value_parser!(u64).range(1..=1000))]
+    pub(crate) trials: u64,
+    /// Number of tasks in each cell
+    #[arg(long, value_name = "N", default_value = "1000", value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub(crate) tasks: u32,
+    /// Write an SVG plot of each experiment into this directory
+    #[arg(long, value_name = "DIR")]
+    pub(crate) plots: Option<PathBuf>,
 }
 
 /// Place a list of tasks on a list of nodes, with covey's planner or a baseline

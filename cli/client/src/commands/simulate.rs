@@ -1,6 +1,7 @@
 //! `covey simulate`: offline simulations.
 
+pub(super) mod experiments;
 pub(super) mod overcommit;
 pub(super) mod placement;
 
-pub(super) use self::{overcommit::overcommit, placement::placement};
+pub(super) use self::{experiments::experiments, overcommit::overcommit, placement::placement};
