@@ -168,7 +168,10 @@ fn crun_cycle(bundle: &Path, name: &str) -> Result<Duration> {
     let begun = Instant::now();
     let status =
         Command::new("crun").args(["run", "--bundle"]).arg(bundle).arg(name).stdin(Stdio::null()).status()?;
-    if status.success() { Ok(begun.elapsed()) } else { Err(format!("crun ended with {status}").into()) }
+    let took = begun.elapsed();
+    // In hybrid mode, crun leaves a plain directory where the v2 tree was mounted.
+    let _ = fs::remove_dir_all(Path::new(UNIFIED).join(name));
+    if status.success() { Ok(took) } else { Err(format!("crun ended with {status}").into()) }
 }
 
 fn median_ms(times: &mut [Duration]) -> f64 {
