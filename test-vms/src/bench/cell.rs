@@ -2,15 +2,12 @@
 
 pub(crate) mod backup;
 pub(crate) mod compose;
-pub(crate) mod crash;
 pub(crate) mod mesh;
 pub(crate) mod names;
-pub(crate) mod placer;
 pub(crate) mod pull;
 pub(crate) mod reclaimed;
 pub(crate) mod sizing;
 pub(crate) mod submissions;
-pub(crate) mod submit;
 
 use std::fs;
 use std::ops::Deref;
@@ -70,7 +67,8 @@ impl Cell {
         Self::create(&LabConfig { agent_config: Some(path), ..lab_config }, files)
     }
 
-    fn create(lab_config: &LabConfig, files: TempDir) -> Result<Self> {
+    /// Creates the hosts of a custom lab configuration, and a cell. `files` holds the files of [`Cell::file`].
+    pub(crate) fn create(lab_config: &LabConfig, files: TempDir) -> Result<Self> {
         let lab = Lab::create(lab_config)?;
         let cell = Self { hosts: lab.hosts()?, lab, files };
         cell.form_cell()?;
@@ -80,11 +78,6 @@ impl Cell {
     /// The PID of a host's agent.
     fn agent(&self, host: &str) -> Result<i32> {
         self.agent_pid(host)?.ok_or_else(|| Error::NoAgent(host.to_owned()))
-    }
-
-    /// The names of all hosts except one.
-    pub(crate) fn others(&self, but: &str) -> Vec<&str> {
-        self.hosts.iter().map(String::as_str).filter(|host| *host != but).collect()
     }
 
     /// Waits until every host sees all others alive and a placer, and the cell has all its voters.
@@ -154,7 +147,8 @@ impl Cell {
     }
 }
 
-fn lab_config(hosts: u32) -> Result<LabConfig> {
+/// The default configuration of a cell's lab.
+pub(crate) fn lab_config(hosts: u32) -> Result<LabConfig> {
     Ok(LabConfig::new(&format!("{LAB_PREFIX}-{}", std::process::id()), hosts, binary::covey()?))
 }
 

@@ -2,7 +2,6 @@
 //! the same run, or counts something. The run ends with the table of `docs/performance.md`. [`BENCHMARKS`] lists them.
 
 mod affinity;
-mod agents;
 mod band;
 mod beside;
 mod cell;
@@ -13,12 +12,14 @@ mod hog;
 mod http_load;
 mod idle;
 mod logs;
+mod nomad;
 mod oom;
 mod peers;
 mod placement;
 mod render;
 mod report;
 mod samples;
+mod scale;
 mod scaling;
 mod service;
 mod submit;
@@ -79,22 +80,22 @@ const BENCHMARKS: &[Benchmark] = &[
         run: render::run,
     },
     Benchmark {
-        name: "cell-submit",
-        about: "from the command to healthy tasks on five hosts, N times",
-        count: 9,
-        run: cell::submit::run,
+        name: "nomad-1",
+        about: "starts, an update, overhead and N batch tasks on one host, beside Nomad",
+        count: 1_000,
+        run: nomad::one_host,
     },
     Benchmark {
-        name: "cell-crash",
-        about: "from a power loss to the tasks running elsewhere, N times",
+        name: "nomad-5",
+        about: "starts, an update, overhead and N batch tasks on five hosts, beside Nomad",
+        count: 1_000,
+        run: nomad::five_hosts,
+    },
+    Benchmark {
+        name: "nomad-faults",
+        about: "N losses of a node and of the leader, beside Nomad",
         count: 3,
-        run: cell::crash::run,
-    },
-    Benchmark {
-        name: "cell-placer",
-        about: "from the loss of the placer to the next accepted job, N times",
-        count: 7,
-        run: cell::placer::run,
+        run: nomad::faults::run,
     },
     Benchmark {
         name: "compose",
@@ -181,10 +182,10 @@ const BENCHMARKS: &[Benchmark] = &[
         run: cell::submissions::run,
     },
     Benchmark {
-        name: "agents",
-        about: "one placer with N nodes, and its fail-over",
+        name: "scale",
+        about: "the costs of the placer with 100, 1,000 and N nodes",
         count: 10_000,
-        run: agents::run,
+        run: scale::run,
     },
 ];
 

@@ -1,16 +1,22 @@
-//! The peers: Debian's container engine and runtime, with which covey is compared.
+//! The peers: the programs with which covey is compared.
 
+mod compose;
 mod crun;
 mod docker;
-mod swarm;
+mod nomad;
+pub(crate) mod system;
 
+pub(crate) use compose::ComposeHost;
 pub(crate) use crun::Crun;
 pub(crate) use docker::{Docker, remove_cgroups};
-pub(crate) use swarm::{LAB_PREFIX, Swarm};
+pub(crate) use nomad::{Heartbeat, Nomad, SHORTEST_HEARTBEAT};
 
 use std::process::{Command, Stdio};
 
 use test_vms::{Error, Result};
+
+/// Prefix of the name of a peer's lab; the process ID follows.
+pub(crate) const LAB_PREFIX: &str = "peer";
 
 /// Runs a command that leaves a container running. Its output is discarded: a container that inherited a pipe would
 /// keep it open, and this function would wait for the container.

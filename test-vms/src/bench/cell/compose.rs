@@ -3,7 +3,7 @@
 use test_vms::Result;
 
 use super::{Cell, timed, wait};
-use crate::peers::{Swarm, output, upstream_version};
+use crate::peers::{ComposeHost, output, upstream_version};
 use crate::report::{Row, Unit};
 use crate::samples::Paired;
 
@@ -27,7 +27,7 @@ volumes: { data: }
 "#;
 
 pub(crate) fn run(count: usize) -> Result<Vec<Row>> {
-    let engine = Swarm::engines(1)?;
+    let engine = ComposeHost::up()?;
     let version = output(engine.compose()?.args(["version", "--short"]))?;
     let cell = Cell::up(3)?;
     let file = cell.file("compose.yaml", FILE)?.display().to_string();

@@ -1,0 +1,183 @@
+//! covey beside Nomad. Each measurement is written once, for a [`System`]. The systems run one after the other on
+//! equal hosts, so that neither slows the other down.
+
+mod covey;
+pub(crate) mod faults;
+mod observer;
+mod overhead;
+mod update;
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use test_vms::Result;
+
+use crate::cell::{Cell, HOSTS};
+use crate::peers::system::{HOST_LIMITS, Kind, System};
+use crate::peers::{Heartbeat, Nomad};
+use crate::report::{Row, Unit};
+use crate::samples::Samples;
+use covey::{Covey, MIN_UNLIMITED_CPU_MILLI};
+use observer::Observer;
+use overhead::Overhead;
+
+/// The goal for each time and memory figure, as a share of Nomad's.
+const MAX_RATIO: f64 = 0.25;
+/// covey's own goals on five hosts, with private networks and health checks.
+const MAX_ONE_HEALTHY_SECONDS: f64 = 0.37;
+const MAX_MANY_HEALTHY_SECONDS: f64 = 0.5;
+
+const SERVICE_TASKS: usize = 50;
+/// Ten batch tasks fit on a host.
+const BATCH_CPU_MILLI: u64 = HOST_LIMITS.cpu_milli / 10;
+/// Lets a system finish the removal of the previous job.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// The amount of work. A small count shortens all measurements, for a quick trial.
+struct Work {
+    hosts: u32,
+    batch_tasks: usize,
+    service_tasks: usize,
+    /// How often the quick measurements are repeated.
+    rounds: usize,
+    idle_time: Duration,
+}
+
+impl Work {
+    fn new(hosts: u32, count: usize) -> Self {
+        Self {
+            hosts,
+            batch_tasks: count,
+            service_tasks: count.min(SERVICE_TASKS),
+            rounds: (count / 10).clamp(1, 5),
+            idle_time: Duration::from_secs((count as u64 / 5).clamp(2, 20)),
+        }
+    }
+
+    /// The usual request, or less if the large service would not fit otherwise.
+    fn service_cpu_milli(&self) -> u64 {
+        let usable = u64::from(self.hosts) * HOST_LIMITS.cpu_milli * 9 / 10;
+        (usable / self.service_tasks as u64).min(MIN_UNLIMITED_CPU_MILLI)
+    }
+}
+
+/// The results of one system.
+struct Results {
+    one_seconds: f64,
+    many_seconds: f64,
+    batch_seconds: f64,
+    empty: Overhead,
+    loaded: Overhead,
+    lost_requests: usize,
+}
+
+pub(crate) fn one_host(count: usize) -> Result<Vec<Row>> {
+    compare(&Work::new(1, count))
+}
+
+pub(crate) fn five_hosts(count: usize) -> Result<Vec<Row>> {
+    let work = Work::new(HOSTS, count);
+    let mut rows = compare(&work)?;
+    let cell = Cell::up(HOSTS)?;
+    cell.spread_image()?;
+    let many = format!("{} healthy tasks", work.service_tasks);
+    rows.push(time_to_healthy(&cell, "one healthy task", 1, work.rounds)?.at_most(MAX_ONE_HEALTHY_SECONDS));
+    rows.push(
+        time_to_healthy(&cell, &many, work.service_tasks, work.rounds)?.at_most(MAX_MANY_HEALTHY_SECONDS),
+    );
+    Ok(rows)
+}
+
+fn compare(work: &Work) -> Result<Vec<Row>> {
+    let peer = Nomad::installed()?;
+    let ours = measure(&Covey::up(work.hosts)?, work)?;
+    let theirs = measure(&Nomad::up(work.hosts, Heartbeat::Default)?, work)?;
+    let row = |what: &str, unit: Unit, figure: fn(&Results) -> f64| {
+        Row::new(what, figure(&ours), unit).against(&peer, figure(&theirs)).ratio_at_most(MAX_RATIO)
+    };
+    let tasks = work.service_tasks;
+    let mut many =
+        row(&format!("from submission to {tasks} running tasks"), Unit::Seconds, |of| of.many_seconds);
+    if work.service_cpu_milli() < MIN_UNLIMITED_CPU_MILLI {
+        many = many.note("A CPU request this small is also a limit in covey, but not in Nomad.");
+    }
+    Ok(vec![
+        row("from submission to one running task", Unit::Seconds, |of| of.one_seconds)
+            .note("covey's times include the start of its command. Nomad is called through its API, without TLS or ACLs."),
+        many,
+        row(&format!("from submission to {} finished batch tasks", work.batch_tasks), Unit::Seconds, |of| of.batch_seconds),
+        row("memory of the system without tasks", Unit::Mib, |of| of.empty.mib),
+        row(&format!("memory of the system with {tasks} tasks"), Unit::Mib, |of| of.loaded.mib),
+        row("idle CPU of the system without tasks", Unit::Percent, |of| of.empty.cpu_percent),
+        row(&format!("idle CPU of the system with {tasks} tasks"), Unit::Percent, |of| of.loaded.cpu_percent),
+        Row::expect_none("requests lost in an update", ours.lost_requests)
+            .against(&peer, theirs.lost_requests as f64)
+            .note("covey routes a published port to private addresses. Nomad does not route, so its client looks up the healthy tasks."),
+    ])
+}
+
+fn measure(system: &dyn System, work: &Work) -> Result<Results> {
+    let observe = |name: &str, kind: Kind, tasks: usize| Observer::new(system.lab(), "h1", name, kind, tasks);
+    // The first task of a host unpacks the image and fills the page cache.
+    let first = observe("first", Kind::Service, work.hosts as usize)?;
+    time_job(system, &first)?;
+    system.remove(&first.job)?;
+    let empty = measure_overhead(system, work.idle_time / 2)?;
+
+    let mut one_times = Samples::default();
+    for round in 0..work.rounds {
+        let one = observe(&format!("one-{round}"), Kind::Service, 1)?;
+        one_times.push(time_job(system, &one)?);
+        system.remove(&one.job)?;
+    }
+    let lost_requests = update::lost_requests(system)?;
+
+    let mut many = observe("many", Kind::Service, work.service_tasks)?;
+    many.job.cpu_milli = work.service_cpu_milli();
+    let many_seconds = time_job(system, &many)?;
+    system.wait_settled(&many.job)?;
+    let loaded = measure_overhead(system, work.idle_time)?;
+    system.remove(&many.job)?;
+
+    let mut batch = observe("batch", Kind::Batch, work.batch_tasks)?;
+    batch.job.cpu_milli = BATCH_CPU_MILLI;
+    let batch_seconds = time_job(system, &batch)?;
+    Ok(Results { one_seconds: one_times.median(), many_seconds, batch_seconds, empty, loaded, lost_requests })
+}
+
+/// The seconds from the submission until all tasks of a service run, or a batch job has succeeded.
+fn time_job(system: &dyn System, observer: &Observer) -> Result<f64> {
+    let job = &observer.job;
+    sleep(PAUSE);
+    let begun = Instant::now();
+    system.submit("h1", job)?;
+    observer.wait_all()?;
+    if job.kind == Kind::Batch {
+        system.wait_settled(job)?;
+    }
+    let seconds = begun.elapsed().as_secs_f64();
+    println!("  ({}: {seconds:.3} s for the job {}, count {})", system.name(), job.name, job.tasks);
+    Ok(seconds)
+}
+
+fn measure_overhead(system: &dyn System, duration: Duration) -> Result<Overhead> {
+    let overhead = Overhead::measure(system.lab(), duration)?;
+    println!(
+        "  ({}: {:.1} MiB and {:.2} % of a core while idle)",
+        system.name(),
+        overhead.mib,
+        overhead.cpu_percent
+    );
+    Ok(overhead)
+}
+
+/// Times `covey run --wait`, through each host in turn.
+fn time_to_healthy(cell: &Cell, what: &str, tasks: usize, rounds: usize) -> Result<Row> {
+    let mut times = Samples::default();
+    for through in cell.hosts()?.iter().take(rounds) {
+        let name = format!("s{tasks}-{through}");
+        times.push(cell.run(through, &name, tasks)?.as_secs_f64());
+        cell.stop(through, &name)?;
+    }
+    Ok(Row::new(format!("from the command to {what} on the private network"), times.median(), Unit::Seconds))
+}
