@@ -126,6 +126,20 @@ impl Cell {
         while !holds() && applied.changed().await.is_ok() {}
     }
 
+    /// Returns a future that completes once the roster differs from the present one. Most entries leave the roster unchanged, so
+    /// work on all members should wait for this rather than for the next entry.
+    pub fn roster_change(&self) -> impl Future<Output = ()> + Send + '_ {
+        let known = self.state().roster.clone();
+        async move {
+            let has_changed = || !self.state().roster.changes_since(&known).is_empty();
+            self.wait_until(has_changed).await;
+            if !has_changed() {
+                // The ledger has shut down.
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
     /// Proposes an entry on behalf of covey itself rather than a user.
     pub async fn propose(&self, command: Command) -> Result<Answer, ProposeError> {
         self.ledger.propose(&Entry::new(None, clock::now().wall_ms, command)).await

@@ -58,6 +58,8 @@ const MAX_RESTART_DELAY: Duration = Duration::from_secs(2);
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// Timeout when there is nothing to wait for. Its length does not matter.
 const IDLE: Duration = Duration::from_secs(3_600);
+/// The time that each member adds to the pause after an update of the list of members, so that a burst of changes is handled at once.
+const PAUSE_PER_MEMBER: Duration = Duration::from_micros(50);
 const NAMES_WARNING: &str = "job names do not work on this node";
 
 /// A run that is about to be stopped, and the connections that it has not accepted yet.
@@ -281,15 +283,17 @@ async fn follow_peers(
 ) {
     let mut members = cell.peers.watch();
     let mut suspects = cell.peers.suspects();
-    let mut applied = cell.ledger.applied_index();
     loop {
+        let roster_change = cell.roster_change();
         let newest = peers(&cell, &distances.borrow_and_update(), || Peers::clone(&out.borrow()));
+        let pause = PAUSE_PER_MEMBER * newest.len() as u32;
         send_if_changed(out, newest);
+        sleep(pause).await;
         tokio::select! {
             change = members.changed() => if change.is_err() { return },
             Ok(()) = suspects.changed() => {}
             Ok(()) = distances.changed() => {}
-            Ok(()) = applied.changed() => {}
+            () = roster_change => {}
         }
     }
 }

@@ -30,7 +30,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The minimum time between two rounds, so that a burst of ledger entries is handled at once.
 const MIN_PAUSE: Duration = Duration::from_millis(50);
 /// The time that each member adds to the pause, because a round looks at all of them.
-const PAUSE_PER_MEMBER: Duration = Duration::from_micros(50);
+const PAUSE_PER_MEMBER: Duration = Duration::from_micros(250);
 /// The maximum number of peers in each list of a diagnosis.
 const MAX_NAMED_PEERS: usize = 8;
 /// The maximum number of relayed paths in a diagnosis. It covers all pinged nodes.
@@ -141,7 +141,7 @@ impl MeshHandle {
         cell: Cell,
         restore_routes: impl Fn() -> Result<bool, oci_network::Error> + Clone + Send + 'static,
     ) {
-        let mut applied = cell.ledger.applied_index();
+        let mut roster_change = std::pin::pin!(cell.roster_change());
         let mut members = cell.peers.watch();
         let mut has_cell_changed = true;
         let mut exit_pause = MIN_PAUSE;
@@ -156,7 +156,10 @@ impl MeshHandle {
                 sleep(MIN_PAUSE + PAUSE_PER_MEMBER * size).await;
             }
             has_cell_changed = tokio::select! {
-                Ok(()) = applied.changed() => true,
+                () = &mut roster_change => {
+                    roster_change.set(cell.roster_change());
+                    true
+                }
                 Ok(()) = members.changed() => true,
                 () = readable(exit) => {
                     // The process may keep exiting, or somebody may be in the middle of deleting its directory.
