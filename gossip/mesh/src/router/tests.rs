@@ -255,6 +255,19 @@ fn a_peer_is_reported_while_it_ignores_handshakes() {
 }
 
 #[test]
+fn handshakes_with_a_silent_peer_slow_down_until_there_is_traffic() {
+    let initiations = |node: &Node| node.output.sent.iter().filter(|sent| sent[0] == 1).count();
+    let mut one = Node::new(1, &[2]);
+    one.datagram_for(2);
+    one.wait(UNANSWERED_TIME);
+    let before = initiations(&one);
+    one.wait(RETRY_INTERVAL);
+    assert_eq!(initiations(&one), before);
+    one.send(&packet(1, 2));
+    assert_eq!(initiations(&one), before + 1);
+}
+
+#[test]
 fn a_flood_of_handshakes_is_limited_and_does_not_lock_out_peers() {
     let mut one = Node::new(1, &[2]);
     let mut two = Node::new(2, &[1]);

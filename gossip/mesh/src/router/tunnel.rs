@@ -234,9 +234,17 @@ impl Tunnel {
         if let Ok(Some(message)) = self.protocol.update_timers() {
             self.transmit(message, local, now, output);
         }
-        if self.is_waiting() {
+        if self.is_waiting() && !self.is_backing_off(now) {
             self.greet(local, now, output);
         }
+    }
+
+    /// Whether the next attempt at a handshake can wait, because the peer is silent and nothing is being sent to it. Frequent
+    /// attempts with hundreds of such peers would keep a core busy.
+    fn is_backing_off(&self, now: Instant) -> bool {
+        self.is_unanswered(now)
+            && now >= self.last_traffic + UNANSWERED_TIME
+            && self.last_initiation.is_some_and(|last| now < last + SILENCE_TIMEOUT)
     }
 
     fn transmit(&mut self, message: WgKind, local: &mut Local, now: Instant, output: &mut Transmit) {
