@@ -249,7 +249,8 @@ mod tests {
         // Entries that are there already are skipped.
         copy.append(4, &entries(3..6)).unwrap();
         assert_eq!((view.ledger().applied, view.ledger().roster.len()), (6, 5));
-        assert_eq!(view.updates_since(4), LedgerUpdate::Entries(entries(4..6)));
+        let texts = entries(4..6).iter().map(|entry| Arc::<str>::from(entry.to_string())).collect();
+        assert_eq!(view.updates_since(4), LedgerUpdate::Entries(texts));
         assert_eq!(view.updates_since(6), LedgerUpdate::Entries(vec![]));
         drop(copy);
 

@@ -19,7 +19,6 @@ use openraft::{
     SnapshotMeta, StorageError, StoredMembership, storage::RaftStateMachine,
 };
 use parking_lot::{Mutex, RwLock};
-use serde_json::Value;
 use tokio::sync::watch;
 
 use crate::{
@@ -68,8 +67,8 @@ struct Recent {
 /// What changed in the ledger after a given entry.
 #[derive(Debug, Clone, PartialEq)]
 pub enum LedgerUpdate {
-    /// The entries after the given one, in order. The list may be empty or truncated.
-    Entries(Vec<Value>),
+    /// The entries after the given one, in order and as JSON. The list may be empty or truncated.
+    Entries(Vec<Arc<str>>),
     /// The whole ledger, since the entries are not in memory any more.
     Full(Arc<Ledger>),
 }
@@ -156,11 +155,7 @@ impl LedgerView {
             return LedgerUpdate::Full(ledger);
         }
         let next = recent.entries.range(from..).take(MAX_UPDATE_ENTRIES);
-        let texts: Vec<_> = next.map(|(_, text, _)| text.clone()).collect();
-        drop(recent);
-        // These texts were parsed before, when they were applied.
-        let entries = texts.iter().map(|text| serde_json::from_str(text).unwrap_or_default());
-        LedgerUpdate::Entries(entries.collect())
+        LedgerUpdate::Entries(next.map(|(_, text, _)| text.clone()).collect())
     }
 
     /// The ledger's clock after an entry, if that is still in memory.

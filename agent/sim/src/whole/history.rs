@@ -82,7 +82,7 @@ impl World {
                 return;
             }
             for entry in entries {
-                let entry: Entry = serde_json::from_value(entry).unwrap();
+                let entry: Entry = serde_json::from_str(&entry).unwrap();
                 let before = self.history.newest.clone();
                 let after = Arc::new(apply(&before, &entry, self.disabled_rule));
                 if self.disabled_rule.is_some_and(Rule::is_of_ledger) {

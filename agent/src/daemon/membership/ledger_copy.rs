@@ -27,7 +27,8 @@ use model::{
     ids::NodeId,
 };
 use raft::{CopyError, LedgerCopy, LedgerUpdate, MAX_UPDATE_ENTRIES, Role, known_level};
-use serde::Deserialize;
+use serde::Serialize;
+use serde_json::value::RawValue;
 use tokio::{
     sync::watch,
     task::spawn_blocking,
@@ -284,12 +285,13 @@ pub async fn answer(
     let sent = match cell.ledger.updates_since(after) {
         _ if cell.state().cell_generation() != generation => stream.write(&other_generation()).await,
 
-        LedgerUpdate::Entries(entries) if entries.iter().all(|entry| entry_level(entry) <= level) => {
-            stream
-                .write(&PeerResponse::Entries { first: after + 1, entries, voters: present_voters(cell) })
-                .await
-        }
-        LedgerUpdate::Entries(_) => send_ledger(&mut stream, &cell.state()).await,
+        LedgerUpdate::Entries(texts) => match readable_entries(&texts, level) {
+            Some(entries) => {
+                let voters = present_voters(cell);
+                stream.write(&RawResponse::Entries { first: after + 1, entries, voters }).await
+            }
+            None => send_ledger(&mut stream, &cell.state()).await,
+        },
         LedgerUpdate::Full(ledger) => send_ledger(&mut stream, &ledger).await,
     };
     match sent {
@@ -319,8 +321,24 @@ pub(crate) async fn answer_whole(mut stream: Stream, cell: &Cell, from: NodeId) 
     }
 }
 
-fn entry_level(entry: &serde_json::Value) -> u32 {
-    EntryLevel::deserialize(entry).map_or(1, |entry| entry.level)
+/// Encodes like `PeerResponse::Entries`, but copies the text of the entries. A voter sends each entry to thousands of
+/// nodes.
+#[derive(Serialize)]
+#[serde(rename_all = "snake_case")]
+enum RawResponse<'a> {
+    Entries {
+        first: u64,
+        entries: Vec<&'a RawValue>,
+        #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+        voters: BTreeSet<NodeId>,
+    },
+}
+
+/// Returns `None` if any entry is too new for a node that knows `level`.
+fn readable_entries(texts: &[Arc<str>], level: u32) -> Option<Vec<&RawValue>> {
+    let is_known =
+        |text: &str| serde_json::from_str::<EntryLevel>(text).is_ok_and(|entry| entry.level <= level);
+    texts.iter().map(|text| if is_known(text) { serde_json::from_str(text).ok() } else { None }).collect()
 }
 
 async fn send_ledger(stream: &mut Stream, ledger: &Ledger) -> Result<(), gossip::frame::FrameError> {
@@ -333,5 +351,23 @@ async fn send_ledger(stream: &mut Stream, ledger: &Ledger) -> Result<(), gossip:
         if rest.is_empty() {
             return Ok(());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn copied_entries_encode_like_parsed_ones() {
+        let texts = [Arc::<str>::from(r#"{"level":2}"#)];
+        assert!(readable_entries(&texts, 1).is_none());
+        let voters = BTreeSet::from([NodeId(1)]);
+        let entries = readable_entries(&texts, 2).unwrap();
+        let copied = RawResponse::Entries { first: 7, entries, voters: voters.clone() };
+        let entries = vec![serde_json::json!({"level": 2})];
+        let parsed = PeerResponse::Entries { first: 7, entries, voters };
+        assert_eq!(serde_json::to_string(&copied).unwrap(), serde_json::to_string(&parsed).unwrap());
     }
 }
