@@ -20,7 +20,10 @@ use host::{clock, sync::locked, ticks::tick};
 use ledger::{Answer, Command, Ledger};
 use model::ids::NodeId;
 use placement::voters::{Unresponsive, VoterStep};
-use tokio::time::{Instant, sleep};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep},
+};
 use wire::PublicKey;
 
 use super::voter_speed::SharedSpeeds;
@@ -34,6 +37,8 @@ const CHECK_INTERVAL_PER_MEMBER: Duration = Duration::from_micros(500);
 const SINGLE_NODE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the authority's key is resent to its second holder, which may have lost it.
 const ENTRUST_INTERVAL: Duration = Duration::from_secs(600);
+/// The number of addresses that are proposed together, so that they share a commit.
+const MAX_ADDRESS_ENTRIES: usize = 64;
 /// The label that names a node's failure domain.
 const RACK: &str = "rack";
 /// The label that names a group of racks.
@@ -184,9 +189,15 @@ async fn note_members(cell: &Cell, own_key: Option<&PublicKey>) {
     });
     let moved: Vec<Command> = moved.collect();
     drop(state);
-    for command in moved {
-        // A failed proposal is retried at the next check.
-        let _ = cell.propose(command).await;
+    for batch in moved.chunks(MAX_ADDRESS_ENTRIES) {
+        let mut proposals = JoinSet::new();
+        for command in batch {
+            let cell = cell.clone();
+            let command = command.clone();
+            // A failed proposal is retried at the next check.
+            proposals.spawn(async move { drop(cell.propose(command).await) });
+        }
+        proposals.join_all().await;
     }
 }
 
