@@ -55,11 +55,12 @@ pub(crate) struct Row {
     unit: Unit,
     comparison: Option<Comparison>,
     goal: Option<Goal>,
+    note: Option<String>,
 }
 
 impl Row {
     pub(crate) fn new(what: impl Into<String>, value: f64, unit: Unit) -> Self {
-        Self { what: what.into(), value, unit, comparison: None, goal: None }
+        Self { what: what.into(), value, unit, comparison: None, goal: None, note: None }
     }
 
     /// A row that counts something that must not happen.
@@ -83,6 +84,11 @@ impl Row {
     /// Sets a goal for the ratio of covey's result to the peer's or baseline's.
     pub(crate) fn ratio_at_most(self, goal: f64) -> Self {
         Self { goal: Some(Goal::RatioAtMost(goal)), ..self }
+    }
+
+    /// Says beside the number where the comparison is not like for like.
+    pub(crate) fn note(self, text: impl Into<String>) -> Self {
+        Self { note: Some(text.into()), ..self }
     }
 
     fn ratio(&self) -> Option<f64> {
@@ -116,8 +122,9 @@ impl Row {
     fn cells(&self) -> [String; 7] {
         let other = self.comparison.as_ref();
         let met = self.goal.map(|_| if self.misses_goal() { "**no**" } else { "yes" });
+        let note = self.note.as_ref().map(|note| format!("<br>*{note}*")).unwrap_or_default();
         [
-            self.what.clone(),
+            format!("{}{note}", self.what),
             self.figure(self.value),
             other.map(|other| other.name.clone()).unwrap_or_default(),
             other.map(|other| self.figure(other.value)).unwrap_or_default(),
@@ -140,6 +147,9 @@ impl fmt::Display for Row {
         }
         if let Some(goal) = self.goal_text() {
             write!(f, " (goal {goal}: {})", if self.misses_goal() { "MISSED" } else { "met" })?;
+        }
+        if let Some(note) = &self.note {
+            write!(f, "\n    {note}")?;
         }
         Ok(())
     }
@@ -205,6 +215,12 @@ mod tests {
     fn numbers_have_three_significant_digits() {
         let values = [0.0, 0.022_34, 1.5, 19.96, 100.0, 191.4, 8121.0, 1_298_000.0];
         assert_eq!(values.map(number), ["0", "0.0223", "1.5", "20", "100", "191", "8,121", "1,298,000"]);
+    }
+
+    #[test]
+    fn a_note_stays_in_the_row_of_its_number() {
+        let row = Row::new("start", 20.0, Unit::Milliseconds).note("crun has no daemon.");
+        assert_eq!(row.cells()[..2], ["start<br>*crun has no daemon.*", "20 ms"]);
     }
 
     #[test]
