@@ -5,17 +5,21 @@ use std::{
     net::Ipv4Addr,
     sync::{
         Arc, Mutex, OnceLock,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
 
-use agent_core::cell::{
-    copy_sources::{CopySources, pull_delay},
-    standby::{MIN_LARGE_CELL_MEMBERS, standby_report},
+use agent_core::{
+    cell::{
+        copy_sources::{CopySources, pull_delay},
+        standby::{MIN_LARGE_CELL_MEMBERS, standby_report},
+    },
+    services::{LocalServices, feed::Sources},
 };
 use agent_member::{
     peers::Peers,
+    service_feed,
     session::{self, AgentEnd, ToPlacer},
     standby::OwnReport,
 };
@@ -28,7 +32,10 @@ use ledger::level::LEVEL;
 use model::{ids::NodeId, task::State};
 use tokio::{
     runtime::{Builder, Handle},
-    sync::{mpsc::UnboundedSender, watch},
+    sync::{
+        mpsc::{Receiver, UnboundedSender},
+        watch,
+    },
     time::{sleep, timeout},
 };
 use wire::{
@@ -39,7 +46,8 @@ use wire::{
 use crate::{Members, NODE_CORES, models::NodeModel};
 
 /// The interval between usage reports, which is also the maximum wait of a pull.
-const INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const INTERVAL: Duration = Duration::from_secs(10);
+const LOWEST_PRIORITY: i32 = 19;
 
 /// Counters summed over all nodes.
 pub(crate) struct Counts {
@@ -57,29 +65,77 @@ pub(crate) static COUNTS: Counts = Counts {
     reports: AtomicUsize::new(0),
 };
 static PULLS: OnceLock<(u64, usize)> = OnceLock::new();
+static IS_PAUSED: AtomicBool = AtomicBool::new(false);
+static RESUMED_AFTER: AtomicU64 = AtomicU64::new(0);
+
+/// Pauses the usage reports and ledger pulls of all nodes.
+pub(crate) fn pause() {
+    IS_PAUSED.store(true, Relaxed);
+}
+
+/// Ends the pause. The nodes skip the entries up to `applied`, so that catching up does not disturb the next measurement.
+pub(crate) fn resume(applied: u64) {
+    RESUMED_AFTER.store(applied, Relaxed);
+    IS_PAUSED.store(false, Relaxed);
+}
 
 /// From now on the nodes pull the entries after `applied`. The entries that have filled the cell would take this machine too long.
 pub(crate) fn begin_pulls(applied: u64, members: usize) {
     PULLS.set((applied, members)).unwrap();
 }
 
-/// A thread for nodes.
+/// Starts a thread for nodes. They stand for other machines, so they get only the CPU time that the voters leave.
 pub(crate) fn thread() -> Handle {
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     let handle = runtime.handle().clone();
-    std::thread::spawn(move || runtime.block_on(std::future::pending::<()>()));
+    let run = move || {
+        // SAFETY: takes no pointers. On Linux, it affects only the calling thread.
+        assert_eq!(unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, LOWEST_PRIORITY) }, 0);
+        runtime.block_on(std::future::pending::<()>())
+    };
+    std::thread::Builder::new().name("nodes".into()).spawn(run).unwrap();
     handle
 }
 
+/// A node that runs on loopback.
+pub(crate) struct Started {
+    pub(crate) peer: Peer,
+    pub(crate) node: Node,
+    peers: Peers,
+    thread: Handle,
+}
+
+impl Started {
+    /// From now on the node pulls the service list, if its cell is large.
+    pub(crate) fn follow_services(&self, members: usize) {
+        let peers = self.peers.clone();
+        let voters = move || peers.members().keys().copied().collect();
+        self.thread.spawn(self.node.clone().follow_services(self.peers.clone(), voters, move || members));
+    }
+
+    /// Closes the node's connections, and accepts no new ones.
+    pub(crate) fn switch_off(&self) {
+        let transport = self.peers.transport().clone();
+        self.thread.spawn(async move { transport.close().await });
+    }
+}
+
 /// Starts a node, and waits until it is connected to all voters.
-pub(crate) async fn start(me: Credentials, number: u32, voters: watch::Receiver<Members>) -> Peer {
+pub(crate) async fn start(me: Credentials, number: u32, voters: watch::Receiver<Members>) -> Started {
     let id = me.subject.node;
     let ip = Ipv4Addr::from_bits(0x7f01_0001 + number);
-    let (transport, mut events) = Transport::bind((ip, 0).into(), &me).unwrap();
+    let (transport, events) = Transport::bind((ip, 0).into(), &me).unwrap();
     let peer = Peer::new(id, transport.local_addr().unwrap(), 1);
     let node = Node::new(id, NODE_CORES);
-    let ids: BTreeSet<NodeId> = voters.borrow().keys().copied().collect();
     let peers = Peers::new(id, transport, voters);
+    connect(node.clone(), peers.clone(), events).await;
+    Started { peer, node, peers, thread: Handle::current() }
+}
+
+/// Connects to the voters, which are the members of `peers`, and starts the node's loops.
+pub(crate) async fn connect(node: Node, peers: Peers, mut events: Receiver<Event>) {
+    let id = peers.me();
+    let ids: BTreeSet<NodeId> = peers.members().keys().copied().collect();
     for voter in &ids {
         while peers.open(*voter, StreamKind::PeerRequest).await.is_err() {}
     }
@@ -108,7 +164,6 @@ pub(crate) async fn start(me: Credentials, number: u32, voters: watch::Receiver<
             }
         }
     });
-    peer
 }
 
 /// Disconnects from dead members, as the membership thread does.
@@ -145,6 +200,10 @@ async fn pull(peers: Peers, sources: watch::Sender<CopySources>, node: Node, pha
         }
     };
     loop {
+        while IS_PAUSED.load(Relaxed) {
+            sleep(INTERVAL).await;
+        }
+        after = after.max(RESUMED_AFTER.load(Relaxed));
         let placer = node.0.lock().unwrap().placer;
         let from = sources.borrow().next(peers.me(), placer, |id| peers.is_alive(id));
         if let Some(from) = from.or(placer) {
@@ -175,6 +234,7 @@ pub(crate) struct Node(Arc<Mutex<NodeState>>);
 
 struct NodeState {
     model: NodeModel,
+    services: watch::Sender<LocalServices>,
     placer: Option<NodeId>,
     /// The current session, with the number of the next report.
     session: Option<(SessionId, UnboundedSender<ToPlacer>, u64)>,
@@ -185,7 +245,46 @@ impl Node {
     pub(crate) fn new(id: NodeId, cores: u64) -> Node {
         let mut model = NodeModel::new(id, &id.to_string(), cores, 4 * cores);
         model.info.ledger_level = LEVEL;
-        Node(Arc::new(Mutex::new(NodeState { model, placer: None, session: None })))
+        let services = watch::Sender::new(LocalServices::default());
+        Node(Arc::new(Mutex::new(NodeState { model, services, placer: None, session: None })))
+    }
+
+    pub(crate) fn with_model<T>(&self, act: impl FnOnce(&mut NodeModel) -> T) -> T {
+        act(&mut self.0.lock().unwrap().model)
+    }
+
+    pub(crate) fn task_count(&self) -> usize {
+        self.with_model(|model| model.tasks.len())
+    }
+
+    pub(crate) fn services(&self) -> watch::Receiver<LocalServices> {
+        self.0.lock().unwrap().services.subscribe()
+    }
+
+    /// The number of ready tasks in the node's service list.
+    pub(crate) fn endpoint_count(&self) -> usize {
+        self.services().borrow().list.iter().map(|service| service.endpoints.len()).sum()
+    }
+
+    /// Pulls the service list whenever the placer does not send it. `voters` returns the live voters.
+    pub(crate) async fn follow_services(
+        self,
+        peers: Peers,
+        voters: impl Fn() -> BTreeSet<NodeId>,
+        members: impl Fn() -> usize,
+    ) {
+        let services = self.0.lock().unwrap().services.clone();
+        let sources =
+            || Sources { placer: self.0.lock().unwrap().placer, voters: voters(), members: members() };
+        let apply = |pulled| {
+            services.send_modify(|local| local.feed.apply_pulled(Arc::make_mut(&mut local.list), pulled));
+        };
+        service_feed::follow(&peers, services.subscribe(), sources, apply).await;
+    }
+
+    pub(crate) fn report_no_change(&self) {
+        let node = &mut *self.0.lock().unwrap();
+        node.report(AgentReport::Delta(node.model.delta(&[])));
     }
 
     pub(crate) fn handle(&self, end: AgentEnd) {
@@ -196,12 +295,17 @@ impl Node {
                 let _ = out.send(ToPlacer::Welcome(Welcome::Open { session, epoch: 1 }));
                 node.placer = Some(hello.placer);
                 node.session = Some((session, out, 0));
-                node.report(node.model.full());
+                node.report_all();
                 COUNTS
                     .sessions
                     .fetch_add(usize::from(node.model.info.capacity.get("cpu_milli") > 0), Relaxed);
             }
             AgentEnd::Order(order) if node.session.as_ref().is_some_and(|(id, ..)| *id == order.session) => {
+                if !order.services.is_empty() {
+                    node.services.send_modify(|local| {
+                        local.feed.apply_sent(Arc::make_mut(&mut local.list), order.services);
+                    });
+                }
                 node.obey(order.command)
             }
             AgentEnd::Closed(session) => drop(node.session.take_if(|(id, ..)| *id == session)),
@@ -234,8 +338,17 @@ impl NodeState {
         self.report(AgentReport::Delta(self.model.delta(&[key])));
     }
 
+    fn report_all(&mut self) {
+        let is_placer = self.placer == Some(self.model.info.id);
+        let mut report = self.model.full();
+        if let AgentReport::Full { services, .. } = &mut report {
+            self.services.send_modify(|local| *services = local.feed.open_session(&local.list, is_placer));
+        }
+        self.report(report);
+    }
+
     fn report_usage(&mut self) {
-        if self.session.is_none() {
+        if self.session.is_none() || IS_PAUSED.load(Relaxed) {
             return;
         }
         self.model.tasks.values_mut().for_each(|task| task.usage = task.request.clone());
