@@ -14,6 +14,7 @@ const MEDIUM_CELL: usize = 1_000;
 /// How much more a change may cost in a larger cell.
 const MAX_GROWTH: f64 = 2.0;
 const MAX_FAIL_OVER_SECONDS: f64 = 3.0;
+const RELAY_NOTE: &str = "only the small cell's placer sends service changes to every node";
 
 /// One kind of work, whose CPU time the example prints in milliseconds.
 struct Cost {
@@ -52,7 +53,7 @@ impl Measured {
         let row = self
             .row(&format!("CPU of the placer for {}", cost.what), cost.figure, Unit::Milliseconds)
             .against(&small.name(), small.figures.get(cost.figure));
-        if cost.has_goal { row.ratio_at_most(MAX_GROWTH) } else { row }
+        if cost.has_goal { row.ratio_at_most(MAX_GROWTH).note(RELAY_NOTE) } else { row }
     }
 
     fn stability_rows(&self) -> [Row; 6] {
