@@ -36,6 +36,9 @@ use super::{
 
 /// If the placer has not responded within this time, the other nodes are queried too.
 const PLACER_TIMEOUT: Duration = Duration::from_millis(200);
+/// Each member extends that timeout, up to a maximum. In a large cell, querying all nodes would slow a busy placer down further.
+const TIMEOUT_PER_MEMBER: Duration = Duration::from_millis(2);
+const MAX_EXTRA_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout for probing the placer during a computation. It is longer than `PLACER_TIMEOUT`, because the
 /// placer of a large cell first copies its state.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -70,7 +73,8 @@ async fn gather(cx: &Context<'_>, read: &Read) -> Result<Encoded, Refusal> {
 /// Completes when the placer's response is overdue. A computation gets its full time if the placer responds
 /// promptly to a simple read.
 async fn wait_until_overdue(cx: &Context<'_>, read: &Read) {
-    let allowance = cx.cell.read_allowance();
+    let members = cx.cell.state().roster.len() as u32;
+    let allowance = cx.cell.read_allowance() + (TIMEOUT_PER_MEMBER * members).min(MAX_EXTRA_TIMEOUT);
     match read.query {
         Query::Computed(_) => {}
         // Most surveys finish within this time, and need no probe.
