@@ -34,7 +34,7 @@ pub fn client() -> Result<PathBuf> {
 fn build_directory() -> Result<PathBuf> {
     let mut path = env::current_exe().map_err(Error::file("find", "the running program"))?;
     path.pop();
-    if path.ends_with("deps") {
+    if path.ends_with("deps") || path.ends_with("examples") {
         path.pop();
     }
     Ok(path)

@@ -22,7 +22,7 @@ pub(crate) struct NodeModel {
     /// Resources under pressure, with the amount that is kept for prod.
     pub(crate) short: Resources,
     /// The address of the newest task. Each node has room for 1,024.
-    last_address: Ipv4Addr,
+    pub(crate) last_address: Ipv4Addr,
 }
 
 impl NodeModel {
