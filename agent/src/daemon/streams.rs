@@ -137,11 +137,13 @@ async fn answer(from: NodeId, kind: StreamKind, stream: Stream, streams: Arc<Str
         return;
     }
     match kind {
-        StreamKind::Raft => raft_transport::answer(stream, cell).await,
-        StreamKind::Session => serve_session(from, stream, &streams).await,
+        StreamKind::Raft => Box::pin(raft_transport::answer(stream, cell)).await,
+        StreamKind::Session => Box::pin(serve_session(from, stream, &streams)).await,
         StreamKind::PeerRequest => serve_peer_request(from, stream, &streams).await,
         StreamKind::Request => {
-            if let Err(error) = dispatch::peers::answer_forwarded(stream, from, &streams.server).await {
+            if let Err(error) =
+                Box::pin(dispatch::peers::answer_forwarded(stream, from, &streams.server)).await
+            {
                 // The node that forwarded the request has disconnected, or its client has.
                 tracing::debug!("request forwarded by node {from} failed: {error}");
             }
@@ -190,14 +192,12 @@ async fn serve_peer_request(from: NodeId, mut stream: Stream, streams: &Streams)
     dispatch(from, request, stream, streams).instrument(span).await
 }
 
+/// Handles the requests that each node keeps open. A voter holds thousands of these futures, so all other handlers are boxed.
 async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, streams: &Streams) {
-    let Streams { cell, identity, upgrades, .. } = streams;
-    let images = &streams.images;
-    let history = streams.journal.history();
-    let answer = match request {
-        // These write to the stream themselves.
+    let cell = &streams.cell;
+    match request {
         PeerRequest::Worker(WorkerRequest::PullPart { after, wait_ms, generation }) => {
-            return ledger_copy::answer_part(stream, cell, from, generation, after, wait_ms).await;
+            ledger_copy::answer_part(stream, cell, from, generation, after, wait_ms).await;
         }
         PeerRequest::PullLedger { after, wait_ms, level, generation, changed_ms } => {
             streams.recovery.saw(cell, from, generation);
@@ -206,20 +206,29 @@ async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, streams: &
             if let Err(refusal) = check_copy(streams, copy) {
                 return tell(stream, PeerResponse::Refused(refusal)).await;
             }
-            return ledger_copy::answer(stream, cell, generation, after, wait_ms, level).await;
-        }
-        PeerRequest::Recovery(RecoveryRequest::Ledger) => {
-            return ledger_copy::answer_whole(stream, cell, from).await;
+            ledger_copy::answer(stream, cell, generation, after, wait_ms, level).await;
         }
         PeerRequest::PullServices(pull) => {
-            return service_feed::answer(stream, cell, from, streams.local_services.clone(), pull).await;
+            service_feed::answer(stream, cell, from, streams.local_services.clone(), pull).await;
         }
         PeerRequest::KeepReport(report) => {
             // A non-voter drops the stream. The sender retries if this node has become a voter by then.
             if cell.ledger.voters().contains(&cell.me()) {
                 cell.kept_reports.store_while_open(from, report, stream).await;
             }
-            return;
+        }
+        request => Box::pin(dispatch_occasional(from, request, stream, streams)).await,
+    }
+}
+
+async fn dispatch_occasional(from: NodeId, request: PeerRequest, stream: Stream, streams: &Streams) {
+    let Streams { cell, identity, upgrades, .. } = streams;
+    let images = &streams.images;
+    let history = streams.journal.history();
+    let answer = match request {
+        // These write to the stream themselves.
+        PeerRequest::Recovery(RecoveryRequest::Ledger) => {
+            return ledger_copy::answer_whole(stream, cell, from).await;
         }
         PeerRequest::Image(request) if cell.peers.is_worker(from) => {
             return agent_images::handle_for_worker(from, request, stream, images).await;

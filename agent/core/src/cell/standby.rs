@@ -37,7 +37,9 @@ pub fn standby_report(node: NodeInfo, mut tasks: Vec<Report>) -> StandbyReport {
 
 impl Base {
     /// Computes the digest of a report. Returns `None` if the report is too large.
-    pub fn new(report: StandbyReport) -> Option<Base> {
+    pub fn new(mut report: StandbyReport) -> Option<Base> {
+        // A voter keeps the reports of all nodes.
+        report.tasks.shrink_to_fit();
         let text = serde_json::to_vec(&report).ok().filter(|text| text.len() <= MAX_REPORT_BYTES)?;
         // A weak hash is enough: a deliberate collision only falsifies the node's own report, which it
         // controls anyway.
