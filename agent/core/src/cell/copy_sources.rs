@@ -9,6 +9,11 @@ const MIN_PULL_DELAY: Duration = Duration::from_millis(50);
 /// In a large cell, the delay between pulls is this value times the number of members. That caps the total
 /// load on the voters at 2,500 pulls per second.
 const PULL_DELAY_PER_MEMBER: Duration = Duration::from_micros(400);
+/// That load takes most of a core. So each member beyond `MAX_PROMPT_MEMBERS` adds this much to the delay, up to
+/// `MAX_RELAXED_DELAY`.
+const RELAXED_DELAY_PER_MEMBER: Duration = Duration::from_millis(2);
+const MAX_PROMPT_MEMBERS: usize = 125;
+const MAX_RELAXED_DELAY: Duration = Duration::from_secs(2);
 /// The maximum extra delay of a response. It must be shorter than the time that a node waits for an overdue
 /// response.
 const MAX_ANSWER_DELAY: Duration = Duration::from_secs(4);
@@ -18,6 +23,12 @@ const MAX_FAIL_OVER_TIME: Duration = Duration::from_secs(10);
 
 /// Returns how long to wait after a pull that has caught up with the ledger.
 pub fn pull_delay(members: usize) -> Duration {
+    let relaxed = RELAXED_DELAY_PER_MEMBER * members.saturating_sub(MAX_PROMPT_MEMBERS) as u32;
+    shortest_pull_delay(members).max(relaxed.min(MAX_RELAXED_DELAY))
+}
+
+/// Returns the delay at which the pulls of all members put the maximum load on the voters.
+pub fn shortest_pull_delay(members: usize) -> Duration {
     (PULL_DELAY_PER_MEMBER * members as u32).max(MIN_PULL_DELAY)
 }
 
@@ -97,6 +108,12 @@ mod tests {
         let mut sources = CopySources::default();
         sources.pulled(NodeId(1), (1..=voters).map(NodeId).collect(), true);
         sources
+    }
+
+    #[test]
+    fn nodes_pull_less_often_in_a_larger_cell() {
+        let delays = [5, 125, 1_000, 3_000, 10_000].map(|members| pull_delay(members).as_millis());
+        assert_eq!(delays, [50, 50, 1_750, 2_000, 4_000]);
     }
 
     #[test]

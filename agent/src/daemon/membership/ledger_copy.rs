@@ -8,7 +8,7 @@ use std::{
 
 use agent_core::{
     cell::{
-        copy_sources::{CopySources, answer_delay, fail_over_delay, pull_delay},
+        copy_sources::{CopySources, answer_delay, fail_over_delay, pull_delay, shortest_pull_delay},
         standby::standby_report,
         voters::copy_source,
     },
@@ -133,7 +133,7 @@ async fn pull_all(cell: &Cell, copy: LedgerCopy, sources: &watch::Sender<CopySou
             while_raft_delivers(cell).await;
         } else if cell.peers.is_worker_here() {
             // Workers pull less often in a large cell, because each response contains the whole roster.
-            sleep(pull_delay(members) * (1 + members as u32 / MEMBERS_PER_DELAY)).await;
+            sleep(shortest_pull_delay(members) * (1 + members as u32 / MEMBERS_PER_DELAY)).await;
         } else if has.saturating_sub(had) < MAX_UPDATE_ENTRIES as u64 {
             sleep(pull_delay(members)).await;
         }
