@@ -11,6 +11,7 @@ mod history;
 mod hog;
 mod http_load;
 mod idle;
+mod kubernetes;
 mod logs;
 mod nomad;
 mod oom;
@@ -96,6 +97,12 @@ const BENCHMARKS: &[Benchmark] = &[
         about: "N losses of a node and of the leader, beside Nomad",
         count: 3,
         run: nomad::faults::run,
+    },
+    Benchmark {
+        name: "kubernetes",
+        about: "the assignment of ten tasks to each of N simulated nodes, beside Kubernetes",
+        count: 1_000,
+        run: kubernetes::run,
     },
     Benchmark {
         name: "compose",

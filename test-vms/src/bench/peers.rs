@@ -3,12 +3,14 @@
 mod compose;
 mod crun;
 mod docker;
+mod kubernetes;
 mod nomad;
 pub(crate) mod system;
 
 pub(crate) use compose::ComposeHost;
 pub(crate) use crun::Crun;
 pub(crate) use docker::{Docker, remove_cgroups};
+pub(crate) use kubernetes::Kubernetes;
 pub(crate) use nomad::{Heartbeat, Nomad, SHORTEST_HEARTBEAT};
 
 use std::process::{Command, Stdio};

@@ -1,0 +1,96 @@
+//! covey's three voters beside Kubernetes' control plane, both with simulated nodes: the whole path from submission to
+//! assignment. The systems run one after the other, so that neither slows the other down.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use test_vms::Result;
+
+use crate::examples::Figures;
+use crate::peers::Kubernetes;
+use crate::report::{Row, Unit, number};
+
+/// A tenth of the time means ten times as many tasks per second.
+const MAX_TIME_RATIO: f64 = 0.1;
+const MAX_MEMORY_RATIO: f64 = 0.2;
+
+const TASKS_PER_NODE: usize = 10;
+const IDLE_TIME: Duration = Duration::from_secs(10);
+const MAX_IDLE_PERIODS: usize = 12;
+/// A period that needs less than this share of the previous period's CPU shows that work is still draining.
+const DRAINING_RATIO: f64 = 0.8;
+/// Kubernetes writes events and statuses for a while after the last binding, so more CPU than this does not count as idle.
+const BUSY_PERCENT: f64 = 100.0;
+
+/// The results of one system.
+struct Results {
+    assigned_seconds: f64,
+    cpu_seconds: f64,
+    memory_mib: f64,
+    idle_percent: f64,
+}
+
+pub(crate) fn run(nodes: usize) -> Result<Vec<Row>> {
+    let peer = Kubernetes::installed()?;
+    let tasks = nodes * TASKS_PER_NODE;
+    // covey comes first, because Kubernetes changes this thread's network namespace.
+    let ours = measure_covey(nodes, tasks)?;
+    let cluster = Kubernetes::up()?;
+    let theirs = cluster
+        .with_nodes(nodes, || measure_kubernetes(&cluster, tasks).map_err(|why| cluster.with_logs(&why)))?;
+
+    let row = |what: &str, unit: Unit, figure: &dyn Fn(&Results) -> f64| {
+        Row::new(format!("{} nodes: {what}", number(nodes as f64)), figure(&ours), unit)
+            .against(&peer, figure(&theirs))
+    };
+    let count = number(tasks as f64);
+    Ok(vec![
+        row(&format!("from submission to {count} assigned tasks"), Unit::Seconds, &|of| of.assigned_seconds)
+            .ratio_at_most(MAX_TIME_RATIO)
+            .note("covey replicates to three voters. Kubernetes runs one instance of each component, with raised rate limits. It stores each pod and binding on disk, while covey stores only the jobs."),
+        row("tasks assigned per second", Unit::Count, &|of| tasks as f64 / of.assigned_seconds)
+            .note("The etcd of conda-forge is older than Kubernetes recommends, and also stores the events."),
+        row(&format!("CPU time to assign {count} tasks"), Unit::Seconds, &|of| of.cpu_seconds)
+            .note("covey's simulated nodes receive and report their tasks. Those of Kubernetes only renew their leases."),
+        row("memory of the control plane", Unit::Mib, &|of| of.memory_mib)
+            .ratio_at_most(MAX_MEMORY_RATIO)
+            .note("The sum of three voters, against one instance of each of Kubernetes' four components."),
+        row("idle CPU of the control plane", Unit::Percent, &|of| of.idle_percent)
+            .note("covey's simulated nodes respond to probes, but send none."),
+    ])
+}
+
+fn measure_covey(nodes: usize, tasks: usize) -> Result<Results> {
+    let figures = Figures::of("many_agents", &["whole-path", &nodes.to_string(), &tasks.to_string()])?;
+    Ok(Results {
+        assigned_seconds: figures.get("assigned_s"),
+        cpu_seconds: figures.get("cpu_s"),
+        memory_mib: figures.get("memory_mib"),
+        idle_percent: figures.get("idle_percent"),
+    })
+}
+
+fn measure_kubernetes(cluster: &Kubernetes, tasks: usize) -> Result<Results> {
+    // The controllers finish their work on the new nodes.
+    sleep(IDLE_TIME);
+    let cpu_before = cluster.cpu()?;
+    let assigned_seconds = cluster.assign(tasks)?.as_secs_f64();
+    let cpu_seconds = (cluster.cpu()? - cpu_before).as_secs_f64();
+    let idle_percent = settled_cpu_percent(cluster)?;
+    Ok(Results { assigned_seconds, cpu_seconds, memory_mib: cluster.private_mib()?, idle_percent })
+}
+
+/// The CPU usage once it has stopped falling, or NaN if Kubernetes stays busy.
+fn settled_cpu_percent(cluster: &Kubernetes) -> Result<f64> {
+    let mut previous = f64::INFINITY;
+    for _ in 0..MAX_IDLE_PERIODS {
+        let cpu_before = cluster.cpu()?;
+        sleep(IDLE_TIME);
+        let percent = 100.0 * (cluster.cpu()? - cpu_before).div_duration_f64(IDLE_TIME);
+        if (previous * DRAINING_RATIO..BUSY_PERCENT).contains(&percent) {
+            return Ok(percent.min(previous));
+        }
+        previous = percent;
+    }
+    Ok(f64::NAN)
+}
