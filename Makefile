@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help build client check-clients dist deb release test-deb test test-programs test-slow test-cgroup-v2 test-vm test-arm week demo book picture plot recording bench experiments sim soak fuzz fresh long fmt lint
+.PHONY: help build client check-clients dist deb release test-deb test test-programs test-slow test-cgroup-v2 test-vm test-arm week demo book picture plot chart recording bench experiments sim soak fuzz fresh long fmt lint
 
 TRIPLE     := $(shell uname -m)-unknown-linux-gnu
 TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
@@ -55,9 +55,10 @@ help:
 	  '' \
 	  'make test-arm                   run containers with the arm64 binary on an emulated machine' \
 	  'make fuzz [SECONDS=60]          run each fuzz target for that long' \
+	  'make chart                      draw docs/peers.svg from the tables in docs/performance.md' \
 	  'make picture, plot, recording   make the README'\''s picture and plot, and the recording in the book'
 
-BENCHES := submit idle many logs history render nomad-1 nomad-5 nomad-faults compose sizing names mesh pull backup beside hog reclaimed forecast scaling placement packing submissions scale
+BENCHES := submit idle many logs history render nomad-1 nomad-5 nomad-faults kubernetes compose sizing names mesh pull backup beside hog reclaimed forecast scaling placement packing submissions scale
 
 build:
 	$(needs) build
@@ -176,6 +177,9 @@ plot: build
 	$(needs) demo
 	$(needs) picture
 	@$(AS_ROOT) env COVEY=$(COVEY) python3 -B test-vms/demo/plot.py docs/reclaimed.svg
+
+chart:
+	@python3 -B test-vms/demo/chart.py docs/performance.md docs/peers.svg
 
 recording: build
 	$(needs) demo
