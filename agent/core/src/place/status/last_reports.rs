@@ -26,10 +26,6 @@ struct Last {
 }
 
 impl LastReports {
-    pub(crate) fn len(&self) -> usize {
-        self.0.len()
-    }
-
     pub(crate) fn get<'a>(&'a self, key: TaskKey, view: &'a View) -> Option<(NodeId, &'a Report)> {
         let Last { node, report, .. } = self.0.get(&key)?;
         Some((*node, report.as_deref().or_else(|| view.nodes.get(node)?.tasks.get(&key))?))
