@@ -88,7 +88,9 @@ impl PlacerLoop {
         let retry = self.redials.entry(node).or_insert_with(|| Arc::new(Mutex::new(new_retry()))).clone();
         async move {
             let reported = Arc::new(Notify::new());
-            if cell.peers.is_alive(node) {
+            // The placer's own node does not queue, because a large cell gets its service list through that session
+            // (PROTOCOL relayed-services).
+            if node != me && cell.peers.is_alive(node) {
                 let permit = opening.acquire_owned().await;
                 let reported = reported.clone();
                 tokio::spawn(
