@@ -13,6 +13,7 @@ mod duplicate_node;
 mod error;
 mod handshakes;
 mod invitation;
+mod lean;
 mod links;
 mod mesh_routes;
 mod message;
@@ -71,7 +72,7 @@ pub use stream::{Stream, StreamKind};
 
 /// How long to wait for peers to acknowledge that their connections are closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Idle connections are closed after this time. At 36 KiB on each side, a full mesh would use too much
+/// Idle connections are closed after this time. At 60 KiB on each side, a full mesh would use too much
 /// memory.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for establishing a connection. This takes a millisecond on a LAN, and each lost initial packet
@@ -225,7 +226,7 @@ impl Transport {
         config.cid_generator(|| Box::new(RandomIds));
         // Peers must always set QUIC's fixed bit, which tells their packets from those of the mesh on the same port.
         config.grease_quic_bit(false);
-        let server_config = server(me)?;
+        let server_config = server(me, settings())?;
         let mesh_listener = mesh_routes::MeshListener::new(config.clone(), server_config.clone());
         let endpoint = Endpoint::new(config, Some(server_config), socket, runtime).map_err(port)?;
         let (teller, receiver) = mpsc::channel(1024);
@@ -422,9 +423,8 @@ impl ConnectionIdGenerator for RandomIds {
     }
 }
 
-fn server(me: &Credentials) -> Result<ServerConfig, BindError> {
+fn server(me: &Credentials, mut settings: TransportConfig) -> Result<ServerConfig, BindError> {
     let mut config = ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(me.server_config()?)?));
-    let mut settings = settings();
     // Start with the smallest window: it is announced before the client is authenticated, and it can only
     // grow.
     settings.receive_window(VarInt::from_u32(STRANGER_WINDOW_BYTES));

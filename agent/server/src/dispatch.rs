@@ -36,7 +36,7 @@ pub async fn serve_remote(
     key: String,
     server: &Server,
 ) -> Result<(), FrameError> {
-    let Stream { outgoing, mut incoming } = stream;
+    let Stream { outgoing, mut incoming, .. } = stream;
     serve_client(&mut incoming, Out::new(outgoing), Caller { user: principal, login: Some(key) }, server)
         .await
 }

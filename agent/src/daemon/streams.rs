@@ -217,7 +217,13 @@ async fn dispatch(from: NodeId, request: PeerRequest, stream: Stream, streams: &
                 cell.kept_reports.store_while_open(from, report, stream).await;
             }
         }
-        request => Box::pin(dispatch_occasional(from, request, stream, streams)).await,
+        request => {
+            // Every node sends these short polls sooner or later, so they would raise the limit of all connections.
+            if !matches!(request, PeerRequest::Ping | PeerRequest::Recovery(RecoveryRequest::Standing)) {
+                stream.raise_stream_limit();
+            }
+            Box::pin(dispatch_occasional(from, request, stream, streams)).await;
+        }
     }
 }
 

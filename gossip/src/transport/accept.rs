@@ -18,6 +18,7 @@ use super::{
     authorities::{self, Login},
     binding, connection_limit, duplicate_node,
     handshakes::{Admission, Handshakes, Permit},
+    lean::{self, StreamLimit},
     links::Origin,
     removed,
 };
@@ -66,12 +67,13 @@ pub(super) async fn accept_on(transport: Transport, endpoint: Endpoint) {
         let transport = transport.clone();
         let limit = Arc::clone(&limit);
         let handshakes = Arc::clone(&handshakes);
+        let is_lean = lean::is_needed(&endpoint);
         tokio::spawn(async move {
             let from = incoming.remote_address();
             let attempt = || limit.lock().attempt(from.ip().to_canonical(), begun.elapsed());
             let shaken = tokio::select! {
                 biased;
-                shaken = handshake(&transport, incoming, attempt) => shaken,
+                shaken = handshake(&transport, incoming, is_lean, attempt) => shaken,
                 // The permit resolves when the slot is given to another client.
                 _ = permit => Err(Refused::Crowded),
             };
@@ -88,7 +90,8 @@ pub(super) async fn accept_on(transport: Transport, endpoint: Endpoint) {
                         transport.send_event(Event::Refused { from, why: Refused::DuplicateNode }).await;
                     } else {
                         transport.adopt(node, &connection, Origin::Accepted);
-                        serve_member(transport, node, issuer, connection).await;
+                        // A new task is smaller than this one, which has room for the handshake.
+                        tokio::spawn(serve_member(transport, node, issuer, connection));
                     }
                 }
                 Ok((connection, Some((issuer, CertificateIdentity::Principal(who))))) => {
@@ -116,6 +119,7 @@ fn is_from_own_socket(transport: &Transport, connection: &Connection) -> bool {
 async fn handshake(
     transport: &Transport,
     incoming: Incoming,
+    is_lean: bool,
     attempt: impl FnOnce() -> Result<(), Duration>,
 ) -> Result<(Connection, Option<(CellId, CertificateIdentity)>), Refused> {
     let timed_out = |_| Refused::Handshake(quinn::ConnectionError::TimedOut);
@@ -123,7 +127,12 @@ async fn handshake(
         true => Refused::OtherVersion,
         false => Refused::Handshake(error),
     };
-    let connecting = incoming.accept().map_err(failed)?;
+    let connecting = if is_lean {
+        let config = transport.shared.trusted.borrow().lean_server.clone();
+        incoming.accept_with(config).map_err(failed)?
+    } else {
+        incoming.accept().map_err(failed)?
+    };
     let connection = timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(timed_out)?.map_err(failed)?;
     // Verify again, because the trusted authorities may have changed during the handshake.
     let verifier = transport.shared.trusted.borrow().verifier.clone();
@@ -186,6 +195,7 @@ async fn serve(transport: &Transport, node: NodeId, connection: &Connection) {
     let mut revoked = transport.shared.revoked.subscribe();
     let removed = async { drop(revoked.wait_for(|nodes| nodes.contains_key(&node)).await) };
     tokio::pin!(removed);
+    let limit = Arc::new(StreamLimit::new(connection.clone()));
     loop {
         tokio::select! {
             biased;
@@ -201,9 +211,16 @@ async fn serve(transport: &Transport, node: NodeId, connection: &Connection) {
                 Ok((send, recv)) => {
                     let transport = transport.clone();
                     let from = connection.remote_address();
+                    let limit = Some(limit.clone());
                     tokio::spawn(async move {
                         let event = match read_stream_kind(send, recv, |kind| kind != StreamKind::Join).await {
-                            Ok((kind, stream)) => Event::Stream { from: node, kind, stream },
+                            Ok((kind, mut stream)) => {
+                                stream.limit = limit;
+                                if matches!(kind, StreamKind::Request | StreamKind::Raft) {
+                                    stream.raise_stream_limit();
+                                }
+                                Event::Stream { from: node, kind, stream }
+                            }
                             Err(why) => Event::Refused { from, why },
                         };
                         transport.send_event(event).await;
@@ -338,7 +355,7 @@ async fn read_stream_kind(
     recv: RecvStream,
     is_allowed: fn(StreamKind) -> bool,
 ) -> Result<(StreamKind, Stream), Refused> {
-    let mut stream = Stream { outgoing: send, incoming: recv };
+    let mut stream = Stream::new(send, recv);
     let mut byte = [0];
     let why = match timeout(HANDSHAKE_TIMEOUT, stream.incoming.read_exact(&mut byte)).await {
         Ok(Ok(())) => match StreamKind::from_repr(byte[0]) {

@@ -24,6 +24,7 @@ pub(super) struct Trusted {
     /// The fingerprint of the authority used for outgoing connections.
     pub(super) cell: CellId,
     client: ClientConfig,
+    pub(super) lean_server: Arc<quinn::ServerConfig>,
     pub(super) verifier: Arc<Clients>,
     /// Connections to these nodes stay open even after the authority that issued their certificates is
     /// retired.
@@ -33,7 +34,14 @@ pub(super) struct Trusted {
 impl Trusted {
     pub(super) fn of(me: &Credentials) -> Result<Trusted, BindError> {
         let client = super::client(me.client_config()?)?;
-        Ok(Trusted { cell: me.cell.clone(), client, verifier: me.verifier()?, members: BTreeSet::new() })
+        let lean_server = Arc::new(super::server(me, super::lean::settings())?);
+        Ok(Trusted {
+            cell: me.cell.clone(),
+            client,
+            lean_server,
+            verifier: me.verifier()?,
+            members: BTreeSet::new(),
+        })
     }
 
     /// The authority and the configuration for a new connection.
@@ -55,7 +63,7 @@ impl Transport {
     /// Connections to `members` and to users who have received a new certificate stay open, because the
     /// handshake proved that they hold their keys.
     pub fn trust(&self, me: &Credentials, members: BTreeSet<NodeId>) -> Result<(), BindError> {
-        let server = super::server(me)?;
+        let server = super::server(me, super::settings())?;
         self.shared.trusted.send_replace(Trusted { members, ..Trusted::of(me)? });
         self.shared.mesh_listener.lock().set_server_config(server.clone());
         self.shared.endpoint.set_server_config(Some(server));
@@ -123,7 +131,7 @@ impl Login<'_> {
         self.transport.send_event(event).await;
         let renewed = renewed.await.ok()?;
         let (outgoing, incoming) = self.connection.open_bi().await.ok()?;
-        let mut stream = Stream { outgoing, incoming };
+        let mut stream = Stream::new(outgoing, incoming);
         stream.write(&renewed).await.ok()?;
         stream.read_at_most(MAX_REQUEST_BYTES).await.ok()?
     }
@@ -140,7 +148,7 @@ impl Renewals {
     pub(super) fn listen(connection: Connection, take: OnRenewal) -> Renewals {
         let listen = async move {
             while let Ok((outgoing, incoming)) = connection.accept_bi().await {
-                let mut stream = Stream { outgoing, incoming };
+                let mut stream = Stream::new(outgoing, incoming);
                 if let Ok(Some(renewed)) = stream.read_at_most(MAX_REQUEST_BYTES).await {
                     // If the acknowledgement is lost, the node closes the connection and the client
                     // reconnects.

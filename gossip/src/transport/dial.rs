@@ -12,7 +12,7 @@ use tokio::{
 };
 
 use super::{
-    CloseCode, ConnectError, Transport, accept, connect,
+    CloseCode, ConnectError, Transport, accept, connect, lean,
     links::{Origin, Repair, received},
 };
 use crate::{
@@ -89,7 +89,7 @@ impl Transport {
 
     /// Opens a connection at one address, and starts to serve it.
     async fn dial_at(&self, to: Peer, target: Target) -> Result<Connection, ConnectError> {
-        let (cell, config) = self.shared.trusted.borrow().dialling();
+        let (cell, mut config) = self.shared.trusted.borrow().dialling();
         let name = match to.known_id() {
             Some(node) => Subject::server_name(node, &cell),
             None => tls::any_server_name(&cell),
@@ -100,6 +100,9 @@ impl Transport {
             Target::Observed(addr) => (main, addr),
             Target::Mesh(addr) => (self.mesh_endpoint().unwrap_or(main), addr),
         };
+        if lean::is_needed(&endpoint) {
+            config.transport_config(lean::settings().into());
+        }
         let connected = connect(&endpoint, config, addr, &name, to).await;
         let is_members_address = match target {
             Target::Own => !self.shared.links.detours(&to).is_closed,

@@ -1,9 +1,11 @@
 //! Streams between nodes, and their kinds.
 
+use std::sync::Arc;
+
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::ConnectError;
+use super::{ConnectError, lean::StreamLimit};
 use crate::frame::{self, FrameError};
 
 /// The kind of a stream, sent as its first byte.
@@ -30,9 +32,23 @@ pub struct Stream {
     /// The sending half. It is public so that callers can set priorities and reset it.
     pub outgoing: SendStream,
     pub incoming: RecvStream,
+    /// Present if a member has opened the stream.
+    pub(super) limit: Option<Arc<StreamLimit>>,
 }
 
 impl Stream {
+    pub(super) fn new(outgoing: SendStream, incoming: RecvStream) -> Stream {
+        Stream { outgoing, incoming, limit: None }
+    }
+
+    /// Lets the member that opened this stream open the full number of streams. A node with many connections starts
+    /// with a low limit to save memory, so call this for every request of which a member may send many at once.
+    pub fn raise_stream_limit(&self) {
+        if let Some(limit) = &self.limit {
+            limit.raise();
+        }
+    }
+
     /// Opens a stream and sends its kind. Error messages refer to the peer as `to`.
     pub(super) async fn open(
         connection: &Connection,
@@ -43,7 +59,7 @@ impl Stream {
         let (mut outgoing, incoming) =
             opened.map_err(|source| ConnectError::Lost { to: to.to_string(), source })?;
         outgoing.write_all(&[kind as u8]).await.map_err(|_| ConnectError::Stream { to: to.to_string() })?;
-        Ok(Stream { outgoing, incoming })
+        Ok(Stream::new(outgoing, incoming))
     }
 
     /// Sends one message.

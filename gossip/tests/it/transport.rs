@@ -50,6 +50,23 @@ impl Node {
 }
 
 #[tokio::test]
+async fn a_node_with_many_connections_raises_the_stream_limit_on_demand() {
+    let cell = Cell::new("covey");
+    let mut voter = Node::new(&cell.node("voter"));
+    let members: Vec<Node> = (0..130).map(|number| Node::new(&cell.node(&format!("n{number}")))).collect();
+    let mut open = Vec::new();
+    for member in &members {
+        open.push(member.transport.open(voter.peer(), StreamKind::PeerRequest).await.unwrap());
+        open.push(voter.stream().await.2);
+    }
+    open.last().unwrap().raise_stream_limit();
+    for _ in 0..200 {
+        let opening = members.last().unwrap().transport.open(voter.peer(), StreamKind::PeerRequest);
+        open.push(tokio::time::timeout(Duration::from_secs(20), opening).await.unwrap().unwrap());
+    }
+}
+
+#[tokio::test]
 async fn short_and_long_calls_arrive_whole() {
     let cell = Cell::new("covey");
     let a = Node::new(&cell.node("n1"));

@@ -37,7 +37,7 @@ use crate::{
 /// Serves a client's request that was forwarded by the node `from`. That node has authenticated the client.
 /// The request is not forwarded again.
 pub async fn answer_forwarded(stream: Stream, from: NodeId, server: &Server) -> Result<(), FrameError> {
-    let Stream { outgoing, mut incoming } = stream;
+    let Stream { outgoing, mut incoming, .. } = stream;
     let mut out = Out::new(outgoing);
     let forwarded = match frame::read::<ForwardedRequest>(&mut incoming).await {
         Ok(Some(forwarded)) => forwarded,

@@ -317,7 +317,7 @@ async fn relay(cx: &Context<'_>, node: NodeId, read: Incoming<'_>, out: &mut Out
     };
     let passed =
         forward_to(cx.cell, node, &cx.forwarded).await.map_err(|error| unreachable(error.to_string()))?;
-    let Stream { mut outgoing, mut incoming } = passed.stream;
+    let Stream { mut outgoing, mut incoming, .. } = passed.stream;
     match frame::read::<Reply>(&mut incoming).await {
         Ok(Some(response @ Reply::Item(_))) => out.send(&response).await?,
         Ok(Some(Reply::Error(refusal))) => return Err(refusal.into()),

@@ -123,7 +123,8 @@ impl PlacerLoop {
                 session::placer_end(ours, node, open(), forward).await.map_err(|e| e.to_string())
             } else {
                 let turn = if cell.peers.is_alive(node) { None } else { dead_dials.acquire().await.ok() };
-                let opened = cell.peers.open(node, StreamKind::Session).await;
+                // The box frees the state of the dial, which would otherwise last as long as the session.
+                let opened = Box::pin(cell.peers.open(node, StreamKind::Session)).await;
                 drop(turn);
                 match opened {
                     Ok(stream) => {

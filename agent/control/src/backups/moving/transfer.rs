@@ -225,7 +225,7 @@ async fn response(
 
 /// The target's side of a transfer.
 pub(crate) async fn receive(backups: &Backups, source: NodeId, volume_key: VolumeKey, stream: Stream) {
-    let Stream { mut outgoing, incoming } = stream;
+    let Stream { mut outgoing, incoming, .. } = stream;
     let (responses, mut queued) = mpsc::channel(1);
     let mut work = std::pin::pin!(detached(backups, |backups, cancel| async move {
         Arrival { backups, source, volume_key, responses }.run(incoming, cancel).await
