@@ -10,7 +10,7 @@ use std::{
     },
 };
 
-use agent_core::cell::standby::{self, Base, MIN_LARGE_CELL_MEMBERS};
+use agent_core::cell::standby::{self, Base, MIN_LARGE_CELL_MEMBERS, PackedBase};
 use gossip::transport::Stream;
 use host::sync::locked;
 use ledger::Ledger;
@@ -118,14 +118,14 @@ pub struct KeptReports(Arc<Mutex<Kept>>);
 #[derive(Default)]
 struct Kept {
     /// Each node's report, with the number of the stream that delivered it.
-    reports: BTreeMap<NodeId, (u64, Box<Base>)>,
+    reports: BTreeMap<NodeId, (u64, Box<PackedBase>)>,
     streams: u64,
 }
 
 impl KeptReports {
     /// Keeps the report of a member until its stream ends, or the member sends another one.
     pub async fn store_while_open(&self, from: NodeId, report: Box<StandbyReport>, mut stream: Stream) {
-        let Some(base) = Base::new(*report).map(Box::new) else { return };
+        let Some(base) = Base::new(*report).map(PackedBase::new).map(Box::new) else { return };
         let number = {
             let mut kept = locked(&self.0);
             kept.streams += 1;
@@ -144,7 +144,7 @@ impl KeptReports {
 
     /// Takes a node's report, for use in the session that this node opens as the placer.
     pub fn take(&self, node: NodeId) -> Option<Box<Base>> {
-        locked(&self.0).reports.remove(&node).map(|(_, base)| base)
+        locked(&self.0).reports.remove(&node).map(|(_, base)| Box::new(base.unpack()))
     }
 
     /// Returns the number of stored reports.

@@ -4,7 +4,7 @@
 //! report is.
 
 use ledger::Ledger;
-use model::{fnv::fnv1a, node::NodeInfo, task::Report};
+use model::{fnv::fnv1a, node::NodeInfo, resources::Resources, task::Report};
 use wire::{
     AgentReport, FromAgent,
     standby::{Difference, Figures, FirstReport, StandbyReport},
@@ -77,6 +77,52 @@ impl Base {
         let report =
             AgentReport::Full { node: node.unwrap_or(old_node), allocations, usage, tasks, services };
         fits.then(|| Box::new(FromAgent { session, number: 0, report, profiles }))
+    }
+}
+
+/// A [`Base`] as a voter stores it. The maps of resources take half of a report's memory, and most of them equal
+/// those of the node's first task, so these copies are left out.
+#[derive(Debug)]
+pub struct PackedBase {
+    base: Base,
+    /// For each map of each task after the first, whether it was left out.
+    omitted: Vec<bool>,
+}
+
+impl PackedBase {
+    /// Removes the repeated maps.
+    pub fn new(mut base: Base) -> PackedBase {
+        let mut omitted = Vec::new();
+        for_each_later_map(&mut base.report.tasks, |map, first| {
+            let is_repeated = *map == *first;
+            if is_repeated {
+                *map = Resources::default();
+            }
+            omitted.push(is_repeated);
+        });
+        PackedBase { base, omitted }
+    }
+
+    /// Returns the original report.
+    pub fn unpack(self) -> Base {
+        let PackedBase { mut base, omitted } = self;
+        let mut omitted = omitted.into_iter();
+        for_each_later_map(&mut base.report.tasks, |map, first| {
+            if omitted.next() == Some(true) {
+                map.clone_from(first);
+            }
+        });
+        base
+    }
+}
+
+/// Visits the maps of all tasks but the first, each with the corresponding map of the first task.
+fn for_each_later_map(tasks: &mut [Report], mut visit: impl FnMut(&mut Resources, &Resources)) {
+    let Some((first, later)) = tasks.split_first_mut() else { return };
+    for task in later {
+        visit(&mut task.request, &first.request);
+        visit(&mut task.reservation, &first.reservation);
+        visit(&mut task.usage, &first.usage);
     }
 }
 

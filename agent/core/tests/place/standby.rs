@@ -1,7 +1,7 @@
 //! The placer restores a full report from a standby report and the node's difference
 //! (PROTOCOL standby-reports).
 
-use agent_core::cell::standby::{Base, shorten, standby_report};
+use agent_core::cell::standby::{Base, PackedBase, shorten, standby_report};
 use model::{
     ids::{Generation, JobKey, NodeId, TaskKey, Version},
     resources::Resources,
@@ -29,7 +29,9 @@ fn node(indexes: &[u32]) -> NodeModel {
 }
 
 fn base(node: &NodeModel) -> Base {
-    Base::new(standby_report(node.info.clone(), node.tasks.values().cloned().collect())).unwrap()
+    let base = Base::new(standby_report(node.info.clone(), node.tasks.values().cloned().collect())).unwrap();
+    assert_eq!(PackedBase::new(base.clone()).unpack(), base);
+    base
 }
 
 fn full(node: &NodeModel) -> Box<FromAgent> {
