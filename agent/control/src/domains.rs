@@ -104,7 +104,7 @@ impl Keeper {
         let mut applied = self.cell.ledger.applied_index();
         let mut acting = self.cell.acting();
         loop {
-            sleep(MIN_PAUSE).await;
+            sleep(self.cell.scan_pause(MIN_PAUSE)).await;
             if !role.borrow().is_leader() {
                 self.cell.large_secret.clear();
                 // If this node becomes the placer, it must build the configuration at once.

@@ -120,6 +120,13 @@ impl Cell {
         self.state().roster.len() <= 1 && self.ledger.voters().len() <= 1
     }
 
+    /// Returns the pause between two rounds of a loop that examines all members. It is `shortest` in a small cell,
+    /// and grows to 2 seconds at 10,000 nodes, so that the loop's share of the CPU stays bounded.
+    pub fn scan_pause(&self, shortest: Duration) -> Duration {
+        const PAUSE_PER_MEMBER: Duration = Duration::from_micros(200);
+        shortest.max(PAUSE_PER_MEMBER * self.state().roster.len() as u32)
+    }
+
     /// Waits until a condition on this node's ledger holds. It is checked after each entry.
     pub async fn wait_until(&self, holds: impl Fn() -> bool) {
         let mut applied = self.ledger.applied_index();

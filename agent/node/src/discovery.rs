@@ -167,7 +167,15 @@ impl Discovery {
     ) {
         let mut withdrawn: Vec<Withdrawal> = Vec::new();
         let mut applied = self.containers.cell.ledger.applied_index();
+        let mut roster = self.containers.cell.state().roster.clone();
+        self.is_needed |= self.containers.cell.state().needs_relays();
         loop {
+            if !self.is_needed {
+                // `needs_relays` examines all members, and most entries change none of them.
+                let ledger = self.containers.cell.state();
+                self.is_needed = !ledger.roster.changes_since(&roster).is_empty() && ledger.needs_relays();
+                roster = ledger.roster.clone();
+            }
             // A withdrawal is sent after its service change, so the update below covers every withdrawal
             // collected here.
             withdrawn.extend(std::iter::from_fn(|| withdrawals.try_recv().ok()));
@@ -211,7 +219,6 @@ impl Discovery {
 
     async fn update(&mut self, services: &LocalServices, peers: &Arc<Peers>) {
         self.is_needed |= !services.tasks.is_empty() || services.list.iter().next().is_some();
-        self.is_needed = self.is_needed || self.containers.cell.state().needs_relays();
         self.is_needed = self.is_needed || self.containers.cell.state().volumes.mirrors().next().is_some();
         if self.retry.take_if(|at| *at <= Instant::now()).is_some() {
             self.resolver.take_if(|resolver| resolver.is_err());

@@ -47,7 +47,7 @@ pub(super) async fn watch(recovery: &Recovery) -> Infallible {
                 recovery.newer.send_replace(Some(node));
             }
         }
-        sleep(PAUSE).await;
+        sleep(cell.scan_pause(PAUSE)).await;
         tokio::select! {
             Ok(()) = members.changed() => {}
             Ok(()) = caller.changed() => {}

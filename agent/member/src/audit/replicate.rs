@@ -45,7 +45,9 @@ pub(super) fn can_wait(entry: &AuditEntry) -> bool {
 /// Replicates entries to the keepers. Runs for the lifetime of the agent.
 pub async fn replicate(audit: Audit, cell: Cell) {
     let mut written = audit.0.written.subscribe();
-    let mut known = Vec::new();
+    let mut members = cell.peers.watch();
+    let mut roster = cell.state().roster.clone();
+    let mut known = keepers(&cell);
     let mut complete = Vec::new();
     loop {
         let mut has_waited = false;
@@ -58,7 +60,11 @@ pub async fn replicate(audit: Audit, cell: Cell) {
             }
             () = tick(CHECK_INTERVAL) => {}
         }
-        let keepers = keepers(&cell);
+        // Choosing the keepers sorts all members, which is too slow to repeat for each entry.
+        let earlier = std::mem::replace(&mut roster, cell.state().roster.clone());
+        let has_changed =
+            members.borrow_and_update().has_changed() || !roster.changes_since(&earlier).is_empty();
+        let keepers = if has_changed { keepers(&cell) } else { known.clone() };
         if keepers != known {
             // A keeper that has gone may have sent its last entries to only some of the others.
             complete.clear();

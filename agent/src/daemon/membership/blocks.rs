@@ -52,7 +52,7 @@ pub(crate) async fn assign(cell: Cell, placer: PlacerHandle) {
         while !is_urgent() {
             tokio::select! {
                 () = &mut pause => break,
-                Ok(()) = members.changed() => {}
+                Ok(()) = members.changed() => sleep(cell.scan_pause(Duration::ZERO).min(CHECK_INTERVAL)).await,
             }
         }
     }

@@ -59,11 +59,10 @@ fn leader_of(role: Role) -> Option<NodeId> {
 /// candidate. Lower IDs go first, because within a term openraft lets a higher ID outvote a lower one.
 fn turn(cell: &Cell, leader: NodeId) -> Option<u64> {
     let voters = cell.ledger.voters();
-    let mut alive = cell.peers.alive();
-    alive.remove(&leader);
+    let mut alive = voters.clone();
+    alive.retain(|voter| *voter != leader && cell.peers.is_alive(*voter));
     let leaving = cell.state().roster.get(&cell.me()).is_some_and(|member| member.leaving);
     let is_near = |node: NodeId| cell.peers.round_trip(node) <= NEAR;
-    let position =
-        voters.intersection(&alive).filter(|voter| is_near(**voter)).position(|voter| *voter == cell.me())?;
+    let position = alive.iter().filter(|voter| is_near(**voter)).position(|voter| *voter == cell.me())?;
     (is_near(leader) && may_campaign(&voters, &alive, leaving)).then_some(position as u64)
 }

@@ -154,7 +154,7 @@ pub(crate) async fn persist_addresses(cell: Cell, path: PathBuf) {
     let mut members = cell.peers.watch();
     let mut written: BTreeSet<SocketAddr> = BTreeSet::new();
     while members.changed().await.is_ok() {
-        sleep(WRITE_DELAY).await;
+        sleep(cell.scan_pause(WRITE_DELAY)).await;
         let now: BTreeSet<SocketAddr> = members.borrow_and_update().values().map(|peer| peer.addr).collect();
         let next = to_store(now, &written);
         if next == written {
