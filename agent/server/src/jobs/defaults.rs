@@ -34,12 +34,23 @@ pub(super) fn namesake_note(ledger: &Ledger, job: &JobKey) -> Option<String> {
     if ledger.jobs.get(job).is_some() {
         return None;
     }
-    let (other, _) =
-        ledger.jobs.iter().find(|(other, record)| other.name == job.name && !record.is_ended())?;
+    let other = owners(ledger)
+        .map(|owner| JobKey { owner: owner.clone(), name: job.name.clone() })
+        .find(|other| ledger.jobs.get(other).is_some_and(|record| !record.is_ended()))?;
     Some(format!(
         "{job} is a new job, and {other} is unchanged; to change that job, add --owner {}",
         other.owner
     ))
+}
+
+/// Returns the owners of all jobs, without visiting each job.
+fn owners(ledger: &Ledger) -> impl Iterator<Item = &String> {
+    let first_jobs = std::iter::successors(ledger.jobs.keys().next(), move |job| {
+        // Jobs are sorted by owner, and this key follows all keys of the current owner.
+        let after = JobKey { owner: format!("{}\0", job.owner), name: String::new() };
+        ledger.jobs.range(after..).next().map(|(next, _)| next)
+    });
+    first_jobs.map(|job| &job.owner)
 }
 
 /// Returns a note for each job whose memory limit will be its owner's quota, although its `max` is higher.

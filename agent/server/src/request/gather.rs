@@ -145,12 +145,12 @@ pub(crate) async fn catch_up(cell: &Cell, placer: &PlacerHandle) {
     let caught_up = async {
         let mut changed = placer.changed();
         loop {
-            let alive = cell.peers.alive();
+            let peers = cell.peers.clone();
             // Directly after a start there is no active placer, and then the nodes have not reported yet.
             // Both states are short. A dead node does not report, so it is not waited for.
             let behind = move |core: &PlacerCore| {
                 let silent = |(id, node): (&NodeId, &placement::view::NodeView)| {
-                    node.status == NodeStatus::NotReported && alive.contains(id)
+                    node.status == NodeStatus::NotReported && peers.is_alive(*id)
                 };
                 core.view()
                     .is_none_or(|(intent, view)| intent.applied < applied || view.nodes.iter().any(silent))
