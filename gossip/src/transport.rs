@@ -176,7 +176,7 @@ struct Shared {
     endpoint: Endpoint,
     mesh_listener: Mutex<mesh_routes::MeshListener>,
     /// The endpoint's socket, for sending invitations.
-    invitations: UdpSocket,
+    invitations: Mutex<Option<UdpSocket>>,
     /// The runtime that serves all connections, no matter who opened them, so that a busy agent does not
     /// appear dead.
     runtime: Handle,
@@ -233,7 +233,7 @@ impl Transport {
         let shared = Shared {
             endpoint,
             mesh_listener: Mutex::new(mesh_listener),
-            invitations,
+            invitations: Mutex::new(Some(invitations)),
             runtime: Handle::current(),
             trusted: watch::Sender::new(Trusted::of(me)?),
             links: Links::new(me.subject.node),

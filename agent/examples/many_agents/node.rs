@@ -125,6 +125,7 @@ pub(crate) async fn start(me: Credentials, number: u32, voters: watch::Receiver<
     let id = me.subject.node;
     let ip = Ipv4Addr::from_bits(0x7f01_0001 + number);
     let (transport, events) = Transport::bind((ip, 0).into(), &me).unwrap();
+    transport.stop_inviting();
     let peer = Peer::new(id, transport.local_addr().unwrap(), 1);
     let node = Node::new(id, NODE_CORES);
     let peers = Peers::new(id, transport, voters);

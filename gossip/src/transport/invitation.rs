@@ -27,10 +27,17 @@ impl Transport {
     /// Sends one invitation, which may be lost. Never blocks.
     pub fn invite(&self, to: SocketAddr) -> io::Result<()> {
         let text = format!("{PREFIX}{} {to}", self.cell().0);
-        match self.shared.invitations.send_to(text.as_bytes(), to) {
+        let socket = self.shared.invitations.lock();
+        match socket.as_ref().ok_or(io::ErrorKind::NotConnected)?.send_to(text.as_bytes(), to) {
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => Err(error),
             _ => Ok(()),
         }
+    }
+
+    /// Closes the file descriptor that invitations need, for a process that simulates thousands of nodes.
+    /// [`Transport::invite`] fails from then on.
+    pub fn stop_inviting(&self) {
+        *self.shared.invitations.lock() = None;
     }
 }
 
