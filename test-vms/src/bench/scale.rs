@@ -38,6 +38,7 @@ struct Measured {
 
 impl Measured {
     fn of(nodes: usize) -> Result<Self> {
+        println!("  (measuring {} nodes)", number(nodes as f64));
         Ok(Self { nodes, figures: Figures::of("many_agents", &["costs", &nodes.to_string()])? })
     }
 
