@@ -3,6 +3,9 @@ use std::fs;
 use crate::scenarios::fixture::{Cell, names};
 
 const MIB: u64 = 1 << 20;
+/// What the smaller host has left. It is below the 27 MiB at which the node evicts, but enough for the test's own
+/// commands, so that the kernel kills nothing before the node has noticed the new limit.
+const LEFT: u64 = 22 * MIB;
 
 /// The memory limit of a host is lowered while it runs. The node reports its new capacity, and evicts the free task
 /// before others run short.
@@ -30,8 +33,8 @@ fn a_shrinking_host_evicts_the_free_band() {
     });
     assert!(!gave_way().unwrap(), "there is enough for both");
 
-    let smaller = 356 * MIB;
     let of_host = format!("covey-lab/{}/h1", cell.name());
+    let smaller = anonymous_bytes(&of_host).next_multiple_of(MIB) + LEFT;
     let files = [
         format!("/sys/fs/cgroup/memory/{of_host}/memory.limit_in_bytes"),
         format!("/sys/fs/cgroup/{of_host}/memory.max"),
@@ -47,4 +50,13 @@ fn a_shrinking_host_evicts_the_free_band() {
         false => Err("it has not been evicted".to_owned()),
     });
     assert_eq!(cell.wait_running("h1", "web", 1, &names(&["h1"]))[&0], web);
+}
+
+/// The anonymous memory of a cgroup and its descendants, with either version of cgroups.
+fn anonymous_bytes(cgroup: &str) -> u64 {
+    let read = |root: &str, key: &str| {
+        let stat = fs::read_to_string(format!("{root}/{cgroup}/memory.stat")).ok()?;
+        stat.lines().find_map(|line| line.strip_prefix(key))?.parse().ok()
+    };
+    read("/sys/fs/cgroup/memory", "total_rss ").or_else(|| read("/sys/fs/cgroup", "anon ")).unwrap()
 }
