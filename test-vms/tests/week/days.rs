@@ -331,9 +331,12 @@ impl Week<'_> {
     }
 
     fn back_up(&self) {
+        // Each health check writes to etcd's log, so backups of running members would contradict each other.
+        self.admin("covey stop etcd --wait");
         for task in TASKS_WITH_VOLUMES {
             self.admin(&format!("covey volume backup {task}"));
         }
+        self.admin("covey start etcd");
         self.admin("covey cell snapshot save --stored");
     }
 
