@@ -11,8 +11,8 @@ use wire::service::Service;
 
 use super::{ALL_PORTS, Listener, LocalServices, OwnTask, Peers, Phase};
 
-/// How long a redirect outlasts its task, unless a new task gets the address. This is far longer than other nodes
-/// need to hear of a stop.
+/// How long a redirect outlasts its task, unless a new task is ready at the address. This is far longer than other
+/// nodes need to hear of a stop.
 const REDIRECT_MS: u64 = 60_000;
 /// The maximum number of ended tasks with a redirect. The oldest lose theirs first. A limit is needed because each
 /// stop of a task can change all redirects of its job.
@@ -27,7 +27,7 @@ pub struct Redirect {
     pub only_balanced: bool,
 }
 
-/// Remembers the tasks that have recently left this node.
+/// Remembers the tasks of this node that have recently stopped serving.
 #[derive(Debug, Default)]
 pub struct Redirects {
     local: LocalServices,
@@ -51,23 +51,13 @@ impl Redirects {
         peers: &Peers,
         now_ms: u64,
     ) -> BTreeMap<SocketAddrV4, Redirect> {
-        let sockets =
-            |task: &OwnTask| Vec::from_iter(local.listener(task).into_iter().flat_map(Listener::sockets));
-        let is_in =
-            |all: &BTreeSet<SocketAddrV4>, task: &OwnTask| sockets(task).iter().any(|it| all.contains(it));
-        let present: BTreeSet<SocketAddrV4> = local.all_tasks().flat_map(sockets).collect();
-        let before = std::mem::replace(&mut self.local, local.clone());
-        for (job, tasks) in before.tasks {
-            let gone = tasks.into_iter().filter(|task| task.serves && !is_in(&present, task));
-            self.ended.extend(gone.map(|task| Ended {
-                job: job.clone(),
-                task,
-                until_ms: now_ms + REDIRECT_MS,
-            }));
-        }
-        self.ended.retain(|ended| ended.until_ms > now_ms && !is_in(&present, &ended.task));
-        self.ended.drain(..self.ended.len().saturating_sub(MAX_ENDED));
+        self.remember_ended(local, now_ms);
 
+        let occupied: BTreeSet<_> = local
+            .all_tasks()
+            .filter(|task| task.phase == Phase::Unready)
+            .filter_map(|task| task.address)
+            .collect();
         let own = local.tasks.iter().flat_map(|(job, tasks)| tasks.iter().map(move |task| (job, task)));
         let leaving = own.filter(|(_, task)| task.serves && task.phase == Phase::Leaving);
         let mut siblings = BTreeMap::new();
@@ -75,10 +65,42 @@ impl Redirects {
         for (job, task) in self.ended.iter().map(|ended| (&ended.job, &ended.task)).chain(leaving) {
             let (Some(service), Some(from)) = (local.list.get(job), local.listener(task)) else { continue };
             let siblings = siblings.entry(job).or_insert_with(|| local.ready(service, peers));
-            let redirect = |to| Redirect { to, only_balanced: task.is_distinct };
+            // Health checks and peers must reach the successor at its own address.
+            let has_successor = task.address.is_some_and(|address| occupied.contains(&address));
+            let redirect = |to| Redirect { to, only_balanced: task.is_distinct || has_successor };
             all.extend(targets(service, from, siblings).into_iter().map(|(from, to)| (from, redirect(to))));
         }
         all
+    }
+
+    /// Adds the tasks that have stopped serving to `ended`, and removes those that no longer need a redirect.
+    fn remember_ended(&mut self, local: &LocalServices, now_ms: u64) {
+        let sockets =
+            |task: &OwnTask| Vec::from_iter(local.listener(task).into_iter().flat_map(Listener::sockets));
+        let mut occupants = BTreeMap::new();
+        for (job, tasks) in &local.tasks {
+            for task in tasks {
+                occupants.extend(sockets(task).into_iter().map(|socket| (socket, (job, task))));
+            }
+        }
+        // A successor that is not ready would refuse the late connections, so the redirect stays. That is impossible
+        // on the host network, where `only_balanced` would apply to the ports of all tasks.
+        let is_taken_over = |job: &JobKey, task: &OwnTask| {
+            sockets(task).iter().filter_map(|socket| occupants.get(socket)).any(|(other_job, occupant)| {
+                *other_job != job || occupant.phase != Phase::Unready || occupant.address.is_none()
+            })
+        };
+        self.ended.retain(|ended| ended.until_ms > now_ms && !is_taken_over(&ended.job, &ended.task));
+        for (job, tasks) in std::mem::replace(&mut self.local, local.clone()).tasks {
+            for task in tasks.into_iter().filter(|task| task.serves && !is_taken_over(&job, task)) {
+                let is_present = sockets(&task).iter().any(|socket| occupants.contains_key(socket));
+                let is_still_unready = is_present && task.phase == Phase::Unready;
+                if !is_still_unready {
+                    self.ended.push_back(Ended { job: job.clone(), task, until_ms: now_ms + REDIRECT_MS });
+                }
+            }
+        }
+        self.ended.drain(..self.ended.len().saturating_sub(MAX_ENDED));
     }
 
     /// When `update` must be called again without a change.

@@ -7,6 +7,10 @@ fn leaving() -> OwnTask {
     OwnTask { phase: Phase::Leaving, ..own(10) }
 }
 
+fn unready() -> OwnTask {
+    OwnTask { phase: Phase::Unready, ..own(10) }
+}
+
 fn redirect(from: SocketAddrV4, to: SocketAddrV4) -> BTreeMap<SocketAddrV4, Redirect> {
     [(from, Redirect { to, only_balanced: false })].into()
 }
@@ -16,7 +20,7 @@ fn redirects_of(task: OwnTask, service: &Service) -> BTreeMap<SocketAddrV4, Redi
 }
 
 #[test]
-fn late_connections_go_to_another_task_until_the_address_has_a_new_one() {
+fn late_connections_go_to_another_task_until_the_address_has_a_ready_one() {
     let mut redirects = Redirects::default();
     let mut update =
         |own: &[OwnTask], listed: &Service| redirects.update(&local(own, listed), &peers(&[]), 0);
@@ -28,7 +32,33 @@ fn late_connections_go_to_another_task_until_the_address_has_a_new_one() {
     // That task leaves too.
     let last = service(&[(3, 30)]);
     assert_eq!(update(&[], &last), redirect(from, at(3, 30, ALL_PORTS)));
-    assert!(update(&[OwnTask { phase: Phase::Unready, ..own(10) }], &last).is_empty());
+    let balanced = Redirect { to: at(3, 30, ALL_PORTS), only_balanced: true };
+    assert_eq!(update(&[unready()], &last), [(from, balanced)].into());
+    assert!(update(&[own(10)], &last).is_empty());
+}
+
+#[test]
+fn a_task_that_restarts_in_place_has_a_redirect_but_a_new_task_has_none() {
+    let mut redirects = Redirects::default();
+    let listed = service(&[(2, 20)]);
+    let mut update = |task, now_ms| redirects.update(&local(&[task], &listed), &peers(&[]), now_ms);
+    for task in [unready(), unready(), own(10)] {
+        assert!(update(task, 0).is_empty());
+    }
+    for now_ms in [0, REDIRECT_MS - 1] {
+        assert!(update(unready(), now_ms)[&at(1, 10, ALL_PORTS)].only_balanced);
+    }
+    assert!(update(unready(), REDIRECT_MS).is_empty());
+}
+
+#[test]
+fn a_task_of_another_job_ends_the_redirect_of_its_address_at_once() {
+    let mut redirects = Redirects::default();
+    let listed = service(&[(2, 20)]);
+    redirects.update(&local(&[leaving()], &listed), &peers(&[]), 0);
+    let mut known = local(&[], &listed);
+    known.tasks.insert(JobKey { name: "other".parse().unwrap(), ..job() }, vec![unready()]);
+    assert!(redirects.update(&known, &peers(&[]), 0).is_empty());
 }
 
 #[test]
