@@ -122,7 +122,7 @@ impl Rules {
         let redirects: BTreeMap<_, _> = redirects
             .map(|(from, it)| (from, Redirect { to: it.to, only_balanced: it.only_balanced }))
             .collect();
-        let mut public = self.published.hold(self.routes.published(), |text| self.journal.warn(text));
+        let mut public = self.published.hold(self.routes.published(range), |text| self.journal.warn(text));
         public.extend(self.proxy_ports(&public));
         locked(&self.containers.network.failed_ports).clone_from(&self.published.failed);
 

@@ -107,6 +107,24 @@ fn without_a_ready_endpoint_connections_are_refused_or_held() {
 
 #[testing::needs(root, tools)]
 #[test]
+fn a_published_port_holds_connections_while_it_routes_to_a_waiting_service() {
+    let cell = Cell::new();
+    let one = cell.node(1);
+    let server = one.task(2);
+    let client = one.task(3);
+    one.set_service(Service { waiting: true, ..db(&[]) });
+    one.publish(8080, at(DB, 80));
+    let held = [
+        cell.outside.is_ignored(at(one.uplink(), 8080)),
+        client.is_ignored(at(one.uplink(), 8080)),
+        one.is_ignored(at(Ipv4Addr::LOCALHOST, 8080)),
+    ];
+    one.publish(8080, server.port(80));
+    assert_eq!(held.each_ref().map(|stream| read(stream).err()), [None; 3]);
+}
+
+#[testing::needs(root, tools)]
+#[test]
 fn connections_are_held_for_as_long_as_a_failover_takes() {
     let cell = Cell::new();
     let one = cell.node(1);

@@ -9,7 +9,7 @@ use std::{
 use model::{
     ids::{JobKey, NodeId},
     job::stack::Published,
-    network::Blocks,
+    network::{Blocks, Ipv4Net},
 };
 use wire::service::Service;
 
@@ -18,6 +18,7 @@ use super::{
     distance::Radius,
     list::MANY_ENDPOINTS,
     machines::{domain_ports, is_proxy},
+    policy::service_address,
 };
 
 /// How long connections wait for the first ready task. Clients repeat a SYN after 1 and 3 seconds.
@@ -166,13 +167,19 @@ impl Routes {
 
     /// Returns the published ports and the ready tasks that they route to. A port on which a local task
     /// listens in the node's network is skipped.
-    pub fn published(&self) -> Vec<(Published, Vec<SocketAddrV4>)> {
+    ///
+    /// While a service waits for a task, its TCP ports route to its address in `range`, where connections are held.
+    pub fn published(&self, range: Ipv4Net) -> Vec<(Published, Vec<SocketAddrV4>)> {
         let on_host = self.local.all_tasks().filter(|task| task.address.is_none());
         let taken: BTreeSet<&u16> = on_host.flat_map(|task| task.ports.values()).collect();
         let mut all = BTreeMap::new();
         for Known { service, routes, .. } in self.known.values() {
             for published in service.published.iter().filter(|published| !taken.contains(&published.port)) {
-                let to = routes.ports.get(&published.target).cloned().unwrap_or_default();
+                let to = if routes.waiting && !published.udp {
+                    vec![SocketAddrV4::new(service_address(range, routes.address), published.target)]
+                } else {
+                    routes.ports.get(&published.target).cloned().unwrap_or_default()
+                };
                 all.entry(published.key()).or_insert((*published, to));
             }
         }

@@ -14,6 +14,10 @@ fn empty(waiting: bool) -> ServiceRoutes {
     ServiceRoutes { address: 7, ports: BTreeMap::new(), waiting }
 }
 
+fn service_range() -> Ipv4Net {
+    "240.1.0.0/16".parse().unwrap()
+}
+
 fn sockets(node: u8, host: u8) -> BTreeSet<SocketAddrV4> {
     [at(node, host, ALL_PORTS), at(node, host, PG)].into()
 }
@@ -158,7 +162,18 @@ fn each_version_gets_connections_at_its_own_port() {
     listed.moved_ports = vec![(80, PG)];
     let mut routes = Routes::default();
     routes.update(&local(&[own(10)], &listed), &peers(&[]), 0);
-    assert_eq!(routes.published()[0].1, [at(1, 10, PG), at(2, 20, PG), at(3, 30, 3000)]);
+    assert_eq!(routes.published(service_range())[0].1, [at(1, 10, PG), at(2, 20, PG), at(3, 30, 3000)]);
+}
+
+#[test]
+fn a_published_port_waits_for_a_task_as_long_as_its_service_does() {
+    let listed = Service { starting: true, published: vec!["8080:80".parse().unwrap()], ..service(&[]) };
+    let known = local(&[], &listed);
+    let mut routes = Routes::default();
+    routes.update(&known, &peers(&[]), 0);
+    assert_eq!(routes.published(service_range())[0].1, ["240.1.0.7:80".parse().unwrap()]);
+    routes.update(&known, &peers(&[]), MAX_WAIT_MS);
+    assert!(routes.published(service_range())[0].1.is_empty());
 }
 
 #[test]
