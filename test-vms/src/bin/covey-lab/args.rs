@@ -10,12 +10,12 @@ use test_vms::lab::Nat;
 use crate::units;
 
 const TOUR: &str = "\
-Creates hosts on this machine, with an agent on each and one covey cell, for tests and experiments with
-failures. Needs root.
+Creates hosts on this machine, with an agent on each and one covey cell, for tests and experiments
+with failures. Needs root.
 
 Examples:
-  covey-lab up --hosts 5                   create hosts h1 to h5 and form a cell; takes a few seconds
-  covey-lab exec h2 -- covey node ls         run a command on a host; covey uses that host's agent
+  covey-lab up --hosts 5                   create hosts h1 to h5 and form a cell
+  covey-lab exec h2 -- covey node ls       run a command on a host; covey uses that host's agent
   covey-lab crash h3                       power off: agent, containers and network end at once
   covey-lab boot h3                        power on: same disk, empty /run
   covey-lab reboot h3 --down 10            shut down in order, and boot 10 seconds later
@@ -25,9 +25,9 @@ Examples:
   covey-lab down                           remove everything
   covey-lab up --vm --hosts 3              the same with virtual machines; takes about a minute
 
-A host has its own network, host name, mounts, /run, /srv, disk and cgroups, with limits on CPU and memory. It
-shares the kernel and all other files with this machine. A virtual machine also has its own
-kernel, a stock Debian one, with cgroup v2 only.";
+A host has its own network, host name, mounts, /run, /srv, disk and cgroups, with limits on CPU and
+memory. It shares the kernel and all other files with this machine. A virtual machine also has its
+own kernel, a stock Debian one, with cgroup v2 only.";
 
 /// Create hosts on this machine
 #[derive(Debug, Parser)]
