@@ -60,6 +60,9 @@ impl Task {
 }
 
 impl Cell {
+    /// The hosts are assigned to this many racks in turn.
+    pub(crate) const RACKS: u32 = 3;
+
     /// Creates hosts h1, h2 … in three racks and forms one cell. They are virtual machines if `COVEY_LAB_VM` is set.
     pub(crate) fn new(story: &str, hosts: u32) -> Self {
         match std::env::var_os("COVEY_LAB_VM") {
@@ -155,7 +158,7 @@ impl Cell {
         remove_leftovers(story);
         let name = format!("{story}-{}", std::process::id());
         let mut config = kind(&name, hosts, test_vms::binary::covey().unwrap());
-        config.racks = 3;
+        config.racks = Self::RACKS;
         config.covey_lab = env!("CARGO_BIN_EXE_covey-lab").into();
         config.progress = |what| println!("{what}");
         Self { lab: Lab::create(&config).unwrap(), timeout }

@@ -64,11 +64,13 @@ fn nearly_all_predictions_come_true() {
             4 if round > 15 && hosts.len() + 1 < MAX_HOSTS => Action::Add(format!("h{}", hosts.len() + 2)),
             _ => Action::Run(random_job(&cell, &mut random)),
         };
+        // Without its label, a new node would count as a rack of its own, and attract more tasks.
+        let next_rack = format!("rack=r{}", (hosts.len() + 1) % Cell::RACKS as usize + 1);
         let question = match &action {
-            Action::Run(file) => ["whatif", "run", file],
-            Action::Drain(host) => ["whatif", "drain", host],
-            Action::Crash(host) => ["whatif", "crash", host],
-            Action::Add(_) => ["whatif", "add", "1"],
+            Action::Run(file) => vec!["whatif", "run", file],
+            Action::Drain(host) => vec!["whatif", "drain", host],
+            Action::Crash(host) => vec!["whatif", "crash", host],
+            Action::Add(_) => vec!["whatif", "add", "1", "--label", &next_rack],
         };
         let answer = cell.json(&asked, &question).unwrap();
         match &action {
