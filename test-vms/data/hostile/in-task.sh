@@ -4,7 +4,7 @@
 # This task only serves connections. `inodes` and `bytes` run in it through `covey exec`, because the tenant
 # can start no task once their disk space is used up.
 base() {
-  busybox httpd -p 80 -h /bin
+  :
 }
 
 inodes() {
@@ -48,6 +48,8 @@ connections() {
 if [ $# = 1 ]; then
   "$1"
 else
+  # `covey run --wait` waits until the port in attack.toml accepts connections.
+  busybox httpd -p 80 -h /bin
   ("$COVEY_JOB")
   exec sleep 600
 fi
