@@ -318,6 +318,7 @@ impl World {
         let key = self.key(owner, name, index);
         let copy = self.node(node).tasks.get_mut(&key).unwrap();
         copy.state = State::Starting;
+        copy.ready = false;
         copy.reason = Some("exited with code 1; starting again in 2s".into());
         let generation = copy.generation;
         let version = copy.version;

@@ -66,6 +66,8 @@ pub(crate) fn replace(budgets: &mut Budgets<'_, '_>, nodes: &mut Nodes, plan: &m
             let generation = copy.report.generation;
             let if_down = true;
             match reserve_for_successor(now, copy, Target::Elsewhere, nodes) {
+                // The node would refuse the stop, and each refusal causes a new plan.
+                Ok(_) if copy.report.ready => {}
                 Ok(_) => {
                     let reason = node_avoidance::stop_reason(copy);
                     plan.stops.push(PlannedStop { node: copy.id, key, generation, reason, if_down });

@@ -39,6 +39,19 @@ fn what_fails_again_and_again_is_tried_elsewhere() {
 }
 
 #[test]
+fn a_failing_task_is_not_stopped_while_it_is_ready() {
+    let mut world = three();
+    world.submit("me", "web", json!({})).settle();
+    world.fail(1, "me", "web", 0);
+    let key = world.key("me", "web", 0);
+    let copy = world.node(1).tasks.get_mut(&key).unwrap();
+    copy.state = State::Running;
+    copy.ready = true;
+    copy.settling_ms = Some(3_000);
+    assert!(world.plan().stops.is_empty());
+}
+
+#[test]
 fn where_a_job_failed_its_other_tasks_go_last_and_a_new_version_goes_anywhere() {
     let two = [("n1", 4, 4), ("n2", 4, 4)];
     let mut world = World::new(&two);
