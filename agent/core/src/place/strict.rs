@@ -8,7 +8,7 @@ use ledger::{Command, Holder, IndexName, Lease, LeaseChanges, Leases};
 use model::{
     ids::{NodeId, TaskKey, base_name},
     job::timing::Overlap,
-    task::{Report, State},
+    task::Report,
     time::Now,
 };
 use placement::{
@@ -107,7 +107,7 @@ impl Active {
         }
     }
 
-    /// Drops a copy whose lease expired while it was reported as running, so that it is replaced even though
+    /// Drops a copy that has stopped renewing its lease, so that it is replaced even though
     /// its node is not gone (PROTOCOL lease-end). The session is evidently broken and is closed. The next one
     /// will report the node's real state.
     fn drop_silent_copy(&mut self, holder: &Holder, now: Now) {
@@ -115,7 +115,10 @@ impl Active {
         let Some(node) = self.view.nodes.get_mut(&id).filter(|node| node.status != NodeStatus::Gone) else {
             return;
         };
-        if copy_of(node, holder).is_none_or(|copy| copy.state == State::Starting && copy.pid.is_none()) {
+        // A copy that still waits for our answer is not silent.
+        let request = self.singletons.requests.get(&(id, holder.key));
+        let is_waiting = request.is_some_and(|(_, request)| !request.is_renewal);
+        if is_waiting || copy_of(node, holder).is_none() {
             return;
         }
         self.last.save(id, node, holder.key);

@@ -243,6 +243,15 @@ impl Simulation {
             && self.cell.voter_sets_in_force().iter().all(|voters| voters.len() == ids.len())
     }
 
+    /// Whether a new placer waits for the report of a node that its membership still considers alive.
+    pub(super) fn awaits_failure_detection(&self) -> bool {
+        let world = self.world.lock().unwrap();
+        world.agents.values().any(|agent| {
+            let mut nodes = agent.placer.core.view().into_iter().flat_map(|(_, view)| view.nodes.iter());
+            nodes.any(|(id, node)| node.status == NodeStatus::NotReported && agent.swim.alive().contains(id))
+        })
+    }
+
     pub(super) fn heal(&mut self) {
         self.world.lock().unwrap().log(|_| "no cuts any more".into());
         self.cell.net.heal();

@@ -164,6 +164,9 @@ struct Trial {
     /// When a copy was last seen running.
     seen_ms: u64,
     longest_ms: u64,
+    /// How long into the outage a new placer has waited for membership to detect a failure. It starts nothing
+    /// until then (PROTOCOL wait-for-reports), and the random probes can take longer than a short lease.
+    detection_ms: u64,
 }
 
 impl Trial {
@@ -182,7 +185,8 @@ impl Trial {
         let submit =
             Command::Submit { job: job.clone(), document, images, expect, again: false, force: false };
         cell.propose_until_acknowledged(submit).await;
-        let mut trial = Trial { cell, index: (job, 0), lease_ms, seen_ms: now_ms(), longest_ms: 0 };
+        let mut trial =
+            Trial { cell, index: (job, 0), lease_ms, seen_ms: now_ms(), longest_ms: 0, detection_ms: 0 };
         trial.rest().await?;
         Ok(trial)
     }
@@ -199,6 +203,9 @@ impl Trial {
             self.cell.advance(50).await;
             self.cell.check_result()?;
             self.longest_ms = self.longest_ms.max(now_ms() - self.seen_ms);
+            if self.cell.awaits_failure_detection() {
+                self.detection_ms = self.detection_ms.max(now_ms() - self.seen_ms);
+            }
             self.seen_ms = self.copy().map_or(self.seen_ms, |_| now_ms());
             if now_ms() > begun + 60_000 {
                 return Err(format!("nothing happens for a minute; the copy is {:?}", self.copy()));
@@ -226,6 +233,7 @@ impl Trial {
         let node = before.0;
         let placer = self.cell.cell.leader().ok_or("no leader")?;
         self.longest_ms = 0;
+        self.detection_ms = 0;
         match fault {
             Fault::PowerLoss => self.cell.crash(node, true),
             Fault::AgentKilled | Fault::AgentRestarts => self.cell.crash(node, false),
@@ -252,8 +260,8 @@ impl Trial {
     }
 }
 
-/// Injects random faults. Returns each fault with the time by which the outage exceeded the lease, in
-/// milliseconds.
+/// Injects random faults. Returns each fault with the time by which the outage exceeded the lease, or the
+/// failure detection if that took longer, in milliseconds.
 async fn faults(mode: TraceMode, bug: Option<Bug>) -> Result<Vec<(Fault, i64)>, String> {
     use Fault::*;
     let mut trial = Trial::begin(mode, bug).await?;
@@ -263,7 +271,7 @@ async fn faults(mode: TraceMode, bug: Option<Bug>) -> Result<Vec<(Fault, i64)>, 
             [PowerLoss, AgentKilled, Cut, NotHeard, CutFromPlacer, CutWithPlacer, AgentRestarts, PlacerLost];
         let fault = all[random_in(0..all.len() as u64) as usize];
         trial.cell.world.lock().unwrap().log(|_| format!("fault {fault:?}"));
-        let extra_ms = trial.fault(fault).await? as i64 - trial.lease_ms as i64;
+        let extra_ms = trial.fault(fault).await? as i64 - trial.lease_ms.max(trial.detection_ms) as i64;
         times.push((fault, extra_ms));
         if extra_ms > MAX_EXTRA_MS as i64 && bug.is_none() {
             return Err(format!("after {fault:?} no copy ran for {extra_ms} ms more than the lease"));
@@ -291,6 +299,29 @@ fn a_strict_singleton_never_runs_twice_and_soon_again() {
         );
     }
     println!("{} faults; longest time with none, minus the lease, in ms: {worst:?}", count * FAULTS_PER_SEED);
+}
+
+#[test]
+fn a_singleton_is_replaced_if_its_node_is_cut_off_before_it_reports_the_start() {
+    let scenario = async || {
+        let mut trial = Trial::begin(TraceMode::Off, None).await?;
+        let (first, _) = trial.copy().ok_or("no copy runs")?;
+        trial.cell.crash(first, true);
+        // In such short steps, the cut comes before the report.
+        let deadline_ms = now_ms() + 60_000;
+        while trial.copy().is_none() && now_ms() < deadline_ms {
+            trial.cell.advance(1).await;
+        }
+        let (second, _) = trial.copy().ok_or("the copy is not replaced")?;
+        let placer = trial.cell.cell.leader().ok_or("no leader")?;
+        if second == placer {
+            return Ok(());
+        }
+        trial.cell.cut_between(second, placer);
+        trial.pass(trial.lease_ms + MAX_EXTRA_MS).await?;
+        trial.copy().map(drop).ok_or_else(|| "no copy runs after the lease".to_owned())
+    };
+    assert_eq!(run_seeds(0..5, |seed| run(seed, scenario()).0), None);
 }
 
 #[test]
