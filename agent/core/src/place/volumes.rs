@@ -46,6 +46,8 @@ struct HeldOffer {
     key: VolumeKey,
     /// The revision of the record from which the offer was planned.
     revision: Option<u64>,
+    /// Whether the cell was frozen when the offer was planned.
+    was_frozen: bool,
 }
 
 impl VolumeBookkeeping {
@@ -70,11 +72,12 @@ impl Active {
         }
         let revision = record.map(|record| record.revision);
         let session = self.links.get(&node).and_then(|link| link.session);
-        self.volumes.held.push(HeldOffer { node, session, offer, key, revision });
+        let was_frozen = self.ledger.freeze.is_some();
+        self.volumes.held.push(HeldOffer { node, session, offer, key, revision, was_frozen });
     }
 
-    /// Sends the offers that the ledger now allows, and withdraws those whose task was stopped or whose record has changed in another way. Returns whether a
-    /// new plan is needed.
+    /// Sends the offers that the ledger now allows. Withdraws an offer if its task was stopped, its record has
+    /// changed in another way, or a freeze has begun. Returns whether a new plan is needed.
     pub(super) fn release_held_offers(&mut self) -> bool {
         let mut has_withdrawn = false;
         for held in std::mem::take(&mut self.volumes.held) {
@@ -89,9 +92,10 @@ impl Active {
             let job = self.ledger.job_by_uid(task.uid);
             let is_desired =
                 job.is_some_and(|(_, job)| job.desired_indexes().any(|index| index == task.index));
-            if is_desired && record.is_some_and(|record| record.copy.node == node && !record.renaming) {
+            let is_valid = is_desired && (held.was_frozen || self.ledger.freeze.is_none());
+            if is_valid && record.is_some_and(|record| record.copy.node == node && !record.renaming) {
                 self.send(node, PlacerCommand::Offer(held.offer));
-            } else if is_desired && record.map(|record| record.revision) == held.revision && !is_renamed {
+            } else if is_valid && record.map(|record| record.revision) == held.revision && !is_renamed {
                 self.volumes.held.push(held);
             } else {
                 self.withdraw_unsent(node, &held.offer);

@@ -112,9 +112,10 @@ async fn scenario() -> Result<u64, String> {
         }
     }
     commit(&mut cell, Command::Thaw { until_ms: None }).await?;
-    cell.advance(0).await;
-    cell.check_result()?;
     cell.stop_faults();
+    // A defective program that has just started may still take its machine down.
+    cell.advance(500).await;
+    cell.start_all().await;
     cell.wait_until(CONVERGENCE_TIMEOUT_MS, convergence::has_converged).await?;
     let check = cell.world.lock().unwrap().freeze.take().unwrap();
     Ok(check.frozen_orders)
