@@ -66,6 +66,8 @@ impl Cell {
                 "{name} runs {runs:?}, wanted {wanted:?}"
             );
             let complete = wanted.iter().all(|i| runs.iter().any(|(_, index)| index == i));
+            // An update needs a task on which to try the new version.
+            let complete = complete && !(wanted.is_empty() && record.open_update().is_some());
             if !record.stopped && complete && !record.is_batch() && plan.blocked.is_empty() {
                 let status = self.place.rollout_status(name).unwrap();
                 match record.stopped_indexes.is_empty() {
