@@ -12,7 +12,7 @@ use std::{
 use tar::{EntryType, Header};
 
 use crate::{
-    content::{Error, Flush, Lease, LocalBuild, Record, Store, boot_id},
+    content::{Error, Lease, LocalBuild, Record, Store, sync_dir},
     digest::{Digest, Hasher},
     documents::{CONFIG, Descriptor, ImageConfig, LAYER_TAR, MANIFEST, Manifest, RootFs, RunConfig},
     layout::LoadedImage,
@@ -40,9 +40,6 @@ pub struct Binary<'a> {
 
 /// Builds the image, unpacks it and tags it as `reference`. Does nothing if the image exists and the
 /// executable has not changed.
-///
-/// Nothing is flushed to disk, so that the first task starts sooner. This is safe because the image is
-/// rebuilt after the next boot (`content::LocalBuild`).
 pub fn image_from_binary(
     store: &Store,
     binary: &Binary<'_>,
@@ -65,7 +62,7 @@ pub fn image_from_binary(
     }
     let mut lease = store.lease();
     let made = build(store, &mut lease, &Executable { file: exe, len: meta.len(), binary })?;
-    let local = LocalBuild { stamp, boot: boot_id()?, content: made.content };
+    let local = LocalBuild { stamp, content: made.content };
     store.write_record(&Record { made: Some(local), ..Record::new(reference, made.digest) })?;
     Ok(LoadedImage { reference: reference.tagged(), digest: made.digest, size: made.size })
 }
@@ -77,7 +74,7 @@ struct Executable<'a> {
     len: u64,
 }
 
-/// An image that was built, but has no name and is not flushed yet.
+/// An image that was built, but has no name yet.
 struct BuiltImage {
     /// The digest of the manifest.
     digest: Digest,
@@ -137,12 +134,13 @@ fn write_layer(
     })?;
     let path = store.layer_path(&digest);
     lease.pin(&digest);
-    store.adopt_blob(&mut blob, &file, &digest, Flush::Later)?;
+    store.adopt_blob(&mut blob, &file, &digest)?;
     match fs::rename(dir.path(), &path) {
         // The same layer exists already; equal names mean equal content.
         Err(_) if path.is_dir() => {}
         renamed => renamed.map_err(Error::io("rename the layer to", &path))?,
     }
+    sync_dir(&store.layers())?;
     Ok((Descriptor::new(LAYER_TAR, digest, size), path))
 }
 
@@ -179,7 +177,10 @@ fn write_unpacked(exe: &Executable<'_>, dir: &Path) -> Result<(), Error> {
         // The umask may have removed some bits.
         file.set_permissions(fs::Permissions::from_mode(0o755))?;
         file.set_modified(std::time::UNIX_EPOCH)?;
-        fs::set_permissions(dir, fs::Permissions::from_mode(0o755))
+        fs::set_permissions(dir, fs::Permissions::from_mode(0o755))?;
+        // A layer with its final name is never checked again, so it must survive a power loss.
+        file.sync_all()?;
+        File::open(dir)?.sync_all()
     })();
     written.map_err(Error::io("write the unpacked executable", &path))
 }
@@ -207,6 +208,6 @@ fn write_document(
     let mut file = File::create_new(temp.path()).map_err(Error::io("make the file", temp.path()))?;
     file.write_all(&bytes).map_err(Error::io("write the blob", temp.path()))?;
     lease.pin(&digest);
-    store.adopt_blob(&mut temp, &file, &digest, Flush::Later)?;
+    store.adopt_blob(&mut temp, &file, &digest)?;
     Ok(Descriptor::new(media_type, digest, bytes.len() as u64))
 }

@@ -43,13 +43,12 @@ use crate::{
     os::{if_found, remove_all},
 };
 
-pub(crate) use self::blobs::Flush;
 pub use self::collect::{Collected, StoredImage};
 pub use self::error::Error;
 pub use self::image::Image;
 pub use self::incoming::{ImageBlob, IncomingBlob};
 pub use self::names::{Listing, NamedImage};
-pub(crate) use self::names::{LocalBuild, Record, boot_id};
+pub(crate) use self::names::{LocalBuild, Record};
 pub(crate) use self::unpacked::ExistingLayer;
 
 /// An image store in a directory. The module documentation describes the layout.
@@ -99,7 +98,6 @@ impl Store {
         for path in list_dir(&store.tmp())? {
             if_found(remove_all(&path)).map_err(Error::io("remove the leftover", &path))?;
         }
-        store.drop_unflushed()?;
         store.load_charges()?;
         Ok(store)
     }
@@ -113,7 +111,7 @@ impl Store {
         self.root.join("blobs/sha256")
     }
 
-    fn layers(&self) -> PathBuf {
+    pub(crate) fn layers(&self) -> PathBuf {
         self.root.join("layers")
     }
 
@@ -230,7 +228,7 @@ fn list_dir(dir: &Path) -> Result<Vec<PathBuf>, Error> {
 }
 
 /// Flush a rename in `dir` to disk.
-fn sync_dir(dir: &Path) -> Result<(), Error> {
+pub(crate) fn sync_dir(dir: &Path) -> Result<(), Error> {
     let synced = File::open(dir).and_then(|dir| dir.sync_all());
     synced.map_err(Error::io("flush the directory", dir))
 }

@@ -375,28 +375,6 @@ fn an_image_of_one_binary() {
 
 #[testing::needs(root)]
 #[test]
-fn an_image_that_was_not_flushed_does_not_outlive_the_boot() {
-    let world = World::new();
-    let kept = world.load(&image("web:1").files()).unwrap().remove(0);
-    let empty_but = world.content();
-    let binary = Binary { exe: Path::new("/bin/busybox"), name: "hello", cmd: &[] };
-    image_from_binary(&world.store, &binary, &reference("hello:1")).unwrap();
-    let store = Store::open(world.store.root()).unwrap();
-    assert_eq!(store.list().unwrap().names.len(), 2);
-    // Simulates a reboot of the machine.
-    for entry in fs::read_dir(world.store.root().join("names")).unwrap() {
-        let path = entry.unwrap().path();
-        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
-        let text = fs::read_to_string(&path).unwrap();
-        fs::write(&path, text.replace(boot.trim(), "another")).unwrap();
-    }
-    let store = Store::open(world.store.root()).unwrap();
-    assert_eq!(world.content(), empty_but);
-    store.ensure_unpacked(&kept.digest).unwrap();
-}
-
-#[testing::needs(root)]
-#[test]
 fn a_small_image_that_contains_a_layer_many_times_is_refused_as_a_whole() {
     let world = World::new();
     let large = || Tar::default().file("zeros", vec![0; 1 << 20]);

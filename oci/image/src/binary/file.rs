@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io::{self, Read as _};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -60,8 +59,6 @@ pub fn image_from_file(store: &Store, path: &Path) -> Result<LoadedImage, Error>
     let exe = Executable { binary: &Binary { exe: path, name, cmd: &[] }, file: exe, len: meta.len() };
     let made = build(store, &mut lease, &exe)?;
     let reference = reference(name, &made.digest.hex());
-    let root = File::open(store.root()).map_err(failed)?;
-    nix::unistd::syncfs(root.as_raw_fd()).map_err(|errno| failed(errno.into()))?;
     // Keep the time of the first build: building it again changes nothing.
     if store.record(&reference).is_none_or(|record| record.digest != made.digest || record.made.is_some()) {
         store.write_record(&Record::new(&reference, made.digest))?;

@@ -12,15 +12,6 @@ use crate::{
     documents::MAX_DOCUMENT_BYTES,
 };
 
-/// When content is flushed to disk.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Flush {
-    Now,
-    /// Skip the flush, for content that can be rebuilt. The name's record notes this (see `names`), and the
-    /// content is deleted after the next boot.
-    Later,
-}
-
 const CHUNK_BYTES: usize = 1 << 18;
 
 impl Store {
@@ -115,7 +106,7 @@ impl Store {
             return Err(Error::Mismatch { what: what.into(), expected, expected_size, found, found_size });
         }
         if !is_stored {
-            self.adopt_blob(&mut temp, &file, digest, Flush::Now)?;
+            self.adopt_blob(&mut temp, &file, digest)?;
             lease.created(digest);
         }
         Ok(())
@@ -127,18 +118,12 @@ impl Store {
         temp: &mut super::TempPath,
         file: &File,
         digest: &Digest,
-        flush: Flush,
     ) -> Result<(), Error> {
         let path = self.blob_path(digest);
-        if flush == Flush::Now {
-            file.sync_all().map_err(Error::io("flush the blob", &path))?;
-        }
+        file.sync_all().map_err(Error::io("flush the blob", &path))?;
         fs::rename(temp.path(), &path).map_err(Error::io("rename the blob to", &path))?;
         // Do not delete the old path on drop, because someone else may be reusing it.
         temp.stays = true;
-        if flush == Flush::Now {
-            sync_dir(&self.blobs())?;
-        }
-        Ok(())
+        sync_dir(&self.blobs())
     }
 }

@@ -10,7 +10,7 @@ use std::{
     os::unix::fs::MetadataExt as _,
 };
 
-use super::{Error, Flush, Lease, Store, TempPath, unpacked::out_of_space};
+use super::{Error, Lease, Store, TempPath, unpacked::out_of_space};
 use crate::{
     digest::{Digest, Hasher},
     disk,
@@ -204,7 +204,7 @@ impl Store {
             return Err(incoming.mismatch(found, found_size));
         }
         lease.pin(&digest);
-        self.adopt_blob(&mut incoming.temp, &incoming.file, &digest, Flush::Now)?;
+        self.adopt_blob(&mut incoming.temp, &incoming.file, &digest)?;
         lease.created(&digest);
         Ok(())
     }

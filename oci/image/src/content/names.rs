@@ -12,7 +12,7 @@ use super::{Error, Store, list_dir, sync_dir};
 use crate::{
     digest::Digest,
     manifest::Variants,
-    os::{if_found, now_ms, remove_all},
+    os::{if_found, now_ms},
     reference::Reference,
 };
 
@@ -83,15 +83,11 @@ impl Record {
     }
 }
 
-/// Details of an image that was built on this node from a file. It can be rebuilt, so it is not flushed to
-/// disk.
+/// Details of an image that was built on this node from a file.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct LocalBuild {
     /// Identifies the version of the file: if it has not changed, the image need not be built again.
     pub(crate) stamp: String,
-    /// The boot (`/proc/sys/kernel/random/boot_id`) in which the image was built. After another boot, the files of
-    /// `content` may be incomplete.
-    pub(crate) boot: String,
     /// Paths relative to the store.
     pub(crate) content: Vec<PathBuf>,
 }
@@ -183,45 +179,22 @@ impl Store {
         let _state = self.state.lock();
         let written = File::create_new(temp.path()).and_then(|mut file| {
             file.write_all(&text)?;
-            // If the content is not flushed, its name need not be either.
-            if record.made.is_none() { file.sync_all() } else { Ok(()) }
+            file.sync_all()
         });
         written.map_err(Error::io("write the name", &path))?;
         fs::rename(temp.path(), &path).map_err(Error::io("write the name", &path))?;
-        if record.made.is_none() { sync_dir(&self.names_dir()) } else { Ok(()) }
+        sync_dir(&self.names_dir())
     }
 
     /// The record of a name; `None` if it is missing or unreadable.
     pub fn record(&self, reference: &Reference) -> Option<Record> {
         read_record(&self.name_path(reference)).ok().flatten()
     }
-
-    /// Delete images that were built during an earlier boot and never flushed.
-    pub(super) fn drop_unflushed(&self) -> Result<(), Error> {
-        let boot = boot_id()?;
-        for path in list_dir(&self.names_dir())? {
-            // Unreadable records stay, so that `list` reports them.
-            let Ok(Some(Record { made: Some(made), .. })) = read_record(&path) else { continue };
-            if made.boot == boot {
-                continue;
-            }
-            for left in made.content.iter().map(|content| self.root.join(content)).chain([path]) {
-                if_found(remove_all(&left))
-                    .map_err(Error::io("remove leftovers from an earlier boot", &left))?;
-            }
-        }
-        Ok(())
-    }
 }
 
 fn named(record: Record) -> NamedImage {
     let Record { reference, digest, variants, set_ms, made, loaded } = record;
     NamedImage { reference, digest, variants, set_ms, built_here: made.is_some(), loaded }
-}
-
-pub(crate) fn boot_id() -> Result<String, Error> {
-    let path = "/proc/sys/kernel/random/boot_id";
-    Ok(fs::read_to_string(path).map_err(Error::io("read", path))?.trim().to_owned())
 }
 
 fn read_record(path: &Path) -> Result<Option<Record>, Error> {
