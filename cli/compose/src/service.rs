@@ -94,6 +94,16 @@ impl<'a> Project<'a> {
         Ok(())
     }
 
+    /// Adds a note for each extension that resembles `x-covey`. All other extensions are ignored silently.
+    fn note_misspelled_extensions(&mut self, node: &Node) {
+        for (key, node) in node.entries().into_iter().flatten() {
+            let is_similar = key.to_lowercase().starts_with("x-cov") && key.len() <= "x-covey".len() + 1;
+            if is_similar && key != "x-covey" {
+                self.note(&node.at, format!("`{key}` has no effect here; did you mean `x-covey`?"));
+            }
+        }
+    }
+
     /// Looks up an entry in the top-level `networks`, `volumes`, `secrets` or `configs`.
     fn definition(&self, kind: &str, name: &str, at: &Place) -> Result<&'a Node> {
         let found = self.top.get(kind).and_then(|all| all.declared(name));
@@ -138,6 +148,7 @@ impl<'a> Service<'a> {
             Err(error) => errors.push(error),
         }
         errors.extend(service.networks(project).err());
+        project.note_misspelled_extensions(node);
         service
     }
 

@@ -288,6 +288,13 @@ impl Service<'_> {
                 .says(format!("`external`: the volume {name} belongs to this stack here, and starts empty"));
             project.notes.push(note.hint("`covey task cp` fills it"));
         }
+        // A note is not enough here, because the user would rely on a second copy that does not exist.
+        if let Some(copies) = definition.get("copies") {
+            return copies
+                .at
+                .refuse("`copies` is not a key of a Compose volume", "write `x-covey: { copies: 2 }`");
+        }
+        project.note_misspelled_extensions(definition);
         project.note_unknown_keys("volumes", definition, &["driver", "driver_opts", "external"])?;
         let mut keys = json!({"of_stack": true});
         for (key, value) in definition.get("x-covey").map(Node::entries).transpose()?.into_iter().flatten() {

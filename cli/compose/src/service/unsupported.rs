@@ -45,7 +45,7 @@ pub(super) fn check_unsupported_key(key: &str, node: &Node) -> Result<Option<Mes
     let is_usual = matches!(node.as_text(), Some("false" | "" | "private" | "runc"));
     match (find(&NO_EFFECT), find(&IMPOSSIBLE)) {
         (None, None) => {
-            let hint = "keys of a job file belong below `x-covey:`";
+            let hint = "check the spelling; keys of a job file belong below `x-covey:`";
             node.at.refuse(format!("`{key}` is not a key of a Compose service"), hint)
         }
         _ if is_usual => Ok(None),

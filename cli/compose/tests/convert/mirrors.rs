@@ -2,7 +2,7 @@
 
 use compose::Facts;
 
-use super::{job, stack, with};
+use super::{job, notes, stack, with};
 
 fn file(keys: &str, app: &str, db: &str) -> String {
     format!(
@@ -28,8 +28,17 @@ fn only_the_holder_of_shared_volumes_asks_for_the_mirror() {
 }
 
 #[test]
+fn a_misspelled_extension_gets_a_note() {
+    let file = file("copies: 2", "x-Covey: {count: 2}, x-coverage: 1", DB).replace("x-covey", "x-covy");
+    let notes = notes(&stack(&[("c.yaml", &file)]));
+    assert!(notes.contains("c.yaml:3: `x-Covey`") && notes.contains("c.yaml:6: `x-covy`"), "{notes}");
+    assert!(!notes.contains("x-coverage"), "{notes}");
+}
+
+#[test]
 fn a_volume_that_could_not_be_mirrored_is_refused_with_its_line() {
     for (file, expected) in [
+        (file("", APP, DB).replace("x-covey: {}", "copies: 2"), "c.yaml:6: `copies` is not a key"),
         (file("copies: 3", APP, DB), "c.yaml:6: `copies` cannot be `3`"),
         (file("copies: 2, on_node_loss: empty", APP, DB), "c.yaml:6: `copies` cannot be 2"),
         (file("copies: 2", APP, &format!("depends_on: [app], {DB}")), "c.yaml:3: `app` stores"),
