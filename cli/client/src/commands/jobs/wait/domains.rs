@@ -77,6 +77,8 @@ async fn find_obstacles(urls: &BTreeSet<String>, session: &Session) -> Vec<Obsta
     let routes = session.try_read(calls::ListDomains {}).await.map(|list| list.items).unwrap_or_default();
     let is_loaded = is_proxy_current(session).await;
     let obstacle = |url: &String| match routes.iter().find(|route| route.url == *url && !route.stopped) {
+        // Without a proxy no certificate can be issued, so the proxy is the cause to report.
+        Some(route) if !is_loaded && route.failure.is_none() => Some(unconfirmed(url)),
         Some(route) if !has_certificate_if_needed(route) => Some(missing_certificate(route)),
         Some(_) if is_loaded => None,
         _ => Some(unconfirmed(url)),
