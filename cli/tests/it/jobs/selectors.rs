@@ -51,7 +51,9 @@ fn a_job_with_a_volume_is_scaled_only_by_its_own_name() {
     assert!(String::from_utf8_lossy(&scaled.stderr).contains("note: skipping db"), "{scaled:?}");
     assert_eq!(count("app"), 3);
     assert_eq!(count("db"), 1);
-    assert!(node.covey(&["scale", "db", "2"]).status.success());
+    let named = node.covey(&["scale", "db", "2"]);
+    assert!(named.status.success(), "{named:?}");
+    assert!(String::from_utf8_lossy(&named.stderr).contains("do not share their data"), "{named:?}");
     assert_eq!(count("db"), 2);
 }
 

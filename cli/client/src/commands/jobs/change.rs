@@ -137,6 +137,7 @@ pub(crate) async fn scale(args: Scale, session: &Session) -> Result<(), Failure>
     })?;
     let Some(count) = count else { return unpin(resolved, args, session).await };
     skip_jobs_with_data(&mut resolved, count, session).await?;
+    warn_of_separate_volumes(&resolved, count, session).await;
     let tasks = counted(count, "task");
     let mut outcomes = Outcomes::new(&resolved, session);
     for target in resolved.targets() {
@@ -187,8 +188,7 @@ async fn skip_jobs_with_data(resolved: &mut Resolved, count: u32, session: &Sess
         }
         let name = item.target.to_string();
         let details = session.read(calls::ShowJob { job: item.target.job.clone() }).await?;
-        let job = jobfile::from_document(details.document, &name, &[])?.job;
-        if job.templates().any(|task| task.container.kept_volumes().next().is_some()) {
+        if keeps_data(details.document, &name)? {
             let name = printable(&name);
             say!(
                 "note: skipping {name}, which keeps data in a volume; `covey scale {name} {count}` scales it anyway"
@@ -197,6 +197,31 @@ async fn skip_jobs_with_data(resolved: &mut Resolved, count: u32, session: &Sess
         }
     }
     resolved.narrow("can be scaled unless you name it", |item| !skipped.contains(&item.target))
+}
+
+/// Warns when a job with data gets a second task, because Docker's replicas would share the volume.
+async fn warn_of_separate_volumes(resolved: &Resolved, count: u32, session: &Session) {
+    if count < 2 {
+        return;
+    }
+    for target in resolved.targets() {
+        // The request to scale reports any error.
+        let Some(details) = session.try_read(calls::ShowJob { job: target.job.clone() }).await else {
+            continue;
+        };
+        let name = target.to_string();
+        if details.job.count == 1 && keeps_data(details.document, &name).unwrap_or(false) {
+            say!(
+                "warning: each task of {} has its own volumes; the tasks do not share their data",
+                printable(&name)
+            );
+        }
+    }
+}
+
+fn keeps_data(document: Value, name: &str) -> Result<bool, Failure> {
+    let job = jobfile::from_document(document, name, &[])?.job;
+    Ok(job.templates().any(|task| task.container.kept_volumes().next().is_some()))
 }
 
 fn is_kind(item: &Item, kind: Kind) -> bool {
