@@ -134,10 +134,11 @@ test-cgroup-v2: build test-programs
 	@COVEY=$(COVEY) COVEY_HELLO=$(QUICK)/examples/hello test-vms/scripts/on-cgroup-v2 $(NAME)
 
 # The end-to-end tests of `make test`, with emulated virtual machines instead of namespaces as hosts. Each takes minutes.
+# Distant hosts are always namespaces, and `make test-slow` runs their tests.
 SCENARIO ?= agent_killed all_off_and_on linearizable node_crashed placer_crashed split
 test-vm: build test-programs
 	@COVEY=$(COVEY) COVEY_LAB_VM=1 $(NEXTEST) --test it --profile long \
-	  --run-ignored all -E 'package(test-vms) & test(/^scenarios::/)' $(SCENARIO:%=::%::)
+	  --run-ignored all -E 'package(test-vms) & test(/^scenarios::/) & not test(distant_hosts)' $(SCENARIO:%=::%::)
 
 # See docs/testing.md. PART is readme, week or package. BINARY needs covey-lab in its directory.
 week: $(if $(BINARY),,build) $(if $(filter package,$(PART)),deb)
