@@ -358,7 +358,14 @@ impl Trial {
         let submit =
             Command::Submit { job: job.clone(), document, images, expect, again: false, force: false };
         cell.propose_until_acknowledged(submit).await;
-        Trial { cell, index: (job, 0), lease_ms: WRITER_LEASE_MS, seen_ms: now_ms(), longest_ms: 0 }
+        Trial {
+            cell,
+            index: (job, 0),
+            lease_ms: WRITER_LEASE_MS,
+            seen_ms: now_ms(),
+            longest_ms: 0,
+            detection_ms: 0,
+        }
     }
 
     /// Triggers the next run of the schedule, which has this number, and observes that run from now on.
