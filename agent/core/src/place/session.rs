@@ -169,7 +169,9 @@ impl Active {
             }
             AgentReport::UpdateRefused { key, generation, version, why, delta: change } => {
                 apply_delta(node, change, now);
-                on_update_refused(node, key, generation, version, why, now);
+                // The copy's own restart request may be older. The planner would then ignore the refusal.
+                let restart_at = self.intent.by_uid(key.uid).map_or(0, |wanted| wanted.restart_at(key.index));
+                on_update_refused(node, key, generation, version, restart_at, why, now);
                 Effect::Replan
             }
         };
@@ -377,6 +379,7 @@ fn on_update_refused(
     key: TaskKey,
     generation: Generation,
     version: Version,
+    restart_at: u64,
     why: UpdateRefusal,
     now: Now,
 ) {
@@ -384,7 +387,6 @@ fn on_update_refused(
         return;
     }
     node.sent_updates.remove(&key);
-    let restart_at = node.tasks.get(&key).map_or(0, |copy| copy.restart_at);
     let failed = matches!(why, UpdateRefusal::Impossible { .. });
     if let UpdateRefusal::NeedsRestart { why } | UpdateRefusal::Impossible { why } = why {
         node.needs_restart.insert(key, NeedsRestart { version, restart_at, why, failed });

@@ -72,6 +72,12 @@ fn random_cell() {
     }
 }
 
+/// In this run, a node refuses an update in place while a restart of the task has to wait.
+#[test]
+fn a_refused_update_is_not_repeated_without_end() {
+    play(731, false);
+}
+
 fn play(seed: u64, print: bool) -> BTreeMap<String, u32> {
     let mut cell = Cell::new(seed, print);
     for _ in 0..STEPS {
