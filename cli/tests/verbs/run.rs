@@ -217,6 +217,7 @@ fn stop_restart_and_scale_report_what_they_do() {
         Call::from(calls::Stop { job: alice, index: None, prune: false }),
         Call::from(calls::Restart { job: job(), index: None }),
         Call::from(calls::Scale { job: job(), count: 1, read: None }),
+        Call::from(calls::ShowJob { job: job() }),
         Call::from(calls::Scale { job: job(), count: 5, read: None }),
     ];
     assert_eq!(fake.calls(), wanted);
@@ -238,6 +239,7 @@ fn scale_pins_an_autoscaled_service_and_auto_unpins_it() {
     assert_eq!(say(&["scale", "api", "auto"]), "api already scales with its load\n");
     let job = |name: &str| JobName { owner: None, name: name.into() };
     let wanted = [
+        Call::from(calls::ShowJob { job: job("web") }),
         Call::from(calls::Scale { job: job("web"), count: 4, read: None }),
         Call::from(calls::UnpinCount { job: job("web"), read: None }),
         Call::from(calls::UnpinCount { job: job("api"), read: None }),
