@@ -151,6 +151,7 @@ fn a_domain_is_checked_and_makes_no_new_version() {
     for bad in ["a.org/*", "a.org/../b", "a.org//b", "a.org/{env.A}"] {
         assert!(error(&document("web", json!([bad]))).contains("must be a domain"), "{bad}");
     }
+    assert!(error(&document("web", json!("a_b.org=p80"))).contains("not `a_b.org`"));
     assert!(error(&document("web", json!(["a.org", "a.org=http"]))).contains("repeats"));
     let port = |domain: &str, ports: Value| {
         let mut document = document("web", json!(domain));

@@ -51,7 +51,9 @@ fn from_table(f: &Field<'_>) -> Result<Route, DocumentError> {
 
 fn one_line(f: &Field<'_>) -> Result<Route, DocumentError> {
     let text = f.text("a string")?;
-    Route::parse(text).map_err(|hint| f.hinted(format_args!("must be a domain, not `{text}`"), hint))
+    // The port is never the cause, and the user may not have written it: the conversion of Compose files adds one.
+    let name = text.split_once('=').map_or(text, |(name, _port)| name);
+    Route::parse(text).map_err(|hint| f.hinted(format_args!("must be a domain, not `{name}`"), hint))
 }
 
 /// Reads a port's name. As in `ports`, the number 80 is short for `p80`.
