@@ -57,7 +57,28 @@ impl SubmittedJob<'_> {
         for volume in image_volumes::add(document, self.job, &Known { declared, earlier: added }) {
             notes.extend(self.review(&volume, earlier.as_ref())?);
         }
+        notes.extend(earlier.iter().flat_map(|earlier| self.renamed_volume_notes(earlier)));
         Ok(notes)
+    }
+
+    /// Reports each path at which an empty volume replaces one with data. The user has written both names, so the change
+    /// may be intended.
+    fn renamed_volume_notes(&self, earlier: &Earlier) -> Vec<String> {
+        let job = &self.key.name;
+        let holder = self.holder();
+        let mut notes = Vec::new();
+        for (path, new) in mounted(self.job) {
+            if let Some(old) = earlier.volumes.get(&path)
+                && *old != new
+                && !self.has_data(&holder, &new)
+            {
+                notes.push(format!(
+                    "{job} will get the empty volume `{new}` at {path}; its data stays in the volume `{old}`, \
+                     which you can mount again"
+                ));
+            }
+        }
+        notes
     }
 
     fn has_data(&self, holder: &JobKey, name: &str) -> bool {

@@ -70,3 +70,14 @@ fn another_mount_at_the_path_is_rejected_or_reported() {
     assert!(with(json!({"name": "new", "path": "/data"})).unwrap_err().contains("`image-data`"));
     assert!(with(json!({"host": "/srv", "path": "/data"})).unwrap().contains("unused volume `image-data`"));
 }
+
+#[test]
+fn a_renamed_volume_is_reported_unless_it_has_data() {
+    let world = with_data("db", "own");
+    let with = |name: &str| {
+        submit(&world, "db", json!({"task.volumes": [{"name": name, "path": "/data"}]}), &[]).unwrap()
+    };
+    assert!(with("new").contains("empty volume `new` at /data; its data stays in the volume `own`"));
+    assert_eq!(with("own"), "own");
+    assert_eq!(with("dump"), "dump");
+}
