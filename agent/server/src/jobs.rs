@@ -20,6 +20,7 @@ use api::{
     calls,
     documents::{
         change::{StartedAll, Submitted, SubmittedAll},
+        diff::Diff,
         job::JobDetails,
     },
 };
@@ -128,8 +129,12 @@ impl ReadHandler for calls::DiffJobs {
             owner: self.owner.as_ref(),
             keep_images: self.keep_images,
         };
-        jobs.prepare_before_builds(&mut cx, images, &self.builds).await?;
-        gather::read(&cx, self).await
+        let notes = jobs.prepare_before_builds(&mut cx, images, &self.builds).await?;
+        let response = gather::read(&cx, self).await?;
+        if notes.is_empty() {
+            return Ok(response);
+        }
+        response.map(|diff| Diff { notes, ..diff })
     }
 }
 

@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 #[serde(default)]
 pub struct Diff {
     pub jobs: Vec<JobDiff>,
+    /// What the user should know before they submit, such as volumes that would start empty.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// What a submission would change in one job.

@@ -142,7 +142,11 @@ async fn preview(context: &Context, edit: Edit) -> Result<EditorPreview, Refusal
     let call = calls::DiffJobs { documents, owner: Some(edit.owner), keep_images: false, builds: Vec::new() };
     match context.ask(call).await {
         Ok(diff) => {
-            Ok(EditorPreview { errors: Vec::new(), notes: prepared.notes, diff, read: prepared.read })
+            let mut notes = prepared.notes;
+            notes.extend(
+                diff.notes.iter().cloned().map(|message| Diagnostic { message, ..Diagnostic::default() }),
+            );
+            Ok(EditorPreview { errors: Vec::new(), notes, diff, read: prepared.read })
         }
         Err(refusal) => {
             let source = prepared.source;

@@ -128,7 +128,9 @@ pub(super) async fn preview(
         if resolved.single().is_some() {
             return session.show(call, output::diff).await;
         }
-        all.jobs.extend(session.read(call).await?.jobs);
+        let diff = session.read(call).await?;
+        all.jobs.extend(diff.jobs);
+        all.notes.extend(diff.notes);
     }
     session.out.print(&json!(all), output::diff)
 }

@@ -17,7 +17,8 @@ use crate::output::{
 };
 
 pub(crate) fn diff(diff: &Diff) -> String {
-    diff.jobs.iter().map(job_diff).collect()
+    let notes = diff.notes.iter().map(|note| paragraph(&format!("note: {}", printable(note))));
+    diff.jobs.iter().map(job_diff).chain(notes).collect()
 }
 
 fn job_diff(job: &JobDiff) -> String {
