@@ -83,6 +83,7 @@ pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
 /// Set `ROUNDS=200` to repeat the test 200 times.
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn of_five_submissions_through_five_nodes_exactly_three_fit_the_quota() {
     let temp = tempfile::tempdir().unwrap();
     let (nodes, addresses) = cell(temp.path(), &["n1", "n2", "n3", "n4", "n5"]);

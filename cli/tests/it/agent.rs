@@ -172,6 +172,7 @@ fn parts(dir: &Path) -> Vec<String> {
 
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn if_any_part_fails_the_agent_exits_with_the_reason_and_containers_continue() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();

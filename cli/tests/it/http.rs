@@ -47,6 +47,7 @@ fn curl() -> Command {
 
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn every_answer_matches_the_openapi_file() {
     run_python("openapi.py");
 }

@@ -50,6 +50,7 @@ fn it_prints_job_files() {
 
 /// Whatever a file does, covey survives and reports the location of the error.
 #[test]
+#[ignore = "slow: run by make long"]
 fn no_file_can_harm_who_renders_it() {
     let cases = [
         ("x = 1\nfor i in range(10000000):\n    x += 1\n", "3:5: this takes more than 2000000 steps"),

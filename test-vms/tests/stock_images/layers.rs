@@ -9,6 +9,7 @@ use crate::stock_images::{image::ImageBuilder, packages::base, running_image::Ru
 /// 60 layers: each adds a file, changes one, and deletes the file of the layer before the previous one.
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn sixty() {
     let config = json!({"Cmd": ["sh", "-c", "cat /count; ls /files | wc -l; ls /files"]});
     let mut image = ImageBuilder::new("deep:60", config).dir(&base());

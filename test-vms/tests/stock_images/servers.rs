@@ -37,6 +37,7 @@ fn nginx() {
 
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn redis() {
     let image = redis_image();
     let redis = RunningImage::run(&image, "redis", "ports = [\"redis=6379\"]\nhealth = { tcp = \"redis\" }");
@@ -50,6 +51,7 @@ fn redis() {
 
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn postgres() {
     let image = postgres_image();
     let ready = "ready = { command = [\"pg_isready\", \"-q\"] }";

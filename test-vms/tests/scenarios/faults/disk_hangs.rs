@@ -8,6 +8,7 @@ use crate::scenarios::fixture::Cell;
 /// The node recovers automatically when its disk does.
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn a_placer_whose_disk_hangs_gives_way() {
     let cell = Cell::new("disk-hangs", 3);
     let all = cell.hosts().unwrap();

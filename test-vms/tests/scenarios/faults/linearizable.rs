@@ -31,6 +31,7 @@ enum Fault {
 /// repeat only the crashes: the other faults are the same there as on hosts, and take minutes each.
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn requests_take_effect_once_and_in_order_while_hosts_fail() {
     let vms = std::env::var_os("COVEY_LAB_VM").is_some();
     // The fourth host has no vote, and replaces a voter that stays away.

@@ -12,6 +12,7 @@ fn a_node_that_cannot_send_does_not_block_the_cell() {
 /// A node can send packets but not receive them.
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn a_node_that_cannot_receive_does_not_block_the_cell() {
     goes_on("deaf", false);
 }

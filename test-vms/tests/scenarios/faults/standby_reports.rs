@@ -9,6 +9,7 @@ const ENVIRONMENT: &str = "COVEY_TEST_LARGE_CELL=4\nCOVEY_LOG=info,openraft=off,
 /// where they are, also those that are newer than a standby report.
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn a_new_placer_gets_only_the_differences_to_standby_reports() {
     let cell = Cell::new("standby-reports", 4);
     let all = cell.hosts().unwrap();

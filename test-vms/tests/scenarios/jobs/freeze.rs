@@ -3,6 +3,7 @@ use crate::scenarios::fixture::Cell;
 /// The placer's host loses power in a freeze. The next placer replaces nothing until the thaw, but obeys commands.
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn a_freeze_outlasts_its_placer() {
     let cell = Cell::new("freeze", 3);
     let all = cell.hosts().unwrap();

@@ -7,6 +7,7 @@ use crate::scenarios::fixture::{Cell, names};
 /// The tasks have a secret whose change would restart them. The agent of h4 is off meanwhile, and its task runs on.
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn two_rotations_touch_no_task_and_a_node_that_was_off_returns_with_a_token() {
     let cell = Cell::new("rotation", 4);
     let nodes = cell.nodes("h1").unwrap();

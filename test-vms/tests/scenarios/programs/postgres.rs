@@ -170,6 +170,7 @@ fn cut_off(cell: &Cell, node: &str) {
 
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn postgres_keeps_its_rows_through_a_crash() {
     Database::start("pg-crash").crash(Duration::ZERO);
 }

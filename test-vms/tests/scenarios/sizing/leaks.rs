@@ -125,6 +125,7 @@ fn on_cgroup_v2_only_the_leak_dies_on_a_full_node() {
 
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn the_kernel_spares_larger_tasks_within_their_requests_while_the_agent_is_stopped() {
     let cell = Cell::with_memory("sizing-alone", 1, GIB);
     let [db, cache, leak] = ["db", "cache", "leak"].map(|job| Server::start(&cell, job, ""));
