@@ -9,9 +9,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::support::{
-    self, kill,
-    node::{Node, TIMEOUT, get},
+use crate::{
+    nodes::disk::Disk,
+    support::{
+        self, kill,
+        node::{Node, TIMEOUT, get},
+    },
 };
 use nix::{
     mount::{MntFlags, MsFlags, mount, umount2},
@@ -293,7 +296,7 @@ fn an_agent_that_was_suspended_loses_nothing() {
     node.stop_job("web");
 }
 
-/// A node whose data directory is a small file system.
+/// A node whose data directory is a tmpfs that can shrink. Tests that run containers need a [`Disk`] instead.
 struct Small {
     node: Option<Node>,
     data: PathBuf,
@@ -358,18 +361,19 @@ fn an_image_that_would_fill_the_disk_is_refused() {
 #[testing::needs(root, tools)]
 #[test]
 fn a_full_disk_only_loses_log_lines() {
-    let small = Small::start();
-    let node = small.node();
+    let dir = tempfile::tempdir().unwrap();
+    let disk = Disk::mount(&dir.path().join("data"), 2 << 10);
+    let node = Node::start_in(dir, CAPACITY);
     // Production, because batch and free tasks are evicted when the disk is full.
     node.run_job(&format!("band = \"production\"\n{WEB}"));
     let before = node.task("web/0");
-    small.leave(2 << 20);
+    disk.fill(&node, "filler", 2 << 20);
     // The writer is not blocked: it answers after it has written everything.
     get(&before, "/log?bytes=16000000");
     get(&before, "/healthz");
     let after = node.task("web/0");
     assert_eq!([&after["pid"], &after["state"]], [&before["pid"], &"running".into()], "{after}");
-    small.leave(1 << 30);
+    disk.remove("filler");
     signal::kill(pid_of(&before["pid"]), Signal::SIGKILL).unwrap();
     node.until("web/0", |task| task["state"] == "running" && task["restarts"] == 1);
     let events = node.events("web");

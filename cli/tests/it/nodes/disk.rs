@@ -3,6 +3,7 @@
 
 use std::{
     fs,
+    io::Write as _,
     path::{Path, PathBuf},
     process::Command,
     thread::sleep,
@@ -23,8 +24,9 @@ fn does(program: &str, args: &[&str]) {
     assert!(output.status.success(), "{program} {args:?}: {output:?}");
 }
 
-/// A file system in a loop device.
-struct Disk {
+/// A file system in a loop device. A tmpfs would not do for a node that runs containers: before Linux 6.3, it does not
+/// support idmapped mounts.
+pub(crate) struct Disk {
     at: PathBuf,
     /// The file with the device's scheduler, and its previous value, which is restored: the loop device outlives the test.
     scheduler: Option<(PathBuf, String)>,
@@ -32,7 +34,7 @@ struct Disk {
 }
 
 impl Disk {
-    fn mount(at: &Path, mib: u64) -> Disk {
+    pub(crate) fn mount(at: &Path, mib: u64) -> Disk {
         let dir = tempfile::tempdir().unwrap();
         let image = dir.path().join("image");
         fs::File::create(&image).unwrap().set_len(mib * MIB).unwrap();
@@ -66,7 +68,7 @@ impl Disk {
     }
 
     /// Writes a file that does not belong to covey, until only `left` bytes are free. The agent sees that as one step.
-    fn fill(&self, node: &Node, name: &str, left: u64) {
+    pub(crate) fn fill(&self, node: &Node, name: &str, left: u64) {
         // While the device still writes, deleting takes longer than the agent waits before it evicts.
         does("sync", &["--file-system", self.at.to_str().unwrap()]);
         let file = self.at.join(name);
@@ -74,6 +76,18 @@ impl Disk {
         kill(&node.agent, Signal::SIGSTOP);
         does("fallocate", &["-l", &length.to_string(), file.to_str().unwrap()]);
         kill(&node.agent, Signal::SIGCONT);
+    }
+
+    /// Appends to a file that does not belong to covey, until the last block is taken.
+    pub(crate) fn take_all_space(&self, name: &str) {
+        let mut file = fs::File::options().create(true).append(true).open(self.at.join(name)).unwrap();
+        let block = vec![0u8; MIB as usize];
+        while file.write_all(&block).is_ok() {}
+    }
+
+    /// Deletes a file that has filled the disk.
+    pub(crate) fn remove(&self, name: &str) {
+        fs::remove_file(self.at.join(name)).unwrap();
     }
 }
 

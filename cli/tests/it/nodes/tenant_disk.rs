@@ -1,16 +1,14 @@
 //! The kernel limits what a tenant's tasks write, and what is written to a volume with a size. Needs root.
 
-use std::{fs, io::Write as _, path::PathBuf};
+use std::{fs, path::PathBuf};
 
-use nix::{
-    mount::{MntFlags, MsFlags, mount, umount2},
-    sys::signal::Signal,
-};
+use nix::sys::signal::Signal;
 use oci::storage::sized_dir::{SizedDir, Space};
 
 use crate::{
     access::until,
     cell::text,
+    nodes::disk::Disk,
     support::{self, command, node::Node},
 };
 
@@ -142,45 +140,12 @@ fn a_tenants_data_survives_unmounting_and_a_lower_ceiling() {
     node.stop_job("eve/db");
 }
 
-/// A tmpfs for a node's data directory.
-struct SmallDisk {
-    path: PathBuf,
-}
-
-impl SmallDisk {
-    fn mount(path: PathBuf) -> SmallDisk {
-        fs::create_dir(&path).unwrap();
-        mount(Some("covey-test"), &path, Some("tmpfs"), MsFlags::empty(), Some("size=2g")).unwrap();
-        SmallDisk { path }
-    }
-
-    /// Takes all space that is free now.
-    fn fill(&self) {
-        let mut file = fs::File::options().create(true).append(true).open(self.path.join("filler")).unwrap();
-        let block = vec![0u8; 1 << 20];
-        while file.write_all(&block).is_ok() {}
-    }
-
-    fn free(&self) {
-        fs::remove_file(self.path.join("filler")).unwrap();
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        let _ = umount2(&self.path, MntFlags::MNT_DETACH);
-        // The mount has kept the node from deleting its directory.
-        let _ = fs::remove_dir(&self.path);
-        let _ = self.path.parent().map(fs::remove_dir_all);
-    }
-}
-
 #[testing::needs(root, tools)]
 #[test]
 #[ignore = "slow: run by make long"]
 fn a_pool_that_fails_on_a_full_disk_is_repaired_and_keeps_its_synced_data() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = SmallDisk::mount(dir.path().join("data"));
+    let disk = Disk::mount(&dir.path().join("data"), 2 << 10);
     let node = Node::start_in(dir, CAPACITY);
     start(&node, "eve", ", size = '32MiB'");
     let said = inside(&node, "eve", "echo kept | /busybox dd of=/v/file conv=fsync");
@@ -189,21 +154,21 @@ fn a_pool_that_fails_on_a_full_disk_is_repaired_and_keeps_its_synced_data() {
     // The test writes by itself, because the node may evict the task from a full disk.
     let pool = SizedDir::at(volumes(&node).join("eve"), Space::OnDemand);
     until("the pool fails", || {
-        disk.fill();
+        disk.take_all_space("filler");
         for file in ["db/0/v/other", ".other"] {
             let _ = fs::File::create(pool.path().join(file)).and_then(|file| file.sync_all());
         }
         pool.has_failed()
     });
     let reports_failure = |command: &str| {
-        disk.fill();
+        disk.take_all_space("filler");
         let output = node.covey(&[command, "--json"]);
         String::from_utf8_lossy(&output.stdout).contains("the pool of eve cannot be written")
     };
     until("why reports the pool", || reports_failure("why"));
     until("doctor reports the pool", || reports_failure("doctor"));
 
-    disk.free();
+    disk.remove("filler");
     until("the pool is repaired", || !pool.has_failed() && !pool.is_offline());
     until("the task writes again, and has its data", || {
         inside(&node, "eve", "echo > /new && echo > /v/new && /busybox cat /v/file") == "Some(0): kept\n"
