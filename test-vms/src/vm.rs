@@ -155,7 +155,7 @@ impl Vm {
 struct CpuShare(Cgroups);
 
 impl CpuShare {
-    /// About the weight of one of the labs that `make test` runs at a time.
+    /// About the weight of one of the three labs that `make test` runs at a time.
     const WEIGHT: u64 = 4;
 
     fn create() -> Result<Self> {
