@@ -48,6 +48,7 @@ fn traces(name: &str) -> Vec<String> {
 
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn an_interrupted_benchmark_leaves_nothing_behind() {
     for signal in [Signal::SIGTERM, Signal::SIGINT] {
         let temp = tempfile::tempdir().unwrap();

@@ -119,6 +119,7 @@ fn of_five_submissions_through_five_nodes_exactly_three_fit_the_quota() {
 
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn the_placer_and_the_nodes_of_a_token_are_removed_and_their_audit_entries_stay() {
     let temp = tempfile::tempdir().unwrap();
     let (mut nodes, addresses) = cell(temp.path(), &["n1", "n2", "n3"]);

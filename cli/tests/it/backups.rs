@@ -273,6 +273,7 @@ fn backup_process(node: &Node) -> Option<Pid> {
 
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn a_task_is_thawed_whoever_dies_in_its_pause() {
     let (mut node, password) = node_with_password();
     let store = tempfile::tempdir().unwrap();

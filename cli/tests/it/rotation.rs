@@ -141,6 +141,7 @@ fn users_who_are_connected_follow_and_others_are_told_to_log_in() {
 
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn the_next_placer_finishes_a_rotation_in_each_stage() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();

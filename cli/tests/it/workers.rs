@@ -312,6 +312,7 @@ fn a_worker_that_was_off_follows_new_roles_and_is_told_how_to_return_after_a_rot
 
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn a_worker_cannot_recover_its_cell_and_follows_the_node_that_does() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();

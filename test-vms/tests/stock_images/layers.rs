@@ -30,6 +30,7 @@ fn sixty() {
 /// Hard links remain, also across layers, as do extended attributes and capabilities of files.
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn links_and_attributes() {
     let root = tempfile::tempdir().unwrap();
     let file = |name: &str| root.path().join(name);

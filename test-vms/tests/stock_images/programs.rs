@@ -47,6 +47,7 @@ fn from_scratch() {
 /// An image whose user is only a number, with its own directory.
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn not_root() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("work");

@@ -301,6 +301,7 @@ async fn a_full_disk_refuses_and_goes_on_when_there_is_room() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run by make long"]
 async fn the_log_is_limited_in_bytes_however_few_entries_it_has() {
     let (_dir, path) = place();
     let ledger = LedgerHandle::open(&path, NODE).await.unwrap();

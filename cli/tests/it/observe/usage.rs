@@ -63,6 +63,7 @@ fn usage(node: &Node, by: &str) -> Value {
 
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn usage_by_band_matches_the_cgroups() {
     let node = Node::start("cpu=2,memory=2GiB");
     node.run_job(&job("web", "production", 2, "cpu = \"250m\"\nmemory = \"128MiB\""));

@@ -150,6 +150,7 @@ async fn until_refused(thief: &Transport, peer: Peer) -> bool {
 /// The node is a voter, and its certificate has expired.
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn a_node_that_was_off_for_a_week_and_two_rotations_needs_a_token() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();

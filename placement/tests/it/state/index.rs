@@ -88,6 +88,7 @@ fn grow(ledger: &mut Ledger, intent: &mut Intent, numbers: std::ops::Range<u32>)
 }
 
 #[test]
+#[ignore = "slow: run by make long"]
 fn a_submission_allocates_about_as_much_among_2500_jobs_as_among_100() {
     let mut ledger = ledger(10_000, 10_000);
     let mut intent = Intent::default();

@@ -8,6 +8,7 @@ use crate::scenarios::fixture::Cell;
 /// The agent of one node is killed and restarted: its containers keep running.
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn containers_survive_their_agent() {
     let cell = Cell::new("agent-killed", 3);
     // In an emulated machine an agent needs longer to start than the default allows.

@@ -4,6 +4,7 @@ use crate::scenarios::fixture::Cell;
 /// running and reports that its data is stale.
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn the_majority_continues_during_a_partition() {
     let cell = Cell::new("split", 5);
     let all = cell.hosts().unwrap();

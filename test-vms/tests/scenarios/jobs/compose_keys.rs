@@ -12,6 +12,7 @@ fn observe(case: &str, hosts: u32) {
 
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn the_keys_for_mounts_secrets_and_configs_take_effect() {
     observe("storage", 2);
 }

@@ -29,6 +29,7 @@ fn a_node_without_a_tun_device_is_named_and_runs_only_tasks_on_its_own_network()
 
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn a_route_that_overlaps_the_range_is_named_and_another_range_fixes_it() {
     let cell = Cell::with_namespaces("overlap", 1);
     cell.run("h1", &server_job(&cell, "old", "node=h1", ""));
@@ -68,6 +69,7 @@ fn an_unknown_owner_in_allow_is_rejected() {
 
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn endpoints_are_marked_as_stale_while_the_node_is_cut_off() {
     let cell = Cell::new("endpoints-stale", 2);
     cell.run("h1", &server_job(&cell, "web", "node=h1", ""));
@@ -108,6 +110,7 @@ fn a_compose_port_without_a_host_port_is_published_on_a_free_one() {
 
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn why_names_a_published_port_as_long_as_another_program_has_it() {
     let cell = Cell::with_namespaces("busy-port", 2);
     let program = inside(cell.holder_pid("h2").unwrap(), || TcpListener::bind("0.0.0.0:8080")).unwrap();

@@ -76,6 +76,7 @@ fn requests_by_name_survive_every_change() {
 /// A node without tasks stops its fork server and its DNS responder, and starts them again for the next task.
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn names_work_again_after_a_node_was_without_tasks() {
     let cell = Cell::new("names-vacant", 1);
     cell.run("h1", &cell.web_job("first", 1));
@@ -163,6 +164,7 @@ fn the_stored_list_catches_up_with_a_large_service_that_has_grown() {
 
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn connections_of_a_lost_node_end_with_its_machine_and_not_with_its_agent() {
     let cell = Cell::new("names-agent", 3);
     cell.run("h1", &cell.web_job("web", 3));

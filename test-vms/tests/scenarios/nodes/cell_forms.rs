@@ -3,6 +3,7 @@ use crate::scenarios::fixture::{Cell, names};
 /// Five hosts form a cell with a token. All nodes see the same members, and a sixth host can join.
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn five_hosts_form_one_cell() {
     let cell = Cell::new("form", 5);
     let five = names(&["h1", "h2", "h3", "h4", "h5"]);

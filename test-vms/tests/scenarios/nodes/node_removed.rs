@@ -3,6 +3,7 @@ use crate::scenarios::fixture::{Cell, names};
 /// If a removed node still had its vote, voters that have not heard of the removal could elect it.
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn a_live_voter_loses_its_vote_before_it_is_removed_by_force() {
     let cell = Cell::new("forced", 3);
     let placer = cell.placer("h1");

@@ -159,6 +159,7 @@ fn of_two_recoveries_at_once_one_wins() {
 /// In a two-node cell only one node votes, but both hold the certificate authority.
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn the_second_of_two_nodes_recovers_by_itself_if_it_is_told_to() {
     let cell = Cell::new("recovery-after", 2);
     cell.covey("h1", &["cell", "set", "recover-after=5s"]).unwrap();

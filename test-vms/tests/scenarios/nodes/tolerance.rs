@@ -5,6 +5,7 @@ use crate::scenarios::fixture::Cell;
 /// The placer's host loses power as soon as a new cell of three reports that it can lose a node.
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn a_new_cell_survives_the_loss_of_its_placer_as_soon_as_it_says_so() {
     let cell = Cell::new("tolerance", 1);
     let alone = cell.json("h1", &["cell"]).unwrap();

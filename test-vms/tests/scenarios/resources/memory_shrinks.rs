@@ -11,6 +11,7 @@ const LEFT: u64 = 22 * MIB;
 /// before others run short.
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn a_shrinking_host_evicts_the_free_band() {
     let cell = Cell::with_memory("shrinks", 1, 512 * MIB);
     for (name, band, memory) in [("web", "production", 128), ("rest", "free", 220)] {

@@ -22,6 +22,7 @@ command = ["/busybox", "sh", "-o", "pipefail", "-c", """
 
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn five_containers_without_limits_never_wait_for_room_on_small_nodes() {
     let cell = Cell::with_memory("sizing-five", 3, GIB);
     load(&cell, &app_image());

@@ -19,6 +19,7 @@ fn a_job_without_limits_gets_the_memory_that_it_needs_and_its_request_follows() 
 
 #[testing::needs(root, tools)]
 #[test]
+#[ignore = "slow: run by make long"]
 fn a_request_stops_growing_at_the_quota_and_the_task_keeps_running() {
     let cell = Cell::with_memory("sizing-quota", 1, GIB);
     let start = |job: &str, keys: &str| {
