@@ -36,3 +36,5 @@ pub mod processor;
 #[cfg(feature = "store")]
 pub mod project_id;
 pub mod reference;
+#[cfg(feature = "store")]
+mod writeback;

@@ -10,6 +10,7 @@ use super::{Error, Lease, Store, sync_dir};
 use crate::{
     digest::{Digest, Hasher},
     documents::MAX_DOCUMENT_BYTES,
+    writeback::Writeback,
 };
 
 const CHUNK_BYTES: usize = 1 << 18;
@@ -81,8 +82,9 @@ impl Store {
             _ => {}
         }
         let mut temp = self.temp();
-        let mut file = File::create_new(temp.path()).map_err(Error::io("make the file", temp.path()))?;
+        let file = File::create_new(temp.path()).map_err(Error::io("make the file", temp.path()))?;
         let mut hasher = Hasher::default();
+        let mut writeback = Writeback::default();
         let mut buffer = vec![0; CHUNK_BYTES];
         // One byte more than announced is enough to detect a longer source.
         let mut source = source.take(size.saturating_add(1));
@@ -94,7 +96,7 @@ impl Store {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(source) => return Err(Error::Source { what, digest: *digest, source }),
             };
-            let written = if is_stored { Ok(()) } else { file.write_all(&buffer[..n]) };
+            let written = if is_stored { Ok(()) } else { writeback.write(&file, &buffer[..n]) };
             let written = written.and_then(|()| hasher.write_all(&buffer[..n]));
             written.map_err(Error::io("write the blob", self.blob_path(digest)))?;
             progress(n as u64);

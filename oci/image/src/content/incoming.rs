@@ -15,6 +15,7 @@ use crate::{
     digest::{Digest, Hasher},
     disk,
     documents::{MAX_DOCUMENT_BYTES, Manifest},
+    writeback::Writeback,
 };
 
 /// A blob of an image.
@@ -44,6 +45,7 @@ pub struct IncomingBlob {
     size: u64,
     temp: TempPath,
     file: File,
+    writeback: Writeback,
     hasher: Hasher,
     received: u64,
     /// Whether the file is stored where a later attempt can resume it.
@@ -86,7 +88,7 @@ impl IncomingBlob {
         if let Some(room) = disk::room(self.temp.path()).filter(|room| *room < self.size - self.received) {
             return Err(Error::io("write the blob", self.temp.path())(out_of_space(room)));
         }
-        let written = self.file.write_all(bytes).and_then(|()| self.hasher.write_all(bytes));
+        let written = self.writeback.write(&self.file, bytes).and_then(|()| self.hasher.write_all(bytes));
         written.map_err(Error::io("write the blob", self.temp.path()))?;
         self.received = received;
         Ok(())
@@ -162,7 +164,8 @@ impl Store {
         let temp = self.temp();
         let file = File::create_new(temp.path()).map_err(Error::io("make the file", temp.path()))?;
         let hasher = Hasher::default();
-        Ok(IncomingBlob { blob: *part, size, temp, file, hasher, received: 0, lasts: false })
+        let writeback = Writeback::default();
+        Ok(IncomingBlob { blob: *part, size, temp, file, writeback, hasher, received: 0, lasts: false })
     }
 
     /// Opens the resumable partial file for a blob. Returns `None` if someone else is receiving the blob.
@@ -191,7 +194,8 @@ impl Store {
             file.set_len(0).map_err(failed)?;
         }
         file.seek(SeekFrom::Start(received)).map_err(failed)?;
-        Ok(Some(IncomingBlob { blob: *part, size, temp, file, hasher, received, lasts: true }))
+        let writeback = Writeback::default();
+        Ok(Some(IncomingBlob { blob: *part, size, temp, file, writeback, hasher, received, lasts: true }))
     }
 
     /// Verify a received blob, flush it and store it. The lease pins it.

@@ -1,7 +1,7 @@
 //! Creates the files of a layer, entry by entry.
 
 use std::ffi::{OsStr, OsString};
-use std::io::{Read, Write};
+use std::io::Read;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
@@ -16,6 +16,7 @@ use super::fault::{Fault, shown};
 use super::tree::{self, Tree};
 use super::{Limits, path};
 use crate::accounts::INODE_BYTES;
+use crate::writeback::Writeback;
 
 const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE: &[u8] = b".wh..wh..opq";
@@ -30,6 +31,7 @@ pub(super) struct Applier<'l> {
     tree: Tree,
     limits: &'l Limits,
     buffer: Vec<u8>,
+    writeback: Writeback,
     /// Directory modification times. They are applied last, because creating a file updates its directory's
     /// time.
     directory_times: Vec<(Vec<u8>, (i64, u32))>,
@@ -39,7 +41,14 @@ pub(super) struct Applier<'l> {
 impl<'l> Applier<'l> {
     pub(super) fn new(target: &Path, below: &[PathBuf], limits: &'l Limits) -> Result<Self, Fault> {
         let tree = Tree::new(target, below, limits)?;
-        Ok(Self { tree, limits, buffer: vec![0; 1 << 17], directory_times: Vec::new(), directory_paths: 0 })
+        Ok(Self {
+            tree,
+            limits,
+            buffer: vec![0; 1 << 17],
+            writeback: Writeback::default(),
+            directory_times: Vec::new(),
+            directory_paths: 0,
+        })
     }
 
     pub(super) fn apply(&mut self, entry: &Entry, archive: &mut Archive<'_, impl Read>) -> Result<(), Fault> {
@@ -170,12 +179,12 @@ impl<'l> Applier<'l> {
     ) -> Result<(), Fault> {
         let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL;
         let fd = tree::open(parent.as_raw_fd(), name, flags, Mode::from_bits_truncate(0o600));
-        let mut file = std::fs::File::from(fd.map_err(Fault::io("make the file"))?);
+        let file = std::fs::File::from(fd.map_err(Fault::io("make the file"))?);
         let mut prepaid = PREPAID_BYTES;
         while let n @ 1.. = archive.read_content(&mut self.buffer)? {
             self.limits.charge((n as u64).saturating_sub(prepaid))?;
             prepaid = prepaid.saturating_sub(n as u64);
-            file.write_all(&self.buffer[..n]).map_err(Fault::io("write the file"))?;
+            self.writeback.write(&file, &self.buffer[..n]).map_err(Fault::io("write the file"))?;
         }
         set_attributes(&OwnedFd::from(file), entry)?;
         tree::set_time(parent.as_raw_fd(), name, entry.mtime)

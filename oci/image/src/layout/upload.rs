@@ -11,6 +11,7 @@ use crate::{
     content::{Store, TempPath},
     digest::{Digest, Hasher},
     disk,
+    writeback::Writeback,
 };
 
 /// A file that is being received. It is deleted when this value is dropped.
@@ -18,6 +19,7 @@ use crate::{
 pub struct Upload {
     temp: TempPath,
     file: File,
+    writeback: Writeback,
     hasher: Hasher,
     missing: u64,
 }
@@ -34,7 +36,7 @@ impl Upload {
     pub fn new(store: &Store, size: u64) -> io::Result<Upload> {
         let temp = store.temp();
         let file = File::create_new(temp.path())?;
-        Ok(Upload { temp, file, hasher: Hasher::default(), missing: size })
+        Ok(Upload { temp, file, writeback: Writeback::default(), hasher: Hasher::default(), missing: size })
     }
 
     /// Appends the next bytes. Fails if the disk has no room for the rest.
@@ -44,7 +46,7 @@ impl Upload {
         }
         self.missing = self.missing.saturating_sub(bytes.len() as u64);
         self.hasher.write_all(bytes)?;
-        self.file.write_all(bytes)
+        self.writeback.write(&self.file, bytes)
     }
 
     /// Returns the number of bytes still to be received.
