@@ -11,3 +11,4 @@ mod loading;
 mod store;
 mod support;
 mod unpacking;
+mod writeback;
