@@ -79,7 +79,7 @@ impl IncomingBlob {
     ///
     /// # Errors
     /// Fails without writing if the bytes exceed the blob's size, or if the rest of the blob does not fit on
-    /// the disk.
+    /// the disk. If the disk reports an error, drop the blob; the next attempt then starts from the beginning.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
         let received = self.received.saturating_add(bytes.len() as u64);
         if received > self.size {
@@ -89,7 +89,12 @@ impl IncomingBlob {
             return Err(Error::io("write the blob", self.temp.path())(out_of_space(room)));
         }
         let written = self.writeback.write(&self.file, bytes).and_then(|()| self.hasher.write_all(bytes));
-        written.map_err(Error::io("write the blob", self.temp.path()))?;
+        if let Err(error) = written {
+            // Linux reports a failed flush only once, and keeps the lost pages in its cache. An attempt that
+            // resumed from this file would verify bytes that are not on the disk.
+            self.lasts = false;
+            return Err(Error::io("write the blob", self.temp.path())(error));
+        }
         self.received = received;
         Ok(())
     }
@@ -211,5 +216,29 @@ impl Store {
         self.adopt_blob(&mut incoming.temp, &incoming.file, &digest)?;
         lease.created(&digest);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_transfer_starts_over_after_a_failed_flush() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path()).unwrap();
+        let blob = ImageBlob { what: "layer", digest: Digest::of(b"never verified"), size: None };
+        let piece = vec![1; 5 << 20];
+        let size = 3 * piece.len() as u64;
+        let mut incoming = store.receive_blob(&blob, size).unwrap();
+        incoming.write(&piece).unwrap();
+
+        // Like a failing disk, this device accepts the write and then refuses to flush it.
+        incoming.file = OpenOptions::new().write(true).open("/dev/null").unwrap();
+        incoming.write(&piece).unwrap_err();
+        drop(incoming);
+
+        assert_eq!(store.receive_blob(&blob, size).unwrap().received(), 0);
     }
 }
