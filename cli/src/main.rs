@@ -16,6 +16,7 @@ fn main() -> ExitCode {
     if name.as_deref() == Some(OsStr::new(oci::supervisor::PATH)) {
         return oci::supervisor::main(env::args_os().skip(1));
     }
+    cli::nss::use_built_in_sources();
     match env::args_os().nth(1).as_deref().and_then(OsStr::to_str) {
         Some("shim") => oci::shim::main(env::args_os().skip(2)),
         Some(names::SUBCOMMAND) => names::main(env::args_os().skip(2)),

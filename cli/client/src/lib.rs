@@ -24,6 +24,7 @@ pub mod document;
 pub mod failure;
 mod input;
 pub mod jobfile;
+pub mod nss;
 mod os;
 pub mod output;
 mod prose;

@@ -15,6 +15,7 @@ mod http;
 mod identity;
 mod jobs;
 mod nodes;
+mod nss;
 mod observe;
 mod orphans;
 mod registry;
