@@ -155,7 +155,7 @@ fn schedules_make_copies_and_doctor_reports_a_store_that_is_full() {
     let mount = |args: &[&str]| {
         assert!(Command::new(args[0]).args(&args[1..]).arg(store.path()).status().unwrap().success())
     };
-    mount(&["mount", "-t", "tmpfs", "-o", "size=8m", "none"]);
+    mount(&["mount", "-t", "tmpfs", "-o", "size=2m", "none"]);
     set_directory(&node, store.path(), &password);
     ok(&node, "snapshot schedule @daily");
     assert!(node.covey(&["snapshot", "schedule", "@every 3s"]).status.success());
@@ -173,8 +173,8 @@ fn schedules_make_copies_and_doctor_reports_a_store_that_is_full() {
     ok(&node, "snapshot schedule never");
     assert!(ok(&node, "snapshot show --stored").contains("root") && !ids("snapshot ls").is_empty());
 
-    // It does not fit.
-    ok(&node, "exec db/0 -- /busybox dd if=/dev/urandom of=/data/.large bs=1M count=9");
+    // This file does not fit into the store. It is small, because a debug build backs up data slowly.
+    ok(&node, "exec db/0 -- /busybox dd if=/dev/urandom of=/data/.large bs=1M count=3");
     until("doctor says it", || {
         finding(&node, "backup").is_some_and(|it| it.contains("No space left") && it.contains("root/db/0"))
     });
