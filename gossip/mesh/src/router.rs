@@ -2,6 +2,7 @@
 //! clock for WireGuard's own timers.
 
 mod directory;
+mod fragments;
 mod gate;
 mod paths;
 #[cfg(test)]
@@ -26,6 +27,7 @@ use gotatun::{
 pub use self::paths::fuzz;
 use self::{
     directory::Directory,
+    fragments::{Fragmenter, SMALL_PACKET_BYTES},
     gate::Gate,
     paths::{Context, Paths, Received, Relayed, Route},
     tunnel::{Local, Transmit, Tunnel},
@@ -86,6 +88,7 @@ pub(crate) struct Router {
     local: Local,
     gate: Gate,
     paths: Paths,
+    fragmenter: Fragmenter,
     /// Only peers with recent traffic have a tunnel, because each takes about 20 KiB.
     tunnels: BTreeMap<PublicKey, Box<Tunnel>>,
     has_new_tunnel: bool,
@@ -104,6 +107,7 @@ impl Router {
             local: Local::new(key.clone(), gate.limiter()),
             gate,
             paths: Paths::new(key, seed, &directory, now),
+            fragmenter: Fragmenter::default(),
             directory,
             tunnels: BTreeMap::new(),
             has_new_tunnel: false,
@@ -148,12 +152,19 @@ impl Router {
 
     /// Handles a packet from the device. It is dropped unless a peer has its destination.
     pub(crate) fn send(&mut self, packet: &[u8], now: Instant, output: &mut impl Output) {
-        if let Some(peer) = Header::parse(packet).and_then(|header| self.directory.owner(header.destination))
-        {
-            self.with_tunnel(peer, now, output, |tunnel, local, output| {
-                tunnel.send(packet, local, now, output)
-            });
+        let Some(header) = Header::parse(packet) else { return };
+        let Some(peer) = self.directory.owner(header.destination) else { return };
+        let mut context = Context { directory: &self.directory, now, output };
+        if packet.len() <= SMALL_PACKET_BYTES || self.paths.check_size(peer, &mut context) {
+            return self.send_to(peer, packet, now, output);
         }
+        for fragment in self.fragmenter.split(&packet[..header.packet_bytes]).into_iter().flatten() {
+            self.send_to(peer, &fragment, now, output);
+        }
+    }
+
+    fn send_to(&mut self, peer: PublicKey, packet: &[u8], now: Instant, output: &mut impl Output) {
+        self.with_tunnel(peer, now, output, |tunnel, local, output| tunnel.send(packet, local, now, output));
     }
 
     /// Handles a datagram from the network.

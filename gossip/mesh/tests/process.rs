@@ -202,6 +202,29 @@ fn a_link_with_an_mtu_of_1280_carries_full_packets_over_both_ip_versions() {
 
 #[testing::needs(root, tools)]
 #[test]
+fn udp_and_tcp_cross_a_link_that_silently_drops_large_packets() {
+    let [one, two] = pair("0.0.0.0:7411", "192.0.2.N:7411", 1500);
+    // The sender still assumes 1500 bytes, and gets no ICMP message. A batch would bypass the receiver's limit.
+    two.enter();
+    ip("link set eth0 mtu 1228");
+    let receiver = UdpSocket::bind("10.20.2.1:0").unwrap();
+    receiver.set_read_timeout(Some(TIMEOUT)).unwrap();
+    one.enter();
+    ip("link set eth0 gso_max_segs 1");
+    let sender = UdpSocket::bind("10.20.1.1:0").unwrap();
+    // The kernel itself fragments the last two.
+    for bytes in [1252, 1200, 1253, 20_000] {
+        let sent: Vec<u8> = (0..251).cycle().take(bytes).collect();
+        sender.send_to(&sent, receiver.local_addr().unwrap()).unwrap();
+        let mut received = vec![0; 1 << 16];
+        let length = receiver.recv(&mut received).unwrap();
+        assert!(received[..length] == sent, "{bytes}");
+    }
+    Connection::open(&one, &two).transfer();
+}
+
+#[testing::needs(root, tools)]
+#[test]
 fn a_node_with_two_addresses_responds_from_the_one_that_was_contacted() {
     // Like a router, the first node drops packets from an address that it has not contacted.
     let firewall = "add table ip router; add chain ip router inbound { type filter hook input priority 0; }; \

@@ -30,9 +30,6 @@ const MAX_HANDSHAKES: usize = 16;
 const MAX_CONNECTIONS: usize = 2 * MAX_HANDSHAKES;
 /// By this time, a silent primary has given the connection up.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(2 * SILENCE_MS);
-/// With the mesh's headers, such a segment is no larger than the 1200 bytes that the agents' QUIC needs. A resync would
-/// never finish on a path that silently drops larger packets.
-const MAX_SEGMENT_BYTES: u32 = 1088;
 
 struct Shell {
     state: Mutex<State>,
@@ -70,7 +67,6 @@ pub(crate) fn listen(address: IpAddr) -> io::Result<TcpListener> {
     let address = SocketAddr::new(address, 0);
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     setsockopt(&socket, IpFreebind, &true)?;
-    socket.set_tcp_mss(MAX_SEGMENT_BYTES)?;
     socket.bind(&address.into())?;
     socket.listen(128)?;
     Ok(socket.into())
@@ -198,21 +194,5 @@ impl Controlled for Shell {
         // No request may follow, so the lock is held until the process exits.
         mem::forget(self.state.lock());
         self.disk.flush().or_else(|error| exit::now(&End::DiskError(error.to_string())))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    #[test]
-    fn both_ends_of_a_connection_send_small_segments() {
-        let listener = listen(IpAddr::from([127, 0, 0, 1])).unwrap();
-        let primary = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let (secondary, _) = listener.accept().unwrap();
-        for stream in [primary, secondary] {
-            assert!(Socket::from(stream).tcp_mss().unwrap() <= MAX_SEGMENT_BYTES);
-        }
     }
 }

@@ -6,6 +6,7 @@ mod contacts;
 mod fuzzing;
 mod link;
 mod probing;
+mod size_check;
 mod survey;
 #[cfg(test)]
 mod tests;

@@ -149,6 +149,8 @@ struct Network {
     cuts: BTreeSet<[u8; 2]>,
     /// Every datagram whose number is a multiple of this is lost.
     loss_period: usize,
+    /// Larger datagrams are dropped without notice.
+    max_datagram_bytes: usize,
     flights: Vec<Flight>,
     log: Vec<Flight>,
     now: Instant,
@@ -185,6 +187,7 @@ impl Network {
             homes,
             cuts,
             loss_period: usize::MAX,
+            max_datagram_bytes: usize::MAX,
             flights: Vec::new(),
             log: Vec::new(),
             now,
@@ -281,6 +284,7 @@ impl Network {
             let arrived: Vec<_> = self.flights.extract_if(.., |flight| flight.arrival <= self.now).collect();
             for flight in arrived {
                 if let Some(receiver) = self.receiver(&flight)
+                    && flight.sent.bytes.len() <= self.max_datagram_bytes
                     && !self.cuts.contains(&[flight.sender, receiver])
                 {
                     self.inject(receiver, flight.from, &flight.sent.bytes);

@@ -34,11 +34,6 @@ const SETTINGS: [(&str, &str); 2] = [
     ("/proc/sys/net/ipv4/ping_group_range", "0 2147483647"),
 ];
 
-/// Makes TCP fall back to smaller segments if a path silently drops the mesh's largest packets. Any outage looks like
-/// such a path, so the floor keeps the segments from shrinking further.
-const MTU_PROBING: [(&str, &str); 2] =
-    [("/proc/sys/net/ipv4/tcp_mtu_probing", "1"), ("/proc/sys/net/ipv4/tcp_mtu_probe_floor", "1024")];
-
 impl Namespace {
     /// Create a namespace.
     pub fn create() -> Result<Namespace, Error> {
@@ -130,8 +125,8 @@ impl NamespacePool {
 
 fn enter() -> io::Result<Namespace> {
     unshare(CloneFlags::CLONE_NEWNET)?;
-    for (path, value) in SETTINGS.into_iter().chain(MTU_PROBING) {
-        // Some sandboxes forbid this. The container then merely keeps the kernel's defaults.
+    for (path, value) in SETTINGS {
+        // Some sandboxes forbid this. The container then merely cannot use low ports or ping.
         if let Err(error) = fs::write(path, value) {
             tracing::debug!("cannot set {path} to {value} in a new network namespace: {error}");
         }
@@ -142,22 +137,4 @@ fn enter() -> io::Result<Namespace> {
     let fd = File::open(OWN_NAMESPACE)?;
     let inside = Socket::open(netlink_sys::protocols::NETLINK_ROUTE)?;
     Ok(Namespace { fd, inside })
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    #[testing::needs(root)]
-    #[test]
-    fn tcp_in_a_new_namespace_probes_for_the_mtu() {
-        let check = || {
-            for (path, value) in MTU_PROBING {
-                assert_eq!(fs::read_to_string(path)?.trim(), value);
-            }
-            Ok(())
-        };
-        within(&Namespace::create().unwrap().fd, check).unwrap();
-    }
 }

@@ -96,6 +96,14 @@ fn tasks_reach_each_other_on_all_ports_through_one_encrypted_port_of_their_nodes
     assert_eq!(cell.wait_running("h2", "server", 1, &hosts)[&0], server);
     exchange("with the next agent");
 
+    // The link drops large packets without telling their sender. A batch would bypass the receiver's limit.
+    cell.run_script("h1", "ip link set eth0 gso_max_segs 1");
+    cell.run_script("h2", "ip link set eth0 mtu 1280");
+    exchange(&SECRET.repeat(10_000));
+    for to in addresses {
+        exchange_datagrams(&cell, &client, &server, to);
+    }
+
     // A full packet of a task no longer fits into one packet of the link.
     for host in &hosts {
         cell.run_script(host, "ip link set eth0 mtu 1280");
@@ -188,7 +196,7 @@ fn exchange_datagrams(cell: &Cell, client: &Task, server: &Task, to: IpAddr) {
     };
     let deliver = |sender: &UdpSocket, receiver: &UdpSocket, target: SocketAddr| {
         cell.wait(&format!("a datagram arrives at {target}"), || {
-            sender.send_to(SECRET.as_bytes(), target).unwrap();
+            sender.send_to(SECRET.repeat(100).as_bytes(), target).unwrap();
             receiver.recv_from(&mut [0; 64]).map(|(_, source)| source).map_err(|why| why.to_string())
         })
     };

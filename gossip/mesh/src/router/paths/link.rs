@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::wire::Challenge;
+use super::{size_check::SizeCheck, wire::Challenge};
 use crate::{
     keys::PublicKey,
     peers::Peer,
@@ -113,6 +113,7 @@ pub(super) struct Link {
     pub(super) observed: Option<SocketAddr>,
     /// The number of rounds of probes.
     pub(super) rounds: usize,
+    pub(super) size_check: SizeCheck,
     records: BTreeMap<Route, Record>,
     held: VecDeque<Held>,
     /// Until when the link is probed, and until when that is for this node's own traffic.
@@ -134,6 +135,7 @@ impl Link {
             relays: Vec::new(),
             observed: None,
             rounds: 0,
+            size_check: SizeCheck::new(route, now),
             records: BTreeMap::new(),
             held: VecDeque::new(),
             active_until: now,

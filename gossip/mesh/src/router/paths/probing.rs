@@ -103,16 +103,20 @@ impl Paths {
     }
 
     fn sign(&mut self, peer: PublicKey, body: Body) -> Vec<u8> {
-        let contact = self.contacts.of(peer);
+        let probe = self.encode(peer, body);
+        self.contacts.of(peer).sign(probe)
+    }
+
+    pub(super) fn encode(&mut self, peer: PublicKey, body: Body) -> Vec<u8> {
         let probe = Probe {
             sender: self.me.id(),
             recipient: peer.id(),
-            serial: contact.next_serial(),
+            serial: self.contacts.of(peer).next_serial(),
             openness: self.survey.openness,
             relays: self.survey.relays.iter().map(PublicKey::id).collect(),
             body,
         };
-        contact.sign(probe.encode())
+        probe.encode()
     }
 
     pub(super) fn receive_probe(
@@ -203,6 +207,7 @@ impl Paths {
         let now = context.now;
         let body = &response.body;
         let Some(link) = self.links.get_mut(&peer) else { return };
+        link.size_check.response_received(body.challenge);
         let Some(round_trip) = link.response_received(body.challenge, from, now) else { return };
         let Route::Direct(source) = from else {
             self.open_router(peer, &body.punch, context);

@@ -88,7 +88,7 @@ pub(super) struct Body {
     pub(super) punch: Vec<SocketAddr>,
 }
 
-/// All probes have the same size. An authentication tag follows each.
+/// All probes have the same size, unless a request is padded. An authentication tag follows each.
 pub(super) struct Probe {
     pub(super) sender: KeyId,
     pub(super) recipient: KeyId,

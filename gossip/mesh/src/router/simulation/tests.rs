@@ -5,7 +5,7 @@ use super::{
     Site::{DualStack, Home, OnlyIpv6, Open},
     *,
 };
-use crate::{peers::Reach, status::Rejected};
+use crate::{peers::Reach, router::fragments::SMALL_PACKET_BYTES, status::Rejected};
 
 #[test]
 fn nodes_in_a_lan_publish_nothing_and_fall_silent() {
@@ -213,4 +213,47 @@ fn a_relay_refuses_strangers_spoofers_and_removed_nodes() {
     assert_eq!(network.inject(0, flight.from, &envelope), 0);
     assert_eq!(network.status(0).rejected.not_relayed, 5);
     assert!(network.status(0).active.is_empty(), "a relay needs no session");
+}
+
+/// Sends a packet from node 1 to node 2 each 500 ms, and returns in how many pieces each one arrives.
+fn pieces<const COUNT: usize>(network: &mut Network, bytes: usize) -> [usize; COUNT] {
+    let mut large = packet(1, 2);
+    large.resize(bytes, 0);
+    large[2..4].copy_from_slice(&(bytes as u16).to_be_bytes());
+    std::array::from_fn(|_| {
+        let sender = network.nodes.get_mut(&1).unwrap();
+        sender.router.send(&large, network.now, &mut sender.output);
+        network.run(500);
+        mem::take(&mut network.node(2).output.delivered).len()
+    })
+}
+
+#[test]
+fn large_packets_are_split_only_while_the_path_may_drop_them() {
+    // In the second network, the path includes a relay.
+    for sites in [[Open; 3], [Open, Home(1, Random), Home(2, Random)]] {
+        let mut network = Network::settled(&sites);
+        network.max_datagram_bytes = 1200;
+        assert_eq!(pieces(&mut network, 1280), [2; 8]);
+        assert_eq!(pieces(&mut network, SMALL_PACKET_BYTES), [1]);
+
+        network.max_datagram_bytes = usize::MAX;
+        assert_eq!(pieces(&mut network, 1280), [2, 1, 1, 1, 1, 1]);
+
+        let is_data = |flight: &&Flight| !flight.sent.bytes.windows(64).any(|part| part == [0; 64]);
+        let largest = network.log.iter().filter(is_data).map(|flight| flight.sent.bytes.len()).max().unwrap();
+        network.max_datagram_bytes = largest - 1;
+        assert_eq!(pieces(&mut network, 1280), [0, 0, 0, 2, 2]);
+    }
+}
+
+#[test]
+fn a_new_route_must_prove_again_that_it_carries_large_packets() {
+    let mut network = Network::settled(&[Open; 3]);
+    network.talk(1, 2, 1_000);
+    assert_eq!(pieces(&mut network, 1280), [2, 1]);
+    network.cuts.insert([1, 2]);
+    network.talk(1, 2, 3_000);
+    assert_eq!(network.relay(1, 2), Some(0));
+    assert_eq!(pieces(&mut network, 1280), [2, 1]);
 }
