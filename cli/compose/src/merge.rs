@@ -71,7 +71,7 @@ pub(crate) fn merge(key: &str, earlier: &mut Node, later: Node) {
             }
         }
         (_, Data::Null) if !overrides && !REPLACED.contains(&key) => {}
-        (_, data) => *earlier = Node { data, at: later.at, tag: None },
+        (_, data) => *earlier = Node { data, tag: None, ..later },
     }
 }
 

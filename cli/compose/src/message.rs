@@ -51,18 +51,23 @@ impl Place {
         Err(self.says(text).hint(hint))
     }
 
-    /// Resolves a path written at this location, removing `.` and, where possible, `..`.
+    /// Resolves a path written at this location.
     pub(crate) fn resolve(&self, path: &str) -> PathBuf {
-        let mut clean = PathBuf::new();
-        for part in self.source.base.join(path).components() {
-            match part {
-                Component::CurDir => {}
-                Component::ParentDir if clean.file_name().is_some() => _ = clean.pop(),
-                other => clean.push(other),
-            }
-        }
-        if clean == Path::new("") { ".".into() } else { clean }
+        clean_path(&self.source.base.join(path))
     }
+}
+
+/// Removes `.` and, where possible, `..` from a path.
+pub(crate) fn clean_path(path: &Path) -> PathBuf {
+    let mut clean = PathBuf::new();
+    for part in path.components() {
+        match part {
+            Component::CurDir => {}
+            Component::ParentDir if clean.file_name().is_some() => _ = clean.pop(),
+            other => clean.push(other),
+        }
+    }
+    if clean == Path::new("") { ".".into() } else { clean }
 }
 
 impl Message {

@@ -25,6 +25,8 @@ pub(crate) struct Variables {
     pub(crate) warnings: Vec<Message>,
     /// Whether the file was pasted, so that no variable can be set.
     pub(crate) is_pasted: bool,
+    /// [`Node::pwd_bytes`] for `PWD` itself, and for the variables that environment files derive from it.
+    pwd_bytes: BTreeMap<String, usize>,
     unset: BTreeSet<String>,
     filled_bytes: usize,
 }
@@ -32,23 +34,44 @@ pub(crate) struct Variables {
 /// Fallback variables. They apply to names that `Variables` lacks or has only a default for.
 type More = BTreeMap<String, String>;
 
+/// A text after substitution.
+#[derive(Default)]
+struct Expanded {
+    text: String,
+    /// See [`Node::pwd_bytes`].
+    pwd_bytes: Option<usize>,
+}
+
+impl From<String> for Expanded {
+    fn from(text: String) -> Expanded {
+        Expanded { text, pwd_bytes: None }
+    }
+}
+
 impl Variables {
     pub(crate) fn new(values: BTreeMap<String, String>) -> Variables {
-        Variables { values, ..Variables::default() }
+        let pwd_bytes = values.get("PWD").map(|path| ("PWD".to_owned(), path.len())).into_iter().collect();
+        Variables { values, pwd_bytes, ..Variables::default() }
     }
 
     /// Substitutes variables in all values of a tree.
     pub(crate) fn fill(&mut self, node: &mut Node) -> Result {
         match &mut node.data {
             Data::Null => Ok(()),
-            Data::Text(text) => self.expand(text, &node.at, &More::new(), 0).map(|filled| *text = filled),
+            Data::Text(text) => {
+                let expanded = self.expand(text, &node.at, &More::new(), 0)?;
+                *text = expanded.text;
+                node.pwd_bytes = expanded.pwd_bytes;
+                Ok(())
+            }
             Data::List(items) => items.iter_mut().try_for_each(|item| self.fill(item)),
             Data::Map(entries) => entries.iter_mut().try_for_each(|(_, value)| self.fill(value)),
         }
     }
 
-    fn expand(&mut self, text: &str, at: &Place, more: &More, depth: usize) -> Result<String> {
+    fn expand(&mut self, text: &str, at: &Place, more: &More, depth: usize) -> Result<Expanded> {
         let mut out = String::new();
+        let mut pwd_bytes = None;
         let mut rest = text;
         while let Some((before, after)) = rest.split_once('$') {
             out.push_str(before);
@@ -67,18 +90,21 @@ impl Variables {
             let inside =
                 inside.strip_prefix('{').and_then(|inside| inside.strip_suffix('}')).unwrap_or(inside);
             let value = self.value(inside, at, more, depth)?;
-            self.filled_bytes += value.len();
+            self.filled_bytes += value.text.len();
             if self.filled_bytes > MAX_FILLED_BYTES {
                 return Err(at.says(format!("the variables add more than {} MiB", MAX_FILLED_BYTES >> 20)));
             }
-            out.push_str(&value);
+            if out.is_empty() {
+                pwd_bytes = value.pwd_bytes;
+            }
+            out.push_str(&value.text);
             rest = tail;
         }
-        Ok(out + rest)
+        Ok(Expanded { text: out + rest, pwd_bytes })
     }
 
     /// Evaluates one reference. `inside` is the text between the braces, such as `NAME` or `NAME:-DEFAULT`.
-    fn value(&mut self, inside: &str, at: &Place, more: &More, depth: usize) -> Result<String> {
+    fn value(&mut self, inside: &str, at: &Place, more: &More, depth: usize) -> Result<Expanded> {
         let (name, operation) = inside.split_at(name_length(inside));
         let outer = self.values.get(name);
         let own = more.get(name);
@@ -87,6 +113,7 @@ impl Variables {
             Some(rest) => (value.filter(|value| !value.is_empty()), rest),
             None => (value, operation),
         };
+        let value = value.map(|text| Expanded { text, pwd_bytes: self.pwd_bytes.get(name).copied() });
         let way = match self.is_pasted {
             true => "a pasted file has no environment: write the value itself, or $$ for a dollar",
             false => "set it in the environment, or in the file .env",
@@ -101,14 +128,14 @@ impl Variables {
                 if self.unset.insert(name.to_owned()) {
                     self.warnings.push(at.says(format!("the variable {name} is not set, so it is empty")));
                 }
-                Ok(String::new())
+                Ok(Expanded::default())
             }
             (None, Some(value)) if operation.is_empty() => Ok(value),
             (Some(("-" | "?", _)), Some(value)) => Ok(value),
             (Some(("-", other)), None) | (Some(("+", other)), Some(_)) => {
                 self.expand(other, at, more, depth + 1)
             }
-            (Some(("+", _)), None) => Ok(String::new()),
+            (Some(("+", _)), None) => Ok(Expanded::default()),
             (Some(("?", "")), None) => at.refuse(format!("the variable {name} is required"), way),
             (Some(("?", why)), None) => at.refuse(format!("the variable {name} is required: {why}"), way),
             _ => Err(invalid()),
@@ -141,15 +168,15 @@ impl Variables {
                 _ if name.is_empty() || name.contains(char::is_whitespace) => {
                     return Err(at.says("this line must be NAME=value"));
                 }
-                None => self.values.get(name).cloned(),
-                Some(value) if raw => Some(value.to_owned()),
+                None => self.values.get(name).cloned().map(Expanded::from),
+                Some(value) if raw => Some(value.to_owned().into()),
                 Some(value) if value.starts_with(['"', '\'']) => {
                     let opening = line.len() - value.len();
                     let (text, length) =
                         unquote(&rest[opening..]).ok_or_else(|| at.says("a quote is not closed"))?;
                     end = opening + length;
                     end += rest[end..].find('\n').unwrap_or(rest.len() - end);
-                    Some(if value.starts_with('"') { self.expand(&text, &at, all, 0)? } else { text })
+                    Some(if value.starts_with('"') { self.expand(&text, &at, all, 0)? } else { text.into() })
                 }
                 Some(value) => {
                     let is_comment =
@@ -159,7 +186,13 @@ impl Variables {
                 }
             };
             if let Some(value) = value {
-                all.insert(name.to_owned(), value);
+                match value.pwd_bytes {
+                    // The value that is already set takes precedence.
+                    _ if self.values.contains_key(name) => None,
+                    Some(bytes) => self.pwd_bytes.insert(name.to_owned(), bytes),
+                    None => self.pwd_bytes.remove(name),
+                };
+                all.insert(name.to_owned(), value.text);
                 names.push(name.to_owned());
             }
             rest = rest[end..].trim_start();

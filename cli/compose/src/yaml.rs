@@ -20,6 +20,8 @@ pub(crate) struct Node {
     pub(crate) at: Place,
     /// The YAML tag, such as `!reset`.
     pub(crate) tag: Option<String>,
+    /// If the text begins with the substituted value of `$PWD`, the length of that value in bytes.
+    pub(crate) pwd_bytes: Option<usize>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -112,7 +114,7 @@ fn node(source: &Arc<Source>, raw: Located) -> Node {
             Data::Map(entries)
         }
     };
-    Node { data, at: place(&raw.defined), tag }
+    Node { data, at: place(&raw.defined), tag, pwd_bytes: None }
 }
 
 impl<'de> Deserialize<'de> for Raw {
@@ -164,7 +166,7 @@ impl<'de> Visitor<'de> for RawVisitor {
 impl Node {
     /// Returns a node with different data at the same location.
     pub(crate) fn with(&self, data: Data) -> Node {
-        Node { data, at: self.at.clone(), tag: None }
+        Node { data, at: self.at.clone(), ..Node::default() }
     }
 
     pub(crate) fn is_null(&self) -> bool {

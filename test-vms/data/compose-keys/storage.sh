@@ -13,6 +13,8 @@ observe 'volumes[].source volumes[].target' inside app 'touch /data/file /create
 observe 'volumes[].volume.subpath' inside app 'touch /part/inner && test -e /data/part/inner'
 observe 'volumes[].read_only' inside app 'touch /view/file 2>&1 | grep Read-only'
 observe 'volumes[].bind.create_host_path' test -e /srv/created/file
+echo edited > text
+observe 'volumes[].source' inside app 'grep stored /sent'
 observe '/volumes.*.driver_opts' inside app 'grep node /bound/file'
 observe 'secrets[].source secrets[].target /secrets.*.file' inside app 'grep stored /run/secrets/renamed'
 observe 'secrets[].uid secrets[].gid secrets[].mode' inside app 'stat -Lc %u:%g:%a /run/secrets/renamed | grep -x 1:2:440'

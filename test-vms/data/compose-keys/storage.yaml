@@ -12,6 +12,7 @@ services:
       - { type: tmpfs, target: /long, tmpfs: { size: 2m } }
       - { type: volume, source: data, target: /part, volume: { subpath: part } }
       - bound:/bound
+      - ${BASE:-$PWD}/text:/sent
     secrets: [{ source: stored, target: renamed, uid: "1", gid: "2", mode: 0440 }, variable, named, legacy]
     configs: [{ source: stored, target: /renamed, uid: "3", gid: "4", mode: 0640 }, variable, inline]
 volumes:

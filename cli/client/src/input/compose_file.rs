@@ -234,13 +234,16 @@ fn input(request: &Request<'_>, purpose: Purpose) -> Result<(Input, PathBuf), Fa
     let directory = absolute.parent().unwrap_or(&absolute).canonicalize().map_err(unreadable)?;
     let variables =
         env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+    // `sudo` removes the variable, which would turn `$PWD/data` into the node's `/data`.
+    let working_directory = env::current_dir().ok().filter(|_| cfg!(unix));
+    let default_pwd = working_directory.map(|path| ("PWD".to_owned(), path.to_string_lossy().into_owned()));
     let input = Input {
         files: request.files.iter().map(PathBuf::from).collect(),
         directory: directory.file_name().unwrap_or_default().to_string_lossy().into_owned(),
         stack: request.options.stack.clone(),
         profiles: request.options.profile.clone(),
         env_files: request.options.env_file.clone(),
-        variables: variables.collect(),
+        variables: default_pwd.into_iter().chain(variables).collect(),
         converts_traefik_labels: purpose == Purpose::Convert,
     };
     Ok((input, directory.join(absolute.file_name().unwrap_or_default())))

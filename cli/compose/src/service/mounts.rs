@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::{Project, Service, devices, docker_socket, nfs};
 use crate::{
-    message::{Place, Result},
+    message::{Place, Result, clean_path},
     units::{self, label, show_size},
     yaml::Node,
 };
@@ -31,6 +31,8 @@ struct Mount<'a> {
     source: Option<&'a str>,
     target: &'a str,
     is_path: bool,
+    /// Where the source is on the client, unless it is a volume or a path of the node.
+    client_path: Option<PathBuf>,
     read_only: bool,
     /// The part of a named volume that is mounted.
     subpath: Option<&'a str>,
@@ -50,6 +52,10 @@ impl<'a> Mount<'a> {
                 source,
                 target,
                 is_path,
+                client_path: item
+                    .get("source")
+                    .filter(|_| is_path)
+                    .and_then(|node| client_path(source?, node)),
                 read_only: item.flag_of("read_only")? == Some(true),
                 subpath: subpath.filter(|path| !path.is_empty()),
                 at,
@@ -69,6 +75,7 @@ impl<'a> Mount<'a> {
             source,
             target,
             is_path,
+            client_path: source.filter(|_| is_path).and_then(|path| client_path(path, item)),
             read_only: options.split(',').any(|option| option == "ro"),
             subpath: None,
             at,
@@ -83,7 +90,7 @@ impl<'a> Mount<'a> {
             project.note_unknown_keys("volumes.volume", options, &["subpath"])?;
         }
         let Some(options) = item.get("bind") else { return Ok(()) };
-        let is_created = !self.read_only || self.beside().is_some();
+        let is_created = !self.read_only || self.client_path.is_some();
         if options.flag_of("create_host_path")?.is_some_and(|wanted| wanted != is_created) {
             let reason = "covey creates a missing directory, unless it is a read-only path of the node";
             project.note(&options.at, format!("`create_host_path` has no effect here: {reason}"));
@@ -91,30 +98,56 @@ impl<'a> Mount<'a> {
         project.note_unknown_keys("volumes.bind", options, &["create_host_path"])
     }
 
-    /// Returns the source's path on the client, if the source is a relative path.
-    fn beside(&self) -> Option<PathBuf> {
-        self.source
-            .filter(|source| self.is_path && !source.starts_with(['/', '~']))
-            .map(|path| self.at.resolve(path))
+    /// Returns the bind mount that results if this mount's volume has these `driver_opts`.
+    fn through_driver(&self, options: &'a Node) -> Result<Option<Mount<'a>>> {
+        let flags = driver_flags(options)?;
+        let is_bind = flags.contains(&"bind") || flags.contains(&"rbind");
+        let Some(device) = options.get("device").filter(|_| is_bind) else { return Ok(None) };
+        let path = device.text()?;
+        if path.is_empty() {
+            return device.at.refuse("the `device` of this bind is empty", "is a variable not set?");
+        }
+        Ok(Some(Mount {
+            source: Some(path),
+            is_path: true,
+            client_path: client_path(path, device),
+            read_only: self.read_only || flags.contains(&"ro"),
+            ..*self
+        }))
     }
 }
 
-/// Returns the relative paths that any service mounts as writable.
+/// Returns where `path`, with which the text of `node` begins, is on the client. Returns `None` for a path of the node.
+///
+/// Docker treats `$PWD/data` like `./data`, so both refer to the client.
+fn client_path(path: &str, node: &Node) -> Option<PathBuf> {
+    match node.pwd_bytes.and_then(|bytes| path.get(bytes..)) {
+        Some(rest) if rest.is_empty() || rest.starts_with('/') => {
+            Some(clean_path(Path::new(rest.trim_start_matches('/'))))
+        }
+        _ if path.starts_with(['/', '~']) => None,
+        _ => Some(node.at.resolve(path)),
+    }
+}
+
+/// Returns the mount options in `driver_opts`.
+fn driver_flags(options: &Node) -> Result<Vec<&str>> {
+    Ok(options.text_of("o")?.unwrap_or_default().split(',').map(str::trim).collect())
+}
+
+/// Returns the client's paths that any service mounts as writable.
 fn written_paths(top: &Node) -> Vec<PathBuf> {
+    let written_path = |item| {
+        let mut mount = Mount::read(item).ok()?;
+        if !mount.is_path {
+            let options = top.get("volumes")?.get(mount.source?)?.get("driver_opts")?;
+            mount = mount.through_driver(options).ok()??;
+        }
+        mount.client_path.filter(|_| !mount.read_only)
+    };
     let services = top.get("services").and_then(|all| all.entries().ok()).into_iter().flatten();
     let items = services.flat_map(|(_, service)| service.items_of("volumes").unwrap_or_default());
-    items.filter_map(|item| Mount::read(item).ok().filter(|mount| !mount.read_only)?.beside()).collect()
-}
-
-/// Warns about a source such as `$PWD/data`. Docker treats it like `./data`, but a node may not have these files.
-fn note_unsent_files(path: &str, at: &Place, project: &mut Project<'_>) {
-    let directory = project.variables.values.get("PWD").map(Path::new);
-    let is_inside = directory.is_some_and(|it| it.parent().is_some() && Path::new(path).starts_with(it));
-    if is_inside && project.disk.is_directory(Path::new(path)).is_some() {
-        let note = at
-            .says(format!("your files in {path} are not sent, because an absolute path refers to the node"));
-        project.notes.push(note.hint("to send them, write a relative path that starts with `./`"));
-    }
+    items.filter_map(written_path).collect()
 }
 
 /// Converts `text` to a valid covey volume name. A long name is truncated at the front.
@@ -173,11 +206,15 @@ impl Service<'_> {
                     .refuse(format!("covey cannot mount the type {other}"), "use bind, volume or tmpfs");
             }
         }
-        match (mount.source, mount.beside()) {
-            (_, Some(path)) => self.beside(&mount, &path, project),
-            (Some(path), None) if mount.is_path => self.mount_host_path(&mount, path, project),
-            (Some(name), None) => self.named(&mount, name, project),
-            (None, None) => self.anonymous(&mount, mount.target),
+        self.mount_source(&mount, project)
+    }
+
+    fn mount_source(&mut self, mount: &Mount<'_>, project: &mut Project<'_>) -> Result {
+        match (mount.source, &mount.client_path) {
+            (_, Some(path)) => self.mount_client_path(mount, path, project),
+            (Some(path), None) if mount.is_path => self.mount_host_path(mount, path, project),
+            (Some(name), None) => self.named(mount, name, project),
+            (None, None) => self.anonymous(mount, mount.target),
         }
     }
 
@@ -258,20 +295,14 @@ impl Service<'_> {
                 let hint = "`size`, `copies` and `on_node_loss` are only for volumes that covey stores";
                 return keys.at.refuse("a volume with `driver_opts` cannot have `x-covey`", hint);
             }
-            let flags: Vec<&str> =
-                options.text_of("o")?.unwrap_or_default().split(',').map(str::trim).collect();
-            let is_bind = flags.contains(&"bind") || flags.contains(&"rbind");
+            if let Some(bind) = mount.through_driver(options)? {
+                return self.mount_source(&bind, project);
+            }
             return match options.text_of("device")? {
-                Some(path) if is_bind && path.starts_with(['/', '~']) => {
-                    let read_only = mount.read_only || flags.contains(&"ro");
-                    self.mount_host_path(&Mount { read_only, ..*mount }, path, project)
-                }
-                Some(path) if is_bind => options.at.refuse(
-                    format!("the `device` of a bind must be an absolute path of the node, not `{path}`"),
-                    "to send a directory from this machine, mount it in the service: ./DIRECTORY:TARGET",
-                ),
                 Some("tmpfs") => {
-                    let size = flags.iter().find_map(|flag| units::bytes(flag.strip_prefix("size=")?));
+                    let size = driver_flags(options)?
+                        .iter()
+                        .find_map(|flag| units::bytes(flag.strip_prefix("size=")?));
                     self.mount_tmpfs(mount.target, size, mount.at);
                     Ok(())
                 }
@@ -365,7 +396,6 @@ impl Service<'_> {
         let text = if ON_EVERY_NODE.iter().any(|usual| Path::new(&path).starts_with(usual)) {
             format!("{path} is mounted read-only from the task's node")
         } else {
-            note_unsent_files(&path, mount.at, project);
             volume["stay"] = true.into();
             if !mount.read_only {
                 volume["write"] = true.into();
@@ -380,8 +410,8 @@ impl Service<'_> {
         Ok(())
     }
 
-    /// Mounts a path relative to the Compose file.
-    fn beside(&mut self, mount: &Mount<'_>, path: &Path, project: &mut Project<'_>) -> Result {
+    /// Mounts a copy of a file or directory of the client.
+    fn mount_client_path(&mut self, mount: &Mount<'_>, path: &Path, project: &mut Project<'_>) -> Result {
         let source = mount.source.unwrap_or_default();
         let at = mount.at;
         if project.disk.is_pasted() {

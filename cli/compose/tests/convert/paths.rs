@@ -60,15 +60,42 @@ fn a_new_service_joins_the_one_that_has_the_files() {
     assert!(error.contains("covey volume rm JOB/0/host-paths"), "{error}");
 }
 
+/// The task of a service with this mount, converted in the directory `/home/shop`.
+fn task_with(mount: &str) -> serde_json::Value {
+    let volumes = "volumes: { bound: { driver_opts: { o: bind, device: $PWD/data } }, \
+                   near: { driver_opts: { o: bind, device: ./data } } }";
+    let text = crate::one(&format!("volumes: [{mount}]")) + volumes;
+    let files = [
+        ("c.yaml", text.as_str()),
+        (".env", "HERE=$PWD\nDATA=$HERE/data\nFIXED=/home/shop"),
+        ("data/a", "1"),
+    ];
+    let stack = with(&files, &Facts::default(), |input| {
+        input.variables.insert("PWD".into(), "/home/shop".into());
+    });
+    job(&stack.unwrap(), "shop-a")["task"].clone()
+}
+
 #[test]
-fn an_absolute_path_into_the_working_directory_gets_a_warning() {
-    for (source, warns) in [("${BASE:-$PWD}/data", true), ("$PWD/new", false), ("/srv/app", false)] {
-        let text = crate::one(&format!("volumes: ['{source}:/data']"));
-        let files = [("c.yaml", text.as_str()), ("/home/shop/data/a", ""), ("/srv/app/a", "")];
-        let stack = with(&files, &Facts::default(), |input| {
-            input.variables.insert("PWD".into(), "/home/shop".into());
-        });
-        assert_eq!(crate::notes(&stack.unwrap()).contains("are not sent"), warns, "{source}");
+fn a_path_under_pwd_is_sent_like_a_relative_path() {
+    for (mount, relative) in [
+        ("'${BASE:-$PWD}/data:/d'", "'./data:/d'"),
+        ("'$DATA:/d'", "'./data:/d'"),
+        ("'$PWD/new/../data/a:/d'", "'./data/a:/d'"),
+        ("'$PWD/new:/d'", "'./new:/d'"),
+        ("{ type: bind, source: $PWD/data, target: /d, read_only: true }", "'./data:/d:ro'"),
+        ("'bound:/d', 'bound:/e:ro'", "'./data:/d', './data:/e:ro'"),
+        ("'near:/d'", "'./data:/d'"),
+    ] {
+        assert_eq!(task_with(mount), task_with(relative), "{mount}");
+    }
+}
+
+/// Otherwise, a service would get other data depending on where its user runs `covey up`.
+#[test]
+fn an_absolute_path_that_happens_to_be_in_the_working_directory_refers_to_the_node() {
+    for mount in ["'/home/shop/data:/d'", "'${FIXED:-$PWD}/data:/d'", "'/home/shop/data:$PWD'"] {
+        assert_eq!(task_with(mount)["volumes"][0]["host"], "/home/shop/data", "{mount}");
     }
 }
 
