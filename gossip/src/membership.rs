@@ -26,7 +26,7 @@ use std::{collections::BTreeMap, mem, net::SocketAddr, time::Duration};
 use foca::{
     AccumulatingRuntime, Foca, Message, NoCustomBroadcast, OwnedNotification, PostcardCodec, State, Timer,
 };
-use model::{fnv::fnv1a, ids::NodeId};
+use model::{ids::NodeId, util::fnv::fnv1a};
 use rand_chacha::{
     ChaCha8Rng,
     rand_core::{Rng, SeedableRng},

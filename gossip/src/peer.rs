@@ -2,7 +2,7 @@
 
 use std::{fmt, net::SocketAddr};
 
-use model::{ids::NodeId, shared_map::SharedMap};
+use model::{ids::NodeId, util::shared_map::SharedMap};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -3,7 +3,7 @@
 
 use std::{fmt, str::FromStr};
 
-use model::{ids::CellId, text::hex};
+use model::{ids::CellId, util::text::hex};
 use ring::digest::{SHA256, digest};
 
 /// A join token.

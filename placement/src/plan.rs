@@ -8,13 +8,11 @@
 mod allocs;
 mod budgets;
 mod choose;
+mod constraints;
 mod copies;
-mod dependencies;
 mod directory;
 mod disruption;
 mod freeze;
-mod max_per;
-mod mirrors;
 mod missing;
 pub(crate) mod moves;
 mod pending;
@@ -22,12 +20,9 @@ mod planner;
 mod preempt;
 mod request;
 mod settle;
-mod sidecars;
-mod strict;
 pub mod system;
 mod unknown;
 pub(crate) mod updates;
-mod volumes;
 
 use alloc::{collections::BTreeMap, string::String, sync::Arc, vec::Vec};
 

@@ -16,10 +16,9 @@ use model::{
     error::{ErrorCode, Refusal},
     ids::{NodeId, TaskKey},
     node::{Allocations, NodeInfo, PredictedUsage},
-    open_enum::OpenEnum,
     resources::Resources,
     task::Report,
-    text::truncate,
+    util::{open_enum::OpenEnum, text::truncate},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -25,7 +25,7 @@ pub mod volumes;
 pub mod whatif;
 pub mod why;
 
-pub use model::open_enum::OpenEnum;
+pub use model::util::open_enum::OpenEnum;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -6,7 +6,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use model::text::hex;
+pub use model::util::text::hex;
 
 /// A secret. Its debug output hides the value, since that gets into logs.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -15,7 +15,7 @@ use agent_member::{
 };
 use agent_node::observe::metrics::{load::LoadSampler, task_metrics::Scraper};
 use model::error::Refusal;
-use wire::monitoring::{MonitoringRequest, MonitoringResponse};
+use wire::observe::monitoring::{MonitoringRequest, MonitoringResponse};
 
 use self::evaluate::HandOver;
 use crate::survey::Surveyor;

@@ -14,7 +14,7 @@ pub fn find_node(ledger: &Ledger, text: &str) -> Result<NodeId, Refusal> {
         return Ok(id);
     }
     let names: Vec<&str> = ledger.roster.values().map(|member| member.name.as_str()).collect();
-    let hint = match model::text::nearest(&text.to_lowercase(), &names) {
+    let hint = match model::util::text::nearest(&text.to_lowercase(), &names) {
         Some(name) => format!("did you mean {name}? `covey node ls` lists all nodes"),
         None => "`covey node ls` lists all nodes".to_owned(),
     };

@@ -13,7 +13,7 @@ use model::ids::NodeId;
 use tokio::time::{Instant, sleep_until, timeout};
 use wire::{
     load::{LoadQuery, NodeLoad},
-    monitoring::{MonitoringRequest, MonitoringResponse},
+    observe::monitoring::{MonitoringRequest, MonitoringResponse},
     peer_request::{PeerRequest, PeerResponse},
 };
 

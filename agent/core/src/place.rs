@@ -10,7 +10,6 @@
 //!   events only between the two.
 //! - `node_liveness` combines the roster with membership.
 
-pub(crate) mod allocatable;
 mod brake;
 mod freeze;
 mod instruct;
@@ -18,21 +17,18 @@ mod jobs;
 mod leaderless;
 pub mod lease;
 mod link;
-mod mirrors;
 pub mod node_liveness;
 mod node_times;
 mod preview;
-mod profiles;
 mod rebalance;
-mod scaling;
+pub(crate) mod resources;
 mod schedules;
 mod services;
 mod session;
-mod sizing;
 pub(crate) mod status;
+mod storage;
 mod strict;
 mod timeouts;
-mod volumes;
 mod workers;
 
 use std::{
@@ -63,8 +59,8 @@ pub(crate) use self::status::update_status::needs_approval;
 pub use estimate::count::INTERVAL_MS as LOAD_INTERVAL_MS;
 pub use leaderless::self_report;
 pub use link::{MAX_OPENING_SESSIONS, MIN_SUSPICION_MS};
-pub use mirrors::mirror_events;
 pub use preview::preview_jobs;
+pub use storage::mirrors::mirror_events;
 
 /// The inputs of the placer.
 #[derive(Debug, Clone, PartialEq)]
@@ -190,10 +186,10 @@ struct Active {
     /// applied.
     last_unwanted: BTreeSet<TaskKey>,
     /// The usage profiles of jobs, merged from the nodes' reports. They are kept only in memory.
-    profiles: BTreeMap<JobKey, profiles::MergedProfile>,
-    sizes: sizing::SizeReviews,
+    profiles: BTreeMap<JobKey, resources::profiles::MergedProfile>,
+    sizes: resources::sizing::SizeReviews,
     /// The services whose count follows their load.
-    autoscaled: BTreeMap<JobKey, scaling::Autoscaled>,
+    autoscaled: BTreeMap<JobKey, resources::scaling::Autoscaled>,
     services: services::Sharing,
     timers: schedules::Timers,
     /// Completions that were proposed and are not yet applied.
@@ -207,8 +203,8 @@ struct Active {
     losses: brake::Losses,
     returns: rebalance::Returns,
     singletons: strict::Singletons,
-    volumes: volumes::VolumeBookkeeping,
-    mirrors: mirrors::MirrorBookkeeping,
+    volumes: storage::volumes::VolumeBookkeeping,
+    mirrors: storage::mirrors::MirrorBookkeeping,
     workers: workers::Workers,
     /// The actions of the events that are being handled.
     out: Vec<PlacerAction>,

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-pub(crate) use model::text::counted;
+pub(crate) use model::util::text::counted;
 
 /// The end of the year 9999. RFC 3339 has no later times.
 const MAX_WALL_MS: u64 = 253_402_300_799_999;

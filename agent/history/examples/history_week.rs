@@ -14,7 +14,7 @@ use api::{
 };
 use history::{Directory, sampler::Sampler};
 use model::{ids::NodeId, job::Band};
-use wire::history::{Figures, Measured, Query, Subject};
+use wire::observe::history::{Figures, Measured, Query, Subject};
 
 const TASKS: u32 = 50;
 const START_S: u64 = 1_777_852_800;

@@ -8,7 +8,7 @@ use api::{
 };
 use model::ids::NodeId;
 use tokio::task::JoinSet;
-use wire::history::{Answer, Figures, Measured, Query};
+use wire::observe::history::{Answer, Figures, Measured, Query};
 
 /// The maximum number of nodes that one node contacts for a query.
 pub const FAN_OUT: usize = 16;

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 
 use api::observe::series::{Amounts, PastUsageItem};
 use host::private_files;
-use model::{fnv::fnv1a, ids::NodeId, job::Band};
+use model::{ids::NodeId, job::Band, util::fnv::fnv1a};
 use rusqlite::{Connection, OptionalExtension, Row, params};
-use wire::{history::FileId, sql::DailySum};
+use wire::observe::{history::FileId, sql::DailySum};
 
 use crate::{
     directory::Directory,

@@ -13,7 +13,7 @@ use std::{
 use api::EventRecord;
 use host::clock;
 use model::ids::NodeId;
-use wire::history::{Answer, Batch, FileId, KeptCopy, Position, Query};
+use wire::observe::history::{Answer, Batch, FileId, KeptCopy, Position, Query};
 
 use crate::{
     answer::merge,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use api::{EventRecord, EventsCall};
 use host::clock::{parse_rfc3339, rfc3339};
-use model::{ids::base_name, text::truncate};
+use model::{ids::base_name, util::text::truncate};
 use rusqlite::{Connection, Result, Row, params};
 use serde_json::json;
 

@@ -5,7 +5,7 @@ use std::{fs, path::Path, time::Instant};
 use api::EventRecord;
 use host::private_files;
 use rusqlite::{Connection, OptionalExtension};
-use wire::history::{Answer, Batch, FileId, Minute, Position, Query};
+use wire::observe::history::{Answer, Batch, FileId, Minute, Position, Query};
 
 use crate::{
     error::{Error, Result},

@@ -16,7 +16,7 @@ use api::EventRecord;
 use host::clock;
 use model::ids::NodeId;
 use tokio::sync::{Semaphore, oneshot, watch};
-use wire::{
+use wire::observe::{
     history::{Answer, Batch, FileId, Position, Query},
     sql::{DailySum, Page, PageRequest},
 };

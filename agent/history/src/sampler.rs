@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use model::job::Band;
-use wire::history::{Measured, Subject};
+use wire::observe::history::{Measured, Subject};
 
 use crate::answer::{Peaks, add, mean};
 

@@ -9,7 +9,7 @@ use rusqlite::{
     types::{Value, ValueRef},
 };
 use serde_json::json;
-use wire::sql::{Condition, Page, PageRequest};
+use wire::observe::sql::{Condition, Page, PageRequest};
 
 use crate::{
     directory::Directory,

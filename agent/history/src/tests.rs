@@ -15,7 +15,7 @@ use api::{
 };
 use host::clock::rfc3339;
 use model::{ids::NodeId, job::Band};
-use wire::history::{Answer, Figures, Measured, Query, Subject};
+use wire::observe::history::{Answer, Figures, Measured, Query, Subject};
 
 use crate::{
     Directory,

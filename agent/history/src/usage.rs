@@ -9,7 +9,7 @@ use api::observe::{
 };
 use model::{ids::base_name, job::Band};
 use rusqlite::{Connection, OptionalExtension, Result, Row, params, params_from_iter};
-use wire::history::{Figures, Measured, Minute, Subject};
+use wire::observe::history::{Figures, Measured, Minute, Subject};
 
 use crate::{
     answer::{Peaks, add, add_total},

@@ -12,7 +12,7 @@ use model::{
     error::{ErrorCode, Refusal},
     ids::NodeId,
     image::Pinned,
-    text::nearest,
+    util::text::nearest,
 };
 use oci_image::{content::NamedImage, digest::Digest, processor::ARCHITECTURES, reference::Reference};
 use wire::images::{ImageName, ImageRequest, ImageResponse};

@@ -9,7 +9,7 @@ use agent_core::eviction::log_retention::{DiskNeed, MaxAges};
 use agent_member::dir::DirError;
 use api::documents::images::NodePruned;
 use host::clock;
-use model::{error::Refusal, image::Pinned, text::counted};
+use model::{error::Refusal, image::Pinned, util::text::counted};
 use oci_image::{
     content::{self, Store, StoredImage},
     digest::Digest,

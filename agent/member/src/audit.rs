@@ -31,7 +31,7 @@ use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep, timeout},
 };
-use wire::audit::Positions;
+use wire::observe::audit::Positions;
 
 use self::{file::AuditFile, recorder::Recorder};
 use crate::{

@@ -13,7 +13,7 @@ use history::{History, bounded};
 use host::{clock, sync::locked};
 use model::ids::Principal;
 use tokio::sync::{Notify, broadcast};
-use wire::{diagnosis::NodeWarning, history::Query};
+use wire::{diagnosis::NodeWarning, observe::history::Query};
 
 pub use agent_core::event::{of_admins, of_cell, of_job, of_node};
 

@@ -6,7 +6,7 @@ use std::panic::RefUnwindSafe;
 use model::error::{ErrorCode, Refusal};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use wire::sql::{Page, Scan};
+use wire::observe::sql::{Page, Scan};
 
 /// The agent's first message.
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use rusqlite::types::ValueRef;
-use wire::sql::Page;
+use wire::observe::sql::Page;
 
 use crate::tables::Kind;
 

@@ -3,7 +3,7 @@
 use std::{cmp::Ordering, collections::HashMap, ops::Range};
 
 use rusqlite::types::ValueRef;
-use wire::sql::Page;
+use wire::observe::sql::Page;
 
 use crate::{
     page::{self, NULL},

@@ -1,6 +1,6 @@
 //! The tables that statements can read. `history::scan` says where their values are stored.
 
-use wire::sql::{Condition, Scan};
+use wire::observe::sql::{Condition, Scan};
 
 use self::Kind::{Integer, Real, Text};
 

@@ -10,7 +10,7 @@ use std::{
 use model::error::Refusal;
 use rusqlite::{Connection, functions::FunctionFlags, types::Value as Sql};
 use serde_json::{Value, json};
-use wire::sql::{Condition, Page, Scan};
+use wire::observe::sql::{Condition, Page, Scan};
 
 use crate::{
     engine,

@@ -28,7 +28,7 @@ use rusqlite::{
         VTabCursor, sqlite3_vtab, sqlite3_vtab_cursor,
     },
 };
-use wire::sql::{Condition, Scan};
+use wire::observe::sql::{Condition, Scan};
 
 use crate::{
     message::{Agent, FromChild},

@@ -33,7 +33,7 @@ use host::{clock, sync::locked, ticks::next_tick};
 use ledger::{Answer, Command, Member};
 use model::{
     ids::{Activation, NodeId},
-    shared_map::SharedMap,
+    util::shared_map::SharedMap,
 };
 use raft::Role;
 use tokio::{

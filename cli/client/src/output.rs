@@ -36,7 +36,7 @@ use crate::{
     prose::{fitted_to, relative_times},
 };
 
-pub use model::text::counted;
+pub use model::util::text::counted;
 
 pub(crate) use self::{
     access::{

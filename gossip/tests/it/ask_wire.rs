@@ -16,12 +16,14 @@ use serde_json::{Value, json};
 use wire::{
     diagnosis::Orphan,
     load::{LoadQuery, MetricLoad, NodeLoad, ProxiedLoad, TaskLoad, TaskQuery},
-    monitoring::{MonitoringRequest, MonitoringResponse, RuleFigures},
+    observe::{
+        monitoring::{MonitoringRequest, MonitoringResponse, RuleFigures},
+        usage::EndedRuns,
+    },
     peer_request::{
         ForwardTarget, ForwardedRequest, NodeSnapshot, PeerRequest, PeerResponse, VolumeList, VolumeSelector,
     },
     recovery::{RecoveryRequest, ReportPart},
-    usage::EndedRuns,
 };
 
 use crate::golden::{frozen, lines};

@@ -3,9 +3,11 @@
 use api::{Call, EventRecord, EventsCall, calls, observe::sql::SqlCall};
 use model::{ids::NodeId, job::Band};
 use wire::{
-    history::{Answer, Batch, FileId, KeptCopy, Measured, Minute, Position, Query, Subject},
+    observe::{
+        history::{Answer, Batch, FileId, KeptCopy, Measured, Minute, Position, Query, Subject},
+        sql::{Condition, DailySum, Page, PageRequest, Scan},
+    },
     peer_request::{PeerRequest, PeerResponse},
-    sql::{Condition, DailySum, Page, PageRequest, Scan},
 };
 
 use crate::golden::{frozen, lines};

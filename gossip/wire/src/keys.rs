@@ -3,7 +3,7 @@
 use std::{fmt, str::FromStr};
 
 use api::secret::unhex;
-use model::text::hex;
+use model::util::text::hex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::{DeserializeFromStr, SerializeDisplay};

@@ -6,16 +6,14 @@
 //!
 //! This crate is plain data. It must not know how a message is sent or authenticated.
 
-pub mod audit;
 pub mod backups;
 pub mod diagnosis;
-pub mod history;
 pub mod images;
 pub mod join;
 mod keys;
 pub mod load;
 pub mod mirrors;
-pub mod monitoring;
+pub mod observe;
 pub mod peer_request;
 pub mod profile;
 pub mod readiness;
@@ -24,11 +22,8 @@ pub mod rotation;
 pub mod service;
 mod session;
 pub mod snapshot;
-pub mod sql;
 pub mod standby;
-pub mod traffic;
 pub mod upgrades;
-pub mod usage;
 
 pub use self::{
     keys::{AuthorityKey, BadPublicKey, PublicKey},

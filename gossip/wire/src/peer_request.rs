@@ -25,15 +25,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    audit::Positions,
     diagnosis::{NodeDiagnosis, Orphan},
-    history::{Answer, Batch, FileId, Position, Query},
     join::{CertificateRequest, JoinResponse},
-    monitoring::{MonitoringRequest, MonitoringResponse},
+    observe::{
+        audit::Positions,
+        history::{Answer, Batch, FileId, Position, Query},
+        monitoring::{MonitoringRequest, MonitoringResponse},
+        sql::{DailySum, Page, PageRequest},
+        usage::EndedRuns,
+    },
     readiness::{Readiness, ReadinessRequest},
     recovery::{RecoveryRequest, Standing},
-    sql::{DailySum, Page, PageRequest},
-    usage::EndedRuns,
 };
 use crate::{
     AuthorityKey, PublicKey,

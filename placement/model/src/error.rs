@@ -9,7 +9,7 @@ use core::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{ids::JobKey, job::DocumentError, text::truncate};
+use crate::{ids::JobKey, job::DocumentError, util::text::truncate};
 
 /// The longest message or hint. Messages quote their input, which can be much longer.
 pub const MAX_REFUSAL_BYTES: usize = 600;

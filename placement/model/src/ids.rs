@@ -17,7 +17,7 @@ use serde_with::{DeserializeFromStr, SerializeDisplay};
 use sha2::{Digest, Sha256};
 
 pub use self::{task_principal::fingerprint, token_principal::TokenPrincipal};
-use crate::text::hex;
+use crate::util::text::hex;
 
 /// The text is not a valid identifier, name or amount.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -282,7 +282,7 @@ impl Template {
                 continue;
             }
             // The number is derived from the name, so that it stays the same when other ports are added.
-            let offset = (crate::fnv::fnv1a(name.bytes()) % UNNUMBERED_PORTS.len() as u64) as usize;
+            let offset = (crate::util::fnv::fnv1a(name.bytes()) % UNNUMBERED_PORTS.len() as u64) as usize;
             let derived = UNNUMBERED_PORTS.cycle().skip(offset);
             let derived = derived.filter(|number| !self.service_ports.values().any(|own| own == number));
             let mut candidates = self.service_ports.get(name).copied().into_iter().chain(derived);

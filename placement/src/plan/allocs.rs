@@ -25,11 +25,10 @@ use model::{
 
 use super::{
     Pending, Plan, PlannedOffer,
+    constraints::{mirrors::MirrorRules, volumes},
     copies::{Cell, Copy},
     disruption::DownCause,
-    mirrors::MirrorRules,
     settle::JobProgress,
-    volumes,
 };
 use crate::{
     intent::{DesiredJob, Verdict},

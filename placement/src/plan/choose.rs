@@ -21,8 +21,11 @@ use model::{
 
 use self::{queue::Waiting, reserve::Reservations};
 use super::{
-    Pending, Plan, PlannedOffer, disruption::DownCause, mirrors, request::Request, settle::JobProgress,
-    volumes,
+    Pending, Plan, PlannedOffer,
+    constraints::{mirrors, volumes},
+    disruption::DownCause,
+    request::Request,
+    settle::JobProgress,
 };
 use crate::{
     search::{Nodes, Place},

@@ -11,9 +11,9 @@ use model::{
 
 use super::{
     Plan,
+    constraints::mirrors,
     copies::{Cell, Copy},
     directory::Locations,
-    mirrors,
     settle::JobProgress,
     updates::start_first,
 };

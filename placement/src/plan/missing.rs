@@ -7,8 +7,13 @@ use core::ops::Range;
 use model::obstacle::{FrozenStep, Infeasible, Obstacle};
 
 use super::{
-    Pending, Plan, copies::Cell, dependencies, disruption::DownCause, freeze, settle::JobProgress, sidecars,
-    strict, updates::update_step::waits_for, volumes,
+    Pending, Plan,
+    constraints::{dependencies, sidecars, strict, volumes},
+    copies::Cell,
+    disruption::DownCause,
+    freeze,
+    settle::JobProgress,
+    updates::update_step::waits_for,
 };
 
 /// Splits the indexes into ranges of equivalent ones, and either queues each range for placement or marks it

@@ -7,7 +7,7 @@ use core::ops::Range;
 use model::{
     ids::{TaskKey, Uid},
     obstacle::{Infeasible, Obstacle},
-    shared_map::SharedMap,
+    util::shared_map::SharedMap,
 };
 
 /// Why a task has not been placed.

@@ -12,14 +12,13 @@ use model::{
 };
 
 use super::{
+    constraints::{mirrors::MirrorRules, volumes},
     disruption,
-    mirrors::MirrorRules,
     moves::{
         common_failure::{CommonFailure, is_crash},
         node_avoidance,
     },
     settle::JobProgress,
-    volumes,
 };
 use crate::{
     search::{Nodes, Place, Search},

@@ -17,15 +17,13 @@ use model::{
 
 use super::{
     Pending, Plan, PlannedKeep, PlannedStop,
+    constraints::{dependencies, max_per::Occupancy, mirrors, sidecars},
     copies::{Cell, Copy, KeyCopies, Offered},
-    dependencies,
     directory::Locations,
     disruption::{self, Disruptions, DownCause},
-    max_per::Occupancy,
-    mirrors, missing,
+    missing,
     moves::{common_failure::CommonFailure, node_avoidance, overflow, shutdown, slow_nodes},
     planner::OpenJob,
-    sidecars,
     updates::start_first,
 };
 use crate::{

@@ -8,7 +8,7 @@ use core::ops::Range;
 
 use model::{
     ids::{JobKey, Uid},
-    shared_map::SharedMap,
+    util::shared_map::SharedMap,
 };
 
 use super::{Plan, copies::Cell, missing};

@@ -6,7 +6,7 @@ use model::{
     job::{Band, Template, container::Network},
     obstacle::{Infeasible, MAX_SHOWN_BYTES},
     resources::Resources,
-    text::truncate,
+    util::text::truncate,
 };
 
 use super::{Demand, PORTS, Table, mask_of, row_set::Slot};

@@ -3,7 +3,7 @@
 use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
 
 use ledger::VolumeRecord;
-use model::{ids::NodeId, open_enum::OpenEnum, volume::VolumeKey};
+use model::{ids::NodeId, util::open_enum::OpenEnum, volume::VolumeKey};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

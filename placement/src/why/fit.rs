@@ -4,9 +4,9 @@ use alloc::{string::String, vec::Vec};
 
 use model::{
     job::{Band, eligibility::TAINT},
-    open_enum::OpenEnum,
     preemption::may_preempt,
     resources::{CPU, MEMORY, Resources},
+    util::open_enum::OpenEnum,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

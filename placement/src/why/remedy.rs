@@ -11,7 +11,7 @@ use ledger::Command;
 use model::{
     ids::{JobKey, NodeId},
     job::{Band, Job},
-    text::counted,
+    util::text::counted,
 };
 use serde_json::{Value, json};
 

@@ -40,7 +40,7 @@ use model::{
     ids::{Activation, CellId, JobKey, NodeId, Principal, RequestId, Uid},
     job::{Band, keys::JOB},
     network::{Ipv4Net, NodeNetwork, Reach},
-    shared_map::SharedMap,
+    util::shared_map::SharedMap,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use model::shared_map::SharedMap;
+use model::util::shared_map::SharedMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub(crate) fn serialize<K: Serialize, V: Serialize, S: Serializer>(

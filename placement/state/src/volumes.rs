@@ -21,7 +21,7 @@ use model::{
     ids::{Generation, JobKey, NodeId},
     job::name::is_label,
     mirror::MirrorId,
-    shared_map::SharedMap,
+    util::shared_map::SharedMap,
     volume::{STAY_VOLUME, VolumeKey},
 };
 use schemars::JsonSchema;

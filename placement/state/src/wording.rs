@@ -5,7 +5,7 @@ use alloc::{
     string::{String, ToString},
 };
 
-use model::{error::MAX_REFUSAL_BYTES, ids::Version, text::truncate};
+use model::{error::MAX_REFUSAL_BYTES, ids::Version, util::text::truncate};
 
 /// Copies as much of an unchecked input as a message can show. This bounds the size of stored reasons.
 pub(crate) fn excerpt(input: &str) -> String {

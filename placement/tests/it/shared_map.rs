@@ -6,7 +6,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use model::shared_map::SharedMap;
+use model::util::shared_map::SharedMap;
 use proptest::{collection::vec, prelude::*};
 
 proptest! {

@@ -28,7 +28,7 @@ use model::{
 };
 use tokio::time::{Instant, timeout};
 use wire::{
-    monitoring::{MonitoringRequest, MonitoringResponse},
+    observe::monitoring::{MonitoringRequest, MonitoringResponse},
     peer_request::{PeerRequest, PeerResponse},
 };
 

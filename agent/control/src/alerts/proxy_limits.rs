@@ -16,7 +16,7 @@ use model::{
 };
 use placement::view::ProxyVerdict;
 use tokio::time::Instant;
-use wire::traffic::CellTraffic;
+use wire::observe::traffic::CellTraffic;
 
 use super::Alerts;
 

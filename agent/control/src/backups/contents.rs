@@ -2,7 +2,7 @@
 
 use agent_images::own_manifest;
 use agent_node::storage::volumes::anonymous::mount_points;
-use model::{job::container::Source, text::truncate, volume::VolumeKey};
+use model::{job::container::Source, util::text::truncate, volume::VolumeKey};
 
 use super::Backups;
 

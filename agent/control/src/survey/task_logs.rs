@@ -11,7 +11,7 @@ use agent_node::{
 use model::{
     error::Refusal,
     ids::{JobKey, TaskKey},
-    text::truncate,
+    util::text::truncate,
 };
 use oci::bundle::logs as segments;
 use tokio::task::spawn_blocking;

@@ -6,7 +6,7 @@
 mod packed_tasks;
 
 use ledger::Ledger;
-use model::{fnv::fnv1a, node::NodeInfo, resources::Resources, task::Report};
+use model::{node::NodeInfo, resources::Resources, task::Report, util::fnv::fnv1a};
 use wire::{
     AgentReport, FromAgent,
     standby::{Difference, Figures, FirstReport, StandbyReport},

@@ -15,13 +15,13 @@ use model::{
         Report,
         symptom::{PullFailure, Symptom, SymptomKind},
     },
-    text::truncate,
+    util::text::truncate,
     volume::VolumeKey,
 };
 use placement::feasible::max_tasks_per_node;
 use wire::{
     diagnosis::NodeDiagnosis,
-    monitoring::MonitoringResponse,
+    observe::monitoring::MonitoringResponse,
     peer_request::{NodeSnapshot, PeerResponse},
 };
 

@@ -34,7 +34,7 @@ use serde::Serialize;
 use wire::diagnosis::NodeDiagnosis;
 
 pub use model::node::Severity;
-pub(crate) use model::text::list;
+pub(crate) use model::util::text::list;
 
 pub(crate) use self::alerts::failing_receivers;
 pub(crate) use self::brake::brake_text;

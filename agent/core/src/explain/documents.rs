@@ -25,9 +25,9 @@ use model::{
     job::{Kind, document::difference},
     node::IndexVolumes,
     resources::Resources,
-    shared_map::SharedMap,
     task::State,
     time::Now,
+    util::shared_map::SharedMap,
 };
 use placement::{view::NodeStatus, why::Why};
 

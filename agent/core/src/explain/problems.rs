@@ -20,7 +20,7 @@ use model::{
     ids::{NodeId, Uid},
     job::Band,
     obstacle::resource_name,
-    text::truncate,
+    util::text::truncate,
 };
 use placement::view::View;
 

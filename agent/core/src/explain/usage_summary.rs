@@ -22,9 +22,9 @@ use model::{
     sizing::Automatic,
     task::{Cause, Report, ResourcePressure},
 };
-use wire::{peer_request::NodeSnapshot, usage::EndedRuns};
+use wire::{observe::usage::EndedRuns, peer_request::NodeSnapshot};
 
-use crate::{place::allocatable::Allocatable, text::rfc3339};
+use crate::{place::resources::allocatable::Allocatable, text::rfc3339};
 
 /// The snapshots of the nodes that responded.
 pub struct Seen {

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ledger::{
     Alert, AlertKey, AlertState, DeliveryFailure, Episode, Monitoring, PendingAlert, Receiver, Subject,
 };
-use model::{job::monitoring::AlertSeverity, text::truncate};
+use model::{job::monitoring::AlertSeverity, util::text::truncate};
 
 /// An alert resolves once its condition has been false for this many milliseconds. The delay keeps it firing
 /// while a task moves.

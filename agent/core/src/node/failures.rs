@@ -7,7 +7,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use model::{
     ids::{TaskKey, Uid},
     node::FailureRecord,
-    text::truncate,
+    util::text::truncate,
 };
 
 use super::{NodeCore, task::Task};

@@ -16,7 +16,7 @@ use model::{
     task::{Report, State, symptom::Symptom},
     volume::VolumeKey,
 };
-use wire::usage::EndedRuns;
+use wire::observe::usage::EndedRuns;
 
 use super::{
     NodeCore,

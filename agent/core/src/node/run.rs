@@ -6,7 +6,7 @@ use model::{
         Cause, Exit, State,
         symptom::{Symptom, SymptomKind},
     },
-    text::truncate,
+    util::text::truncate,
 };
 use serde_json::json;
 use wire::diagnosis::NodeWarning;

@@ -13,7 +13,7 @@ use model::{
     job::{Band, Kind, stack::STACK_LABEL},
     obstacle::{Infeasible, Obstacle},
     task::{Report, State},
-    text::truncate,
+    util::text::truncate,
 };
 use placement::{intent::DesiredJob, plan::system};
 

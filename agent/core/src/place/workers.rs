@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use ledger::{Command, Entrusted, EntrustedTask, Member, WorkerStep};
 use model::{
     ids::{Generation, NodeId, TaskKey, Version},
-    shared_map::SharedMap,
     task::Report,
     time::Now,
+    util::shared_map::SharedMap,
 };
 use wire::{AgentReport, Delta, FromAgent, OfferRefusal, PlacerCommand, ToAgent};
 

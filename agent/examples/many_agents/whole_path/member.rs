@@ -24,9 +24,9 @@ use tokio::{
     time::sleep,
 };
 use wire::{
-    history::{Batch, Position},
     images::{ImageRequest, ImageResponse},
     join::{CertificateRequest, JoinCredentials, JoinResponse},
+    observe::history::{Batch, Position},
     peer_request::{PeerRequest, PeerResponse},
 };
 

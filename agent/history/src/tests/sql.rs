@@ -1,5 +1,5 @@
 use query::tables::TABLES;
-use wire::{
+use wire::observe::{
     history::FileId,
     sql::{Condition, DailySum, Page, PageRequest, Scan},
 };

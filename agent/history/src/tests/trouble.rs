@@ -4,7 +4,7 @@ use nix::{
     mount::{MntFlags, MsFlags, mount, umount2},
     sys::statvfs::statvfs,
 };
-use wire::history::{Batch, Position};
+use wire::observe::history::{Batch, Position};
 
 use super::*;
 use crate::History;
@@ -109,8 +109,11 @@ fn rows_and_copies_expire_after_a_week() {
     gone.record(&[event(5)], &slots(0, 60, |_| vec![task(1, 100)]));
     copy(&mut gone, 2, &mut node);
     node.record(&[event(1), event(DAY)], &[]);
-    let minute =
-        |number| wire::history::Minute { seq: number, time_s: T0 + number * 60, rows: vec![task(0, 100)] };
+    let minute = |number| wire::observe::history::Minute {
+        seq: number,
+        time_s: T0 + number * 60,
+        rows: vec![task(0, 100)],
+    };
     let minutes: Vec<_> = (1..=10_200).map(minute).collect();
     node.files.values_mut().next().unwrap().write(&[], &[], &minutes).unwrap();
     for now_s in [10_200 * 60, 365 * DAY] {

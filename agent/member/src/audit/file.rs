@@ -7,7 +7,7 @@ use api::observe::audit::{AuditEntry, AuditFilter, MAX_ENTRIES};
 use host::{clock::rfc3339, private_files};
 use model::ids::NodeId;
 use redb::{Database, Error, ReadableDatabase, ReadableTable, TableDefinition};
-use wire::audit::Positions;
+use wire::observe::audit::Positions;
 
 use super::RETENTION_MINUTES;
 

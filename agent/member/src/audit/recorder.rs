@@ -12,8 +12,8 @@ use ledger::ROOT;
 use model::{
     error::{ErrorCode, Refusal},
     ids::{NodeId, Principal},
-    text::truncate,
     time::Now,
+    util::text::truncate,
 };
 
 /// The period during which repeated requests are counted in a single entry.

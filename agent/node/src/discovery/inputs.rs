@@ -11,7 +11,7 @@ use agent_core::network::services::{LocalServices, Peer, Peers, pace};
 use agent_member::cell::{Cell, peers::Members};
 use host::sync::send_if_changed;
 use ledger::Member;
-use model::{ids::NodeId, network::Blocks, node::PUBLIC_ADDRESS_LABEL, shared_map::SharedMap};
+use model::{ids::NodeId, network::Blocks, node::PUBLIC_ADDRESS_LABEL, util::shared_map::SharedMap};
 use tokio::{
     sync::watch,
     time::{Instant, sleep_until},

@@ -21,7 +21,7 @@ use model::{
 };
 use tokio::time::{Instant, sleep, timeout};
 use wire::{
-    history::{Batch, Position},
+    observe::history::{Batch, Position},
     peer_request::{PeerRequest, PeerResponse},
 };
 

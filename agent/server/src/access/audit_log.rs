@@ -15,7 +15,7 @@ use host::clock;
 use model::ids::NodeId;
 use tokio::{task::JoinSet, time::sleep};
 use wire::{
-    audit::Positions,
+    observe::audit::Positions,
     peer_request::{PeerRequest, PeerResponse},
 };
 

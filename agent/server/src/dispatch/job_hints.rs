@@ -2,7 +2,7 @@
 //! store the same refusal regardless of their version.
 
 use ledger::Ledger;
-use model::{error::Refusal, ids::JobKey, text::nearest};
+use model::{error::Refusal, ids::JobKey, util::text::nearest};
 
 /// If `refusal` says that `job` does not exist, sets its hint to what `user` may have meant.
 pub(super) fn add_hint(refusal: &mut Refusal, ledger: &Ledger, job: &JobKey, user: &str) {

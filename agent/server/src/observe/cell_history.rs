@@ -36,7 +36,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 use wire::{
-    history::{Answer, FileId, KeptCopy, Query},
+    observe::history::{Answer, FileId, KeptCopy, Query},
     peer_request::{PeerRequest, PeerResponse},
 };
 

@@ -26,7 +26,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 use wire::{
-    history::Query,
+    observe::history::Query,
     peer_request::{ForwardTarget, ForwardedRequest},
 };
 

@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 use web::MetricsPage;
 use wire::{
-    monitoring::{MonitoringRequest, MonitoringResponse},
+    observe::monitoring::{MonitoringRequest, MonitoringResponse},
     peer_request::{PeerRequest, PeerResponse},
     service::Service,
 };

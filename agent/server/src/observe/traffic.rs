@@ -13,9 +13,11 @@ use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use host::clock;
 use model::ids::{JobKey, NodeId};
 use wire::{
-    monitoring::{MonitoringRequest, MonitoringResponse},
+    observe::{
+        monitoring::{MonitoringRequest, MonitoringResponse},
+        traffic::{AccessPage, AccessQuery},
+    },
     peer_request::{PeerRequest, PeerResponse},
-    traffic::{AccessPage, AccessQuery},
 };
 
 use crate::{

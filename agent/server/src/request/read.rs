@@ -21,7 +21,7 @@ use ledger::{JobRecord, Ledger};
 use model::{
     error::{ErrorCode, Refusal},
     ids::{JobKey, Principal, TaskKey},
-    text::counted,
+    util::text::counted,
 };
 use placement::{forecast::Forecast, view::NodeStatus};
 

@@ -22,11 +22,11 @@ use raft::{LedgerView, ResponseTracker};
 use wire::{AgentReport, PlacerCommand, SessionId, ToAgent, Welcome, standby::Greeting};
 
 use super::{
+    features::standby::Standby,
     machine::NEWER,
     membership::Swim,
     placer::Placer,
     rules::Rule,
-    standby::Standby,
     stream::{Direction, Frame, StreamId},
     world::{World, now_ms},
 };

@@ -8,8 +8,8 @@ use model::ids::{JobKey, NodeId, Principal, RequestId};
 use serde_json::{Value, json};
 
 use super::{
+    features::singletons::with_cut_off_keys,
     machine::NEWER,
-    singletons::with_cut_off_keys,
     world::{NETWORK, SharedWorld, World},
 };
 use crate::{

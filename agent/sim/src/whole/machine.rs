@@ -106,7 +106,7 @@ pub(super) struct Container {
     pub(super) volumes: BTreeSet<String>,
     pub(super) stage: Stage,
     pub(super) removing: bool,
-    pub(super) lease: Option<super::singletons::ShimLease>,
+    pub(super) lease: Option<super::features::singletons::ShimLease>,
 }
 
 #[derive(Debug, Clone, PartialEq)]

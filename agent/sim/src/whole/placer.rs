@@ -20,10 +20,10 @@ use raft::{LedgerView, ResponseTracker};
 use tokio::sync::watch;
 
 use super::{
+    features::updates::without_rule,
     rules::Rule,
     sessions::Session,
     stream::{Direction, Frame},
-    updates::without_rule,
     world::{World, now_ms},
 };
 use crate::{

@@ -14,7 +14,7 @@ use ledger::{Command, Ledger, VolumeCopy, VolumeStep};
 use model::{ids::NodeId, job::Kind, task::Report};
 use wire::{AgentReport, Delta, FromAgent, Hello, OfferRefusal, PlacerCommand, SessionId, ToAgent};
 
-use super::{rules::Rule, updates::tasks_mut, world::World};
+use super::{features::updates::tasks_mut, rules::Rule, world::World};
 use crate::runtime::chance;
 
 impl World {

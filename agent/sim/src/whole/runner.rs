@@ -15,9 +15,9 @@ use model::{
 };
 
 use super::{
+    features::singletons::ShimLease,
     machine::{Container, Defect, MEMORY_USE, Stage},
     rules::Rule,
-    singletons::ShimLease,
     world::{World, now_ms},
 };
 use crate::runtime::{Group, chance, now, random_in};

@@ -6,9 +6,9 @@ use model::{ids::NodeId, node::Allocations, resources::Resources};
 use wire::{AgentReport, FromAgent, Hello, SessionId, Welcome, standby::Greeting};
 
 use super::{
+    features::updates::distort_report,
     placer::RETRY_INTERVAL_MS,
     stream::{Direction, Frame, StreamId},
-    updates::distort_report,
     world::{World, now_ms},
 };
 use crate::runtime::random_in;

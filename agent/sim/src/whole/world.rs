@@ -35,11 +35,11 @@ pub(super) struct World {
     pub(super) agents: BTreeMap<NodeId, Agent>,
     pub(super) streams: Streams,
     pub(super) checks: Checks,
-    pub(super) gangs: super::gangs::Gangs,
+    pub(super) gangs: super::features::gangs::Gangs,
     pub(super) history: History,
     /// Checks the commands sent during a freeze. `None` disables the check.
-    pub(super) freeze: Option<super::freeze::FreezeCheck>,
-    pub(super) singletons: super::singletons::Singletons,
+    pub(super) freeze: Option<super::features::freeze::FreezeCheck>,
+    pub(super) singletons: super::features::singletons::Singletons,
     /// The rule that is disabled, to prove that a check notices.
     pub(super) disabled_rule: Option<Rule>,
     pub(super) sent_stops: BTreeSet<(NodeId, TaskKey, Generation)>,

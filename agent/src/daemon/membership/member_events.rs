@@ -19,7 +19,7 @@ use agent_member::{
 use gossip::driver::MembershipEvent;
 use host::sync::locked;
 use ledger::Ledger;
-use model::{ids::NodeId, shared_map::SharedMap};
+use model::{ids::NodeId, util::shared_map::SharedMap};
 use tokio::{
     sync::mpsc,
     task::spawn_blocking,

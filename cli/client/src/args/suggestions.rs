@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use api::short_forms::{SHORT_FORMS, full_command};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use model::text::nearest;
+use model::util::text::nearest;
 
 use super::{Cli, short_forms::word_positions};
 

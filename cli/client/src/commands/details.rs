@@ -5,7 +5,7 @@ use api::{
     JobName, calls,
     documents::{List, cell::User, images::Image, node::Node, secrets::KnownSecret, volumes::Volumes},
 };
-use model::{error::ErrorCode, text::nearest};
+use model::{error::ErrorCode, util::text::nearest};
 use oci_image::reference::Reference;
 use serde::de::DeserializeOwned;
 use serde_json::Value;

@@ -254,7 +254,7 @@ fn requests(attacker: &Attacker, n1: &Node<'_>, public_key: &Value, layer: &str)
         ("LAYER", json!(layer)),
         ("RECIPIENT", json!(RECIPIENT)),
         ("AUDIT", json!(api::observe::audit::AuditFilter::default())),
-        ("SCAN", json!(wire::sql::Scan::default())),
+        ("SCAN", json!(wire::observe::sql::Scan::default())),
     ];
     let text = values
         .iter()

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     backups::{BackupRequest, Step},
     images::ImageRequest,
-    monitoring::MonitoringRequest,
+    observe::monitoring::MonitoringRequest,
     peer_request::PeerRequest,
     recovery::{RecoveryRequest, ReportPart},
     upgrades::UpgradeRequest,

@@ -7,7 +7,7 @@ use alloc::{format, string::String};
 use sha2::{Digest, Sha256};
 
 use super::{JobKey, Principal, TaskKey, Uid};
-use crate::text::hex;
+use crate::util::text::hex;
 
 /// The parsed parts of a task's principal.
 #[derive(Debug, Clone, PartialEq, Eq)]

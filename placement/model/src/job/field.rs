@@ -9,7 +9,7 @@ use core::{fmt, ops::RangeInclusive};
 use serde_json::Value;
 
 use super::keys::Keys;
-use crate::text::nearest;
+use crate::util::text::nearest;
 
 /// One step on the path from the document's root to a value.
 #[derive(Debug, Clone, PartialEq, Eq)]

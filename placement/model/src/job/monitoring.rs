@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{quantity::format_duration, update::Gate};
-use crate::text::thousandths;
+use crate::util::text::thousandths;
 
 /// Maximum number of rules in a job file. `covey cell alert set` can add the same number of metric rules for the
 /// job.

@@ -12,7 +12,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{DEFAULT_WATCH_MS, monitoring::ProxyLimits, quantity::format_duration};
-use crate::text::thousandths;
+use crate::util::text::thousandths;
 
 /// A number of a job's tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

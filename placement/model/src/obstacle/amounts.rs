@@ -10,7 +10,7 @@ use crate::{
     job::{Job, quantity::format_cpu},
     resources::{CPU, DISK, MEMORY},
     sizing::{SIZED_RESOURCES, Size},
-    text::thousandths,
+    util::text::thousandths,
 };
 
 /// Describes a shortage without the node's capacity, as in "memory: needs 9 GiB, 3.2 GiB free".

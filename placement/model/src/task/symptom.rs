@@ -13,7 +13,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Cause, Exit};
-use crate::{job::Check, text::truncate};
+use crate::{job::Check, util::text::truncate};
 
 /// The maximum number of ports in [`SymptomKind::OtherPort`].
 pub const MAX_FOUND_PORTS: usize = 4;

@@ -6,7 +6,7 @@ use model::obstacle::{Infeasible, Obstacle};
 
 use super::{Chooser, Reasons, queue::Waiting};
 use crate::{
-    plan::{PlannedOffer, disruption::DownCause, max_per::Occupancy, request::Request},
+    plan::{PlannedOffer, constraints::max_per::Occupancy, disruption::DownCause, request::Request},
     table::{Account, Demand, Undo},
 };
 

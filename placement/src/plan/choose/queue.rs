@@ -8,7 +8,7 @@ use model::{
     job::{Band, Kind},
 };
 
-use crate::plan::{mirrors, settle::JobProgress};
+use crate::plan::{constraints::mirrors, settle::JobProgress};
 
 /// Identifies the tasks that compete with each other as equals. The lower queue chooses first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

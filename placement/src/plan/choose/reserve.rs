@@ -13,7 +13,7 @@ use super::{
     queue::{Queue, Waiting},
 };
 use crate::{
-    plan::{max_per::Occupancy, request::Request},
+    plan::{constraints::max_per::Occupancy, request::Request},
     table::{RowSet, Table, Undo},
 };
 

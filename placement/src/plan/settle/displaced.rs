@@ -9,9 +9,9 @@ use model::{
 use super::{JobProgress, stop, withdraw};
 use crate::plan::{
     Plan,
+    constraints::mirrors::reason_to_leave,
     copies::{Copy, KeyCopies},
     disruption::DownCause,
-    mirrors::reason_to_leave,
 };
 
 /// An index that has a copy or an offer on a node that it must leave.

@@ -17,13 +17,13 @@ use model::{
     job::{container::Network, quantity::format_duration},
     obstacle::{Infeasible, Obstacle},
     task::{Cause, Exit, Report, STOPPING_PREFIX, State, gang::GangPhase},
-    text::truncate,
+    util::text::truncate,
 };
 
 use super::{JobProgress, end_unwanted, forget, stop};
 use crate::{
     intent::{DesiredJob, Verdict},
-    plan::{Pending, Plan, copies::Copy, mirrors, missing, planner::OpenJob},
+    plan::{Pending, Plan, constraints::mirrors, copies::Copy, missing, planner::OpenJob},
     view::OpenUpdate,
 };
 

@@ -12,9 +12,8 @@ use model::{
     change::Change,
     ids::{JobKey, NodeId},
     obstacle::Obstacle,
-    open_enum::OpenEnum,
     preemption::Victim,
-    text::truncate,
+    util::{open_enum::OpenEnum, text::truncate},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

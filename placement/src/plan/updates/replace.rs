@@ -17,13 +17,12 @@ use crate::{
     plan::{
         Plan, PlannedRestart, PlannedStop, allocs,
         budgets::Budgets,
+        constraints::{mirrors, sidecars, strict},
         copies::Copy,
         disruption::{DownCause, Purpose},
-        mirrors,
         moves::{node_avoidance, shutdown},
         request::Request,
         settle::JobProgress,
-        sidecars, strict,
     },
     search::{Nodes, Place},
 };

@@ -6,7 +6,7 @@ use model::{
     error::Refusal,
     ids::JobKey,
     job::{document::items, network::Allowed},
-    text::nearest,
+    util::text::nearest,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -15,7 +15,7 @@ use model::{
     error::Refusal,
     ids::JobKey,
     job::monitoring::{AlertSeverity, ReceiverKind, Rule},
-    text::hex,
+    util::text::hex,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

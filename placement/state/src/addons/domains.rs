@@ -17,7 +17,7 @@ use model::{
     ids::{JobKey, Principal},
     job::domain::{Route, without_wildcard},
     network::IpNet,
-    text::truncate,
+    util::text::truncate,
 };
 use public_suffix::{DEFAULT_PROVIDER, EffectiveTLDProvider as _};
 use schemars::JsonSchema;

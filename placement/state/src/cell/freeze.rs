@@ -8,7 +8,7 @@ use alloc::{sync::Arc, vec::Vec};
 use model::{
     error::Refusal,
     ids::{JobKey, Principal},
-    shared_map::SharedMap,
+    util::shared_map::SharedMap,
 };
 use serde::{Deserialize, Serialize};
 

@@ -5,12 +5,12 @@ use core::net::Ipv4Addr;
 
 use model::{
     error::Refusal,
-    fnv::fnv1a,
     ids::NodeId,
     network::{
         BLOCK_PREFIX, Blocks, Ipv4Net, MAX_BLOCKS, MAX_MACHINE_ADDRESSES, MAX_ROUTES, NodeNetwork,
         RANGE_PREFIX, Reach, overlaps, range_of,
     },
+    util::fnv::fnv1a,
 };
 use serde::{Deserialize, Serialize};
 

@@ -14,7 +14,7 @@ use model::{
     error::Refusal,
     ids::{NodeId, Principal},
     image::Architecture,
-    text::{list, truncate},
+    util::text::{list, truncate},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

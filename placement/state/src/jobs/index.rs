@@ -10,7 +10,7 @@ use model::{
     ids::{JobKey, Uid},
     job::Band,
     resources::Resources,
-    shared_map::SharedMap,
+    util::shared_map::SharedMap,
 };
 
 use super::submit_all::after;

@@ -11,9 +11,9 @@ use core::{cmp::Reverse, ops::RangeInclusive};
 
 use model::{
     error::Refusal,
-    fnv::fnv1a,
     ids::{JobKey, Principal},
     job::{Job, document::items, stack::Published},
+    util::fnv::fnv1a,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -9,7 +9,7 @@ use alloc::{
 };
 use core::cmp::Reverse;
 
-use model::{error::Refusal, ids::JobKey, image::has_same_images, text::hex};
+use model::{error::Refusal, ids::JobKey, image::has_same_images, util::text::hex};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::Ledger;
-use model::{ids::NodeId, node::NodeFinding, text::truncate};
+use model::{ids::NodeId, node::NodeFinding, util::text::truncate};
 use wire::diagnosis::NodeDiagnosis;
 
 use super::{CellFacts, Finding, backups, memory, network, node, services, tenants};

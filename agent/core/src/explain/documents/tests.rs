@@ -133,7 +133,7 @@ fn node_rows() -> [NodeRow; 2] {
         reserved: room(2),
         usage: room(3),
         predicted: Some(serde_json::from_value(predicted).unwrap()),
-        allocatable: crate::place::allocatable::Allocatable {
+        allocatable: crate::place::resources::allocatable::Allocatable {
             prod: room(4),
             non_prod: room(5),
             prod_reserve: room(6),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use model::{
     job::{Job, container::Source},
-    text::list,
+    util::text::list,
 };
 
 /// A longer round trip slows down a database noticeably.

@@ -9,7 +9,7 @@ use model::{
     job::monitoring::{AlertSeverity, Condition},
 };
 use placement::view::{NodeStatus, View};
-use wire::monitoring::RuleFigures;
+use wire::observe::monitoring::RuleFigures;
 
 use super::{Observation, Sign};
 

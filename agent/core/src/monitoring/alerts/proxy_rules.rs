@@ -11,7 +11,7 @@ use model::{
     },
     task::GateVerdict,
 };
-use wire::traffic::CellTraffic;
+use wire::observe::traffic::CellTraffic;
 
 use super::{Observation, Sign, observe::observation};
 use crate::monitoring::metrics::proxy_limits::ProxyMeter;

@@ -9,9 +9,9 @@ use model::{
     ids::NodeId,
     job::{monitoring::ProxyLimits, quantity::format_duration, update::ProxyGate},
     task::{GateReport, GateVerdict},
-    text::thousandths,
+    util::text::thousandths,
 };
-use wire::traffic::{BUCKETS_MS, CellTraffic, Tally, TrafficSeries};
+use wire::observe::traffic::{BUCKETS_MS, CellTraffic, Tally, TrafficSeries};
 
 /// 100 %, in thousandths of a percent.
 const WHOLE: u128 = 100_000;

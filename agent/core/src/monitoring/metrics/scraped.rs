@@ -7,10 +7,10 @@ use api::observe::monitoring::{MetricSeries, TaskMetrics};
 use model::{
     ids::JobKey,
     job::{monitoring::Rule, update::Gate},
-    text::truncate,
     time::Now,
+    util::text::truncate,
 };
-use wire::monitoring::RuleFigures;
+use wire::observe::monitoring::RuleFigures;
 
 use crate::monitoring::metrics::{Checkpoint, Matcher, Series, gate::Meter, is_counter};
 

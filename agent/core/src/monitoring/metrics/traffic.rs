@@ -14,7 +14,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use model::ids::JobKey;
-use wire::traffic::{AccessPage, AccessQuery, NodeTraffic};
+use wire::observe::traffic::{AccessPage, AccessQuery, NodeTraffic};
 
 use self::{counters::Counters, log::Log};
 use crate::{monitoring::metrics::load::Sample, network::services::ServiceList};

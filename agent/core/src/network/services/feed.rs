@@ -8,7 +8,7 @@ mod tests;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use model::{ids::NodeId, shared_map::SharedMap};
+use model::{ids::NodeId, util::shared_map::SharedMap};
 use wire::service::{ListPosition, ServiceChanges, ServicePull};
 
 use super::{ServiceList, list::message_entries};

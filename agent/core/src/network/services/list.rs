@@ -9,7 +9,7 @@ use std::{
 
 use model::{
     ids::{JobKey, NodeId},
-    shared_map::SharedMap,
+    util::shared_map::SharedMap,
 };
 use wire::service::{Endpoint, Member, Service, ServiceChanges, TaskChanges};
 

@@ -15,7 +15,7 @@ use model::{
     task::Cause,
     time::Now,
 };
-use wire::usage::EndedRuns;
+use wire::observe::usage::EndedRuns;
 
 use self::exit_counts::ExitCounts;
 use crate::event::RunId;

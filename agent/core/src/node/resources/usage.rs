@@ -11,7 +11,7 @@ use model::{
 };
 use wire::{
     diagnosis::SlowPart,
-    history::{Figures, Measured, Subject},
+    observe::history::{Figures, Measured, Subject},
 };
 
 use crate::{

@@ -12,7 +12,7 @@ use model::{
     resources::Resources,
     sizing::Sizing,
     task::{Cause, Exit, Report, State},
-    text::truncate,
+    util::text::truncate,
 };
 use placement::{
     intent::{DesiredJob, HELD, Verdict},
@@ -24,7 +24,7 @@ use super::{
     census::Located,
     condition::{self, CopyFacts},
 };
-use crate::place::{Active, PlacerCore, allocatable::Allocatable};
+use crate::place::{Active, PlacerCore, resources::allocatable::Allocatable};
 
 /// The maximum number of individual rows for pending and finished tasks, which is enough for one job of
 /// maximum size. Beyond that, tasks that are pending for the same reason share a row, as do a job's succeeded

@@ -33,7 +33,7 @@ use tokio::{
     task::{AbortHandle, JoinSet},
     time::{sleep, sleep_until},
 };
-use wire::{load::MetricLoad, monitoring::RuleFigures};
+use wire::{load::MetricLoad, observe::monitoring::RuleFigures};
 
 use super::traffic::ProxyTraffic;
 use crate::{

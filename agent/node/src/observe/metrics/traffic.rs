@@ -15,9 +15,11 @@ use agent_member::cell::Cell;
 use host::{clock, sync::locked};
 use model::ids::{JobKey, NodeId};
 use wire::{
-    monitoring::{MonitoringRequest, MonitoringResponse},
+    observe::{
+        monitoring::{MonitoringRequest, MonitoringResponse},
+        traffic::{AccessPage, AccessQuery, CellTraffic, NodeTraffic},
+    },
     peer_request::{PeerRequest, PeerResponse},
-    traffic::{AccessPage, AccessQuery, CellTraffic, NodeTraffic},
 };
 
 pub(crate) use self::reader::run;

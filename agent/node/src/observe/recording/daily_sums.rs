@@ -12,8 +12,8 @@ use model::{
 };
 use tokio::time::{Instant, sleep};
 use wire::{
+    observe::sql::DailySum,
     peer_request::{PeerRequest, PeerResponse},
-    sql::DailySum,
 };
 
 use crate::observe::recording::successors;

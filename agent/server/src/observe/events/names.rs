@@ -6,7 +6,7 @@ use api::EventsCall;
 use model::{
     error::{ErrorCode, Refusal},
     ids::JobKey,
-    text::nearest,
+    util::text::nearest,
 };
 
 use super::EventFilter;

@@ -15,9 +15,11 @@ use model::ids::{NodeId, Principal};
 use query::{message::NextPage, tables::Table};
 use tokio::{task::JoinSet, time::timeout};
 use wire::{
-    history::{FileId, Query},
+    observe::{
+        history::{FileId, Query},
+        sql::{Page, PageRequest, Scan},
+    },
     peer_request::{PeerRequest, PeerResponse},
-    sql::{Page, PageRequest, Scan},
 };
 
 use crate::observe::cell_history::{self, Queries};

@@ -8,7 +8,7 @@ use alloc::{
 };
 use serde_json::Value;
 
-use crate::{job::Job, text::truncate};
+use crate::{job::Job, util::text::truncate};
 
 const MAX_VALUE_BYTES: usize = 60;
 const MAX_TEXT_BYTES: usize = 400;

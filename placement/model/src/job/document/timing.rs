@@ -8,7 +8,7 @@ use crate::job::{
     field::{DocumentError, Field, Table},
     timing::{AfterFailure, Missed, Overlap, RUN_KEYS, RUN_VARIABLES, SCHEDULE_KEYS, Schedule, Timing},
 };
-use crate::text::nearest;
+use crate::util::text::nearest;
 
 const DEFAULT_KEPT_RUNS: u32 = 20;
 const MAX_KEPT_RUNS: u32 = 1_000;

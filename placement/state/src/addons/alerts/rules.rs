@@ -15,7 +15,7 @@ use model::{
         monitoring::{Condition, MAX_JOB_RULES, Rule},
         name::is_label,
     },
-    text::nearest,
+    util::text::nearest,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

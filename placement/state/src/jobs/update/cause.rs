@@ -8,7 +8,7 @@ use alloc::{
 };
 use core::fmt;
 
-use model::{job::quantity::format_duration, task::symptom::Symptom, text::truncate};
+use model::{job::quantity::format_duration, task::symptom::Symptom, util::text::truncate};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,7 @@ use api::{
     documents::mirrors::{MirrorState, TaskMirror},
     observe::problems::ProblemKind,
 };
-use model::{job::quantity::format_bytes, text::counted};
+use model::{job::quantity::format_bytes, util::text::counted};
 
 use super::{Found, Job};
 use crate::explain::mirrors::all_of_job;

@@ -2,7 +2,7 @@ use model::{
     job::monitoring::LATENCY_LIMITS_MS,
     task::GateVerdict::{Above, Failed, Unknown, Within},
 };
-use wire::traffic::NodeTraffic;
+use wire::observe::traffic::NodeTraffic;
 
 use super::*;
 

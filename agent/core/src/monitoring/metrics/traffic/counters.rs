@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use wire::traffic::{BUCKETS_MS, NodeTraffic, RecentTraffic, Tally, TrafficSeries};
+use wire::observe::traffic::{BUCKETS_MS, NodeTraffic, RecentTraffic, Tally, TrafficSeries};
 
 use super::line::Request;
 

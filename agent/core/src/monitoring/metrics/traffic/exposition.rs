@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use model::ids::JobKey;
-use wire::traffic::{BUCKETS_MS, Tally, TrafficSeries};
+use wire::observe::traffic::{BUCKETS_MS, Tally, TrafficSeries};
 
 /// The name of the counter of requests.
 pub const REQUESTS: &str = "covey_proxy_requests_total";

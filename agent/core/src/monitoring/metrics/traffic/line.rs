@@ -3,7 +3,7 @@
 use std::net::SocketAddrV4;
 
 use api::observe::traffic::AccessEntry;
-use model::{ids::JobKey, text::truncate};
+use model::{ids::JobKey, util::text::truncate};
 use serde::Deserialize;
 
 /// The logger's name continues with `OWNER/JOB ROUTE`.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use api::observe::traffic::{AccessEntry, MAX_ACCESS_ENTRIES};
 use model::ids::JobKey;
-use wire::traffic::{AccessPage, AccessQuery};
+use wire::observe::traffic::{AccessPage, AccessQuery};
 
 /// The maximum size of all entries on a node.
 pub(super) const MAX_BYTES: usize = 16 << 20;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use api::{documents::why::NameProblem, observe::traffic::RouteTraffic};
-use wire::traffic::{BUCKETS_MS, CellTraffic, RecentTraffic, Tally};
+use wire::observe::traffic::{BUCKETS_MS, CellTraffic, RecentTraffic, Tally};
 
 /// Fewer failed requests are not reported as a problem.
 const MIN_BAD_GATEWAYS: u32 = 3;

@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 use api::observe::traffic::{AccessCursor, MAX_ACCESS_ENTRIES};
-use wire::{service::Service, traffic::CellTraffic};
+use wire::{observe::traffic::CellTraffic, service::Service};
 
 use super::{exposition::Exposition, *};
 

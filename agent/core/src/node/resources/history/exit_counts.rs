@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use model::{job::Band, task::Cause};
 use serde::{Deserialize, Serialize};
-use wire::usage::EndedRuns;
+use wire::observe::usage::EndedRuns;
 
 /// Exits within a slot of this length are counted together.
 const SLOT_MS: u64 = 300_000;

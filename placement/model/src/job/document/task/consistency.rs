@@ -15,7 +15,7 @@ use crate::{
         signal::Signal,
         timing::RUN_VARIABLES,
     },
-    text::nearest,
+    util::text::nearest,
 };
 
 /// Variables that covey sets for every task, besides those of its ports.

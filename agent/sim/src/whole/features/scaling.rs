@@ -13,7 +13,7 @@ use model::ids::{JobKey, NodeId};
 use serde_json::json;
 use wire::load::{LoadQuery, NodeLoad, TaskLoad};
 
-use super::{
+use crate::whole::{
     CONVERGENCE_TIMEOUT_MS, convergence,
     machine::NEWER,
     placer::SCALE_WINDOW_MS,

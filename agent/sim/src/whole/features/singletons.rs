@@ -13,7 +13,7 @@ use model::ids::{JobKey, NodeId};
 use serde_json::{Value, json};
 use wire::AgentReport;
 
-use super::{
+use crate::whole::{
     machine::{NEWER, Stage},
     simulation::Simulation,
     world::{TraceMode, World, now_ms},
@@ -25,14 +25,14 @@ use crate::{
 
 /// A container's lease as its shim knows it.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct ShimLease {
+pub(in crate::whole) struct ShimLease {
     token: u64,
     kill_at_ms: u64,
-    pub(super) has_ended: bool,
+    pub(in crate::whole) has_ended: bool,
 }
 
 impl ShimLease {
-    pub(super) fn of(start: &StartRun) -> Option<ShimLease> {
+    pub(in crate::whole) fn of(start: &StartRun) -> Option<ShimLease> {
         let kill_at_ms = start.kill_at_ms?;
         Some(ShimLease {
             token: start.env["COVEY_FENCING_TOKEN"].parse().unwrap(),
@@ -51,17 +51,17 @@ enum Bug {
 }
 
 #[derive(Default)]
-pub(super) struct Singletons {
+pub(in crate::whole) struct Singletons {
     /// The token of the last start of each index.
     tokens: BTreeMap<IndexName, u64>,
     bug: Option<Bug>,
     /// Batch tasks run until they are stopped, so that they outlast a fault.
-    pub(super) batch_never_ends: bool,
+    pub(in crate::whole) batch_never_ends: bool,
 }
 
 impl Singletons {
     /// Applies the planted bug, if any, to a report that arrives at the placer.
-    pub(super) fn reported(&self, report: &mut AgentReport) {
+    pub(in crate::whole) fn reported(&self, report: &mut AgentReport) {
         if let (AgentReport::AskLease(request), Some(Bug::PlacerWaitsHalf)) = (report, self.bug) {
             request.lease_ms /= 2;
         }
@@ -69,7 +69,7 @@ impl Singletons {
 }
 
 /// Makes some services strict singletons, and gives others a `stop_after`.
-pub(super) fn with_cut_off_keys(mut command: Command) -> Command {
+pub(in crate::whole) fn with_cut_off_keys(mut command: Command) -> Command {
     if let Command::Submit { document, .. } = &mut command {
         if document["kind"] == "service" && document["update"]["start_first"] != true && chance(300) {
             document["singleton"] = json!("strict");
@@ -83,7 +83,7 @@ pub(super) fn with_cut_off_keys(mut command: Command) -> Command {
 
 impl World {
     /// The shim gets a new deadline.
-    pub(super) fn set_lease(&mut self, id: NodeId, run: RunId, kill_at_ms: u64) {
+    pub(in crate::whole) fn set_lease(&mut self, id: NodeId, run: RunId, kill_at_ms: u64) {
         let machine = self.machines.get_mut(&id).unwrap();
         let power = machine.power;
         let after = Duration::from_millis(machine.delay_until(kill_at_ms));
@@ -108,7 +108,7 @@ impl World {
 
     /// Checks a container whose program has just started. A strict singleton must be the only running copy of
     /// its index, even if nodes were lost, and its fencing token must exceed all earlier ones.
-    pub(super) fn check_singleton(&mut self, id: NodeId, run: RunId) {
+    pub(in crate::whole) fn check_singleton(&mut self, id: NodeId, run: RunId) {
         let container = &self.machines[&id].runs[&run];
         let Some(lease) = container.lease else { return };
         let index = (container.job.clone(), run.key.index);

@@ -14,16 +14,16 @@ use placement::{intent::Verdict, view::NodeView};
 use serde_json::{Value, json};
 use wire::{AgentReport, PlacerCommand, ToAgent};
 
-use super::{
+use crate::runtime::random_in;
+use crate::whole::{
     checks::disruption_limit::Disruption,
     rules::Rule,
     world::{World, now_ms},
 };
-use crate::runtime::random_in;
 
 impl World {
     /// Checks the disruption limit if the command that the placer `id` sends to `node` stops a ready task.
-    pub(super) fn check_disruption(&mut self, id: NodeId, node: NodeId, command: &PlacerCommand) {
+    pub(in crate::whole) fn check_disruption(&mut self, id: NodeId, node: NodeId, command: &PlacerCommand) {
         // Only unconditional stops matter: the node refuses an `if_down` stop of a ready task
         // (PROTOCOL stop-if-down).
         let PlacerCommand::Stop { key, generation, if_down: false, .. } = command else { return };
@@ -108,7 +108,7 @@ impl World {
 }
 
 /// Returns the ledger as a placer would see it if it did not know the rule.
-pub(super) fn without_rule(ledger: &Arc<Ledger>, rule: Option<Rule>) -> Arc<Ledger> {
+pub(in crate::whole) fn without_rule(ledger: &Arc<Ledger>, rule: Option<Rule>) -> Arc<Ledger> {
     let change: fn(&mut JobRecord) = match rule {
         Some(Rule::DisruptionLimit) => |record| record.document["max_unavailable"] = json!("100%"),
         Some(Rule::Deadline) => |record| {
@@ -144,7 +144,7 @@ pub(super) fn without_rule(ledger: &Arc<Ledger>, rule: Option<Rule>) -> Arc<Ledg
 }
 
 /// Alters a report to what a placer would see if it did not know the rule.
-pub(super) fn distort_report(report: &mut AgentReport, rule: Option<Rule>) {
+pub(in crate::whole) fn distort_report(report: &mut AgentReport, rule: Option<Rule>) {
     let change: fn(&mut Report) = match rule {
         Some(Rule::Watch) => |task| task.watched |= task.state == State::Running,
         Some(Rule::OnTrial) => |task| {
@@ -160,7 +160,7 @@ pub(super) fn distort_report(report: &mut AgentReport, rule: Option<Rule>) {
     tasks_mut(report).iter_mut().for_each(change);
 }
 
-pub(super) fn tasks_mut(report: &mut AgentReport) -> &mut [Report] {
+pub(in crate::whole) fn tasks_mut(report: &mut AgentReport) -> &mut [Report] {
     match report {
         AgentReport::Full { tasks, .. } => tasks,
         AgentReport::AskLease(_) | AgentReport::Ping => &mut [],
@@ -174,7 +174,7 @@ pub(super) fn tasks_mut(report: &mut AgentReport) -> &mut [Report] {
 
 impl World {
     /// Counts how updates end, to prove that the runs test them.
-    pub(super) fn count_updates(&mut self, ledger: &Ledger) {
+    pub(in crate::whole) fn count_updates(&mut self, ledger: &Ledger) {
         for update in ledger.jobs.values().filter_map(|record| record.update.as_ref()) {
             let state = match update.state {
                 UpdateState::Done => "update_done",
@@ -191,7 +191,7 @@ impl World {
 
     /// Makes the placer believe that its entry is already applied, if the disabled rule calls for that.
     /// Returns how long to delay the proposal.
-    pub(super) fn act_before_entry(&mut self, id: NodeId, entry: &Entry) -> Duration {
+    pub(in crate::whole) fn act_before_entry(&mut self, id: NodeId, entry: &Entry) -> Duration {
         let releases = matches!(&entry.command, Command::StepUpdate { step: UpdateStep::Release { .. }, .. });
         match self.disabled_rule {
             Some(Rule::ReleaseInLedger) if releases => {
@@ -210,7 +210,7 @@ impl World {
 
     /// Delays a cancellation and lets it stop a successor that has already taken over, which
     /// PROTOCOL successor-cancel forbids.
-    pub(super) fn cancel_late(&mut self, id: NodeId, mut order: ToAgent) {
+    pub(in crate::whole) fn cancel_late(&mut self, id: NodeId, mut order: ToAgent) {
         let PlacerCommand::CancelSuccessor { key, generation } = order.command else { return };
         let group = self.agents[&id].group;
         self.schedule(group, Duration::from_millis(random_in(1..1_000)), move |w| {
@@ -228,7 +228,7 @@ impl World {
 
     /// Makes a step apply to whichever update is open, if the step number check (PROTOCOL numbered-steps) is
     /// disabled.
-    pub(super) fn renumber_step(&self, command: &mut Command) {
+    pub(in crate::whole) fn renumber_step(&self, command: &mut Command) {
         if let Command::StepUpdate { uid, update, seq, .. } = command
             && self.disabled_rule == Some(Rule::StepNumbers)
             && let Some(open) = self.checks.open_update(*uid)

@@ -8,7 +8,7 @@ use agent_core::cell::standby::{Base, is_large, shorten, standby_report};
 use model::ids::NodeId;
 use wire::{FromAgent, standby::FirstReport};
 
-use super::{
+use crate::whole::{
     rules::Rule,
     stream::{Frame, StreamId},
     world::{World, now_ms},
@@ -21,19 +21,19 @@ const REFRESH_INTERVAL_MS: u64 = 700;
 const LATE_INTERVAL_MS: u64 = 3_000;
 
 #[derive(Default)]
-pub(super) struct Standby {
+pub(in crate::whole) struct Standby {
     own: Option<Base>,
     next_ms: u64,
     /// The digest in the last hello, and its stream.
-    pub(super) named: Option<(StreamId, u64)>,
+    pub(in crate::whole) named: Option<(StreamId, u64)>,
     /// The standby reports of other nodes. Unlike a real voter, this one keeps them even after their agents
     /// have died.
-    pub(super) kept: BTreeMap<NodeId, Base>,
+    pub(in crate::whole) kept: BTreeMap<NodeId, Base>,
 }
 
 impl World {
     /// Gives the node's standby report to the agents that it reaches.
-    pub(super) fn leave_standby_report(&mut self, id: NodeId) {
+    pub(in crate::whole) fn leave_standby_report(&mut self, id: NodeId) {
         let Some(agent) = self.agents.get_mut(&id).filter(|agent| agent.standby.next_ms <= now_ms()) else {
             return;
         };
@@ -56,7 +56,12 @@ impl World {
     }
 
     /// The frame in which the node `id` sends a report.
-    pub(super) fn report_frame(&mut self, id: NodeId, stream: StreamId, report: Box<FromAgent>) -> Frame {
+    pub(in crate::whole) fn report_frame(
+        &mut self,
+        id: NodeId,
+        stream: StreamId,
+        report: Box<FromAgent>,
+    ) -> Frame {
         let standby = &mut self.agents.get_mut(&id).unwrap().standby;
         let Some((_, mut digest)) = standby.named.take_if(|(named, _)| *named == stream) else {
             return Frame::Report(report);
@@ -68,7 +73,7 @@ impl World {
     }
 
     /// Reconstructs a first report as the placer does, and checks that it equals what the node's core sent.
-    pub(super) fn restore_report(
+    pub(in crate::whole) fn restore_report(
         &mut self,
         from: NodeId,
         base: Base,

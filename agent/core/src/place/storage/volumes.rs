@@ -18,7 +18,7 @@ use placement::{
 };
 use wire::{Offer, PlacerCommand, SessionId};
 
-use super::{Active, PlacerAction, PlacerCore, timeouts::PROPOSAL_RETRY_INTERVAL_MS};
+use crate::place::{Active, PlacerAction, PlacerCore, timeouts::PROPOSAL_RETRY_INTERVAL_MS};
 
 const MAX_UPDATES_PER_ENTRY: usize = 200;
 /// A review scans all volumes. The next review is delayed by one millisecond per this many items.
@@ -26,10 +26,10 @@ const REVIEWED_PER_PAUSE_MS: usize = 10;
 
 /// The placer's state for the records of volumes. Times are monotonic.
 #[derive(Debug, Default)]
-pub(super) struct VolumeBookkeeping {
+pub(in crate::place) struct VolumeBookkeeping {
     held: Vec<HeldOffer>,
     /// A report or the ledger has changed since the last review.
-    pub(super) has_news: bool,
+    pub(in crate::place) has_news: bool,
     next_review_ms: u64,
     /// The records for which an update is on its way, each with the revision that the update expects.
     proposed: BTreeSet<(VolumeKey, Option<u64>)>,
@@ -52,14 +52,14 @@ struct HeldOffer {
 
 impl VolumeBookkeeping {
     /// The time of the next step that needs no event.
-    pub(super) fn due(&self) -> Option<u64> {
+    pub(in crate::place) fn due(&self) -> Option<u64> {
         self.has_news.then_some(self.next_review_ms).into_iter().chain(self.retry_ms).min()
     }
 }
 
 impl Active {
     /// Sends an offer at once, unless the ledger must first learn where the task's volumes will be.
-    pub(super) fn send_or_hold(&mut self, node: NodeId, offer: Box<Offer>) {
+    pub(in crate::place) fn send_or_hold(&mut self, node: NodeId, offer: Box<Offer>) {
         let spec = &offer.spec;
         // A system job has a task on each node, and none of them ever moves.
         if spec.container.kept_volumes().next().is_none() || self.is_system_job(&spec.job) {
@@ -78,7 +78,7 @@ impl Active {
 
     /// Sends the offers that the ledger now allows. Withdraws an offer if its task was stopped, its record has
     /// changed in another way, or a freeze has begun. Returns whether a new plan is needed.
-    pub(super) fn release_held_offers(&mut self) -> bool {
+    pub(in crate::place) fn release_held_offers(&mut self) -> bool {
         let mut has_withdrawn = false;
         for held in std::mem::take(&mut self.volumes.held) {
             let HeldOffer { node, session, .. } = held;
@@ -117,7 +117,7 @@ impl Active {
     }
 
     /// Proposes the records that held offers need, and those that reports have made outdated.
-    pub(super) fn record_volumes(&mut self, now: Now) {
+    pub(in crate::place) fn record_volumes(&mut self, now: Now) {
         if self.volumes.retry_ms.take_if(|retry_ms| *retry_ms <= now.mono_ms).is_some() {
             self.volumes.proposed.clear();
             self.volumes.has_news = true;

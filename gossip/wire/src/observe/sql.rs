@@ -7,7 +7,7 @@ use model::job::Band;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::history::FileId;
+use crate::observe::history::FileId;
 
 /// The columns that a statement needs from a table, and the conditions that the needed rows satisfy.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]

@@ -7,8 +7,8 @@ use ledger::{Command, Ledger, Mirror, MirrorChange};
 use model::{ids::NodeId, mirror::MirrorId, time::Now};
 use placement::mirrors::Reviewer;
 
-use super::{Active, PlacerAction, PlacerCore};
 use crate::event::of_job;
+use crate::place::{Active, PlacerAction, PlacerCore};
 
 /// A lost proposal cannot be detected. It is repeated sooner than others, because a task may be down meanwhile.
 const RETRY_INTERVAL_MS: u64 = 1_000;
@@ -21,13 +21,13 @@ const MAX_PAUSE_MS: u64 = 200;
 
 /// The placer's state for mirrors. Times are monotonic.
 #[derive(Debug, Default)]
-pub(super) struct MirrorBookkeeping {
+pub(in crate::place) struct MirrorBookkeeping {
     reviewer: Reviewer,
     /// The changes that are on their way to the ledger.
     proposed: BTreeMap<MirrorId, Vec<Proposal>>,
     pause_until_ms: u64,
     /// When the next review is due without any event.
-    pub(super) due_ms: Option<u64>,
+    pub(in crate::place) due_ms: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -38,7 +38,7 @@ struct Proposal {
 
 impl Active {
     /// Proposes the next change of each mirror. This follows the plan, so that it sees the tasks that the plan has stopped.
-    pub(super) fn review_mirrors(&mut self, now: Now, has_news: bool) {
+    pub(in crate::place) fn review_mirrors(&mut self, now: Now, has_news: bool) {
         let books = &mut self.mirrors;
         if self.intent.mirrors.is_empty() && self.intent.volumes.discards().next().is_none() {
             books.due_ms = None;

@@ -11,7 +11,7 @@ use ledger::{Command, Expect};
 use model::ids::{Generation, JobKey, NodeId, Uid};
 use serde_json::json;
 
-use super::{
+use crate::whole::{
     machine::NEWER,
     simulation::Simulation,
     world::{TraceMode, World},
@@ -27,9 +27,9 @@ const SIZE: usize = 4;
 const END_TIMEOUT_MS: u64 = 200_000;
 
 #[derive(Default)]
-pub(super) struct Gangs {
+pub(in crate::whole) struct Gangs {
     /// The starts that wait at the barrier.
-    pub(super) held: BTreeMap<RunId, StartRun>,
+    pub(in crate::whole) held: BTreeMap<RunId, StartRun>,
     /// By job and `Attempt::placed`.
     attempts: BTreeMap<(Uid, Generation), Members>,
 }
@@ -43,7 +43,7 @@ struct Members {
 
 impl World {
     /// Holds the start of a member until it is released.
-    pub(super) fn hold(&mut self, id: NodeId, start: StartRun) {
+    pub(in crate::whole) fn hold(&mut self, id: NodeId, start: StartRun) {
         let run = start.run;
         self.gangs.held.insert(run, start);
         self.prepare_later(id, run);
@@ -68,7 +68,7 @@ impl World {
         self.send_run_event(id, run, RunEvent::Prepared);
     }
 
-    pub(super) fn release_member(&mut self, id: NodeId, run: RunId) {
+    pub(in crate::whole) fn release_member(&mut self, id: NodeId, run: RunId) {
         let Some(start) = self.gangs.held.remove(&run) else { return };
         if let Err(text) = self.check_release(id, &start) {
             self.checks.fail("gangs", text);

@@ -9,7 +9,8 @@ use model::{
     obstacle::{Infeasible, Obstacle},
 };
 
-use super::{copies::Cell, sidecars};
+use super::sidecars;
+use crate::plan::copies::Cell;
 use crate::{
     intent::DesiredJob,
     view::NodeStatus,
@@ -17,7 +18,7 @@ use crate::{
 };
 
 /// Where an index may start.
-pub(super) fn affinity(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Affinity {
+pub(in crate::plan) fn affinity(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Affinity {
     if !is_alloc_set(wanted) {
         return sidecars::narrow(cell, wanted, index, task_affinity(cell, wanted, index));
     }
@@ -55,7 +56,7 @@ fn task_affinity(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Affinity {
 }
 
 /// The nodes that must first rename volumes that used to be those of this index. The task would mount the old data there.
-pub(super) fn renaming_nodes(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Vec<NodeId> {
+pub(in crate::plan) fn renaming_nodes(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Vec<NodeId> {
     let Some(task) = wanted.template(index).filter(|_| !cell.intent.volumes.is_empty()) else {
         return Vec::new();
     };
@@ -64,7 +65,7 @@ pub(super) fn renaming_nodes(cell: Cell<'_>, wanted: &DesiredJob, index: u32) ->
 
 /// Returns an obstacle while the node may still have the index's volumes under an earlier name, or still be
 /// running the task that used them.
-pub(super) fn being_renamed(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Option<Obstacle> {
+pub(in crate::plan) fn being_renamed(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Option<Obstacle> {
     let container = &wanted.template(index)?.container;
     container.kept_volumes().next()?;
     let key = container.volume_key(&wanted.key, index);
@@ -74,7 +75,11 @@ pub(super) fn being_renamed(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> 
 }
 
 /// Returns the indexes that have volumes somewhere, and so must be placed individually.
-pub(super) fn indexes_with_data(cell: Cell<'_>, wanted: &DesiredJob, indexes: &Range<u32>) -> BTreeSet<u32> {
+pub(in crate::plan) fn indexes_with_data(
+    cell: Cell<'_>,
+    wanted: &DesiredJob,
+    indexes: &Range<u32>,
+) -> BTreeSet<u32> {
     let mut found = BTreeSet::new();
     let tenants = is_alloc_set(wanted).then(|| jobs_in_alloc_set(cell, wanted));
     for job in tenants.into_iter().flatten().chain([wanted]) {
@@ -87,12 +92,12 @@ pub(super) fn indexes_with_data(cell: Cell<'_>, wanted: &DesiredJob, indexes: &R
     found
 }
 
-pub(super) fn is_alloc_set(wanted: &DesiredJob) -> bool {
+pub(in crate::plan) fn is_alloc_set(wanted: &DesiredJob) -> bool {
     wanted.job.as_ref().is_ok_and(|job| job.kind == Kind::Alloc)
 }
 
 /// The jobs that run in an alloc set.
-pub(super) fn jobs_in_alloc_set<'a>(
+pub(in crate::plan) fn jobs_in_alloc_set<'a>(
     cell: Cell<'a>,
     set: &'a DesiredJob,
 ) -> impl Iterator<Item = &'a DesiredJob> {

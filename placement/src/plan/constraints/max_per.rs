@@ -8,7 +8,7 @@ use alloc::{
     vec::Vec,
 };
 
-use super::directory::Locations;
+use crate::plan::directory::Locations;
 use crate::{
     intent::DesiredJob,
     search::Nodes,
@@ -17,7 +17,7 @@ use crate::{
 
 /// Where the tasks of a job are, by each label that one of its versions limits. Valid for one plan.
 #[derive(Default)]
-pub(super) struct Occupancy<'a>(BTreeMap<&'a str, Counts>);
+pub(in crate::plan) struct Occupancy<'a>(BTreeMap<&'a str, Counts>);
 
 struct Counts {
     domains: Arc<Domains>,
@@ -28,7 +28,7 @@ struct Counts {
 
 impl<'a> Occupancy<'a> {
     /// Counts the job's copies and offers, unless they have been counted already.
-    pub(super) fn read(&mut self, wanted: &'a DesiredJob, locations: &Locations, nodes: &mut Nodes) {
+    pub(in crate::plan) fn read(&mut self, wanted: &'a DesiredJob, locations: &Locations, nodes: &mut Nodes) {
         for label in wanted.versions().flat_map(|job| job.max_per.keys()) {
             self.0.entry(label).or_insert_with(|| {
                 let domains = nodes.labels.domains(&nodes.table, label);
@@ -42,12 +42,12 @@ impl<'a> Occupancy<'a> {
         }
     }
 
-    pub(super) fn add(&mut self, index: u32, row: usize) {
+    pub(in crate::plan) fn add(&mut self, index: u32, row: usize) {
         self.0.values_mut().for_each(|counts| counts.add(index, row));
     }
 
     /// Returns the rows whose domain already has at least `most` indexes other than this one.
-    pub(super) fn full(&self, table: &Table, label: &str, most: u32, index: u32) -> RowSet {
+    pub(in crate::plan) fn full(&self, table: &Table, label: &str, most: u32, index: u32) -> RowSet {
         let Some(Counts { domains, present, tasks }) = self.0.get(label) else { return RowSet::empty(table) };
         let mut others = tasks.clone();
         present.range((index, 0)..=(index, u32::MAX)).for_each(|(_, own)| others[*own as usize] -= 1);

@@ -8,15 +8,15 @@ use model::{
     task::State,
 };
 
-use super::{
+use crate::intent::DesiredJob;
+use crate::plan::{
     Plan, PlannedStop,
     copies::{Cell, Copy},
     settle::JobProgress,
 };
-use crate::intent::DesiredJob;
 
 /// Returns the dependencies of an index that should run, but have no task on any node.
-pub(super) fn unplaced<'a>(
+pub(in crate::plan) fn unplaced<'a>(
     cell: Cell<'a>,
     wanted: &'a DesiredJob,
     index: u32,
@@ -30,7 +30,7 @@ pub(super) fn unplaced<'a>(
 }
 
 /// Whether the copy holds room on its node, but cannot start because a dependency has no node.
-pub(super) fn is_waiting(now: &JobProgress<'_>, copy: &Copy<'_>) -> bool {
+pub(in crate::plan) fn is_waiting(now: &JobProgress<'_>, copy: &Copy<'_>) -> bool {
     let report = copy.report;
     report.state == State::Starting
         && report.pid.is_none()
@@ -38,7 +38,7 @@ pub(super) fn is_waiting(now: &JobProgress<'_>, copy: &Copy<'_>) -> bool {
 }
 
 /// Takes the waiting copies off their nodes if a dependency has found no room in this plan.
-pub(super) fn make_room(jobs: &mut [JobProgress<'_>], plan: &mut Plan) {
+pub(in crate::plan) fn make_room(jobs: &mut [JobProgress<'_>], plan: &mut Plan) {
     let is_about_room = |obstacle: &Obstacle| {
         matches!(obstacle.reason, Infeasible::InsufficientResource { .. } | Infeasible::Dependency { .. })
             && !obstacle.reason.is_permanent()

@@ -15,7 +15,7 @@ use model::{
 use placement::view::{NodeStatus, NodeView};
 use wire::{AgentReport, PlacerCommand};
 
-use super::{Active, PlacerAction, session::delta_of};
+use crate::place::{Active, PlacerAction, session::delta_of};
 
 /// The shortest time between two reviews, and so between two proposals.
 const REVIEW_INTERVAL_MS: u64 = 500;
@@ -26,7 +26,7 @@ const PEAK_REFRESH_MS: u64 = 86_400_000;
 
 /// The jobs whose size may have changed.
 #[derive(Debug, Default)]
-pub(super) struct SizeReviews {
+pub(in crate::place) struct SizeReviews {
     /// The jobs to review, each with the recommendation of its tasks that have ended since the last review.
     open: BTreeMap<Uid, Option<Recommendation>>,
     /// The jobs that have less than their recommendation, and get more when quota becomes free.
@@ -38,7 +38,7 @@ pub(super) struct SizeReviews {
 
 impl SizeReviews {
     /// Monotonic time of the next review.
-    pub(super) fn due(&self) -> Option<u64> {
+    pub(in crate::place) fn due(&self) -> Option<u64> {
         (!self.open.is_empty()).then_some(self.next_ms)
     }
 }
@@ -67,7 +67,7 @@ fn differs_enough(stored: Recommendation, new: Recommendation) -> bool {
 
 impl Active {
     /// Notes the jobs whose size a report affects. Must be called before the report is applied.
-    pub(super) fn note_sizes(&mut self, id: NodeId, report: &AgentReport) {
+    pub(in crate::place) fn note_sizes(&mut self, id: NodeId, report: &AgentReport) {
         let Some(node) = self.view.nodes.get(&id) else { return };
         let delta = delta_of(report);
         let copies = match report {
@@ -94,7 +94,7 @@ impl Active {
     }
 
     /// Notes the jobs whose share of a quota may differ in the `new` ledger.
-    pub(super) fn note_quotas(&mut self, new: &Ledger, changed: &[JobKey]) {
+    pub(in crate::place) fn note_quotas(&mut self, new: &Ledger, changed: &[JobKey]) {
         let mut jobs: Vec<&JobKey> =
             changed.iter().filter(|job| new.quotas.contains_key(&job.owner)).collect();
         if new.quotas != self.ledger.quotas {
@@ -111,13 +111,13 @@ impl Active {
     }
 
     /// Returns the share of its owner's quota with which a task is offered.
-    pub(super) fn quota_share(&self, spec: &TaskSpec) -> Option<QuotaShare> {
+    pub(in crate::place) fn quota_share(&self, spec: &TaskSpec) -> Option<QuotaShare> {
         self.ledger
             .quota_share(&spec.job, spec.band)
             .filter(|_| !spec.sizing.automatic.is_empty() && spec.alloc.is_none())
     }
 
-    pub(super) fn review_sizes(&mut self, now: Now) {
+    pub(in crate::place) fn review_sizes(&mut self, now: Now) {
         if self.sizes.due().is_none_or(|at| at > now.mono_ms) {
             return;
         }

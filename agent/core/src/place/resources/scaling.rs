@@ -17,14 +17,14 @@ use placement::intent::DesiredJob;
 use wire::load::{LoadQuery, NodeLoad, TaskQuery};
 
 use self::sources::{Measurement, Responses};
-use super::{Active, Effect, PlacerAction, PlacerCore};
+use crate::place::{Active, Effect, PlacerAction, PlacerCore};
 
 /// The largest number of changes in one ledger entry.
 const MAX_CHANGES_PER_ENTRY: usize = 500;
 
 /// What the placer remembers about an autoscaled service. A new placer starts afresh.
 #[derive(Debug)]
-pub(super) struct Autoscaled {
+pub(in crate::place) struct Autoscaled {
     uid: Uid,
     scaler: Scaler,
     status: LoadStatus,
@@ -62,12 +62,12 @@ impl PlacerCore {
 
 impl Active {
     /// Returns the result of the last round for a service, or `None` if its load is not measured.
-    pub(super) fn load_status(&self, uid: Uid) -> Option<LoadStatus> {
+    pub(in crate::place) fn load_status(&self, uid: Uid) -> Option<LoadStatus> {
         self.autoscaled.get(&self.intent.by_uid(uid)?.key).map(|service| service.status)
     }
 
     /// Updates the set of autoscaled services after these jobs have changed.
-    pub(super) fn note_autoscaled(&mut self, changed: &[JobKey]) {
+    pub(in crate::place) fn note_autoscaled(&mut self, changed: &[JobKey]) {
         for job in changed {
             let Some(wanted) = self.intent.jobs.get(job).filter(|wanted| scaling_of(wanted).is_some()) else {
                 self.autoscaled.remove(job);
@@ -82,7 +82,7 @@ impl Active {
     }
 
     /// Judges all autoscaled services. A lost proposal needs no retry, because the next round decides again.
-    pub(super) fn on_loads(&mut self, loads: &BTreeMap<NodeId, NodeLoad>) -> Effect {
+    pub(in crate::place) fn on_loads(&mut self, loads: &BTreeMap<NodeId, NodeLoad>) -> Effect {
         let responses = Responses::new(loads);
         let mut autoscaled = std::mem::take(&mut self.autoscaled);
         let mut changes = Vec::new();

@@ -12,12 +12,12 @@ use model::{
     obstacle::{Infeasible, Obstacle},
 };
 
-use super::copies::Cell;
 use crate::intent::DesiredJob;
+use crate::plan::copies::Cell;
 
 /// Returns why an index without a copy cannot get one yet. An early offer would stop a copy whose node
 /// returns before the lease expires.
-pub(super) fn obstacle(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Option<Obstacle> {
+pub(in crate::plan) fn obstacle(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Option<Obstacle> {
     wanted.job_of(index).ok()?.lease_ms?;
     let name = |id: &NodeId| cell.view.nodes.get(id).map_or_else(|| id.to_string(), |node| node.name.clone());
     if !cell.intent.unheard.is_empty() {
@@ -29,7 +29,7 @@ pub(super) fn obstacle(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Optio
 }
 
 /// Whether the present copy of an index or the next one is a strict singleton: they never run side by side.
-pub(super) fn stops_first(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> bool {
+pub(in crate::plan) fn stops_first(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> bool {
     wanted.job_of(index).is_ok_and(|job| job.lease_ms.is_some())
         || cell.view.leases.contains_key(&(wanted.key.clone(), index))
 }

@@ -3,14 +3,14 @@
 use model::{ids::JobKey, time::Now};
 use wire::profile::JobProfile;
 
-use super::Active;
+use crate::place::Active;
 
 /// Time constant by which an old peak decays.
 const PEAK_DECAY_MS: f64 = 8.0 * 86_400_000.0;
 
 /// What the nodes have measured of a job.
 #[derive(Debug)]
-pub(super) struct MergedProfile {
+pub(in crate::place) struct MergedProfile {
     profile: JobProfile,
     /// Monotonic time of the last report.
     heard_ms: u64,
@@ -18,7 +18,7 @@ pub(super) struct MergedProfile {
 
 impl Active {
     /// Merges a node's profile of a job, if the ledger has the job.
-    pub(super) fn import_profile(&mut self, mut profile: JobProfile, now: Now) {
+    pub(in crate::place) fn import_profile(&mut self, mut profile: JobProfile, now: Now) {
         if !self.intent.jobs.contains_key(&profile.job) {
             return;
         }
@@ -34,14 +34,14 @@ impl Active {
     }
 
     /// The profile to send with an offer.
-    pub(super) fn profile_for(&self, job: &JobKey, now: Now) -> Option<JobProfile> {
+    pub(in crate::place) fn profile_for(&self, job: &JobKey, now: Now) -> Option<JobProfile> {
         let &MergedProfile { ref profile, heard_ms } = self.profiles.get(&job.base())?;
         let since_s = u32::try_from(now.mono_ms.saturating_sub(heard_ms) / 1000).unwrap_or(u32::MAX);
         Some(JobProfile { age_s: profile.age_s.saturating_add(since_s), ..profile.clone() })
     }
 
     /// Drops the profile of each job in `jobs` that no longer exists.
-    pub(super) fn forget_profiles(&mut self, jobs: &[JobKey]) {
+    pub(in crate::place) fn forget_profiles(&mut self, jobs: &[JobKey]) {
         for job in jobs.iter().filter(|job| !self.intent.jobs.contains_key(job)) {
             self.profiles.remove(job);
         }

@@ -8,7 +8,7 @@ use ledger::{Command, Entry, JobRecord, Ledger};
 use model::ids::JobKey;
 use wire::PlacerCommand;
 
-use super::{
+use crate::whole::{
     CONVERGENCE_TIMEOUT_MS, clients::spawn_request, convergence, machine::NEWER, simulation::Simulation,
     world::TraceMode,
 };
@@ -23,7 +23,7 @@ const MAX_COMMIT_ATTEMPTS: u32 = 600;
 
 /// Checks the commands that placers send during a freeze.
 #[derive(Default)]
-pub(super) struct FreezeCheck {
+pub(in crate::whole) struct FreezeCheck {
     /// The newest ledger when the freeze was proposed.
     thawed: Option<Ledger>,
     frozen_orders: u64,
@@ -34,7 +34,11 @@ impl FreezeCheck {
     ///
     /// # Errors
     /// An action violates the freeze.
-    pub(super) fn check(&mut self, core: &PlacerCore, actions: &[PlacerAction]) -> Result<(), String> {
+    pub(in crate::whole) fn check(
+        &mut self,
+        core: &PlacerCore,
+        actions: &[PlacerAction],
+    ) -> Result<(), String> {
         let Some((ledger, (_, view))) = core.ledger().zip(core.view()) else { return Ok(()) };
         if ledger.freeze.is_none() {
             return Ok(());

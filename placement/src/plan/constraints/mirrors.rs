@@ -9,10 +9,8 @@ use model::{
     resources::DISK,
 };
 
-use super::{
-    copies::{Cell, Copy},
-    volumes,
-};
+use super::volumes;
+use crate::plan::copies::{Cell, Copy};
 use crate::{
     intent::{DesiredJob, Mirrored},
     mirrors::{drain_obstacle, image_bytes_on, live_node, node_name, reserved_on},
@@ -26,7 +24,7 @@ fn followed_by<'a>(cell: Cell<'a>, task: TaskKey) -> impl Iterator<Item = &'a Mi
 }
 
 /// The node of the primary that the task follows, if that node is live.
-pub(super) fn home(cell: Cell<'_>, task: TaskKey) -> Option<NodeId> {
+pub(in crate::plan) fn home(cell: Cell<'_>, task: TaskKey) -> Option<NodeId> {
     followed_by(cell, task)
         .map(|it| it.mirror.pair.primary)
         .find(|node| live_node(cell.view, *node).is_some())
@@ -34,12 +32,12 @@ pub(super) fn home(cell: Cell<'_>, task: TaskKey) -> Option<NodeId> {
 
 /// Whether a copy of the task on this node is not where a primary is, or soon will not be. What happens to it
 /// depends on other nodes and jobs, so its index must stay open.
-pub(super) fn is_unsettled(cell: Cell<'_>, task: TaskKey, node: NodeId) -> bool {
+pub(in crate::plan) fn is_unsettled(cell: Cell<'_>, task: TaskKey, node: NodeId) -> bool {
     cell.intent.mirrors.of_task(task).any(|it| it.mirror.handing_over || it.mirror.pair.primary != node)
 }
 
 /// Why the index must not run on this node any more (PROTOCOL mirror-fencing, mirror-handover).
-pub(super) fn reason_to_leave(
+pub(in crate::plan) fn reason_to_leave(
     cell: Cell<'_>,
     wanted: &DesiredJob,
     index: u32,
@@ -70,14 +68,14 @@ pub(super) fn reason_to_leave(
 }
 
 /// Returns an obstacle if the copy can leave its drained node only through a handover.
-pub(super) fn awaited_handover(cell: Cell<'_>, copy: &Copy<'_>) -> Option<Obstacle> {
+pub(in crate::plan) fn awaited_handover(cell: Cell<'_>, copy: &Copy<'_>) -> Option<Obstacle> {
     let mut mirrors = followed_by(cell, copy.report.key);
     let mirrored = mirrors.find(|it| copy.is_drained() && it.mirror.pair.primary == copy.id)?;
     Some(drain_obstacle(mirrored, cell.intent, cell.view))
 }
 
 /// The size of the disk image that the start of this index creates, or 0 if it creates none.
-pub(super) fn new_image_bytes(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> u64 {
+pub(in crate::plan) fn new_image_bytes(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> u64 {
     let Some(task) = wanted.template(index) else { return 0 };
     let is_new = |_: &u64| cell.intent.mirrors.get(&task.container.volume_key(&wanted.key, index)).is_none();
     task.container.mirror_bytes().filter(is_new).unwrap_or(0)
@@ -85,14 +83,14 @@ pub(super) fn new_image_bytes(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -
 
 /// What mirrors ask of the node of a new task (PROTOCOL mirror-placement).
 #[derive(Clone, Copy)]
-pub(super) struct MirrorRules<'a> {
+pub(in crate::plan) struct MirrorRules<'a> {
     cell: Cell<'a>,
     task: TaskKey,
     new_image_bytes: u64,
 }
 
 impl<'a> MirrorRules<'a> {
-    pub(super) fn new(cell: Cell<'a>, wanted: &DesiredJob, index: u32) -> MirrorRules<'a> {
+    pub(in crate::plan) fn new(cell: Cell<'a>, wanted: &DesiredJob, index: u32) -> MirrorRules<'a> {
         let tenants = volumes::is_alloc_set(wanted).then(|| volumes::jobs_in_alloc_set(cell, wanted));
         let sizes =
             tenants.into_iter().flatten().chain([wanted]).map(|job| new_image_bytes(cell, job, index));
@@ -100,7 +98,12 @@ impl<'a> MirrorRules<'a> {
     }
 
     /// Why the row cannot get the task's new disk image.
-    pub(super) fn obstacle_to_image(&self, table: &Table, row: usize, demand: &Demand) -> Option<Infeasible> {
+    pub(in crate::plan) fn obstacle_to_image(
+        &self,
+        table: &Table,
+        row: usize,
+        demand: &Demand,
+    ) -> Option<Infeasible> {
         let bytes = Some(self.new_image_bytes).filter(|bytes| *bytes > 0)?;
         let id = table.rows[row].id;
         let node = self.cell.view.nodes.get(&id)?;
@@ -119,7 +122,12 @@ impl<'a> MirrorRules<'a> {
     }
 
     /// Returns an obstacle if the task would take the room of disk images, or the room that is kept for a failover.
-    pub(super) fn obstacle_to_task(&self, table: &Table, row: usize, demand: &Demand) -> Option<Infeasible> {
+    pub(in crate::plan) fn obstacle_to_task(
+        &self,
+        table: &Table,
+        row: usize,
+        demand: &Demand,
+    ) -> Option<Infeasible> {
         let Cell { intent, view, .. } = self.cell;
         let id = table.rows[row].id;
         // A task that is being replaced was stopped on the assumption that it gets its place back.
@@ -137,7 +145,7 @@ impl<'a> MirrorRules<'a> {
     }
 
     /// Counts the task's new disk image for the rest of this plan.
-    pub(super) fn take(&self, table: &mut Table, row: usize) {
+    pub(in crate::plan) fn take(&self, table: &mut Table, row: usize) {
         if self.new_image_bytes > 0 && disk_column(table, row).is_some() {
             let image = table.demand(Band::Production, &[(DISK, self.new_image_bytes)].into_iter().collect());
             table.allocate(row, &image);

@@ -9,7 +9,7 @@ use model::{
     task::State,
 };
 
-use super::copies::{Cell, Copy};
+use crate::plan::copies::{Cell, Copy};
 use crate::{
     intent::{DesiredJob, Verdict},
     volume_affinity::Affinity,
@@ -25,7 +25,7 @@ fn main_copy<'a>(cell: Cell<'a>, job: &JobKey) -> Option<Copy<'a>> {
 }
 
 /// Returns an obstacle if the index is a sidecar whose main task has no node.
-pub(super) fn without_main(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Option<Infeasible> {
+pub(in crate::plan) fn without_main(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> Option<Infeasible> {
     let job = main_job(wanted, index).filter(|job| main_copy(cell, job).is_none())?;
     let is_coming = cell.intent.jobs.get(&job).is_some_and(|main| main.verdict(0) == Verdict::Wanted);
     Some(match is_coming {
@@ -36,7 +36,7 @@ pub(super) fn without_main(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> O
 
 /// Narrows `own`, the affinity that results from the volumes of an index. A sidecar follows its main task, and a
 /// main task without data follows the data of its sidecars.
-pub(super) fn narrow(cell: Cell<'_>, wanted: &DesiredJob, index: u32, own: Affinity) -> Affinity {
+pub(in crate::plan) fn narrow(cell: Cell<'_>, wanted: &DesiredJob, index: u32, own: Affinity) -> Affinity {
     let Some(job) = main_job(wanted, index) else {
         return match own {
             Affinity::Anywhere => data_of_sidecars(cell, wanted).unwrap_or(Affinity::Anywhere),
@@ -74,7 +74,7 @@ fn data_of_sidecars(cell: Cell<'_>, wanted: &DesiredJob) -> Option<Affinity> {
 }
 
 /// Whether the copy is a sidecar that waits in vain, because its main task is now on another node.
-pub(super) fn is_left_behind(cell: Cell<'_>, wanted: &DesiredJob, copy: &Copy<'_>) -> bool {
+pub(in crate::plan) fn is_left_behind(cell: Cell<'_>, wanted: &DesiredJob, copy: &Copy<'_>) -> bool {
     if copy.report.state != State::Starting || wanted.is_system() {
         return false;
     }
@@ -84,7 +84,7 @@ pub(super) fn is_left_behind(cell: Cell<'_>, wanted: &DesiredJob, copy: &Copy<'_
 
 /// Whether a successor could never become ready beside the old copy. That of a sidecar would find its ports in
 /// use, and that of a main task would wait for the ports that its sidecars open.
-pub(super) fn must_stop_first(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> bool {
+pub(in crate::plan) fn must_stop_first(cell: Cell<'_>, wanted: &DesiredJob, index: u32) -> bool {
     if main_job(wanted, index).is_some() {
         return true;
     }

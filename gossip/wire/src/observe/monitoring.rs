@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     load::{LoadQuery, NodeLoad},
-    traffic::{AccessPage, AccessQuery, NodeTraffic},
+    observe::traffic::{AccessPage, AccessQuery, NodeTraffic},
 };
 
 /// A request between nodes about alerts and metrics.

@@ -1,0 +1,8 @@
+//! The features that need their own workload or checks in the simulated cell.
+
+pub(super) mod freeze;
+pub(super) mod gangs;
+pub(super) mod scaling;
+pub(super) mod singletons;
+pub(super) mod standby;
+pub(super) mod updates;
