@@ -25,3 +25,8 @@ observe 'configs[].source configs[].target /configs.*.file' inside app 'grep sto
 observe 'configs[].uid configs[].gid configs[].mode' inside app 'stat -Lc %u:%g:%a /renamed | grep -x 3:4:640'
 observe '/configs.*.environment' inside app 'grep variable /variable'
 observe '/configs.*.content' inside app 'grep written /inline'
+
+BRANCH=feature TEXT=variable up
+observe '/volumes.*.name' inside app 'test ! -e /data/file'
+TEXT=variable up
+observe '/volumes.*.name' inside app 'test -e /data/file'

@@ -16,7 +16,7 @@ services:
     secrets: [{ source: stored, target: renamed, uid: "1", gid: "2", mode: 0440 }, variable, named, legacy]
     configs: [{ source: stored, target: /renamed, uid: "3", gid: "4", mode: 0640 }, variable, inline]
 volumes:
-  data:
+  data: { name: "data_${BRANCH:-main}" }
   bound: { driver_opts: { type: none, o: bind, device: /srv/bound } }
 secrets:
   stored: { file: text }

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::{Project, Service, devices, docker_socket, nfs};
 use crate::{
+    load::PROJECT_NAME,
     message::{Place, Result, clean_path},
     units::{self, label, show_size},
     yaml::Node,
@@ -150,6 +151,31 @@ fn written_paths(top: &Node) -> Vec<PathBuf> {
     items.filter_map(written_path).collect()
 }
 
+/// The name that selects the data of a top-level volume.
+#[derive(PartialEq)]
+struct DataName<'a> {
+    text: &'a str,
+    /// Whether Docker's name lacks the project's prefix, so that it may be meant for other projects too.
+    is_global: bool,
+}
+
+impl<'a> DataName<'a> {
+    /// Docker calls a volume `PROJECT_KEY` by default, so such a `name` selects the same data as that key.
+    fn of(key: &'a str, definition: &'a Node, project: &Project<'_>) -> DataName<'a> {
+        let Some(name) = definition.get("name").and_then(Node::as_text).filter(|name| !name.is_empty())
+        else {
+            return DataName { text: key, is_global: false };
+        };
+        let prefix = project.variables.values.get(PROJECT_NAME);
+        let rest = prefix.and_then(|prefix| name.strip_prefix(prefix)?.strip_prefix('_'));
+        DataName { text: rest.unwrap_or(name), is_global: rest.is_none() }
+    }
+
+    fn volume(&self) -> String {
+        volume_name(self.text)
+    }
+}
+
 /// Converts `text` to a valid covey volume name. A long name is truncated at the front.
 pub(super) fn volume_name(text: &str) -> String {
     let name = label(text);
@@ -272,10 +298,12 @@ impl Service<'_> {
 
     fn named(&mut self, mount: &Mount<'_>, name: &str, project: &mut Project<'_>) -> Result {
         let definition = project.definition("volumes", name, mount.at)?;
-        let all = project.top.need("volumes")?.entries()?;
-        if let Some((other, _)) =
-            all.into_iter().find(|(other, _)| *other != name && volume_name(other) == volume_name(name))
-        {
+        let data = DataName::of(name, definition, project);
+        let namesake = project.top.need("volumes")?.entries()?.find(|(key, other)| {
+            let other = DataName::of(key, other, project);
+            other != data && other.volume() == data.volume()
+        });
+        if let Some((other, _)) = namesake {
             return definition
                 .at
                 .refuse(format!("`{name}` and `{other}` would be the same volume"), "rename one of them");
@@ -318,6 +346,12 @@ impl Service<'_> {
                 .at
                 .says(format!("`external`: the volume {name} belongs to this stack here, and starts empty"));
             project.notes.push(note.hint("`covey task cp` fills it"));
+        } else if data.is_global
+            && !project.facts.volumes_of(&project.name).any(|held| held.name == data.volume())
+        {
+            let text =
+                format!("the volume {} belongs to this stack here, so no other stack shares it", data.text);
+            project.note(&definition.at, text);
         }
         // A note is not enough here, because the user would rely on a second copy that does not exist.
         if let Some(copies) = definition.get("copies") {
@@ -326,7 +360,7 @@ impl Service<'_> {
                 .refuse("`copies` is not a key of a Compose volume", "write `x-covey: { copies: 2 }`");
         }
         project.note_misspelled_extensions(definition);
-        project.note_unknown_keys("volumes", definition, &["driver", "driver_opts", "external"])?;
+        project.note_unknown_keys("volumes", definition, &["driver", "driver_opts", "external", "name"])?;
         let mut keys = json!({"of_stack": true});
         for (key, value) in definition.get("x-covey").map(Node::entries).transpose()?.into_iter().flatten() {
             match (key, value.text()?) {
@@ -355,7 +389,7 @@ impl Service<'_> {
                     .refuse("`copies` cannot be 2 with `on_node_loss: empty`", "remove one of them");
             }
         }
-        self.volume(mount, name, name, keys).map(drop)
+        self.volume(mount, data.text, name, keys).map(drop)
     }
 
     /// Mounts an absolute path from the node.
@@ -442,8 +476,11 @@ impl Service<'_> {
             volume_name(&format!("dir-{}", relative.replace("..", "up")))
         };
         let name = name_of(path);
-        let is_named =
-            |all: &Node| all.entries().is_ok_and(|mut all| all.any(|(other, _)| volume_name(other) == name));
+        let is_named = |all: &Node| {
+            all.entries().is_ok_and(|mut all| {
+                all.any(|(key, other)| DataName::of(key, other, project).volume() == name)
+            })
+        };
         if written.iter().any(|other| other != path && name_of(other) == name)
             || project.top.get("volumes").is_some_and(is_named)
         {

@@ -468,6 +468,25 @@ fn a_note_says_that_changes_do_not_reach_a_filled_volume() {
     assert!(notes(&with(&files, &facts, |_| {}).unwrap()).contains(note));
 }
 
+#[test]
+fn the_name_of_a_volume_selects_its_data() {
+    let convert = |volumes: &str| {
+        let text = format!("{}volumes: {{ {volumes} }}", one("volumes: ['data:/d']"));
+        with(&[("c.yaml", &text)], &Facts::default(), |_| {})
+    };
+    // Docker's default name is `shop_data`, so spelling it out must not select another volume.
+    for (name, wanted) in
+        [("db_$SET", "db-1"), ("shop_data", "data"), ("shop_old", "old"), ("$EMPTY", "data")]
+    {
+        let stack = convert(&format!("data: {{ name: '{name}' }}")).unwrap();
+        assert_eq!(job(&stack, "shop-a")["task"]["volumes"][0]["name"], wanted);
+        assert_eq!(notes(&stack).contains("belongs to this stack"), wanted == "db-1", "{name}");
+    }
+    convert("data: { name: db }, logs: { name: db }").unwrap();
+    let error = convert("data: { name: logs }, logs: {}").unwrap_err();
+    assert!(error.contains("`data` and `logs` would be the same volume"), "{error}");
+}
+
 fn held_volume(job: &str, name: &str) -> compose::HeldVolume {
     compose::HeldVolume { job: job.into(), name: name.into(), stack: Some("shop".into()) }
 }
