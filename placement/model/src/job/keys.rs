@@ -411,7 +411,6 @@ pub(super) static GATE: Keys = Keys {
     known: &[
         monitoring::ERRORS,
         monitoring::LATENCY,
-        monitoring::PERCENTILE,
         key("http", Form::Text, "The path that serves metrics in the Prometheus text format."),
         key("port", Form::Amount, "Name of one of the task's ports."),
         key(

@@ -79,23 +79,20 @@ pub enum Condition {
 /// Limits on the requests to a job's domains, as the proxies measure them. At least one of `errors` and
 /// `latency_ms` is set.
 #[serde_with::skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ProxyLimits {
     /// The share of the requests that may fail, in thousandths of a percent.
     pub errors: Option<u64>,
-    /// The time within which `percentile` percent of the requests must finish. One of [`LATENCY_LIMITS_MS`].
+    /// The time within which [`LATENCY_PERCENTILE`] percent of the requests must finish. One of
+    /// [`LATENCY_LIMITS_MS`].
     pub latency_ms: Option<u64>,
-    pub percentile: u32,
 }
+
+/// The percentile of the response times to which `latency` applies.
+pub const LATENCY_PERCENTILE: u64 = 95;
 
 /// The valid values of `latency`. The proxy's histogram can count the slower requests only at its own bounds.
 pub const LATENCY_LIMITS_MS: [u64; 11] = [5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000];
-
-impl Default for ProxyLimits {
-    fn default() -> Self {
-        ProxyLimits { errors: None, latency_ms: None, percentile: 95 }
-    }
-}
 
 impl fmt::Display for ProxyLimits {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -104,7 +101,7 @@ impl fmt::Display for ProxyLimits {
             parts.push(format!("errors (5xx) above {}%", thousandths(errors)));
         }
         if let Some(ms) = self.latency_ms {
-            parts.push(format!("p{} latency above {}", self.percentile, format_duration(ms)));
+            parts.push(format!("p{LATENCY_PERCENTILE} latency above {}", format_duration(ms)));
         }
         f.write_str(&parts.join(" or "))
     }

@@ -7,7 +7,11 @@ use std::collections::{BTreeMap, VecDeque};
 
 use model::{
     ids::NodeId,
-    job::{monitoring::ProxyLimits, quantity::format_duration, update::ProxyGate},
+    job::{
+        monitoring::{LATENCY_PERCENTILE, ProxyLimits},
+        quantity::format_duration,
+        update::ProxyGate,
+    },
     task::{GateReport, GateVerdict},
     util::text::thousandths,
 };
@@ -17,6 +21,8 @@ use wire::observe::traffic::{BUCKETS_MS, CellTraffic, Tally, TrafficSeries};
 const WHOLE: u128 = 100_000;
 /// Fewer requests give no verdict, because a single error would exceed the usual limit of 5 %.
 const MIN_REQUESTS: u128 = 20;
+/// The share of the requests that may exceed the latency, in thousandths of a percent.
+const MAX_SLOW_SHARE: u64 = (100 - LATENCY_PERCENTILE) * 1_000;
 
 /// Judges the requests of the last `for`. If those are too few for a verdict, it includes earlier requests.
 #[derive(Debug)]
@@ -80,13 +86,8 @@ impl Counts {
         let is_above =
             |count: u128, limit: u64| count * WHOLE > self.requests.saturating_mul(u128::from(limit));
         limits.errors.is_some_and(|limit| is_above(self.errors, limit))
-            || limits.latency_ms.is_some() && is_above(self.slow, slow_share(limits))
+            || limits.latency_ms.is_some() && is_above(self.slow, MAX_SLOW_SHARE)
     }
-}
-
-/// The share of the requests that may exceed the latency, in thousandths of a percent.
-fn slow_share(limits: &ProxyLimits) -> u64 {
-    u64::from(100_u32.saturating_sub(limits.percentile)) * 1_000
 }
 
 impl ProxyMeter {
@@ -195,7 +196,7 @@ impl ProxyMeter {
             parts.push(format!("{} got the status 5xx (limit {}%)", total.errors, thousandths(limit)));
         }
         if let Some(ms) = limits.latency_ms {
-            let limit = thousandths(slow_share(limits));
+            let limit = thousandths(MAX_SLOW_SHARE);
             parts.push(format!("{} took longer than {} (limit {limit}%)", total.slow, format_duration(ms)));
         }
         format!("of the last {} requests, {}", total.requests, parts.join(" and "))

@@ -93,10 +93,6 @@ pub(super) fn proxy_limits(table: &Table<'_>) -> Result<Option<ProxyLimits>, Doc
     let mut limits = ProxyLimits::default();
     table.read("errors", &mut limits.errors, error_share)?;
     table.read("latency", &mut limits.latency_ms, latency)?;
-    table.read("percentile", &mut limits.percentile, |f| f.integer_u32(1..=99))?;
-    if limits.latency_ms.is_none() {
-        table.refuse(&["percentile"], "has no effect without `latency`", "add latency = \"500ms\"")?;
-    }
     if limits.errors.is_none() && limits.latency_ms.is_none() {
         return Ok(None);
     }

@@ -21,11 +21,8 @@ pub(super) const ERRORS: Key = key(
 pub(super) const LATENCY: Key = key(
     "latency",
     Form::Time,
-    "The time within which requests to the job's domains must finish: `\"500ms\"`.",
+    "The time within which 95% of the requests to the job's domains must finish: `\"500ms\"`.",
 );
-pub(super) const PERCENTILE: Key =
-    key("percentile", Form::Whole, "The percentage of the requests that must meet `latency`. Default 95.")
-        .within(1, 99);
 
 /// A rule in the file of `covey cell alert set`.
 pub(crate) static RULE: Keys = Keys { known: RULE_KEYS, elsewhere: (&RECEIVER, RECEIVER_HINT) };
@@ -48,7 +45,6 @@ const RULE_KEYS: &[Key] = &[
     key("above", Form::Amount, "The threshold: a number, or `\"5%\"` with `of`."),
     ERRORS,
     LATENCY,
-    PERCENTILE,
     key(
         "problem",
         Form::Texts,
