@@ -26,7 +26,10 @@ observe 'configs[].uid configs[].gid configs[].mode' inside app 'stat -Lc %u:%g:
 observe '/configs.*.environment' inside app 'grep variable /variable'
 observe '/configs.*.content' inside app 'grep written /inline'
 
+inside app 'touch /legacy/file'
 BRANCH=feature TEXT=variable up
 observe '/volumes.*.name' inside app 'test ! -e /data/file'
+observe '/volumes.*.external.name' inside app 'test ! -e /legacy/file'
 TEXT=variable up
 observe '/volumes.*.name' inside app 'test -e /data/file'
+observe '/volumes.*.external.name' inside app 'test -e /legacy/file'

@@ -12,11 +12,13 @@ services:
       - { type: tmpfs, target: /long, tmpfs: { size: 2m } }
       - { type: volume, source: data, target: /part, volume: { subpath: part } }
       - bound:/bound
+      - legacy:/legacy
       - ${BASE:-$PWD}/text:/sent
     secrets: [{ source: stored, target: renamed, uid: "1", gid: "2", mode: 0440 }, variable, named, legacy]
     configs: [{ source: stored, target: /renamed, uid: "3", gid: "4", mode: 0640 }, variable, inline]
 volumes:
   data: { name: "data_${BRANCH:-main}" }
+  legacy: { external: { name: "legacy_${BRANCH:-main}" } }
   bound: { driver_opts: { type: none, o: bind, device: /srv/bound } }
 secrets:
   stored: { file: text }

@@ -6,6 +6,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 
 use super::{Project, Service, devices, docker_socket, nfs};
 use crate::{
@@ -157,23 +158,65 @@ struct DataName<'a> {
     text: &'a str,
     /// Whether Docker's name lacks the project's prefix, so that it may be meant for other projects too.
     is_global: bool,
+    /// The name of the volume in covey.
+    volume: String,
 }
 
 impl<'a> DataName<'a> {
-    /// Docker calls a volume `PROJECT_KEY` by default, so such a `name` selects the same data as that key.
     fn of(key: &'a str, definition: &'a Node, project: &Project<'_>) -> DataName<'a> {
-        let Some(name) = definition.get("name").and_then(Node::as_text).filter(|name| !name.is_empty())
-        else {
-            return DataName { text: key, is_global: false };
+        let name = definition.get("name").or_else(|| definition.get("external")?.get("name"));
+        let Some(name) = name.and_then(Node::as_text).filter(|name| !name.is_empty()) else {
+            return DataName::of_key(key);
         };
+        let is_key = |text: &str| {
+            project
+                .top
+                .get("volumes")
+                .is_some_and(|all| all.entries().is_ok_and(|mut all| all.any(|(key, _)| key == text)))
+        };
+        // Docker calls a volume `PROJECT_KEY` by default, so such a name selects the same data as that key.
         let prefix = project.variables.values.get(PROJECT_NAME);
-        let rest = prefix.and_then(|prefix| name.strip_prefix(prefix)?.strip_prefix('_'));
-        DataName { text: rest.unwrap_or(name), is_global: rest.is_none() }
+        match prefix.and_then(|prefix| name.strip_prefix(prefix)?.strip_prefix('_')) {
+            Some(rest) if is_key(rest) => DataName::of_key(rest),
+            Some(rest) => DataName { text: rest, is_global: false, volume: distinct_volume_name(rest) },
+            None => DataName { text: name, is_global: true, volume: distinct_volume_name(name) },
+        }
     }
 
-    fn volume(&self) -> String {
-        volume_name(self.text)
+    fn of_key(key: &'a str) -> DataName<'a> {
+        DataName { text: key, is_global: false, volume: volume_name(key) }
     }
+}
+
+/// Like [`volume_name`], but appends a hash of `text` if the conversion changes it. A `name` often contains a
+/// variable, and the values `fix_a` and `fix-a` must not select the same data.
+fn distinct_volume_name(text: &str) -> String {
+    if volume_name(text) == text {
+        return text.to_owned();
+    }
+    let hash = hex::encode(&Sha256::digest(text)[..4]);
+    volume_name(&format!("{text}-{hash}"))
+}
+
+/// Refuses the top-level volume `key` if another one would get the same name in covey by accident, or if they share a
+/// name on purpose but could disagree about its settings.
+fn check_namesakes(key: &str, definition: &Node, project: &Project<'_>) -> Result {
+    let data = DataName::of(key, definition, project);
+    for (other_key, other_definition) in project.top.need("volumes")?.entries()? {
+        let other = DataName::of(other_key, other_definition, project);
+        if other_key == key || other.volume != data.volume {
+            continue;
+        }
+        let text = format!("`{key}` and `{other_key}` would be the same volume");
+        if other != data {
+            return definition.at.refuse(text, "rename one of them");
+        }
+        if let Some(settings) = definition.get("x-covey").or(other_definition.get("x-covey")) {
+            let text = format!("{text}, which must be defined only once if it has `x-covey`");
+            return settings.at.refuse(text, "remove one of them, and mount the other in its place");
+        }
+    }
+    Ok(())
 }
 
 /// Converts `text` to a valid covey volume name. A long name is truncated at the front.
@@ -298,16 +341,7 @@ impl Service<'_> {
 
     fn named(&mut self, mount: &Mount<'_>, name: &str, project: &mut Project<'_>) -> Result {
         let definition = project.definition("volumes", name, mount.at)?;
-        let data = DataName::of(name, definition, project);
-        let namesake = project.top.need("volumes")?.entries()?.find(|(key, other)| {
-            let other = DataName::of(key, other, project);
-            other != data && other.volume() == data.volume()
-        });
-        if let Some((other, _)) = namesake {
-            return definition
-                .at
-                .refuse(format!("`{name}` and `{other}` would be the same volume"), "rename one of them");
-        }
+        check_namesakes(name, definition, project)?;
         let driver =
             definition.get("driver").filter(|driver| !matches!(driver.as_text(), Some("local" | "")));
         let options = definition.get("driver_opts").filter(|options| !has_no_options(options));
@@ -340,15 +374,14 @@ impl Service<'_> {
                 }
             };
         }
-        if let Some(external) = definition.get("external").filter(|external| external.flag().unwrap_or(true))
-        {
-            let note = external
-                .at
-                .says(format!("`external`: the volume {name} belongs to this stack here, and starts empty"));
-            project.notes.push(note.hint("`covey task cp` fills it"));
-        } else if data.is_global
-            && !project.facts.volumes_of(&project.name).any(|held| held.name == data.volume())
-        {
+        let data = DataName::of(name, definition, project);
+        let is_new = !project.facts.volumes_of(&project.name).any(|held| held.name == data.volume);
+        let external = definition.get("external").filter(|external| external.flag().unwrap_or(true));
+        if is_new && let Some(external) = external {
+            let text =
+                format!("`external`: the volume {} belongs to this stack here, and starts empty", data.text);
+            project.notes.push(external.at.says(text).hint("`covey task cp` fills it"));
+        } else if is_new && data.is_global {
             let text =
                 format!("the volume {} belongs to this stack here, so no other stack shares it", data.text);
             project.note(&definition.at, text);
@@ -389,7 +422,7 @@ impl Service<'_> {
                     .refuse("`copies` cannot be 2 with `on_node_loss: empty`", "remove one of them");
             }
         }
-        self.volume(mount, data.text, name, keys).map(drop)
+        self.volume(mount, &data.volume, name, keys).map(drop)
     }
 
     /// Mounts an absolute path from the node.
@@ -477,9 +510,8 @@ impl Service<'_> {
         };
         let name = name_of(path);
         let is_named = |all: &Node| {
-            all.entries().is_ok_and(|mut all| {
-                all.any(|(key, other)| DataName::of(key, other, project).volume() == name)
-            })
+            all.entries()
+                .is_ok_and(|mut all| all.any(|(key, other)| DataName::of(key, other, project).volume == name))
         };
         if written.iter().any(|other| other != path && name_of(other) == name)
             || project.top.get("volumes").is_some_and(is_named)

@@ -11,7 +11,7 @@ mod real_files;
 mod sidecars;
 mod variables;
 
-use std::{io, path::Path};
+use std::{collections::BTreeSet, io, path::Path};
 
 use compose::{Build, Disk, Facts, ImageFacts, Input, Stack, convert};
 use serde_json::{Value, json};
@@ -468,23 +468,67 @@ fn a_note_says_that_changes_do_not_reach_a_filled_volume() {
     assert!(notes(&with(&files, &facts, |_| {}).unwrap()).contains(note));
 }
 
+/// Converts a service that mounts the volume `data`, given the top-level `volumes`.
+fn with_volumes(volumes: &str, facts: &Facts) -> Result<Stack, String> {
+    let text = format!("{}volumes: {{ {volumes} }}", one("volumes: ['data:/d']"));
+    with(&[("c.yaml", &text)], facts, |_| {})
+}
+
+fn mounted_volume(volumes: &str) -> String {
+    let stack = with_volumes(volumes, &Facts::default()).unwrap();
+    job(&stack, "shop-a")["task"]["volumes"][0]["name"].as_str().unwrap().to_owned()
+}
+
 #[test]
 fn the_name_of_a_volume_selects_its_data() {
-    let convert = |volumes: &str| {
-        let text = format!("{}volumes: {{ {volumes} }}", one("volumes: ['data:/d']"));
-        with(&[("c.yaml", &text)], &Facts::default(), |_| {})
-    };
-    // Docker's default name is `shop_data`, so spelling it out must not select another volume.
-    for (name, wanted) in
-        [("db_$SET", "db-1"), ("shop_data", "data"), ("shop_old", "old"), ("$EMPTY", "data")]
-    {
-        let stack = convert(&format!("data: {{ name: '{name}' }}")).unwrap();
-        assert_eq!(job(&stack, "shop-a")["task"]["volumes"][0]["name"], wanted);
-        assert_eq!(notes(&stack).contains("belongs to this stack"), wanted == "db-1", "{name}");
+    assert_eq!(mounted_volume("data: { name: db-$SET }"), "db-1");
+    assert_eq!(mounted_volume("data: { external: true, name: db-$SET }"), "db-1");
+    assert_eq!(mounted_volume("data: { external: { name: db-$SET } }"), "db-1");
+    assert_eq!(mounted_volume("data: { name: $EMPTY }"), "data");
+    // Docker's default name is `shop_KEY`, so spelling it out must not select another volume.
+    assert_eq!(mounted_volume("data: { name: shop_data }"), "data");
+    assert_eq!(mounted_volume("data: { name: shop_old }"), "old");
+    assert_eq!(mounted_volume("data: { name: shop_db_files }, db_files: "), "db-files");
+}
+
+#[test]
+fn names_that_differ_in_docker_select_different_volumes() {
+    let long = "x".repeat(70);
+    for template in ["NAME", "db_NAME", "shop_NAME", &format!("NAME-{long}")] {
+        let names = ["fix-a", "fix_a", "fix.a", "Fix-a", "fix--a"].map(|it| template.replace("NAME", it));
+        let volumes: BTreeSet<String> =
+            names.iter().map(|name| mounted_volume(&format!("data: {{ name: {name} }}"))).collect();
+        assert_eq!(volumes.len(), names.len(), "{volumes:?}");
     }
+    // Another hash in a later version would hide the data.
+    assert_eq!(mounted_volume("data: { name: db_main }"), "db-main-2a43a651");
+}
+
+#[test]
+fn two_keys_share_a_volume_only_by_name_and_without_settings() {
+    let convert = |volumes| with_volumes(volumes, &Facts::default());
     convert("data: { name: db }, logs: { name: db }").unwrap();
-    let error = convert("data: { name: logs }, logs: {}").unwrap_err();
-    assert!(error.contains("`data` and `logs` would be the same volume"), "{error}");
+    for volumes in [
+        "data: { name: logs }, logs: {}",
+        "data: { name: db }, logs: { name: db, x-covey: { copies: 2 } }",
+        "data: { name: db, x-covey: { copies: 2 } }, logs: { name: db }",
+    ] {
+        let error = convert(volumes).unwrap_err();
+        assert!(error.contains("`data` and `logs` would be the same volume"), "{error}");
+    }
+}
+
+#[test]
+fn a_note_says_that_a_new_volume_is_not_shared_with_other_stacks() {
+    let deployed = Facts { volumes: vec![held_volume("shop-a", "db")], ..Facts::default() };
+    let has_note = |volumes, facts: &Facts| {
+        notes(&with_volumes(volumes, facts).unwrap()).contains("the volume db belongs to this stack")
+    };
+    for volumes in ["data: { name: db }", "data: { external: { name: db } }"] {
+        assert!(has_note(volumes, &Facts::default()), "{volumes}");
+        assert!(!has_note(volumes, &deployed), "{volumes}");
+    }
+    assert!(!has_note("data: { name: shop_db }", &Facts::default()));
 }
 
 fn held_volume(job: &str, name: &str) -> compose::HeldVolume {
