@@ -375,7 +375,7 @@ pub enum Action {
         /// Decides how long its log is retained.
         outcome: RunOutcome,
     },
-    /// Start health checks; results come as `RunEvent::Health`. `Check::Startup` ends with its first success.
+    /// Start health checks; results come as `RunEvent::Health`.
     StartProbe {
         run: RunId,
         check: Check,

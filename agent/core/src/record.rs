@@ -183,7 +183,6 @@ pub struct Preemption {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckResults {
     pub run: u32,
-    pub startup: Option<bool>,
     pub health: Option<bool>,
     pub ready: Option<bool>,
 }

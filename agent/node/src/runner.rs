@@ -353,37 +353,30 @@ impl Runner {
         let begun = Instant::now();
         let task = spawn_for(
             run,
-            probe::watch(
-                check,
-                health,
-                of,
-                good,
-                move |probe::Attempt { ok, timed_out, has_no_path, text }| {
-                    if ok || !containers.pauses.was_frozen_within(run, length) {
-                        let mut text = text;
-                        let mut kind = SymptomKind::FailedCheck { check, has_no_path };
-                        if !ok && !timed_out && begun.elapsed() >= listeners::EXPLANATION_DELAY {
-                            let pid = locked(&inits).get(&run).map(|init| init.pid);
-                            if let Some(found) = port.and_then(|port| listeners::elsewhere(pid?, &[port])) {
-                                text = found.cause;
-                                kind = found.kind;
-                            }
-                            // All users see the reason, and a command or its output may contain passwords.
-                            let shown =
-                                if port.is_some() { text.as_str() } else { "its command did not succeed" };
-                            let symptom =
-                                Symptom::new(kind.clone(), &format!("a {check} check failed: {shown}"));
-                            node.tell(Event::Run { run, event: RunEvent::NotReadyYet(Some(symptom)) });
+            probe::watch(health, of, good, move |probe::Attempt { ok, timed_out, has_no_path, text }| {
+                if ok || !containers.pauses.was_frozen_within(run, length) {
+                    let mut text = text;
+                    let mut kind = SymptomKind::FailedCheck { check, has_no_path };
+                    if !ok && !timed_out && begun.elapsed() >= listeners::EXPLANATION_DELAY {
+                        let pid = locked(&inits).get(&run).map(|init| init.pid);
+                        if let Some(found) = port.and_then(|port| listeners::elsewhere(pid?, &[port])) {
+                            text = found.cause;
+                            kind = found.kind;
                         }
-                        let event = match timed_out {
-                            true => RunEvent::CheckTimedOut { check, text },
-                            false => RunEvent::Health { check, ok, text, symptom: (!ok).then_some(kind) },
-                        };
-                        node.tell(Event::Run { run, event });
+                        // All users see the reason, and a command or its output may contain passwords.
+                        let shown =
+                            if port.is_some() { text.as_str() } else { "its command did not succeed" };
+                        let symptom = Symptom::new(kind.clone(), &format!("a {check} check failed: {shown}"));
+                        node.tell(Event::Run { run, event: RunEvent::NotReadyYet(Some(symptom)) });
                     }
-                    true
-                },
-            ),
+                    let event = match timed_out {
+                        true => RunEvent::CheckTimedOut { check, text },
+                        false => RunEvent::Health { check, ok, text, symptom: (!ok).then_some(kind) },
+                    };
+                    node.tell(Event::Run { run, event });
+                }
+                true
+            }),
         );
         if let Some(old) = self.probes.insert((run, check), task.abort_handle()) {
             old.abort();

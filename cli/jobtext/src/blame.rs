@@ -127,8 +127,7 @@ pub fn unresponsive_key(document: &Value, message: &str) -> Option<Vec<String>> 
             .lines()
             .any(|line| line.contains(&format!(" {check} check")) && line.contains("did not end within"))
     };
-    let checks =
-        [(Check::Startup, "/task/startup"), (Check::Live, "/task/health"), (Check::Ready, "/task/ready")];
+    let checks = [(Check::Live, "/task/health"), (Check::Ready, "/task/ready")];
     let check = checks.into_iter().find(|(check, _)| hangs(check)).map(|(_, pointer)| {
         // A check that the job does not define comes from its image.
         if document.pointer(pointer).is_some() { pointer } else { "/task/image" }
@@ -214,10 +213,10 @@ mod tests {
 
     #[test]
     fn a_share_or_a_check_that_does_not_respond_is_traced_to_its_key() {
-        let document = json!({"name": "web", "task": {"startup": {}, "volumes": [{"nfs": "nas:/a"}, {"nfs": "nas:/ab"}]}});
+        let document = json!({"name": "web", "task": {"health": {}, "volumes": [{"nfs": "nas:/a"}, {"nfs": "nas:/ab"}]}});
         for (reason, key) in [
             ("waiting for the NFS share nas:/ab, whose server does not respond", "task.volumes.1"),
-            ("a startup check failed: the command did not end within 1s", "task.startup"),
+            ("a health check failed: the command did not end within 1s", "task.health"),
             ("3 ready checks failed in a row: the command did not end within 1s", "task.image"),
         ] {
             let message = format!("ann/web did not settle within 9s: 0 of 1 running\n  web/0: {reason}");

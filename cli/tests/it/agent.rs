@@ -127,8 +127,7 @@ fn the_next_agent_knows_which_tasks_are_ready() {
     let job = dir.join("job.toml");
     let check =
         |path: &str| format!("{{ http = \"{path}\", port = \"http\", interval = \"1h\", start = \"1h\" }}");
-    let checks =
-        format!("startup = {}\nhealth = {}\nready = {}\n", check("/"), check("/healthz"), check("/env"));
+    let checks = format!("health = {}\nready = {}\n", check("/healthz"), check("/env"));
     let task = "[task]\nimage = \"hello:1\"\nsettle = \"0s\"\nports = [\"http\"]\n";
     fs::write(&job, format!("name = \"web\"\n{task}{checks}")).unwrap();
     let run = covey(dir, &["run", job.to_str().unwrap(), "--wait"]);
@@ -149,7 +148,7 @@ fn the_next_agent_knows_which_tasks_are_ready() {
     assert_eq!((&after["healthy"], &after["pid"]), (&true.into(), &before["pid"]));
     let events = json(dir, &["events", "--job", "web", "--json"]);
     let events = events["items"].as_array().unwrap();
-    for kind in ["started_up", "healthy", "ready"] {
+    for kind in ["healthy", "ready"] {
         assert_eq!(events.iter().filter(|event| event["kind"] == kind).count(), 1, "{kind} in {events:?}");
     }
     assert!(covey(dir, &["stop", "web"]).status.success());

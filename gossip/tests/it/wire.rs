@@ -80,7 +80,6 @@ fn spec() -> TaskSpec {
             start_interval_ms: None,
         }),
         ready: None,
-        startup: None,
         container: Default::default(),
         estimate: true,
         restart_at: 0,

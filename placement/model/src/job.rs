@@ -174,8 +174,6 @@ pub struct Template {
     pub health: Option<Health>,
     /// Readiness check: while it fails, the task counts as not ready.
     pub ready: Option<Health>,
-    /// Startup check: until it succeeds once, the other checks do not count.
-    pub startup: Option<Health>,
     pub container: Container,
     /// Whether the node may reserve less than the task's limit, based on measured usage. Setting this to
     /// `false` needs a grant.
@@ -294,7 +292,7 @@ impl Template {
 
     /// Whether the template has any health check.
     pub fn is_checked(&self) -> bool {
-        self.health.is_some() || self.ready.is_some() || self.startup.is_some()
+        self.health.is_some() || self.ready.is_some()
     }
 }
 

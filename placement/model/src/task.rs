@@ -200,7 +200,6 @@ pub struct TaskSpec {
     pub settle_ms: u64,
     pub health: Option<Health>,
     pub ready: Option<Health>,
-    pub startup: Option<Health>,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub container: Container,
     /// Whether the node may reserve less than the task's limit, based on measured usage.
@@ -259,7 +258,6 @@ impl TaskSpec {
     /// Returns the task's health check of this kind, if it has one.
     pub fn check(&self, check: Check) -> Option<&Health> {
         match check {
-            Check::Startup => self.startup.as_ref(),
             Check::Live => self.health.as_ref(),
             Check::Ready => self.ready.as_ref(),
         }

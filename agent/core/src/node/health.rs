@@ -1,4 +1,5 @@
-//! Health checks. After enough failures in a row a run is restarted (startup, live) or marked as not ready (ready).
+//! Health checks. After enough failures in a row, the liveness check restarts a run, and the readiness check
+//! marks it as not ready.
 
 use model::{
     job::{Check, Probe, quantity::format_duration},
@@ -45,7 +46,6 @@ pub(crate) enum CheckOutcome {
 pub(crate) struct Checks {
     /// The agent is running the checks.
     on: bool,
-    startup: CheckState,
     live: CheckState,
     ready: CheckState,
 }
@@ -54,7 +54,7 @@ pub(crate) struct Checks {
 struct CheckState {
     /// Whether the check is passing, or `None` if there is no result yet.
     good: Option<bool>,
-    /// Failures in a row. Those during startup do not count.
+    /// Failures in a row. Those in the start period do not count.
     failed: u32,
 }
 
@@ -62,23 +62,22 @@ impl Checks {
     /// Continues from stored results. The number of failures in a row is not stored: it starts at 0.
     fn resume(checked: CheckResults) -> Checks {
         let said = |good| CheckState { good, failed: 0 };
-        let CheckResults { startup, health, ready, .. } = checked;
-        Checks { on: false, startup: said(startup), live: said(health), ready: said(ready) }
+        let CheckResults { health, ready, .. } = checked;
+        Checks { on: false, live: said(health), ready: said(ready) }
     }
 
     /// The results to store.
     fn checked(&self, run: u32) -> CheckResults {
-        CheckResults { run, startup: self.startup.good, health: self.live.good, ready: self.ready.good }
+        CheckResults { run, health: self.live.good, ready: self.ready.good }
     }
 
-    /// Returns whether the startup or liveness check has failed, which requires a restart.
+    /// Returns whether the liveness check has failed, which requires a restart.
     fn has_failed(&self) -> bool {
-        [self.startup.good, self.live.good].contains(&Some(false))
+        self.live.good == Some(false)
     }
 
     fn state_mut(&mut self, check: Check) -> &mut CheckState {
         match check {
-            Check::Startup => &mut self.startup,
             Check::Live => &mut self.live,
             Check::Ready => &mut self.ready,
         }
@@ -117,15 +116,12 @@ impl Task {
 }
 
 impl NodeCore {
-    /// Starts the startup check of a run or, if that has passed or is not configured, the liveness and
-    /// readiness checks.
+    /// Starts the liveness and readiness checks of a run.
     pub(crate) fn start_probes(&mut self, copy: CopyId) {
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         let record = &task.record;
         let Some(run) = task.run.as_mut() else { return };
-        let up = record.spec.startup.is_none() || run.checks.startup.good == Some(true);
-        let checks: &[Check] = if up { &[Check::Live, Check::Ready] } else { &[Check::Startup] };
-        for &check in checks {
+        for check in Check::ALL {
             let Some(health) = record.spec.check(check).cloned() else { continue };
             let health = task.sleep.pace(health);
             let port = health.port().map(|name| record.port(name));
@@ -184,7 +180,6 @@ impl NodeCore {
         let Some(task) = self.tasks.get_mut(&copy).filter(|task| task.goal == Goal::Run) else { return };
         let (Some(health), Some(run)) = (task.record.spec.check(check), task.run.as_mut()) else { return };
         let Stage::Running { since, ran_ms, .. } = run.stage else { return };
-        let came_up = run.checks.startup.good == Some(true);
         let said = run.checks.state_mut(check);
         if outcome == CheckOutcome::Passed {
             said.failed = 0;
@@ -208,8 +203,7 @@ impl NodeCore {
         }
         // Before the first success, failures within `start_ms` do not count.
         let runs_for = now.saturating_sub(since).saturating_add(ran_ms);
-        let starting = said.good.is_none() && !came_up && runs_for < health.start_ms;
-        if starting || check == Check::Startup && said.good == Some(true) {
+        if said.good.is_none() && runs_for < health.start_ms {
             return;
         }
         said.failed = said.failed.saturating_add(1);
@@ -263,14 +257,10 @@ impl NodeCore {
     /// Handles the first success of a check, or its recovery after a failure.
     fn on_check_passed(&mut self, copy: CopyId, check: Check, text: &str) {
         let kind = match check {
-            Check::Startup => "started_up",
             Check::Live => "healthy",
             Check::Ready => "ready",
         };
         self.record_event(copy, kind, text.to_string());
-        if check == Check::Startup {
-            self.start_probes(copy);
-        }
         if let Some(task) = self.tasks.get_mut(&copy)
             && task.healthy() == Some(true)
         {

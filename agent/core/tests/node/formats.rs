@@ -79,8 +79,7 @@ fn record_golden() {
     record.reason = Some("exited with code 1".into());
     record.stopping =
         Some(Stopping { reason: "scaled down".into(), sigterm_ms: Some(9), ..Stopping::default() });
-    record.check_results =
-        Some(CheckResults { run: 3, startup: Some(true), health: Some(true), ready: Some(false) });
+    record.check_results = Some(CheckResults { run: 3, health: Some(true), ready: Some(false) });
     golden("record.json", &record);
 }
 

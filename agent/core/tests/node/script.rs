@@ -396,7 +396,7 @@ impl Stage {
             "removed" => RunEvent::Removed,
             "listening" => RunEvent::Listening,
             "withdrawn" => RunEvent::Withdrawn,
-            // `healthy RUN [startup|ready]`
+            // `healthy RUN [ready]`
             "healthy" => {
                 RunEvent::Health { check: check(words), ok: true, text: "200".into(), symptom: None }
             }

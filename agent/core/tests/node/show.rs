@@ -90,8 +90,7 @@ fn change(change: &StoreChange) -> String {
                 text += &format!(" next v{}", next.version.number);
             }
             if let Some(checked) = record.check_results.filter(|checked| checked.run == record.run) {
-                let said =
-                    [("startup", checked.startup), ("health", checked.health), ("ready", checked.ready)];
+                let said = [("health", checked.health), ("ready", checked.ready)];
                 let said = said.iter().filter_map(|(name, good)| Some((name, (*good)?)));
                 said.for_each(|(name, good)| {
                     text += &format!(" {name}:{}", if good { "good" } else { "bad" })

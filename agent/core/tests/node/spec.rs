@@ -34,7 +34,6 @@ pub(crate) fn spec(job: &str, kind: Kind) -> TaskSpec {
         settle_ms: 0,
         health: None,
         ready: None,
-        startup: None,
         container: Container { network: Network::Host, ..Container::default() },
         estimate: true,
         restart_at: 0,
@@ -63,7 +62,6 @@ pub(crate) fn offered(words: &[&str]) -> TaskSpec {
             None if *word == "health" => {
                 spec.health = health(Probe::Http { http: "/healthz".into(), port: "http".into(), host: None })
             }
-            None if *word == "startup" => spec.startup = health(Probe::Tcp { tcp: "http".into() }),
             None if *word == "ready" => {
                 spec.ready = health(Probe::Command { command: vec!["/ready".into(), "now".into()] })
             }

@@ -11,7 +11,7 @@ use std::{
 
 use agent_core::event::PortsNeeded;
 use host::own_thread::in_own_thread;
-use model::job::{Check, Health, Probe, expand::expand};
+use model::job::{Health, Probe, expand::expand};
 use oci::{
     attach::exec::{self, Exec},
     bundle::Bundle,
@@ -68,18 +68,12 @@ const MAX_COMMAND_BYTES: usize = 256 << 10;
 /// Length limit of an output line in a result, in characters.
 const MAX_SHOWN_CHARS: usize = 100;
 
-/// Runs a check once per interval. A startup check ends with its first success.
+/// Runs a check once per interval.
 ///
 /// `tell` receives at most one failure per interval, and only the first of consecutive successes. It returns
 /// false to stop the checks. `good` means that the previous check succeeded, so an initial success is not
 /// reported again.
-pub(crate) async fn watch(
-    check: Check,
-    health: Health,
-    of: Target,
-    mut good: bool,
-    mut tell: impl FnMut(Attempt) -> bool,
-) {
+pub(crate) async fn watch(health: Health, of: Target, mut good: bool, mut tell: impl FnMut(Attempt) -> bool) {
     let interval = Duration::from_millis(health.interval_ms.max(1));
     let command = match (&of, &health.probe) {
         (Target::Container { exe, bundle }, Probe::Command { command }) => {
@@ -107,7 +101,7 @@ pub(crate) async fn watch(
         let ok = attempt.ok;
         let counts = ok || begun >= next_counted;
         let go_on = !counts || ok && good || tell(attempt);
-        if !go_on || ok && check == Check::Startup {
+        if !go_on {
             return;
         }
         good = ok;
@@ -355,7 +349,7 @@ mod tests {
         let no = "HTTP/1.1 500 No\r\ncontent-length: 0\r\n\r\n";
         let to = server(vec![OK, OK, no, "nonsense\r\n\r\n", ""]).await;
         let mut seen = Vec::new();
-        watch(Check::Live, health(), Target::Port(to), false, |Attempt { ok, text, .. }| {
+        watch(health(), Target::Port(to), false, |Attempt { ok, text, .. }| {
             seen.push((ok, text.replace(&to.to_string(), "TO")));
             seen.len() < 4
         })
@@ -375,7 +369,7 @@ mod tests {
         let patient = Health { interval_ms: 200, timeout_ms: 60_000, ..health() };
         let mut seen = Vec::new();
         let begun = Instant::now();
-        watch(Check::Live, patient, Target::Port(to), true, |Attempt { ok, .. }| {
+        watch(patient, Target::Port(to), true, |Attempt { ok, .. }| {
             seen.push((ok, begun.elapsed() >= Duration::from_millis(200 * (seen.len() as u64 + 1))));
             seen.len() < 2
         })
@@ -384,24 +378,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_startup_check_ends_with_its_success() {
-        let to = server(vec!["HTTP/1.1 404 No\r\n\r\n", OK]).await;
-        let mut seen = Vec::new();
-        watch(Check::Startup, health(), Target::Port(to), false, |Attempt { ok, .. }| {
-            seen.push(ok);
-            true
-        })
-        .await;
-        assert_eq!(seen, [false, true]);
-    }
-
-    #[tokio::test]
     async fn the_additional_checks_at_the_start_add_no_failures() {
         let no = "HTTP/1.1 503 No\r\n\r\n";
         let to = server(vec![no, no, no, no, OK]).await;
         let rare = Health { interval_ms: 3_600_000, timeout_ms: 60_000, ..health() };
         let mut seen = Vec::new();
-        watch(Check::Live, rare, Target::Port(to), false, |Attempt { ok, .. }| {
+        watch(rare, Target::Port(to), false, |Attempt { ok, .. }| {
             seen.push(ok);
             !ok
         })

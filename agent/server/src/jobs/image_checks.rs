@@ -88,11 +88,8 @@ fn copied_check(task: &Value) -> Option<&Value> {
 
 /// Whether the job is a service that has no check of its own and does not disable the image's.
 fn takes_image_check(document: &Value) -> bool {
-    let declines = |table: &Value| {
-        table["image_check"].as_bool() == Some(false)
-            || !table["health"].is_null()
-            || !table["startup"].is_null()
-    };
+    let declines =
+        |table: &Value| table["image_check"].as_bool() == Some(false) || !table["health"].is_null();
     let task = &document["task"];
     // An override inherits `ready`, and has no way to remove it.
     let mut overrides = document["override"].as_array().into_iter().flatten();

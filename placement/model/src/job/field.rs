@@ -216,6 +216,9 @@ impl Keys {
             _ if key == "public" && self.knows("publish") => {
                 "to accept connections from outside the cell, use publish = [\"8080:80\"]".to_string()
             }
+            _ if key == "startup" && self.knows("health") => {
+                "to give a slow program time to start, add start = \"5m\" to `health`".to_string()
+            }
             (true, _) => where_to.to_string(),
             (false, Some(near)) => format!("did you mean `{near}`?"),
             (false, None) => format!("known here: {}", names.join(", ")),

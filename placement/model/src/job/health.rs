@@ -60,8 +60,6 @@ impl Health {
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Check {
-    /// Startup: runs first, until it succeeds once. The other checks start after that.
-    Startup,
     /// Liveness: the task is restarted when it fails.
     #[strum(to_string = "health")]
     Live,
@@ -71,5 +69,5 @@ pub enum Check {
 
 impl Check {
     /// Every kind of check.
-    pub const ALL: [Check; 3] = [Check::Startup, Check::Live, Check::Ready];
+    pub const ALL: [Check; 2] = [Check::Live, Check::Ready];
 }

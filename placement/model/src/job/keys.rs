@@ -260,11 +260,6 @@ pub static TASK: Keys = Keys {
             "Readiness check. While it fails, the task is taken out of the service but not restarted.",
         ),
         key(
-            "startup",
-            Form::Table(&HEALTH),
-            "Startup check. The other checks begin once this one has succeeded.",
-        ),
-        key(
             "metrics",
             Form::Table(&METRICS),
             "The task's metrics endpoint, for the web UI, alerts and Prometheus.",

@@ -44,7 +44,6 @@ impl Job {
             settle_ms: task.settle_ms,
             health: task.health,
             ready: task.ready,
-            startup: task.startup,
             container: task.container,
             // Batch and free tasks can take anything that is not reserved, so with estimation an idle alloc
             // in these bands would hold nothing.

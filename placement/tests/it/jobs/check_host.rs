@@ -22,7 +22,7 @@ fn only_an_http_check_has_a_host_and_that_is_a_name() {
 
 #[test]
 fn each_kind_of_check_may_have_a_host() {
-    for key in ["health", "ready", "startup"] {
+    for key in ["health", "ready"] {
         Job::from_submission(&document(key, http("a.example:80"))).unwrap();
     }
 }

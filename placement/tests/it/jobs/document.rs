@@ -155,7 +155,7 @@ fn all_that_a_container_can_be() {
     let job = read(&json!({"name": "db", "task": {
         "image": "pg:1", "disk": "1GiB", "resources": {"gpu": 1}, "ports": ["sql=5432"], "network": "private",
         "io": {"iops": 500, "bandwidth": "10MiB"}, "pids": 100, "logs": "8MiB", "user": 999, "workdir": "/var/lib",
-        "ready": {"tcp": "sql"}, "startup": {"command": ["/bin/sh", "-c", "test -e /up"]},
+        "ready": {"tcp": "sql"}, "health": {"command": ["/bin/sh", "-c", "test -e /up"]},
         "volumes": [{"name": "data", "path": "/data"}, {"tmpfs": "64MiB", "path": "/tmp"}, {"host": "/etc/ssl", "path": "/ssl"}],
         "process": [{"name": "prepare", "kind": "init", "command": ["/prepare", "${COVEY_INDEX}"]}],
         "estimate": false, "settle": "0s",
@@ -179,7 +179,7 @@ fn all_that_a_container_can_be() {
     let spec = job.task_spec(0, &key, &images, 0).unwrap();
     let stored = serde_json::to_value(&spec).unwrap();
     assert_eq!(stored["container"]["volumes"][0], json!({"path": "/data", "name": "data"}));
-    assert_eq!(stored["startup"]["command"][2], "test -e /up");
+    assert_eq!(stored["health"]["command"][2], "test -e /up");
     assert_eq!(serde_json::from_value::<model::task::TaskSpec>(stored).unwrap(), spec);
     let plain =
         read(&json!({"name": "a", "task": {"image": "pg:1"}})).task_spec(0, &key, &images, 0).unwrap();

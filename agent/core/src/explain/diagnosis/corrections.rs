@@ -70,7 +70,6 @@ fn move_port(task: &Template, expected: u16, found: u16) -> Option<Correction> {
 /// The port that a check connects to. A command has none.
 pub(super) fn checked_port(task: &Template, check: Check) -> Option<&str> {
     let health = match check {
-        Check::Startup => &task.startup,
         Check::Live => &task.health,
         Check::Ready => &task.ready,
     };

@@ -23,7 +23,7 @@ const KINDS: &str = "\
     new_authority no_notice node_alive node_avoided node_gone node_described worker_refused not_changed not_ready \
     oom_kill orphans_ended over_disk placer placer_failed port_busy preempted readopted ready recovered refused \
     registry_login reload_failed reloaded removed rotation_done restarting rules_restored session shutdown \
-    start_failed started started_up stopping store_failed succeeded successor_failed took_over unhealthy \
+    start_failed started stopping store_failed succeeded successor_failed took_over unhealthy \
     autoscaled unknown_container unpacked update_halted upgrade_done upgrade_failed upgraded upgrading backed_up \
     backup_failed secrets_saved snapshot_saved volume_moved volume_restored move_failed volume_lost voter_added \
     voter_removed warning connection_refused dns_overloaded volume_size_failed log_gap";

@@ -121,9 +121,9 @@ fn nested_sections(text: &mut String, keys: &Keys) {
     for (name, keys) in below {
         // Tables with the same keys share a section.
         let title = match name {
-            "health" => "`health`, `ready` and `startup`".to_owned(),
+            "health" => "`health` and `ready`".to_owned(),
             "cpu" => "Automatic `cpu` and `memory`".to_owned(),
-            "ready" | "startup" | "memory" => continue,
+            "ready" | "memory" => continue,
             name => format!("`{name}`"),
         };
         section(text, &title, keys.known.to_vec());

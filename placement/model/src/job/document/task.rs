@@ -63,7 +63,6 @@ pub(super) fn template(table: &Table<'_>, base: Option<&Template>) -> Result<Tem
     table.read("settle", &mut task.settle_ms, |f| duration(f, 0..=DAY_MS))?;
     table.read("health", &mut task.health, |f| health::health(f, &task.ports))?;
     table.read("ready", &mut task.ready, |f| health::health(f, &task.ports))?;
-    table.read("startup", &mut task.startup, |f| health::health(f, &task.ports))?;
     // Only the node that receives the job acts on this key, when it adds the image's check.
     if let Some(f) = table.get("image_check") {
         health::validate_image_check(&f)?;

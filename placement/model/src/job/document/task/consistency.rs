@@ -35,7 +35,7 @@ const COVEY_VARIABLES: &[&str] = &[
 /// Checks that the keys of a complete template are consistent. The base template is already consistent, so
 /// any conflict comes from a key in `table`, and the error points there.
 pub(in crate::job::document) fn check(table: &Table<'_>, task: &Template) -> Result<(), DocumentError> {
-    let checks = [("health", &task.health), ("ready", &task.ready), ("startup", &task.startup)];
+    let checks = [("health", &task.health), ("ready", &task.ready)];
     for (key, check) in checks {
         check_port(table, task, key, "checks", check.as_ref().and_then(Health::port))?;
     }
