@@ -517,7 +517,9 @@ impl Service<'_> {
             || project.top.get("volumes").is_some_and(is_named)
         {
             let error = at.says(format!("{source} and another mount would be the same volume, {name}"));
-            return Err(error.hint("rename the directory: only ASCII letters and digits tell volumes apart"));
+            let hint = "if both mean the same directory, write its path the same way in both; otherwise rename one, \
+                        because only ASCII letters and digits tell volumes apart";
+            return Err(error.hint(hint));
         }
         let is_seeded = self.volumes.contains(&name);
         let name =
