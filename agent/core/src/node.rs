@@ -142,7 +142,8 @@ pub struct NodeCore {
     losses: BTreeMap<NodeId, u32>,
     /// The previous copies of strict singletons that left the node in order to restart.
     earlier_copies: BTreeMap<TaskKey, strict::EarlierCopy>,
-    contact: cut_off::Contact,
+    /// The monotonic time of the last message from a placer, or else of the agent's start.
+    placer_heard_ms: u64,
     /// The list from the last `SetSleepers`.
     sleepers: BTreeMap<CopyId, Sleeper>,
     next_ticket: Ticket,
@@ -180,7 +181,7 @@ impl NodeCore {
             feed: Feed::default(),
             losses: BTreeMap::new(),
             earlier_copies: BTreeMap::new(),
-            contact: cut_off::Contact::default(),
+            placer_heard_ms: 0,
             sleepers: BTreeMap::new(),
             next_ticket: 0,
             wake_at: None,
@@ -259,7 +260,7 @@ impl NodeCore {
     }
 
     fn on_command(&mut self, to: ToAgent) {
-        self.contact.heard_ms = self.now.mono_ms;
+        self.placer_heard_ms = self.now.mono_ms;
         if !to.services.is_empty() {
             self.on_services_sent(to.services);
         }
@@ -297,7 +298,6 @@ impl NodeCore {
         self.follow_dependencies();
         self.follow_main_tasks();
         self.enforce_leases();
-        self.watch_contact();
         self.advance_preemptions();
         self.end_allocs();
         self.follow_sleepers();
@@ -309,9 +309,7 @@ impl NodeCore {
         let teach = self.estimation.next_export_at().filter(|_| self.session.is_some());
         let wakes = self.tasks.values().filter_map(|task| task.sleep.deadline()).min();
         let others = opening.into_iter().chain(forget).chain(teach).chain(wakes);
-        let due = |task| {
-            [self.deadline(task), self.lease_due(task), self.contact_due(task), self.dependency_due(task)]
-        };
+        let due = |task| [self.deadline(task), self.lease_due(task), self.dependency_due(task)];
         let earliest = self.tasks.values().flat_map(due).flatten().chain(others).min();
         // A timer that is due will fire. Replacing it by a later one would delay what it was set for.
         let comes = self.wake_at.is_some_and(|at| at <= self.now.mono_ms);

@@ -55,7 +55,10 @@ fn a_snapshot_and_a_volume_backup_of_1_0_0_are_restored() {
     assert_eq!(plan["start"], json!(JOBS.map(|job| format!("root/{job}"))), "{plan}");
     assert_eq!(plan["with_volumes"], json!(["root/db"]));
     // These two grow with `KEY_CHANGES`.
-    assert_eq!(plan["removed_keys"], json!([{"key": "public", "jobs": ["root/web"]}]));
+    assert_eq!(
+        plan["removed_keys"],
+        json!([{"key": "public", "jobs": ["root/web"]}, {"key": "stop_after", "jobs": ["root/web"]}])
+    );
     let jobs = ["root/cache", "root/slots", "root/web"];
     assert_eq!(
         plan["new_defaults"],
@@ -80,6 +83,7 @@ fn a_snapshot_and_a_volume_backup_of_1_0_0_are_restored() {
         };
         let mut converted = document(&old);
         converted.as_object_mut().unwrap().remove("public");
+        converted.as_object_mut().unwrap().remove("stop_after");
         converted.as_object_mut().unwrap().entry("band").or_insert(json!("batch"));
         assert_eq!(document(&new), converted, "{job}");
     }

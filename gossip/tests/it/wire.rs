@@ -89,7 +89,6 @@ fn spec() -> TaskSpec {
         gate: None,
         gang: None,
         lease_ms: None,
-        stop_after_ms: None,
         ceilings: None,
     }
 }
@@ -222,7 +221,7 @@ fn reports() -> Vec<FromAgent> {
     };
     let report = AgentReport::Delta(Delta { allocations: short, ..Delta::default() });
     let ask = wire::LeaseRequest { key, generation, lease_ms: 10_000, asked_ms: 9, is_renewal: true };
-    for report in [report, AgentReport::AskLease(ask), AgentReport::Ping] {
+    for report in [report, AgentReport::AskLease(ask)] {
         all.push(FromAgent { session: SESSION, number: all.len() as u64, report, profiles: Vec::new() });
     }
     all

@@ -218,9 +218,6 @@ pub enum AgentReport {
     /// Sent repeatedly while a strict singleton is waiting to start or is running. The placer responds with
     /// `Lease` or not at all.
     AskLease(LeaseRequest),
-    /// Checks that the placer is still reachable, while a task has `stop_after` (PROTOCOL self-stop). The
-    /// response is a `Heartbeat`.
-    Ping,
 }
 
 /// A node's request to acquire or renew the lease of a strict singleton.

@@ -50,7 +50,6 @@ pub fn required_change(old: &TaskSpec, new: &TaskSpec) -> Change {
         return Change::None;
     }
     bare.priority = old.priority;
-    bare.stop_after_ms = old.stop_after_ms;
     bare.image.clone_from(&old.image);
     if new.pinned().includes(old.pinned()) {
         bare.digest.clone_from(&old.digest);
@@ -122,7 +121,6 @@ pub fn describe(old: &TaskSpec, new: &TaskSpec) -> String {
     number("priority", old.priority.to_string(), new.priority.to_string());
     number("grace", format!("{}ms", old.grace_ms), format!("{}ms", new.grace_ms));
     number("settle", format!("{}ms", old.settle_ms), format!("{}ms", new.settle_ms));
-    number("stop_after_ms", or_none(old.stop_after_ms), or_none(new.stop_after_ms));
     number("retries", old.retries.to_string(), new.retries.to_string());
     number("image", old.image.clone(), new.image.clone());
     if old.digest != new.digest && new.pinned().includes(old.pinned()) {

@@ -232,8 +232,6 @@ pub struct Job {
     pub rebalance: bool,
     /// The lease duration, if the job is a strict singleton.
     pub lease_ms: Option<u64>,
-    /// If set, a node stops the job's tasks when no placer has responded for this long.
-    pub stop_after_ms: Option<u64>,
     pub backup: backup::BackupPolicy,
     /// Additional lower-case names under which the tasks of its stack can reach the job.
     pub aliases: Vec<String>,

@@ -222,8 +222,6 @@ pub struct TaskSpec {
     pub gang: Option<gang::Attempt>,
     /// The length of the lease of a strict singleton.
     pub lease_ms: Option<u64>,
-    /// The node stops the task after it has been unable to reach a placer for this long.
-    pub stop_after_ms: Option<u64>,
     /// What all tasks of the owner may use on the node, as of this offer. `None` unless the owner is a tenant.
     pub ceilings: Option<NodeCeilings>,
 }

@@ -48,7 +48,7 @@ impl NodeCore {
     }
 
     fn wait_ends(&self, since_ms: u64) -> u64 {
-        since_ms.max(self.contact.heard_ms) + MAX_WAIT_ALONE_MS
+        since_ms.max(self.placer_heard_ms) + MAX_WAIT_ALONE_MS
     }
 
     /// Returns the furthest condition that a job has reached. For local tasks, the node's own state overrides

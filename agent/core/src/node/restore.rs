@@ -25,7 +25,7 @@ impl NodeCore {
     ) -> (NodeCore, Vec<Action>) {
         let mut core = NodeCore::new(config);
         core.now = now;
-        core.contact.heard_ms = now.mono_ms;
+        core.placer_heard_ms = now.mono_ms;
         core.recall_failures();
         for mut record in records {
             let newer = record.newer.take();

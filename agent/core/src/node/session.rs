@@ -93,7 +93,7 @@ impl NodeCore {
         }
         // A newer hello replaces the session, and one that is still opening.
         self.session = None;
-        self.contact.heard_ms = self.now.mono_ms;
+        self.placer_heard_ms = self.now.mono_ms;
         self.end_leases_before(hello.activation.cell);
         let newer = hello.activation > self.promise || self.opening.is_some();
         self.promise = hello.activation;

@@ -13,7 +13,7 @@ use placement::{
     intent::Verdict,
     view::{NeedsRestart, NodeRefusal, NodeStatus, NodeView},
 };
-use wire::{AgentReport, Delta, FromAgent, OfferRefusal, PlacerCommand, SessionId, ToAgent, UpdateRefusal};
+use wire::{AgentReport, Delta, FromAgent, OfferRefusal, SessionId, UpdateRefusal};
 
 use super::{Active, Effect, MAX_OPENING_SESSIONS, PlacerAction};
 use crate::node::refusal::{offer_refusal, update_refusal};
@@ -75,7 +75,7 @@ impl Active {
         }
     }
 
-    pub(super) fn on_report(&mut self, id: NodeId, mut from: FromAgent, now: Now) -> Effect {
+    pub(super) fn on_report(&mut self, id: NodeId, from: FromAgent, now: Now) -> Effect {
         self.watched.insert(id);
         let Some(link) = self.links.get_mut(&id).filter(|_| self.view.nodes.contains_key(&id)) else {
             return Effect::Nothing;
@@ -97,7 +97,7 @@ impl Active {
         link.heard_ms = now.mono_ms;
         link.traffic_ms = now.mono_ms;
 
-        self.sanitize_worker_report(id, &mut from, now);
+        let Some(from) = self.sanitize_worker_report(id, from, now) else { return Effect::Nothing };
         self.note_sizes(id, &from.report);
         let has_node_info = matches!(from.report, AgentReport::Full { .. })
             || delta_of(&from.report).is_some_and(|delta| delta.node.is_some());
@@ -160,11 +160,6 @@ impl Active {
             }
             AgentReport::AskLease(request) => {
                 self.singletons.ask(id, node, session, request);
-                Effect::Nothing
-            }
-            AgentReport::Ping => {
-                let message = ToAgent::new(session, PlacerCommand::Heartbeat);
-                self.out.push(PlacerAction::Send { node: id, message });
                 Effect::Nothing
             }
             AgentReport::UpdateRefused { key, generation, version, why, delta: change } => {
@@ -233,7 +228,7 @@ pub(super) fn delta_of(report: &AgentReport) -> Option<&Delta> {
         | AgentReport::Refused { delta, .. }
         | AgentReport::StillReady { delta, .. }
         | AgentReport::UpdateRefused { delta, .. } => Some(delta),
-        AgentReport::Full { .. } | AgentReport::AskLease(_) | AgentReport::Ping => None,
+        AgentReport::Full { .. } | AgentReport::AskLease(_) => None,
     }
 }
 

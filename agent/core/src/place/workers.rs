@@ -144,8 +144,16 @@ impl Active {
     }
 
     /// Sanitizes a worker's report, and stops any copies that were not entrusted to the worker.
-    pub(super) fn sanitize_worker_report(&mut self, id: NodeId, from: &mut FromAgent, now: Now) {
-        let Some(node) = self.view.nodes.get(&id).filter(|_| self.ledger.is_worker(id)) else { return };
+    /// Returns `None` if the report asks for a lease that the worker may not hold.
+    pub(super) fn sanitize_worker_report(
+        &mut self,
+        id: NodeId,
+        mut from: FromAgent,
+        now: Now,
+    ) -> Option<FromAgent> {
+        let Some(node) = self.view.nodes.get(&id).filter(|_| self.ledger.is_worker(id)) else {
+            return Some(from);
+        };
         let belief = Belief::new(&self.ledger, id);
         // Ignore a worker's usage profiles, because they would affect reservations on other nodes.
         from.profiles.clear();
@@ -187,12 +195,10 @@ impl Active {
                 belief.allocations(allocations, others.chain(tasks.iter()));
             }
             AgentReport::AskLease(request) => {
-                match self.ledger.entrusted_to(id).tasks.get(&request.key).and_then(|task| task.lease_ms) {
-                    Some(longest) => request.lease_ms = request.lease_ms.min(longest),
-                    None => from.report = AgentReport::Ping,
-                }
+                let longest_ms = self.ledger.entrusted_to(id).tasks.get(&request.key)?.lease_ms?;
+                request.lease_ms = request.lease_ms.min(longest_ms);
             }
-            AgentReport::Ping => {}
         }
+        Some(from)
     }
 }

@@ -87,7 +87,7 @@ impl Node {
         self.heard += 1;
         self.books = match from.report {
             AgentReport::Full { allocations, .. } => allocations,
-            AgentReport::AskLease(_) | AgentReport::Ping => return,
+            AgentReport::AskLease(_) => return,
             AgentReport::Delta(delta)
             | AgentReport::Accepted { delta, .. }
             | AgentReport::StillReady { delta, .. }

@@ -35,7 +35,7 @@ use crate::node::{
 };
 
 /// Number of scripts, so that none can vanish unnoticed.
-const SCRIPTS: usize = 114;
+const SCRIPTS: usize = 113;
 
 #[test]
 fn scripts() {

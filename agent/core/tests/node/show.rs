@@ -130,7 +130,6 @@ fn send(message: &FromAgent) -> String {
             let what = if ask.is_renewal { "renew" } else { "ask for" };
             format!("{what} lease {} {} at {}", ask.key, ask.generation, ask.asked_ms)
         }
-        AgentReport::Ping => "ping".to_string(),
         AgentReport::StillReady { key, delta: d } => format!("still ready {key}{}", delta(d)),
         AgentReport::UpdateRefused { key, generation, version, why, delta: d } => {
             format!("not changed {key} {generation} to v{}: {why:?}{}", version.number, delta(d))

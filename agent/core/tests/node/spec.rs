@@ -43,7 +43,6 @@ pub(crate) fn spec(job: &str, kind: Kind) -> TaskSpec {
         gate: None,
         gang: None,
         lease_ms: None,
-        stop_after_ms: None,
         ceilings: None,
     }
 }
@@ -105,7 +104,6 @@ pub(crate) fn offered(words: &[&str]) -> TaskSpec {
                 });
             }
             Some(("lease", ms)) => spec.lease_ms = ms.parse().ok(),
-            Some(("stop_after", ms)) => spec.stop_after_ms = ms.parse().ok(),
             Some(("needs", job)) => _ = spec.container.depends_on.insert(job.into(), Condition::Ready),
             Some(("grace", ms)) => spec.grace_ms = ms.parse().unwrap(),
             Some((name, amount)) => spec.request.set(name, amount.parse().unwrap()),

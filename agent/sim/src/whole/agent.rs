@@ -313,7 +313,7 @@ impl World {
 fn tasks_of(report: &AgentReport) -> &[Report] {
     match report {
         AgentReport::Full { tasks, .. } => tasks,
-        AgentReport::AskLease(_) | AgentReport::Ping => &[],
+        AgentReport::AskLease(_) => &[],
         AgentReport::Delta(delta)
         | AgentReport::Accepted { delta, .. }
         | AgentReport::Refused { delta, .. }

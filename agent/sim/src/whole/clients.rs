@@ -8,7 +8,7 @@ use model::ids::{JobKey, NodeId, Principal, RequestId};
 use serde_json::{Value, json};
 
 use super::{
-    features::singletons::with_cut_off_keys,
+    features::singletons::sometimes_strict,
     machine::NEWER,
     world::{NETWORK, SharedWorld, World},
 };
@@ -163,7 +163,7 @@ fn choose_command(world: &mut World, submits: bool, nodes: &[NodeId]) -> Command
         // A disabled rule rarely causes a failure, and even less often while tasks wait for capacity, so
         // avoid contention.
         _ if world.disabled_rule.is_some() => random_command(submits, nodes),
-        _ => with_cut_off_keys(contending(random_command(submits, nodes))),
+        _ => sometimes_strict(contending(random_command(submits, nodes))),
     };
     if let Command::Submit { job, document, .. } = &mut command
         && world.history.has_passed(job)

@@ -163,7 +163,6 @@ impl Job {
         table.read("alloc", &mut job.alloc, label)?;
         table.read("rebalance", &mut job.rebalance, Field::flag)?;
         job.lease_ms = singleton::lease(&table, &job)?;
-        table.read("stop_after", &mut job.stop_after_ms, |f| duration(f, 1_000..=366 * DAY_MS))?;
         table.read("domain", &mut job.domain, super::domain::read)?;
         table.read("allow", &mut job.allow, network::allow)?;
         table.read("cell", &mut job.cell, |f| f.text("the name of a cell").map(String::from))?;

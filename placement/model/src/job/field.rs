@@ -203,27 +203,54 @@ impl<'a> Table<'a> {
 const USUAL_KEYS: [(&str, &str); 4] =
     [("replicas", "count"), ("instances", "count"), ("environment", "env"), ("args", "command")];
 
+/// A key that covey no longer has, and what takes its place.
+struct ReplacedKey {
+    old: &'static str,
+    new: &'static str,
+    hint: &'static str,
+}
+
+const REPLACED_KEYS: [ReplacedKey; 3] = [
+    ReplacedKey {
+        old: "public",
+        new: "publish",
+        hint: "to accept connections from outside the cell, use publish = [\"8080:80\"]",
+    },
+    ReplacedKey {
+        old: "startup",
+        new: "health",
+        hint: "to give a slow program more time, add start = \"5m\" to its `health` or `ready` check",
+    },
+    ReplacedKey {
+        old: "stop_after",
+        new: "singleton",
+        hint: "to end a task when its node is cut off from the cell, use singleton = \"strict\"",
+    },
+];
+
 impl Keys {
     fn knows(&self, key: &str) -> bool {
         self.known.iter().any(|known| known.name == key)
     }
 
     fn refuse(&self, key: &str, at: &Field<'_>) -> DocumentError {
+        let hint = self.hint_for(key);
+        DocumentError { about_key: true, ..at.located(format!("unknown key {at}"), Some(hint)) }
+    }
+
+    /// Suggests what to write in place of an unknown key.
+    fn hint_for(&self, key: &str) -> String {
+        if let Some(replaced) = REPLACED_KEYS.iter().find(|it| it.old == key && self.knows(it.new)) {
+            return replaced.hint.to_string();
+        }
         let (others, where_to) = self.elsewhere;
         let names: Vec<&str> = self.known.iter().map(|known| known.name).collect();
         let usual = USUAL_KEYS.iter().find(|(tried, ours)| *tried == key && self.knows(ours));
-        let hint = match (others.knows(key), usual.map(|(_, ours)| *ours).or_else(|| nearest(key, &names))) {
-            _ if key == "public" && self.knows("publish") => {
-                "to accept connections from outside the cell, use publish = [\"8080:80\"]".to_string()
-            }
-            _ if key == "startup" && self.knows("health") => {
-                "to give a slow program time to start, add start = \"5m\" to `health`".to_string()
-            }
+        match (others.knows(key), usual.map(|(_, ours)| *ours).or_else(|| nearest(key, &names))) {
             (true, _) => where_to.to_string(),
             (false, Some(near)) => format!("did you mean `{near}`?"),
             (false, None) => format!("known here: {}", names.join(", ")),
-        };
-        DocumentError { about_key: true, ..at.located(format!("unknown key {at}"), Some(hint)) }
+        }
     }
 }
 

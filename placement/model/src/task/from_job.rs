@@ -53,7 +53,6 @@ impl Job {
             gang: self.gang.then(Attempt::default),
             watch_ms: self.update.watch_ms,
             lease_ms: self.lease_ms,
-            stop_after_ms: self.stop_after_ms,
             ceilings: None,
             gate: self.update.gate.clone(),
             alloc: self.alloc.clone().map(|set| Box::new(InAlloc { set, ..InAlloc::default() })),

@@ -1,29 +1,28 @@
 use crate::scenarios::fixture::Cell;
 
-/// A partitioned node keeps its tasks running, except those with `stop_after` and those that its operator
-/// stops.
+/// A partitioned node keeps its tasks running, except those that its operator stops.
 #[testing::needs(root, tools)]
 #[test]
-fn a_node_that_is_cut_off_obeys_stop_after_and_its_operator() {
+fn a_node_that_is_cut_off_obeys_its_operator() {
     let cell = Cell::new("cut-off", 3);
     let host = cell.others(&[&cell.placer("h1")]).remove(0);
     let others = cell.others(&[&host]);
     let kept = cell.start_on(&host, "kept", "");
     let pinned = cell.start_on(&host, "pinned", &format!("require = [\"node={host}\"]"));
-    cell.start_on(&host, "timed", "stop_after = \"3s\"");
 
     cell.cut(&[&host], &[&others[0], &others[1]], false).unwrap();
     let stopped = cell.json(&host, &["stop", "--here", "pinned"]).unwrap();
     assert_eq!(stopped["indexes"], serde_json::json!([0]));
     assert!(!cell.containers(&host).contains(&pinned.pid));
     assert!(cell.refused(&host, &["stop", "--here", "pinned"]).contains("does not run on"));
-    cell.wait("only the task without `stop_after` is left", || {
+    cell.wait("only the other task is left", || {
         let left = cell.containers(&host);
         if left == [kept.pid] { Ok(()) } else { Err(format!("{left:?}")) }
     });
     let own = cell.covey(&host, &["task", "pinned/0", "--json"]).unwrap();
     assert!(own.contains("covey stop --here"), "{own}");
-    cell.wait_running(&others[0], "timed", 1, &others);
+    cell.wait_running(&others[0], "kept", 1, &others);
+    assert_eq!(cell.containers(&host), [kept.pid]);
 
     // The job is unchanged, so it starts again; and the cell hears of the stop.
     cell.heal().unwrap();

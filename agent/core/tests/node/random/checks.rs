@@ -90,7 +90,7 @@ impl Checks {
                 assert_eq!(message.number, 0);
                 return self.mirror = tasks.iter().map(|t| (t.key, t.clone())).collect();
             }
-            AgentReport::AskLease(_) | AgentReport::Ping => return,
+            AgentReport::AskLease(_) => return,
             AgentReport::Delta(delta)
             | AgentReport::StillReady { delta, .. }
             | AgentReport::UpdateRefused { delta, .. } => delta,

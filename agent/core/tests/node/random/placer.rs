@@ -94,7 +94,7 @@ impl Placer {
                 self.view = tasks.into_iter().map(|t| (t.key, t)).collect();
                 return;
             }
-            AgentReport::AskLease(_) | AgentReport::Ping => return,
+            AgentReport::AskLease(_) => return,
             AgentReport::Delta(delta)
             | AgentReport::Accepted { delta, .. }
             | AgentReport::Refused { delta, .. }

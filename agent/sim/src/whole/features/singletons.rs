@@ -68,15 +68,15 @@ impl Singletons {
     }
 }
 
-/// Makes some services strict singletons, and gives others a `stop_after`.
-pub(in crate::whole) fn with_cut_off_keys(mut command: Command) -> Command {
-    if let Command::Submit { document, .. } = &mut command {
-        if document["kind"] == "service" && document["update"]["start_first"] != true && chance(300) {
-            document["singleton"] = json!("strict");
-            document["lease"] = json!(["1s", "2s", "5s"][random_in(0..3) as usize]);
-        } else if chance(100) {
-            document["stop_after"] = json!("2s");
-        }
+/// Makes some services strict singletons.
+pub(in crate::whole) fn sometimes_strict(mut command: Command) -> Command {
+    if let Command::Submit { document, .. } = &mut command
+        && document["kind"] == "service"
+        && document["update"]["start_first"] != true
+        && chance(300)
+    {
+        document["singleton"] = json!("strict");
+        document["lease"] = json!(["1s", "2s", "5s"][random_in(0..3) as usize]);
     }
     command
 }

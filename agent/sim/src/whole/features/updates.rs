@@ -163,7 +163,7 @@ pub(in crate::whole) fn distort_report(report: &mut AgentReport, rule: Option<Ru
 pub(in crate::whole) fn tasks_mut(report: &mut AgentReport) -> &mut [Report] {
     match report {
         AgentReport::Full { tasks, .. } => tasks,
-        AgentReport::AskLease(_) | AgentReport::Ping => &mut [],
+        AgentReport::AskLease(_) => &mut [],
         AgentReport::Delta(delta)
         | AgentReport::Accepted { delta, .. }
         | AgentReport::Refused { delta, .. }

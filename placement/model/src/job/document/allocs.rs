@@ -40,7 +40,7 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
         }
         return match task.iter().find(|(key, _)| !ALLOC_KEYS.contains(key)) {
             Some((_, f)) => Err(f.key_error(message, hint)),
-            None => table.refuse(&["alloc", "update", "override", "stop_after", "identity"], message, hint),
+            None => table.refuse(&["alloc", "update", "override", "identity"], message, hint),
         };
     }
     let overrides = job.overrides.values().map(|task| ("override", &**task));

@@ -50,18 +50,9 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
     }
     if is_single_writer(job) {
         let message = "is not for a job that writes to an NFS share, which is a strict singleton";
-        table.refuse(
-            &["alloc", "stop_after"],
-            message,
-            "remove it, or add many_writers = true to the volume",
-        )?;
+        table.refuse(&["alloc"], message, "remove it, or add many_writers = true to the volume")?;
     }
-    table.refuse(&["alloc"], "is not for strict singletons", "remove it, or `singleton`")?;
-    table.refuse(
-        &["stop_after"],
-        "is not for strict singletons, which end with their lease",
-        "set `lease` instead",
-    )
+    table.refuse(&["alloc"], "is not for strict singletons", "remove it, or `singleton`")
 }
 
 /// Rejects `start_first` for a strict singleton. This only applies on submission, because a rollback keeps

@@ -149,11 +149,6 @@ pub static JOB: Keys = Keys {
             "For strict singletons. A task is killed within this time if its node cannot reach the placer. Default `10s`.",
         ),
         key(
-            "stop_after",
-            Form::Time,
-            "A node stops the job's tasks after it has been unable to reach the placer for this long. Default: they keep running.",
-        ),
-        key(
             "identity",
             Form::FlagOrTexts,
             "`true`: its tasks may submit and watch jobs in the name of its owner, as a plain user. A list also passes on some of the owner's rights: `[\"band.production\"]`. Default `false`.",

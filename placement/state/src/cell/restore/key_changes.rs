@@ -11,6 +11,7 @@ use serde_json::Value;
 /// The keys of job files that have changed since covey 1.0.0.
 pub const KEY_CHANGES: &[KeyChange] = &[
     KeyChange { since_major: 2, key: "public", kind: KeyChangeKind::Removed },
+    KeyChange { since_major: 2, key: "stop_after", kind: KeyChangeKind::Removed },
     KeyChange { since_major: 2, key: "task.startup", kind: KeyChangeKind::Removed },
     KeyChange {
         since_major: 2,

@@ -163,7 +163,7 @@ impl Contention {
     pub(crate) fn reported(&self, from: &mut FromAgent, node: &mut Node) {
         let (allocations, tasks) = match &mut from.report {
             AgentReport::Full { allocations, tasks, .. } => (allocations, tasks),
-            AgentReport::AskLease(_) | AgentReport::Ping => return,
+            AgentReport::AskLease(_) => return,
             AgentReport::Delta(delta)
             | AgentReport::Accepted { delta, .. }
             | AgentReport::Refused { delta, .. }
