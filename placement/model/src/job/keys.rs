@@ -442,7 +442,7 @@ pub(super) static HEALTH: Keys = Keys {
         key(
             "start",
             Form::Time,
-            "Start period in which failures are ignored. It ends at the first success. Default `30s`.",
+            "Start period in which failures are ignored. It ends at the first success. Default `30s`, or the other check's `start` if that is longer.",
         ),
         key("start_interval", Form::Time, "The longest time between two checks during the start period."),
     ],

@@ -446,3 +446,20 @@ fn an_http_check_needs_no_port_if_the_task_has_only_one() {
     assert_eq!(parse(&["web=3000"]).unwrap().task.health.unwrap().port(), Some("web"));
     assert!(parse(&["web", "admin"]).unwrap_err().to_string().contains("`task.health.port` is missing"));
 }
+
+#[test]
+fn a_check_without_a_start_period_waits_as_long_as_the_other_check() {
+    let seconds = |health: Option<&str>, ready: Option<&str>| {
+        let check = |start: Option<&str>| match start {
+            Some(start) => json!({"tcp": "db", "start": start}),
+            None => json!({"tcp": "db"}),
+        };
+        let task = json!({"image": "db:1", "ports": ["db"], "health": check(health), "ready": check(ready)});
+        let task = read(&json!({"name": "db", "task": task})).task;
+        [task.health, task.ready].map(|check| check.unwrap().start_ms / 1000)
+    };
+    assert_eq!(seconds(Some("5m"), None), [300, 300]);
+    assert_eq!(seconds(None, Some("5m")), [300, 300]);
+    assert_eq!(seconds(Some("5m"), Some("1m")), [300, 60]);
+    assert_eq!(seconds(None, Some("0s")), [30, 0]);
+}

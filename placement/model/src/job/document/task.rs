@@ -61,8 +61,7 @@ pub(super) fn template(table: &Table<'_>, base: Option<&Template>) -> Result<Tem
     }
     table.read("grace", &mut task.grace_ms, |f| duration(f, 0..=DAY_MS))?;
     table.read("settle", &mut task.settle_ms, |f| duration(f, 0..=DAY_MS))?;
-    table.read("health", &mut task.health, |f| health::health(f, &task.ports))?;
-    table.read("ready", &mut task.ready, |f| health::health(f, &task.ports))?;
+    health::read_checks(table, &mut task)?;
     // Only the node that receives the job acts on this key, when it adds the image's check.
     if let Some(f) = table.get("image_check") {
         health::validate_image_check(&f)?;

@@ -5,13 +5,30 @@ use alloc::string::{String, ToString};
 use super::command;
 use crate::job::document::{DAY_MS, duration};
 use crate::job::{
-    Health, Probe,
+    Health, Probe, Template,
     field::{DocumentError, Field, Table},
     keys::{CHECK_TIMING, HEALTH},
 };
 
+/// Applies the keys `health` and `ready`.
+///
+/// The time that a program needs to start is the same for both checks. A check without its own `start`
+/// therefore waits at least as long as the other one.
+pub(super) fn read_checks(table: &Table<'_>, task: &mut Template) -> Result<(), DocumentError> {
+    table.read("health", &mut task.health, |f| health(f, &task.ports))?;
+    table.read("ready", &mut task.ready, |f| health(f, &task.ports))?;
+    let (Some(live), Some(ready)) = (&mut task.health, &mut task.ready) else { return Ok(()) };
+    let longest_ms = live.start_ms.max(ready.start_ms);
+    for (key, check) in [("health", live), ("ready", ready)] {
+        if table.get(key).is_some_and(|f| f.value.get("start").is_none()) {
+            check.start_ms = longest_ms;
+        }
+    }
+    Ok(())
+}
+
 /// Parses a check of a task that has these `ports`.
-pub(in crate::job::document) fn health(f: &Field<'_>, ports: &[String]) -> Result<Health, DocumentError> {
+fn health(f: &Field<'_>, ports: &[String]) -> Result<Health, DocumentError> {
     let table = f.table(&HEALTH)?;
     // The mark has no effect on the check itself.
     table.flag("from_image")?;
