@@ -324,7 +324,11 @@ impl Case<'_> {
                 (format!("covey logs {name}/{}", evidence.index), "read the whole log")
             }
         };
-        Fix { command, text: text.to_owned(), cost: ADVICE_COST }
+        let mut text = text.to_owned();
+        if matches!(evidence.symptom, SymptomKind::FailedCheck { has_no_path: false, .. }) {
+            text.push_str("; if the program is slow to start, give its check a longer `start`");
+        }
+        Fix { command, text, cost: ADVICE_COST }
     }
 }
 
