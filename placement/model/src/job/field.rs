@@ -203,28 +203,28 @@ impl<'a> Table<'a> {
 const USUAL_KEYS: [(&str, &str); 4] =
     [("replicas", "count"), ("instances", "count"), ("environment", "env"), ("args", "command")];
 
-/// A key that covey no longer has, and what takes its place.
-struct ReplacedKey {
-    old: &'static str,
-    new: &'static str,
+/// An unknown key for which the most similar name would be a bad suggestion.
+struct Mistake {
+    key: &'static str,
+    /// The hint applies only in tables that know this key.
+    beside: &'static str,
     hint: &'static str,
 }
 
-const REPLACED_KEYS: [ReplacedKey; 3] = [
-    ReplacedKey {
-        old: "public",
-        new: "publish",
+const START_HINT: &str =
+    "to give a slow program more time, add start = \"5m\" to its `health` or `ready` check";
+const MISTAKES: [Mistake; 4] = [
+    Mistake {
+        key: "public",
+        beside: "publish",
         hint: "to accept connections from outside the cell, use publish = [\"8080:80\"]",
     },
-    ReplacedKey {
-        old: "startup",
-        new: "health",
-        hint: "to give a slow program more time, add start = \"5m\" to its `health` or `ready` check",
-    },
-    ReplacedKey {
-        old: "stop_after",
-        new: "singleton",
-        hint: "to end a task when its node is cut off from the cell, use singleton = \"strict\"",
+    Mistake { key: "start", beside: "health", hint: START_HINT },
+    Mistake { key: "startup", beside: "health", hint: START_HINT },
+    Mistake {
+        key: "stop_after",
+        beside: "singleton",
+        hint: "remove it; a service with singleton = \"strict\" is killed on a node that is cut off for longer than its `lease`",
     },
 ];
 
@@ -240,8 +240,8 @@ impl Keys {
 
     /// Suggests what to write in place of an unknown key.
     fn hint_for(&self, key: &str) -> String {
-        if let Some(replaced) = REPLACED_KEYS.iter().find(|it| it.old == key && self.knows(it.new)) {
-            return replaced.hint.to_string();
+        if let Some(mistake) = MISTAKES.iter().find(|it| it.key == key && self.knows(it.beside)) {
+            return mistake.hint.to_string();
         }
         let (others, where_to) = self.elsewhere;
         let names: Vec<&str> = self.known.iter().map(|known| known.name).collect();
