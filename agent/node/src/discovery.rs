@@ -313,14 +313,17 @@ fn restore_rules(containers: &Containers, journal: &Journal) {
         Ok(monitor) => monitor,
         Err(error) => return tracing::warn!("{error}"),
     };
-    health::accept_in_docker();
-    while monitor.wait().is_ok() {
+    // The first round covers any change that came before the monitor existed.
+    loop {
         health::accept_in_docker();
         let restored = containers.networks.restore();
         journal.warn_while("the packet rules of services are missing", restored.as_ref().err());
         if let Ok(true) = restored {
             let text = "another program had removed covey's packet rules (nftables); they have been restored";
             journal.node("rules_restored", text.to_string());
+        }
+        if monitor.wait().is_err() {
+            return;
         }
     }
 }

@@ -133,6 +133,12 @@ impl Table {
 
     /// Atomically updates the rules and the elements.
     pub(crate) fn write(&mut self, layout: Layout, change: &Change) -> Result<(), Error> {
+        // If the table was removed after this agent had read it, adopting it would create it without its elements.
+        if self.layout.is_none()
+            && self.find().map_err(Error::step("list the tables of packet rules"))? != self.handle
+        {
+            self.handle = None;
+        }
         if self.handle.is_some() {
             let mut batch = Vec::new();
             if self.layout.is_none() {

@@ -158,6 +158,22 @@ fn the_next_agent_repairs_a_table_that_was_changed() {
 
 #[testing::needs(root, tools)]
 #[test]
+fn the_next_agent_restores_a_table_that_was_removed_during_its_start() {
+    let cell = Cell::new();
+    let one = cell.node(1);
+    fill(&one, &one.task(2));
+    let rules = one.nft("list ruleset");
+    let next = one.successor();
+    // Any call makes the agent read the table.
+    next.agent(Networks::dropped_traffic);
+    one.nft("flush ruleset");
+    next.agent(Networks::restore);
+    next.enable().unwrap();
+    assert_eq!(one.nft("list ruleset"), rules);
+}
+
+#[testing::needs(root, tools)]
+#[test]
 fn two_agents_share_a_machine_and_the_last_one_leaves_nothing() {
     let cell = Cell::new();
     let one = cell.machine(1);
