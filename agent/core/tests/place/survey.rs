@@ -357,3 +357,19 @@ fn a_task_that_has_run_for_a_minute_is_not_said_to_keep_restarting() {
     cell.pass(62_000);
     assert!(cell.only_problem().contains("its task is running again after 2 failures"));
 }
+
+#[test]
+fn a_service_is_broken_when_its_health_check_keeps_restarting_all_of_its_tasks() {
+    let mut cell = Cell::new(1);
+    cell.submit("web", 2, "100m", json!({}));
+    for (index, expected) in [(0, "waiting web"), (1, "broken web")] {
+        cell.change("web", index, |node, task| {
+            let task = node.tasks.get_mut(&task).unwrap();
+            task.failures = 2;
+            task.ready = false;
+            task.exit = Some(Exit { code: None, signal: Some(9), cause: Cause::Unhealthy });
+        });
+        let problem = cell.only_problem();
+        assert!(problem.starts_with(expected), "{problem}");
+    }
+}

@@ -294,6 +294,14 @@ impl<'a> Job<'a> {
         let last = exit.or(task.failure.map(|record| record.reason.clone()));
         found.problem.cause += &format!(" after {} failures", failures(task));
         found.problem.cause.extend(last.map(|last| format!("; the last run: {last}")));
+        // Another attempt of a task that has failed repeatedly promises nothing until it is ready.
+        let may_serve = |task: &Counted<'_>| {
+            may_work(task)
+                && (task.condition != Condition::Failing || task.copy.is_some_and(|copy| copy.report.ready))
+        };
+        if found.band.is_some_and(Band::is_prod) && !self.census.tasks.iter().any(may_serve) {
+            found.severity = Broken;
+        }
         self.explain_failure(&mut found, task);
         Some(found)
     }
