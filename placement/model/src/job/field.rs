@@ -213,7 +213,12 @@ struct Mistake {
 
 const START_HINT: &str =
     "to give a slow program more time, add start = \"5m\" to its `health` or `ready` check";
-const MISTAKES: [Mistake; 4] = [
+const MISTAKES: [Mistake; 5] = [
+    Mistake {
+        key: "task",
+        beside: "index",
+        hint: "write the task's keys directly under [[override]], without `task.`",
+    },
     Mistake {
         key: "public",
         beside: "publish",
