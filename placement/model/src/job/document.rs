@@ -144,6 +144,7 @@ impl Job {
         network::read_group(&table, &mut job.task.container)?;
         job.task.container.identity = identity::read(&table)?;
         table.read("override", &mut job.overrides, |f| overrides(f, &job.task))?;
+        update::extend_default_deadline(&table, &mut job);
         let in_override = job.overrides.values().any(|task| task.container.signal.is_some());
         let with_signal = [("task", job.task.container.signal.is_some()), ("override", in_override)];
         for (key, _) in with_signal.into_iter().filter(|(_, signal)| *signal && !band.is_prod()) {

@@ -378,7 +378,11 @@ pub(super) static UPDATE: Keys = Keys {
             Form::Flag,
             "`false`: a failed update waits for you instead of rolling back. Default `true`.",
         ),
-        key("deadline", Form::Time, "How long the update may go without progress. Default `10m`."),
+        key(
+            "deadline",
+            Form::Time,
+            "How long the update may go without progress. The default is a check's `start` plus `watch` plus `5m`, but at least `10m`.",
+        ),
         key(
             "start_first",
             Form::Flag,

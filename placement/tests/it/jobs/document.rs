@@ -463,3 +463,16 @@ fn a_check_without_a_start_period_waits_as_long_as_the_other_check() {
     assert_eq!(seconds(Some("5m"), Some("1m")), [300, 60]);
     assert_eq!(seconds(None, Some("0s")), [30, 0]);
 }
+
+#[test]
+fn the_default_deadline_of_an_update_outlasts_the_start_period() {
+    let minutes = |start: &str, update: Value, overrides: Value| {
+        let task = json!({"image": "db:1", "ports": ["db"], "health": {"tcp": "db", "start": start}});
+        let job = read(&json!({"name": "db", "task": task, "update": update, "override": overrides}));
+        job.update.deadline_ms / 60_000
+    };
+    assert_eq!(minutes("1m", json!({}), json!([])), 10);
+    assert_eq!(minutes("20m", json!({"watch": "2m"}), json!([])), 27);
+    assert_eq!(minutes("1m", json!({}), json!([{"index": [0], "ready": {"tcp": "db", "start": "1h"}}])), 65);
+    assert_eq!(minutes("20m", json!({"deadline": "3m"}), json!([])), 3);
+}

@@ -26,6 +26,8 @@ const MAX_RETRIES: u32 = 100;
 const MAX_SELECTOR_BYTES: usize = 500;
 /// The longest `for` of a gate. A node must keep its samples for this long.
 pub(super) const MAX_GATE_FOR_MS: u64 = 3_600_000;
+/// What the default deadline leaves for fetching the image and stopping the old task, if the program is slow to start.
+const DEADLINE_MARGIN_MS: u64 = 300_000;
 const MAX_ABOVE: u64 = 1 << 53;
 
 /// Reads a number of tasks, or a percentage such as `"20%"`.
@@ -80,6 +82,18 @@ pub(super) fn update(f: &Field<'_>) -> Result<UpdatePolicy, DocumentError> {
         }
     }
     Ok(policy)
+}
+
+/// Keeps the default deadline from rolling back an update whose tasks are still within their start period.
+pub(super) fn extend_default_deadline(table: &Table<'_>, job: &mut Job) {
+    if table.get("update").is_some_and(|f| f.value.get("deadline").is_some()) {
+        return;
+    }
+    let tasks = job.overrides.values().map(|task| &**task).chain([&job.task]);
+    for check in tasks.flat_map(|task| [&task.health, &task.ready]).flatten() {
+        let needed_ms = check.start_ms + job.update.watch_ms + DEADLINE_MARGIN_MS;
+        job.update.deadline_ms = job.update.deadline_ms.max(needed_ms);
+    }
 }
 
 /// Reads the keys about the proxy's metrics that gates and alert rules share. Returns `None` if they set no limit.
