@@ -126,7 +126,7 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
     warnings.extend(own_ports::take_back(config, &tree));
     let seeds = seeds(config, &dir, &identity);
     let (mesh, quic_socket) =
-        MeshHandle::open(&identity, RUNNING_BINARY.as_ref(), dir.path(), tree.shim_cgroups(), config.listen)
+        MeshHandle::open(&identity, RUNNING_BINARY.as_ref(), dir.path(), &tree, config.listen)
             .map_err(|source| AgentError::Port { addr: config.listen, source })?;
     let (driver, addr) = driver(config, &identity, quic_socket, seeds.clone(), state.epoch)?;
     let peers = Peers::new(identity.node, driver.transport.clone(), driver.members.clone())

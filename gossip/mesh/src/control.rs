@@ -23,6 +23,7 @@ use crate::{
     peers::{PEERS_FILE, Peers, create_directory},
     port::Port,
     process::Process,
+    spare_cpu::NodeCpu,
     status::Status,
 };
 
@@ -40,6 +41,7 @@ pub struct Settings {
     pub dir: PathBuf,
     /// The cgroups that the processes move into, so that they are independent of the agent.
     pub cgroups: Vec<PathBuf>,
+    pub cpu: NodeCpu,
     pub listen: SocketAddr,
     /// The name of the TUN device.
     pub device: String,
@@ -149,7 +151,7 @@ impl Mesh {
         let numbers = [agent.as_raw_fd(), mesh.as_raw_fd(), self.status.as_raw_fd(), device.as_raw_fd()];
         let mut command = Command::new(&self.settings.exe);
         command.arg0("covey").arg(SUBCOMMAND).arg(&dir).arg(serde_json::to_string(&numbers)?);
-        command.args(&self.settings.cgroups).env_clear();
+        command.arg(serde_json::to_string(&self.settings.cpu)?).args(&self.settings.cgroups).env_clear();
         // SAFETY: `fcntl` may be called between fork and exec.
         unsafe { command.pre_exec(move || numbers.into_iter().try_for_each(keep_open_on_exec)) };
         // The parent closes both pipes when it is ready.

@@ -1,5 +1,7 @@
 //! The TUN device. It exists, with its routes, as long as any process has a descriptor of it.
 
+mod steering;
+
 use std::{
     ffi::CStr,
     fs::{self, File},
@@ -8,22 +10,50 @@ use std::{
     thread,
 };
 
-use nix::unistd::dup2;
+use nix::{errno::Errno, net::if_::if_nametoindex, unistd::dup2};
 use tun_rs::{DeviceBuilder, SyncDevice};
 
 /// The MTU of the device. It is fixed, because MTU discovery hangs where ICMP is dropped.
 pub const MTU: u16 = 1280;
+/// The values of the DSCP field that mark a *background* packet, which gives way to all others.
+pub const BACKGROUND_DSCPS: [u8; 2] = [7, 11];
+/// The number of queues for background packets. With a single queue, one flood or one slow peer would hold up all
+/// preemptible tasks of the node.
+const BACKGROUND_QUEUES: u32 = 8;
 
-/// Creates the device and brings it up.
+/// Creates the device and brings it up. Returns its first queue, which has the foreground packets.
 pub(crate) fn create(name: &str) -> io::Result<OwnedFd> {
     // tun-rs would create a missing device file, which is for the machine's admin to decide.
     File::open("/dev/net/tun")?;
-    let device = builder(name).mtu(MTU).build_sync()?;
+    // The kernel would add a queue to the existing device, and so divert packets from that device's owner.
+    if if_nametoindex(name).is_ok() {
+        return Err(Errno::EBUSY.into());
+    }
+    // Without the program, the mesh still works, but treats all packets alike.
+    let steering = steering::load().ok();
+    let device = builder(name).mtu(MTU).multi_queue(steering.is_some()).build_sync()?;
+    if let Some(program) = &steering {
+        steering::attach(&device, program)?;
+    }
     // The file is missing if the kernel has no IPv6.
     let _ = fs::write(format!("/proc/sys/net/ipv6/conf/{name}/disable_ipv6"), "1");
     device.set_nonblocking(true)?;
     device.enabled(true)?;
     device.as_fd().try_clone_to_owned()
+}
+
+/// Opens the queues for background packets, which exist until they are dropped. Returns none if the device was
+/// created with a single queue.
+pub(crate) fn open_background_queues(name: &str) -> io::Result<Vec<SyncDevice>> {
+    let open = |_| -> io::Result<SyncDevice> {
+        let queue = builder(name).multi_queue(true).build_sync()?;
+        queue.set_nonblocking(true)?;
+        Ok(queue)
+    };
+    match (0..BACKGROUND_QUEUES).map(open).collect::<io::Result<_>>() {
+        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => Ok(Vec::new()),
+        opened => opened,
+    }
 }
 
 /// The name of the device, or `None` if it was deleted.

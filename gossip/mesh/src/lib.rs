@@ -17,16 +17,18 @@ mod peers;
 mod port;
 mod process;
 mod router;
+mod spare_cpu;
 mod status;
 mod worker;
 
 pub use crate::{
     control::{Mesh, Problem, Settings, held_address, stop},
-    device::MTU,
+    device::{BACKGROUND_DSCPS, MTU},
     keys::{PrivateKey, PublicKey},
     parent::{SUBCOMMAND, main},
     peers::{Peer, Peers, Reach},
     port::{needed_mtu, path_mtu},
     router::fuzz,
+    spare_cpu::NodeCpu,
     status::{PathStatus, Rejected, Status},
 };

@@ -24,7 +24,10 @@ use nix::{
     unistd::{ForkResult, Pid, chdir, dup2, fork, getpid, getppid, setsid},
 };
 
-use crate::{confine, descriptors::Descriptors, peers::PEERS_FILE, process::Lock, status::Status, worker};
+use crate::{
+    confine, descriptors::Descriptors, peers::PEERS_FILE, process::Lock, spare_cpu::NodeCpu, status::Status,
+    worker,
+};
 
 /// The first argument of the mesh's processes.
 pub const SUBCOMMAND: &str = "mesh-process";
@@ -38,12 +41,13 @@ const STABLE_AFTER: Duration = Duration::from_secs(2);
 /// After this many failed workers in a row, the interval grows and the agent is told.
 const MAX_QUICK_RESTARTS: u32 = 5;
 
-/// Run as `covey mesh-process DIRECTORY DESCRIPTORS CGROUP…`, with the arguments after the first. Must be called
+/// Run as `covey mesh-process DIRECTORY DESCRIPTORS CPU CGROUP…`, with the arguments after the first. Must be called
 /// before any thread exists or any file is opened.
 pub fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     let dir = args.next().map(PathBuf::from);
     let numbers = args.next().and_then(|list| serde_json::from_slice(list.as_encoded_bytes()).ok());
-    let Some((dir, numbers)) = dir.zip(numbers) else {
+    let cpu = args.next().and_then(|cpu| serde_json::from_slice(cpu.as_encoded_bytes()).ok());
+    let (Some(dir), Some(numbers), Some(cpu)) = (dir, numbers, cpu) else {
         eprintln!("covey {SUBCOMMAND} is started by the agent");
         return ExitCode::from(2);
     };
@@ -51,7 +55,7 @@ pub fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     // SAFETY: there is one thread.
     let served = match unsafe { fork() } {
         Ok(ForkResult::Parent { .. }) => Ok(()),
-        Ok(ForkResult::Child) => detach(args.map(PathBuf::from)).and_then(|()| serve(&dir, numbers)),
+        Ok(ForkResult::Child) => detach(args.map(PathBuf::from)).and_then(|()| serve(&dir, numbers, &cpu)),
         Err(error) => Err(error.into()),
     };
     served.inspect_err(|error| eprintln!("{error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
@@ -69,7 +73,7 @@ fn detach(cgroups: impl Iterator<Item = PathBuf>) -> io::Result<()> {
     Ok(())
 }
 
-fn serve(dir: &Path, numbers: [RawFd; 4]) -> io::Result<()> {
+fn serve(dir: &Path, numbers: [RawFd; 4], cpu: &NodeCpu) -> io::Result<()> {
     // SAFETY: this process has opened nothing that is still open.
     let descriptors = unsafe { Descriptors::inherit(numbers) }?;
     let awaited = Signal::SIGTERM | Signal::SIGCHLD;
@@ -103,7 +107,8 @@ fn serve(dir: &Path, numbers: [RawFd; 4]) -> io::Result<()> {
             unstable_starts = unstable_starts.saturating_add(1);
             last_start = Instant::now();
             next_start = last_start + start_interval(unstable_starts);
-            worker = Child::start(dir, &descriptors).inspect_err(|error| report(&descriptors, error)).ok();
+            worker =
+                Child::start(dir, &descriptors, cpu).inspect_err(|error| report(&descriptors, error)).ok();
         }
         let timeout = match has_peers && worker.is_none() {
             true => worker::timeout_until(next_start),
@@ -162,7 +167,7 @@ fn report(descriptors: &Descriptors, error: &io::Error) {
 struct Child(Pid);
 
 impl Child {
-    fn start(dir: &Path, descriptors: &Descriptors) -> io::Result<Child> {
+    fn start(dir: &Path, descriptors: &Descriptors, cpu: &NodeCpu) -> io::Result<Child> {
         let parent = getpid();
         // The worker inherits the mask, so an early signal waits until the worker asks for it.
         SigSet::from(worker::RELOAD).thread_block()?;
@@ -172,7 +177,7 @@ impl Child {
         }
         // A worker without a parent would compete for packets with the worker of the next parent.
         if prctl::set_pdeathsig(Signal::SIGKILL).is_ok() && getppid() == parent {
-            let Err(error) = worker::run(dir, descriptors);
+            let Err(error) = worker::run(dir, descriptors, cpu);
             report(descriptors, &error);
         }
         process::exit(1)

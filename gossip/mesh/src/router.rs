@@ -4,6 +4,7 @@
 mod directory;
 mod fragments;
 mod gate;
+mod pacing;
 mod paths;
 #[cfg(test)]
 mod simulation;
@@ -24,15 +25,18 @@ use gotatun::{
     packet::{Packet, WgKind},
 };
 
+pub(crate) use self::pacing::Load;
 pub use self::paths::fuzz;
 use self::{
     directory::Directory,
     fragments::{Fragmenter, SMALL_PACKET_BYTES},
     gate::Gate,
+    pacing::{Pacer, RateNotice},
     paths::{Context, Paths, Received, Relayed, Route},
     tunnel::{Local, Transmit, Tunnel},
 };
 use crate::{
+    device::BACKGROUND_DSCPS,
     keys::PublicKey,
     peers::Peers,
     status::{REPORT_TIME, Rejected, Status},
@@ -89,6 +93,7 @@ pub(crate) struct Router {
     gate: Gate,
     paths: Paths,
     fragmenter: Fragmenter,
+    pacer: Pacer,
     /// Only peers with recent traffic have a tunnel, because each takes about 20 KiB.
     tunnels: BTreeMap<PublicKey, Box<Tunnel>>,
     has_new_tunnel: bool,
@@ -108,6 +113,7 @@ impl Router {
             gate,
             paths: Paths::new(key, seed, &directory, now),
             fragmenter: Fragmenter::default(),
+            pacer: Pacer::default(),
             directory,
             tunnels: BTreeMap::new(),
             has_new_tunnel: false,
@@ -151,15 +157,27 @@ impl Router {
     }
 
     /// Handles a packet from the device. It is dropped unless a peer has its destination.
-    pub(crate) fn send(&mut self, packet: &[u8], now: Instant, output: &mut impl Output) {
-        let Some(header) = Header::parse(packet) else { return };
-        let Some(peer) = self.directory.owner(header.destination) else { return };
+    ///
+    /// After sending a background packet, returns the time until which its queue must pause.
+    pub(crate) fn send(&mut self, packet: &[u8], now: Instant, output: &mut impl Output) -> Option<Instant> {
+        self.pacer.count_packet();
+        let header = Header::parse(packet)?;
+        let peer = self.directory.owner(header.destination)?;
         let mut context = Context { directory: &self.directory, now, output };
         if packet.len() <= SMALL_PACKET_BYTES || self.paths.check_size(peer, &mut context) {
-            return self.send_to(peer, packet, now, output);
+            self.send_to(peer, packet, now, output);
+        } else {
+            for fragment in self.fragmenter.split(&packet[..header.packet_bytes]).into_iter().flatten() {
+                self.send_to(peer, &fragment, now, output);
+            }
         }
-        for fragment in self.fragmenter.split(&packet[..header.packet_bytes]).into_iter().flatten() {
-            self.send_to(peer, &fragment, now, output);
+        header.is_background.then(|| self.pacer.record_sent(peer, now))
+    }
+
+    /// Adapts the rate of background packets to the load, and announces it to the peers that send them.
+    pub(crate) fn review_load(&mut self, load: Load, now: Instant, output: &mut impl Output) {
+        for (peer, notice) in self.pacer.review(load, now) {
+            self.send_to(peer, &notice.encode(), now, output);
         }
     }
 
@@ -175,6 +193,7 @@ impl Router {
         now: Instant,
         output: &mut impl Output,
     ) {
+        self.pacer.count_packet();
         let Err(rejection) = self.accept(from, datagram, now, output) else { return };
         let counter = match rejection {
             Rejection::Forged => &mut self.rejected.forged,
@@ -256,11 +275,18 @@ impl Router {
             tunnel.receive(message, local, now, output)
         });
         if let Some(packet) = received.ok_or(Rejection::UnknownSender)?? {
+            if let Some(notice) = RateNotice::parse(&packet) {
+                self.pacer.obey(sender, notice, now);
+                return Ok(());
+            }
             let header = Header::parse(&packet).ok_or(Rejection::Forged)?;
             if self.directory.owner(header.source) != Some(sender)
                 || !self.directory.is_own(header.destination)
             {
                 return Err(Rejection::WrongAddress);
+            }
+            if header.is_background {
+                self.pacer.record_received(sender);
             }
             output.deliver(&packet[..header.packet_bytes]);
         }
@@ -359,6 +385,7 @@ struct Header {
     destination: Ipv4Addr,
     /// The length of the packet without WireGuard's padding.
     packet_bytes: usize,
+    is_background: bool,
 }
 
 impl Header {
@@ -367,6 +394,12 @@ impl Header {
         let address = |at: usize| Ipv4Addr::new(header[at], header[at + 1], header[at + 2], header[at + 3]);
         let packet_bytes = usize::from(u16::from_be_bytes([header[2], header[3]]));
         let is_valid = header[0] >> 4 == 4 && (IPV4_HEADER_BYTES..=packet.len()).contains(&packet_bytes);
-        is_valid.then(|| Header { source: address(12), destination: address(16), packet_bytes })
+        let is_background = BACKGROUND_DSCPS.contains(&(header[1] >> 2));
+        is_valid.then(|| Header {
+            source: address(12),
+            destination: address(16),
+            packet_bytes,
+            is_background,
+        })
     }
 }

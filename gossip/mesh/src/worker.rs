@@ -22,11 +22,11 @@ use nix::{
     },
 };
 use quinn_udp::RecvMeta;
-use tun_rs::VIRTIO_NET_HDR_LEN;
+use tun_rs::{SyncDevice, VIRTIO_NET_HDR_LEN};
 
 use self::{
     batches::Batches,
-    load::{Priority, Saturation},
+    load::{LoadMeter, Priority, Saturation},
 };
 use crate::{
     confine,
@@ -34,6 +34,7 @@ use crate::{
     device::{self, MTU},
     peers::Peers,
     router::Router,
+    spare_cpu::{NodeCpu, SpareCpu},
     status::Status,
 };
 
@@ -43,6 +44,10 @@ pub(crate) const RELOAD: Signal = Signal::SIGHUP;
 const BUFFER_BYTES: usize = 1 << 16;
 /// The number of reads in one direction before the other has its turn.
 const READS_PER_TURN: usize = 8;
+/// After this many background packets, the worker looks for foreground packets again.
+const BACKGROUND_PACKETS_PER_TURN: usize = 32;
+/// Keeps a background flood of malformed or unroutable packets from occupying the worker.
+const UNUSABLE_PACKET_PAUSE: Duration = Duration::from_micros(500);
 /// The maximum number of packets in one read from the device. It suffices for TCP segments of 128 bytes.
 const MAX_SEGMENTS: usize = 512;
 /// How long a change of the counters may wait before it is published.
@@ -55,15 +60,36 @@ struct Worker<'a> {
     saturation: Saturation,
     /// The buffer for reads. Like `segments`, it occupies memory only where it has been used.
     input: Vec<u8>,
-    segments: Vec<u8>,
-    segment_sizes: Vec<usize>,
+    segments: Segments,
+    background: Vec<BackgroundQueue>,
+}
+
+struct BackgroundQueue {
+    device: SyncDevice,
+    paused_until: Option<Instant>,
+    /// Whether the queue has packets and is not paused.
+    is_ready: bool,
+}
+
+/// What is waiting for the worker, apart from background packets.
+struct Ready {
+    has_signal: bool,
+    has_datagrams: bool,
+    has_packets: bool,
+}
+
+/// The packets into which one read from the device is split.
+struct Segments {
+    bytes: Vec<u8>,
+    sizes: Vec<usize>,
 }
 
 /// Forwards packets until an error occurs.
-pub(crate) fn run(dir: &Path, descriptors: &Descriptors) -> io::Result<Infallible> {
+pub(crate) fn run(dir: &Path, descriptors: &Descriptors, cpu: &NodeCpu) -> io::Result<Infallible> {
     let reloads = SignalFd::with_flags(&RELOAD.into(), SfdFlags::SFD_NONBLOCK)?;
     let mut worker = Worker::start(Peers::read(dir)?, descriptors)?;
-    let mut priority = Priority::raise(Instant::now());
+    let mut priority = Priority::raise();
+    let mut load_meter = LoadMeter::new(SpareCpu::open(cpu), Instant::now());
     // Without capabilities, the process may not be allowed to pass through the directories above its own.
     std::env::set_current_dir(dir)?;
     let dir = Path::new(".");
@@ -71,30 +97,29 @@ pub(crate) fn run(dir: &Path, descriptors: &Descriptors) -> io::Result<Infallibl
     let mut next_status = None;
     loop {
         worker.batches.flush();
-        let deadline = worker.router.next_tick().into_iter().chain(next_status).min();
-        let sources = [reloads.as_fd(), descriptors.port.mesh.as_fd(), descriptors.device.as_fd()];
-        let mut sources = sources.map(|fd| PollFd::new(fd, PollFlags::POLLIN));
-        match poll(&mut sources, deadline.map_or(PollTimeout::NONE, timeout_until)) {
-            Ok(_) | Err(Errno::EINTR) => {}
-            Err(error) => return Err(error.into()),
-        }
-        let [has_signal, has_datagrams, has_packets] = sources.map(|source| source.any() == Some(true));
+        let ready = worker.wait(&reloads, next_status)?;
         let now = Instant::now();
         let has_ticked = worker.router.tick(now, &mut worker.batches);
         // If the file cannot be read, the last peers stay valid.
-        if has_signal
+        if ready.has_signal
             && reloads.read_signal()?.is_some()
             && let Ok(peers) = Peers::read(dir)
         {
             worker.router.set_peers(peers, now, &mut worker.batches);
         }
-        if has_datagrams {
+        if ready.has_datagrams {
             worker.read_socket(now);
         }
-        if has_packets {
-            worker.read_device(now)?;
+        if ready.has_packets {
+            worker.read_foreground(now)?;
         }
-        priority.adjust(now);
+        // Foreground packets leave before the first background packet is encrypted.
+        worker.batches.flush();
+        worker.read_background(now)?;
+        if let Some(load) = load_meter.measure(now) {
+            priority.adjust(load.worker_share);
+            worker.router.review_load(load, now, &mut worker.batches);
+        }
         // A new tunnel is published at once, so that the next worker greets its peer.
         if worker.router.take_has_new_tunnel() || has_ticked || next_status.is_some_and(|due| due <= now) {
             worker.publish_status(now);
@@ -113,7 +138,11 @@ pub(crate) fn timeout_until(deadline: Instant) -> PollTimeout {
 
 impl<'a> Worker<'a> {
     fn start(peers: Peers, descriptors: &'a Descriptors) -> io::Result<Worker<'a>> {
-        device::name(&descriptors.device).ok_or_else(deleted_device)?;
+        let name = device::name(&descriptors.device).ok_or_else(deleted_device)?;
+        let background = device::open_background_queues(&name)?
+            .into_iter()
+            .map(|device| BackgroundQueue { device, paused_until: None, is_ready: false })
+            .collect();
         let now = Instant::now();
         let mut worker = Worker {
             descriptors,
@@ -121,12 +150,38 @@ impl<'a> Worker<'a> {
             batches: Batches::new(&descriptors.port.mesh, device::adopt(&descriptors.device)?)?,
             saturation: Saturation::new(now),
             input: vec![0; READS_PER_TURN * BUFFER_BYTES],
-            segments: vec![0; MAX_SEGMENTS * usize::from(MTU)],
-            segment_sizes: vec![0; MAX_SEGMENTS],
+            segments: Segments::new(),
+            background,
         };
         worker.router.resume(&Status::read(&descriptors.status), now, &mut worker.batches);
         worker.publish_status(now);
         Ok(worker)
+    }
+
+    /// Sleeps until there is work, or until `deadline`.
+    fn wait(&mut self, reloads: &SignalFd, deadline: Option<Instant>) -> io::Result<Ready> {
+        let now = Instant::now();
+        for queue in &mut self.background {
+            queue.paused_until.take_if(|until| *until <= now);
+        }
+        let pauses = self.background.iter().filter_map(|queue| queue.paused_until);
+        let deadline = pauses.chain(self.router.next_tick()).chain(deadline).min();
+
+        let foreground =
+            [reloads.as_fd(), self.descriptors.port.mesh.as_fd(), self.descriptors.device.as_fd()];
+        let unpaused = self.background.iter().filter(|queue| queue.paused_until.is_none());
+        let sources = foreground.into_iter().chain(unpaused.map(|queue| queue.device.as_fd()));
+        let mut sources: Vec<PollFd> = sources.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
+        match poll(&mut sources, deadline.map_or(PollTimeout::NONE, timeout_until)) {
+            Ok(_) | Err(Errno::EINTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+        let is_ready: Vec<bool> = sources.iter().map(|source| source.any() == Some(true)).collect();
+        let unpaused = self.background.iter_mut().filter(|queue| queue.paused_until.is_none());
+        for (queue, is_ready) in unpaused.zip(&is_ready[3..]) {
+            queue.is_ready = *is_ready;
+        }
+        Ok(Ready { has_signal: is_ready[0], has_datagrams: is_ready[1], has_packets: is_ready[2] })
     }
 
     fn read_socket(&mut self, now: Instant) {
@@ -144,20 +199,32 @@ impl<'a> Worker<'a> {
         }
     }
 
-    fn read_device(&mut self, now: Instant) -> io::Result<()> {
-        let input = &mut self.input[..VIRTIO_NET_HDR_LEN + BUFFER_BYTES];
-        let (segments, _) = self.segments.as_chunks_mut::<{ MTU as usize }>();
+    fn read_foreground(&mut self, now: Instant) -> io::Result<()> {
         for _ in 0..READS_PER_TURN {
-            let count = match self.batches.device.recv_multiple(input, segments, &mut self.segment_sizes, 0) {
-                Ok(count) => count,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                Err(error) if error.raw_os_error() == Some(libc::EBADFD) => return Err(deleted_device()),
-                // A task has sent a packet that cannot be segmented.
-                Err(_) => continue,
-            };
+            let Some(packets) = self.segments.read(&self.batches.device, &mut self.input)? else { break };
             self.saturation.count_read();
-            for (segment, size) in segments.iter().zip(&self.segment_sizes).take(count) {
-                self.router.send(&segment[..*size], now, &mut self.batches);
+            for packet in packets {
+                self.router.send(packet, now, &mut self.batches);
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads from the background queues in turn, until all of them are empty or paused, or the turn is over.
+    fn read_background(&mut self, now: Instant) -> io::Result<()> {
+        let mut handled = 0;
+        while handled < BACKGROUND_PACKETS_PER_TURN && self.background.iter().any(|queue| queue.is_ready) {
+            for queue in self.background.iter_mut().filter(|queue| queue.is_ready) {
+                let Some(packets) = self.segments.read(&queue.device, &mut self.input)? else {
+                    queue.is_ready = false;
+                    continue;
+                };
+                self.saturation.count_read();
+                handled += packets.len();
+                let pauses = packets.filter_map(|packet| self.router.send(packet, now, &mut self.batches));
+                let until = pauses.max().unwrap_or(now + UNUSABLE_PACKET_PAUSE);
+                queue.paused_until = (until > now).then_some(until);
+                queue.is_ready = queue.paused_until.is_none();
             }
         }
         Ok(())
@@ -166,6 +233,30 @@ impl<'a> Worker<'a> {
     fn publish_status(&mut self, now: Instant) {
         let dropped_percent = self.saturation.measure(now, self.descriptors);
         Status { dropped_percent, ..self.router.status(now) }.write(&self.descriptors.status);
+    }
+}
+
+impl Segments {
+    fn new() -> Segments {
+        Segments { bytes: vec![0; MAX_SEGMENTS * usize::from(MTU)], sizes: vec![0; MAX_SEGMENTS] }
+    }
+
+    /// Reads once from a queue of the device, through the buffer `input`. Returns `None` if the queue is empty.
+    fn read<'a>(
+        &'a mut self,
+        queue: &SyncDevice,
+        input: &mut [u8],
+    ) -> io::Result<Option<impl ExactSizeIterator<Item = &'a [u8]> + use<'a>>> {
+        let input = &mut input[..VIRTIO_NET_HDR_LEN + BUFFER_BYTES];
+        let (segments, _) = self.bytes.as_chunks_mut::<{ MTU as usize }>();
+        let count = match queue.recv_multiple(input, segments, &mut self.sizes, 0) {
+            Ok(count) => count,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
+            Err(error) if error.raw_os_error() == Some(libc::EBADFD) => return Err(deleted_device()),
+            // A task has sent a packet that cannot be segmented.
+            Err(_) => 0,
+        };
+        Ok(Some(segments.iter().zip(&self.sizes).take(count).map(|(segment, size)| &segment[..*size])))
     }
 }
 

@@ -15,14 +15,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-use mesh::{Mesh, Peer, Peers, PrivateKey, Problem, Reach, Settings};
+use mesh::{BACKGROUND_DSCPS, Mesh, NodeCpu, Peer, Peers, PrivateKey, Problem, Reach, Settings};
 use nix::{
     mount::{MsFlags, mount},
     poll::{PollFd, PollFlags, poll},
     sched::{CloneFlags, setns, unshare},
-    sys::signal::{Signal, kill},
+    sys::{
+        signal::{Signal, kill},
+        socket::{setsockopt, sockopt},
+    },
     unistd::Pid,
 };
+use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
+use socket2::SockRef;
 use tempfile::TempDir;
 
 /// Much longer than any step takes.
@@ -49,6 +54,7 @@ impl Node {
             exe: env::current_exe().unwrap().ancestors().nth(2).unwrap().join("examples/mesh_process"),
             dir: temp.path().join("mesh"),
             cgroups: Vec::new(),
+            cpu: NodeCpu { capacity_milli: 2000, production_cgroups: Vec::new() },
             listen: listen.parse().unwrap(),
             device: "cvm0".into(),
         };
@@ -325,4 +331,66 @@ fn the_parent_and_the_worker_are_confined() {
     assert!(parent.is_confined_to(&[DacOverride, NetAdmin, SysNice]), "{parent:x?}");
     let worker = sandbox::Status::of(two.worker().unwrap()).unwrap();
     assert!(worker.is_confined_to(&[SysNice]), "{worker:x?}");
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_background_flood_neither_displaces_nor_holds_up_other_packets() {
+    let [one, two] = pair("0.0.0.0:7411", "192.0.2.N:7411", 1500);
+    Connection::open(&one, &two).transfer();
+    ip("address add 10.20.1.2/16 dev cvm0");
+    let worker = Pid::from_raw(one.worker().unwrap());
+    for dscp in BACKGROUND_DSCPS {
+        two.enter();
+        let receiver = UdpSocket::bind("10.20.2.1:0").unwrap();
+        receiver.set_read_timeout(Some(TIMEOUT)).unwrap();
+        setsockopt(&receiver, sockopt::RcvBufForce, &(8 << 20)).unwrap();
+        one.enter();
+        let send = |from: &str, dscp: u8, text: &[u8], count: usize| {
+            let sender = UdpSocket::bind((from, 0)).unwrap();
+            SockRef::from(&sender).set_tos_v4(u32::from(dscp) << 2).unwrap();
+            for _ in 0..count {
+                sender.send_to(text, receiver.local_addr().unwrap()).unwrap();
+            }
+        };
+        // With a stopped worker, the flood fills its queue of 500 packets on a machine of any speed.
+        kill(worker, Signal::SIGSTOP).unwrap();
+        send("10.20.1.1", dscp, b"flood", 5_000);
+        send("10.20.1.2", dscp, b"batch", 1);
+        send("10.20.1.1", 0, b"front", 1);
+        kill(worker, Signal::SIGCONT).unwrap();
+
+        let mut received = [[0; 5]; 400];
+        for text in &mut received {
+            receiver.recv(text).unwrap();
+        }
+        assert!(received[..100].contains(b"front"));
+        assert!(received[..100].contains(b"batch"));
+        // This connection shares the flood's queue, which is therefore empty afterwards.
+        let mut connection = Connection::open(&one, &two);
+        SockRef::from(&connection.client).set_tos_v4(u32::from(dscp) << 2).unwrap();
+        connection.transfer();
+    }
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_second_agent_cannot_share_the_device() {
+    let node = Node::start("127.0.0.1:0");
+    let settings = Settings { dir: node.temp.path().join("second"), ..node.settings.clone() };
+    assert!(matches!(Mesh::open(settings).unwrap().ensure_device(), Err(Problem::Device(_))));
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn background_packets_also_arrive_where_ebpf_is_forbidden() {
+    let refused = [(libc::SYS_bpf, Vec::new())].into();
+    let error = SeccompAction::Errno(libc::EPERM as u32);
+    let filter =
+        SeccompFilter::new(refused, SeccompAction::Allow, error, env::consts::ARCH.try_into().unwrap());
+    seccompiler::apply_filter(&BpfProgram::try_from(filter.unwrap()).unwrap()).unwrap();
+    let [one, two] = pair("0.0.0.0:7411", "192.0.2.N:7411", 1500);
+    let mut connection = Connection::open(&one, &two);
+    SockRef::from(&connection.client).set_tos_v4(u32::from(BACKGROUND_DSCPS[0]) << 2).unwrap();
+    connection.transfer();
 }

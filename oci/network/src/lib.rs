@@ -52,6 +52,7 @@ pub use crate::{
     },
     nftables::{
         monitor::Monitor,
+        rules::BACKGROUND_DSCPS,
         table::{
             admission::{Admission, ConnectionLimits},
             shares::{Dropped, QUERIES_PER_SECOND, TrafficShare},

@@ -146,6 +146,17 @@ pub(crate) fn set_up(socket: &mut Socket, index: u32) -> Result<(), Error> {
         .map_err(|e| Error::step(format!("enable the network interface {index}"))(e.source))
 }
 
+/// Replaces a link's default queueing discipline with `noqueue`. A TUN device has its own queues, but the kernel
+/// still allocates a discipline for each of the 256 that it could have, which takes several megabytes.
+pub(crate) fn remove_default_qdisc(host: &mut Socket, index: u32) {
+    const ROOT: u32 = u32::MAX;
+    // `struct tcmsg` has the family, the link, the handle, the parent, and a field for filters.
+    let mut content = [0, index, 0, ROOT, 0].map(u32::to_ne_bytes).concat();
+    add_attribute(&mut content, libc::TCA_KIND, b"noqueue\0");
+    // The kernel refuses if the default has been replaced already. The link works either way.
+    let _ = host.request(vec![(NEW, Raw { kind: libc::RTM_NEWQDISC, content })]);
+}
+
 /// Creates a pair of links, with the container's end in `namespace`. That end is still down.
 pub(crate) fn create(host: &mut Socket, pair: &Link, namespace: &Namespace) -> Result<(), Error> {
     let end = |name: &str, mac: Vec<u8>| {

@@ -27,6 +27,8 @@ pub enum PolicyEntry {
     Known(Ipv4Addr),
     /// The address belongs to a container of this node.
     Local(Ipv4Addr),
+    /// The packets of this local container give way to others in the mesh.
+    Background(Ipv4Addr),
     /// The address belongs to a machine of the cell, and is not a mesh address.
     Machine(Ipv4Addr),
     /// A task on the host network listens here, so connections without a permit are refused.
@@ -49,6 +51,7 @@ impl PolicyEntry {
         match *self {
             PolicyEntry::Known(address) => member(Set::Known, key([&address.octets()])),
             PolicyEntry::Local(address) => member(Set::Hairpins, key([&address.octets(), &address.octets()])),
+            PolicyEntry::Background(address) => member(Set::Background, key([&address.octets()])),
             PolicyEntry::Machine(address) => member(Set::Machines, key([&address.octets()])),
             PolicyEntry::HostPort(socket) => member(Set::HostPorts, endpoint_key(socket)),
             PolicyEntry::ClosedPort(port) => {

@@ -121,7 +121,10 @@ pub(crate) fn install(host: &mut Socket, node: u64, topology: &Topology, plan: &
     // The packet rules translate service addresses, so this route only selects a source address and an MTU.
     let mut routes = vec![links::route(topology.services, via(LOOPBACK))];
     let mesh = links::index(host, &links::mesh_device(node))?;
-    mesh.map_or(Ok(()), |index| links::set_up(host, index))?;
+    if let Some(index) = mesh {
+        links::set_up(host, index)?;
+        links::remove_default_qdisc(host, index);
+    }
     for &range in &plan.ranges {
         // Without this route, packets would leave unencrypted by the default route while the device is missing.
         let mut fallback =

@@ -196,6 +196,12 @@ impl Tree {
         dirs.into_iter().collect()
     }
 
+    /// The cgroups that count the CPU time of the bands that are not preemptible.
+    pub fn production_cpu_cgroups(&self) -> Vec<PathBuf> {
+        let Some(tree) = self.trees.get("cpuacct").or(self.trees.get(UNIFIED)) else { return Vec::new() };
+        Band::ALL.iter().filter(|band| band.is_prod()).map(|band| band.dir(tree)).collect()
+    }
+
     /// The resources of the machine, or less if the agent's cgroup or one above it has a limit.
     pub fn capacity(&self) -> Capacity {
         // SAFETY: sysconf has no preconditions.

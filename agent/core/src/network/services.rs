@@ -69,6 +69,8 @@ pub struct OwnTask {
     pub serves: bool,
     /// Whether no sibling can stand in for the task when a client asks for it by its own address.
     pub is_distinct: bool,
+    /// Whether the task's band gives way to production.
+    pub is_preemptible: bool,
     /// The servers that replace the node's for names outside the cell.
     pub dns_servers: Vec<String>,
 }

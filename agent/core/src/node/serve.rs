@@ -99,6 +99,7 @@ impl NodeCore {
             },
             serves: task.serves(),
             is_distinct: record.spec.is_distinct(),
+            is_preemptible: !record.spec.band.is_prod(),
             dns_servers: record.spec.container.dns_servers.clone(),
         }
     }

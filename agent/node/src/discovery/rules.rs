@@ -259,6 +259,7 @@ fn service(range: Ipv4Net, routes: ServiceRoutes) -> Service {
 fn policy_entry(entry: Entry) -> PolicyEntry {
     match entry {
         Entry::Known(address) => PolicyEntry::Known(address),
+        Entry::Background(address) => PolicyEntry::Background(address),
         Entry::Local(address) => PolicyEntry::Local(address),
         Entry::Machine(address) => PolicyEntry::Machine(address),
         Entry::HostPort(socket) => PolicyEntry::HostPort(socket),

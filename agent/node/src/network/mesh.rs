@@ -15,8 +15,9 @@ use agent_core::network::services::pace;
 use agent_member::{cell::Cell, identity::Identity};
 use host::{sync::locked, ticks::tick};
 use ledger::Ledger;
-use mesh::{Mesh, Peer, Peers, PrivateKey, Problem, PublicKey, Settings};
+use mesh::{Mesh, NodeCpu, Peer, Peers, PrivateKey, Problem, PublicKey, Settings};
 use model::{ids::NodeId, network::Reach};
+use oci::cgroup::Tree;
 use tokio::{
     io::{Interest, unix::AsyncFd},
     task::spawn_blocking,
@@ -36,6 +37,9 @@ const PAUSE_PER_MEMBER: Duration = Duration::from_micros(250);
 const MAX_NAMED_PEERS: usize = 8;
 /// The maximum number of relayed paths in a diagnosis. It covers all pinged nodes.
 const MAX_RELAYED_PATHS: usize = 64;
+
+// The packet rules set the marks that the mesh reads, and neither crate knows the other.
+const _: () = assert!(matches!(oci_network::BACKGROUND_DSCPS, mesh::BACKGROUND_DSCPS));
 
 /// The node's mesh. Clones share the same state.
 #[derive(Clone)]
@@ -81,13 +85,18 @@ impl MeshHandle {
         identity: &Identity,
         exe: &Path,
         data: &Path,
-        cgroups: Vec<PathBuf>,
+        tree: &Tree,
         listen: SocketAddr,
     ) -> io::Result<(MeshHandle, UdpSocket)> {
         let dir = data.join(DIRECTORY);
         let device = oci_network::mesh_device(identity.node.0);
+        let cgroups = tree.shim_cgroups();
+        let cpu = NodeCpu {
+            capacity_milli: tree.capacity().cpu_milli,
+            production_cgroups: tree.production_cpu_cgroups(),
+        };
         let mut mesh =
-            Mesh::open(Settings { exe: exe.to_path_buf(), dir: dir.clone(), cgroups, listen, device })?;
+            Mesh::open(Settings { exe: exe.to_path_buf(), dir: dir.clone(), cgroups, cpu, listen, device })?;
         let socket = mesh.agent_socket()?;
         let created = mesh.ensure_device();
         let lacks_routes = matches!(created, Ok(true));

@@ -334,3 +334,24 @@ fn an_idle_router_has_no_tunnel_and_no_timer() {
     one.send(&packet(1, 2));
     assert_eq!(exchange(&mut one, &mut two), [packet(1, 2)]);
 }
+
+#[test]
+fn a_busy_receiver_slows_down_only_the_background_packets_of_its_peer() {
+    let [mut one, mut two] = connected();
+    let mut background = packet(1, 2);
+    background[1] = BACKGROUND_DSCPS[0] << 2;
+    let pause_after_burst = |node: &mut Node| {
+        let pauses = (0..100).filter_map(|_| node.router.send(&background, node.now, &mut node.output));
+        pauses.max().unwrap() - node.now
+    };
+    assert_eq!(pause_after_burst(&mut one), Duration::from_millis(3));
+    assert_eq!(exchange(&mut one, &mut two).len(), 100);
+
+    let elapsed = Duration::from_millis(100);
+    one.wait(elapsed);
+    two.router.review_load(Load { elapsed, worker_share: 0.5, spare_cores: 0.0 }, two.now, &mut two.output);
+    assert!(exchange(&mut two, &mut one).is_empty(), "the notice must not reach the kernel");
+    assert_eq!(one.router.rejected, Rejected::default());
+    assert_eq!(pause_after_burst(&mut one), Duration::from_millis(198));
+    assert_eq!(one.router.send(&packet(1, 2), one.now, &mut one.output), None);
+}

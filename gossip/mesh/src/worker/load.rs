@@ -10,9 +10,9 @@ use nix::{
     time::ClockId,
 };
 
-use crate::{descriptors::Descriptors, device, port, status::REPORT_TIME};
+use crate::{descriptors::Descriptors, device, port, router::Load, spare_cpu::SpareCpu, status::REPORT_TIME};
 
-const PRIORITY_WINDOW: Duration = Duration::from_millis(100);
+const LOAD_WINDOW: Duration = Duration::from_millis(100);
 /// The share of a core above which the worker gives up real-time priority, and that below which it takes it again.
 const MAX_REAL_TIME_SHARE: f64 = 0.5;
 const CALM_SHARE: f64 = 0.25;
@@ -46,25 +46,43 @@ impl Meter {
     }
 }
 
+/// Measures the use of the CPU by the worker and by production.
+pub(super) struct LoadMeter {
+    worker: Meter,
+    spare: SpareCpu,
+}
+
+impl LoadMeter {
+    pub(super) fn new(spare: SpareCpu, now: Instant) -> LoadMeter {
+        LoadMeter { worker: Meter::new(now), spare }
+    }
+
+    /// Returns the load once a window has passed.
+    pub(super) fn measure(&mut self, now: Instant) -> Option<Load> {
+        let elapsed = now - self.worker.since;
+        let worker_share = self.worker.share(now, LOAD_WINDOW)?;
+        Some(Load { elapsed, worker_share, spare_cores: self.spare.measure(elapsed) })
+    }
+}
+
 /// Runs the worker ahead of all tasks while it needs little CPU. Under heavy traffic or a flood, it competes with
 /// them like a normal process.
 pub(super) struct Priority {
-    meter: Meter,
     wants_real_time: bool,
 }
 
 impl Priority {
-    pub(super) fn raise(now: Instant) -> Priority {
+    pub(super) fn raise() -> Priority {
         // This fails only if the limit is lower already.
         let _ = setrlimit(Resource::RLIMIT_RTTIME, MAX_REAL_TIME_US, MAX_REAL_TIME_US);
         // SAFETY: the call takes no pointers. If it is refused, only latency suffers.
         unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICE) };
         set_real_time(true);
-        Priority { meter: Meter::new(now), wants_real_time: true }
+        Priority { wants_real_time: true }
     }
 
-    pub(super) fn adjust(&mut self, now: Instant) {
-        let Some(share) = self.meter.share(now, PRIORITY_WINDOW) else { return };
+    /// Adapts the priority to the share of a core that the worker uses.
+    pub(super) fn adjust(&mut self, share: f64) {
         let limit = if self.wants_real_time { MAX_REAL_TIME_SHARE } else { CALM_SHARE };
         if self.wants_real_time != (share < limit) {
             self.wants_real_time = share < limit;

@@ -30,6 +30,8 @@ pub(crate) enum Set {
     Pinned,
     /// The address of each local container, as both source and destination.
     Hairpins,
+    /// The addresses of the local containers whose packets give way to others in the mesh.
+    Background,
     /// The addresses of all tasks and services.
     Known,
     /// The addresses that the cell's machines have outside its ranges.

@@ -35,6 +35,12 @@ pub(crate) const MANY_SLOTS: u32 = 256;
 /// Tells the receiving node that a connection was made to a service or a published port, so that any task of the
 /// job may serve it. The value is from the pool for local use (RFC 2474), and only travels inside the mesh.
 const BALANCED_DSCP: u8 = 3;
+/// Tells the mesh that a packet gives way to others (PROTOCOL background-traffic).
+const BACKGROUND_DSCP: u8 = 7;
+/// Has the meanings of both `BALANCED_DSCP` and `BACKGROUND_DSCP`.
+const BALANCED_BACKGROUND_DSCP: u8 = 11;
+/// The values of the DSCP field with which the packets of [`crate::PolicyEntry::Background`] enter the mesh.
+pub const BACKGROUND_DSCPS: [u8; 2] = [BACKGROUND_DSCP, BALANCED_BACKGROUND_DSCP];
 /// The user that the proxy of domains runs as.
 const PROXY_USER: u32 = 65532;
 
@@ -206,6 +212,7 @@ impl Layout {
         self.route_dns(&mut rules);
         self.route_services(&mut rules);
         self.route_public_ports(&mut rules);
+        self.mark_for_the_mesh(&mut rules);
         self.route_late_connections(&mut rules);
         self.translate_sources(&mut rules);
         if self.has_sleepers {
@@ -469,11 +476,22 @@ impl Layout {
         }
     }
 
+    /// Sets the DSCP of packets that enter the mesh. The last matching rule wins.
+    fn mark_for_the_mesh(&self, rules: &mut Rules) {
+        let to_mesh = || leaves_on(&links::mesh_device(self.node));
+        // A NAT chain would not see a SYN that is sent again.
+        let is_balanced = || joined([unanswered(), translated(true)]);
+        let is_background = || is_in(Set::Background, First::Packet(SOURCE), &[]);
+        rules.add(Chain::Leaving, [to_mesh(), is_background(), set_dscp(BACKGROUND_DSCP)]);
+        rules.add(Chain::Leaving, [is_balanced(), to_mesh(), set_dscp(BALANCED_DSCP)]);
+        rules.add(
+            Chain::Leaving,
+            [is_balanced(), to_mesh(), is_background(), set_dscp(BALANCED_BACKGROUND_DSCP)],
+        );
+    }
+
     /// Handles the packets for tasks of this node that are stopping or have ended.
     fn route_late_connections(&self, rules: &mut Rules) {
-        // A NAT chain would not see a SYN that is sent again.
-        let to_mesh = leaves_on(&links::mesh_device(self.node));
-        rules.add(Chain::Leaving, [unanswered(), translated(true), to_mesh, set_dscp(BALANCED_DSCP)]);
         // The proxy dials a task's own address, but any task of the job may respond. This chain runs before NAT.
         for &range in &self.topology.ranges {
             rules.add(
@@ -481,7 +499,8 @@ impl Layout {
                 [within(DESTINATION, range), sent_by_user(PROXY_USER), set_dscp(BALANCED_DSCP)],
             );
         }
-        rules.add(Chain::Late, [is_in(Set::Pinned, TO, &[]), dscp_is_not(BALANCED_DSCP), accept()]);
+        let is_direct = joined([BALANCED_DSCP, BALANCED_BACKGROUND_DSCP].map(dscp_is_not));
+        rules.add(Chain::Late, [is_in(Set::Pinned, TO, &[]), is_direct, accept()]);
         for number in [TCP_AND_UDP, TCP_AND_UDP].concat() {
             rules.add(Chain::Late, [protocol(number), translate(Set::MovedPorts, TO, &[DESTINATION_PORT])]);
         }

@@ -28,7 +28,13 @@ impl Set {
         match self {
             Set::Endpoints => &[Address, Port, Slot],
             Set::Tasks => &[Address, Slot],
-            Set::Waiting | Set::Moved | Set::Pinned | Set::Known | Set::Machines | Set::Workers => &[Address],
+            Set::Waiting
+            | Set::Moved
+            | Set::Pinned
+            | Set::Background
+            | Set::Known
+            | Set::Machines
+            | Set::Workers => &[Address],
             Set::MovedPorts | Set::StoppingPorts | Set::HostPorts => &[Address, Port],
             Set::Hairpins | Set::WorkerPermits | Set::Refused => &[Address, Address],
             Set::WorkerPortPermits | Set::RefusedPorts => &[Address, Address, Port],

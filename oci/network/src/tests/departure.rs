@@ -21,6 +21,8 @@ fn late_connections_reach_a_sibling_unless_they_ask_for_a_particular_member() {
     let stopping = one.task(2);
     let near = one.task(9);
     let far = two.task(9);
+    let batch = two.task(8);
+    two.add(&[PolicyEntry::Background(batch.address)]);
     // Only the task's own node learns of the stop.
     one.allow(&[stopping.address]);
     two.allow(&[stopping.address, DB]);
@@ -33,7 +35,7 @@ fn late_connections_reach_a_sibling_unless_they_ask_for_a_particular_member() {
         for only_balanced in [false, true] {
             one.redirect(stopping.port(ALL_PORTS), sibling.port(ALL_PORTS), only_balanced);
             assert_eq!(cell.outside.ask(at(two.uplink(), 8080)), redirected(&two));
-            for client in [&far, &two] {
+            for client in [&far, &batch, &two] {
                 assert_eq!(client.ask(at(DB, 80)), redirected(client));
                 let direct = if only_balanced { stopping.sees(client) } else { redirected(client) };
                 assert_eq!(client.ask(stopping.port(80)), direct);

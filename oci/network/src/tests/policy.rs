@@ -202,3 +202,31 @@ fn publishing_the_port_of_a_program_on_another_machine_neither_opens_it_nor_take
         assert_eq!(friend.ask_tcp(program), from_program);
     }
 }
+
+#[testing::needs(root, tools)]
+#[test]
+fn exactly_the_packets_of_background_containers_enter_the_mesh_with_a_mark() {
+    let cell = Cell::new();
+    let one = cell.node(1);
+    let two = cell.node(2);
+    let batch = one.task(2);
+    let production = one.task(3);
+    let server = two.task(2);
+    one.add(&[PolicyEntry::Background(batch.address)]);
+    one.allow(&[DB, server.address]);
+    one.set_service(db(&[&server]));
+    two.allow(&[batch.address]);
+    let [first, second] = BACKGROUND_DSCPS;
+    let marked = batch.address;
+    cell.mesh.nft(&format!(
+        "add table ip marks
+         add chain ip marks check {{ type filter hook forward priority 0; }}
+         add rule ip marks check ip saddr {marked} ip dscp != {{ {first}, {second} }} drop
+         add rule ip marks check ip saddr != {marked} ip dscp {{ {first}, {second} }} drop"
+    ));
+    for client in [&batch, &production] {
+        assert_eq!(client.ask(at(DB, 80)), server.sees(client));
+        assert_eq!(client.ask(server.port(80)), server.sees(client));
+    }
+    assert_eq!(server.ask(batch.port(80)), batch.sees(&server));
+}

@@ -42,6 +42,8 @@ pub enum Entry {
     Known(Ipv4Addr),
     /// The address belongs to a task of this node.
     Local(Ipv4Addr),
+    /// The packets of this local task give way to others in the mesh (PROTOCOL background-traffic).
+    Background(Ipv4Addr),
     /// The address belongs to a machine of the cell, and is not a mesh address.
     Machine(Ipv4Addr),
     /// A task on the host network listens here, so connections without a permit are refused.
@@ -239,6 +241,9 @@ impl Policy {
         // outlast their readiness.
         let mut entries: BTreeSet<Entry> = targets.iter().map(|target| Entry::Known(*target.ip())).collect();
         entries.extend(tasks.iter().filter_map(|task| task.address).map(|address| Entry::Local(address.ip)));
+        let preemptible = tasks.iter().filter(|task| task.is_preemptible);
+        entries
+            .extend(preemptible.filter_map(|task| task.address).map(|address| Entry::Background(address.ip)));
         let mut host_ports = self.machines.host_ports(&self.local, service);
         // A node must not get permits for a service address by claiming it.
         host_ports.retain(|socket| !self.services.contains(socket.ip()));

@@ -371,3 +371,15 @@ fn incremental_updates_give_the_same_entries_as_a_new_policy() {
         }
     }
 }
+
+#[test]
+fn a_task_sends_in_the_background_only_while_it_is_preemptible() {
+    let background = BTreeSet::from([Entry::Background(ip(1, 99))]);
+    let production = with_client(group("ann"), &service(&[]));
+    let mut batch = production.clone();
+    batch.tasks.values_mut().flatten().for_each(|task| task.is_preemptible = true);
+    let mut policy = policy();
+    policy.update(&production, &peers(&[]), 0);
+    assert_eq!(policy.update(&batch, &peers(&[]), 1).added, background);
+    assert_eq!(policy.update(&production, &peers(&[]), 2).removed, background);
+}
