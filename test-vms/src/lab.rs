@@ -274,7 +274,11 @@ impl Lab {
         Ok((lock, self.state()?))
     }
 
-    fn cgroups(&self) -> Result<Cgroups> {
+    /// The cgroups that contain all hosts.
+    ///
+    /// # Errors
+    /// Fails if the machine's cgroup hierarchies cannot be read.
+    pub fn cgroups(&self) -> Result<Cgroups> {
         Cgroups::find(&host::lab_cgroup(&self.name))
     }
 

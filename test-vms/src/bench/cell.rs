@@ -2,6 +2,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod compose;
+pub(crate) mod flood;
 pub(crate) mod kubernetes;
 pub(crate) mod mesh;
 pub(crate) mod names;

@@ -106,6 +106,12 @@ const BENCHMARKS: &[Benchmark] = &[
         run: cell::mesh::run,
     },
     Benchmark {
+        name: "flood",
+        about: "a service while batch tasks flood the mesh, in N rounds",
+        count: 3,
+        run: cell::flood::run,
+    },
+    Benchmark {
         name: "pull",
         about: "five nodes pull an image of N MiB from a slow registry",
         count: 256,

@@ -41,6 +41,12 @@ pub(crate) fn pin_hosts(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
+/// Pins all processes of a host to one core, as if the host were a machine with only that core.
+pub(crate) fn pin_host(lab: &Lab, host: &str, core: usize) -> Result<()> {
+    require_two_cpus()?;
+    lab.processes(host)?.into_iter().try_for_each(|pid| pin(pid, core))
+}
+
 fn require_two_cpus() -> Result<()> {
     match std::thread::available_parallelism().map_or(1, usize::from) {
         2.. => Ok(()),
