@@ -373,3 +373,20 @@ fn a_service_is_broken_when_its_health_check_keeps_restarting_all_of_its_tasks()
         assert!(problem.starts_with(expected), "{problem}");
     }
 }
+
+#[test]
+fn a_service_that_its_health_check_has_killed_stays_one_broken_entry_during_the_next_starts() {
+    let mut cell = Cell::new(1);
+    cell.submit("web", 1, "100m", json!({}));
+    for failures in [1, 2] {
+        cell.change("web", 0, |node, task| {
+            let task = node.tasks.get_mut(&task).unwrap();
+            task.failures = failures;
+            task.ready = false;
+            task.exit = Some(Exit { code: None, signal: Some(9), cause: Cause::Unhealthy });
+        });
+        cell.pass(11_000);
+        let problem = cell.only_problem();
+        assert!(problem.starts_with("broken web"), "{problem}");
+    }
+}

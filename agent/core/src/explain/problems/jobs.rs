@@ -71,8 +71,12 @@ pub(crate) fn of_job(census: &Census<'_>, view: &View, now: Now) -> Vec<Found> {
     }
     let update = job.update().or_else(|| job.not_replaced());
     let update = job.lacks_published_port().or(update);
-    let unhealthy = job.unhealthy().or_else(|| job.not_ready());
-    let restarting = job.restarting().or_else(|| job.loses_processes());
+    let restarting = job.restarting();
+    // A task that keeps restarting is not listed a second time for not being ready.
+    let is_other_task =
+        |found: &Found| restarting.as_ref().is_none_or(|listed| listed.problem.index != found.problem.index);
+    let unhealthy = job.unhealthy().or_else(|| job.not_ready().filter(is_other_task));
+    let restarting = restarting.or_else(|| job.loses_processes());
     let blocked = job.blocked().or_else(|| job.schedule_blocked());
     let all = [
         blocked,
@@ -138,6 +142,11 @@ fn may_work(task: &Counted<'_>) -> bool {
     }
 }
 
+/// Whether the task is failing, and its current run is not ready either.
+fn is_retrying(task: &Counted<'_>) -> bool {
+    task.condition == Condition::Failing && !task.copy.is_some_and(|copy| copy.report.ready)
+}
+
 impl<'a> Job<'a> {
     fn problem(&self, kind: ProblemKind, cause: String) -> Found {
         let wanted = self.census.wanted;
@@ -172,7 +181,9 @@ impl<'a> Job<'a> {
         found.problem.tasks = count;
         found.nodes = tasks().filter_map(|task| Some(task.copy?.id)).collect();
         found.since_ms = self.census.last_report(first).map(|(_, report)| report.since_ms);
-        let serves = |task: &Counted<'_>| may_work(task) && self.starting_ms(task) <= MAX_START_MS;
+        let serves = |task: &Counted<'_>| {
+            may_work(task) && !is_retrying(task) && self.starting_ms(task) <= MAX_START_MS
+        };
         if found.band.is_some_and(Band::is_prod) && !self.census.tasks.iter().any(serves) {
             found.severity = Broken;
         }
@@ -294,14 +305,6 @@ impl<'a> Job<'a> {
         let last = exit.or(task.failure.map(|record| record.reason.clone()));
         found.problem.cause += &format!(" after {} failures", failures(task));
         found.problem.cause.extend(last.map(|last| format!("; the last run: {last}")));
-        // Another attempt of a task that has failed repeatedly promises nothing until it is ready.
-        let may_serve = |task: &Counted<'_>| {
-            may_work(task)
-                && (task.condition != Condition::Failing || task.copy.is_some_and(|copy| copy.report.ready))
-        };
-        if found.band.is_some_and(Band::is_prod) && !self.census.tasks.iter().any(may_serve) {
-            found.severity = Broken;
-        }
         self.explain_failure(&mut found, task);
         Some(found)
     }
