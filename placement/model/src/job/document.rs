@@ -134,7 +134,6 @@ impl Job {
         table.read("prefer", &mut job.prefer, labels::prefer)?;
         table.read("spread", &mut job.spread, labels::spread)?;
         table.read("max_unavailable", &mut job.max_unavailable, update::max_unavailable)?;
-        table.read("update", &mut job.update, update::update)?;
         table.read("alert", &mut job.alerts, |f| monitoring::rules_of_job(f, &job.name))?;
         table.read("after", &mut job.after, |f| after(f, &job.name))?;
         let task = table.required("task", "say what to run: [task] with image = \"hello:1\"")?;
@@ -144,7 +143,7 @@ impl Job {
         network::read_group(&table, &mut job.task.container)?;
         job.task.container.identity = identity::read(&table)?;
         table.read("override", &mut job.overrides, |f| overrides(f, &job.task))?;
-        update::extend_default_deadline(&table, &mut job);
+        job.update = update::policy(&table, &job)?;
         let in_override = job.overrides.values().any(|task| task.container.signal.is_some());
         let with_signal = [("task", job.task.container.signal.is_some()), ("override", in_override)];
         for (key, _) in with_signal.into_iter().filter(|(_, signal)| *signal && !band.is_prod()) {

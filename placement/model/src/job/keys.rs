@@ -381,7 +381,7 @@ pub(super) static UPDATE: Keys = Keys {
         key(
             "deadline",
             Form::Time,
-            "How long the update may go without progress. The default is a check's `start` plus `watch` plus `5m`, but at least `10m`.",
+            "How long the update may go without progress. Default: `watch`, plus the longest `start` of the job's checks, plus five minutes (at least `10m`).",
         ),
         key(
             "start_first",

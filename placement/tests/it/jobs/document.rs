@@ -472,7 +472,7 @@ fn the_default_deadline_of_an_update_outlasts_the_start_period() {
         job.update.deadline_ms / 60_000
     };
     assert_eq!(minutes("1m", json!({}), json!([])), 10);
-    assert_eq!(minutes("20m", json!({"watch": "2m"}), json!([])), 27);
+    assert_eq!(minutes("20m", json!({"watch": "10m"}), json!([])), 35);
     assert_eq!(minutes("1m", json!({}), json!([{"index": [0], "ready": {"tcp": "db", "start": "1h"}}])), 65);
     assert_eq!(minutes("20m", json!({"deadline": "3m"}), json!([])), 3);
 }

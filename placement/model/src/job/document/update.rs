@@ -26,7 +26,7 @@ const MAX_RETRIES: u32 = 100;
 const MAX_SELECTOR_BYTES: usize = 500;
 /// The longest `for` of a gate. A node must keep its samples for this long.
 pub(super) const MAX_GATE_FOR_MS: u64 = 3_600_000;
-/// What the default deadline leaves for fetching the image and stopping the old task, if the program is slow to start.
+/// What the default deadline leaves for fetching the image and stopping the old task.
 const DEADLINE_MARGIN_MS: u64 = 300_000;
 const MAX_ABOVE: u64 = 1 << 53;
 
@@ -47,13 +47,18 @@ fn share(f: &Field<'_>) -> Result<Share, DocumentError> {
     })
 }
 
-pub(super) fn update(f: &Field<'_>) -> Result<UpdatePolicy, DocumentError> {
-    let table = f.table(&UPDATE)?;
+/// Reads the table `update` of a job whose tasks have been read already.
+pub(super) fn policy(root: &Table<'_>, job: &Job) -> Result<UpdatePolicy, DocumentError> {
     let mut policy = UpdatePolicy::default();
+    let Some(f) = root.get("update") else {
+        return Ok(UpdatePolicy { deadline_ms: default_deadline_ms(job, policy.watch_ms), ..policy });
+    };
+    let table = f.table(&UPDATE)?;
     table.read("watch", &mut policy.watch_ms, |f| duration(f, 0..=DAY_MS))?;
+    policy.deadline_ms = default_deadline_ms(job, policy.watch_ms);
     table.read("deadline", &mut policy.deadline_ms, |f| duration(f, 1_000..=30 * DAY_MS))?;
     if policy.deadline_ms <= policy.watch_ms
-        && let Some(f) = table.get("deadline").or_else(|| table.get("watch"))
+        && let Some(f) = table.get("deadline")
     {
         let [deadline, watch] = [policy.deadline_ms, policy.watch_ms].map(quantity::format_duration);
         let message = format_args!("leaves no time: the deadline is {deadline}, and `watch` takes {watch}");
@@ -84,16 +89,12 @@ pub(super) fn update(f: &Field<'_>) -> Result<UpdatePolicy, DocumentError> {
     Ok(policy)
 }
 
-/// Keeps the default deadline from rolling back an update whose tasks are still within their start period.
-pub(super) fn extend_default_deadline(table: &Table<'_>, job: &mut Job) {
-    if table.get("update").is_some_and(|f| f.value.get("deadline").is_some()) {
-        return;
-    }
+/// The default deadline never rolls back an update whose tasks are still starting or being watched.
+fn default_deadline_ms(job: &Job, watch_ms: u64) -> u64 {
     let tasks = job.overrides.values().map(|task| &**task).chain([&job.task]);
-    for check in tasks.flat_map(|task| [&task.health, &task.ready]).flatten() {
-        let needed_ms = check.start_ms + job.update.watch_ms + DEADLINE_MARGIN_MS;
-        job.update.deadline_ms = job.update.deadline_ms.max(needed_ms);
-    }
+    let checks = tasks.flat_map(|task| [&task.health, &task.ready]).flatten();
+    let start_ms = checks.map(|check| check.start_ms).max().unwrap_or(0);
+    UpdatePolicy::default().deadline_ms.max(start_ms + watch_ms + DEADLINE_MARGIN_MS)
 }
 
 /// Reads the keys about the proxy's metrics that gates and alert rules share. Returns `None` if they set no limit.
