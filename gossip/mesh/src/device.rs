@@ -42,6 +42,14 @@ pub(crate) fn create(name: &str) -> io::Result<OwnedFd> {
     device.as_fd().try_clone_to_owned()
 }
 
+/// Checks that this machine can keep background packets apart from the others.
+///
+/// # Errors
+/// The kernel refuses to load the eBPF program that does so.
+pub fn check_steering() -> io::Result<()> {
+    steering::load().map(drop)
+}
+
 /// Opens the queues for background packets, which exist until they are dropped. Returns none if the device was
 /// created with a single queue.
 pub(crate) fn open_background_queues(name: &str) -> io::Result<Vec<SyncDevice>> {

@@ -23,7 +23,7 @@ mod worker;
 
 pub use crate::{
     control::{Mesh, Problem, Settings, held_address, stop},
-    device::{BACKGROUND_DSCPS, MTU},
+    device::{BACKGROUND_DSCPS, MTU, check_steering},
     keys::{PrivateKey, PublicKey},
     parent::{SUBCOMMAND, main},
     peers::{Peer, Peers, Reach},

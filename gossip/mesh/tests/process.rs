@@ -389,6 +389,7 @@ fn background_packets_also_arrive_where_ebpf_is_forbidden() {
     let filter =
         SeccompFilter::new(refused, SeccompAction::Allow, error, env::consts::ARCH.try_into().unwrap());
     seccompiler::apply_filter(&BpfProgram::try_from(filter.unwrap()).unwrap()).unwrap();
+    assert!(mesh::check_steering().is_err());
     let [one, two] = pair("0.0.0.0:7411", "192.0.2.N:7411", 1500);
     let mut connection = Connection::open(&one, &two);
     SockRef::from(&connection.client).set_tos_v4(u32::from(BACKGROUND_DSCPS[0]) << 2).unwrap();

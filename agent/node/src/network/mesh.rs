@@ -99,6 +99,13 @@ impl MeshHandle {
             Mesh::open(Settings { exe: exe.to_path_buf(), dir: dir.clone(), cgroups, cpu, listen, device })?;
         let socket = mesh.agent_socket()?;
         let created = mesh.ensure_device();
+        if created.is_ok()
+            && let Err(error) = mesh::check_steering()
+        {
+            tracing::warn!(
+                "batch traffic from this node will not give way to production, because covey cannot use eBPF here: {error}"
+            );
+        }
         let lacks_routes = matches!(created, Ok(true));
         let private_key = PrivateKey::derive(identity.key.as_bytes());
         let peers = Peers::read(&dir).ok();

@@ -1,5 +1,5 @@
-//! Limits the CPU time that the mesh spends on *background* packets, which preemptible tasks have sent (PROTOCOL
-//! background-traffic).
+//! Limits the CPU time that the mesh spends on *background* packets, which preemptible tasks have sent or asked for
+//! (PROTOCOL background-traffic).
 //!
 //! The worker runs ahead of production, so the kernel's scheduler cannot do that. Instead, the worker measures what
 //! a packet costs, and derives a rate that applies to each peer in each direction. It announces that rate to the
