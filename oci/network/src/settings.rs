@@ -63,6 +63,8 @@ pub const VISIT_MEMORY: Duration = Duration::from_secs(2);
 pub const CHECK_MARK: u32 = 0x63;
 /// The mark of the packets that a [`crate::Trap`] sends.
 pub(crate) const REPLAY_MARK: u32 = 0x64;
+/// The mark of the connections that a background container on another node has opened.
+pub(crate) const BACKGROUND_MARK: u32 = 0x65;
 
 /// Returns the netfilter log group that receives a node's trapped SYNs. Other programs tend to use low numbers.
 pub(crate) fn log_group(node: u64) -> u16 {

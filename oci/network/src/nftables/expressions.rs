@@ -420,10 +420,10 @@ pub(crate) fn set_dscp(dscp: u8) -> Rule {
     vec![load(TRAFFIC_CLASS, Register::Reg1), bitwise(&[0xff, 0x03], &[0, dscp << 2]), write]
 }
 
-/// Matches packets with any other DSCP.
-pub(crate) fn dscp_is_not(dscp: u8) -> Rule {
+/// Compares the packet's DSCP with this value.
+pub(crate) fn has_dscp(dscp: u8, operator: Operator) -> Rule {
     let field = Field { offset: 1, length: 1, ..TRAFFIC_CLASS };
-    vec![load(field, Register::Reg1), masked([0xfc]), compare(Operator::NotEqual, [dscp << 2])]
+    vec![load(field, Register::Reg1), masked([0xfc]), compare(operator, [dscp << 2])]
 }
 
 /// The first field of the key of a lookup. The others are always fields of the packet.

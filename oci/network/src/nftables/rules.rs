@@ -15,8 +15,8 @@ use super::{
     elements::Set,
     expressions::{
         ACK, DESTINATION, DESTINATION_PORT, First, RST, Rule, SOURCE, SOURCE_PORT, accept, balance,
-        change_address, change_port, connection_has_mark, discard, do_not_track, dscp_is_not, forged,
-        has_mark, invalid, is_in, is_new, is_reply, is_request, is_syn, joined, jump, linked, local, log_to,
+        change_address, change_port, connection_has_mark, discard, do_not_track, forged, has_dscp, has_mark,
+        invalid, is_in, is_new, is_reply, is_request, is_syn, joined, jump, linked, local, log_to,
         mark_connection, masquerade, outside, overwrite, ping, protocol, record_in, reset, routed_via,
         sent_by_user, set_dscp, set_tcp_flags, source_nat, tcp_flag, to_port, to_ports, translate,
         translated, unanswered, unassured, unreachable, within,
@@ -24,7 +24,9 @@ use super::{
 };
 use crate::{
     links::{self, ALL_LINKS, ALL_MESH_DEVICES},
-    settings::{CHECK_MARK, NodeAccess, REPLAY_MARK, Topology, gateway, log_group, mesh_next_hop},
+    settings::{
+        BACKGROUND_MARK, CHECK_MARK, NodeAccess, REPLAY_MARK, Topology, gateway, log_group, mesh_next_hop,
+    },
 };
 
 /// Up to this number of endpoints, each has one slot.
@@ -206,13 +208,13 @@ impl Layout {
         rules.add(Chain::Refuse, [protocol(libc::IPPROTO_TCP), reset()]);
         rules.add(Chain::Refuse, [unreachable()]);
         self.guard_the_cell(&mut rules);
+        self.mark_for_the_mesh(&mut rules);
         self.enforce_policy(&mut rules);
         self.guard_the_node(&mut rules);
         self.guard_other_machines(&mut rules);
         self.route_dns(&mut rules);
         self.route_services(&mut rules);
         self.route_public_ports(&mut rules);
-        self.mark_for_the_mesh(&mut rules);
         self.route_late_connections(&mut rules);
         self.translate_sources(&mut rules);
         if self.has_sleepers {
@@ -476,12 +478,26 @@ impl Layout {
         }
     }
 
-    /// Sets the DSCP of packets that enter the mesh. The last matching rule wins.
+    /// Sets the DSCP of packets that enter the mesh. The last matching rule wins. These rules must precede the
+    /// policy, which ends the chain `Screen` for the packets that it accepts.
     fn mark_for_the_mesh(&self, rules: &mut Rules) {
         let to_mesh = || leaves_on(&links::mesh_device(self.node));
         // A NAT chain would not see a SYN that is sent again.
         let is_balanced = || joined([unanswered(), translated(true)]);
         let is_background = || is_in(Set::Background, First::Packet(SOURCE), &[]);
+        for dscp in BACKGROUND_DSCPS {
+            let is_marked = || has_dscp(dscp, Operator::Equal);
+            // The responses to a background client give way too, because they may be a large download.
+            let from_mesh = arrives_on(&links::mesh_device(self.node));
+            rules
+                .add(Chain::Screen, [is_marked(), from_mesh, is_request(), mark_connection(BACKGROUND_MARK)]);
+            // A program or an outside client may use the same value for a purpose of its own.
+            rules.add(Chain::Leaving, [is_marked(), to_mesh(), set_dscp(0)]);
+        }
+        rules.add(
+            Chain::Leaving,
+            [to_mesh(), connection_has_mark(BACKGROUND_MARK), set_dscp(BACKGROUND_DSCP)],
+        );
         rules.add(Chain::Leaving, [to_mesh(), is_background(), set_dscp(BACKGROUND_DSCP)]);
         rules.add(Chain::Leaving, [is_balanced(), to_mesh(), set_dscp(BALANCED_DSCP)]);
         rules.add(
@@ -499,7 +515,8 @@ impl Layout {
                 [within(DESTINATION, range), sent_by_user(PROXY_USER), set_dscp(BALANCED_DSCP)],
             );
         }
-        let is_direct = joined([BALANCED_DSCP, BALANCED_BACKGROUND_DSCP].map(dscp_is_not));
+        let is_direct =
+            joined([BALANCED_DSCP, BALANCED_BACKGROUND_DSCP].map(|dscp| has_dscp(dscp, Operator::NotEqual)));
         rules.add(Chain::Late, [is_in(Set::Pinned, TO, &[]), is_direct, accept()]);
         for number in [TCP_AND_UDP, TCP_AND_UDP].concat() {
             rules.add(Chain::Late, [protocol(number), translate(Set::MovedPorts, TO, &[DESTINATION_PORT])]);

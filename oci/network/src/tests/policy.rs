@@ -205,7 +205,7 @@ fn publishing_the_port_of_a_program_on_another_machine_neither_opens_it_nor_take
 
 #[testing::needs(root, tools)]
 #[test]
-fn exactly_the_packets_of_background_containers_enter_the_mesh_with_a_mark() {
+fn exactly_the_packets_of_background_containers_and_their_responses_are_marked() {
     let cell = Cell::new();
     let one = cell.node(1);
     let two = cell.node(2);
@@ -217,12 +217,21 @@ fn exactly_the_packets_of_background_containers_enter_the_mesh_with_a_mark() {
     one.set_service(db(&[&server]));
     two.allow(&[batch.address]);
     let [first, second] = BACKGROUND_DSCPS;
-    let marked = batch.address;
+    for (host, dscp) in [(&production, first), (&server, second), (&batch, 46)] {
+        host.nft(&format!(
+            "add table ip own
+             add chain ip own out {{ type filter hook output priority 0; ip dscp set {dscp}; }}"
+        ));
+    }
+    let marks = format!("{{ {first}, {second} }}");
+    let background = batch.address;
     cell.mesh.nft(&format!(
         "add table ip marks
+         add chain ip marks marked {{ ip dscp {marks} accept; drop; }}
          add chain ip marks check {{ type filter hook forward priority 0; }}
-         add rule ip marks check ip saddr {marked} ip dscp != {{ {first}, {second} }} drop
-         add rule ip marks check ip saddr != {marked} ip dscp {{ {first}, {second} }} drop"
+         add rule ip marks check ip saddr {background} jump marked
+         add rule ip marks check ip daddr {background} th sport 80 jump marked
+         add rule ip marks check ip dscp {marks} drop"
     ));
     for client in [&batch, &production] {
         assert_eq!(client.ask(at(DB, 80)), server.sees(client));
