@@ -166,6 +166,15 @@ pub struct Sleeper {
     pub trap: Option<u64>,
 }
 
+/// What to do with the trapped SYNs of a task that is no longer asleep (PROTOCOL local-wake).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WaitingClients {
+    Connect,
+    Refuse,
+    /// Drop the SYNs. TCP sends them again, and they may then reach the task's replacement.
+    LetRetry,
+}
+
 /// What the agent has observed about the connections of a [`Sleeper`]. The agent's own checks never count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SleeperEvent {
@@ -403,8 +412,8 @@ pub enum Action {
         run: RunId,
         ports: Vec<u16>,
     },
-    /// Replace the list of sleepers. If a trap is no longer listed, remove it and then replay its SYNs. The task
-    /// accepts them if it is ready, and they are refused if its start has failed.
+    /// Replace the list of sleepers. If a trap is no longer listed, remove it and then release its SYNs as
+    /// `NodeCore::waiting_clients_of` decides.
     ///
     /// Unless the actions of `NodeCore::restore` include this one, the list is empty at the agent's start.
     SetSleepers(BTreeMap<CopyId, Sleeper>),

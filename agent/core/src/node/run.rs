@@ -310,7 +310,7 @@ impl NodeCore {
         kind: Option<SymptomKind>,
     ) {
         let now = self.now;
-        // Waiting clients are refused, and new ones cannot shorten the backoff.
+        // Waiting clients are released, and new ones cannot shorten the backoff.
         self.end_sleep(copy);
         let Some(task) = self.tasks.get_mut(&copy) else { return };
         if task.goal == Goal::Remove {

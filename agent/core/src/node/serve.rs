@@ -104,11 +104,6 @@ impl NodeCore {
         }
     }
 
-    /// Returns whether a copy's program is ready, or `None` if the copy is leaving this node or has left.
-    pub fn readiness_of(&self, copy: CopyId) -> Option<bool> {
-        self.tasks.get(&copy).filter(|task| !task.is_leaving()).map(|task| task.ready())
-    }
-
     /// Without health checks, a service is ready once its ports accept connections.
     pub(crate) fn await_ports(&mut self, copy: CopyId) {
         let Some(task) = self.tasks.get(&copy) else { return };

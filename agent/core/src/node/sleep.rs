@@ -18,7 +18,7 @@ use super::{
     task::{Goal, Stored, Task, Writing},
 };
 use crate::{
-    event::{Action, Sleeper, SleeperEvent},
+    event::{Action, Fault, Sleeper, SleeperEvent, WaitingClients},
     record::CopyId,
 };
 
@@ -160,6 +160,17 @@ impl Task {
 }
 
 impl NodeCore {
+    /// Decides what happens to the clients that have waited for a copy whose trap is gone.
+    pub fn waiting_clients_of(&self, copy: CopyId) -> WaitingClients {
+        match self.tasks.get(&copy).filter(|task| !task.is_leaving()) {
+            None => WaitingClients::LetRetry,
+            Some(task) if task.ready() => WaitingClients::Connect,
+            // The program is not to blame, so it will probably start on the next attempt or on another node.
+            Some(task) if task.last_fault == Some(Fault::External) => WaitingClients::LetRetry,
+            Some(_) => WaitingClients::Refuse,
+        }
+    }
+
     pub(crate) fn on_sleeper(&mut self, copy: CopyId, event: SleeperEvent) {
         let now_ms = self.now.mono_ms;
         let idle_ms = self.tasks.get(&copy).and_then(|task| self.required_idle_ms(task));
@@ -216,6 +227,7 @@ impl NodeCore {
         task.goal = Goal::Restart(Cause::Stopped);
         // The runs of a sleeper may all be short, and crashes that are weeks apart are not a crash loop.
         task.failures = 0;
+        task.last_fault = None;
         task.reset_failures();
         self.clear_failure(copy.key);
         // Nothing waits for this write. If it is lost, the next agent restarts the task.

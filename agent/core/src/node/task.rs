@@ -132,6 +132,8 @@ pub(crate) struct Task {
     pub(crate) failures: u32,
     /// How long the last failed run had lasted.
     pub(crate) failed_run_ms: u64,
+    /// What caused the last failure.
+    pub(crate) last_fault: Option<Fault>,
     /// Starts in a row that found an allocated port in use.
     pub(crate) busy_ports: u32,
     /// The number of evictions, which determines the next backoff.
@@ -298,6 +300,7 @@ impl Task {
             gang_phase: GangPhase::Preparing,
             failures: 0,
             failed_run_ms: 0,
+            last_fault: None,
             busy_ports: 0,
             evictions: 0,
             evicted_for: None,
@@ -503,6 +506,7 @@ impl Task {
     /// Counts a failure, and returns the backoff before the next start.
     pub(crate) fn back_off(&mut self, ran_ms: u64, fault: Fault) -> u64 {
         self.failed_run_ms = ran_ms;
+        self.last_fault = Some(fault);
         if ran_ms >= BACKOFF_RESET_MS {
             self.failures = 0;
         }

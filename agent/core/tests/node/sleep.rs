@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use agent_core::{
-    event::{Action, ContainerExit, Event, FoundRun, RunEvent, RunId, SleeperEvent, StoreChange},
+    event::{
+        Action, ContainerExit, Event, Fault, FoundRun, RunEvent, RunId, SleeperEvent, StoreChange,
+        WaitingClients,
+    },
     network::services::Phase,
     node::{NodeConfig, NodeCore},
     record::TaskRecord,
@@ -38,6 +41,7 @@ struct Node {
     run: RunId,
     is_signalled: bool,
     trap: Option<u64>,
+    is_disk_full: bool,
 }
 
 impl Node {
@@ -50,6 +54,7 @@ impl Node {
             run: "1.7.0-1.3.1-0".parse().unwrap(),
             is_signalled: false,
             trap: None,
+            is_disk_full: false,
         };
         let hello = Hello {
             protocol: api::PROTOCOL.into(),
@@ -102,6 +107,14 @@ impl Node {
                     }
                 }
                 return Some(Event::Stored { ticket, result: Ok(()) });
+            }
+            Action::Start(start) if self.is_disk_full => {
+                let event = RunEvent::StartFailed {
+                    reason: "the disk is full".into(),
+                    fault: Fault::External,
+                    symptom: None,
+                };
+                return Some(Event::Run { run: start.run, event });
             }
             Action::Start(start) => {
                 self.run = start.run;
@@ -229,6 +242,16 @@ fn a_failed_wake_refuses_its_clients_and_keeps_the_backoff() {
     assert_eq!(node.run.run, 1);
     assert_eq!(node.report().state, State::Starting);
     assert!(!node.report().ready);
+    assert_eq!(node.core.waiting_clients_of(node.run.copy()), WaitingClients::Refuse);
+}
+
+#[test]
+fn clients_retry_if_the_node_is_to_blame_for_a_failed_wake() {
+    let mut node = Node::asleep();
+    node.is_disk_full = true;
+    node.observe(SleeperEvent::ClientWaiting);
+    assert_eq!(node.trap, None);
+    assert_eq!(node.core.waiting_clients_of(node.run.copy()), WaitingClients::LetRetry);
 }
 
 #[test]

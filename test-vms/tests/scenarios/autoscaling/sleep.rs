@@ -112,6 +112,38 @@ fn a_connection_that_the_policy_refuses_wakes_nothing() {
     server.time_request(&cell).unwrap();
 }
 
+/// The client is on h1. For each route, one server sleeps on that node, and one on another node.
+#[testing::needs(root, tools)]
+#[ignore = "slow: run by make long"]
+#[test]
+fn a_server_that_cannot_wake_on_a_full_disk_loses_no_request() {
+    let cell = Cell::with_namespaces("wake-full", 3);
+    load_recipe(&cell, "nginx");
+    cell.run("h1", &cell.file("client.toml", CLIENT));
+    for (port, host) in [(8081, "h2"), (8082, "h1")] {
+        let servers =
+            [Route::Name, Route::Port(port)].map(|route| Server::submit_with(&cell, "prefer", host, route));
+        for server in &servers {
+            cell.wait_tasks("h1", &server.job, "sleeping", |tasks| {
+                tasks.iter().any(|task| task.state == "sleeping")
+            });
+        }
+        let node_of = |server: &Server| {
+            cell.json("h1", &["task", &format!("{}/0", server.job)]).unwrap()["node"].clone()
+        };
+        assert!(servers.iter().all(|server| node_of(server) == host));
+        wait_all_asleep(&cell, &[host.to_owned()]);
+        for server in &servers {
+            cell.fill_disk(host).unwrap();
+            println!("{}: {:.1?}", server.job, server.time_request(&cell).unwrap());
+            cell.free_disk(host).unwrap();
+        }
+    }
+    // A server need not have moved, because its node may have freed some space for the next attempt.
+    let events = cell.covey("h3", &["report", "events"]).unwrap();
+    assert!(events.contains("start_failed"), "the full disks prevented no start\n{events}");
+}
+
 fn assert_refused(from: i32, to: SocketAddr) {
     let connected = in_network(from, || Ok(TcpStream::connect_timeout(&to, CLIENT_TIMEOUT))).unwrap();
     assert_eq!(connected.unwrap_err().kind(), ErrorKind::ConnectionRefused, "{to}");
@@ -132,6 +164,11 @@ struct Server {
 
 impl Server {
     fn submit(cell: &Cell, host: &str, route: Route) -> Self {
+        Self::submit_with(cell, "require", host, route)
+    }
+
+    /// `placement` is the key that names the host: `require` or `prefer`.
+    fn submit_with(cell: &Cell, placement: &str, host: &str, route: Route) -> Self {
         let job = match route {
             Route::Name => format!("name-{host}"),
             Route::Port(_) => format!("port-{host}"),
@@ -143,7 +180,7 @@ impl Server {
             Route::Domain => domain_key(&job),
         };
         let text = format!(
-            "name = '{job}'\ncount = {{ min = 0, max = 1, idle = '10s' }}\nrequire = ['node={host}']\n{key}\n{NGINX}"
+            "name = '{job}'\ncount = {{ min = 0, max = 1, idle = '10s' }}\n{placement} = ['node={host}']\n{key}\n{NGINX}"
         );
         cell.submit("h1", &cell.file(&format!("{job}.toml"), &text));
         Self { job, route }

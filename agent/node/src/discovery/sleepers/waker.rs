@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, io, time::Duration};
 
 use agent_core::{
-    event::{Event, SleeperEvent},
+    event::{Event, SleeperEvent, WaitingClients},
     record::CopyId,
 };
 use agent_member::handles::node_handle::NodeHandle;
@@ -103,10 +103,10 @@ impl Waker {
         }
     }
 
-    /// Replays or refuses the SYNs of the tasks that no longer have a trap.
+    /// Releases the SYNs of the tasks that no longer have a trap.
     async fn release(&mut self, sleepers: &Sleepers) {
         for (copy, mut waiting) in std::mem::take(&mut self.waiting) {
-            let readiness = match sleepers.get(&copy) {
+            let decision = match sleepers.get(&copy) {
                 Some(sleeper) => {
                     // A task on the host network gets a new port if another program has taken the old one.
                     let current = targets(sleeper);
@@ -115,15 +115,17 @@ impl Waker {
                         self.waiting.insert(copy, waiting);
                         continue;
                     }
-                    Some(true)
+                    Some(WaitingClients::Connect)
                 }
-                None => self.node.read(move |core| core.readiness_of(copy)).await.flatten(),
+                None => self.node.read(move |core| core.waiting_clients_of(copy)).await,
             };
-            // The clients of a task that is leaving retry, and may then reach its replacement.
-            let Some(is_ready) = readiness else { continue };
             let trap = self.trap.get_ref();
             for syn in &waiting {
-                log_failure(syn, if is_ready { trap.replay(syn) } else { trap.refuse(syn) });
+                match decision {
+                    Some(WaitingClients::Connect) => log_failure(syn, trap.replay(syn)),
+                    Some(WaitingClients::Refuse) => log_failure(syn, trap.refuse(syn)),
+                    Some(WaitingClients::LetRetry) | None => {}
+                }
             }
         }
     }
