@@ -98,7 +98,7 @@ pub struct CellFacts {
 }
 
 /// One result of the checks, written for operators.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {
     pub severity: Severity,
     /// A one-word, machine-readable identifier.
@@ -109,6 +109,15 @@ pub struct Finding {
     pub means: String,
     /// What to do.
     pub hint: String,
+}
+
+impl Finding {
+    /// Orders findings by severity, kind and subject.
+    fn sort_key(&self) -> (Severity, &str, &[String], &str) {
+        // Several nodes may have the same held change, and the finding names whichever reported it first.
+        let nodes = if self.kind == recovery::HELD { &[] } else { self.nodes.as_slice() };
+        (self.severity, self.kind, nodes, &self.text)
+    }
 }
 
 /// The findings that need only the ledger.
@@ -158,7 +167,7 @@ pub fn diagnose(facts: &CellFacts) -> Vec<Finding> {
     found.extend(domains::domains(&facts.domains, facts.now_ms));
     found.extend(facts.about_ledger.iter().chain(&facts.about_workers).cloned());
     node::disks(facts, &mut found);
-    found.sort();
+    found.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
     found
 }
 

@@ -2,6 +2,9 @@
 
 use super::{CellFacts, Finding, finding, list, note};
 
+/// The kind of a finding about a held change.
+pub(super) const HELD: &str = "held";
+
 /// Reports a member that presents a certificate from another authority.
 pub(super) fn other_authority(facts: &CellFacts, name: String) -> Finding {
     let (text, means, hint) = match &facts.trust_command {
@@ -49,7 +52,7 @@ pub(super) fn recovery(facts: &CellFacts, found: &mut Vec<Finding>) {
         );
         let means = "the change is held: it has no effect, but tasks that it started keep running";
         let hint = format!("covey cell recover adopt {name}, or covey cell recover drop {name}");
-        found.push(finding("held", vec![node], text, means, &hint));
+        found.push(finding(HELD, vec![node], text, means, &hint));
     }
     let jobs = facts.examined.values().flat_map(|node| &node.held_jobs).map(ToString::to_string);
     for name in jobs.filter(|name| !facts.held.contains_key(name)) {

@@ -135,6 +135,21 @@ fn both_sides_of_a_new_authority_are_told_to_trust_it() {
 }
 
 #[test]
+fn held_changes_are_listed_by_name_whichever_node_reported_them() {
+    for reporters in [[1, 2], [2, 1]] {
+        let mut facts = well();
+        for (name, node) in ["root/late", "root/web"].into_iter().zip(reporters) {
+            let item = ledger::Item::Quota(name.into(), BTreeMap::new());
+            let held = Held { item, change: ledger::HeldChange::Created, node: NodeId(node), as_of: (1, 1) };
+            facts.held.insert(name.into(), Arc::new(held));
+        }
+        let found = diagnose(&facts);
+        let names: Vec<_> = found.iter().filter_map(|finding| finding.text.split(' ').next()).collect();
+        assert_eq!(names, ["root/late", "root/web"]);
+    }
+}
+
+#[test]
 fn orphans_are_reported_with_the_command_that_removes_them() {
     let mut facts = well();
     facts.node(2).orphans = vec![Orphan { node: NodeId(9), dir: "/var/lib/covey".into(), containers: 2 }];
