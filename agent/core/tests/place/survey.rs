@@ -63,6 +63,18 @@ fn a_service_whose_port_stays_closed_is_a_note_then_waits_and_then_is_broken() {
 }
 
 #[test]
+fn a_service_is_not_broken_within_its_start_period() {
+    let mut cell = Cell::new(1);
+    let health = json!({"tcp": "pg", "start": "20m"});
+    cell.submit("db", 1, "1", json!({"task": {"ports": ["pg"], "health": health}}));
+    cell.change("db", 0, |node, task| node.tasks.get_mut(&task).unwrap().ready = false);
+    cell.pass(19 * 60_000);
+    assert!(cell.only_problem().starts_with("waiting db"), "{}", cell.only_problem());
+    cell.pass(2 * 60_000);
+    assert!(cell.only_problem().starts_with("broken db"), "{}", cell.only_problem());
+}
+
+#[test]
 fn an_update_without_a_place_for_its_new_version_is_a_problem() {
     let mut cell = Cell::new(1);
     cell.submit("web", 1, "1", json!({}));

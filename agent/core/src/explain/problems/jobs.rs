@@ -42,7 +42,7 @@ const MIN_STABLE_MS: u64 = 15 * 60_000;
 /// After running for this long, such a task is no longer described as restarting.
 const MIN_RECOVERED_MS: u64 = 60_000;
 /// A task that is not ready after `USUAL_START_MS` is a problem. After `MAX_START_MS`, it no longer counts as
-/// starting.
+/// starting, unless its checks allow it a longer `start`.
 const USUAL_START_MS: u64 = 10_000;
 const MAX_START_MS: u64 = 5 * 60_000;
 /// How long a failed batch job is listed as a problem.
@@ -182,7 +182,7 @@ impl<'a> Job<'a> {
         found.nodes = tasks().filter_map(|task| Some(task.copy?.id)).collect();
         found.since_ms = self.census.last_report(first).map(|(_, report)| report.since_ms);
         let serves = |task: &Counted<'_>| {
-            may_work(task) && !is_retrying(task) && self.starting_ms(task) <= MAX_START_MS
+            may_work(task) && !is_retrying(task) && self.starting_ms(task) <= self.max_start_ms(task)
         };
         if found.band.is_some_and(Band::is_prod) && !self.census.tasks.iter().any(serves) {
             found.severity = Broken;
@@ -368,6 +368,13 @@ impl<'a> Job<'a> {
         let unready = task.copy.filter(|_| may_work(task));
         let unready = unready.and_then(|copy| copy.node.unready.get(&copy.report.key));
         unready.map_or(0, |(_, mono_ms)| self.now.mono_ms.saturating_sub(*mono_ms))
+    }
+
+    /// Returns how long a task may take to become ready before it no longer counts as starting.
+    fn max_start_ms(&self, task: &Counted<'_>) -> u64 {
+        let template = self.census.wanted.template(task.index);
+        let checks = template.into_iter().flat_map(|template| [&template.health, &template.ready]).flatten();
+        checks.map(|check| check.start_ms).fold(MAX_START_MS, u64::max)
     }
 
     fn not_ready(&self) -> Option<Found> {
