@@ -2,6 +2,9 @@
 //!
 //! The C library's allocator has a heap for each thread, and returns little memory by itself. After a hundred
 //! simultaneous starts, an agent would permanently hold twice the memory that it needs.
+//!
+//! The allocator also caches freed blocks for each thread. These caches fill slowly, and `malloc_trim` does not empty
+//! them. Only an environment variable can limit them, so `packaging/covey.service` sets it.
 
 use std::{fs, future::pending, time::Duration};
 

@@ -19,6 +19,8 @@ use crate::wait;
 
 /// The agent's socket on every host; each host has its own `/run`.
 pub(super) const SOCKET: &str = "/run/covey/agent.sock";
+/// The systemd unit of an installed agent. The agents of a lab get the same environment.
+const UNIT: &str = include_str!("../../../packaging/covey.service");
 /// How long an agent may take to respond on a busy machine.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a shutdown waits for processes after SIGTERM. The power-off ends the rest.
@@ -35,6 +37,7 @@ impl RunningHost {
         let mut agent = self.command_in(&self.covey().to_string_lossy(), Some(AGENT_CGROUP))?;
         agent.args(["agent", "--data"]).arg(self.data()).args(["--name", &self.name, "--socket", SOCKET]);
         agent.args(args);
+        agent.envs(UNIT.lines().filter_map(|line| line.strip_prefix("Environment=")?.split_once('=')));
         // Lines of `NAME=value`, as in the `EnvironmentFile` of a unit.
         let environment = fs::read_to_string(self.dir.join("agent.env")).unwrap_or_default();
         agent.envs(environment.lines().filter_map(|line| line.split_once('=')));
