@@ -294,6 +294,8 @@ impl Week<'_> {
             self.wait_recovered();
         }
         self.show("covey task ls");
+        // If the crash hits etcd's leader, etcd itself fails the writes that arrive before its next election.
+        self.show("covey exec etcd/0 -- etcdctl endpoint status --cluster --write-out table");
     }
 
     fn lose_machine(&self) {
