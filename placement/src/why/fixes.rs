@@ -127,7 +127,7 @@ impl Question<'_> {
             .then(|| Fix::new(format!("covey start {}", self.name), "starts it again", 1))
     }
 
-    /// Suggests how to continue or abort an update that is waiting for a user.
+    /// Suggests how to continue or abort an update that is waiting for a user or for other jobs.
     fn steer_update(&self) -> Vec<Fix> {
         let Some(update) = self.wanted.record.open_update().filter(|_| waiting_update(self.wanted).is_some())
         else {
@@ -137,12 +137,24 @@ impl Question<'_> {
         let to = update.to.number;
         let fix =
             |verb: &str, text: String, cost| Fix::new(format!("covey job {verb} {}", self.name), text, cost);
-        let next = match update.state {
-            UpdateState::Moving => fix("promote", format!("approves version {to}"), 1),
-            UpdateState::Halted => fix("resume", format!("tries version {to} again"), 1),
-            _ => fix("resume", format!("resumes the update to version {to}"), 1),
+        let mut fixes = match update.state {
+            UpdateState::Queued => self.inspect_earlier_jobs(),
+            UpdateState::Moving => Vec::from([fix("promote", format!("approves version {to}"), 1)]),
+            UpdateState::Halted => Vec::from([fix("resume", format!("tries version {to} again"), 1)]),
+            _ => Vec::from([fix("resume", format!("resumes the update to version {to}"), 1)]),
         };
-        Vec::from([next, fix("abort", format!("rolls back to version {from}"), 2)])
+        fixes.push(fix("abort", format!("rolls back to version {from}"), 2));
+        fixes
+    }
+
+    /// Suggests looking at the jobs in `after`, because no command can make a queued update begin before them.
+    fn inspect_earlier_jobs(&self) -> Vec<Fix> {
+        let inspect = |name: &String| {
+            let job = JobKey { owner: self.wanted.key.owner.clone(), name: name.clone() };
+            let command = format!("covey why {}", short_name(&job, self.asker));
+            Fix::new(command, format!("shows whether {name} is ready"), 0)
+        };
+        self.wanted.job.iter().flat_map(|job| &job.after).map(inspect).collect()
     }
 
     /// Suggests reading a failed task's log, which usually shows the reason.

@@ -92,6 +92,21 @@ fn jobs_also_go_back_together_when_the_old_version_of_one_is_submitted_again() {
 }
 
 #[test]
+fn why_points_a_queued_update_to_the_job_that_it_waits_for() {
+    let mut world = World::new(&[("n1", 4, 4)]);
+    let jobs = |argument: &str| {
+        let command = json!(["/hello", argument]);
+        [("db", json!({"task.command": command})), ("web", json!({"after": ["db"], "task.command": command}))]
+    };
+    submit_all(&mut world, &jobs("1")).unwrap();
+    world.settle();
+    submit_all(&mut world, &jobs("2")).unwrap();
+    let fixes = world.why("me", "web", None).fixes;
+    let commands: Vec<&str> = fixes.iter().map(|fix| fix.command.as_str()).collect();
+    assert_eq!(commands, ["covey why db", "covey job abort web"]);
+}
+
+#[test]
 fn a_job_starts_after_one_whose_last_successor_has_failed() {
     let mut world = World::new(&[("n1", 4, 4)]);
     submit_all(&mut world, &[("db", json!({}))]).unwrap();
