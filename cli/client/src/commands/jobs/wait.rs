@@ -13,7 +13,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use ledger::UpdateState;
 use model::{
     error::ErrorCode,
-    job::{Kind, document::hide_env},
+    job::{Job, Kind, document::hide_env, quantity::format_duration},
 };
 use serde_json::{Value, json};
 use tokio::{
@@ -137,7 +137,8 @@ async fn unsettled(
         && let Ok(details) = document::read::<JobDetails>(&document)
     {
         // The progress of an update quotes the cause, which the diagnosis is about to give.
-        if details.update.as_ref().is_some_and(|update| update.state.is(UpdateState::Moving)) {
+        let is_updating = details.update.as_ref().is_some_and(|update| update.state.is(UpdateState::Moving));
+        if is_updating {
             message = format!("{name} did not settle{late}: the update is not complete");
         }
         // The blank lines keep the hint apart from the suggested command.
@@ -147,6 +148,10 @@ async fn unsettled(
             "to retry this version unchanged, repeat the command with --again".to_owned()
         } else if details.job.has_ended() {
             format!("`covey why {name}` shows this again")
+        } else if is_updating && let Ok(job) = Job::from_document(&details.document) {
+            let action = if job.update.rollback { "rolls it back" } else { "halts it" };
+            let deadline = format_duration(job.update.deadline_ms);
+            format!("the update continues, and covey {action} if it makes no progress for {deadline}")
         } else {
             format!("the job continues; `covey stop {name}` stops it")
         };
