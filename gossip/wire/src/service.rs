@@ -141,7 +141,7 @@ pub struct StackMember {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct Reached {
     pub condition: Condition,
-    /// The node on which the condition was met, or `None` if the ledger records it.
+    /// The node on which the condition was met, or `None` if no running task meets it.
     pub node: Option<NodeId>,
 }
 

@@ -19,7 +19,7 @@ use crate::{
     job::{eligibility::ROLE, quantity::format_duration},
     resources::DISK,
     sizing::MAX_UNMEASURED_TASKS,
-    volume::UnavailableVolume,
+    volume::{Unavailability, UnavailableVolume},
 };
 
 pub use self::amounts::{format_amount, resource_name, shortage_text};
@@ -265,6 +265,11 @@ impl Infeasible {
             Infeasible::InsufficientResource { wanted, capacity, .. } => wanted > capacity,
             _ => false,
         }
+    }
+
+    /// Whether the task had data in this cell and cannot reach it now. Such a wait can last indefinitely.
+    pub fn is_cut_off_from_data(&self) -> bool {
+        matches!(self, Infeasible::VolumeUnavailable(volume) if volume.cause != Unavailability::NotRestored)
     }
 
     /// Whether the obstacle is transient: it clears by itself soon, or when another task's obstacles do.

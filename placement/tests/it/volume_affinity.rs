@@ -156,6 +156,18 @@ fn it_waits_for_a_node_that_is_gone_and_names_the_ways_out() {
 }
 
 #[test]
+fn a_service_that_only_starts_after_a_job_does_not_wait_for_the_data_of_that_job() {
+    let mut world = three();
+    with_volume(&mut world, &[(2, 5)]);
+    world.node(2).status = NodeStatus::Gone;
+    world.submit("me", "web", json!({"depends_on": {"db": "started"}}));
+    world.submit("me", "api", json!({"depends_on": {"db": "ready"}}));
+    world.submit("me", "report", json!({"kind": "batch", "depends_on": {"db": "started"}}));
+    world.settle();
+    assert_eq!(["web", "api", "report"].map(|name| world.at("me", name).len()), [1, 0, 0]);
+}
+
+#[test]
 fn a_placer_that_has_never_heard_the_node_knows_its_volumes_from_the_ledger() {
     // Without names, the task was sent to the node just before that went down. It may have written data.
     for names in [&["data"][..], &[]] {

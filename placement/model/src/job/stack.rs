@@ -15,7 +15,7 @@ pub const STACK_LABEL: &str = "stack";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema, Display)]
 #[serde(rename_all = "snake_case")]
 pub enum Condition {
-    /// At least one task of the job is running.
+    /// At least one task of the job is running, or cannot run again because its volumes are unavailable.
     #[display("has started")]
     Started,
     /// At least one task of the job is ready.

@@ -4,29 +4,46 @@ use alloc::format;
 
 use model::{
     ids::JobKey,
+    job::stack::Condition,
     obstacle::{Infeasible, Obstacle},
     task::State,
 };
 
+use super::volumes;
 use crate::intent::DesiredJob;
 use crate::plan::{
     Plan, PlannedStop,
     copies::{Cell, Copy},
     settle::JobProgress,
 };
+use crate::volume_affinity::Affinity;
 
-/// Returns the dependencies of an index that should run, but have no task on any node.
+/// Returns the dependencies that an index must wait for because they should run, but have no task on any node.
 pub(in crate::plan) fn unplaced<'a>(
     cell: Cell<'a>,
     wanted: &'a DesiredJob,
     index: u32,
 ) -> impl Iterator<Item = &'a DesiredJob> {
-    let names = wanted.template(index).into_iter().flat_map(|task| task.container.depends_on.keys());
-    let jobs = names.filter_map(move |name| {
-        cell.intent.jobs.get(&JobKey { owner: wanted.key.owner.clone(), name: name.clone() })
-    });
-    jobs.map(|job| &**job)
-        .filter(move |job| cell.directory.locations(&job.key).is_empty() && job.indexes().next().is_some())
+    let is_service = wanted.job.as_ref().is_ok_and(|job| job.kind.is_service());
+    let dependencies = wanted.template(index).into_iter().flat_map(|task| &task.container.depends_on);
+    dependencies.filter_map(move |(name, condition)| {
+        let key = JobKey { owner: wanted.key.owner.clone(), name: name.clone() };
+        let job: &DesiredJob = cell.intent.jobs.get(&key)?;
+        if !cell.directory.locations(&key).is_empty() || job.indexes().next().is_none() {
+            return None;
+        }
+        // `started` only orders the starts, so it must not keep a service down (PROTOCOL dependencies).
+        let is_met = is_service && *condition == Condition::Started && is_cut_off_from_data(cell, job);
+        (!is_met).then_some(job)
+    })
+}
+
+/// Whether all tasks of the job wait for volumes that they cannot reach.
+fn is_cut_off_from_data(cell: Cell<'_>, job: &DesiredJob) -> bool {
+    job.indexes().all(|index| match volumes::affinity(cell, job, index) {
+        Affinity::Wait(obstacle) => obstacle.reason.is_cut_off_from_data(),
+        Affinity::Anywhere | Affinity::Node(..) | Affinity::StartEmpty(_) => false,
+    })
 }
 
 /// Whether the copy holds room on its node, but cannot start because a dependency has no node.

@@ -134,6 +134,25 @@ fn compose_files_run_on_three_hosts() {
     expect("refused", &|| cell.run_script("h3", &ask("127.0.0.1:80")));
 }
 
+const CACHED_SITE: &str = r#"
+name: site
+services:
+  cache: { image: "hello:1", volumes: ["cache:/data"], x-covey: { require: [node=h3] } }
+  web: { image: "hello:1", depends_on: [cache], x-covey: { require: [web=yes] } }
+volumes: { cache: {} }
+"#;
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_service_is_replaced_although_the_data_of_its_dependency_is_on_the_lost_machine() {
+    let cell = Cell::new("depends", 3);
+    cell.covey("h1", &["node", "label", "h3", "web=yes"]).unwrap();
+    cell.run("h1", &cell.file("compose.yaml", CACHED_SITE));
+    cell.covey("h1", &["node", "label", "h2", "web=yes"]).unwrap();
+    cell.crash("h3").unwrap();
+    cell.wait_running("h1", "site-web", 1, &cell.others(&["h1", "h3"]));
+}
+
 /// The example of a monitoring stack.
 #[testing::needs(root, tools)]
 #[ignore = "slow: run by make long"]

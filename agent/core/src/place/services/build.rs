@@ -51,6 +51,13 @@ impl Active {
         if !is_needed && service.members.iter().all(|member| member.address.is_none()) {
             return None;
         }
+        // The job has run before, and may never get its data back (PROTOCOL dependencies).
+        if is_awaited
+            && service.reached.is_empty()
+            && self.plan.pending.ranges_of(wanted.uid()).any(|(_, pending)| is_cut_off_from_data(pending))
+        {
+            service.reached.push(Reached { condition: Condition::Started, node: None });
+        }
         service.assembled = self.plan.assembled.get(&wanted.uid()).copied();
         service.members.sort_unstable();
         // On the host network, a task is equal to that of an earlier job with the same name.
@@ -132,6 +139,11 @@ pub(super) fn is_stuck(pending: &Pending) -> bool {
                 | Infeasible::Handover(_)
         )
     })
+}
+
+/// Whether pending tasks wait for volumes that they cannot reach.
+pub(super) fn is_cut_off_from_data(pending: &Pending) -> bool {
+    pending.obstacles.iter().any(|obstacle| obstacle.reason.is_cut_off_from_data())
 }
 
 /// Returns the node's reports that count for the list.

@@ -12,7 +12,7 @@ use placement::{
     view::{NodeStatus, NodeView, View},
 };
 
-use super::build::{dependencies, hash_task, is_stuck, reports};
+use super::build::{dependencies, hash_task, is_cut_off_from_data, is_stuck, reports};
 use crate::network::services::ServiceList;
 
 /// A summary of what the list was built from.
@@ -37,6 +37,7 @@ pub(super) struct Inputs {
 #[derive(Debug, Default, PartialEq)]
 struct Planned {
     stuck_tasks: usize,
+    is_cut_off_from_data: bool,
     assembled: Option<Generation>,
 }
 
@@ -137,6 +138,9 @@ impl Inputs {
         let mut planned: BTreeMap<Uid, Planned> = BTreeMap::new();
         for (uid, indexes, _) in plan.pending.ranges().filter(|(.., pending)| is_stuck(pending)) {
             planned.entry(uid).or_default().stuck_tasks += indexes.len();
+        }
+        for (uid, ..) in plan.pending.ranges().filter(|(.., pending)| is_cut_off_from_data(pending)) {
+            planned.entry(uid).or_default().is_cut_off_from_data = true;
         }
         for (uid, placed) in &plan.assembled {
             planned.entry(*uid).or_default().assembled = Some(*placed);
