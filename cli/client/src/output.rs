@@ -78,7 +78,7 @@ pub(crate) use self::{
         top::{Line, NO_TERMINAL, ScreenSize, Sort, top},
         usage::usage,
         whatif::{more, whatif},
-        why::{diagnosis, fit, taken_back, why, why_job, why_no_tasks},
+        why::{diagnosis, fit, rollback_note, why, why_job, why_no_tasks},
     },
     overcommit::{overcommit, scored_resource},
     packing::{Packing, packing},

@@ -124,7 +124,7 @@ fn a_task_waits_for_its_secrets_gets_new_values_and_none_is_on_disk_or_in_an_ans
 
 #[testing::needs(root, tools)]
 #[test]
-fn changed_files_reach_the_running_task_and_a_version_whose_command_fails_is_taken_back() {
+fn changed_files_reach_the_running_task_and_a_version_whose_command_fails_is_rolled_back() {
     let node = Node::start("cpu=2,memory=1GiB");
     let conf = node.dir.path().join("conf");
     fs::create_dir_all(conf.join("y")).unwrap();

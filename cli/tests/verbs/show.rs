@@ -103,12 +103,12 @@ fn why_says_what_keeps_others_from_a_jobs_name() {
     let task = json!({"job": "web", "owner": "root", "index": 0, "state": "running"});
     let problem = json!({"text": "no port of web has a number", "nodes": [], "hint": "give it one"});
     // It also serves as the job's document.
-    let update = json!({"state": "back", "text": "version 2 was taken back"});
+    let update = json!({"state": "back", "text": "version 2 was rolled back"});
     let answer = json!({"items": [task], "names": [problem], "update": update});
     let fake = FakeAgent::new(move |_, _| vec![item(answer.clone()), end()]);
     let said = fake.covey(&["why", "web"]).out;
     let wanted =
-        "all tasks run\nno port of web has a number\n    give it one\nnote: version 2 was taken back\n";
+        "all tasks run\nno port of web has a number\n    give it one\nnote: version 2 was rolled back\n";
     assert_eq!(said, wanted);
 }
 

@@ -255,7 +255,7 @@ fn a_rollback_goes_to_a_version_that_ran_before() {
     assert_eq!(record(&world).version.number, 3);
     world.rest();
     control(&mut world, UpdateVerb::Rollback { to: None }).unwrap();
-    assert_eq!(record(&world).version.number, 1, "not to the one that was taken back");
+    assert_eq!(record(&world).version.number, 1, "not to the one that was rolled back");
 }
 
 #[test]

@@ -289,7 +289,7 @@ calls! {
                 UpdateVerb::Rollback { to } => action.using(ROLLBACK).each("", to),
             }
         },
-        events: ["schedule_paused", "schedule_resumed", "taken_back", "update_paused", "update_promoted", "update_resumed"],
+        events: ["rolled_back", "schedule_paused", "schedule_resumed", "update_paused", "update_promoted", "update_resumed"],
         dry_run: |call| WhatIfCall::Job { job: call.job.clone(), verb: JobVerb::Update(call.verb) },
     }
 }

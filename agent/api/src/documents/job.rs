@@ -302,7 +302,7 @@ pub enum VersionState {
     /// An update to this version is in progress.
     Updating,
     Replaced,
-    TakenBack,
+    RolledBack,
 }
 
 /// Whether a job has reached the state that its newest version describes.

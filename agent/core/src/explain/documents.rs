@@ -294,7 +294,7 @@ pub fn history(record: &JobRecord, roster: &SharedMap<NodeId, Member>) -> Vec<Hi
             Some(update) if update.to == new.version => VersionState::Updating,
             Some(update) if update.from == new.version => VersionState::Running,
             _ if new.version == record.version => VersionState::Running,
-            _ if new.went_back.is_some() => VersionState::TakenBack,
+            _ if new.went_back.is_some() => VersionState::RolledBack,
             _ => VersionState::Replaced,
         }
         .into(),

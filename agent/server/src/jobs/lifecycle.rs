@@ -18,9 +18,9 @@ pub(crate) async fn update(cx: &Context<'_>, job: JobKey, verb: UpdateVerb) -> D
         UpdateVerb::Resume => ("update_resumed", "resumed its update".to_string()),
         UpdateVerb::Promote => ("update_promoted", "passed the stage of its update".to_string()),
         UpdateVerb::Abort | UpdateVerb::Rollback { to: None } => {
-            ("taken_back", "rolled back its version".to_string())
+            ("rolled_back", "rolled back its version".to_string())
         }
-        UpdateVerb::Rollback { to: Some(to) } => ("taken_back", format!("rolled back to version {to}")),
+        UpdateVerb::Rollback { to: Some(to) } => ("rolled_back", format!("rolled back to version {to}")),
     };
     commit_change(cx, Command::ControlUpdate { job: job.clone(), verb }, job, kind, &text).await
 }

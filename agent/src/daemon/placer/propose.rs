@@ -75,7 +75,7 @@ impl PlacerLoop {
     fn failed_update(&self, command: &Command) -> Option<EventRecord> {
         let Command::StepUpdate { uid, step, .. } = command else { return None };
         let (kind, what, reason) = match step {
-            UpdateStep::GoBack { reason, .. } => ("taken_back", "was rolled back", reason),
+            UpdateStep::GoBack { reason, .. } => ("rolled_back", "was rolled back", reason),
             UpdateStep::Halt { reason, .. } => ("update_halted", "is halted", reason),
             _ => return None,
         };

@@ -19,7 +19,7 @@ const KINDS = {
   gone: 'node_gone',
   unhealthy: 'unhealthy over_disk log_lost disk_short warning volume_degraded volume_failover',
   pending: 'evicted preempted gang_stopped update_paused schedule_paused',
-  updating: 'submitted scaled restarted moved update_resumed update_promoted taken_back drain triggered '
+  updating: 'submitted scaled restarted moved update_resumed update_promoted rolled_back drain triggered '
     + 'schedule_resumed volume_handover volume_resync',
   stopped: 'stopped deleted node_removed agent_stopped',
   info: 'labelled undrain cell_set quota_set placer device_found volume_in_sync',

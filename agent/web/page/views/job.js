@@ -45,7 +45,7 @@ function lead(job) {
 
 const versionItem = ({ version, state, by, time, changed }) => html`<li><b>v${version}</b>
   <span class="soft">${by && `${by}, `}${ago(time)} ago ·
-    <span class="${state === 'taken_back' && 'bad'}">${state.replace('_', ' ')}</span></span>
+    <span class="${state === 'rolled_back' && 'bad'}">${state.replace('_', ' ')}</span></span>
   <code class="diff">${changed}</code></li>`;
 
 export function jobView([owner, name]) {

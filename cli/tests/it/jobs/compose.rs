@@ -244,7 +244,7 @@ secrets: { pw: { file: pw } }
 
 #[testing::needs(root, tools)]
 #[test]
-fn a_version_that_publishes_a_closed_port_is_taken_back() {
+fn a_version_that_publishes_a_closed_port_is_rolled_back() {
     let node = Node::start("cpu=2,memory=2GiB");
     let run = |ports: &str, deadline: &str| {
         let file = format!(

@@ -54,7 +54,7 @@ fn updated(node: &Node, args: &str) -> String {
 
 #[testing::needs(root, tools)]
 #[test]
-fn a_version_that_answers_with_errors_is_taken_back_and_a_good_one_is_not_asked_for_ever() {
+fn a_version_that_answers_with_errors_is_rolled_back_and_a_good_one_is_not_asked_for_ever() {
     let node = Node::start("cpu=4,memory=512MiB");
     node.run_job(&format!("{JOB}\"--tick=1000\"]\n"));
     // Wait until there is a version to roll back to.

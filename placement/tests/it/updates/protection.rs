@@ -193,7 +193,7 @@ fn reboot(world: &mut World, version: u64) -> bool {
 }
 
 #[test]
-fn a_version_that_takes_machines_down_is_taken_back_though_they_return() {
+fn a_version_that_takes_machines_down_is_rolled_back_though_they_return() {
     let mut world = running(with("1"));
     submit(&mut world, with("2"), false).unwrap();
     world.settle();
@@ -233,7 +233,7 @@ fn a_task_outside_of_the_stage_keeps_its_version_though_its_index_is_released() 
 }
 
 #[test]
-fn a_version_with_less_memory_than_its_tasks_use_is_taken_back_and_ends_none() {
+fn a_version_with_less_memory_than_its_tasks_use_is_rolled_back_and_ends_none() {
     let limit = |memory: &str| json!({"count": 3, "task.memory": memory, "task.command": ["/hello"]});
     let mut world = running(limit("1GiB"));
     submit(&mut world, limit("64MiB"), false).unwrap();

@@ -75,7 +75,7 @@ fn no_successor_starts_while_another_copy_of_the_task_ends() {
 }
 
 #[test]
-fn a_successor_is_cancelled_when_its_version_is_taken_back() {
+fn a_successor_is_cancelled_when_its_version_is_rolled_back() {
     let ports = |args: &str| json!({"count": 1, "task.ports": ["http"], "task.command": ["/hello", args]});
     let mut world = running(ports("1"));
     submit(&mut world, ports("2"), false).unwrap();

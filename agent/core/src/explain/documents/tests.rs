@@ -202,7 +202,7 @@ fn update_status() -> JobUpdate {
         from: 2,
         to: 3,
         state: ledger::UpdateState::Back.into(),
-        text: "version 3 was taken back after 2s: web/0 failed 3 times".into(),
+        text: "version 3 was rolled back after 2s: web/0 failed 3 times".into(),
         why: Some("web/0 failed 3 times".into()),
         failed: Some(0),
         stage: 1,

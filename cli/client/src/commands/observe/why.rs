@@ -88,7 +88,7 @@ async fn describe_job(job: &JobName, why: &WhyJob, session: &Session) -> Result<
     let mut text = diagnosis::describe(job, &details, &why.diagnoses, session).await;
     text.push_str(&output::why_job(why));
     if !why.diagnoses.iter().any(|found| found.stage.is(FailureStage::RolledBack)) {
-        text.push_str(&output::taken_back(&details));
+        text.push_str(&output::rollback_note(&details));
     }
     Ok(text)
 }

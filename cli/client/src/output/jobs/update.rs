@@ -67,7 +67,7 @@ fn text_of(task: &TaskDiff) -> String {
 
 pub(crate) fn history(list: &List<HistoryItem>, now: SystemTime) -> String {
     let style = |item: &HistoryItem| match item.state.known() {
-        Some(VersionState::TakenBack) => RowStyle::Error,
+        Some(VersionState::RolledBack) => RowStyle::Error,
         Some(VersionState::Updating) => RowStyle::InProgress,
         Some(VersionState::Replaced) => RowStyle::Done,
         Some(VersionState::Running) | None => RowStyle::Plain,
@@ -76,7 +76,7 @@ pub(crate) fn history(list: &List<HistoryItem>, now: SystemTime) -> String {
         .style(style)
         .column("VERSION", |item| version(item.version))
         .column("STATE", |item| {
-            if item.state.is(VersionState::TakenBack) { "rolled back".to_owned() } else { text(&item.state) }
+            if item.state.is(VersionState::RolledBack) { "rolled back".to_owned() } else { text(&item.state) }
         })
         .column("CREATED", |item| age(&item.time, now))
         .column("BY", |item| optional(item.by.as_ref().map(|by| &by.0)))

@@ -126,7 +126,7 @@ fn why_tasks(list: &List<Why>, diagnoses: &[Diagnosis], is_otherwise_well: bool)
 }
 
 /// Returns a note if the job's latest update was rolled back, or else an empty string.
-pub(crate) fn taken_back(details: &JobDetails) -> String {
+pub(crate) fn rollback_note(details: &JobDetails) -> String {
     let update = details.update.as_ref().filter(|update| update.state.is(UpdateState::Back));
     update.map(|update| paragraph(&format!("note: {}", printable(&update.text)))).unwrap_or_default()
 }

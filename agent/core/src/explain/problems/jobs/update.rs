@@ -11,7 +11,7 @@ use super::{Found, Job, USUAL_START_MS};
 use crate::place::{needs_approval, status::census::Counted};
 
 /// How long a rolled-back update is listed as a problem.
-const MAX_TAKEN_BACK_AGE_MS: u64 = 3_600_000;
+const MAX_ROLLED_BACK_AGE_MS: u64 = 3_600_000;
 
 impl Job<'_> {
     /// Tasks that an open update or a rollback cannot replace: their successors fail or wait, or the version has no place.
@@ -72,7 +72,7 @@ impl Job<'_> {
         let key = self.key;
         let to = update.to.number;
         let since_ms = update.ended_ms.unwrap_or(update.progress_ms);
-        let is_recent = self.now.wall_ms.saturating_sub(since_ms) < MAX_TAKEN_BACK_AGE_MS;
+        let is_recent = self.now.wall_ms.saturating_sub(since_ms) < MAX_ROLLED_BACK_AGE_MS;
         let why = update.reason_text().unwrap_or_else(|| "it failed".into());
         let (state, command, text) = match (update.state, update.failed) {
             (UpdateState::Halted, _) => {
