@@ -32,7 +32,7 @@ use model::{
     obstacle::{FrozenStep, Infeasible, Obstacle, format_amount},
     resources::MEMORY,
     sizing::Shortfall,
-    task::{Cause, Report, STOPPING_PREFIX, State},
+    task::{Cause, Report, STOPPING_PREFIX, State, why_not_ready},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -426,7 +426,8 @@ fn waiting_update(wanted: &DesiredJob) -> Option<String> {
 /// The obstacle of a copy that stays because no successor becomes ready.
 fn unready_successor(wanted: &DesiredJob, node: &str, copy: &Report, name: &str) -> Option<Obstacle> {
     let next = copy.successor.as_ref().filter(|next| next.version == wanted.version(copy.key.index))?;
-    let reason = next.reason.as_ref().map_or(String::new(), |reason| format!(": {reason}"));
+    let reason = next.reason.as_deref().map(why_not_ready);
+    let reason = reason.map_or(String::new(), |reason| format!(": {reason}"));
     let state = match next.failures {
         0 => format!("is not ready yet{reason}"),
         _ => format!(

@@ -5,7 +5,7 @@ use model::{
     job::{Check, Probe, quantity::format_duration},
     resources::CPU,
     task::{
-        Cause, State,
+        Cause, NOT_READY_PREFIX, State,
         symptom::{Symptom, SymptomKind},
     },
 };
@@ -225,7 +225,7 @@ impl NodeCore {
         let mut symptom = Symptom::new(kind, &reason);
         if check == Check::Ready {
             symptom.overdue = true;
-            self.set_failure(copy, &format!("not ready: {reason}"), Some(symptom));
+            self.set_failure(copy, &format!("{NOT_READY_PREFIX}{reason}"), Some(symptom));
             self.store_check_results(copy);
             return self.record_event(copy, "not_ready", text);
         }

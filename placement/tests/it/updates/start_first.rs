@@ -1,7 +1,10 @@
 //! Start first: the successor of a copy runs beside it until it is ready.
 
 use ledger::{UpdateState, UpdateVerb};
-use model::task::{State, Successor};
+use model::{
+    obstacle::Obstacle,
+    task::{NOT_READY_PREFIX, State, Successor},
+};
 use serde_json::json;
 
 use crate::{
@@ -72,6 +75,32 @@ fn no_successor_starts_while_another_copy_of_the_task_ends() {
     assert_eq!(plan.offers.len(), 0, "{plan:#?}");
     let stops: Vec<_> = plan.stops.iter().map(|stop| (stop.node, stop.generation)).collect();
     assert_eq!(stops, [(free, generation)], "both end");
+}
+
+#[test]
+fn why_says_only_once_that_a_successor_is_not_ready() {
+    let ports = |args: &str| json!({"count": 1, "task.ports": ["http"], "task.command": ["/hello", args]});
+    let mut world = running(ports("1"));
+    submit(&mut world, ports("2"), false).unwrap();
+    let plan = world.plan();
+    world.obey(&plan);
+    let next = Successor {
+        generation: world.generation(99),
+        version: record(&world).version,
+        restart_at: 0,
+        state: State::Running,
+        failures: 0,
+        reason: Some(format!("{NOT_READY_PREFIX}connection refused")),
+        exit: None,
+        since_ms: 0,
+        symptom: None,
+    };
+    let copy = world.view.nodes.values_mut().find_map(|node| node.tasks.values_mut().next()).unwrap();
+    copy.successor = Some(next);
+    let obstacles = world.why("me", "web", None).obstacles;
+    let is_named =
+        |obstacle: &Obstacle| obstacle.to_string().contains("is not ready yet: connection refused");
+    assert!(obstacles.iter().any(is_named), "{obstacles:#?}");
 }
 
 #[test]

@@ -16,7 +16,7 @@ use model::{
     node::DETECTED_LABELS,
     obstacle::{Infeasible, Obstacle, resource_name},
     resources::{CPU, DISK, MEMORY},
-    task::Cause,
+    task::{Cause, why_not_ready},
     time::Now,
     volume::UnavailableVolume,
 };
@@ -382,7 +382,7 @@ impl<'a> Job<'a> {
         let (mut found, task) =
             self.select(ProblemKind::Unhealthy, verbs, |task| self.starting_ms(task) > USUAL_START_MS)?;
         let why = self.census.row(task, task.index).reason;
-        found.problem.cause.extend(why.map(|why| format!(": {}", why.trim_start_matches("not ready: "))));
+        found.problem.cause.extend(why.map(|why| format!(": {}", why_not_ready(&why))));
         found.fix(format!("covey why {}", self.key), "shows what it waits for");
         Some(found)
     }

@@ -5,7 +5,7 @@ use api::observe::problems::{
     ProblemSeverity::{Broken, Waiting},
 };
 use ledger::UpdateState;
-use model::obstacle::Infeasible;
+use model::{obstacle::Infeasible, task::why_not_ready};
 
 use super::{Found, Job, USUAL_START_MS};
 use crate::place::{needs_approval, status::census::Counted};
@@ -31,7 +31,7 @@ impl Job<'_> {
                 }
                 let is_late = self.now.wall_ms.saturating_sub(next.since_ms) > USUAL_START_MS;
                 if let Some(reason) = reason.filter(|_| is_late) {
-                    return Some(format!("a successor is not ready: {reason}"));
+                    return Some(format!("a successor is not ready: {}", why_not_ready(reason)));
                 }
             }
             let lasting = self.census.obstacles_to_replace(task).iter().find(|obstacle| {
