@@ -85,6 +85,9 @@ class Shell:
             time.sleep(POLL_INTERVAL_S)
 
     def run_on(self, prompt, command):
+        if command.startswith("while "):
+            # Without a trap, bash ignores a SIGINT that arrives just as one of the loop's commands exits normally.
+            command = f"trap 'exit {128 + signal.SIGINT}' INT; {command}"
         process, output = self.start(prompt, command)
         self.running.append((command, process, output))
         until = time.monotonic() + TIMEOUT_S
