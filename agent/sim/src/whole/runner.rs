@@ -124,6 +124,10 @@ impl World {
             self.schedule(power, millis(20..1_500), move |w| w.ended(id, run, Some(code), None));
         } else if defect == Some(Defect::TakesMachineDown) && !calm {
             self.schedule(power, millis(100..350), move |w| {
+                // Nobody would switch the machine on again.
+                if w.faults_stopped {
+                    return;
+                }
                 if w.run(id, run).is_some_and(|run| run.is_alive()) {
                     w.checks.failed_machines.fails(id, run);
                 }

@@ -267,6 +267,10 @@ impl Simulation {
         let mut world = self.world.lock().unwrap();
         world.log(|_| "no random faults any more".into());
         world.faults_stopped = true;
+        // These machines were due to crash, but have not crashed yet.
+        for id in std::mem::take(&mut world.failed_machines) {
+            world.checks.failed_machines.forget(id);
+        }
         for id in world.ids() {
             world.set_capacity(id, false);
             world.handle_node_event(id, Event::FreeMemory { bytes: 1 << 30 });
