@@ -767,10 +767,11 @@ impl Ledger {
                 self.check_allowed(&command.documents())?;
                 self.check_volume_sizes(&command.documents())?;
                 self.check_mirrors(&command.documents())?;
-                let before = self.jobs.get(job).cloned();
+                // A submission can also roll back other jobs.
+                let before = self.jobs.clone();
                 let answer = self.submit(at, job, &at.document(document), images, expect, *again)?;
                 if matches!(answer, Answer::Done { changed: true, .. }) {
-                    self.check_order([job]).inspect_err(|_| self.restore_record(job, before))?;
+                    self.check_order([job]).inspect_err(|_| self.jobs = before)?;
                     self.choose_ports([job]);
                 }
                 Ok(answer)

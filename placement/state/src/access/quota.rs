@@ -212,7 +212,7 @@ impl Ledger {
                 .and_then(|()| self.check_allocs(&records))
                 .and_then(|()| self.check_quota(owner, &asked, &asks, None));
             if let Err(refusal) = checked {
-                records.into_iter().for_each(|(job, record)| self.restore_record(job, record));
+                self.jobs = jobs_before;
                 return Err(refusal);
             }
         }

@@ -98,14 +98,6 @@ impl Ledger {
         }
     }
 
-    /// Restores the record that a job had before a rejected change.
-    pub(crate) fn restore_record(&mut self, key: &JobKey, before: Option<Arc<JobRecord>>) {
-        match before {
-            Some(record) => self.jobs.insert(key.clone(), record),
-            None => self.jobs.remove(key),
-        };
-    }
-
     /// Stops the job, or one index until it is restarted or the job is changed. Does nothing if it has ended.
     pub(crate) fn stop(
         &mut self,

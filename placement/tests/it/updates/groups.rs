@@ -92,6 +92,35 @@ fn jobs_also_go_back_together_when_the_old_version_of_one_is_submitted_again() {
 }
 
 #[test]
+fn a_rejected_submission_rolls_back_no_other_job() {
+    let mut world = World::new(&[("n1", 4, 4)]);
+    let old_web = json!({"after": ["api"]});
+    submit_all(&mut world, &[("web", old_web.clone()), ("api", json!({}))]).unwrap();
+    for _ in 0..2 {
+        world.settle();
+        watch(&mut world);
+    }
+    world.settle();
+    let command = json!(["/hello", "2"]);
+    let new_api = json!({"after": ["web"], "task.command": command});
+    submit_all(&mut world, &[("web", json!({"task.command": command})), ("api", new_api)]).unwrap();
+    let before = world.ledger.jobs.clone();
+
+    // The old version of web and the new version of api would wait for each other.
+    let submit = Command::Submit {
+        job: job("me", "web"),
+        document: document("web", old_web),
+        images: [("hello:1".to_string(), DIGEST.to_string())].into(),
+        expect: Expect::Any,
+        again: false,
+        force: false,
+    };
+    let answer = world.ledger.apply(world.ledger.applied + 1, &Entry::new(None, 0, submit));
+    assert!(matches!(answer, Answer::Refused(_)), "{answer:?}");
+    assert_eq!(world.ledger.jobs, before);
+}
+
+#[test]
 fn why_points_a_queued_update_to_the_job_that_it_waits_for() {
     let mut world = World::new(&[("n1", 4, 4)]);
     let jobs = |argument: &str| {
