@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use ledger::{Answer, Command, Entry, Expect, Submission, UpdateState, UpdateVerb};
+use ledger::{Answer, Command, Entry, Expect, NewQuota, Submission, UpdateState, UpdateVerb};
 use model::{
     error::Refusal,
+    resources::Resources,
     task::{State, Successor},
 };
 use serde_json::{Value, json};
@@ -29,6 +30,33 @@ fn submit_all(world: &mut World, jobs: &[(&str, Value)]) -> Result<bool, Refusal
         Answer::Done { changed, .. } => Ok(changed),
         Answer::Refused(rejection) => Err(rejection.refusal()),
     }
+}
+
+/// Submits the jobs together, and runs them until their versions have passed.
+fn start_all(world: &mut World, jobs: &[(&str, Value)]) {
+    submit_all(world, jobs).unwrap();
+    for _ in jobs {
+        world.settle();
+        watch(world);
+    }
+    world.settle();
+}
+
+/// Submits one job, checks that it is rejected without changing any job, and returns the message.
+fn submit_rejected(world: &mut World, name: &str, keys: Value) -> String {
+    let before = world.ledger.jobs.clone();
+    let submit = Command::Submit {
+        job: job("me", name),
+        document: document(name, keys),
+        images: [("hello:1".to_string(), DIGEST.to_string())].into(),
+        expect: Expect::Any,
+        again: false,
+        force: false,
+    };
+    let answer = world.ledger.apply(world.ledger.applied + 1, &Entry::new(None, 0, submit));
+    let Answer::Refused(rejection) = answer else { panic!("the submission was accepted: {answer:?}") };
+    assert_eq!(world.ledger.jobs, before);
+    rejection.refusal().message
 }
 
 /// The newest version that tasks of a job have.
@@ -71,12 +99,7 @@ fn jobs_also_go_back_together_when_the_old_version_of_one_is_submitted_again() {
     let mut world = World::new(&[("n1", 4, 4)]);
     let db = |args: &str| ("db", json!({"task.command": ["/hello", args]}));
     let web = |args: &str| ("web", json!({"after": ["db"], "task.command": ["/hello", args]}));
-    submit_all(&mut world, &[web("1"), db("1")]).unwrap();
-    for _ in 0..2 {
-        world.settle();
-        watch(&mut world);
-    }
-    world.settle();
+    start_all(&mut world, &[web("1"), db("1")]);
     let state =
         |world: &World, name: &str| world.ledger.jobs[&job("me", name)].update.as_ref().unwrap().state;
     submit_all(&mut world, &[web("2"), db("2")]).unwrap();
@@ -92,32 +115,36 @@ fn jobs_also_go_back_together_when_the_old_version_of_one_is_submitted_again() {
 }
 
 #[test]
-fn a_rejected_submission_rolls_back_no_other_job() {
+fn a_submission_that_is_rejected_for_a_cycle_rolls_back_no_other_job() {
     let mut world = World::new(&[("n1", 4, 4)]);
     let old_web = json!({"after": ["api"]});
-    submit_all(&mut world, &[("web", old_web.clone()), ("api", json!({}))]).unwrap();
-    for _ in 0..2 {
-        world.settle();
-        watch(&mut world);
-    }
-    world.settle();
+    start_all(&mut world, &[("web", old_web.clone()), ("api", json!({}))]);
     let command = json!(["/hello", "2"]);
     let new_api = json!({"after": ["web"], "task.command": command});
     submit_all(&mut world, &[("web", json!({"task.command": command})), ("api", new_api)]).unwrap();
-    let before = world.ledger.jobs.clone();
 
     // The old version of web and the new version of api would wait for each other.
-    let submit = Command::Submit {
-        job: job("me", "web"),
-        document: document("web", old_web),
-        images: [("hello:1".to_string(), DIGEST.to_string())].into(),
-        expect: Expect::Any,
-        again: false,
-        force: false,
+    let message = submit_rejected(&mut world, "web", old_web);
+    assert!(message.contains("for itself"), "{message}");
+}
+
+#[test]
+fn a_submission_that_is_rejected_for_its_quota_rolls_back_no_other_job() {
+    let mut world = World::new(&[("n1", 4, 4)]);
+    let jobs = |args: &str| {
+        let db = json!({"task.command": ["/hello", args]});
+        let web = json!({"after": ["db"], "task.command": ["/hello", args]});
+        [("web", web), ("db", db)]
     };
-    let answer = world.ledger.apply(world.ledger.applied + 1, &Entry::new(None, 0, submit));
-    assert!(matches!(answer, Answer::Refused(_)), "{answer:?}");
-    assert_eq!(world.ledger.jobs, before);
+    start_all(&mut world, &jobs("1"));
+    submit_all(&mut world, &jobs("2")).unwrap();
+    let (band, limits) = world.ledger.demand("me").pop_first().unwrap();
+    let quota = NewQuota { limits, until_ms: None, force: true, capacity: Resources::default() };
+    world.entry(Command::SetQuota { owner: "me".into(), band, quota });
+
+    // This is the old version of db, but with one task more than the quota allows.
+    let message = submit_rejected(&mut world, "db", json!({"count": 2, "task.command": ["/hello", "1"]}));
+    assert!(message.contains("quota"), "{message}");
 }
 
 #[test]
