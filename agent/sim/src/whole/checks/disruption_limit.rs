@@ -1,7 +1,7 @@
 //! The placer never stops a ready task of a service while its earlier commands have already used up the job's
 //! disruption limit (PROTOCOL disruption-budget).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     ids::{Activation, Generation, TaskKey},
@@ -35,6 +35,8 @@ pub(crate) struct Disruption {
     pub(crate) deadline_ms: u64,
     pub(crate) by: Option<Activation>,
     pub(crate) at_ms: u64,
+    /// The job's copies that are ready now, according to their own agents.
+    pub(crate) ready: BTreeSet<(TaskKey, Generation)>,
 }
 
 impl DisruptionLimit {
@@ -61,11 +63,15 @@ impl DisruptionLimit {
         &mut self,
         key: TaskKey,
         generation: Generation,
-        Disruption { limit, deadline_ms, by, at_ms }: Disruption,
+        Disruption { limit, deadline_ms, by, at_ms, ready }: Disruption,
         counts: impl Fn(TaskKey) -> bool,
     ) -> CheckResult {
         let others = self.down.iter().filter(|(other, ended)| {
+            // Only the placer that sent a stop repeats it. The stop is lost if that placer is replaced before it
+            // arrives, or if the agent dies too before it signals the task. The task then keeps serving.
+            let is_lost = ended.by != by && ready.contains(&(**other, ended.generation));
             other.uid == key.uid
+                && !is_lost
                 && other.index != key.index
                 && (ended.by == by || at_ms > ended.at_ms + OVERLAP_MS)
                 && at_ms <= ended.at_ms + deadline_ms / 2

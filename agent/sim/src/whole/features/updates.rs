@@ -97,11 +97,18 @@ impl World {
             .filter(|key| intent.verdict(*key) == Verdict::Wanted && has_place(*key))
             .filter(|key| !serves_until_replaced(*key))
             .collect();
+        let ready = counted
+            .iter()
+            .flat_map(|key| self.agents.values().filter_map(|agent| agent.core.report(*key)))
+            .filter(|copy| copy.ready && copy.state == State::Running)
+            .map(|copy| (copy.key, copy.generation))
+            .collect();
         let disruption = Disruption {
             limit: job.disruption_limit(),
             deadline_ms: job.update.deadline_ms,
             by: placer.lease.activation(),
             at_ms: now_ms(),
+            ready,
         };
         self.checks.ends_ready(key, generation, disruption, |key| counted.contains(&key));
     }
