@@ -32,7 +32,10 @@ use model::{
     ids::{Activation, Generation, JobKey, NodeId, TaskKey, Uid},
     task::Report,
 };
-use placement::{intent::Intent, view::View};
+use placement::{
+    intent::{Intent, Verdict},
+    view::View,
+};
 use wire::PlacerCommand;
 
 use super::machine::Machine;
@@ -207,6 +210,11 @@ impl Checks {
         if let PlacerCommand::Offer(offer) = order {
             let verdict = self.generations.offered(offer, ledger);
             self.record("generations", verdict);
+        }
+        if let PlacerCommand::Stop { key, generation, if_down: false, .. } = order
+            && matches!(self.intent.verdict(*key), Verdict::Unwanted(_))
+        {
+            self.first_task.stops_unwanted(*key, *generation);
         }
     }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use agent_core::event::RunId;
 use model::{
     change::Change,
-    ids::{JobKey, NodeId, Uid, Version},
+    ids::{Generation, JobKey, NodeId, TaskKey, Uid, Version},
     job::update::Stage,
     task::Report,
 };
@@ -20,6 +20,8 @@ pub(in super::super) struct FirstTask {
     /// The versions for which a node has reported that a task passed its watch period.
     watched: BTreeSet<(Uid, Version)>,
     promoted: BTreeSet<JobKey>,
+    /// The copies that were told to stop because their task was no longer wanted.
+    unwanted: BTreeSet<(TaskKey, Generation)>,
     on: BTreeMap<NodeId, Vec<(RunId, Version)>>,
 }
 
@@ -33,6 +35,12 @@ impl FirstTask {
     /// applies to.
     pub(in super::super) fn promoted(&mut self, job: &JobKey) {
         self.promoted.insert(job.clone());
+    }
+
+    /// Records that the placer stops a copy whose task is no longer wanted. The stop is final (PROTOCOL
+    /// final-stop), so the copy does not count again if the job is scaled up before the stop arrives.
+    pub(super) fn stops_unwanted(&mut self, key: TaskKey, generation: Generation) {
+        self.unwanted.insert((key, generation));
     }
 
     /// Checks the jobs that run on a machine. `given_up` returns whether a run is on a node that was
@@ -65,6 +73,7 @@ impl FirstTask {
         let new = runs.filter(|(id, run, version)| {
             (run.key.uid, *version) == (job.uid(), update.to)
                 && job.verdict(run.key.index) == Verdict::Wanted
+                && !self.unwanted.contains(&(run.key, run.generation))
                 && job.update_change(run.key.index) == Some(Change::Restart)
                 && !given_up(*id, *run)
         });
