@@ -374,6 +374,21 @@ fn as_many_tasks_may_fail_as_the_job_says() {
     assert_eq!((update(&world).0, versions(&world)), (UpdateState::Back, vec![1; 4]));
 }
 
+#[test]
+fn a_version_is_rolled_back_if_all_of_its_tasks_fail_however_many_failures_are_allowed() {
+    let mut keys = json!({"count": 2, "task.command": ["/hello", "1"], "update": {"failures": 3}});
+    let mut world = running(keys.clone());
+    keys["task.command"] = json!(["/hello", "2"]);
+    submit(&mut world, keys, false).unwrap();
+    world.settle();
+    fail(&mut world, 0, 3);
+    world.settle();
+    assert_eq!((update(&world).0, versions(&world)), (UpdateState::Moving, vec![2, 2]));
+    fail(&mut world, 1, 3);
+    world.settle();
+    assert_eq!((update(&world).0, versions(&world)), (UpdateState::Back, vec![1, 1]));
+}
+
 /// The node of an index that runs in the new version.
 fn node_of_version(world: &World, version: u64) -> Option<NodeId> {
     let live = |node: &&NodeView| node.status == NodeStatus::Live;

@@ -371,8 +371,12 @@ pub(super) static UPDATE: Keys = Keys {
             "How many times a new task may fail before its index counts as failed. Default 2.",
         )
         .within(0, 100),
-        key("failures", Form::Whole, "How many indexes may fail before the update fails. Default 0.")
-            .within(0, 100_000),
+        key(
+            "failures",
+            Form::Whole,
+            "How many indexes may fail before the update fails. At least one must succeed. Default 0.",
+        )
+        .within(0, 100_000),
         key(
             "rollback",
             Form::Flag,

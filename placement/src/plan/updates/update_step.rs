@@ -274,7 +274,9 @@ fn next_step(input: &StepInput<'_>) -> Next {
         })
     };
     let failed = failed_tasks(input);
-    if failed.len() > job.update.failures as usize
+    // A version of which no task works must not pass, however many failures the job allows.
+    let allowed_failures = (job.update.failures as usize).min(seen.len() - 1);
+    if failed.len() > allowed_failures
         && let Some((index, reason)) = failed.iter().next()
     {
         return give_up(Some(*index), reason.clone());
