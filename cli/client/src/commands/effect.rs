@@ -32,6 +32,9 @@ use crate::{
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(2);
 const HINT: &str = "`covey cell doctor` checks the nodes, and `covey report events` shows what has happened";
+/// A node confirms a secret only when its tasks have reloaded it.
+const SECRET_HINT: &str = "a task may be failing to reload it, which `covey report events --kind reload_failed` shows; \
+                           `covey cell doctor` checks the nodes";
 
 /// When the effect of a command is in place.
 pub(super) enum Effect {
@@ -150,6 +153,7 @@ async fn until_applied(
     timeout: Option<DurationArg>,
     session: &Session,
 ) -> Result<Propagation, Failure> {
+    let hint = if call.secret.is_some() { SECRET_HINT } else { HINT };
     let display = Display::new();
     let mut last = Propagation::default();
     let work = async {
@@ -166,10 +170,11 @@ async fn until_applied(
             pause = (pause * 2).min(MAX_POLL_INTERVAL);
         }
     };
-    let late = display.during(limited(timeout, work), "the change is committed", HINT).await?;
+    let late = display.during(limited(timeout, work), "the change is committed", hint).await?;
     if let Some(late) = late {
         let why = obstacle(&last).unwrap_or_default();
-        return Err(unsettled(format!("the change is committed, but was not confirmed {late}: {why}")));
+        let message = format!("the change is committed, but was not confirmed {late}: {why}");
+        return Err(Failure::Unsettled { message, hint: hint.to_owned() });
     }
     if !last.down.is_empty() {
         say!("note: these nodes are down, and get the change when they return: {}", joined(&last.down, ", "));
