@@ -29,8 +29,8 @@ pub fn problems(traffic: &CellTraffic, name: &str) -> Vec<NameProblem> {
                 text: format!("{bad_gateway} of the last {sampled} requests for {route} failed with status 502 or 503"),
                 nodes: Vec::new(),
                 hint: format!(
-                    "check that a task is ready and serves plain HTTP on the route's port; a gRPC server needs \
-                     protocol = \"grpc\" in its route. `covey logs --access {name}` shows the requests"
+                    "check that a task is ready and serves plain HTTP on the route's port; a program that speaks only HTTP/2 needs \
+                     protocol = \"http2\" in its route. `covey logs --access {name}` shows the requests"
                 ),
             });
         }
