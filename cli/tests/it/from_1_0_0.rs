@@ -57,7 +57,7 @@ fn a_snapshot_and_a_volume_backup_of_1_0_0_are_restored() {
     // These two grow with `KEY_CHANGES`.
     assert_eq!(
         plan["removed_keys"],
-        json!([{"key": "public", "jobs": ["root/web"]}, {"key": "stop_after", "jobs": ["root/web"]}])
+        json!(["public", "stop_after", "task.dns"].map(|key| json!({"key": key, "jobs": ["root/web"]})))
     );
     let jobs = ["root/cache", "root/slots", "root/web"];
     assert_eq!(
@@ -84,6 +84,7 @@ fn a_snapshot_and_a_volume_backup_of_1_0_0_are_restored() {
         let mut converted = document(&old);
         converted.as_object_mut().unwrap().remove("public");
         converted.as_object_mut().unwrap().remove("stop_after");
+        converted["task"].as_object_mut().unwrap().remove("dns");
         converted.as_object_mut().unwrap().entry("band").or_insert(json!("batch"));
         assert_eq!(document(&new), converted, "{job}");
     }

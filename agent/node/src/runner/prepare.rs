@@ -165,8 +165,7 @@ pub(super) async fn spawn(
 async fn dns_server(containers: &Containers, start: &StartRun) -> Option<Ipv4Addr> {
     let container = &start.spec.container;
     // The responder cannot tell an owner's tasks on the host network apart, so they query their servers directly.
-    let uses_other_servers =
-        container.host_dns || (start.address.is_none() && !container.dns_servers.is_empty());
+    let uses_other_servers = start.address.is_none() && !container.dns_servers.is_empty();
     if uses_other_servers || container.network == Network::None || !containers.dns.is_on().await {
         return None;
     }

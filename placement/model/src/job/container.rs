@@ -36,8 +36,6 @@ pub struct Container {
     pub networks: BTreeSet<String>,
     /// Whether the task is cut off from everything outside the cell.
     pub internal: bool,
-    /// Whether to use the node's DNS servers, which do not resolve job names.
-    pub host_dns: bool,
     /// The addresses of DNS servers that replace the node's.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dns_servers: Vec<String>,

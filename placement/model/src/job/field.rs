@@ -213,7 +213,7 @@ struct Mistake {
 
 const START_HINT: &str =
     "to give a slow program more time, add start = \"5m\" to its `health` or `ready` check";
-const MISTAKES: [Mistake; 5] = [
+const MISTAKES: [Mistake; 6] = [
     Mistake {
         key: "task",
         beside: "index",
@@ -223,6 +223,11 @@ const MISTAKES: [Mistake; 5] = [
         key: "public",
         beside: "publish",
         hint: "to accept connections from outside the cell, use publish = [\"8080:80\"]",
+    },
+    Mistake {
+        key: "dns",
+        beside: "dns_servers",
+        hint: "remove it; to use DNS servers other than the node's, list them in `dns_servers`",
     },
     Mistake { key: "start", beside: "health", hint: START_HINT },
     Mistake { key: "startup", beside: "health", hint: START_HINT },

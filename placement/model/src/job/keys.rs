@@ -215,11 +215,6 @@ pub static TASK: Keys = Keys {
             "`private`: the task has its own address. `host`: it uses its node's network, which needs the right `kernel.host_network`. `none`: loopback only. Default `private`.",
         ),
         key(
-            "dns",
-            Form::Choice(&["cell", "host"]),
-            "`host`: use the node's resolver, which does not know job names. Default `cell`.",
-        ),
-        key(
             "dns_servers",
             TEXTS,
             "Addresses of DNS servers that replace the node's. Job names still resolve, except on the host network.",

@@ -141,6 +141,7 @@ mod tests {
     const TABLE: &[KeyChange] = &[
         KeyChange { since_major: 2, key: "public", kind: KeyChangeKind::Removed },
         KeyChange { since_major: 2, key: "stop_after", kind: KeyChangeKind::Removed },
+        KeyChange { since_major: 2, key: "task.dns", kind: KeyChangeKind::Removed },
         KeyChange { since_major: 2, key: "task.pids", kind: KeyChangeKind::Removed },
         KeyChange { since_major: 2, key: "task.volumes[].no_such_key", kind: KeyChangeKind::Removed },
         KeyChange {
@@ -178,7 +179,8 @@ mod tests {
         let (snapshot, plan) = restore_into_a_new_cell();
         assert_eq!(
             removed_keys(&plan),
-            ["public", "stop_after", "task.pids"].map(|key| json!({"key": key, "jobs": ["root/web"]}))
+            ["public", "stop_after", "task.dns", "task.pids"]
+                .map(|key| json!({"key": key, "jobs": ["root/web"]}))
         );
         assert_eq!(
             new_defaults(&plan),

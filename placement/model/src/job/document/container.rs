@@ -53,7 +53,6 @@ pub(super) fn read(table: &Table<'_>, container: &mut Container) -> Result<(), D
     table.read("user", &mut container.user, user)?;
     table.read("workdir", &mut container.workdir, absolute)?;
     table.read("network", &mut container.network, |f| f.one_of(&networks))?;
-    table.read("dns", &mut container.host_dns, |f| f.one_of(&[("cell", false), ("host", true)]))?;
     table.read("dns_servers", &mut container.dns_servers, dns_servers)?;
     table.read("dns_search", &mut container.dns_search, dns_search)?;
     table.read("dns_options", &mut container.dns_options, dns_options)?;

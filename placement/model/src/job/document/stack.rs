@@ -136,7 +136,7 @@ fn read_sidecar(table: &Table<'_>, container: &mut Container) -> Result<(), Docu
         }
     }
     if container.share.contains(&SharedNamespace::Network) {
-        let keys = ["network", "ports", "sysctls", "dns", "dns_servers", "dns_search", "dns_options"];
+        let keys = ["network", "ports", "sysctls", "dns_servers", "dns_search", "dns_options"];
         if let Some(f) = keys.into_iter().find_map(|key| table.get(key)) {
             return Err(f.key_error(
                 "cannot be set by a task that shares another task's network",

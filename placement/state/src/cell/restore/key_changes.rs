@@ -12,6 +12,7 @@ use serde_json::Value;
 pub const KEY_CHANGES: &[KeyChange] = &[
     KeyChange { since_major: 2, key: "public", kind: KeyChangeKind::Removed },
     KeyChange { since_major: 2, key: "stop_after", kind: KeyChangeKind::Removed },
+    KeyChange { since_major: 2, key: "task.dns", kind: KeyChangeKind::Removed },
     KeyChange { since_major: 2, key: "task.startup", kind: KeyChangeKind::Removed },
     KeyChange {
         since_major: 2,
