@@ -59,8 +59,8 @@ pub struct GateSource {
     pub owner: String,
     pub is_tenant: bool,
     pub gate: Gate,
-    /// The port inside the container.
-    pub port: Option<u16>,
+    /// Where the metric is served, or why the task does not serve it.
+    pub target: Result<ScrapeTarget, String>,
     /// The run has just started, so its counters are counted from zero.
     pub from_start: bool,
 }
@@ -138,6 +138,15 @@ pub struct SignalSource {
     /// `OWNER/JOB/INDEX`.
     pub name: String,
     pub signal: Signal,
-    /// The port inside the container, or `None` if the signal is the pressure of the task's cgroup.
-    pub port: Option<u16>,
+    /// Where the metric is served, or `None` if the signal is the pressure of the task's cgroup.
+    pub target: Option<ScrapeTarget>,
+}
+
+/// Where a running task serves its metrics.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ScrapeTarget {
+    /// The port inside the container.
+    pub port: u16,
+    /// The URL path.
+    pub path: String,
 }

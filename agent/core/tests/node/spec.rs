@@ -7,6 +7,7 @@ use model::{
     job::{
         Band, Health, Kind, Probe,
         container::{Container, Network, Process, ProcessKind},
+        monitoring::Endpoint,
         stack::Condition,
         update::Gate,
     },
@@ -82,12 +83,11 @@ pub(crate) fn offered(words: &[&str]) -> TaskSpec {
             Some(("retries", n)) => spec.retries = n.parse().unwrap(),
             Some(("settle", ms)) => spec.settle_ms = ms.parse().unwrap(),
             Some(("gate", ms)) => {
-                let http = "/metrics".into();
-                let port = "http".into();
+                let endpoint = Some(Endpoint { http: "/metrics".into(), port: "http".into() });
                 let metric = "errors".into();
                 let above = 5_000;
                 let for_ms = ms.parse().unwrap();
-                spec.gate = Some(Gate { http, port, metric, of: None, above, percent: false, for_ms });
+                spec.gate = Some(Gate { endpoint, metric, of: None, above, percent: false, for_ms });
             }
             Some(("watch", ms)) => spec.watch_ms = ms.parse().unwrap(),
             Some(("init", name)) => {

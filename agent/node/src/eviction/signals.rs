@@ -3,13 +3,18 @@
 //! When a metric has been too high for the duration set in its job, batch and free tasks get less CPU (see
 //! `CpuThrottle`). For memory pressure, one of them is evicted instead.
 
-use std::{collections::BTreeMap, mem::replace, net::SocketAddr, time::Duration};
+use std::{
+    collections::BTreeMap,
+    mem::replace,
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 
 use agent_core::{
     event::{Event, RunId},
     eviction::{
         cpu_throttle::CpuThrottle,
-        snapshot::{Preemptible, SignalSource},
+        snapshot::{Preemptible, ScrapeTarget, SignalSource},
         victims::{Shortage, VictimSelector},
     },
     monitoring::metrics::series,
@@ -153,14 +158,10 @@ impl Signals {
     async fn scrape_all(&self, sources: &[SignalSource]) -> BTreeMap<RunId, Figure> {
         let mut requests = JoinSet::new();
         for source in sources {
-            let signal::SignalSource::Metric { http, metric, .. } = &source.signal.source else { continue };
+            let signal::SignalSource::Metric { metric, .. } = &source.signal.source else { continue };
             let run = source.run;
             let owner = source.name.split('/').next().unwrap_or_default().to_owned();
-            let to = match source.port {
-                Some(port) => (self.address_of)(run).map(|address| SocketAddr::from((address, port))),
-                None => Err("it has no such port".to_string()),
-            };
-            let figure = read_metric(owner, to, http.clone(), metric.clone());
+            let figure = read_metric(owner, (self.address_of)(run), source.target.clone(), metric.clone());
             requests.spawn(async move { (run, figure.await) });
         }
         let deadline = Instant::now() + ROUND_TIMEOUT;
@@ -202,12 +203,18 @@ impl Signals {
     }
 }
 
-async fn read_metric(owner: String, to: Result<SocketAddr, String>, http: String, metric: String) -> Figure {
-    let to = to?;
+async fn read_metric(
+    owner: String,
+    address: Result<IpAddr, String>,
+    target: Option<ScrapeTarget>,
+    metric: String,
+) -> Figure {
+    let ScrapeTarget { port, path } = target.ok_or("it has no such port")?;
+    let to = SocketAddr::from((address?, port));
     let _place = REQUESTS.enter(&owner).await;
-    let text = scrape(to, &http, ANSWER_TIMEOUT).await?;
+    let text = scrape(to, &path, ANSWER_TIMEOUT).await?;
     let parse =
-        move || largest(&text, &metric).ok_or_else(|| format!("http://{to}{http} has no metric {metric}"));
+        move || largest(&text, &metric).ok_or_else(|| format!("http://{to}{path} has no metric {metric}"));
     PARSING.run(&owner, parse).await.map_err(|why| why.to_string())?
 }
 

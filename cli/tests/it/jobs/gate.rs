@@ -10,16 +10,27 @@ use std::{
 
 use crate::support::node::{Node, TIMEOUT, get};
 
-const JOB: &str = r#"
-name = "web"
+const ENDPOINT: &str = r#"http = "/metrics", port = "http""#;
+
+/// A job without its `command`. `gate` and `task` are additional keys for those two tables.
+fn job(gate: &str, task: &str) -> String {
+    format!(
+        r#"name = "web"
 [update]
 watch = "0s"
-gate = { http = "/metrics", port = "http", metric = 'http_requests_total{code=~"5.."}', of = "http_requests_total", above = "5%", for = "0s" }
+gate = {{ {gate} metric = 'http_requests_total{{code=~"5.."}}', of = "http_requests_total", above = "5%", for = "0s" }}
 [task]
 image = "hello:1"
 ports = ["http"]
 settle = "0s"
-command = ["/hello", "#;
+{task}
+"#
+    )
+}
+
+fn with_argument(job: &str, argument: &str) -> String {
+    format!("{job}command = ['/hello', '{argument}']\n")
+}
 
 /// Makes a single attempt to send a request to the task.
 fn request_once(task: &serde_json::Value) -> io::Result<()> {
@@ -34,8 +45,8 @@ fn request_once(task: &serde_json::Value) -> io::Result<()> {
 }
 
 /// Sends requests until the last update is over, and returns what `covey job show` says then.
-fn updated(node: &Node, args: &str) -> String {
-    fs::write(node.dir.path().join("job.toml"), format!("{JOB}{args}]\n")).unwrap();
+fn updated(node: &Node, file: &str) -> String {
+    fs::write(node.dir.path().join("job.toml"), file).unwrap();
     let run = node.covey(&["run", node.dir.path().join("job.toml").to_str().unwrap()]);
     assert!(run.status.success(), "{run:?}");
     let began = Instant::now();
@@ -52,12 +63,8 @@ fn updated(node: &Node, args: &str) -> String {
     }
 }
 
-#[testing::needs(root, tools)]
-#[test]
-fn a_version_that_answers_with_errors_is_rolled_back_and_a_good_one_is_not_asked_for_ever() {
-    let node = Node::start("cpu=4,memory=512MiB");
-    node.run_job(&format!("{JOB}\"--tick=1000\"]\n"));
-    // Wait until there is a version to roll back to.
+/// Waits until there is a version to roll back to.
+fn wait_until_passed(node: &Node) {
     let began = Instant::now();
     while !String::from_utf8_lossy(&node.covey(&["history", "web", "--json"]).stdout)
         .contains("\"passed\":true")
@@ -65,12 +72,33 @@ fn a_version_that_answers_with_errors_is_rolled_back_and_a_good_one_is_not_asked
         assert!(began.elapsed() < TIMEOUT, "its first version has not passed");
         sleep(Duration::from_millis(20));
     }
-    let text = updated(&node, "\"--broken=errors\"");
+}
+
+/// Runs a good version of `job`, then one that responds with errors, and then another good one.
+fn assert_only_the_bad_version_is_rolled_back(node: &Node, job: &str) {
+    node.run_job(&with_argument(job, "--tick=1000"));
+    wait_until_passed(node);
+    let text = updated(node, &with_argument(job, "--broken=errors"));
     let why = r#"web/0 failed: http_requests_total{code=~"5.."} is 100% of http_requests_total, above 5%"#;
     assert!(text.contains("version 2 was rolled back") && text.contains(why), "{text}");
 
-    let text = updated(&node, "\"--tick=2000\"");
+    let text = updated(node, &with_argument(job, "--tick=2000"));
     assert!(text.contains("1/1 ready, v3"), "{text}");
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn a_gate_reads_the_metrics_of_the_task_and_rolls_back_a_version_with_errors() {
+    let node = Node::start("cpu=4,memory=512MiB");
+    assert_only_the_bad_version_is_rolled_back(&node, &job("", &format!("metrics = {{ {ENDPOINT} }}")));
+}
+
+/// In this form from covey 1.0 the task has no `metrics`, so only the gate sends requests to it.
+#[testing::needs(root, tools)]
+#[test]
+fn a_gate_with_its_own_endpoint_stops_reading_when_the_update_is_over() {
+    let node = Node::start("cpu=4,memory=512MiB");
+    assert_only_the_bad_version_is_rolled_back(&node, &job(&format!("{ENDPOINT},"), ""));
     let requests = || {
         let vars = get(&node.task("web/0"), "/vars");
         let count = vars.lines().find_map(|line| line.strip_prefix("hello_requests_total "));
@@ -79,4 +107,22 @@ fn a_version_that_answers_with_errors_is_rolled_back_and_a_good_one_is_not_asked
     let before = requests();
     sleep(Duration::from_millis(4_500));
     assert_eq!(requests(), before + 1, "its metrics are still read");
+}
+
+#[testing::needs(root, tools)]
+#[test]
+fn set_explains_a_gate_that_a_rollback_left_without_metrics() {
+    let node = Node::start("cpu=4,memory=512MiB");
+    node.run_job("name = 'web'\n[task]\nimage = 'hello:1'\nports = ['http']\nsettle = '0s'\n");
+    wait_until_passed(&node);
+    let with_metrics = job("", &format!("metrics = {{ {ENDPOINT} }}"));
+    let text = updated(&node, &with_argument(&with_metrics, "--broken=errors"));
+    assert!(text.contains("version 2 was rolled back"), "{text}");
+
+    let refused = node.covey(&["set", "web", "count=2"]);
+    let said = String::from_utf8_lossy(&refused.stderr);
+    assert!(!refused.status.success() && said.contains("a rollback keeps"), "{said}");
+    let repaired =
+        node.covey(&["set", "web", "count=2", "task.metrics.http=/metrics", "task.metrics.port=http"]);
+    assert!(repaired.status.success(), "{repaired:?}");
 }

@@ -132,7 +132,8 @@ fn a_production_task_above_its_request_is_killed_and_a_larger_one_within_its_lim
 #[test]
 fn a_signal_of_production_throttles_free_then_batch() {
     let node = Node::start("cpu=4,memory=512MiB");
-    let signal = "signal = { http = \"/vars\", port = \"http\", metric = \"hello_kept_bytes\", above = 1000000, for = \"1s\" }\n";
+    let signal = "metrics = { http = \"/vars\", port = \"http\" }\n\
+                  signal = { metric = \"hello_kept_bytes\", above = 1000000, for = \"1s\" }\n";
     let refused = node.run(&(job("etl", "batch", "32MiB") + signal));
     let said = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(!refused.status.success() && said.contains("which only production jobs may have"), "{said}");

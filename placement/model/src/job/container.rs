@@ -11,7 +11,12 @@ use core::{fmt, net::Ipv6Addr};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{files::Files, monitoring::Metrics, signal::Signal, stack::Condition};
+use super::{
+    files::Files,
+    monitoring::{Endpoint, Metrics},
+    signal::Signal,
+    stack::Condition,
+};
 use crate::{
     ids::JobKey,
     mirror::DEFAULT_VOLUME_BYTES,
@@ -114,6 +119,15 @@ pub struct Container {
 }
 
 impl Container {
+    /// Returns where a gate or a signal reads its metric: at its `own` endpoint, or else at that of `metrics`.
+    pub fn metrics_endpoint(&self, own: Option<&Endpoint>) -> Option<Endpoint> {
+        let of_task = || {
+            let metrics = self.metrics.as_ref()?;
+            Some(Endpoint { http: metrics.http.clone(), port: metrics.port.clone() })
+        };
+        own.cloned().or_else(of_task)
+    }
+
     /// The job of a sidecar's main task. `job` is the sidecar's own job.
     pub fn main_job(&self, job: &JobKey) -> Option<JobKey> {
         self.sidecar_of.as_ref().map(|name| JobKey { owner: job.owner.clone(), name: name.clone() })

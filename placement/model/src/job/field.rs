@@ -254,7 +254,7 @@ impl Keys {
             return mistake.hint.to_string();
         }
         let (others, where_to) = self.elsewhere;
-        let names: Vec<&str> = self.known.iter().map(|known| known.name).collect();
+        let names: Vec<&str> = self.current().map(|known| known.name).collect();
         let usual = USUAL_KEYS.iter().find(|(tried, ours)| *tried == key && self.knows(ours));
         match (others.knows(key), usual.map(|(_, ours)| *ours).or_else(|| nearest(key, &names))) {
             (true, _) => where_to.to_string(),

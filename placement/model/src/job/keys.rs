@@ -44,6 +44,9 @@ pub struct Key {
     /// Whether the key belongs to the job and not to a version. Changing it creates no new version, and a rollback keeps its value.
     /// Only keys of [`JOB`] can be job settings.
     pub is_job_setting: bool,
+    /// Whether the key is only accepted so that job files of covey 1.0 keep working. The reference and the
+    /// suggestions leave it out, and the schema marks it as deprecated.
+    pub is_superseded: bool,
 }
 
 /// What the schema checks in addition to a value's form. It must allow every value that the parser accepts.
@@ -95,7 +98,16 @@ pub enum Form {
 }
 
 const fn key(name: &'static str, form: Form, about: &'static str) -> Key {
-    Key { name, form, constraint: None, about, required: false, level: FIRST_LEVEL, is_job_setting: false }
+    Key {
+        name,
+        form,
+        constraint: None,
+        about,
+        required: false,
+        level: FIRST_LEVEL,
+        is_job_setting: false,
+        is_superseded: false,
+    }
 }
 
 const fn required(name: &'static str, form: Form, about: &'static str) -> Key {
@@ -104,6 +116,10 @@ const fn required(name: &'static str, form: Form, about: &'static str) -> Key {
 
 const fn job_setting(name: &'static str, form: Form, about: &'static str) -> Key {
     Key { is_job_setting: true, ..key(name, form, about) }
+}
+
+const fn superseded(name: &'static str, form: Form, about: &'static str) -> Key {
+    Key { is_superseded: true, ..key(name, form, about) }
 }
 
 /// The level of the keys that covey 2.0.0 knows.
@@ -125,6 +141,11 @@ impl Key {
 }
 
 impl Keys {
+    /// Returns the keys that users are told about, which leaves out the superseded ones.
+    pub fn current(&self) -> impl Iterator<Item = &Key> {
+        self.known.iter().filter(|key| !key.is_superseded)
+    }
+
     /// Returns the highest level of the keys in `table` and in the tables below it. Unknown keys are left to the parser.
     pub fn level_of(&self, table: &Value) -> u32 {
         let level = |key: &Key| table.get(key.name).map(|value| key.level.max(key.form.level_of(value)));
@@ -156,6 +177,8 @@ impl Form {
 }
 
 const TEXTS: Form = Form::List(&Form::Text);
+const OWN_HTTP: Key = superseded("http", Form::Text, "Use `http` in `task.metrics` instead.");
+const OWN_PORT: Key = superseded("port", Form::Amount, "Use `port` in `task.metrics` instead.");
 
 pub static TASK: Keys = Keys {
     known: &[
@@ -257,7 +280,7 @@ pub static TASK: Keys = Keys {
         key(
             "metrics",
             Form::Table(&METRICS),
-            "The task's metrics endpoint, for the web UI, alerts and Prometheus.",
+            "The task's metrics endpoint. The web UI, alerts, gates, autoscaling, `signal` and Prometheus all use it.",
         ),
         key("user", Form::Amount, "`USER` or `USER:GROUP`, by name or number. Default: the image's user."),
         key("workdir", Form::Text, "Working directory. Default: the image's."),
@@ -409,12 +432,12 @@ pub(super) static GATE: Keys = Keys {
     known: &[
         monitoring::ERRORS,
         monitoring::LATENCY,
-        key("http", Form::Text, "The path that serves metrics in the Prometheus text format."),
-        key("port", Form::Amount, "Name of one of the task's ports."),
+        OWN_HTTP,
+        OWN_PORT,
         key(
             "metric",
             Form::Text,
-            "A metric of the tasks, which needs `http`, `port` and `above`: `'http_requests_total{code=~\"5..\"}'`. Matching series are summed. For counters, the increase is used.",
+            "A metric from `task.metrics`: `'http_requests_total{code=~\"5..\"}'`. Requires `above`. Matching series are summed. For counters, the increase is used.",
         ),
         key("of", Form::Text, "The metric by which `metric` is divided."),
         key("above", Form::Amount, "The threshold: a number, or `\"5%\"` with `of`."),
@@ -583,9 +606,13 @@ pub(super) static SIGNAL: Keys = task_subtable(&[
         Form::Choice(&["cpu", "memory", "io"]),
         "Share of time in which the task waits for this resource, in percent.",
     ),
-    key("http", Form::Text, "The path at which the task serves metrics. An alternative to `pressure`."),
-    key("port", Form::Amount, "Name of one of the task's ports."),
-    key("metric", Form::Text, "The name of the metric."),
+    OWN_HTTP,
+    OWN_PORT,
+    key(
+        "metric",
+        Form::Text,
+        "Instead of `pressure`: the name of a metric from `task.metrics`. covey uses the highest value among its series.",
+    ),
     required("above", Form::Whole, "The threshold."),
     key("for", Form::Time, "How long the threshold must be exceeded. Default `3s`."),
 ]);

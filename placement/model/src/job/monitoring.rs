@@ -49,6 +49,15 @@ pub struct Metrics {
     pub keep: Vec<String>,
 }
 
+/// Where a task serves metrics in the Prometheus text format.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Endpoint {
+    /// The URL path, with its leading slash.
+    pub http: String,
+    /// Name of one of the task's ports.
+    pub port: String,
+}
+
 /// A rule that defines when an alert fires.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -117,10 +126,10 @@ pub enum AlertSeverity {
 }
 
 impl Rule {
-    /// Converts the condition to a gate without `http` and `port`. Returns `None` unless the rule is about a task metric.
+    /// Converts the condition to a gate. Returns `None` unless the rule is about a task metric.
     pub fn gate(&self) -> Option<Gate> {
         let Condition::Metric { metric, of, above, percent } = self.condition.clone() else { return None };
-        Some(Gate { metric, of, above, percent, for_ms: self.for_ms, ..Gate::default() })
+        Some(Gate { endpoint: None, metric, of, above, percent, for_ms: self.for_ms })
     }
 
     /// Whether the rule watches the proxy's metrics.

@@ -6,6 +6,8 @@ use derive_more::Display;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::monitoring::Endpoint;
+
 /// An overload signal. The node evaluates it every second.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Signal {
@@ -27,10 +29,9 @@ pub enum SignalSource {
     /// The largest value of `metric` in the response from the task's Prometheus endpoint.
     #[display("{metric}")]
     Metric {
-        /// Path, with the leading slash.
-        http: String,
-        /// Name of one of the task's ports.
-        port: String,
+        /// Replaces the endpoint of `task.metrics`. Only job files in the style of covey 1.0 have one.
+        #[serde(flatten)]
+        endpoint: Option<Endpoint>,
         metric: String,
     },
 }
@@ -43,14 +44,4 @@ pub enum PressureResource {
     Cpu,
     Memory,
     Io,
-}
-
-impl Signal {
-    /// The name of the port that serves the metric. None for pressure.
-    pub fn port(&self) -> Option<&str> {
-        match &self.source {
-            SignalSource::Metric { port, .. } => Some(port),
-            SignalSource::Pressure { .. } => None,
-        }
-    }
 }

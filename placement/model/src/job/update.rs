@@ -11,7 +11,11 @@ use core::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{DEFAULT_WATCH_MS, monitoring::ProxyLimits, quantity::format_duration};
+use super::{
+    DEFAULT_WATCH_MS,
+    monitoring::{Endpoint, ProxyLimits},
+    quantity::format_duration,
+};
 use crate::util::text::thousandths;
 
 /// A number of a job's tasks.
@@ -104,12 +108,11 @@ pub struct ProxyGate {
 }
 
 /// Judges a new version by a metric of its own tasks (`update.gate`).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Gate {
-    /// The path that serves metrics in the Prometheus text format.
-    pub http: String,
-    /// Name of one of the task's ports.
-    pub port: String,
+    /// Replaces the endpoint of `task.metrics`. Only job files in the style of covey 1.0 have one.
+    #[serde(flatten)]
+    pub endpoint: Option<Endpoint>,
     /// The selector, as the user wrote it. A node that runs another version of covey may fail to parse it,
     /// and then reports the error.
     pub metric: String,

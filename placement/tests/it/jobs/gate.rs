@@ -10,9 +10,10 @@ use crate::{
 };
 
 fn with(args: &str) -> Value {
-    let gate = json!({"http": "/metrics", "port": "http", "metric": "errors_total", "above": 3});
+    let gate = json!({"metric": "errors_total", "above": 3});
+    let metrics = json!({"http": "/metrics", "port": "http"});
     let update = json!({"stages": [1, "approve"], "gate": gate, "start_first": false});
-    json!({"count": 3, "task.ports": ["http"], "task.command": ["/hello", args], "update": update})
+    json!({"count": 3, "task.ports": ["http"], "task.metrics": metrics, "task.command": ["/hello", args], "update": update})
 }
 
 fn task(world: &mut World, index: u32) -> &mut Report {
@@ -96,7 +97,7 @@ fn a_task_above_the_limit_takes_the_version_back_even_during_an_approval() {
 }
 
 #[test]
-fn a_version_without_the_port_of_the_gate_is_still_the_one_to_go_back_to() {
+fn a_version_without_metrics_is_still_the_one_to_go_back_to() {
     let mut world = running(json!({"count": 3, "task.command": ["/hello", "1"]}));
     submit(&mut world, with("2"), false).unwrap();
     world.settle();

@@ -5,7 +5,7 @@
 //! A production task is never evicted, but it is killed if memory runs out while it is above its automatic request.
 
 use model::{
-    job::quantity::format_duration,
+    job::{quantity::format_duration, signal},
     node::FailureRecord,
     obstacle::format_amount,
     resources::{CPU, DISK, MEMORY},
@@ -274,7 +274,10 @@ impl NodeCore {
     fn signal_of(&self, task: &Task) -> Option<SignalSource> {
         let signal = task.record.spec.container.signal.clone().filter(|_| task.goal == Goal::Run)?;
         let (run, _) = task.running_container()?;
-        let port = signal.port().and_then(|name| task.record.port(name));
-        Some(SignalSource { run, band: task.record.spec.band, name: task.name(), signal, port })
+        let target = match &signal.source {
+            signal::SignalSource::Metric { endpoint, .. } => task.scrape_target(endpoint.as_ref()).ok(),
+            signal::SignalSource::Pressure { .. } => None,
+        };
+        Some(SignalSource { run, band: task.record.spec.band, name: task.name(), signal, target })
     }
 }

@@ -5,13 +5,13 @@
 //! have no overhead. A successor on trial is not evaluated, because it receives no requests yet.
 
 use model::{
-    job::update::Gate,
+    job::{monitoring::Endpoint, update::Gate},
     task::{GateReport, GateVerdict},
 };
 
 use crate::{
     event::RunId,
-    eviction::snapshot::{GateSource, MetricsSource},
+    eviction::snapshot::{GateSource, MetricsSource, ScrapeTarget},
     node::{NodeCore, task::Task},
     record::CopyId,
 };
@@ -56,15 +56,23 @@ impl Task {
         self.record.spec.gate.as_ref().filter(|_| self.is_running() && !self.is_on_trial())
     }
 
+    /// Returns where a gate or a signal with the endpoint `own` reads its metric, or why it cannot.
+    pub(crate) fn scrape_target(&self, own: Option<&Endpoint>) -> Result<ScrapeTarget, String> {
+        let endpoint = self.record.spec.container.metrics_endpoint(own).ok_or("it has no `metrics`")?;
+        let port =
+            self.record.port(&endpoint.port).ok_or_else(|| format!("it has no port {}", endpoint.port))?;
+        Ok(ScrapeTarget { port, path: endpoint.http })
+    }
+
     /// Returns where to read the gate's metrics, or `None` if the task has no gate or is not ready.
     pub(crate) fn gate_source(&self) -> Option<GateSource> {
         let gate = self.gate().filter(|_| self.ready())?.clone();
         let (run, _) = self.running_container()?;
-        let port = self.record.port(&gate.port);
+        let target = self.scrape_target(gate.endpoint.as_ref());
         let from_start = self.run.as_ref()?.gate.from_start;
         let owner = self.record.spec.job.owner.clone();
         let is_tenant = self.record.spec.ceilings.is_some();
-        Some(GateSource { run, owner, is_tenant, gate, port, from_start })
+        Some(GateSource { run, owner, is_tenant, gate, target, from_start })
     }
 
     /// Returns where to scrape the task's `metrics`. They are read even while the task is not ready, because

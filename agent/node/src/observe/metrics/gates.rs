@@ -9,7 +9,7 @@ use std::{
 
 use agent_core::{
     event::{Event, RunId},
-    eviction::snapshot::GateSource,
+    eviction::snapshot::{GateSource, ScrapeTarget},
     monitoring::metrics::gate::Meter,
 };
 use agent_member::handles::node_handle::NodeHandle;
@@ -78,13 +78,12 @@ impl Reader {
         meter: Option<Meter>,
         address: Result<IpAddr, String>,
     ) -> Option<Meter> {
-        let GateSource { run, owner, is_tenant, gate, port, from_start } = source;
+        let GateSource { run, owner, is_tenant, gate, target, from_start } = source;
         let _place = self.requests.enter(&owner).await;
-        let answer = match (port, address) {
-            (None, _) => Err(format!("it has no port {}", gate.port)),
-            (_, Err(why)) => Err(why),
-            (Some(port), Ok(address)) => {
-                scrape(SocketAddr::from((address, port)), &gate.http, ANSWER_TIMEOUT).await
+        let answer = match (target, address) {
+            (Err(why), _) | (_, Err(why)) => Err(why),
+            (Ok(ScrapeTarget { port, path }), Ok(address)) => {
+                scrape(SocketAddr::from((address, port)), &path, ANSWER_TIMEOUT).await
             }
         };
         let at_ms = clock::now().mono_ms;

@@ -7,7 +7,7 @@ use api::{
     documents::{change::Submitted, diff::Diff, job::JobDetails},
 };
 use model::{error::ErrorCode, job::Job};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{
     change::Outcomes,
@@ -23,7 +23,7 @@ use crate::{
     },
     document,
     failure::Failure,
-    jobfile::{self, DocumentOverride, JobFile},
+    jobfile::{self, DocumentOverride, JobFile, JobFileError},
     output,
     session::Session,
 };
@@ -146,7 +146,8 @@ async fn edit(
     let there: JobDetails = session.read(calls::ShowJob { job: target.job.clone() }).await?;
     there.check_settable(&name, output::current_user(), again)?;
     let old = Job::from_document(&there.document).ok();
-    let JobFile { document, job } = jobfile::from_document(there.document, &name, values)?;
+    let edited = jobfile::from_document(there.document.clone(), &name, values);
+    let JobFile { document, job } = edited.map_err(|error| explain_invalid(error, &there.document))?;
     if job.name != target.job.name {
         let hint = "run a file with the new name, and stop this job";
         return Err(Failure::new(ErrorCode::Invalid, "the name of a job cannot change", Some(hint)));
@@ -165,4 +166,17 @@ async fn edit(
         force: false,
     };
     Ok(Edit { target: target.clone(), job, call })
+}
+
+/// Adds the cause to an error that the job's `stored` document already had before the edit.
+fn explain_invalid(error: JobFileError, stored: &Value) -> Failure {
+    match (&error, Job::from_submission(stored)) {
+        (JobFileError::Argument { message, .. }, Err(earlier)) if *message == earlier.message => {
+            let hint = "a rollback keeps settings such as `update` and `alert`, even if they need a key that the \
+                        earlier version lacks. Set that key in the same command, or use `covey run` with a \
+                        corrected job file";
+            Failure::new(ErrorCode::Invalid, earlier.message, Some(hint))
+        }
+        _ => error.into(),
+    }
 }

@@ -9,10 +9,8 @@ use core::net::IpAddr;
 
 use super::{
     DAY_MS, MAX_MEMORY, bytes, duration,
-    task::{
-        MAX_DISK, command, env,
-        health::{path, port},
-    },
+    monitoring::own_endpoint,
+    task::{MAX_DISK, command, env},
     unique,
 };
 use crate::job::{
@@ -81,8 +79,9 @@ const MAX_ABOVE: u64 = 1 << 53;
 
 fn signal(f: &Field<'_>) -> Result<Signal, DocumentError> {
     let table = f.table(&SIGNAL)?;
-    let of = match (table.get("pressure"), table.get("http")) {
+    let of = match (table.get("pressure"), table.get("metric")) {
         (Some(f), None) => {
+            table.refuse(&["http", "port"], "has no effect with `pressure`", "leave it out")?;
             let resources = [
                 ("cpu", PressureResource::Cpu),
                 ("memory", PressureResource::Memory),
@@ -90,14 +89,10 @@ fn signal(f: &Field<'_>) -> Result<Signal, DocumentError> {
             ];
             SignalSource::Pressure { pressure: f.one_of(&resources)? }
         }
-        (None, Some(f)) => SignalSource::Metric {
-            http: path(&f)?,
-            port: port(&table)?,
-            metric: metric(&table.required("metric", "name the metric to read: metric = \"p99_ms\"")?)?,
-        },
+        (None, Some(f)) => SignalSource::Metric { endpoint: own_endpoint(&table)?, metric: metric(&f)? },
         _ => {
-            let hint = "pressure = \"cpu\", or http = \"/metrics\" with port and metric";
-            return Err(f.hinted("must have one of `pressure` and `http`", hint));
+            let hint = "for instance pressure = \"cpu\", or metric = \"queue_length\"";
+            return Err(f.hinted("must have either `pressure` or `metric`, but not both", hint));
         }
     };
     let most = if matches!(of, SignalSource::Pressure { .. }) { 99 } else { MAX_ABOVE };
@@ -111,7 +106,10 @@ fn metric(f: &Field<'_>) -> Result<String, DocumentError> {
     let fits = |b: u8| b.is_ascii_alphanumeric() || b == b'_' || b == b':';
     match (1..=200).contains(&text.len()) && text.bytes().all(fits) {
         true => Ok(text.to_string()),
-        false => Err(f.error(format_args!("must be the name of a metric, not `{text}`"), None)),
+        false => Err(f.hinted(
+            format_args!("must be the name of a metric, not `{text}`"),
+            "a signal cannot select series by their labels",
+        )),
     }
 }
 

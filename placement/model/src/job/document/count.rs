@@ -172,11 +172,9 @@ pub(super) fn check(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
 /// Rejects a target that cannot be measured or reached.
 fn check_target(range: &Table<'_>, target: &Target, job: &Job) -> Result<(), DocumentError> {
     match target {
-        Target::Metric { .. } if job.task.container.metrics.is_none() => range.refuse(
-            &["metric"],
-            "needs `task.metrics`",
-            "below [task]: metrics = { http = \"/metrics\", port = \"http\" }",
-        ),
+        Target::Metric { .. } if job.task.container.metrics.is_none() => {
+            range.refuse(&["metric"], "needs `task.metrics`", super::monitoring::METRICS_HINT)
+        }
         Target::Requests { .. } if job.domain.is_empty() => range.refuse(
             &["requests"],
             "counts the requests for the job's domain, but the job has none",

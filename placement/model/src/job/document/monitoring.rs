@@ -20,10 +20,14 @@ use crate::job::{
     field::{DocumentError, Field, Table},
     keys::{ALERT_FILE, METRICS, RECEIVER, RULE},
     monitoring::{
-        AlertFile, AlertSeverity, Condition, MAX_JOB_RULES, Metrics, NewReceiver, PROBLEM_KINDS,
+        AlertFile, AlertSeverity, Condition, Endpoint, MAX_JOB_RULES, Metrics, NewReceiver, PROBLEM_KINDS,
         ReceiverKind, Rule,
     },
 };
+
+/// The hint for a key that reads a metric from a task without `metrics`.
+pub(super) const METRICS_HINT: &str =
+    "add this below [task]: metrics = { http = \"/metrics\", port = \"http\" }";
 
 const MAX_KEEP: usize = 16;
 const MAX_FILE_ITEMS: usize = 100;
@@ -43,6 +47,19 @@ pub(super) fn metrics(table: &Table<'_>, task: &mut Template) -> Result<(), Docu
         task.container.metrics = Some(metrics.into());
     }
     check_port(table, task, "metrics", "asks", task.container.metrics.as_ref().map(|it| &*it.port))
+}
+
+/// Reads the superseded keys `http` and `port` of a gate or a signal.
+pub(super) fn own_endpoint(table: &Table<'_>) -> Result<Option<Endpoint>, DocumentError> {
+    if let (Some(f), Some(_)) = (table.get("http"), table.get("port")) {
+        return Ok(Some(Endpoint { http: path(&f)?, port: port(table)? }));
+    }
+    table.refuse(
+        &["http", "port"],
+        "belongs in `task.metrics`",
+        "remove it here, because covey reads the metric from `task.metrics`",
+    )?;
+    Ok(None)
 }
 
 /// The rules in the key `alert` of the job `job`.
@@ -67,9 +84,11 @@ pub fn has_metrics(document: &Value) -> bool {
 pub(super) fn check(table: &Table<'_>, job: &Job, document: &Value) -> Result<(), DocumentError> {
     match (job.alerts.iter().find(|rule| rule.is_about_metric()), table.get("alert")) {
         (Some(rule), Some(f)) if !has_metrics(document) => {
-            let hint = "below [task]: metrics = { http = \"/metrics\", port = \"http\" }";
             let name = &rule.name;
-            Err(f.hinted(format_args!("has the rule `{name}` about a metric, but no task has any"), hint))
+            Err(f.hinted(
+                format_args!("has the rule `{name}` about a metric, but no task has any"),
+                METRICS_HINT,
+            ))
         }
         _ => Ok(()),
     }

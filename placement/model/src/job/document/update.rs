@@ -8,14 +8,14 @@ use alloc::{
 
 use super::{
     DAY_MS, MAX_COUNT, duration,
+    monitoring::{METRICS_HINT, own_endpoint},
     task::consistency::suggest_port,
-    task::health::{path, port},
 };
 use crate::job::{
     Job,
     field::{DocumentError, Field, Table},
     keys::{GATE, STAGE, UPDATE},
-    monitoring::{LATENCY_LIMITS_MS, ProxyLimits},
+    monitoring::{Endpoint, LATENCY_LIMITS_MS, ProxyLimits},
     name, quantity,
     selector::Selector,
     update::{Gate, ProxyGate, Share, Stage, UpdatePolicy},
@@ -133,8 +133,7 @@ fn gate(table: &Table<'_>, for_ms: u64) -> Result<Gate, DocumentError> {
     let of = table.get("of").map(|f| selector(&f)).transpose()?;
     let (above, percent) = read_threshold(table, of.is_some())?;
     Ok(Gate {
-        http: path(&table.required("http", "say where the task has its metrics: http = \"/metrics\"")?)?,
-        port: port(table)?,
+        endpoint: own_endpoint(table)?,
         metric: selector(
             &table.required("metric", "name the metric to watch: metric = 'errors_total{code=~\"5..\"}'")?,
         )?,
@@ -191,18 +190,21 @@ pub(super) fn check_domain(table: &Table<'_>, job: &Job) -> Result<(), DocumentE
     Ok(())
 }
 
-/// Checks that the job's tasks have the port that its gate names. This runs only at submission: the current
-/// `update` table is also combined with earlier versions, which must still parse even if they lack the port.
+/// Checks that each of the job's tasks serves the metrics that its gate reads. This runs only at submission: the
+/// current `update` table is also combined with earlier versions, which must still parse even if they have no metrics.
 pub(super) fn check_gate(table: &Table<'_>, job: &Job) -> Result<(), DocumentError> {
-    let Some(Gate { port, .. }) = &job.update.gate else { return Ok(()) };
-    match (job.templates().find(|task| !task.ports.contains(port)), table.get("update")) {
-        (Some(task), Some(f)) => {
+    let (Some(gate), Some(f)) = (&job.update.gate, table.get("update")) else { return Ok(()) };
+    for task in job.templates() {
+        let Some(Endpoint { port, .. }) = task.container.metrics_endpoint(gate.endpoint.as_ref()) else {
+            return Err(f.hinted("has a gate with a `metric`, but `[task]` has no `metrics`", METRICS_HINT));
+        };
+        if !task.ports.contains(&port) {
             let message =
                 format_args!("has a gate for the port `{port}`, which is not among the task's `ports`");
-            Err(f.error(message, suggest_port(port, task)))
+            return Err(f.error(message, suggest_port(&port, task)));
         }
-        _ => Ok(()),
     }
+    Ok(())
 }
 
 fn read_stages(f: &Field<'_>, policy: &mut UpdatePolicy) -> Result<(), DocumentError> {

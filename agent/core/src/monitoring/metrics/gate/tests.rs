@@ -3,10 +3,8 @@ use super::*;
 use proptest::prelude::*;
 
 fn gate(metric: &str, of: Option<&str>, for_ms: u64) -> Gate {
-    let http = "/metrics".into();
-    let port = "http".into();
     let percent = of.is_some();
-    Gate { http, port, metric: metric.into(), of: of.map(Into::into), above: 5_000, percent, for_ms }
+    Gate { endpoint: None, metric: metric.into(), of: of.map(Into::into), above: 5_000, percent, for_ms }
 }
 
 fn share(for_ms: u64, from_start: bool) -> Meter {

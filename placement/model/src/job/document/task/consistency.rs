@@ -10,9 +10,10 @@ use crate::{
     job::{
         Health, Probe, Template,
         container::Network,
+        document::monitoring::METRICS_HINT,
         expand,
         field::{DocumentError, Table},
-        signal::Signal,
+        signal::{Signal, SignalSource},
         timing::RUN_VARIABLES,
     },
     util::text::nearest,
@@ -39,7 +40,7 @@ pub(in crate::job::document) fn check(table: &Table<'_>, task: &Template) -> Res
     for (key, check) in checks {
         check_port(table, task, key, "checks", check.as_ref().and_then(Health::port))?;
     }
-    check_port(table, task, "signal", "asks", task.container.signal.as_ref().and_then(Signal::port))?;
+    check_signal(table, task)?;
     let network = task.container.network;
     if let Some(f) = table.get("ports").or_else(|| table.get("network")) {
         if network == Network::None && !task.ports.is_empty() {
@@ -95,6 +96,17 @@ pub(in crate::job::document) fn check(table: &Table<'_>, task: &Template) -> Res
         }
     }
     Ok(())
+}
+
+/// Checks that the task serves the metric that its `signal` reads.
+fn check_signal(table: &Table<'_>, task: &Template) -> Result<(), DocumentError> {
+    let Some(Signal { source: SignalSource::Metric { endpoint, .. }, .. }) = &task.container.signal else {
+        return Ok(());
+    };
+    match task.container.metrics_endpoint(endpoint.as_ref()) {
+        Some(endpoint) => check_port(table, task, "signal", "asks", Some(&endpoint.port)),
+        None => table.refuse(&["signal"], "has a `metric`, but the task has no `metrics`", METRICS_HINT),
+    }
 }
 
 /// Checks that the task has the port that `key` refers to. `verb` describes what the key does with the port,
