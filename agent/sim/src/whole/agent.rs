@@ -308,6 +308,11 @@ impl World {
     pub(super) fn count_event(&mut self, what: &str) {
         *self.event_counts.entry(what.to_owned()).or_default() += 1;
     }
+
+    /// Counts an injected fault, such as `power cut`. `make sim` prints these counts.
+    pub(super) fn count_fault(&mut self, kind: &str) {
+        *self.fault_counts.entry(kind.to_owned()).or_default() += 1;
+    }
 }
 
 fn tasks_of(report: &AgentReport) -> &[Report] {

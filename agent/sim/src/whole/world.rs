@@ -51,6 +51,7 @@ pub(super) struct World {
     /// Whether random faults have ended.
     pub(super) faults_stopped: bool,
     pub(super) event_counts: EventCounts,
+    pub(super) fault_counts: EventCounts,
     /// Updates by id, with the states that were counted.
     pub(super) counted_updates: BTreeSet<(u64, &'static str)>,
     /// The number of requests that are still waiting for a response.
@@ -94,6 +95,7 @@ impl World {
                 awaits_losses: false,
                 faults_stopped: false,
                 event_counts: EventCounts::new(),
+                fault_counts: EventCounts::new(),
                 counted_updates: BTreeSet::new(),
                 pending_requests: 0,
                 trace,
