@@ -90,6 +90,9 @@ pub enum Error {
         /// The last observed state.
         seen: String,
     },
+    /// The host's disk has never been saved.
+    #[error("host `{0}` has no snapshot: `covey-lab snapshot {0}` takes one")]
+    NoSnapshot(String),
     /// The operation needs a host behind a router.
     #[error("host `{0}` has no router: `covey-lab add HOST --nat` adds a host that has one")]
     NoRouter(String),

@@ -7,9 +7,11 @@
 
 mod agent;
 mod bare;
+mod clock;
 mod config;
 mod cpu_priority;
 mod delay;
+mod disks;
 mod emulator;
 mod faults;
 mod formation;
@@ -92,6 +94,7 @@ impl Lab {
             loss: Default::default(),
             rate: Default::default(),
             delay: Default::default(),
+            clock: Default::default(),
             slow_disk: Default::default(),
         };
         self.files.save(&state)?;

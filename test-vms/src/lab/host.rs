@@ -73,9 +73,11 @@ impl RunningHost {
                 return Ok(machine);
             }
             // The host has its own empty `/run`, its own `/srv` and the lab's `/etc/hosts`; its disk is not visible outside.
+            // As at any boot, e2fsck repairs a disk that had errors or was not unmounted. It then exits with 1.
             let script = r#"
                 mount -t tmpfs -o mode=755,size=64m run /run
                 mount --bind "$1" /etc/hosts
+                e2fsck -y "$2" || [ $? = 1 ]
                 mount -o loop "$2" "$3"
                 if [ -n "$5" ]; then mkdir -p "$4/$5"; mount --rbind "/srv/$5" "$4/$5"; fi
                 mount --rbind "$4" /srv"#;

@@ -147,7 +147,10 @@ impl Lab {
         let boot = |name: &String| -> Result<()> {
             let host = self.host_state(seen, name)?;
             let machine = RunningHost::boot(cgroups, &self.files, name, seen.limits, host.vm)?;
-            machine.install_covey(&seen.binary)?;
+            // A host keeps the binary that it was given with `start --binary`.
+            if !machine.covey().exists() {
+                machine.install_covey(&seen.binary)?;
+            }
             network.connect(name, host, &machine.namespaces)?;
             if matches!(host.uplink, Uplink::Nat(_)) {
                 // The bridge has a rule for each router.
@@ -156,6 +159,7 @@ impl Lab {
             if seen.delay.contains_key(name) {
                 self.apply_delay(seen, name)?;
             }
+            machine.apply_clock(seen)?;
             self.apply_slow_disk(seen, &machine)?;
             if let Some(mbit) = seen.rate.get(name) {
                 network.limit_bandwidth(name, &machine.namespaces, Some(*mbit))?;

@@ -118,6 +118,9 @@ pub struct State {
     /// The delay of each flush in milliseconds, by host.
     #[serde(default)]
     pub slow_disk: BTreeMap<String, u32>,
+    /// How many seconds the wall clock of a host is ahead.
+    #[serde(default)]
+    pub clock: BTreeMap<String, i64>,
 }
 
 impl State {

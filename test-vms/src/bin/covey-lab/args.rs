@@ -108,6 +108,28 @@ pub(crate) enum Verb {
         #[arg(long, value_name = "SECONDS", default_value = "0")]
         down: u64,
     },
+    /// Save a copy of a host's disk, as a hypervisor does
+    ///
+    /// The host may be running or powered off. Each host has one snapshot, so this replaces the previous one.
+    #[command(after_help = "Example: covey-lab snapshot h3")]
+    Snapshot {
+        /// Name of the host: h1, h2 …
+        host: String,
+    },
+    /// Power a host off, and put its disk back to the snapshot
+    ///
+    /// The host stays off until `boot`. You can revert to the same snapshot again.
+    #[command(after_help = "Example: covey-lab revert h3 && covey-lab boot h3")]
+    Revert {
+        /// Name of the host: h1, h2 …
+        host: String,
+    },
+    /// Make a host's disk read-only until its next boot, as ext4 does after an error
+    #[command(after_help = "Example: covey-lab fail-disk h3")]
+    FailDisk {
+        /// Name of the host: h1, h2 …
+        host: String,
+    },
     /// Drop all packets between two sets of hosts; several cuts can be in force
     #[command(after_help = "Example: covey-lab cut h1,h2 h3,h4,h5")]
     Cut {
@@ -153,6 +175,17 @@ pub(crate) enum Verb {
         /// Also drop this percentage of the packets, until `covey-lab loss HOST 0`
         #[arg(long, value_name = "PERCENT")]
         loss: Option<f64>,
+    },
+    /// Make the wall clock of a host wrong
+    ///
+    /// Only covey's agent sees the wrong clock. Tasks and other programs keep the true time.
+    #[command(after_help = "Example: covey-lab clock h1 -3600")]
+    Clock {
+        /// Name of the host: h1, h2 …
+        host: String,
+        /// Seconds ahead of the true time, or behind it if negative; 0 corrects the clock
+        #[arg(allow_negative_numbers = true)]
+        seconds: i64,
     },
     /// Delay each disk flush of a host's agent
     ///

@@ -74,6 +74,9 @@ fn run(name: &str, verb: Verb) -> Result<ExitCode> {
             lab()?.wait_agent_answers(&host)?;
         }
         Verb::Reboot { host, down } => lab()?.reboot(&host, Duration::from_secs(down))?,
+        Verb::Snapshot { host } => lab()?.snapshot(&host)?,
+        Verb::Revert { host } => lab()?.revert(&host)?,
+        Verb::FailDisk { host } => lab()?.fail_disk(&host)?,
         Verb::Cut { from, to, one_way } => {
             lab()?.cut(&Vec::from_iter(from.split(',')), &Vec::from_iter(to.split(',')), one_way)?;
         }
@@ -86,6 +89,7 @@ fn run(name: &str, verb: Verb) -> Result<ExitCode> {
             }
             lab()?.set_delay(&host, ms)?;
         }
+        Verb::Clock { host, seconds } => lab()?.set_clock(&host, seconds)?,
         Verb::SlowDisk { host, ms } => lab()?.set_slow_disk(&host, ms)?,
         Verb::Readdress { host, addr } => lab()?.set_outer_address(&host, addr)?,
         Verb::DelayLine { setting } => run_delay_line(&setting)?,

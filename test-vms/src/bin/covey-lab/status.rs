@@ -18,6 +18,7 @@ pub(crate) fn status(lab: &Lab, json: bool) -> Result<()> {
                     "name": name, "addr": host.addr, "rack": host.rack, "power": host.power, "agent": agent,
                     "dir": lab.dir(name), "loss": state.loss.get(name), "rate": state.rate.get(name),
                     "delay": state.delay.get(name), "slow_disk": state.slow_disk.get(name),
+                    "clock": state.clock.get(name),
                     "uplink": host.uplink, "ipv6": host.ipv6(),
                 })
             })
@@ -41,6 +42,9 @@ pub(crate) fn status(lab: &Lab, json: bool) -> Result<()> {
     }
     for (host, millis) in &state.delay {
         say!("delay: the packets of {host} take {millis} ms longer in each direction");
+    }
+    for (host, seconds) in &state.clock {
+        say!("clock: the wall clock of {host} is off by {seconds} s");
     }
     for (host, millis) in &state.slow_disk {
         say!("slow disk: each flush of the agent on {host} takes {millis} ms longer");
