@@ -24,6 +24,22 @@ use derive_more::Display;
 use model::ids::NodeId;
 use serde::{Deserialize, Serialize};
 
+/// The voters, as one node knows them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct KnownVoters {
+    pub voters: BTreeSet<NodeId>,
+    /// The index of the entry in Raft's log that has set these voters.
+    pub index: u64,
+}
+
+impl KnownVoters {
+    /// Returns `told` if it corrects this knowledge (PROTOCOL former-voter). A node that has never taken part in Raft has
+    /// nothing to correct.
+    pub fn or_newer(self, told: KnownVoters) -> KnownVoters {
+        if !self.voters.is_empty() && told.index > self.index { told } else { self }
+    }
+}
+
 /// A member of the roster, as the leader knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Candidate {

@@ -2,6 +2,7 @@
 
 pub mod allowance;
 pub mod copy_sources;
+pub mod placer_sources;
 pub mod recovery;
 pub mod rotation;
 pub mod standby;

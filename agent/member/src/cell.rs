@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use agent_core::place::lease::MAX_QUORUM_AGE_MS;
+use agent_core::{cell::placer_sources::PlacerSources, place::lease::MAX_QUORUM_AGE_MS};
 use host::{clock, sync::locked};
 use ledger::{Answer, Command, Entry, Ledger, Rotation};
 use model::{
@@ -39,6 +39,8 @@ use self::{
     standby::{KeptReports, OwnReport},
 };
 
+pub use agent_core::cell::placer_sources::Acting;
+
 /// How long a duplicate node counts as running after it was last seen, in milliseconds. A duplicate in a
 /// restart loop keeps renewing this period.
 const DUPLICATE_NODE_EXPIRY_MS: u64 = 60_000;
@@ -52,13 +54,6 @@ const MAX_ROSTER_DELAY: Duration = Duration::from_secs(5);
 /// The time allowed for the placer of a recovered cell to reach a returning node, and for that node to give
 /// way (PROTOCOL unheard-nodes).
 const NEWER_GENERATION_WAIT_MS: u64 = 6_000;
-
-/// The node that acts as placer, and its activation.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Acting {
-    pub node: NodeId,
-    pub activation: Activation,
-}
 
 /// A handle to the cell for all parts of the agent. Clones share their state.
 #[derive(Clone)]
@@ -358,12 +353,20 @@ impl Cell {
     /// since.
     pub fn placer(&self) -> Option<NodeId> {
         let leader = match *self.ledger.role().borrow() {
-            Role::Leader { .. } => return Some(self.me()),
+            Role::Leader { .. } => Some(self.me()),
             Role::Follower { leader: Some(leader) } if self.peers.is_alive(leader) => Some(leader),
             _ => None,
         };
-        let acting = self.acting.borrow().map(|acting| acting.node).filter(|node| *node != self.me());
-        PlacerSources { leader, acting, voters: self.ledger.committed_voters() }.choose(self.me())
+        let ledger = self.state();
+        let sources = PlacerSources {
+            leader,
+            has_quorum: self.has_quorum(),
+            session: *self.acting.borrow(),
+            ledger: ledger.placer.map(|node| Acting { node, activation: ledger.activation }),
+            // This is read last, because a voter's ledger must not seem to be ahead of its Raft core.
+            delivered: self.ledger.delivered_activation(),
+        };
+        sources.choose(self.me())
     }
 
     /// Returns a node's name from the ledger, falling back to its ID.
@@ -388,61 +391,5 @@ impl Cell {
     /// This node's name in the roster.
     pub fn own_name(&self) -> String {
         self.name(self.me())
-    }
-}
-
-/// What a node that is not the leader knows about the placer.
-struct PlacerSources {
-    /// The leader that the node's Raft core names, if that leader is alive.
-    leader: Option<NodeId>,
-    /// The placer of the node's session.
-    acting: Option<NodeId>,
-    /// The committed voters. `None` while a membership change is not applied.
-    voters: Option<BTreeSet<NodeId>>,
-}
-
-impl PlacerSources {
-    fn choose(&self, me: NodeId) -> Option<NodeId> {
-        // A former voter hears of no further election, so its Raft core names the same leader forever.
-        let votes = self.voters.as_ref().is_some_and(|voters| voters.contains(&me));
-        if votes { self.leader.or(self.acting) } else { self.acting.or(self.leader) }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const ME: NodeId = NodeId(1);
-    const LEADER: NodeId = NodeId(2);
-    const ACTING: NodeId = NodeId(3);
-
-    fn disagreeing(voters: &[NodeId]) -> PlacerSources {
-        let voters = Some(voters.iter().copied().collect());
-        PlacerSources { leader: Some(LEADER), acting: Some(ACTING), voters }
-    }
-
-    #[test]
-    fn a_voter_follows_its_raft_leader() {
-        assert_eq!(disagreeing(&[ME, LEADER, ACTING]).choose(ME), Some(LEADER));
-    }
-
-    #[test]
-    fn a_former_voter_follows_its_session_instead_of_its_stale_raft_leader() {
-        assert_eq!(disagreeing(&[LEADER, ACTING]).choose(ME), Some(ACTING));
-    }
-
-    #[test]
-    fn a_voter_whose_removal_is_not_applied_follows_its_session() {
-        let sources = PlacerSources { leader: Some(LEADER), acting: Some(ACTING), voters: None };
-        assert_eq!(sources.choose(ME), Some(ACTING));
-    }
-
-    #[test]
-    fn a_node_falls_back_to_the_only_placer_that_it_knows() {
-        let voter = PlacerSources { leader: None, ..disagreeing(&[ME, LEADER, ACTING]) };
-        assert_eq!(voter.choose(ME), Some(ACTING));
-        let former_voter = PlacerSources { acting: None, ..disagreeing(&[LEADER, ACTING]) };
-        assert_eq!(former_voter.choose(ME), Some(LEADER));
     }
 }

@@ -16,7 +16,10 @@ use std::{
 
 use host::{clock, reserved_file::ReserveState, supervision};
 use ledger::{Answer, CellGeneration, Entry, Ledger};
-use model::{ids::NodeId, job::Job};
+use model::{
+    ids::{Activation, NodeId},
+    job::Job,
+};
 use placement::voters::{Unresponsive, VoterSet, VoterStep};
 use serde_json::Value;
 use tokio::{
@@ -230,10 +233,15 @@ impl LedgerHandle {
             && self.millis_since_quorum_ack().is_some_and(|millis| millis < 1_000)
     }
 
-    /// Returns the voters as applied on this node. During a change, this includes both the old and the new
-    /// ones.
+    /// Returns the newest voters that this node knows. During a change, this includes both the old and the new
+    /// ones. It is empty on a node that has never been a voter or a learner.
     pub fn voters(&self) -> BTreeSet<NodeId> {
-        self.view.members().voter_ids().collect()
+        self.view.voters().voters
+    }
+
+    /// Returns the newest activation that Raft has delivered to this node.
+    pub fn delivered_activation(&self) -> Activation {
+        self.view.delivered_activation()
     }
 
     /// Returns the voters if the last membership change in this node's log is complete and applied.
@@ -242,7 +250,7 @@ impl LedgerHandle {
         let is_applied = self.view.members().log_id() == newest.log_id();
         let is_broken = *self.role.borrow() == Role::Broken;
         match newest.membership().get_joint_config().as_slice() {
-            [voters] if is_applied && !is_broken => Some(voters.clone()),
+            [voters] if is_applied && !is_broken && *voters == self.voters() => Some(voters.clone()),
             _ => None,
         }
     }

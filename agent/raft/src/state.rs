@@ -13,12 +13,13 @@ use std::{
 };
 
 use ledger::{Answer, CellGeneration, Ledger};
-use model::ids::NodeId;
+use model::ids::{Activation, NodeId};
 use openraft::{
     EmptyNode, Entry, EntryPayload, ErrorSubject, ErrorVerb, LogId, OptionalSend, RaftSnapshotBuilder,
     SnapshotMeta, StorageError, StoredMembership, storage::RaftStateMachine,
 };
 use parking_lot::{Mutex, RwLock};
+use placement::voters::KnownVoters;
 use tokio::sync::watch;
 
 use crate::{
@@ -54,6 +55,10 @@ pub struct LedgerView {
     /// Held while the copy grows, and while it is replaced by one of another cell generation.
     pub(crate) copying: Mutex<()>,
     pub(crate) newer_copy: Mutex<Option<NewerCopy>>,
+    /// The newest voters that another node has named, and the cell generation that they belong to.
+    pub(crate) told_voters: Mutex<(CellGeneration, KnownVoters)>,
+    /// The disk has failed, so the copy is kept only in memory.
+    pub(crate) is_disk_given_up: AtomicBool,
 }
 
 /// The last applied entries, without a gap. Kept as JSON text: parsed, they would take ten times as much
@@ -94,6 +99,25 @@ impl LedgerView {
     /// Voters and learners, as applied.
     pub fn members(&self) -> StoredMembership<NodeId, EmptyNode> {
         self.members.read().clone()
+    }
+
+    /// The activation in the ledger that Raft has applied, which may be older than the copy.
+    pub fn delivered_activation(&self) -> Activation {
+        self.ledger.read().activation
+    }
+
+    /// The voters as Raft has applied them, or newer ones that another node has named (PROTOCOL former-voter).
+    pub fn voters(&self) -> KnownVoters {
+        let members = self.members();
+        let index = members.log_id().map_or(0, |at| at.index);
+        let own = KnownVoters { voters: members.voter_ids().collect(), index };
+        let (generation, told) = self.told_voters.lock().clone();
+        if generation == self.ledger().cell_generation() { own.or_newer(told) } else { own }
+    }
+
+    /// Records the voters that another node has named in a response for the cell generation `generation`.
+    pub fn learn_voters(&self, generation: CellGeneration, told: KnownVoters) {
+        *self.told_voters.lock() = (generation, self.voters().or_newer(told));
     }
 
     fn set_members(&self, members: StoredMembership<NodeId, EmptyNode>) {
@@ -237,7 +261,7 @@ impl<D: Disk> StateMachine<D> {
     }
 
     /// The log on the same disk.
-    pub fn log(&self) -> RaftLog<D> {
+    pub(crate) fn log(&self) -> RaftLog<D> {
         RaftLog::new(self.disk.clone(), self.stored.last.subscribe())
     }
 

@@ -152,6 +152,7 @@ fn told() -> Vec<PeerResponse> {
         mirror_obstacle: None,
         failures: Vec::new(),
         shutting_down: false,
+        disk_failed: false,
         network: Default::default(),
         findings: vec![model::node::NodeFinding {
             severity: Default::default(),
@@ -185,8 +186,14 @@ fn told() -> Vec<PeerResponse> {
         )]),
     };
     vec![
-        PeerResponse::Entries { first: 8, entries: vec![json!({"x": 1})], voters: [].into() },
-        PeerResponse::Entries { first: 8, entries: vec![], voters: [NodeId(0xA1)].into() },
+        PeerResponse::Entries {
+            first: 8,
+            entries: vec![json!({"x": 1})],
+            voters: [].into(),
+            voters_index: 0,
+        },
+        PeerResponse::Entries { first: 8, entries: vec![], voters: [NodeId(0xA1)].into(), voters_index: 0 },
+        PeerResponse::Entries { first: 8, entries: vec![], voters: [NodeId(0xA1)].into(), voters_index: 5 },
         PeerResponse::LedgerPart { text: "{}".into(), last: true },
         PeerResponse::Standing(Default::default()),
         PeerResponse::Snapshot(Box::new(own)),

@@ -261,6 +261,9 @@ pub enum PeerResponse {
         /// The voters, if the responding node is a voter and has a leader.
         #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
         voters: BTreeSet<NodeId>,
+        /// The index of the entry in Raft's log that has set these voters, or 0 if it is not known.
+        #[serde(default, skip_serializing_if = "model::is_default")]
+        voters_index: u64,
     },
     /// The next part of the serialized ledger.
     LedgerPart {

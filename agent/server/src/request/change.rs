@@ -95,8 +95,9 @@ const PLACER_START_TIMEOUT: Duration = Duration::from_secs(1);
 /// jobs exist or which principals may change them.
 async fn check_is_leader(cell: &Cell) -> Result<(), ForwardError> {
     let me = cell.me();
-    if let Role::Follower { leader } = *cell.ledger.role().borrow() {
-        return Err(ForwardError::NotPlacer(leader.filter(|node| *node != me)));
+    let placer = cell.placer().filter(|node| *node != me);
+    if placer.is_some() || matches!(*cell.ledger.role().borrow(), Role::Follower { .. }) {
+        return Err(ForwardError::NotPlacer(placer));
     }
     let mut acting = cell.acting();
     let acts = acting.wait_for(|acting| acting.is_some_and(|acting| acting.node == me));

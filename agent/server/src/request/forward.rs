@@ -179,11 +179,13 @@ pub(crate) async fn wait_for_new_placer(cell: &Cell, known: Option<NodeId>, aske
     let mut acting = cell.acting();
     let mut role = cell.ledger.role();
     let mut members = cell.peers.watch();
+    let mut applied = cell.ledger.applied_index();
     loop {
         // Marked before the check, so that no change between the check and the wait is missed.
         acting.mark_unchanged();
         role.mark_unchanged();
         members.mark_unchanged();
+        applied.mark_unchanged();
         let now = cell.placer();
         if now.is_some() && now != known && now != asked {
             return;
@@ -193,6 +195,7 @@ pub(crate) async fn wait_for_new_placer(cell: &Cell, known: Option<NodeId>, aske
             Ok(()) = acting.changed() => {}
             Ok(()) = role.changed() => {}
             Ok(()) = members.changed() => {}
+            Ok(()) = applied.changed() => {}
             else => std::future::pending().await,
         }
     }

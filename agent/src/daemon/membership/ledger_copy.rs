@@ -28,6 +28,7 @@ use model::{
     error::{ErrorCode, Refusal},
     ids::NodeId,
 };
+use placement::voters::KnownVoters;
 use raft::{CopyError, LedgerCopy, LedgerUpdate, MAX_UPDATE_ENTRIES, Role, known_level};
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -198,7 +199,9 @@ async fn pull(
     };
     let mut answers = cell.peers.begin(from, &question).await?.after_whole_request();
     let taken = match answers.next_joined(wait + MAX_WAIT / 2).await? {
-        PeerResponse::Entries { first, entries, voters } => {
+        PeerResponse::Entries { first, entries, voters, voters_index } => {
+            let told = KnownVoters { voters: voters.clone(), index: voters_index };
+            cell.ledger.view().learn_voters(generation, told);
             sources.send_modify(|sources| sources.pulled(from, voters, !entries.is_empty()));
             if entries.is_empty() {
                 return Ok(());
@@ -265,8 +268,9 @@ pub(crate) async fn answer_part(
     } else if ledger.applied > after {
         send_ledger(&mut stream, &ledger.part_for(from)).await
     } else {
+        let KnownVoters { voters, index } = present_voters(cell);
         stream
-            .write(&PeerResponse::Entries { first: 0, entries: Vec::new(), voters: present_voters(cell) })
+            .write(&PeerResponse::Entries { first: 0, entries: Vec::new(), voters, voters_index: index })
             .await
     };
     if sent.is_ok() {
@@ -289,8 +293,10 @@ pub async fn answer(
 
         LedgerUpdate::Entries(texts) => match readable_entries(&texts, level) {
             Some(entries) => {
-                let voters = present_voters(cell);
-                stream.write(&RawResponse::Entries { first: after + 1, entries, voters }).await
+                let KnownVoters { voters, index } = present_voters(cell);
+                stream
+                    .write(&RawResponse::Entries { first: after + 1, entries, voters, voters_index: index })
+                    .await
             }
             None => send_ledger(&mut stream, &cell.state()).await,
         },
@@ -305,13 +311,14 @@ pub async fn answer(
 
 /// Returns the current voters if this node is a voter with a live leader. Otherwise returns an empty set,
 /// because its view of the voters and entries may be stale.
-fn present_voters(cell: &Cell) -> BTreeSet<NodeId> {
+fn present_voters(cell: &Cell) -> KnownVoters {
     let has_leader = match *cell.ledger.role().borrow() {
         Role::Leader { .. } => true,
         Role::Follower { leader } => leader.is_some_and(|leader| cell.peers.is_alive(leader)),
         Role::Broken => false,
     };
-    Some(cell.ledger.voters()).filter(|voters| has_leader && voters.contains(&cell.me())).unwrap_or_default()
+    let known = cell.ledger.view().voters();
+    if has_leader && known.voters.contains(&cell.me()) { known } else { KnownVoters::default() }
 }
 
 /// Handles a request for the whole ledger, regardless of the cell generation. A worker gets only its part.
@@ -333,6 +340,8 @@ enum RawResponse<'a> {
         entries: Vec<&'a RawValue>,
         #[serde(skip_serializing_if = "BTreeSet::is_empty")]
         voters: BTreeSet<NodeId>,
+        #[serde(skip_serializing_if = "model::is_default")]
+        voters_index: u64,
     },
 }
 
@@ -367,9 +376,9 @@ mod tests {
         assert!(readable_entries(&texts, 1).is_none());
         let voters = BTreeSet::from([NodeId(1)]);
         let entries = readable_entries(&texts, 2).unwrap();
-        let copied = RawResponse::Entries { first: 7, entries, voters: voters.clone() };
+        let copied = RawResponse::Entries { first: 7, entries, voters: voters.clone(), voters_index: 3 };
         let entries = vec![serde_json::json!({"level": 2})];
-        let parsed = PeerResponse::Entries { first: 7, entries, voters };
+        let parsed = PeerResponse::Entries { first: 7, entries, voters, voters_index: 3 };
         assert_eq!(serde_json::to_string(&copied).unwrap(), serde_json::to_string(&parsed).unwrap());
     }
 }
