@@ -29,11 +29,13 @@ pub struct RaftLog<D> {
     committed: Option<LogId<NodeId>>,
     /// The last entry covered by the snapshot on disk. The channel closes if the state machine fails.
     snapshot: watch::Receiver<Option<LogId<NodeId>>>,
+    /// The stored vote makes this node the leader, but the node has to win another election (PROTOCOL reverted-voter).
+    pub(crate) resigns: bool,
 }
 
 impl<D: Disk> RaftLog<D> {
     pub(crate) fn new(disk: D, snapshot: watch::Receiver<Option<LogId<NodeId>>>) -> RaftLog<D> {
-        RaftLog { disk, committed: None, snapshot }
+        RaftLog { disk, committed: None, snapshot, resigns: false }
     }
 
     fn read_meta<T: DeserializeOwned>(&self, note: MetaKey) -> Result<Option<T>, DiskError> {
@@ -117,7 +119,8 @@ impl<C: LedgerTypeConfig, D: Disk> RaftLogStorage<C> for RaftLog<D> {
 
     async fn read_vote(&mut self) -> Result<Option<Vote<NodeId>>, StorageError<NodeId>> {
         let vote = self.read_meta::<VoteRecord>(MetaKey::Vote);
-        Ok(vote.map_err(|e| failed(ErrorSubject::Vote, ErrorVerb::Read, &e))?.map(Into::into))
+        let vote = vote.map_err(|e| failed(ErrorSubject::Vote, ErrorVerb::Read, &e))?;
+        Ok(vote.map(|vote| VoteRecord { committed: vote.committed && !self.resigns, ..vote }.into()))
     }
 
     async fn save_committed(&mut self, committed: Option<LogId<NodeId>>) -> Result<(), StorageError<NodeId>> {

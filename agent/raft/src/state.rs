@@ -16,7 +16,8 @@ use ledger::{Answer, CellGeneration, Ledger};
 use model::ids::{Activation, NodeId};
 use openraft::{
     EmptyNode, Entry, EntryPayload, ErrorSubject, ErrorVerb, LogId, OptionalSend, RaftSnapshotBuilder,
-    SnapshotMeta, StorageError, StoredMembership, storage::RaftStateMachine,
+    SnapshotMeta, StorageError, StorageHelper, StoredMembership, storage::RaftLogStorage,
+    storage::RaftStateMachine,
 };
 use parking_lot::{Mutex, RwLock};
 use placement::voters::KnownVoters;
@@ -258,6 +259,29 @@ impl<D: Disk> StateMachine<D> {
         }
         machine.stored.last.send_replace(machine.last);
         Ok(machine)
+    }
+
+    /// The log with which the Raft core of `node` starts.
+    ///
+    /// openraft lets a leader continue in its term after a restart. If its disk has gone back in time, it would write
+    /// new entries under the ids of those that it has forgotten, and no voter could tell them apart. A leader therefore
+    /// resigns if other voters can elect one (PROTOCOL reverted-voter).
+    ///
+    /// # Errors
+    /// Fails if the log cannot be read.
+    pub async fn log_for<C: LedgerTypeConfig>(
+        &mut self,
+        node: NodeId,
+    ) -> Result<RaftLog<D>, StorageError<NodeId>> {
+        let mut log = self.log();
+        let vote = RaftLogStorage::<C>::read_vote(&mut log).await?;
+        if vote.is_some_and(|vote| vote.leader_id.node_id == node) {
+            let members = StorageHelper::<C, _, _>::new(&mut log, self).get_membership().await?;
+            let voters: Vec<NodeId> = members.effective().voter_ids().collect();
+            // A leader that has begun to give up its vote may be needed to finish that.
+            log.resigns = voters.len() > 1 && voters.contains(&node);
+        }
+        Ok(log)
     }
 
     /// The log on the same disk.

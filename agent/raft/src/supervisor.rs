@@ -329,12 +329,13 @@ async fn start_core(setup: &Setup) -> Result<Arc<Leadership>, ProposeError> {
         entered.into_iter().for_each(|ledger| shown.enter(ledger));
         StateMachine::open(disk, shown).map(|machine| (machine, generation))
     };
-    let (machine, generation) = spawn_blocking(open).await.map_err(ProposeError::core)??;
+    let (mut machine, generation) = spawn_blocking(open).await.map_err(ProposeError::core)??;
+    let log = machine.log_for::<TokioTypeConfig>(*node).await.map_err(|e| reason(file, &e.into()))?;
     let may_extend = extends_promises(file)?;
     let timing = Timing::shared(*node);
     let send = timed(generation::marked(setup.send.clone(), generation), timing.clone());
     let transport = RaftTransport(send.clone());
-    let raft = setup.ticks.control(Raft::new(*node, config.clone(), transport, machine.log(), machine)).await;
+    let raft = setup.ticks.control(Raft::new(*node, config.clone(), transport, log, machine)).await;
     let raft = raft.map_err(|e| reason(file, &e))?;
     wait_until_caught_up(&raft, *node).await.map_err(|e| reason(file, &e))?;
     view.log_bytes.file.get_or_init(|| file.path().to_owned());

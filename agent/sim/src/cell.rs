@@ -142,9 +142,10 @@ impl Cell {
         node.checked = 0;
         let (started, start) = oneshot::channel();
         spawn_in(group, async move {
-            let machine = StateMachine::open(disk, view).unwrap();
+            let mut machine = StateMachine::open(disk, view).unwrap();
+            let log = machine.log_for::<SimTypeConfig>(id).await.unwrap();
             // The receiver is dropped only if the start was cancelled.
-            let _ = started.send(Raft::new(id, config, transport, machine.log(), machine).await);
+            let _ = started.send(Raft::new(id, config, transport, log, machine).await);
         });
         match start.await {
             Ok(Ok(raft)) => {
