@@ -2,6 +2,7 @@
 //! no certificate yet.
 
 mod authority;
+mod clock;
 mod key;
 mod principal;
 mod recovery;
@@ -17,7 +18,7 @@ use rustls::{
     ClientConfig, ServerConfig,
     client::Resumption,
     crypto::CryptoProvider,
-    pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     server::{ClientHello, NoServerSessionStorage, ResolvesServerCert},
     sign::CertifiedKey,
     version::TLS13,
@@ -25,6 +26,8 @@ use rustls::{
 use wire::BadPublicKey;
 
 pub use authority::{Authority, NODE_CERTIFICATE_LIFETIME, PRINCIPAL_CERTIFICATE_LIFETIME};
+pub use clock::use_clock;
+pub(crate) use clock::{now, unix_now};
 pub use key::{Binding, Key, Verify};
 pub use principal::ClientCredentials;
 pub use recovery::is_recovered;
@@ -96,7 +99,7 @@ impl Credentials {
 
     /// Checks that the authority has signed the certificate, and that it is valid now.
     pub fn check(&self) -> Result<(), TlsError> {
-        let identified = self.verifier()?.identify(&self.chain[0], UnixTime::now());
+        let identified = self.verifier()?.identify(&self.chain[0], unix_now());
         identified.map(drop).map_err(|source| TlsError::Tls { what: "the new certificate", source })
     }
 
@@ -119,7 +122,7 @@ impl Credentials {
             key.map(|key| (subject::suffix(&it.cell), Arc::new(key)))
         };
         let certificates = self.all().map(certified).collect::<Result<_, _>>().map_err(tls)?;
-        let mut config = ServerConfig::builder_with_provider(provider)
+        let mut config = ServerConfig::builder_with_details(provider, Arc::new(clock::CertificateClock))
             .with_protocol_versions(&[&TLS13])
             .map_err(tls)?
             .with_client_cert_verifier(self.verifier()?)
@@ -198,7 +201,8 @@ pub(crate) fn client_config(
     let (what, protocol) =
         if own.is_some() { ("the client certificate", ALPN) } else { ("to join", ALPN_JOIN) };
     let tls = |source| TlsError::Tls { what, source };
-    let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
+    let builder = ClientConfig::builder_with_details(provider(), Arc::new(clock::CertificateClock))
+        .with_protocol_versions(&[&TLS13]);
     let builder = builder.map_err(tls)?.dangerous().with_custom_certificate_verifier(verifier);
     let mut config = match own {
         Some((chain, key)) => builder.with_client_auth_cert(chain, key).map_err(tls)?,

@@ -95,6 +95,9 @@ pub struct Save {
     pub left_out: Vec<String>,
     /// The limit of the owner, if they have one.
     pub allowance: Option<Allowance>,
+    /// How far the cell's time is ahead of this machine's clock, in milliseconds.
+    #[serde(default)]
+    pub time_offset_ms: i64,
 }
 
 /// The parameters for restoring a backup to the local disk.

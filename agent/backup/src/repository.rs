@@ -19,6 +19,8 @@ pub(crate) const INCOMPLETE: &str = "covey-incomplete";
 pub(crate) const ORIGIN: &str = "origin=";
 pub(crate) const OWNER: &str = "owner=";
 pub(crate) const PAUSE: &str = "pause_ms=";
+/// A backup that is dated before an older one has this tag, with the time in milliseconds by which it is sorted.
+pub(crate) const ORDER: &str = "order_ms=";
 /// An incomplete snapshot older than this is considered abandoned by the node that wrote it.
 const MAX_INCOMPLETE_AGE_MS: u64 = 24 * 3_600_000;
 
@@ -85,7 +87,7 @@ impl Repo {
     pub(crate) fn snapshots(&self) -> Result<Vec<SnapshotFile>> {
         let is_ours = |snapshot: &SnapshotFile| is_complete(snapshot) || snapshot.tags.contains(INCOMPLETE);
         let mut all = self.checked(self.open.get_matching_snapshots(is_ours))?;
-        all.sort_by_key(|snapshot| Reverse(snapshot.time.timestamp()));
+        all.sort_by_key(|snapshot| Reverse((order_ms(snapshot), snapshot.time.timestamp())));
         Ok(all)
     }
 
@@ -142,6 +144,13 @@ impl Repo {
 
 fn is_complete(snapshot: &SnapshotFile) -> bool {
     snapshot.tags.contains(COMPLETE)
+}
+
+/// Returns the position of a snapshot among the others. Otherwise a backup with a date in the future would remain the
+/// newest one after the clock was corrected.
+pub(crate) fn order_ms(snapshot: &SnapshotFile) -> i64 {
+    let tagged = snapshot.tags.iter().find_map(|tag| tag.strip_prefix(ORDER)?.parse().ok());
+    tagged.unwrap_or_else(|| snapshot.time.timestamp().as_millisecond())
 }
 
 pub(crate) fn describe(snapshot: &SnapshotFile) -> Backup {

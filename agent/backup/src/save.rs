@@ -17,14 +17,14 @@ use std::{
 
 use rustic_core::{
     BackupOptions, ErrorKind, ReadSource, ReadSourceEntry, ReadSourceOpen, RusticError, RusticResult,
-    jiff::{Timestamp, tz::TimeZone},
+    jiff::{SignedDuration, Timestamp, tz::TimeZone},
     repofile::{Metadata, SnapshotFile, SnapshotSummary},
 };
 
 use crate::{
     Error, Fault, Outcome, Result, Save, Writers, nodes,
     pause::paused,
-    repository::{COMPLETE, INCOMPLETE, Indexed, ORIGIN, OWNER, PAUSE, Repo, describe},
+    repository::{COMPLETE, INCOMPLETE, Indexed, ORDER, ORIGIN, OWNER, PAUSE, Repo, describe, order_ms},
     scan::{Entry, Kind, Source, track_writes},
     stage::Stage,
 };
@@ -162,7 +162,9 @@ pub(crate) fn save(
     writers: &mut dyn Writers,
 ) -> Result<Outcome> {
     let source = Arc::new(Source::open(&save.source)?);
-    let last = repo.snapshots()?.into_iter().find(|snapshot| describe(snapshot).origin == save.origin);
+    let earlier = repo.snapshots()?;
+    let newest_ms = earlier.first().map(order_ms);
+    let last = earlier.into_iter().find(|snapshot| describe(snapshot).origin == save.origin);
     let mut parent = Parent::read(repo, last.as_ref())?;
     let mut added_bytes = 0;
     if let Some(cold) = save_cold_files(repo, save, thresholds, &source, &parent)? {
@@ -192,14 +194,17 @@ pub(crate) fn save(
         snapshot.tags.add(format!("{OWNER}{id}"));
     }
     pause.into_iter().for_each(|tag| snapshot.tags.add(tag));
+    if let Some(newest_ms) = newest_ms.filter(|ms| *ms >= snapshot.time.timestamp().as_millisecond()) {
+        snapshot.tags.add(format!("{ORDER}{}", newest_ms.saturating_add(1)));
+    }
     snapshot.description = Some(save.left_out.join("\n")).filter(|text| !text.is_empty());
     snapshot.parent = None;
     snapshot.parents = Vec::new();
     repo.checked(repo.open.save_snapshots(vec![snapshot.clone()]))?;
     let all = repo.snapshots()?;
-    let new = all
-        .iter()
-        .find(|it| (it.tree, it.time.timestamp(), &it.tags) == (snapshot.tree, time, &snapshot.tags));
+    let new = all.iter().find(|it| {
+        (it.tree, it.time.timestamp(), &it.tags) == (snapshot.tree, snapshot.time.timestamp(), &snapshot.tags)
+    });
     let new =
         describe(new.ok_or_else(|| Error::new(Fault::Store, "the store does not list the new backup"))?);
     // Deleting old backups rewrites some packs, which an allowance must not prevent.
@@ -287,6 +292,7 @@ fn archive(
     let mut options = BackupOptions::default().no_scan(true);
     options.parent_opts.force = parent.id.is_none();
     options.parent_opts.parents.extend(parent.id.clone());
+    let time = time.checked_add(SignedDuration::from_millis(save.time_offset_ms)).unwrap_or(time);
     let mut snapshot = SnapshotFile {
         time: time.to_zoned(TimeZone::UTC),
         hostname: save.host.clone(),

@@ -35,6 +35,7 @@ struct Site {
     dir: tempfile::TempDir,
     repo: Repo,
     owner_id: Option<String>,
+    time_offset_ms: i64,
 }
 
 /// Thresholds that trust all timestamps. `DIRECT` also sends files straight to the store.
@@ -53,6 +54,7 @@ impl Site {
             repo: Repo::open_or_create(&store(dir.path()), FIRST_REPOSITORY).unwrap(),
             dir,
             owner_id: None,
+            time_offset_ms: 0,
         }
     }
 
@@ -84,6 +86,7 @@ impl Site {
         let host = "n1".into();
         let origin = "o".into();
         let save = Save {
+            time_offset_ms: self.time_offset_ms,
             source,
             stage: stage.path().into(),
             host,
@@ -128,6 +131,7 @@ fn the_backups_of_all_jobs_of_a_tenant_share_one_allowance() {
     let back_up = |owner: &str, job: &str| {
         let stage = tempfile::tempdir().unwrap();
         let work = Work::Save(Save {
+            time_offset_ms: 0,
             owner_id: None,
             source: site.path("source"),
             stage: stage.path().into(),
@@ -165,6 +169,20 @@ fn a_new_owner_rotates_out_no_backups_of_the_earlier_one() {
         assert_eq!(site.save(&TRUSTING, |_| {}).owner_id, site.owner_id);
     }
     assert_eq!(site.repo.backups().unwrap().len(), 3);
+}
+
+#[testing::needs(root)]
+#[test]
+fn a_backup_from_the_future_is_not_the_newest_after_the_clock_is_corrected() {
+    let mut site = Site::new();
+    site.shell("echo 1 > file");
+    let mut saved = Vec::new();
+    for offset_ms in [400 * 86_400_000, 0, 0] {
+        site.time_offset_ms = offset_ms;
+        saved.push(site.save(&TRUSTING, |_| {}));
+    }
+    assert!(saved[0].time_ms > saved[2].time_ms);
+    assert_eq!(site.repo.backups().unwrap(), [saved[2].clone(), saved[1].clone()]);
 }
 
 #[testing::needs(root, tools)]

@@ -258,8 +258,10 @@ pub(crate) async fn examine_with(
     let certificate = examiner.containers.bundles.parent().and_then(certificate_validity);
     let containers = examiner.containers.clone();
     let discovery = spawn_blocking(move || health::diagnose(&containers, firewalls)).await.ok();
+    let machine_ms = clock::machine_now().wall_ms;
     NodeDiagnosis {
         node: me,
+        cell_time_ahead_ms: clock::confirmed_ms().and_then(|cell_ms| cell_ms.checked_signed_diff(machine_ms)),
         name: examiner.identity.identity().name,
         version: upgrades::version().to_owned(),
         ledger_level: raft::known_level(),
@@ -301,13 +303,13 @@ async fn examine_mesh(examiner: &Examiner, pinged: BTreeSet<NodeId>) -> Option<M
 /// Measures the round-trip time and the clock offset of another node.
 async fn measure_reachability(peers: Peers, node: NodeId) -> Reachability {
     let patience = if peers.is_alive(node) { PING_TIMEOUT } else { DEAD_NODE_PING_TIMEOUT };
-    let sent = clock::now().wall_ms;
+    let sent = clock::machine_now().wall_ms;
     let before = Instant::now();
     let answer = peers.ask_within(node, &PeerRequest::Ping, patience).await;
     let took = before.elapsed();
     let unreached = |why: String| Reachability { node, error: Some(why), ..Reachability::default() };
     match answer {
-        Ok(PeerResponse::Pong { wall_ms, applied }) => {
+        Ok(PeerResponse::Pong { wall_ms, applied, .. }) => {
             let half = u64::try_from(took.as_millis() / 2).unwrap_or(0);
             let ahead = i128::from(wall_ms) - i128::from(sent.saturating_add(half));
             Reachability {

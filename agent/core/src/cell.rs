@@ -1,6 +1,7 @@
 //! Decisions about the cell itself: which nodes vote, and how the other nodes keep up with them.
 
 pub mod allowance;
+pub mod clock;
 pub mod copy_sources;
 pub mod placer_sources;
 pub mod recovery;

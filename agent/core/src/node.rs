@@ -195,6 +195,9 @@ impl NodeCore {
 
     /// Handles one event. The returned actions must be carried out in order.
     pub fn handle(&mut self, event: Event, now: Now) -> Vec<Action> {
+        if now.wall_ms < self.now.wall_ms {
+            self.correct_future_times(now.wall_ms);
+        }
         self.now = now;
         self.history.follow_clocks(now);
         match event {
@@ -243,6 +246,14 @@ impl NodeCore {
             }
         }
         self.finish()
+    }
+
+    /// Called when the cell's time was set back to `wall_ms`.
+    fn correct_future_times(&mut self, wall_ms: u64) {
+        for (copy, task) in self.tasks.iter_mut().filter(|(_, task)| task.record.since_ms > wall_ms) {
+            task.record.since_ms = wall_ms;
+            self.dirty.insert(copy.key);
+        }
     }
 
     fn set_info<T: PartialEq>(&mut self, field: fn(&mut NodeInfo) -> &mut T, value: T) {

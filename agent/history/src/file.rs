@@ -171,11 +171,6 @@ impl File {
         Ok(answer)
     }
 
-    /// The latest time of an event, in milliseconds since 1970.
-    pub(crate) fn last_event_ms(&self) -> Option<u64> {
-        self.db.query_row("SELECT max(time_ms) FROM events", [], |row| uint(row, 0)).ok()
-    }
-
     /// Returns the Unix time of the minute that lies `count` recorded minutes before the newest one.
     pub(crate) fn minute_before(&self, count: u64) -> Result<Option<u64>> {
         let sql = "SELECT time_s FROM minutes ORDER BY time_s DESC LIMIT 1 OFFSET ?";

@@ -47,12 +47,10 @@ enum Job {
     Close(oneshot::Sender<()>),
 }
 
-/// The last event that an earlier agent has recorded; zeros if there is none.
+/// The last event that an earlier agent has recorded; zero if there is none.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LastEvent {
     pub seq: u64,
-    /// The time of the event, in Unix milliseconds.
-    pub time_ms: u64,
 }
 
 /// A handle of the history; cheap to clone.
@@ -79,10 +77,10 @@ impl History {
         spare: SpareBytes,
     ) -> std::io::Result<(History, LastEvent)> {
         let directory = Directory::open(path, me, name, spare);
-        let last = directory.of(me).last().map_or_else(LastEvent::default, |(_, file)| LastEvent {
-            seq: file.position.event,
-            time_ms: file.last_event_ms().unwrap_or(0),
-        });
+        let last = directory
+            .of(me)
+            .last()
+            .map_or_else(LastEvent::default, |(_, file)| LastEvent { seq: file.position.event });
         let (jobs, inbox) = mpsc::channel();
         let (wrote, written) = watch::channel(());
         let pending = Arc::<AtomicUsize>::default();

@@ -118,7 +118,7 @@ impl Images {
     }
 
     pub(crate) async fn prune_local(&self, unused_ms: u64, loaded: bool) -> NodePruned {
-        let until = clock::now().wall_ms.saturating_sub(unused_ms);
+        let until = clock::machine_now().wall_ms.saturating_sub(unused_ms);
         let select = move |all: &mut Vec<StoredImage>| {
             all.retain(|held| held.used_ms <= until && (loaded || !held.loaded))
         };
@@ -135,10 +135,13 @@ impl Images {
     async fn collect_unused(&self, policy: &GcPolicy, ended_runs: &impl EndedRuns) {
         // Running images count as used until now.
         self.mark_images_in_use().await;
-        let unused = u64::try_from(policy.max_unused_age.as_millis()).unwrap_or(u64::MAX);
-        let until = clock::now().wall_ms.saturating_sub(unused);
+        let until = clock::file_cutoff_ms(clock::millis(policy.max_unused_age));
         let startable = self.of_stopped_jobs();
+        let store = self.inner.store.clone();
         let expired = move |all: &mut Vec<StoredImage>| {
+            // A date in the future comes from a wrong clock, and would keep the image until then.
+            let now_ms = clock::machine_now().wall_ms;
+            all.iter().filter(|held| held.used_ms > now_ms).for_each(|held| store.mark_used(&held.digest));
             all.retain(|held| held.used_ms <= until && !held.loaded && !startable.contains(&held.digest));
         };
         match self.collect(expired, false).await {
@@ -236,7 +239,7 @@ impl Images {
 
     /// Removes the image that was unused for the longest time, if there is one.
     async fn collect_oldest(&self) -> Result<NodePruned, Refusal> {
-        let fresh = clock::now().wall_ms.saturating_sub(MIN_UNUSED_AGE_MS);
+        let fresh = clock::machine_now().wall_ms.saturating_sub(MIN_UNUSED_AGE_MS);
         let startable = self.of_stopped_jobs();
         let oldest = move |all: &mut Vec<StoredImage>| {
             all.retain(|held| held.used_ms < fresh && !held.loaded);

@@ -115,7 +115,7 @@ impl Images {
             return;
         }
         let why = format!("to keep {owner} within their limit");
-        let until = clock::now().wall_ms.saturating_sub(MIN_UNUSED_MS);
+        let until = clock::file_cutoff_ms(MIN_UNUSED_MS);
         let store = self.inner.store.clone();
         let owner = owner.to_owned();
         let select = move |all: &mut Vec<StoredImage>| {

@@ -81,6 +81,10 @@ pub struct Cell {
     pub has_far_nodes: Arc<AtomicBool>,
     /// The addresses of other nodes that this agent has written to its disk.
     pub stored_addresses: Arc<Mutex<BTreeSet<SocketAddr>>>,
+    /// Signals each jump of the cell's time on this node.
+    pub time_jumps: watch::Sender<()>,
+    /// Whether this machine's clock differs from the cell's time.
+    pub is_clock_off: watch::Sender<bool>,
 }
 
 impl Cell {
@@ -103,6 +107,8 @@ impl Cell {
             called_worker: Arc::default(),
             has_far_nodes: Arc::default(),
             stored_addresses: Arc::default(),
+            time_jumps: watch::Sender::default(),
+            is_clock_off: watch::Sender::default(),
         }
     }
 

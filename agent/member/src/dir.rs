@@ -77,7 +77,7 @@ pub enum DirError {
 
 /// The files that tie the directory to a node in a cell. The identity is removed first, because the other
 /// files are not used without it.
-const OF_THE_CELL: [&str; 22] = [
+const OF_THE_CELL: [&str; 23] = [
     HTTP_KEYS,
     "identity.copy",
     IDENTITY,
@@ -86,6 +86,7 @@ const OF_THE_CELL: [&str; 22] = [
     ROTATION_KEYS,
     SURPLUS,
     LOG_CURSORS,
+    CLOCK,
     "authority.copy",
     "authority.json",
     "joining.json",
@@ -118,6 +119,9 @@ pub const SURPLUS: &str = "surplus.json";
 
 /// How far the logs of each run have been forwarded.
 pub const LOG_CURSORS: &str = "log-cursors.json";
+
+/// The cell's time when the node last saved it, and the jumps of its clocks.
+pub const CLOCK: &str = "clock.json";
 
 /// The directory for binaries received through upgrades.
 pub const BINARIES: &str = "binaries";

@@ -126,7 +126,7 @@ impl Identity {
     /// Reads the identity in `dir`, or creates a new node in a new cell. If the node has the authority's key,
     /// its certificate is valid afterwards.
     pub fn open(dir: &DataDir, name: Option<&str>, cell: Option<&str>) -> Result<Identity, IdentityError> {
-        Identity::open_at(dir, name, cell, SystemTime::now())
+        Identity::open_at(dir, name, cell, host::clock::system_time())
     }
 
     fn open_at(

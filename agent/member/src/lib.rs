@@ -10,6 +10,7 @@
 
 pub mod audit;
 pub mod cell;
+pub mod clock;
 pub mod dir;
 pub mod handles;
 pub mod identity;

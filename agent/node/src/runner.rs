@@ -205,7 +205,11 @@ impl Runner {
                     };
                     ran_ms = ran_ms.saturating_sub(u64::try_from(after.as_millis()).unwrap_or(u64::MAX));
                 }
-                Ok(FoundRun::Running { pid, started_at_ms: state.started_at_ms, ran_ms })
+                Ok(FoundRun::Running {
+                    pid,
+                    started_at_ms: clock::from_kernel_ms(state.started_at_ms),
+                    ran_ms,
+                })
             }
             // No shim has ever locked the bundle: nothing was started.
             Ok(None) if !bundle.lock().exists() => Ok(FoundRun::NeverStarted),

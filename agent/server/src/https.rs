@@ -103,7 +103,8 @@ fn open_at(
         dir::quarantine::read_json(dir.path(), &path, "the keys of the HTTP API")?.unwrap_or_default();
     let failed =
         |why| Refusal::new(ErrorCode::Failed, why, Some("free some space on the node's disk, and try again"));
-    let keys = Keys::new(stored, Box::new(move |keys| dir::write_json(&path, keys).map_err(failed)));
+    let keys = Keys::new(stored, Box::new(move |keys| dir::write_json(&path, keys).map_err(failed)))
+        .with_clock(|| host::clock::now().wall_ms);
     Ok((Site { address, keys: Arc::new(keys) }, Port { listener: TcpListener::from_std(listener)?, tls }))
 }
 

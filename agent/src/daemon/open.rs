@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use agent_core::event::Event;
+use agent_core::{cell::clock::CellClock, event::Event};
 use agent_member::{
     cell::{Cell, peers::Peers, session},
     dir::{
@@ -56,8 +56,6 @@ use crate::config::Config;
 /// copying the large unoptimised binary into each agent's image would take a third of the test time.
 const HELLO_VARIABLE: &str = "COVEY_HELLO";
 
-/// The agent warns if the clock was set back by more than this. Certificates tolerate one hour.
-const MAX_SETBACK_MS: u64 = 3_600_000;
 /// The name prefix of the network links to containers.
 const CONTAINER_LINKS: &str = "cv";
 /// The image that covey provides, made from its own binary.
@@ -85,6 +83,7 @@ pub(super) struct Opened {
     pub(super) cell: Cell,
     pub(super) copy: LedgerCopy,
     pub(super) journal: Journal,
+    pub(super) time: CellClock,
     pub(super) warnings: Vec<String>,
 }
 
@@ -110,6 +109,7 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
         let path = dir.join(THROW_AWAY);
         fs::write(&path, "").map_err(|source| AgentError::Io { what: "create", path, source })?;
     }
+    let time = agent_member::clock::restore(dir.path());
     let identity = enter(config, &dir).await?;
     duplicate_node::refuse(&dir, &identity).await?;
     let is_worker = role::tidy(&dir, &identity)?;
@@ -141,7 +141,7 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
     }
     let copy = ledger.open_copy(&dir.join("copy.redb")).await?;
     let cell = Cell::new(peers, ledger);
-    let journal = open_journal(&dir, &identity, &mut warnings)?;
+    let journal = open_journal(&dir, &identity)?;
     Ok(Opened {
         dir,
         identity,
@@ -159,6 +159,7 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
         cell,
         copy,
         journal,
+        time,
         warnings,
     })
 }
@@ -221,29 +222,12 @@ fn open_store(
 }
 
 /// Opens the history.
-fn open_journal(
-    dir: &DataDir,
-    identity: &Identity,
-    warnings: &mut Vec<String>,
-) -> Result<Journal, AgentError> {
+fn open_journal(dir: &DataDir, identity: &Identity) -> Result<Journal, AgentError> {
     let path = dir.join("history");
     let (history, last) =
         History::open(&path, identity.node, &identity.name, recording::spare_bytes(dir.path()))
             .map_err(|source| AgentError::Io { what: "start the thread for", path, source })?;
-    warnings.extend(clock_warning(last.time_ms, clock::now().wall_ms));
     Ok(Journal::new(&identity.name, last.seq, history))
-}
-
-/// Returns a warning if this node has recorded events that lie in the future.
-fn clock_warning(last_ms: u64, now_ms: u64) -> Option<String> {
-    (last_ms > now_ms + MAX_SETBACK_MS).then(|| {
-        let last = clock::rfc3339(last_ms);
-        format!(
-            "the clock of this machine is wrong: it says {}, and this node has recorded events until {last}. The nodes refuse \
-             each other's certificates until it is set: timedatectl set-ntp true, or chrony",
-            clock::rfc3339(now_ms)
-        )
-    })
 }
 
 /// Returns the identity in the data directory. If there is none, joins the configured cell or creates a new
@@ -405,15 +389,5 @@ mod tests {
         let v4 = SocketAddr::from((Ipv4Addr::LOCALHOST, 7411));
         let v6 = SocketAddr::from((std::net::Ipv6Addr::LOCALHOST, 7411));
         assert_eq!(reachable(agent_member::settings::default_listen(), &[v6, v4]), v4);
-    }
-
-    #[test]
-    fn a_clock_in_the_past_is_named_at_the_start() {
-        let noon = 1_777_896_000_000;
-        assert_eq!(clock_warning(noon, noon), None);
-        assert_eq!(clock_warning(noon, noon - MAX_SETBACK_MS), None);
-        let warning = clock_warning(noon, 946_684_800_000).unwrap_or_default();
-        assert!(warning.contains("it says 2000-01-01") && warning.contains("timedatectl"), "{warning}");
-        assert_eq!(clock_warning(0, 0), None);
     }
 }

@@ -36,7 +36,7 @@ impl Agent {
         supervisor: &Supervisor,
         ends: UnboundedSender<End>,
     ) -> (Running, Ready) {
-        let Opened { dir, listener, mut driver, inbox, copy, addr, .. } = opened;
+        let Opened { time, dir, listener, mut driver, inbox, copy, addr, .. } = opened;
         let Agent {
             https_port,
             node: node_loop,
@@ -96,6 +96,8 @@ impl Agent {
         );
         start_membership(supervisor, &handles, &control.upgrades, ends);
 
+        supervisor
+            .spawn("clock", agent_member::clock::keep_time(cell.clone(), time, dir.path().to_path_buf()));
         agent_control::start(supervisor, &handles, control.clone(), dir.path());
         let lasting_dir = (!config.dev).then(|| dir.path().to_path_buf());
         agent_member::start(supervisor, &handles, &audit, lasting_dir.clone());

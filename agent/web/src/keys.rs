@@ -50,6 +50,12 @@ impl Key {
         Key { is_code: false, expires_ms: created_ms + self.options.ttl_ms, ..self.clone() }
     }
 
+    /// A key that has more than its lifetime left was created by a wrong clock.
+    fn is_valid(&self, now_ms: u64) -> bool {
+        (1..=self.options.ttl_ms.saturating_add(CODE_TTL_MS))
+            .contains(&self.expires_ms.saturating_sub(now_ms))
+    }
+
     /// Returns the expiry time in RFC 3339 format.
     pub(crate) fn expires(&self) -> String {
         humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(self.expires_ms)).to_string()
@@ -66,6 +72,8 @@ type Save = Box<dyn Fn(&StoredKeys) -> Result<(), Refusal> + Send + Sync>;
 pub struct Keys {
     stored: watch::Sender<StoredKeys>,
     save: Save,
+    /// Returns the time in milliseconds since 1970.
+    now_ms: fn() -> u64,
 }
 
 /// By default, keys are kept only in memory.
@@ -79,7 +87,12 @@ impl Keys {
     /// Creates a key store that calls `save` after each change. If `save` fails, the caller gets the error,
     /// but the change stays in effect until the process exits.
     pub fn new(stored: StoredKeys, save: Save) -> Keys {
-        Keys { stored: watch::Sender::new(stored), save }
+        Keys { stored: watch::Sender::new(stored), save, now_ms }
+    }
+
+    /// Makes the keys expire by this clock instead of the machine's.
+    pub fn with_clock(self, now_ms: fn() -> u64) -> Keys {
+        Keys { now_ms, ..self }
     }
 
     /// Returns a new key, or a one-time code if it is meant for the page.
@@ -96,7 +109,7 @@ impl Keys {
         }
         let secret = random()?;
         let is_code = options.for_page;
-        let expires_ms = now_ms() + if is_code { CODE_TTL_MS } else { options.ttl_ms };
+        let expires_ms = (self.now_ms)() + if is_code { CODE_TTL_MS } else { options.ttl_ms };
         self.change(|keys| {
             if keys.values().filter(|key| key.caller.user == caller.user).count() >= MAX_KEYS_PER_USER {
                 let message = format!("you have {MAX_KEYS_PER_USER} keys here, the maximum");
@@ -116,7 +129,10 @@ impl Keys {
     /// # Errors
     /// Fails if the change cannot be saved.
     pub fn end_all(&self, user: &Principal) -> Result<usize, Refusal> {
-        self.change(|keys| Ok(keys.extract_if(.., |_, key| key.caller.user == *user).count()))
+        self.change(|keys| {
+            let ended = keys.extract_if(.., |_, key| key.caller.user == *user);
+            Ok(ended.filter(|(_, key)| key.is_valid((self.now_ms)())).count())
+        })
     }
 
     pub(crate) fn end(&self, secret: &str) -> Result<bool, Refusal> {
@@ -129,7 +145,7 @@ impl Keys {
         let code = hash(code);
         self.change(|keys| {
             let found = keys.get(&code).filter(|key| key.is_code).map(Key::redeemed);
-            let found = found.filter(|key| key.expires_ms > now_ms());
+            let found = found.filter(|key| key.is_valid((self.now_ms)()));
             let key = found.ok_or_else(|| unauthenticated("this link was used before, or has expired"))?;
             keys.remove(&code);
             keys.insert(hash(&secret), key.clone());
@@ -139,7 +155,7 @@ impl Keys {
 
     pub(crate) fn find(&self, secret: &str) -> Result<Key, Refusal> {
         let found = self.stored.borrow().0.get(&hash(secret)).cloned();
-        let found = found.filter(|key| !key.is_code && key.expires_ms > now_ms());
+        let found = found.filter(|key| !key.is_code && key.is_valid((self.now_ms)()));
         found.ok_or_else(|| unauthenticated("the key is not known here, was revoked, or has expired"))
     }
 
@@ -148,7 +164,7 @@ impl Keys {
         let mut changes = self.stored.subscribe();
         loop {
             let left_ms = match self.find(secret) {
-                Ok(key) => key.expires_ms.saturating_sub(now_ms()),
+                Ok(key) => key.expires_ms.saturating_sub((self.now_ms)()),
                 Err(refusal) => return refusal,
             };
             // The key is checked again after either a change or a timeout.
@@ -160,10 +176,13 @@ impl Keys {
         &self,
         how: impl FnOnce(&mut BTreeMap<String, Key>) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
-        let now = now_ms();
+        let now = (self.now_ms)();
         let mut result = Err(Refusal::new(ErrorCode::Internal, "the keys were not changed", None));
         self.stored.send_if_modified(|stored| {
-            stored.0.retain(|_, key| key.expires_ms > now);
+            // The clock may be wrong, so expired keys stay while there is room.
+            if stored.0.len() >= MAX_KEYS_PER_USER {
+                stored.0.retain(|_, key| key.is_valid(now));
+            }
             let changed = how(&mut stored.0);
             let is_changed = changed.is_ok();
             result = changed.and_then(|value| (self.save)(stored).map(|()| value));

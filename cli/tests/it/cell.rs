@@ -278,6 +278,7 @@ fn files_that_cannot_be_read_are_quarantined_and_named() {
         "audit.redb",
         "authority.copy",
         "identity.copy",
+        "clock.json",
         "copy.redb",
         "level.json",
         "members.json",

@@ -2,14 +2,14 @@
 
 use std::{
     sync::Arc,
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 use model::ids::{CellId, NodeId, Principal};
 use parking_lot::Mutex;
 use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream, VarInt, crypto::rustls::HandshakeData};
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::CertificateDer;
 use tokio::{sync::mpsc, time::timeout};
 
 use super::{
@@ -136,7 +136,7 @@ async fn handshake(
     let connection = timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(timed_out)?.map_err(failed)?;
     // Verify again, because the trusted authorities may have changed during the handshake.
     let verifier = transport.shared.trusted.borrow().verifier.clone();
-    let who = certificate(&connection).and_then(|it| verifier.identify(&it, UnixTime::now()).ok());
+    let who = certificate(&connection).and_then(|it| verifier.identify(&it, crate::tls::unix_now()).ok());
     match (protocol(&connection).as_deref(), who) {
         (Some(ALPN), Some(who)) => Ok((connection, Some(who))),
         (Some(ALPN_JOIN), _) => match attempt() {
@@ -279,7 +279,7 @@ async fn serve_principal(transport: Transport, who: Principal, issuer: CellId, c
 fn time_left(connection: &Connection) -> Option<Duration> {
     let chain = chain(connection)?;
     let (_, until) = validity(chain.first()?, chain.get(1)?).ok()?;
-    until.duration_since(SystemTime::now()).ok()
+    until.duration_since(crate::tls::now()).ok()
 }
 
 async fn requests(transport: &Transport, who: Principal, key: String, connection: &Connection) {

@@ -30,6 +30,8 @@ pub struct NodeDiagnosis {
     pub capacity: Resources,
     /// Index of the last ledger entry that the node has applied.
     pub applied: u64,
+    /// How far the cell's time is ahead of the machine's clock, if other clocks have confirmed it.
+    pub cell_time_ahead_ms: Option<i64>,
     pub voter: bool,
     /// Whether the node is the placer.
     pub is_placer: bool,

@@ -279,7 +279,11 @@ pub enum PeerResponse {
         /// Index of the last ledger entry that the node has applied.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         applied: Option<u64>,
+        /// The machine's own clock, in milliseconds since 1970.
         wall_ms: u64,
+        /// The cell's time on the node, if other clocks have confirmed it (PROTOCOL cell-time).
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        cell_ms: Option<u64>,
     },
     Latency(Latency),
     Diagnosis(Box<NodeDiagnosis>),

@@ -43,7 +43,10 @@ impl Ledger {
         let answer = self.command(index, entry, parsed).unwrap_or_else(Answer::Refused);
         debug_assert_eq!(self.applied, index, "no command changes the applied index");
         debug_assert!(self.level >= level_before, "the ledger's level never goes down");
-        debug_assert!(self.clock_ms >= clock_before_ms, "the ledger's clock never goes back");
+        debug_assert!(
+            self.clock_ms >= clock_before_ms || matches!(entry.command, Command::Clock(_)),
+            "only a correction sets the ledger's clock back"
+        );
         debug_assert!(self.removed.len() >= removed_before, "the removal of a node is final");
         if let Some(stamp) = &entry.request {
             self.remember(index, stamp, &answer);

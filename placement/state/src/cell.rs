@@ -1,5 +1,6 @@
 //! The cell itself: its members and settings, and operations that involve all of its nodes.
 
+pub(crate) mod clock;
 pub(crate) mod freeze;
 pub(crate) mod held_changes;
 pub(crate) mod log_forwarding;

@@ -91,7 +91,7 @@ pub use crate::{
         default_band::DefaultBands,
         measured::Resize,
         owner_ids::Reissue,
-        principals::{Login, MAX_TOKEN_TTL_MS, PrincipalRecord, ROOT, TokenRecord},
+        principals::{Login, MAX_TOKEN_TTL_MS, PrincipalRecord, ROOT, TokenDates, TokenRecord},
         quota::{EarlierQuotas, NewQuota, Quota},
         rights::check_cell_name,
         teams::Team,
@@ -111,6 +111,7 @@ pub use crate::{
     },
     answer::{Access, Answer, AnsweredRequest},
     cell::{
+        clock::{ClockStep, RETENTION_MS},
         freeze::Freeze,
         held_changes::{Held, HeldChange, Item, Surplus},
         log_forwarding::{LogForwarding, LogSettings},
@@ -159,7 +160,7 @@ pub struct Entry {
     /// Set on every client request, to make retries idempotent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<RequestStamp>,
-    /// The proposer's wall clock, milliseconds since 1970. Only for display and expiry, never for ordering.
+    /// The cell's time on the proposer, milliseconds since 1970. Only for display and expiry, never for ordering.
     pub at_ms: u64,
     /// The ledger level that a voter must support to apply this entry.
     #[serde(default = "level::first", skip_serializing_if = "level::is_first")]
@@ -262,10 +263,12 @@ pub struct Ledger {
     /// The ceilings of each tenant who does not have the defaults.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub ceilings: BTreeMap<String, Ceilings>,
-    /// The latest timestamp of any entry, in milliseconds since 1970. It never decreases, so an expired quota
-    /// stays expired.
+    /// The latest timestamp of any entry, in milliseconds since 1970. Only [`ClockStep::Correct`] sets it back.
     #[serde(default, skip_serializing_if = "model::is_default")]
     pub clock_ms: u64,
+    /// What had ended by this time has been kept long enough (PROTOCOL running-time).
+    #[serde(default, skip_serializing_if = "model::is_default")]
+    pub expired_ms: u64,
     /// The most recently assigned service address, or 0 if there is none yet (see `service_address`).
     #[serde(default, skip_serializing_if = "model::is_default")]
     pub last_service_address: u16,
@@ -319,6 +322,7 @@ impl Default for Ledger {
             bounds: BTreeMap::new(),
             ceilings: BTreeMap::new(),
             clock_ms: 0,
+            expired_ms: 0,
             last_service_address: 0,
             network: CellNetwork::default(),
             jobs: SharedMap::new(),
@@ -611,6 +615,8 @@ pub enum Command {
     Mirror(MirrorStep),
     /// The placer orders or stores a domain's certificate.
     Domain(String, DomainStep),
+    /// The placer corrects wrong times, or deletes what has been kept long enough.
+    Clock(ClockStep),
     /// Indexes of batch jobs that have completed.
     Complete {
         done: Vec<Completion>,
@@ -810,6 +816,7 @@ impl Ledger {
             Command::Volumes(step) => self.step_volumes(at, step),
             Command::Mirror(step) => self.step_mirror(at, step),
             Command::Domain(name, step) => self.step_domain(at, name, step),
+            Command::Clock(step) => Ok(self.step_clock(at.ms, *step)),
             Command::Complete { done } => Ok(self.complete(at, done)),
         }
     }

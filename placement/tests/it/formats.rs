@@ -405,6 +405,12 @@ fn the_key_of_a_member() {
 }
 
 #[test]
+fn entries_about_the_time() {
+    use ledger::ClockStep;
+    frozen("clock", &[Command::Clock(ClockStep::Correct), Command::Clock(ClockStep::Expire { until_ms: 1 })]);
+}
+
+#[test]
 fn entries_about_the_loss_of_nodes() {
     let node_loss = ledger::NodeLossSettings {
         brake_nodes: Some(3),

@@ -160,6 +160,7 @@ async fn write(
         max_pause_ms: 0,
         left_out: Vec::new(),
         allowance: None,
+        time_offset_ms: host::clock::kernel_offset_ms(),
     };
     let turns = if by.is_some() { &backups.commands } else { &backups.scheduled };
     let request = Request { store, repository: FIRST_REPOSITORY.into(), work: Work::Save(save) };

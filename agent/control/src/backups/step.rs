@@ -258,6 +258,7 @@ impl LocalStep {
             max_pause_ms,
             left_out,
             allowance,
+            time_offset_ms: host::clock::kernel_offset_ms(),
         };
         let saved = self.process(store, Work::Save(save)).await;
         if let (Err(refusal), Some(limit)) = (&saved, limit)

@@ -21,6 +21,7 @@ pub(crate) async fn run(examiner: Arc<Examiner>) {
     let mut firewalls = Vec::new();
     let mut firewalls_due = Instant::now();
     let mut examined = examiner.examined.subscribe();
+    let mut is_clock_off = cell.is_clock_off.subscribe();
     let is_alive = |node: &NodeId| cell.peers.is_alive(*node);
     let with_name = |node: NodeId| (node, cell.name(node));
     loop {
@@ -28,6 +29,7 @@ pub(crate) async fn run(examiner: Arc<Examiner>) {
         let changed = tokio::select! {
             changed = timeout(Duration::from_millis(check.pause_ms()), examined.changed()) => changed.ok(),
             () = examiner.journal.next_tenant_limit() => None,
+            Ok(()) = is_clock_off.changed() => None,
         };
         let by_doctor = changed.and_then(|_| examined.borrow_and_update().clone());
         let others = doctor::next_nodes(&examiner.cell);

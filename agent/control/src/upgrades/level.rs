@@ -48,7 +48,10 @@ impl KnownSince {
     }
 
     pub fn now(&self) -> KnownLevel {
-        KnownLevel { level: self.level, for_ms: clock::now().wall_ms.saturating_sub(self.since_ms) }
+        let passed_ms = clock::now().wall_ms.saturating_sub(self.since_ms);
+        // A clock that jumps forward must not finish an upgrade, which cannot be undone.
+        let skipped_ms = clock::calendar_age_ms(passed_ms) - passed_ms;
+        KnownLevel { level: self.level, for_ms: passed_ms.saturating_sub(skipped_ms) }
     }
 }
 

@@ -198,7 +198,7 @@ impl CellFacts {
         own.chain(told).collect()
     }
 
-    /// Returns how far each node's clock is ahead of the median.
+    /// Returns how far each node's clock is ahead of the cell's time, or of the median if that time is not confirmed.
     pub fn clock_offsets_ms(&self) -> BTreeMap<NodeId, i64> {
         let mine = self.examined.get(&self.this_node).map(|me| me.peers.as_slice()).unwrap_or_default();
         let mut ahead: BTreeMap<NodeId, i64> =
@@ -206,7 +206,9 @@ impl CellFacts {
         ahead.insert(self.this_node, 0);
         let mut sorted: Vec<i64> = ahead.values().copied().collect();
         sorted.sort_unstable();
-        let middle = sorted.get((sorted.len() - 1) / 2).copied().unwrap_or(0);
+        let median = sorted.get((sorted.len() - 1) / 2).copied().unwrap_or(0);
+        let middle =
+            self.examined.get(&self.this_node).and_then(|me| me.cell_time_ahead_ms).unwrap_or(median);
         ahead.into_iter().map(|(node, ms)| (node, ms.saturating_sub(middle))).collect()
     }
 }

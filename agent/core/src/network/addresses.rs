@@ -56,7 +56,8 @@ struct Lease {
 
 impl Lease {
     fn has_rested(&self, ms: u64, wall_ms: u64) -> bool {
-        self.released_ms.is_some_and(|released| wall_ms.saturating_sub(released) >= ms)
+        // A time in the future comes from a wrong clock, and must not block the address until then.
+        self.released_ms.is_some_and(|released| wall_ms.abs_diff(released) >= ms)
     }
 }
 

@@ -164,7 +164,9 @@ async fn respond(kind: StreamKind, mut stream: Stream) -> Option<()> {
 
 fn response_to(request: PeerRequest) -> PeerResponse {
     match request {
-        PeerRequest::Ping => PeerResponse::Pong { applied: None, wall_ms: host::clock::now().wall_ms },
+        PeerRequest::Ping => {
+            PeerResponse::Pong { applied: None, wall_ms: host::clock::now().wall_ms, cell_ms: None }
+        }
         PeerRequest::StoreHistory(batch) => PeerResponse::HistoryStored(end_of(&batch)),
         PeerRequest::Image(ImageRequest::Names { .. }) => {
             PeerResponse::Image(ImageResponse::Names { names: Vec::new() })

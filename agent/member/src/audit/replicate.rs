@@ -84,7 +84,7 @@ pub async fn replicate(audit: Audit, cell: Cell) {
 /// Sends the node `to` the entries that it lacks. Returns the node if it is now up to date.
 async fn copy(audit: Audit, cell: Cell, to: NodeId) -> Option<NodeId> {
     // Skip expired entries, because the receiver would keep them for another full retention period.
-    let since_ms = clock::now().wall_ms.saturating_sub(RETENTION_MINUTES * 60_000);
+    let since_ms = clock::now().wall_ms.saturating_sub(clock::calendar_age_ms(RETENTION_MINUTES * 60_000));
     let mut entries = Vec::new();
     while audit.0.path.exists() {
         let answer = cell.peers.ask(to, &PeerRequest::StoreAudit { entries }).await;

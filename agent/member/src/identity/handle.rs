@@ -4,7 +4,6 @@
 use std::{
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard},
-    time::SystemTime,
 };
 
 use gossip::tls::{Authority, Credentials, Key};
@@ -132,7 +131,7 @@ impl IdentityHandle {
         let Identity { key, name, cell_name, .. } = self.identity();
         let held = Authority::create(&cell_name)?;
         let authority = Authority::open(&held, &cell_name)?;
-        let issued = authority.issue(Key::from_pem(&key)?.public(), &name, SystemTime::now())?;
+        let issued = authority.issue(Key::from_pem(&key)?.public(), &name, host::clock::system_time())?;
         let credentials = self.trust(authority.cell(), issued, held.certificate.clone())?;
         self.keep_authority(&held)?;
         Ok(credentials)

@@ -40,7 +40,8 @@ pub async fn decide(cell: &Cell, held: &IdentityHandle, wanted: CertificateReque
     let returning = wanted.credentials == JoinCredentials::Returning;
     let placer = cell.placer();
     if placer == Some(cell.me()) || (returning && authority.is_some()) {
-        let admitted = admit(&cell.ledger, authority.as_deref(), &wanted, members(cell), SystemTime::now());
+        let admitted =
+            admit(&cell.ledger, authority.as_deref(), &wanted, members(cell), clock::system_time());
         return admitted.await.unwrap_or_else(JoinResponse::Refused);
     }
     let mut others: Vec<NodeId> = placer.into_iter().filter(|node| *node != cell.me()).collect();

@@ -96,6 +96,7 @@ pub async fn renew_certificates(cell: Cell, held: IdentityHandle, journal: Journ
     let what = "cannot renew this node's certificate";
     let mut retry = Retry::urgent(&journal, what, EXPIRED_RETRY_INTERVAL).up_to(RETRY_INTERVAL);
     let mut told = String::new();
+    let mut time_jumps = cell.time_jumps.subscribe();
     loop {
         let wait = match renew_if_due(&cell, &held).await {
             Ok(wait) => {
@@ -115,7 +116,8 @@ pub async fn renew_certificates(cell: Cell, held: IdentityHandle, journal: Journ
                 retry.failed(error).min(wait)
             }
         };
-        tokio::time::sleep(wait).await;
+        // A jump ends the wait early, because it may have made the certificate invalid.
+        let _ = tokio::time::timeout(wait, time_jumps.changed()).await;
     }
 }
 
@@ -129,7 +131,7 @@ pub async fn renew_if_due(
     let look = || -> Result<Due, CertificateError> {
         let credentials = identity.credentials()?;
         let (from, until) = credentials.validity()?;
-        Ok(due(from, credentials.renew_at()?, until, SystemTime::now()))
+        Ok(due(from, credentials.renew_at()?, until, clock::system_time()))
     };
     let due = look().map_err(|error| (error, RETRY_INTERVAL))?;
     let again = if due == Due::Return { EXPIRED_RETRY_INTERVAL } else { RETRY_INTERVAL };
@@ -151,7 +153,7 @@ pub async fn renew_if_due(
 /// Returns an error if the certificate is not yet valid according to this machine's clock.
 fn clock_behind(identity: &Identity) -> Option<CertificateError> {
     let (from, _) = identity.credentials().ok()?.validity().ok()?;
-    let now = SystemTime::now();
+    let now = clock::system_time();
     let shown = |time| clock::rfc3339(clock::wall_ms(time));
     (now < from).then(|| CertificateError::ClockBehind { now: shown(now), from: shown(from) })
 }
@@ -165,7 +167,7 @@ pub async fn issued_by(
 ) -> Result<String, CertificateError> {
     let key = Key::from_pem(&held.identity().key)?;
     if let Some(own) = held.authority_of(authority) {
-        return join::renew(&cell.state(), &own, key.public(), SystemTime::now())
+        return join::renew(&cell.state(), &own, key.public(), clock::system_time())
             .map_err(CertificateError::Refused);
     }
     from_others(cell, &key, authority).await

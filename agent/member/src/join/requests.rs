@@ -1,7 +1,5 @@
 //! Join requests from outside the cell, and requests of other nodes about certificates.
 
-use std::time::SystemTime;
-
 use gossip::{
     frame::FrameError,
     join::answer,
@@ -50,7 +48,7 @@ pub async fn asked(
     from: NodeId,
     question: &PeerRequest,
 ) -> Option<PeerResponse> {
-    let now = SystemTime::now();
+    let now = host::clock::system_time();
     let authority = held.authority();
     let renewed = |certificate| PeerResponse::Renewed { certificate };
     let answer = match question {

@@ -348,7 +348,7 @@ pub(super) fn ended(bundle: &Bundle) -> ContainerExit {
             before_boot: has_no_cgroup(bundle),
             lease_ended: record.signal == Some(libc::SIGKILL) && bundle.has_lost_lease(),
             reason: (record.code != Some(0)).then(|| supervisor_message(bundle)).flatten(),
-            at_ms: record.finished_at_ms,
+            at_ms: clock::from_kernel_ms(record.finished_at_ms),
         },
         _ if has_no_cgroup(bundle) => ContainerExit::power_off(clock::now().wall_ms),
         _ => ContainerExit::without_record(clock::now().wall_ms),

@@ -13,7 +13,7 @@ use std::{
 
 use agent_core::event::RunId;
 use agent_member::dir::{DirError, io_error};
-use host::private_files;
+use host::{clock, private_files};
 use model::ids::{JobKey, TaskKey};
 use oci_image::os::if_found;
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,8 @@ pub use self::retained::{DeletedLog, RetainedLogs};
 
 /// The runs that ended longer ago than `after`.
 pub(crate) fn older_than(runs: Vec<(RunId, SystemTime)>, after: Duration) -> impl Iterator<Item = RunId> {
-    runs.into_iter().filter_map(move |(run, ended)| (ended.elapsed().ok()? > after).then_some(run))
+    let cutoff_ms = clock::file_cutoff_ms(clock::millis(after));
+    runs.into_iter().filter_map(move |(run, ended)| (clock::wall_ms(ended) <= cutoff_ms).then_some(run))
 }
 
 /// The file beside the log's segments that holds its [`Origin`].

@@ -110,7 +110,8 @@ pub async fn answer_peer_request(request: &PeerRequest, server: &Server) -> Opti
             alerts::answer(&server.control.alerts, request.clone()).await.map(PeerResponse::Monitoring)
         }
         PeerRequest::Ping => Ok(PeerResponse::Pong {
-            wall_ms: clock::now().wall_ms,
+            wall_ms: clock::machine_now().wall_ms,
+            cell_ms: clock::confirmed_ms(),
             applied: Some(server.common.cell.state().applied),
         }),
         PeerRequest::ConfirmApplied { index, jobs } => {

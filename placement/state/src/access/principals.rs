@@ -25,6 +25,7 @@ use crate::{
     Access, Answer, ApiToken, Ledger, Rejection, UnknownFields,
     answer::{CHANGED, UNCHANGED},
     context::Context,
+    level::LEVEL_2_1,
     role::Role,
     wording::excerpt,
 };
@@ -58,6 +59,8 @@ pub struct TokenRecord {
     /// Wall time, milliseconds since 1970.
     pub created_ms: u64,
     pub expires_ms: u64,
+    /// Set while the cell's time is before the token's creation. These dates apply again if the time returns.
+    pub original: Option<TokenDates>,
     /// The principal who created the token.
     pub by: Option<Principal>,
     /// Whether the token only grants access to metrics. Such a token has zero `uses`.
@@ -68,6 +71,13 @@ pub struct TokenRecord {
     /// Fields written by a later version of covey. Preserved.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
+}
+
+/// The dates that a token had before the cell's time was set back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TokenDates {
+    pub created_ms: u64,
+    pub expires_ms: u64,
 }
 
 impl TokenRecord {
@@ -158,6 +168,7 @@ impl Ledger {
             used_by: BTreeSet::new(),
             created_ms: at.ms,
             expires_ms: at.ms.saturating_add(new.ttl_ms),
+            original: None,
             by: at.by.cloned(),
             is_for_metrics: false,
             api: None,
@@ -170,7 +181,10 @@ impl Ledger {
             }
             None => {}
         }
-        self.tokens.retain(|_, token| token.expires_ms > at.ms);
+        // The entry's time may be wrong, so expired tokens stay while there is room (PROTOCOL running-time).
+        if self.level < LEVEL_2_1 || self.tokens.len() >= MAX_TOKENS {
+            self.tokens.retain(|_, token| token.expires_ms > at.ms);
+        }
         if self.tokens.len() >= MAX_TOKENS {
             self.tokens.retain(|_, token| token.is_for_metrics || token.api.is_some() || !token.is_used_up());
         }

@@ -18,8 +18,6 @@ use sha2::{Digest, Sha256};
 use super::index::Age;
 use crate::{CurrentDocument, JobRecord, Ledger, Rejection};
 
-/// How long an ended job keeps its full record, if its owner has room.
-const MAX_ENDED_AGE_MS: u64 = 7 * 24 * 3_600_000;
 /// How often the ages of all ended jobs are checked.
 pub(crate) const SHRINK_INTERVAL_MS: u64 = 3_600_000;
 /// Maximum number of ended jobs per owner that keep their full record. `MAX_ENDED_JOBS` also counts
@@ -123,7 +121,7 @@ impl Ledger {
             if index.startable.contains_key(age) {
                 continue;
             }
-            let is_recent = self.clock_ms.saturating_sub(*changed_ms) < MAX_ENDED_AGE_MS;
+            let is_recent = self.old_until_ms().is_none_or(|old_ms| *changed_ms > old_ms);
             match room.checked_sub(*bytes) {
                 Some(left) if is_recent && first_summary.is_none_or(|first| age < first) => room = left,
                 _ => self.job_mut(&key(age)).into_iter().for_each(JobRecord::shrink),

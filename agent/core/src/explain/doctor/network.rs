@@ -112,7 +112,7 @@ pub(super) fn clocks(facts: &CellFacts, found: &mut Vec<Finding>) {
             let offset = approximate_duration(ahead.unsigned_abs());
             let which = if ahead > 0 { "ahead of" } else { "behind" };
             let text = format!("the clock of {name} is {offset} {which} the others'");
-            let means = "event timestamps are wrong, tokens expire early or late, and certificates are refused if the offset exceeds an hour";
+            let means = "covey follows the other clocks, but the tasks on this node and their logs have the wrong time";
             let hint = "synchronise it: timedatectl set-ntp true, or chrony";
             found.push(finding("clock", vec![name.clone()], text, means, hint));
         }

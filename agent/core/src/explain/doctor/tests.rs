@@ -237,6 +237,13 @@ fn a_cut_is_named_by_its_ends() {
 }
 
 #[test]
+fn the_clock_that_differs_from_the_time_of_the_cell_is_the_wrong_one() {
+    let me = NodeDiagnosis { node: NodeId(1), cell_time_ahead_ms: Some(9_000), ..NodeDiagnosis::default() };
+    let facts = CellFacts { this_node: me.node, examined: [(me.node, me)].into(), ..CellFacts::default() };
+    assert_eq!(facts.clock_offsets_ms(), [(NodeId(1), -9_000)].into());
+}
+
+#[test]
 fn the_clock_that_is_alone_is_the_wrong_one() {
     let mut facts = well();
     let skew = |facts: &mut CellFacts, skews: [i64; 2]| {

@@ -81,6 +81,6 @@ pub(in crate::runner) fn exit_for_repair(bundle: &Bundle) -> Option<ContainerExi
     Some(ContainerExit {
         reason: Some(reason.to_owned()),
         log_bytes_lost: record.log_bytes_lost,
-        ..ContainerExit::without_record(record.finished_at_ms)
+        ..ContainerExit::without_record(host::clock::from_kernel_ms(record.finished_at_ms))
     })
 }

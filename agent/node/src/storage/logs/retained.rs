@@ -78,7 +78,7 @@ impl RetainedLogs {
         let target = self.path(run);
         self.with_index(|index| {
             if if_found(fs::rename(log, &target)).map_err(io_error("move the logs in", log))?.is_some() {
-                let ended = SystemTime::now();
+                let ended = UNIX_EPOCH + Duration::from_millis(clock::machine_now().wall_ms);
                 index.retain(|known| known.run != run);
                 index.push(self.describe(run, ended));
                 fs::File::open(&target)
@@ -163,7 +163,12 @@ impl RetainedLogs {
     /// Deletes the logs that are too old.
     pub(crate) fn delete_expired(&self, ages: MaxAges) -> Result<(), DirError> {
         self.with_index(|index| {
-            let expired = log_retention::expired(index, ages, clock::now().wall_ms);
+            let now_ms = clock::machine_now().wall_ms;
+            // A date in the future comes from a wrong clock, and would keep the log until then.
+            index.iter_mut().for_each(|log| log.ended_ms = log.ended_ms.min(now_ms));
+            let by_calendar = |age| Duration::from_millis(clock::calendar_age_ms(clock::millis(age)));
+            let ages = MaxAges { normal: by_calendar(ages.normal), failed: by_calendar(ages.failed) };
+            let expired = log_retention::expired(index, ages, now_ms);
             expired.into_iter().try_for_each(|old| self.delete(index, old))
         })
     }
@@ -175,7 +180,7 @@ impl RetainedLogs {
         min_age: Duration,
         enough: impl Fn() -> bool,
     ) -> Result<usize, DirError> {
-        let newest_ms = wall_ms(SystemTime::now().checked_sub(min_age).unwrap_or(UNIX_EPOCH));
+        let newest_ms = clock::machine_now().wall_ms.saturating_sub(clock::millis(min_age));
         self.with_index(|index| {
             let before = index.len();
             for run in log_retention::expendable(index, need).into_iter().take_while(|_| !enough()) {
@@ -210,7 +215,7 @@ impl RetainedLogs {
             run,
             job: origin(&path).map(|origin| origin.job.base()),
             outcome: if path.join(NORMAL_MARK).exists() { RunOutcome::Normal } else { RunOutcome::Failed },
-            ended_ms: wall_ms(ended),
+            ended_ms: clock::wall_ms(ended),
             bytes: fs::read_dir(&path).into_iter().flatten().filter_map(size).sum(),
         }
     }
@@ -226,8 +231,4 @@ impl RetainedLogs {
         index.retain(|log| log.run != run);
         Ok(())
     }
-}
-
-fn wall_ms(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH).map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
