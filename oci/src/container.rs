@@ -102,8 +102,8 @@ impl LiveRun {
 
 /// The pid of the process that holds the bundle's lock.
 fn lock_holder(bundle: &Bundle) -> io::Result<Option<i32>> {
-    let opened = File::options().read(true).write(true).open(bundle.lock());
-    let Some(file) = if_found(opened)? else { return Ok(None) };
+    // Opening it for writing would fail on a disk that has turned read-only.
+    let Some(file) = if_found(File::open(bundle.lock()))? else { return Ok(None) };
     // SAFETY: all zeroes is a valid flock: the whole file.
     let mut lock: libc::flock = unsafe { std::mem::zeroed() };
     lock.l_type = libc::F_WRLCK as libc::c_short;
@@ -138,8 +138,8 @@ pub fn remove(bundle: &Bundle) -> Result<(), Error> {
         .map_err(|source| Error::Io { step: format!("delete the bundle {}", bundle.dir().display()), source })
 }
 
-/// Kill the run's processes and remove its cgroups.
-fn stop(bundle: &Bundle) -> Result<(), Error> {
+/// Kills the run's processes and removes its cgroups. This writes nothing to the bundle's disk.
+pub fn stop(bundle: &Bundle) -> Result<(), Error> {
     if let Some(live) = LiveRun::find(bundle)? {
         // The shim may have exited already.
         let _ = pidfd::signal(&live.shim_pidfd, libc::SIGKILL);

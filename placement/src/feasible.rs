@@ -34,6 +34,7 @@ impl NodeView {
     /// [`NodeView::free_capacity`].
     pub fn unavailable(&self, band: Band, free: &FreeCapacity) -> Option<Infeasible> {
         match self.status {
+            NodeStatus::Live if self.has_failed_disk() => Some(Infeasible::DiskFailed),
             NodeStatus::Live if self.draining => Some(Infeasible::Draining),
             NodeStatus::Live if self.is_shutting_down() => Some(Infeasible::ShuttingDown),
             NodeStatus::Live if self.is_at_task_limit(band) => {

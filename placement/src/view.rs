@@ -342,6 +342,16 @@ impl NodeView {
         self.info.as_ref().is_some_and(|info| info.shutting_down)
     }
 
+    /// Whether the node's last report said that its disk has failed (PROTOCOL failed-disk).
+    pub fn has_failed_disk(&self) -> bool {
+        self.info.as_ref().is_some_and(|info| info.disk_failed)
+    }
+
+    /// Whether the node's tasks must move to other nodes, because it is being drained or its disk has failed.
+    pub fn is_being_emptied(&self) -> bool {
+        self.draining || self.has_failed_disk()
+    }
+
     pub(crate) fn is_worker(&self) -> bool {
         self.label(ROLE) == Some(WORKER)
     }

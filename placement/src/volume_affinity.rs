@@ -164,10 +164,14 @@ impl<'a> KnownVolumes<'a> {
                 false => wait(volume),
             };
         };
-        if (node.draining || node.is_shutting_down()) && may_start_empty {
+        if (node.is_being_emptied() || node.is_shutting_down()) && may_start_empty {
             return Affinity::StartEmpty(format!(
                 "it starts with empty volumes: {node_name} is going out of service"
             ));
+        }
+        // Even without a volume there, the node still has the task's record, and would create one after its repair.
+        if node.has_failed_disk() {
+            return wait(unavailable(name, Unavailability::DiskFailed));
         }
         if node.status == NodeStatus::Live && !record.is_some_and(|record| record.renaming) {
             if current.names.is_empty() {

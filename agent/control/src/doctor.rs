@@ -31,7 +31,7 @@ use api::documents::{
     doctor::{self as document, Connection, Doctor, ExaminedNode, Finding, PathKind, Warning},
 };
 use host::clock;
-use model::ids::NodeId;
+use model::{ids::NodeId, volume::Unavailability};
 use nix::sys::statvfs::statvfs;
 use placement::view::NodeStatus;
 use raft::Role;
@@ -226,9 +226,14 @@ pub(crate) async fn examine_with(
     });
     let silent = silent.await.flatten();
     let brake = examiner.placer.read(|core| core.brake()).await.flatten();
-    let unavailable_volumes = examiner
-        .placer
-        .read(|core| core.unavailable_volumes().into_iter().take(MAX_UNAVAILABLE_VOLUMES).cloned().collect());
+    let unavailable_volumes = examiner.placer.read(|core| {
+        // A failed disk has its own finding, and a node of version 2.0 could not decode this cause.
+        let volumes = core
+            .unavailable_volumes()
+            .into_iter()
+            .filter(|volume| volume.cause != Unavailability::DiskFailed);
+        volumes.take(MAX_UNAVAILABLE_VOLUMES).cloned().collect()
+    });
     let unavailable_volumes = unavailable_volumes.await.unwrap_or_default();
     let mirror_issues = examiner.placer.read(mirrors::issues).await.unwrap_or_default();
     let held_jobs =
@@ -254,6 +259,7 @@ pub(crate) async fn examine_with(
     let volumes = examiner.containers.storage.volumes.clone();
     warnings.extend(spawn_blocking(move || volumes.check_file_systems()).await.ok().flatten());
     let min_free_disk = examiner.node.read(|core| core.min_free_disk()).await.flatten();
+    let disk_failed = examiner.node.read(|core| core.has_failed_disk()).await == Some(true);
     let slow = examiner.node.read(|core| core.slow_part(clock::now().mono_ms)).await.flatten();
     let certificate = examiner.containers.bundles.parent().and_then(certificate_validity);
     let containers = examiner.containers.clone();
@@ -275,6 +281,7 @@ pub(crate) async fn examine_with(
         disk: disk(examiner),
         flush_ms: u64::try_from(cell.ledger.flush_time().as_millis()).ok(),
         min_free_disk,
+        disk_failed,
         slow,
         certificate_begins_ms: certificate.map(|(from, _)| from),
         certificate_ends_ms: certificate.map(|(_, until)| until),

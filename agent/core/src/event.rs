@@ -137,6 +137,8 @@ pub enum Event {
     /// Free space on the data directory's disk fell below this minimum, in bytes. `None` means that it has
     /// recovered.
     DiskPressure(Option<u64>),
+    /// The data directory's disk rejects all writes, with this error. A full disk has not failed (PROTOCOL failed-disk).
+    DiskFailed(String),
     /// The node received signed proof that it was removed from its cell.
     NodeRemoved,
     /// The node's operator stops these copies locally, without the placer (PROTOCOL self-stop). `copies` must

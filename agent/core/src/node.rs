@@ -9,6 +9,7 @@ mod admit;
 mod cut_off;
 mod depends;
 mod env;
+mod failed_disk;
 mod failures;
 mod gang;
 mod health;
@@ -220,10 +221,7 @@ impl NodeCore {
             Event::BandPressureMeasured(strain) => self.band_pressure = strain,
             Event::ImagesChanged(images) => self.set_info(|node| &mut node.images, images),
             Event::VolumesChanged(volumes) => self.set_info(|node| &mut node.volumes, volumes),
-            Event::MirrorsChanged { copies, obstacle } => {
-                self.set_info(|node| &mut node.mirrors, copies);
-                self.set_info(|node| &mut node.mirror_obstacle, obstacle);
-            }
+            Event::MirrorsChanged { copies, obstacle } => self.on_mirrors_changed(copies, obstacle),
             Event::FindingsChanged(findings) => self.set_info(|node| &mut node.findings, findings),
             Event::DevicesChanged(devices) => self.on_devices_changed(devices),
             Event::CapacityChanged(mut capacity) => {
@@ -235,6 +233,7 @@ impl NodeCore {
             Event::Evict(eviction) => self.on_evict(eviction),
             Event::FreeMemory { bytes: memory } => self.on_free(memory),
             Event::DiskPressure(kept) => self.on_disk_short(kept),
+            Event::DiskFailed(error) => self.on_disk_failed(&error),
             Event::NodeRemoved => self.on_node_removed(),
             Event::StopHere { copies, reason } => self.give_up_all(copies, &reason),
             Event::Shutdown => self.on_shutdown(),
@@ -365,11 +364,13 @@ impl NodeCore {
         if result.is_ok() {
             self.write_backoff.reset();
         }
-        if self.opening.as_ref().is_some_and(|o| o.ticket == ticket) {
-            return self.on_promise_stored(result);
-        }
         if let Some((&copy, _)) = self.tasks.iter().find(|(_, task)| task.update_write == Some(ticket)) {
             return self.on_next_stored(copy, result);
+        }
+        // The node must still open sessions and end tasks, so it continues from memory (PROTOCOL failed-disk).
+        let result = if self.has_failed_disk() { Ok(()) } else { result };
+        if self.opening.as_ref().is_some_and(|o| o.ticket == ticket) {
+            return self.on_promise_stored(result);
         }
         let found = self.tasks.iter_mut().find_map(|(copy, task)| {
             let (_, what) = task.writing.take_if(|(own, _)| *own == ticket)?;

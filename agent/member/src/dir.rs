@@ -1,5 +1,6 @@
 //! The data directory: its owner, its format, and the lock that allows only one agent to use it.
 
+pub mod failure;
 pub mod format;
 pub mod quarantine;
 pub mod reserve;
@@ -213,7 +214,9 @@ fn foreign(path: &Path) -> Result<Option<String>, DirError> {
 
 pub fn lock(dir: &Path) -> Result<Flock<File>, DirError> {
     let path = dir.join("lock");
-    let mut file = private_files::open_file(&path).map_err(io_error("open", &path))?;
+    // On a disk that has failed, the file can still be locked.
+    let opened = private_files::open_file(&path).or_else(|error| File::open(&path).map_err(|_| error));
+    let mut file = opened.map_err(io_error("open", &path))?;
     let until = Instant::now() + LOCK_TIMEOUT;
     loop {
         match Flock::lock(file, FlockArg::LockExclusiveNonblock) {

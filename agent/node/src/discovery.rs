@@ -7,7 +7,7 @@
 pub mod blocks;
 mod connections;
 mod distances;
-mod dns;
+pub(crate) mod dns;
 pub mod health;
 mod incidents;
 mod inputs;

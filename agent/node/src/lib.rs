@@ -11,6 +11,7 @@
 pub mod discovery;
 pub mod event_loop;
 pub mod eviction;
+pub mod failed_disk;
 pub mod health;
 pub mod machine;
 pub mod network;

@@ -4,7 +4,7 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
 };
 
 use host::private_files;
@@ -153,6 +153,9 @@ impl LedgerCopy {
     }
 
     fn store(&mut self, whole: Option<&Ledger>, new: &[(u64, String)]) -> Result<(), CopyError> {
+        if self.view.is_disk_given_up.load(Ordering::Relaxed) {
+            return Ok(());
+        }
         let text = whole.map(serde_json::to_vec).transpose()?;
         let written = self.write(text.as_deref(), new);
         let rewrite = written.map_err(|source| CopyError::Write { path: self.path.clone(), source })?;

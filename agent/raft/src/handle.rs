@@ -277,9 +277,9 @@ impl LedgerHandle {
     }
 
     /// Lets this node take part with an empty ledger. To be called when a leader is about to make it a learner; see
-    /// [`super::handle_rpc`].
+    /// [`super::handle_rpc`]. A node whose disk has failed stays out, because it could not keep its votes.
     pub fn admit(&self) {
-        self.admitted.store(true, Ordering::Release);
+        self.admitted.store(!self.has_given_up_disk(), Ordering::Release);
     }
 
     /// Returns the updates for a copy that has all entries up to `after`.
@@ -356,12 +356,27 @@ impl LedgerHandle {
     /// Stops the Raft core, so that the caller can replace the log by that of another cell generation. Open proposals fail. Callers
     /// are served one at a time.
     pub async fn halt(&self) -> Result<Halted, ProposeError> {
-        if *self.role.borrow() == Role::Broken {
+        if *self.role.borrow() == Role::Broken || self.has_given_up_disk() {
             return Err(ProposeError::core("its disk cannot be written to"));
         }
         let (caller, halted) = oneshot::channel();
         self.halts.send(caller).await.map_err(|_| ProposeError::Closed)?;
         halted.await.map_err(|_| ProposeError::Closed)?
+    }
+
+    /// Makes this node follow the ledger in memory, because its disk has failed (PROTOCOL failed-disk). It stops leading and
+    /// voting now, instead of at the next write. A sole voter continues until then, because no other node could take over.
+    pub async fn give_up_disk(&self) {
+        if self.voters().len() > 1 {
+            // The core stays stopped for as long as its file cannot be opened again.
+            drop(self.halt().await);
+        }
+        self.view.is_disk_given_up.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether [`LedgerHandle::give_up_disk`] was called.
+    pub fn has_given_up_disk(&self) -> bool {
+        self.view.is_disk_given_up.load(Ordering::Relaxed)
     }
 
     /// Returns the milliseconds since a leader's last message or this node's start, less any extension of the

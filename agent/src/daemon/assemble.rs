@@ -224,6 +224,7 @@ fn info(config: &Config, identity: &Identity, tree: &Tree, addr: SocketAddr) -> 
         failures: Vec::new(),
         findings: Vec::new(),
         shutting_down: false,
+        disk_failed: false,
         network: Default::default(),
     }
 }

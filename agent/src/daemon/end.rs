@@ -47,6 +47,8 @@ pub(crate) enum End {
     NewRole,
     /// The machine has this new address. The same binary restarts in this process.
     NewAddress(IpAddr),
+    /// The disk had failed, and works again. The same binary restarts in this process.
+    DiskRepaired,
     /// The node has left its cell.
     Left,
     /// Another agent with this node's key started earlier, at this address.
@@ -84,6 +86,7 @@ impl End {
             End::NewAddress(address) => {
                 &format!("restarting with the machine's new address {address}; containers keep running")
             }
+            End::DiskRepaired => "restarting because its disk works again; containers keep running",
             End::Left => "this node has left the cell",
             End::DuplicateNode(_) => {
                 "another agent with this node's key started earlier; the containers here are ended"
@@ -173,7 +176,7 @@ impl Running {
                 containers.server.stop();
                 Err(AgentError::Io { what: "run", source: upgrades::execute(&path, true), path })
             }
-            End::NewRole | End::NewAddress(_) => {
+            End::NewRole | End::NewAddress(_) | End::DiskRepaired => {
                 let path = containers.binary.installed.clone();
                 containers.server.stop();
                 Err(AgentError::Io { what: "run", source: upgrades::execute(&path, false), path })

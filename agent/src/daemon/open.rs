@@ -5,6 +5,7 @@ use std::{
     fs,
     net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket},
     panic::{AssertUnwindSafe, catch_unwind},
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -12,7 +13,9 @@ use agent_core::{cell::clock::CellClock, event::Event};
 use agent_member::{
     cell::{Cell, peers::Peers, session},
     dir::{
-        DataDir, THROW_AWAY, format, quarantine, reserve,
+        DataDir, THROW_AWAY,
+        failure::{Depth, probe},
+        format, quarantine, reserve,
         store::{Store, StoredState},
     },
     handles::node_handle::{NodeHandle, NodeMsg},
@@ -32,7 +35,7 @@ use gossip::{
     token::Token,
 };
 use history::History;
-use host::{clock, supervision::unsupervised};
+use host::{clock, private_files, supervision::unsupervised};
 use ledger::{Command, Entry};
 use model::ids::Activation;
 use nix::{ifaddrs::getifaddrs, net::if_::InterfaceFlags};
@@ -122,7 +125,9 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
 
     let (to_node, inbox) = unbounded_channel();
     let node = NodeHandle::new(to_node);
-    let (store, state) = open_store(config, &dir, &identity, node.clone(), &mut warnings)?;
+    let in_memory = databases_in_memory(config, &dir, &identity)?;
+    let databases = in_memory.as_deref().unwrap_or(dir.path());
+    let (store, state) = open_store(config, databases, &identity, node.clone(), &mut warnings)?;
     warnings.extend(own_ports::take_back(config, &tree));
     let seeds = seeds(config, &dir, &identity);
     let (mesh, quic_socket) =
@@ -135,11 +140,14 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
     if let Err(error) = duplicate_node::remember(&dir, addr) {
         warnings.push(format!("{error}: a copy of this data directory may not be recognised"));
     }
-    let ledger = open_ledger(&dir, &identity, &peers).await?;
+    let ledger = open_ledger(&dir, databases, &identity, &peers).await?;
+    if in_memory.is_some() {
+        ledger.give_up_disk().await;
+    }
     if !is_worker {
         create_cell(&ledger, &dir, &identity, state.promise).await?;
     }
-    let copy = ledger.open_copy(&dir.join("copy.redb")).await?;
+    let copy = ledger.open_copy(&databases.join("copy.redb")).await?;
     let cell = Cell::new(peers, ledger);
     let journal = open_journal(&dir, &identity)?;
     Ok(Opened {
@@ -164,16 +172,45 @@ async fn open_in(config: &Config, dir: DataDir) -> Result<Opened, AgentError> {
     })
 }
 
+/// Whether the cell has other nodes, which have the entries of the ledger.
+fn has_other_nodes(dir: &DataDir, identity: &Identity) -> bool {
+    identity.admitted.is_some() || !member_events::read_addresses(dir).is_empty()
+}
+
+/// If the disk has failed, returns a directory beside the socket in which the agent can open its databases
+/// (PROTOCOL failed-disk). It starts with the records of the tasks, and without a ledger, which the other nodes supply.
+fn databases_in_memory(
+    config: &Config,
+    dir: &DataDir,
+    identity: &Identity,
+) -> Result<Option<PathBuf>, AgentError> {
+    if probe(dir.path(), Depth::Open).is_none() || !has_other_nodes(dir, identity) {
+        return Ok(None);
+    }
+    let path = config.socket.with_file_name(format!("{}.failed-disk", identity.node));
+    let created = oci::container::delete_tree(&path)
+        .and_then(|()| private_files::create_directory(&path))
+        .and_then(|()| fs::copy(dir.join("agent.redb"), path.join("agent.redb")));
+    match created {
+        Ok(_) => Ok(Some(path)),
+        Err(source) => {
+            Err(AgentError::Io { what: "copy the task records from the failed disk to", path, source })
+        }
+    }
+}
+
 /// Opens the ledger. A damaged ledger is quarantined if other nodes have its entries; the node then does not
 /// vote until it has caught up.
-async fn open_ledger(dir: &DataDir, identity: &Identity, peers: &Peers) -> Result<LedgerHandle, AgentError> {
-    let path = dir.join("ledger.redb");
+async fn open_ledger(
+    dir: &DataDir,
+    databases: &Path,
+    identity: &Identity,
+    peers: &Peers,
+) -> Result<LedgerHandle, AgentError> {
+    let path = databases.join("ledger.redb");
     let open = || LedgerHandle::open_with_peers(&path, identity.node, raft_transport::ask(peers.clone()));
     match open().await {
-        Err(ProposeError::Disk(damage))
-            if is_ledger_damage(&damage)
-                && (identity.admitted.is_some() || !member_events::read_addresses(dir).is_empty()) =>
-        {
+        Err(ProposeError::Disk(damage)) if is_ledger_damage(&damage) && has_other_nodes(dir, identity) => {
             quarantine::put(dir.path(), &path, &damage.to_string())?;
             Ok(open().await?)
         }
@@ -185,7 +222,7 @@ async fn open_ledger(dir: &DataDir, identity: &Identity, peers: &Peers) -> Resul
 /// restored backup is recognised.
 fn open_store(
     config: &Config,
-    dir: &DataDir,
+    dir: &Path,
     identity: &Identity,
     node: NodeHandle,
     warnings: &mut Vec<String>,
@@ -199,7 +236,7 @@ fn open_store(
         Store::open(&path, !config.dev, known, stored)
     };
     let again = |why: &str| -> Result<_, AgentError> {
-        quarantine::put(dir.path(), &path, why)?;
+        quarantine::put(dir, &path, why)?;
         Ok(open()?)
     };
     let (store, state) = match catch_unwind(AssertUnwindSafe(|| unsupervised(open))) {
@@ -364,8 +401,8 @@ async fn create_cell(
     if ledger.state().cell.is_some() {
         return Ok(());
     }
-    if identity.admitted.is_some() || !member_events::read_addresses(dir).is_empty() {
-        // The cell has other nodes. A copy of its ledger arrives later: from a voter, or after `covey cell recover`.
+    if has_other_nodes(dir, identity) {
+        // A copy of the ledger arrives later: from a voter, or after `covey cell recover`.
         return Ok(());
     }
     if promise != Activation::default() {

@@ -1,7 +1,7 @@
 //! The third phase of agent startup runs all components under the supervisor. If one of them ends, the agent
 //! exits.
 
-use std::sync::Arc;
+use std::{future::pending, sync::Arc};
 
 use agent_control::{
     Control,
@@ -10,6 +10,7 @@ use agent_control::{
 use agent_member::{handles::Handles, join::removed};
 use agent_node::{
     discovery::{self, Discovery},
+    failed_disk,
     machine::{devices, orphans},
     storage::leftovers::Leftovers,
 };
@@ -94,7 +95,7 @@ impl Agent {
             "ledger copy",
             ledger_copy::sync_copy(cell.clone(), copy, node.clone(), local_services.clone(), journal.clone()),
         );
-        start_membership(supervisor, &handles, &control.upgrades, ends);
+        start_membership(supervisor, &handles, &control.upgrades, ends.clone());
 
         supervisor
             .spawn("clock", agent_member::clock::keep_time(cell.clone(), time, dir.path().to_path_buf()));
@@ -115,7 +116,16 @@ impl Agent {
             orphan_cleanup: lasting_dir,
         };
         let Control { examiner, upgrades, backups, recovery, .. } = control;
-        agent_node::start(supervisor, &handles, parts, move || examiner.request_self_check());
+        let request_self_check = move || examiner.request_self_check();
+        let disk =
+            failed_disk::watch(config.data.clone(), node.clone(), cell.clone(), request_self_check.clone());
+        supervisor.spawn("disk failure", async move {
+            disk.await;
+            // If the receiver is gone, the agent is already shutting down.
+            let _ = ends.send(End::DiskRepaired);
+            pending().await
+        });
+        agent_node::start(supervisor, &handles, parts, request_self_check);
         supervisor.spawn("own memory", memory::trim_periodically());
 
         let streams = Streams {

@@ -257,6 +257,7 @@ fn read_only_node(id: NodeId, name: &str) -> NodeHandle {
         failures: Vec::new(),
         findings: Vec::new(),
         shutting_down: false,
+        disk_failed: false,
         network: Default::default(),
     };
     let config = NodeConfig {

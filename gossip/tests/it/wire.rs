@@ -163,6 +163,7 @@ fn reports() -> Vec<FromAgent> {
         failures: Vec::new(),
         findings: Vec::new(),
         shutting_down: false,
+        disk_failed: false,
         network: Default::default(),
     };
     let delta = || Delta {

@@ -51,6 +51,9 @@ pub struct NodeDiagnosis {
     /// The number of bytes that must stay free. Only set under disk pressure, when the node refuses and
     /// evicts batch and free tasks.
     pub min_free_disk: Option<u64>,
+    /// Whether the disk with the data directory has failed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub disk_failed: bool,
     /// If the node has become slow, the resource that its latency-sensitive tasks are waiting for.
     pub slow: Option<SlowPart>,
     /// When the node's certificate becomes valid, in milliseconds since the Unix epoch.

@@ -86,6 +86,10 @@ pub struct NodeInfo {
     /// next agent reports without the flag.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub shutting_down: bool,
+    /// Whether the disk with the data directory has failed, so that the node gives up its work. The next agent
+    /// reports without the flag.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub disk_failed: bool,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub network: NodeNetwork,
 }

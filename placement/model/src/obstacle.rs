@@ -194,6 +194,8 @@ pub enum Infeasible {
     Draining,
     /// The node's machine is shutting down.
     ShuttingDown,
+    /// The disk with the node's data directory has failed.
+    DiskFailed,
     /// The same index of an older job of this name has not ended yet.
     OlderJob,
     /// The task may only start on the node that has the data of this volume.
@@ -417,6 +419,7 @@ impl fmt::Display for Obstacle {
             Infeasible::Gone => write!(f, "{nodes} {is} gone"),
             Infeasible::Draining => write!(f, "{nodes} {is} being drained"),
             Infeasible::ShuttingDown => write!(f, "{nodes} {is} shutting down"),
+            Infeasible::DiskFailed => write!(f, "the disk of {nodes} has failed"),
             Infeasible::After { job } => write!(f, "it starts after {job}, which is not ready yet"),
             Infeasible::AfterFailed { why } => write!(f, "{why}, and this job starts after it"),
             Infeasible::Untried => {

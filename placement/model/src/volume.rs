@@ -28,6 +28,8 @@ pub enum Unavailability {
     NodeRemoved,
     /// The node runs, but does not have the directory.
     Missing,
+    /// The node runs, but its disk has failed.
+    DiskFailed,
     /// The job was restored from a snapshot, and its volumes were not.
     NotRestored,
     /// The primary of mirrored volumes is gone or has failed, and only an out-of-sync copy is left.
@@ -72,6 +74,12 @@ impl UnavailableVolume {
                 "covey volume ls".into(),
                 format!("check that the disk with the volumes of {node} is mounted: the task then continues"),
             )),
+            Unavailability::DiskFailed => Some(way(
+                format!("covey report events --about {node}"),
+                format!(
+                    "repair the file system of {node}, and reboot it: the task then continues with its data"
+                ),
+            )),
             Unavailability::NodeRemoved | Unavailability::NotRestored => None,
         };
         let promote = match self.cause {
@@ -106,7 +114,7 @@ impl UnavailableVolume {
         let start_empty = way(
             format!("covey volume start-empty {key}"),
             match self.cause {
-                Unavailability::NodeGone => {
+                Unavailability::NodeGone | Unavailability::DiskFailed => {
                     format!("start the task without its data, which {node} keeps under another name")
                 }
                 _ => "start the task without its data".into(),
@@ -141,6 +149,10 @@ impl fmt::Display for UnavailableVolume {
             Unavailability::PartlyMirrored => {
                 write!(f, " cannot fail over, because the task also depends on unmirrored data on {node}")
             }
+            Unavailability::WentBack => {
+                write!(f, " has gone back in time on {node}, and no other copy can take over")
+            }
+            Unavailability::DiskFailed => write!(f, " is on {node}, whose disk has failed"),
             Unavailability::Missing => write!(f, " is missing on {node}"),
             Unavailability::NotRestored => f.write_str(" has not been restored"),
         }

@@ -55,10 +55,10 @@ impl Copy<'_> {
         self.node.is_leaving(self.report)
     }
 
-    /// Whether the copy must leave a draining node. A task in an alloc never moves by itself
+    /// Whether the copy must leave a node that is being emptied. A task in an alloc never moves by itself
     /// (PROTOCOL alloc-moves-whole).
     pub(super) fn is_drained(&self) -> bool {
-        self.node.draining && self.report.alloc.is_none()
+        self.node.is_being_emptied() && self.report.alloc.is_none()
     }
 
     pub(super) fn has_ended(&self) -> bool {

@@ -368,7 +368,7 @@ fn settle_copy<'a>(
         now.down.add(key.index, DownCause::Ordered);
         // A task that is leaving a draining node keeps its turn, so that a task that stops sooner cannot take
         // its place.
-        match copy.has_ended() || copy.node.draining {
+        match copy.has_ended() || copy.node.is_being_emptied() {
             true => now.ended.push(key.index),
             false => now.stopping.push(*copy),
         }
@@ -415,7 +415,7 @@ fn settle_staying<'a>(
     let outdated = change == Change::Restart || change == Change::InPlace && cannot_update && !has_failed;
     // Whether an outdated version has health checks is not known here.
     let checked = !outdated && now.wanted.template(key.index).is_some_and(Template::is_checked);
-    if !copy.report.waits_for.is_empty() && copy.is_connected() && !copy.node.draining {
+    if !copy.report.waits_for.is_empty() && copy.is_connected() && !copy.node.is_being_emptied() {
         now.preempting.push(*copy);
     }
     let only = here.copies.iter().filter(|c| !c.has_ended()).count() + here.offers.len() == 1;

@@ -47,6 +47,7 @@ impl Node {
             failures: Vec::new(),
             findings: Vec::new(),
             shutting_down: false,
+            disk_failed: false,
             network: Default::default(),
         }
     }

@@ -33,10 +33,9 @@ pub struct Fit {
 pub fn fits(view: &View) -> Vec<Fit> {
     let mut all: Vec<Fit> = Vec::new();
     for (band, evicts) in Band::ALL.into_iter().rev().flat_map(|band| [(band, false), (band, true)]) {
-        let open = view
-            .nodes
-            .values()
-            .filter(|node| node.status == NodeStatus::Live && !node.draining && !node.is_shutting_down());
+        let open = view.nodes.values().filter(|node| {
+            node.status == NodeStatus::Live && !node.is_being_emptied() && !node.is_shutting_down()
+        });
         let open = open.filter(|node| node.label(TAINT).is_none());
         let each: Vec<Fit> = open.rev().filter_map(|node| fit(node, band, evicts)).collect();
         for order in [[MEMORY, CPU], [CPU, MEMORY]] {

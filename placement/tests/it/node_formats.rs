@@ -142,6 +142,7 @@ fn names_and_amounts() {
         failures: vec![bad],
         findings: Vec::new(),
         shutting_down: false,
+        disk_failed: false,
         network: Default::default(),
     };
     let refusal = Refusal::new(ErrorCode::Conflict, "web is at version 2, not at 1", Some("look again"));

@@ -138,6 +138,7 @@ impl World {
                 failures: Vec::new(),
                 findings: Vec::new(),
                 shutting_down: false,
+                disk_failed: false,
                 network: Default::default(),
             };
             let node = NodeView {

@@ -138,6 +138,8 @@ pub enum AdminState {
     Drained,
     /// The machine is shutting down or has shut down. The node becomes active again when its agent starts.
     Shutdown,
+    /// The disk with the node's data directory has failed. The node becomes active again when its agent starts.
+    DiskFailed,
 }
 
 /// The resources still available to a new task, depending on its band.

@@ -128,6 +128,13 @@ async fn move_volumes(
     by: &Principal,
     cancel: &Cancel,
 ) -> Result<VolumesCopied, Refusal> {
+    if backups.cell.ledger.has_given_up_disk() {
+        let name = backups.cell.own_name();
+        let message = format_args!("the disk of {name} has failed, so it cannot record the steps of a move");
+        let hint =
+            format!("repair the file system of {name} and reboot it, or save the files with `covey task cp`");
+        return Err(Refusal::conflict(message, &hint));
+    }
     backups.cell.catch_up().await;
     let to = cancel.or(check::choose_target(backups, volume_key, to, by)).await??;
     let mut transfer = cancel.or(Transfer::begin(backups, volume_key, to)).await??;

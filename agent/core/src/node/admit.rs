@@ -10,6 +10,7 @@ use wire::{AgentReport, Offer, OfferRefusal};
 
 use super::{
     NodeCore,
+    failed_disk::DISK_FAILED_REASON,
     session::Answer,
     task::{Goal, Task, Writing},
 };
@@ -165,6 +166,9 @@ impl NodeCore {
         }
         if self.is_shutting_down() {
             return Err(OfferRefusal::ShuttingDown);
+        }
+        if self.has_failed_disk() {
+            return Err(OfferRefusal::Store { why: DISK_FAILED_REASON.to_owned() });
         }
         if let Some(older) = beside {
             self.admit_successor(copy, older, spec)?;

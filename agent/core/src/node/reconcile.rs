@@ -8,6 +8,7 @@ use model::{
 
 use super::{
     NodeCore,
+    failed_disk::DISK_FAILED_REASON,
     serve::Withdrawal,
     task::{Goal, Notice, Run, Stage, Stored, Task, Termination, WaitsFor, Writing},
 };
@@ -172,6 +173,9 @@ impl NodeCore {
     fn start_when_due(&mut self, copy: CopyId) {
         if self.is_shutting_down() {
             return self.wait_for(copy, WaitsFor::Boot);
+        }
+        if self.has_failed_disk() {
+            return self.give_up(copy, DISK_FAILED_REASON.to_owned());
         }
         let Some(task) = self.tasks.get(&copy) else { return };
         if self.now.mono_ms < task.not_before || self.waits_for_capacity(copy) {

@@ -183,6 +183,7 @@ impl Active {
         let text = match (node.status, planned.or_else(ended)) {
             _ if node.is_shutting_down() => format!("from {name}, which was shut down"),
             (NodeStatus::Gone, _) => format!("from {name}, which was gone"),
+            _ if node.has_failed_disk() => format!("from {name}, whose disk has failed"),
             _ if node.draining => format!("from {name}, which is being drained"),
             (_, Some(why)) => format!("from {name}: {}", why.trim_start_matches(STOPPING_PREFIX)),
             (_, None) => format!("from {name}"),

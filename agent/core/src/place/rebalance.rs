@@ -61,7 +61,7 @@ impl Active {
     pub(super) fn update_rebalancing(&mut self, now: Now) -> bool {
         let Returns { away, back_ms, backlog, next_ms, .. } = &mut self.returns;
         for (id, node) in self.watched.iter().filter_map(|id| self.view.nodes.get_key_value(id)) {
-            let is_emptied = node.draining || node.is_shutting_down();
+            let is_emptied = node.is_being_emptied() || node.is_shutting_down();
             if node.status == NodeStatus::Live && !is_emptied {
                 if away.remove(id) {
                     back_ms.set(*id, Some(now.mono_ms));

@@ -209,7 +209,7 @@ impl Active {
                 let last = || self.last.get(report.key, &self.view);
                 report.state.is_final()
                     && !report.is_finished_service()
-                    && (node.draining || is_stopped)
+                    && (node.is_being_emptied() || is_stopped)
                     && self.intent.verdict(report.key) == Verdict::Wanted
                     && last().is_some_and(|(_, last)| last.generation == report.generation)
             };

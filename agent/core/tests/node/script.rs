@@ -110,6 +110,7 @@ pub(crate) fn config() -> NodeConfig {
             failures: Vec::new(),
             findings: Vec::new(),
             shutting_down: false,
+            disk_failed: false,
             network: Default::default(),
         },
         cell: "lab".into(),

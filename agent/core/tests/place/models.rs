@@ -42,6 +42,7 @@ impl NodeModel {
             failures: Vec::new(),
             findings: Vec::new(),
             shutting_down: false,
+            disk_failed: false,
             network: Default::default(),
         };
         NodeModel {

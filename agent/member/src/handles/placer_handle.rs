@@ -39,6 +39,7 @@ pub struct AboutNode {
     pub zone: Option<String>,
     /// The highest ledger level that the agent supports.
     pub ledger_level: u32,
+    pub disk_failed: bool,
 }
 
 /// Reads the state of the placer's loop.
@@ -73,7 +74,10 @@ impl PlacerHandle {
                 let info = node.info.as_ref()?;
                 let rack = info.labels.get("rack").cloned();
                 let zone = info.labels.get("zone").cloned();
-                Some((*id, AboutNode { rack, zone, ledger_level: info.ledger_level }))
+                Some((
+                    *id,
+                    AboutNode { rack, zone, ledger_level: info.ledger_level, disk_failed: info.disk_failed },
+                ))
             };
             nodes.into_iter().flatten().filter_map(about).collect()
         });

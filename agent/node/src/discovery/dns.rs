@@ -23,6 +23,7 @@ use model::{
     network::{Ipv4Net, range_of},
 };
 use names::{Alias, Canary, JobEntry, ReadyTask, Responder, Sites, Stack, TaskEntry, Zone};
+use nix::mount::{MsFlags, mount};
 use oci_network::Resolver;
 use tokio::{
     sync::Notify,
@@ -96,6 +97,24 @@ pub fn stop_responder(data: &Path) {
     if let Some(responder) = Responder::find(&directory(data)) {
         responder.stop();
     }
+}
+
+/// Covers the responder's directory with a tmpfs, so that the zone stays current although the disk has failed. The node's
+/// proxy would otherwise keep dialing tasks that have moved. Service discovery then starts a new responder. Blocks.
+pub(crate) fn move_to_memory(data: &Path) -> nix::Result<()> {
+    let dir = directory(data);
+    let responder = Responder::find(&dir);
+    mount(
+        Some("covey-names"),
+        &dir,
+        Some("tmpfs"),
+        MsFlags::MS_NOSUID | MsFlags::MS_NODEV,
+        Some("mode=700"),
+    )?;
+    if let Some(responder) = responder {
+        responder.stop();
+    }
+    Ok(())
 }
 
 impl Dns {

@@ -9,7 +9,13 @@ use std::{
 
 use agent_core::event::{RunId, RunOutcome};
 use agent_images::Images;
-use agent_member::{cell::Cell, dir::store::Store};
+use agent_member::{
+    cell::Cell,
+    dir::{
+        failure::{Depth, probe},
+        store::Store,
+    },
+};
 use host::ticks::tick;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use oci::{
@@ -102,12 +108,23 @@ impl Containers {
         has_sleepers || !self.tree.list().is_empty() || self.mirrors.has_processes()
     }
 
+    /// Tests whether the disk has failed, which the node's core may not know yet. Blocks.
+    pub fn has_failed_disk(&self) -> bool {
+        self.bundles.parent().is_some_and(|data| probe(data, Depth::Flush).is_some())
+    }
+
     /// Kills the run's remaining processes, removes its cgroup and bundle, and retains its logs and files.
     pub(super) fn remove(&self, run: RunId, outcome: RunOutcome) -> Result<(), String> {
         self.mirrors.expect_exit(&self.bundle(run));
         self.deadlines.forget(run);
         self.identities.end(run);
-        self.remove_run(run, outcome)?;
+        if let Err(why) = self.remove_run(run, outcome) {
+            if !self.has_failed_disk() {
+                return Err(why);
+            }
+            // The bundle stays for the next agent, and `covey logs` still finds the log in it.
+            container::stop(&self.bundle(run)).map_err(|e| e.to_string())?;
+        }
         self.files.remove(run)?;
         self.release_share(run);
         self.tree.leave_group(&run.to_string()).map_err(|e| e.to_string())?;

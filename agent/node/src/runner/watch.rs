@@ -225,6 +225,11 @@ impl Watched {
         if failure.fault != Fault::Job && is_disk_full(&containers.bundles) {
             failure = transient(format!("the node's disk is full: {}", failure.why));
         }
+        // The same goes for a failed disk, which can also make the image look broken.
+        let probed = containers.clone();
+        if spawn_blocking(move || probed.has_failed_disk()).await.unwrap_or(false) {
+            failure = transient(format!("the node's disk has failed: {}", failure.why));
+        }
         if let Ok(Err(error)) = spawn_blocking(move || containers.remove(run, RunOutcome::Failed)).await {
             tracing::warn!("cannot clean up after a failed start: {error}");
         }

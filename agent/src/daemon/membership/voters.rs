@@ -78,6 +78,7 @@ pub(crate) async fn run(
         let group = &cell.ledger.voters() | &cell.ledger.learners();
         for (id, node) in &mut nodes {
             node.lost_ledger = cell.ledger.has_lost_ledger(*id);
+            node.alive &= !about.get(id).is_some_and(|node| node.disk_failed);
             node.zone = zone(&ledger, &about, *id);
             node.handicap = locked(&speeds).handicap(*id, &group);
         }

@@ -87,7 +87,9 @@ pub(super) fn settle(now: &mut JobProgress<'_>, open: &mut OpenJob, plan: &mut P
 
     let is_undisturbed = is_known && now.gang_step.is_none() && gang.leftovers.is_empty();
     let runs = gang.members.values().all(|copy| {
-        has_started(copy) && !copy.node.draining && !mirrors::is_unsettled(now.cell, copy.report.key, copy.id)
+        has_started(copy)
+            && !copy.node.is_being_emptied()
+            && !mirrors::is_unsettled(now.cell, copy.report.key, copy.id)
     });
     if is_undisturbed && runs && now.listed() == 0 && plan.commands() == commands {
         open.indexes.clear();
@@ -272,6 +274,9 @@ fn interruption(copy: &Copy<'_>, wall_ms: u64) -> Option<GangEnd> {
         State::Succeeded => None,
         _ if copy.has_ended() => (report.failures == 0).then(interrupted),
         _ if copy.is_stopping() => Some(interrupted()),
+        _ if copy.node.has_failed_disk() => {
+            Some(GangEnd::Interrupted { index, node: node(), why: "its node's disk has failed".into() })
+        }
         _ if copy.node.is_shutting_down() => Some(GangEnd::Shutdown { index, node: node() }),
         _ if copy.is_drained() && copy.node.is_overdue(wall_ms) => {
             Some(GangEnd::Drained { index, node: node() })

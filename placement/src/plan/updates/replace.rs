@@ -153,6 +153,9 @@ fn replace_copy(now: &mut JobProgress<'_>, copy: &Copy<'_>, nodes: &mut Nodes, p
             plan.destinations.extend(copy.is_drained().then(|| (key, nodes.table.rows[place.row].id)));
             now.down.add(key.index, DownCause::Ordered);
             let reason = match copy.is_drained() {
+                true if copy.node.has_failed_disk() => {
+                    format!("the disk of {} has failed: it moves to another node", copy.node.name)
+                }
                 true => format!("{} is being drained: it moves to another node", copy.node.name),
                 false => format!("replaced by version {}", wanted.version(key.index).number),
             };

@@ -54,7 +54,7 @@ pub(crate) fn start(wanted: &DesiredJob, copy: &Copy<'_>, table: &mut Table, now
     let chosen = settings.update.start_first;
     let is_safe = chosen == Some(true) || chosen.is_none() && is_safe(job, task, key.index);
     // Starting first gains nothing if the current copy is not serving.
-    if !job.kind.is_service() || !is_safe || !copy.is_settled(false) || copy.node.draining {
+    if !job.kind.is_service() || !is_safe || !copy.is_settled(false) || copy.node.is_being_emptied() {
         return Start::StopFirst;
     }
     let version = wanted.version(key.index);
@@ -108,7 +108,7 @@ fn is_safe(job: &Job, task: &Template, index: u32) -> bool {
 pub(crate) fn is_outdated(wanted: &DesiredJob, copy: &Copy<'_>, next: &Successor) -> bool {
     let index = copy.report.key.index;
     let paused = wanted.record.open_update().is_some_and(|update| update.state == UpdateState::Paused);
-    copy.node.draining
+    copy.node.is_being_emptied()
         || next.version != wanted.version(index) && !paused
         || next.restart_at < wanted.restart_at(index)
 }

@@ -46,7 +46,14 @@ pub(super) fn node_findings(facts: &CellFacts, node: &NodeDiagnosis, found: &mut
         let hint = format!("covey node prune {name}");
         found.push(finding("orphans", vec![name.clone()], text, means, &hint));
     }
-    if node.ledger_failed {
+    if node.disk_failed {
+        let text = format!("the disk of {name} has failed, and accepts no writes");
+        let means = "tasks with unmirrored volumes there cannot write; all other tasks move to other nodes if they can";
+        let hint = format!(
+            "read the kernel's log on {name} (dmesg), repair its file system (fsck) and reboot it; to save a task's files first, use covey task cp"
+        );
+        found.push(finding("disk_failed", vec![name.clone()], text, means, &hint));
+    } else if node.ledger_failed {
         let text = format!("{name} cannot write its ledger");
         let means = "it does not vote until it can; nothing that was acknowledged is lost";
         let hint = "check its agent's log; free disk space, mount the disk writable, or repair it if it hangs: the node then continues by itself";
@@ -107,7 +114,8 @@ pub(super) fn versions<'a>(nodes: impl Iterator<Item = (&'a str, &'a str)>) -> O
 /// The agents' own warnings. Nodes with the same warning share one finding.
 pub(super) fn warnings(facts: &CellFacts, found: &mut Vec<Finding>) {
     let mut by: BTreeMap<&str, (Vec<String>, u64)> = BTreeMap::new();
-    for node in facts.examined.values() {
+    // After a disk has failed, the warnings are only its symptoms, and their hints would mislead.
+    for node in facts.examined.values().filter(|node| !node.disk_failed) {
         found.extend(stuck(node));
         for warned in node.warnings.iter().filter(|warned| !warned.stuck) {
             let (nodes, at_ms) = by.entry(&warned.text).or_default();

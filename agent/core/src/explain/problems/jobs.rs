@@ -358,7 +358,11 @@ impl<'a> Job<'a> {
         found.problem.cause.extend(copy.report.reason.as_ref().map(|why| format!(": {why}")));
         found.since_ms =
             copy.node.unready.get(&copy.report.key).map(|(_, mono_ms)| self.now.wall_at(*mono_ms));
-        found.fix(format!("covey report events {}", self.key), "shows the output of the failed check");
+        if copy.node.has_failed_disk() {
+            found.fix(format!("covey why {}", self.key), "shows how to get the task running again");
+        } else {
+            found.fix(format!("covey report events {}", self.key), "shows the output of the failed check");
+        }
         Some(found)
     }
 

@@ -79,6 +79,7 @@ pub fn part(id: u64, tasks: Vec<Report>, ended: Vec<EndedRuns>) -> NodeSnapshot 
         failures: Vec::new(),
         findings: Vec::new(),
         shutting_down: false,
+        disk_failed: false,
         network: Default::default(),
     };
     let books = Allocations::default();

@@ -101,6 +101,7 @@ impl NodeCore {
     pub fn report(&self, key: TaskKey) -> Option<Report> {
         let task = self.seen(key)?;
         let mut report = task.report();
+        self.note_failed_disk(task, &mut report);
         let other = self.other(task.record.copy_id());
         let accepted = other.filter(|other| other.accepting.is_none());
         report.other_address = accepted.and_then(Task::address).map(|address| address.ip);

@@ -141,7 +141,7 @@ impl PlacerCore {
             usage: node.usage.clone(),
             predicted: node.allocations.predicted.clone(),
             allocatable: match &node.info {
-                Some(info) if !node.draining && node.status != NodeStatus::Gone => {
+                Some(info) if !node.is_being_emptied() && node.status != NodeStatus::Gone => {
                     Allocatable::new(&node.allocations, &info.capacity)
                 }
                 _ => Allocatable::default(),

@@ -85,6 +85,7 @@ pub(crate) fn config(id: NodeId, capacity: Resources) -> NodeConfig {
         failures: Vec::new(),
         findings: Vec::new(),
         shutting_down: false,
+        disk_failed: false,
         network: Default::default(),
     };
     NodeConfig {

@@ -154,9 +154,14 @@ pub(super) fn runs_using(dir: &Path, bundles: &Path) -> Vec<Bundle> {
                 .config()
                 .is_ok_and(|config| config.binds.iter().any(|bind| bind.source.starts_with(dir)))
     };
-    bundles_in(bundles)
-        .filter(|bundle| uses_dir(bundle) && !matches!(bundle.exit_record(), Ok(Some(_))))
-        .collect()
+    bundles_in(bundles).filter(|bundle| uses_dir(bundle) && !has_ended(bundle)).collect()
+}
+
+fn has_ended(bundle: &Bundle) -> bool {
+    // A shim cannot write an exit record to a disk that has failed.
+    let is_gone =
+        || matches!(bundle.state(), Ok(Some(state)) if !state.init.exists() && !state.shim.exists());
+    matches!(bundle.exit_record(), Ok(Some(_))) || is_gone()
 }
 
 #[cfg(test)]
