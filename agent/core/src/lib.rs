@@ -8,7 +8,8 @@
 //! node is the placer. [`eviction`] chooses the tasks to evict when memory or disk space runs out.
 //! [`monitoring::metrics`] parses and evaluates the metrics that tasks expose.
 //!
-//! [`cell`] decides which nodes vote, and [`explain`] builds the documents and diagnoses that users read.
+//! [`mirrors`] decides what a node does with its copy of a mirrored volume, and [`moves`] how a volume changes
+//! its node. [`cell`] decides which nodes vote, and [`explain`] builds the documents and diagnoses that users read.
 
 pub mod backoff;
 pub mod cell;
@@ -19,6 +20,7 @@ pub mod explain;
 pub mod fair;
 pub mod mirrors;
 pub mod monitoring;
+pub mod moves;
 pub mod network;
 pub mod node;
 pub mod place;

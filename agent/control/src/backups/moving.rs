@@ -9,6 +9,7 @@ mod transfer;
 
 use std::{sync::Arc, time::Duration};
 
+use agent_core::moves::{Ending, Switch};
 use agent_member::cell::Cell;
 use api::{
     calls,
@@ -28,10 +29,7 @@ use model::{
 use tokio::time::{Instant, timeout};
 use wire::backups::{BackupRequest, BackupResponse, CopySummary};
 
-use self::{
-    switch::{Ending, Switch},
-    transfer::Transfer,
-};
+use self::transfer::Transfer;
 use super::{
     Backups, Cancel, Claim, ask, contents, detached, step, unexpected,
     volumes::{current_holder, volume_holder},
@@ -142,7 +140,7 @@ async fn move_volumes(
         let sent_bytes = copy_live(&mut transfer).await?;
         // The jobs may have changed during a long copy.
         let tasks = check::movable_tasks(&backups.cell.state(), volume_key, by)?;
-        Ok::<_, Refusal>((sent_bytes, Switch::new(backups, volume_key, to, by, &tasks).await?))
+        Ok::<_, Refusal>((sent_bytes, Switch::new(&**backups, volume_key, to, by, &tasks).await?))
     };
     let (live_bytes, mut switch) = match cancel.or(prepared).await.flatten() {
         Ok(prepared) => prepared,
@@ -152,13 +150,13 @@ async fn move_volumes(
         }
     };
 
-    let stopped_at = Instant::now();
+    let stopped_at_ms = clock::now().mono_ms;
     let copied = copy_rest(backups, &mut transfer, &mut switch).await;
-    let ((), ending) = tokio::join!(transfer.end(), switch.conclude(backups));
+    let ((), ending) = tokio::join!(transfer.end(), switch::conclude(&mut switch, backups));
     let ending = match ending {
         Ok(ending) => ending,
         Err(why) => {
-            tokio::spawn(switch.conclude_with_retries(backups.clone(), claim));
+            tokio::spawn(switch::conclude_with_retries(switch, backups.clone(), claim));
             let message = format!("the move is not finished: {}", copied.err().unwrap_or(why));
             let hint = format!(
                 "no data is lost, and {} starts the task as soon as a placer is available",
@@ -167,8 +165,8 @@ async fn move_volumes(
             return Err(Refusal::new(ErrorCode::NoQuorum, message, Some(&hint)));
         }
     };
-    let Ending::Moved { accepted_at, warning } = ending else {
-        return Err(ending.refusal(&backups.cell, volume_key, copied.err()));
+    let Ending::Moved { accepted_ms, warning } = ending else {
+        return Err(switch::refusal(ending, &backups.cell, volume_key, copied.err()));
     };
     let summary = copied.unwrap_or_default();
     let backup = Backup {
@@ -187,7 +185,7 @@ async fn move_volumes(
         index,
         node: backups.cell.name(to),
         backup,
-        stopped_ms: accepted_at.and_then(|at| u64::try_from((at - stopped_at).as_millis()).ok()),
+        stopped_ms: accepted_ms.map(|at_ms| at_ms.saturating_sub(stopped_at_ms)),
         warning,
     })
 }

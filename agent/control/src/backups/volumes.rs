@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use agent_core::moves::{self, REPORT_TIMEOUT_MS, STOP_MARGIN_MS, next_generation, poll_until};
 use agent_member::settings::CHANGE_TIMEOUT;
 use api::{
     backups::FilesRequest,
@@ -10,60 +11,24 @@ use api::{
 use ledger::Ledger;
 use model::{
     error::{ErrorCode, Refusal},
-    ids::{Generation, NodeId, Principal},
+    ids::{NodeId, Principal},
     job::Job,
     volume::VolumeKey,
 };
-use placement::{view::NodeStatus, volume_affinity::KnownVolumes};
 use tokio::time::{Instant, sleep};
 use wire::backups::{BackupRequest, BackupResponse, Holder, Step};
 
 use super::{Backups, ask, owned, step, unexpected};
 use crate::{errors::no_quorum, roster::find_node};
 
-/// How long the placer may take to learn of a change of volumes.
-pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the placer may take to learn of volumes that a task has just created.
-const NEW_VOLUME_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a stop may take beyond the task's grace period.
-pub(super) const STOP_MARGIN: Duration = Duration::from_secs(10);
+const NEW_VOLUME_TIMEOUT_MS: u64 = 1_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Polls `holds` until it returns true. Returns false if `patience` runs out first.
-pub(super) async fn poll_until<F>(patience: Duration, holds: impl Fn() -> F) -> Result<bool, Refusal>
-where
-    F: Future<Output = Result<bool, Refusal>>,
-{
-    let deadline = Instant::now() + patience;
-    while !holds().await? {
-        if Instant::now() >= deadline {
-            return Ok(false);
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-    Ok(true)
-}
 
 /// Lists the nodes that hold the volumes of an index. Runs on the placer.
 pub(super) async fn holders_here(backups: &Backups, key: VolumeKey) -> Result<BackupResponse, Refusal> {
-    let holders = backups.placer.read(move |core| {
-        let (intent, view) = core.view().filter(|(_, view)| !view.gathering)?;
-        let known = KnownVolumes::new(&key, &intent.volumes, view, view.nodes.keys().copied());
-        let is_away = |node| view.nodes.get(node).is_some_and(|node| node.status != NodeStatus::Live);
-        // The placer may never have seen the report of a node that is away, and a primary reports only a mounted mirror.
-        let is_mirrored = intent.volumes.get(&key).is_some_and(|record| record.mirror.is_some());
-        let recorded = intent.volumes.get(&key).map(|record| &record.copy).filter(|copy| {
-            (is_mirrored || is_away(&copy.node))
-                && known.reported.iter().all(|reported| reported.node != copy.node)
-        });
-        let copies = known.reported.iter().chain(recorded);
-        // Only the ledger stores the generation of a mirror.
-        let current = known.current().filter(|_| is_mirrored);
-        let copies = copies.map(|copy| current.as_ref().filter(|it| it.node == copy.node).unwrap_or(copy));
-        Some(copies.map(|copy| Holder { generation: copy.generation, node: copy.node }).collect::<Vec<_>>())
-    });
-    let mut holders = holders.await.flatten().ok_or_else(no_placer)?;
-    holders.sort();
+    let holders = backups.placer.read(move |core| moves::holders(core, &key));
+    let holders = holders.await.flatten().ok_or_else(no_placer)?;
     Ok(BackupResponse::Holders(holders))
 }
 
@@ -104,7 +69,10 @@ pub(super) fn volume_holder(ledger: &Ledger, VolumeKey { job: key, index }: Volu
 
 /// The node with the newest volumes.
 pub(super) async fn current_holder(backups: &Backups, volume_key: &VolumeKey) -> Result<NodeId, Refusal> {
-    poll_until(NEW_VOLUME_TIMEOUT, || async { Ok(!holders(backups, volume_key).await?.is_empty()) }).await?;
+    poll_until(backups, NEW_VOLUME_TIMEOUT_MS, || async {
+        Ok(!holders(backups, volume_key).await?.is_empty())
+    })
+    .await?;
     let VolumeKey { job, index } = volume_key;
     match holders(backups, volume_key).await?.last() {
         Some(holder) if backups.cell.peers.is_alive(holder.node) => Ok(holder.node),
@@ -163,34 +131,22 @@ pub(super) async fn query_in_use(
 /// stopped.
 async fn wait_unused(backups: &Backups, volume_key: &VolumeKey, node: NodeId) -> Result<(), Refusal> {
     let record = backups.cell.state().jobs.get(&volume_key.job).cloned();
-    let grace = |job: &Job| Duration::from_millis(job.template(volume_key.index).grace_ms);
-    let patience = match record {
-        Some(record) if record.desired_indexes().any(|index| index == volume_key.index) => Duration::ZERO,
+    let grace = |job: &Job| job.template(volume_key.index).grace_ms;
+    let patience_ms = match record {
+        Some(record) if record.desired_indexes().any(|index| index == volume_key.index) => 0,
         record => {
             record.and_then(|record| record.job().ok()).as_deref().map(grace).unwrap_or_default()
-                + STOP_MARGIN
+                + STOP_MARGIN_MS
         }
     };
-    match poll_until(patience, || async { Ok(!query_in_use(backups, volume_key, node, Step::Look).await?) })
-        .await?
+    match poll_until(backups, patience_ms, || async {
+        Ok(!query_in_use(backups, volume_key, node, Step::Look).await?)
+    })
+    .await?
     {
         true => Ok(()),
         false => Err(step::in_use(volume_key, &backups.cell.name(node))),
     }
-}
-
-/// Returns the generation just above those of all existing copies. If a task later starts with an older copy,
-/// that copy reaches this generation too, and so remains the current one.
-pub(super) async fn next_generation(
-    backups: &Backups,
-    volume_key: &VolumeKey,
-) -> Result<Generation, Refusal> {
-    let reported = holders(backups, volume_key).await?.pop().map(|holder| holder.generation);
-    backups.cell.catch_up().await;
-
-    let recorded = backups.cell.state().volumes.get(volume_key).map(|record| record.copy.generation);
-    let newest = reported.max(recorded).unwrap_or_default();
-    Ok(Generation { seq: newest.seq.saturating_add(1), ..newest })
 }
 
 /// Restores a backup on a node, and makes that node the index's home.
@@ -206,7 +162,7 @@ async fn restore_on_node(
     let mut copied =
         copy(backups, by, volume_key, node, Step::Restore { backup, generation, replace }).await?;
     let is_known = |holder: &Holder| holder.node == node && holder.generation >= generation;
-    let reported = poll_until(REPORT_TIMEOUT, || async {
+    let reported = poll_until(backups, REPORT_TIMEOUT_MS, || async {
         Ok(holders(backups, volume_key).await.is_ok_and(|all| all.iter().any(is_known)))
     });
     if !reported.await? {

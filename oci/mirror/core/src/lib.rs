@@ -11,16 +11,18 @@ extern crate alloc;
 
 mod chunks;
 mod disk;
+mod history;
 mod message;
 mod pair;
 mod primary;
 mod secondary;
 
 pub use disk::{Baseline, CHUNK_BYTES, Digest, Disk, DiskError, Stored};
-pub use message::{BadMessage, HEARTBEAT_MS, LinkId, MAX_MESSAGE_BYTES, Request, Response};
+pub use history::History;
+pub use message::{BadMessage, Greeting, HEARTBEAT_MS, LinkId, MAX_MESSAGE_BYTES, Request, Response};
 pub use pair::{Pair, PairChange};
 pub use primary::{
     Action, End, FlushId, LinkProblem, PairRequest, Primary, SILENCE_MS, STUCK_MS, StartError, TICK_MS,
-    Verification, VerificationState,
+    Verification, VerificationMode, VerificationState,
 };
 pub use secondary::{Rejection, Secondary};

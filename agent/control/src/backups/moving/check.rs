@@ -1,7 +1,8 @@
 //! What a move checks before it copies anything: which tasks go with the volumes, and which node can take them.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
+use agent_core::moves::{Task, tasks};
 use agent_member::cell::Cell;
 use api::documents::node::{Node, NodeState};
 use host::clock;
@@ -30,30 +31,6 @@ use crate::{
 const MAX_TASKS: usize = 100;
 /// If no node fits, the error gives the reasons for at most this many nodes.
 const MAX_REASONS: usize = 5;
-
-/// A task that should run, and that mounts the volumes.
-pub(super) struct Task {
-    pub(super) key: JobKey,
-    pub(super) index: u32,
-    pub(super) record: Arc<JobRecord>,
-    pub(super) job: Arc<Job>,
-}
-
-/// Returns the tasks that mount the volumes of an index, starting with the index's own task.
-pub(super) fn tasks(ledger: &Ledger, volume_key: &VolumeKey) -> Vec<Task> {
-    let mut tasks = Vec::new();
-    for (key, record) in ledger.jobs_of(&volume_key.job.owner).filter(|(_, record)| !record.is_ended()) {
-        let Ok(job) = record.job() else { continue };
-        let mounts = |index: &u32| {
-            let container = &job.template(*index).container;
-            container.kept_volumes().next().is_some() && container.volume_key(key, *index) == *volume_key
-        };
-        let task = |index| Task { key: key.clone(), index, record: record.clone(), job: job.clone() };
-        tasks.extend(record.desired_indexes().filter(mounts).map(task));
-    }
-    tasks.sort_by_key(|task| task.key != volume_key.job);
-    tasks
-}
 
 /// Like `tasks`, but fails if a task cannot leave its node, or if `by` could not restart it after stopping
 /// it.

@@ -3,6 +3,7 @@
 
 use std::{future::pending, path::Path, sync::Arc, time::Duration};
 
+use agent_core::moves;
 use agent_images::own_manifest;
 use agent_member::cell::Cell;
 use agent_node::storage::volumes::Hold;
@@ -26,7 +27,6 @@ use wire::{
     peer_request::{PeerRequest, PeerResponse},
 };
 
-use super::check;
 use crate::{
     backups::{
         Backups, Cancel, SILENCE_TIMEOUT, WORKING_INTERVAL, detached, process,
@@ -292,7 +292,7 @@ impl Arrival {
     async fn fetch_images(&self) -> Result<(), Refusal> {
         let backups = &*self.backups;
         backups.cell.catch_up().await;
-        for task in check::tasks(&backups.cell.state(), &self.volume_key) {
+        for task in moves::tasks(&backups.cell.state(), &self.volume_key) {
             let Ok(spec) = task.job.task_spec(task.index, &task.key, &task.record.images, 0) else {
                 continue;
             };
